@@ -5,6 +5,7 @@
     scripts/bench scale speedup              2 and 16 workers with a tenth of a core each; needs root and cgroups
     scripts/bench scale groups               100 million groups: time and peak memory
     scripts/bench scale sort                 a sort of 100 million rows: time and peak memory
+    scripts/bench scale windows              window functions over 100 million rows: time and peak memory
     scripts/bench scale fleet [--masters 3]  worker processes: joining, idling and a leader change; needs root
 
 All nodes run on this machine, over loopback. Tables are read with --shared and written with --direct. With --upload
@@ -35,13 +36,13 @@ PORTS = iter(range(24_000, 32_000))
 IS_CGROUP_V1 = Path("/sys/fs/cgroup/cpu").is_dir()
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-parser.add_argument("suite", choices=["cpu", "speedup", "groups", "sort", "fleet"])
+parser.add_argument("suite", choices=["cpu", "speedup", "groups", "sort", "windows", "fleet"])
 parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
 parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
 parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
 parser.add_argument("--masters", type=int, choices=[1, 3], default=1)
 parser.add_argument("--turns", type=int, default=5)
-parser.add_argument("--further", action="store_true", help="cpu also runs a sum over many files, and a sort")
+parser.add_argument("--further", action="store_true", help="cpu also runs a sum over many files, a sort and a window")
 parser.add_argument("--upload", action="store_true")
 parser.add_argument("--download", action="store_true")
 parser.add_argument("--workers", type=int, default=100, help="of the fleet; 1,000 keep two cores busy for minutes")
@@ -157,7 +158,6 @@ def table_jobs() -> dict[str, list[str]]:
 def run(job: list[str], on: Cluster | None, clocks: list[Callable[[], float]]) -> list[float]:
     """Returns the elapsed time of a job, and its time on each clock."""
     shutil.rmtree(OUT / "job", ignore_errors=True)
-    OUT.mkdir(exist_ok=True)
     # A changed file is indexed again.
     for table in DATA.glob("tpch-*/**/*.csv"):
         table.touch()
@@ -193,6 +193,7 @@ def further_jobs() -> dict[str, list[str]]:
     return {
         "sum over CSV files": ["map", "l_extendedprice * (1 - l_discount)", f"{parts}/", "--reduce", "sum"],
         "sort": ["map", str(table), "--sort=l_shipdate", "-o", f"{OUT}/job/", "-O", "parquet"],
+        "window": ["map", "cumsum(l_quantity, l_suppkey)", str(table), "-o", f"{OUT}/job/", "-O", "parquet"],
     }
 
 
@@ -245,6 +246,19 @@ def sort() -> None:
     print(f"{count:,} rows sorted in {seconds:.0f} s; peak MB: client {client}, master {master}, worker {worker}")
 
 
+def windows() -> None:
+    count, keys = 100_000_000, 1_000_003
+    holds = f"2 * cumsum(i) == i * (i + 1) && coalesce(lag(i, 1, i % {keys}), -1) == max(i - {keys}, -1)"
+    with cluster(2) as own:
+        begun = time.perf_counter()
+        result = quipu("sweep", holds, f"--over=i=0:{count}", "--reduce=all,count", "-O", "plain", *own.options)
+        seconds = time.perf_counter() - begun
+        master, worker = (max(map(peak_mb, pids)) for pids in [own.masters, own.workers])
+    if result.split() != ["true", str(count)]:
+        sys.exit(f"wrong result: {result}")
+    print(f"two windows of {count:,} rows in {seconds:.0f} s; peak memory: master {master} MB, worker {worker} MB")
+
+
 def udp_datagrams() -> int:
     names, values = (line.split() for line in Path("/proc/net/snmp").read_text().splitlines() if line[:4] == "Udp:")
     return int(values[names.index("OutDatagrams")])
@@ -272,6 +286,6 @@ def fleet() -> None:
 
 
 os.environ["QUIPU_LIMITS__FORMULA__GROUPS_MAX"] = "100000000"
-DATA.mkdir(parents=True, exist_ok=True)
-{"cpu": cpu, "speedup": speedup, "groups": groups, "sort": sort, "fleet": fleet}[args.suite]()
+OUT.mkdir(parents=True, exist_ok=True)
+{"cpu": cpu, "speedup": speedup, "groups": groups, "sort": sort, "windows": windows, "fleet": fleet}[args.suite]()
 shutil.rmtree(OUT)

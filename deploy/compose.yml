@@ -9,6 +9,7 @@ x-environment: &environment
   QUIPU_MASTER__GOSSIP: 0.0.0.0:7400
   QUIPU_MASTER__PEERS: 0.0.0.0:7403
   QUIPU_WORKER__GOSSIP: 0.0.0.0:7400
+  QUIPU_WORKER__SPILL_DIR: /data
   # For commands that are run in a container.
   QUIPU_CLUSTER: https://master-1:7402,https://master-2:7402,https://master-3:7402
 
@@ -64,7 +65,8 @@ services:
   worker:
     <<: *node
     command: worker
-    volumes: ["secret:/secret:ro"]
+    # /tmp is in memory, so each worker spills to a volume of its own.
+    volumes: ["secret:/secret:ro", "/data"]
     deploy: {replicas: 2}
 
   # Prometheus gets a token that only reads, and never the secret. Its image runs as user 65534.

@@ -17,6 +17,7 @@ use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::{Generation, NodeId, Role, WorkerId};
 use quipu_worker::cache::ShardCache;
 use quipu_worker::core::{CoreEvent, Retirement, WorkerIdentity};
+use quipu_worker::exchange::{RunExchange, RunStore};
 use quipu_worker::message::AgentMessage;
 use quipu_worker::tree::{WorkerTree, WorkerTreeArgs};
 use ractor::ActorRef;
@@ -108,6 +109,7 @@ impl Embedded {
             retirement: Retirement::default(),
             memory_bytes_max,
             storage,
+            exchange: RunExchange::embedded(RunStore::new(worker, memory_bytes_max, false)),
             cache: ShardCache::of(worker),
             before_task: None,
         };

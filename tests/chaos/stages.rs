@@ -24,6 +24,11 @@ fn sorted_rows_are_identical_after_the_same_faults() {
     survives_faults(SORT, &[], &["-O", "csv"]);
 }
 
+#[test]
+fn window_functions_are_identical_after_the_same_faults() {
+    survives_faults(&format!("{SORT} --set total=cumsum(i*0.1,k%100)"), &[], &["-O", "csv"]);
+}
+
 fn survives_faults(job: &str, command: &[&str], options: &[&str]) {
     let out = tempfile::tempdir().expect("a directory");
     let [local, remote] = ["local/", "remote/"].map(|name| out.path().join(name).display().to_string());

@@ -251,7 +251,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("scheduler", &["spec"]),
     ("master-store", &["api", "node"]),
     ("master-input", &["master-store"]),
-    ("master-core", &["scheduler", "master-input"]),
+    ("master-stages", &["scheduler", "master-input"]),
+    ("master-core", &["master-stages"]),
     ("master-replication", &["master-core"]),
     ("master-server", &["master-core", "chart"]),
     ("master", &["master-replication", "master-server"]),
@@ -367,6 +368,9 @@ fn pure_modules_name_no_clock_and_no_unordered_map() {
     // What Cargo can't say, since these are parts of crates that do more.
     let pure = [
         "master/scheduler/src/",
+        "master/stages/src/graph.rs",
+        "master/stages/src/merge.rs",
+        "master/stages/src/partials.rs",
         "master/store/src/apply/",
         "master/store/src/record.rs",
         "master/store/src/shard_key.rs",

@@ -4,10 +4,12 @@
 //! it dies, its attempts are lost: the node drops the link, and the master leases them again.
 
 use crate::core::{CoreEffect, CoreEvent, Retirement, WorkerCore, WorkerIdentity};
+use crate::exchange::RunExchange;
 use crate::message::{AgentMessage, ExecutorMessage, SendToMaster};
 use quipu_net::host::measure_load;
-use quipu_net::wire::SPARE_SLOTS;
+use quipu_net::wire::{SPARE_SLOTS, WorkerCommand};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -22,6 +24,7 @@ pub struct AgentArgs {
     /// Whether the master is in this process.
     pub embedded: bool,
     pub retirement: Retirement,
+    pub exchange: Arc<RunExchange>,
     /// Room for the files of lookups.
     pub lookup_bytes_max: u64,
     /// Set to true when the worker has drained and left.
@@ -32,6 +35,7 @@ pub struct Agent;
 
 pub struct AgentState {
     core: WorkerCore,
+    exchange: Arc<RunExchange>,
     executors: Vec<Option<ActorRef<ExecutorMessage>>>,
     master: Option<SendToMaster>,
     left: watch::Sender<bool>,
@@ -78,6 +82,7 @@ impl Actor for Agent {
         let executors = (0..args.identity.slots + SPARE_SLOTS).map(|_| None).collect();
         Ok(AgentState {
             core: WorkerCore::new(args.identity, args.retirement, args.embedded, args.lookup_bytes_max),
+            exchange: args.exchange,
             executors,
             master: None,
             left: args.left,
@@ -102,8 +107,22 @@ impl Actor for Agent {
                 state.executors[slot] = Some(executor);
                 CoreEvent::ExecutorReady(slot)
             }
+            AgentMessage::Core(CoreEvent::Commanded(WorkerCommand::Exchange(command))) => {
+                state.exchange.obey(command);
+                return Ok(());
+            }
             AgentMessage::Core(event) => event,
         };
+        match event {
+            CoreEvent::Commanded(WorkerCommand::Welcome { store, .. }) => {
+                state.exchange.welcomed(store, state.master.clone());
+            }
+            CoreEvent::Disconnected => state.exchange.disconnected(),
+            CoreEvent::ProgressDue if state.exchange.tick() => {
+                state.core.step(Instant::now(), CoreEvent::RunsNeeded, &mut state.effects);
+            }
+            _ => {}
+        }
         match event {
             CoreEvent::Disconnected => state.master = None,
             // In an embedded cluster there is only this worker, so its load does not matter.

@@ -28,22 +28,23 @@ pub(crate) fn commit(
     file_list: &[u8],
     storage: &SharedStorage,
 ) -> Result<ProgramOutput, AttemptFailure> {
-    output_of(&run_of(job, storage)?.commit(file_list)?)
+    output_of(&run_of(job, storage)?.commit(file_list)?, 1)
 }
 
 /// Handles a failed merge. A new leader repeats the merge stage even if the commit has already removed its inputs.
 pub(crate) fn unless_committed(
     failure: AttemptFailure,
+    ranges: usize,
     job: &OpenJob,
     storage: &SharedStorage,
 ) -> Result<ProgramOutput, AttemptFailure> {
     let is_committed = job.spec.worker_commits() && run_of(job, storage)?.is_committed()?;
-    if is_committed { output_of(&ShardFiles::default()) } else { Err(failure) }
+    if is_committed { output_of(&ShardFiles::default(), ranges) } else { Err(failure) }
 }
 
-fn output_of(files: &ShardFiles) -> Result<ProgramOutput, AttemptFailure> {
+fn output_of(files: &ShardFiles, lines: usize) -> Result<ProgramOutput, AttemptFailure> {
     let line = serde_json::to_string(files).map_err(|error| RunError::Input(error.to_string()))? + "\n";
-    Ok(output_without_rows(line.into()))
+    Ok(output_without_rows(line.repeat(lines).into()))
 }
 
 /// Returns the code of an error that every attempt would have. Such errors do not count against a worker.
@@ -64,6 +65,6 @@ fn final_code(error: &DatasetError) -> Option<Code> {
 impl From<DatasetError> for AttemptFailure {
     fn from(error: DatasetError) -> Self {
         let hint = error.hint().map(|hint| format!("; {hint}")).unwrap_or_default();
-        Self { reason: format!("{:.600}{hint}", error.to_string()), code: final_code(&error) }
+        Self::new(format!("{:.600}{hint}", error.to_string()), final_code(&error))
     }
 }

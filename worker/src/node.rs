@@ -4,12 +4,15 @@
 use crate::allegiance::{Allegiance, Choice};
 use crate::cache::ShardCache;
 use crate::core::{CoreEvent, Retirement, WorkerIdentity};
+use crate::exchange::{RunExchange, RunStore};
 use crate::message::{AgentMessage, SendToMaster};
 use crate::referral::{ASK_PERIOD, FollowerAction, Referral};
 use crate::search::{SearchPlace, warn_while_alone};
 use crate::tree::{WorkerTree, WorkerTreeArgs};
 use quipu_dataset::SharedStorage;
-use quipu_net::link::{JoinRefusal, LinkConfig, LinkError, LinkEvent, LinkedMaster, PeerId, WorkerLink, keep_joined};
+use quipu_net::link::{
+    JoinRefusal, LinkConfig, LinkError, LinkEvent, LinkedMaster, PeerChannel, PeerId, WorkerLink, keep_joined,
+};
 use quipu_net::membership::{
     DownReason, Gossip, GossipConfig, GossipError, GossipHandle, Identity, MemberEvent, Membership,
 };
@@ -21,10 +24,11 @@ use quipu_spec::evaluation::TierChoice;
 use quipu_spec::ids::{NodeId, Role};
 use ractor::ActorRef;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -52,6 +56,11 @@ pub struct WorkerNodeConfig {
     pub memory_bytes_max: u64,
     /// Where tables may be opened by their paths.
     pub storage: SharedStorage,
+    pub runs: RunStore,
+    /// `worker.exchange`.
+    pub exchange: Option<SocketAddr>,
+    /// The address by which other nodes reach this host, if it is not the one that a socket is bound to.
+    pub advertise: Option<IpAddr>,
     /// The cache of shard outputs, if `worker.cache_dir` is set.
     pub cache: Option<Arc<ShardCache>>,
 }
@@ -70,6 +79,8 @@ pub enum WorkerNodeError {
     Gossip(#[from] GossipError),
     #[error(transparent)]
     Link(#[from] LinkError),
+    #[error("listen for other workers on {0} (worker.exchange): {1}")]
+    Exchange(SocketAddr, std::io::Error),
     #[error("start the worker's actors: {0}")]
     Spawn(#[from] ractor::SpawnErr),
     #[error("the worker's supervisor gave up; the log says why")]
@@ -127,7 +138,9 @@ impl WorkerNode {
                 (None, dialed, SearchPlace::Links(masters))
             }
         };
+        let port = exchange_port(config.exchange, gossip.as_ref(), config.advertise).await?;
         let trust = Arc::clone(&config.link.trust);
+        let channel = PeerChannel::new(Arc::clone(&trust), quipu_net::exchange::PROTOCOL).map_err(LinkError::from)?;
         let link = Arc::new(WorkerLink::start(config.link, masters.clone()).await?);
         let certificate = config.joined.map(|(credentials, file)| {
             let linked = Arc::clone(&link);
@@ -141,6 +154,7 @@ impl WorkerNode {
             retirement: config.retirement,
             memory_bytes_max,
             storage: config.storage,
+            exchange: RunExchange::start(config.runs, channel, port),
             cache: config.cache,
             before_task: None,
         };
@@ -207,6 +221,26 @@ impl WorkerNode {
             tracing::warn!(node_id = %self.node_id, "drain timed out, leaving anyway");
         }
     }
+}
+
+/// Binds the port for other workers, and returns it with its advertised address.
+async fn exchange_port(
+    configured: Option<SocketAddr>,
+    gossip: Option<&GossipHandle>,
+    advertise: Option<IpAddr>,
+) -> Result<Option<(TcpListener, SocketAddr)>, WorkerNodeError> {
+    let gossip = gossip.map(|gossip| SocketAddr::new(gossip.local_addr().ip(), 0));
+    let Some(bind) = configured.or(gossip) else { return Ok(None) };
+    let bound = TcpListener::bind(bind).await.and_then(|listener| {
+        let is_specific = configured.is_some() && !bind.ip().is_unspecified();
+        let address =
+            SocketAddr::new(advertise.filter(|_| !is_specific).unwrap_or(bind.ip()), listener.local_addr()?.port());
+        match address.ip().is_unspecified() {
+            true => Err(std::io::Error::other("this address needs gossip.advertise (--advertise)")),
+            false => Ok((listener, address)),
+        }
+    });
+    bound.map(Some).map_err(|error| WorkerNodeError::Exchange(bind, error))
 }
 
 /// Resolves when a worker without the secret does not belong to the cluster any more.

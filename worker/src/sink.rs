@@ -17,6 +17,7 @@ use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::dataset::{ByteRanges, DatasetFile, ShardFiles};
 use quipu_spec::error::Code;
 use quipu_spec::job::RowFormat;
+use quipu_spec::stage::StageRun;
 use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
@@ -33,7 +34,7 @@ const STAGED_FILES_MAX: usize = 4;
 const OUTPUT_URLS: &str = "cluster.output_urls of a worker";
 
 fn final_failure(code: Code, reason: String) -> AttemptFailure {
-    AttemptFailure { reason, code: Some(code) }
+    AttemptFailure::new(reason, Some(code))
 }
 
 /// Runs a shard in parts of `file_rows` rows, and writes each part. The output has one line of files for each part.
@@ -42,7 +43,7 @@ pub(crate) fn write_shard(
     sink: &JobSink,
     storage: &SharedStorage,
     memory: &RunMemory,
-    run: impl Fn(Range<u64>) -> Result<ProgramOutput, RunError>,
+    run: impl Fn(Range<u64>) -> Result<ProgramOutput, AttemptFailure>,
 ) -> Result<ProgramOutput, AttemptFailure> {
     let header = task.job.program().map_err(RunError::from)?.header();
     let (end_row, file_rows) = (task.first_row + task.rows, sink.dataset.file_rows.unwrap_or(u64::MAX).max(1));
@@ -81,6 +82,7 @@ pub(crate) fn write_rows(
     let _charge = memory.charge(bytes + ROW_COPIES * rows.len() as u64).map_err(|over| AttemptFailure {
         reason: format!("the files of a shard need more memory than a worker has: {over}; write CSV with fewer --file-rows, or leave out --direct"),
         code: over.is_final().then_some(Code::WorkerMemory),
+        lost: None,
     })?;
     let splitter = Splitter {
         format: spec.format,
@@ -113,8 +115,13 @@ pub(crate) fn write_rows(
 }
 
 /// Returns the path of a temporary file of a run, relative to its dataset. The commit removes it.
-pub(crate) fn temporary_path(sink: &JobSink, name: &str) -> String {
+fn temporary_path(sink: &JobSink, name: &str) -> String {
     format!("{PRIVATE_FOLDER}quipu-{}-{name}", sink.dataset.run)
+}
+
+/// Returns the path of a sorted run that no worker holds.
+pub(crate) fn run_path(sink: &JobSink, run: &StageRun) -> String {
+    temporary_path(sink, &format!("{:016x}-{:016x}.groups", run.first_row, run.checksum))
 }
 
 /// Writes the files of one attempt. The disk stores a file while the next one is computed.
@@ -171,7 +178,7 @@ fn write_failure(sink: &JobSink, error: SharedFileError) -> AttemptFailure {
                 io::ErrorKind::InvalidFilename | io::ErrorKind::NotADirectory => Some(Code::BadField),
                 _ => None,
             };
-            AttemptFailure { reason: format!("a worker writes {path:.300}: {error}"), code }
+            AttemptFailure::new(format!("a worker writes {path:.300}: {error}"), code)
         }
         refused => final_failure(Code::UrlNotAllowed, refused.to_string()),
     }
@@ -216,6 +223,6 @@ fn put_object(stores: &Arc<ObjectStores>, url: &str, bytes: &[u8]) -> Result<(),
             Some(ObjectError::BadUrl(_)) => Some(Code::BadField),
             _ => Some(Code::UrlNotAllowed),
         };
-        AttemptFailure { reason: format!("a worker writes {url:.300}: {error}"), code }
+        AttemptFailure::new(format!("a worker writes {url:.300}: {error}"), code)
     })
 }

@@ -1,27 +1,24 @@
 //! A worker's part in the stages of a job: it indexes byte ranges, and writes and merges runs of groups or rows.
 
+use crate::exchange::RunReader;
 use crate::sink::{self, ShardWriter};
-use crate::task::{AttemptFailure, JobSink, OpenJob, ShardTask, output_without_rows};
+use crate::task::{AttemptFailure, JobSink, ShardTask, output_without_rows};
 use bytes::Bytes;
-use quipu_calc::budget::{Charge, OverBudget};
-use quipu_calc::memory::RunMemory;
+use quipu_calc::budget::OverBudget;
 use quipu_calc::program::{ProgramOutput, RunError};
-use quipu_calc::reduce::{GroupFileIndex, ReduceError, group_file};
+use quipu_calc::reduce::{ReduceError, group_file};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::range_index::{RangeIndex, index_range};
 use quipu_calc::table::dataset::{PartBytes, Pieces};
-use quipu_dataset::SharedStorage;
 use quipu_dataset::encode::RunSorter;
 use quipu_net::wire::FileRange;
+use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
-use quipu_spec::dataset::ByteRanges;
 use quipu_spec::error::Code;
-use quipu_spec::stage::{GroupFile, KeyRange};
+use quipu_spec::stage::{KeyRange, Stage};
 use std::io;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
-/// Memory for the cached indexes of one job's files. Further ones are read for each key range.
-const INDEX_BYTES_MAX: usize = 64 << 20;
 const RANGE_ADVICE: &str = "give fewer --file-rows, and keys that differ within their first 200 bytes";
 
 /// Finds the records in a byte range.
@@ -42,174 +39,166 @@ fn index_output(task: &ShardTask, indexes: Option<&[RangeIndex]>) -> Result<Prog
     Ok(output_without_rows(postcard::to_stdvec(&indexes).map_err(|error| RunError::Input(error.to_string()))?.into()))
 }
 
-fn too_large(over: OverBudget) -> AttemptFailure {
-    AttemptFailure {
-        reason: format!("a key range needs more memory than a worker has: {over}; {RANGE_ADVICE}"),
-        code: over.is_final().then_some(Code::WorkerMemory),
+/// Runs a step that charges memory. If other shards hold that memory, it runs again alone. The error names the `subject`,
+/// and `advice` says what to do if the memory is too small even then.
+pub(crate) fn within_memory<T>(
+    RunReader { task, memory, .. }: RunReader<'_>,
+    [subject, advice]: [&str; 2],
+    step: impl Fn() -> Result<Result<T, OverBudget>, AttemptFailure>,
+) -> Result<T, AttemptFailure> {
+    let mut done = {
+        let _entered = memory.enter();
+        step()?
+    };
+    if done.as_ref().is_err_and(|over| !over.is_final()) {
+        let _alone = memory.enter_alone(|| task.control.check().is_err());
+        done = step()?;
     }
+    done.map_err(|over| too_large(over, [subject, advice]))
 }
 
-/// Runs a step of the job's sort, and charges the memory that it reserves. If other shards hold that memory, it runs again
-/// alone. `advice` says what to do if the memory is too small even then.
+fn too_large(over: OverBudget, [subject, advice]: [&str; 2]) -> AttemptFailure {
+    let reason = format!("{subject} needs more memory than a worker has: {over}; {advice}");
+    AttemptFailure::new(reason, over.is_final().then_some(Code::WorkerMemory))
+}
+
+fn range_too_large(over: OverBudget) -> AttemptFailure {
+    too_large(over, ["a key range", RANGE_ADVICE])
+}
+
+/// Runs a step of the job's sort, and charges the memory that it reserves.
 fn with_sorter<T>(
-    (task, memory): (&ShardTask, &RunMemory),
+    reader: RunReader<'_>,
     advice: &str,
     step: impl Fn(&RunSorter<'_>, &mut dyn FnMut(usize) -> io::Result<()>) -> io::Result<T>,
 ) -> Result<T, AttemptFailure> {
-    let failed = |error| AttemptFailure { reason: format!("sort the rows: {error}"), code: Some(Code::BadField) };
+    let RunReader { task, memory, .. } = reader;
+    let failed = |error| AttemptFailure::new(format!("sort the rows: {error}"), Some(Code::BadField));
     let sorter = RunSorter::new(&task.job.spec, task.job.program().map_err(RunError::from)?).map_err(failed)?;
-    let is_over = || task.control.check().is_err();
-    let attempt = || {
-        let (mut charge, mut over) = (memory.charge(0)?, None);
+    within_memory(reader, ["sorting", advice], || {
+        let (mut charge, mut over) = (memory.charge(0).map_err(range_too_large)?, None);
         let done = step(&sorter, &mut |bytes| {
             over = memory.resize(&mut charge, bytes as u64).err();
-            if over.is_some() || is_over() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
+            if over.is_some() || task.control.check().is_err() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
         });
-        over.map_or(Ok(done), Err)
-    };
-    let mut done = {
-        let _entered = memory.enter();
-        attempt()
-    };
-    if done.as_ref().is_err_and(|over| !over.is_final()) {
-        let _alone = memory.enter_alone(is_over);
-        done = attempt();
-    }
-    task.control.check().map_err(RunError::from)?;
-    let too_small = |over: OverBudget| AttemptFailure {
-        reason: format!("sorting needs more memory than a worker has: {over}; {advice}"),
-        code: over.is_final().then_some(Code::WorkerMemory),
-    };
-    done.map_err(too_small)?.map_err(failed)
+        task.control.check().map_err(RunError::from)?;
+        over.map_or_else(|| done.map(Ok).map_err(failed), |over| Ok(Err(over)))
+    })
 }
 
-fn path_of(sink: &JobSink, file: &GroupFile) -> String {
-    sink::temporary_path(sink, &format!("{:016x}-{:016x}.groups", file.first_row, file.checksum))
+/// Returns the row at which a shard must end if its `output` is too large to sort. Another shard gets the other rows.
+pub(crate) fn earlier_end(RunReader { task, memory, .. }: RunReader<'_>, output: &ProgramOutput) -> Option<u64> {
+    let spec = &task.job.spec;
+    // Attempts that replace or verify each other need the same rows.
+    let may_end = spec.sorts_rows() && Stage::of(task.lease.job).is_none() && spec.queue.verify_permille == 0;
+    let parts = RunSorter::estimated_bytes(output.bytes.len() as u64, output.rows).div_ceil(memory.budget().max());
+    (may_end && parts > 1 && output.rows > BLOCK_ROWS)
+        .then(|| task.first_row + (output.rows / parts / BLOCK_ROWS).max(1) * BLOCK_ROWS)
 }
 
-/// Writes the groups or rows in `output` as a sorted file, and returns an output that summarises them.
+/// Keeps the groups or rows in `output` as a sorted run, and returns an output that summarises them.
 pub(crate) fn write_run(
-    task: &ShardTask,
+    reader: RunReader<'_>,
     sink: &JobSink,
     mut output: ProgramOutput,
-    storage: &SharedStorage,
-    memory: &RunMemory,
 ) -> Result<ProgramOutput, AttemptFailure> {
-    let damaged = |error: ReduceError| AttemptFailure { reason: error.to_string(), code: Some(error.code()) };
+    let RunReader { task, exchange, storage, .. } = reader;
+    let damaged = |error: ReduceError| AttemptFailure::new(error.to_string(), Some(error.code()));
     let run = match task.job.spec.sorts_rows() {
         true => {
             // The sort charges the output anew, so that shards which wait for each other hold no charges.
             output.charge = None;
-            with_sorter((task, memory), "raise worker.memory_bytes_max", |sorter, reserve| {
+            with_sorter(reader, "raise worker.memory_bytes_max", |sorter, reserve| {
                 sorter.sort(&output.bytes, task.first_row, reserve)
             })?
         }
         false => group_file(&output.bytes, task.first_row).map_err(damaged)?,
     };
-    let Some((file, summary)) = run else {
+    let Some((bytes, summary)) = run.map(|(bytes, summary)| (Bytes::from(bytes), summary)) else {
         return Ok(ProgramOutput { bytes: Bytes::new(), charge: None, ..output });
     };
-    let mut files = ShardWriter::new(task, sink, storage);
-    files.put(&path_of(sink, &summary.file), &file)?;
-    files.sync()?;
+    let hold = || {
+        let mut run = exchange.store.begin_run(&task.job.spec.queue.namespace, task.lease.job.owner());
+        run.append(bytes.clone()).inspect_err(|error| tracing::debug!(%error, "a run goes to the output's storage"))?;
+        run.finish(summary.file);
+        io::Result::Ok(())
+    };
+    // The output's storage outlives this worker, so a job ends even if no worker lives as long as it runs.
+    let was_lost = Stage::of(task.lease.job) == Some(Stage::Rows);
+    if was_lost || !exchange.is_reachable() || hold().is_err() {
+        let mut files = ShardWriter::new(task, sink, storage);
+        files.put(&sink::run_path(sink, &summary.file), &bytes)?;
+        files.sync()?;
+    }
     Ok(ProgramOutput { bytes: summary.to_bytes().into(), charge: None, ..output })
 }
 
-/// Merges consecutive ranges of keys, up to the first that fails. The output has one line of files for each.
-pub(crate) fn merge(
-    task: &ShardTask,
-    ranges: &[KeyRange],
-    storage: &SharedStorage,
-    memory: &RunMemory,
-) -> Result<ProgramOutput, AttemptFailure> {
+/// Merges ranges of keys. The output has one line of files for each, or the error of the lowest range that fails.
+pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<ProgramOutput, AttemptFailure> {
+    let RunReader { task, storage, memory, .. } = reader;
     let sink =
         task.job.sink.get().ok_or_else(|| RunError::Input("a key range came for a job without a sink".into()))?;
-    let (mut files, mut lines) = (ShardWriter::new(task, sink, storage), Vec::new());
-    for (number, range) in (task.first_row..).zip(ranges) {
-        let input = RangeInput { task, sink, range, storage, memory };
-        match if task.job.spec.sorts_rows() { Ok(merge_rows(&input)?) } else { merge_groups(&input)? } {
-            Ok(rows) => lines.extend_from_slice(&sink::write_rows(&mut files, number, [&[], &rows], memory)?),
-            Err(error) => {
-                // As a failed row, so that the job reports the first range that fails, whichever fails soonest.
-                let errors = vec![RowError::new(number, error.code(), error.to_string())];
-                return Ok(ProgramOutput { failed: 1, errors, ..output_without_rows(Bytes::new()) });
+    let all = reader.runs_of(Stage::Rows);
+    let source = |first_row: &u64| all.binary_search_by_key(first_row, |source| source.run.first_row).map(|at| all[at]);
+    // The runs of other workers arrive while the ranges that need none are merged.
+    let mut order = Vec::from_iter(ranges.iter().enumerate());
+    order.sort_by_cached_key(|(_, range)| range.runs.iter().flat_map(source).any(|source| !reader.is_local(&source)));
+    let reads =
+        order.iter().flat_map(|(_, range)| range.runs.iter().map(|run| source(run).map(|source| (source, *range))));
+    let (sources, wanted): (Vec<_>, Vec<_>) =
+        reads.collect::<Result<_, _>>().map_err(|_| RunError::Input("a key range came without its runs".into()))?;
+    let (mut files, mut lines, mut errors) =
+        (ShardWriter::new(task, sink, storage), vec![Bytes::new(); ranges.len()], Vec::new());
+    reader.read_all(&sources, &|read, index, run| index.read_range(run, wanted[read]), |parts| {
+        for (position, range) in order {
+            let parts = &mut parts.take(range.runs.len());
+            match if task.job.spec.sorts_rows() { Ok(merge_rows(reader, parts)?) } else { merge_groups(reader, parts)? }
+            {
+                Ok(rows) => lines[position] = sink::write_rows(&mut files, range.number, [&[], &rows], memory)?,
+                Err(error) => errors.push(RowError::new(range.number, error.code(), error.to_string())),
             }
         }
+        Ok::<_, AttemptFailure>(())
+    })?;
+    if let Some(first) = errors.into_iter().min_by_key(|error| error.row) {
+        return Ok(ProgramOutput { failed: 1, errors: vec![first], ..output_without_rows(Bytes::new()) });
     }
     files.sync()?;
-    Ok(output_without_rows(lines.into()))
+    Ok(output_without_rows(lines.concat().into()))
 }
 
-/// The files that have a range of keys.
-struct RangeInput<'a> {
-    task: &'a ShardTask,
-    sink: &'a JobSink,
-    range: &'a KeyRange,
-    storage: &'a SharedStorage,
-    memory: &'a RunMemory,
-}
-
-impl RangeInput<'_> {
-    /// Passes each file to `take`, which returns the bytes of memory that it holds in all.
-    fn read(
-        &self,
-        mut take: impl FnMut(&dyn ByteRanges, &GroupFileIndex) -> Result<u64, ReduceError>,
-    ) -> Result<Charge, AttemptFailure> {
-        let Self { task, sink, range, storage, memory } = *self;
-        let mut charge = memory.charge(0).map_err(too_large)?;
-        for file in &range.files {
-            task.control.check().map_err(RunError::from)?;
-            let path = path_of(sink, file);
-            // Without a code: another worker, or a later attempt, may be able to read it.
-            let unreadable = |error: &dyn std::fmt::Display| AttemptFailure {
-                reason: format!("read the temporary file {}{path}: {error}", sink.dataset.folder),
-                code: None,
-            };
-            let bytes = sink::open(sink, storage, &path).map_err(|error| unreadable(&error))?;
-            let held = index_of(&task.job, &*bytes, file).and_then(|index| take(&*bytes, &index));
-            memory.resize(&mut charge, held.map_err(|error| unreadable(&error))?).map_err(too_large)?;
-        }
-        Ok(charge)
-    }
-}
+/// The entries that each run has in a range of keys.
+type RangeParts<'a> = &'a mut dyn Iterator<Item = Result<Bytes, AttemptFailure>>;
 
 /// Returns the sorted rows of a range.
-fn merge_rows(input: &RangeInput<'_>) -> Result<Vec<u8>, AttemptFailure> {
-    let (mut runs, mut held) = (Vec::new(), 0);
-    input.read(|file, index| {
-        let run = index.read_range(file, input.range)?;
-        held += run.len() as u64;
-        runs.push(run);
-        Ok(held)
-    })?;
-    with_sorter((input.task, input.memory), RANGE_ADVICE, |sorter, reserve| sorter.merge(&runs, reserve))
+fn merge_rows(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<Vec<u8>, AttemptFailure> {
+    let (mut runs, mut charge) = (Vec::new(), reader.memory.charge(0).map_err(range_too_large)?);
+    for part in parts {
+        let part = part?;
+        reader.memory.grow(&mut charge, part.len() as u64).map_err(range_too_large)?;
+        runs.push(part);
+    }
+    drop(charge);
+    with_sorter(reader, RANGE_ADVICE, |sorter, reserve| sorter.merge(&runs, reserve))
 }
 
 /// Returns the rows of the groups in a range, or the error of a group.
-fn merge_groups(input: &RangeInput<'_>) -> Result<Result<Vec<u8>, ReduceError>, AttemptFailure> {
-    let (program, memory) = (input.task.job.program().map_err(RunError::from)?, input.memory);
+fn merge_groups(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<Result<Vec<u8>, ReduceError>, AttemptFailure> {
+    let (program, memory) = (reader.task.job.program().map_err(RunError::from)?, reader.memory);
     let mut reducers = program.reducers().cloned();
     let groups = (reducers.as_mut().and_then(|reducers| reducers.groups()))
         .ok_or_else(|| RunError::Input("a key range came for a job without groups".into()))?;
-    let mut charge = input.read(|file, index| groups.read_range(file, index, input.range))?;
+    let mut charge = memory.charge(0).map_err(range_too_large)?;
+    for part in parts {
+        let held =
+            groups.add_entries(part?).map_err(|error| AttemptFailure::new(format!("merge a run: {error}"), None))?;
+        memory.resize(&mut charge, held).map_err(range_too_large)?;
+    }
     let (mut rows, mut over) = (Vec::new(), None);
     let written = program.result_shape().write_groups(groups, memory.budget().max(), &mut |bytes| {
         over = memory.grow(&mut charge, bytes.len() as u64).err();
         rows.extend_from_slice(bytes);
         if over.is_some() { Err(ReduceError::ResultTooLarge(rows.len() as u64)) } else { Ok(()) }
     });
-    over.map_or(Ok(written.map(|()| rows)), |over| Err(too_large(over)))
-}
-
-fn index_of(job: &OpenJob, bytes: &dyn ByteRanges, file: &GroupFile) -> Result<Arc<GroupFileIndex>, ReduceError> {
-    let cache = || job.group_indexes.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(index) = cache().0.get(&file.checksum) {
-        return Ok(Arc::clone(index));
-    }
-    let index = Arc::new(GroupFileIndex::read(bytes, file)?);
-    let (indexes, cached_bytes) = &mut *cache();
-    if *cached_bytes < INDEX_BYTES_MAX && indexes.insert(file.checksum, Arc::clone(&index)).is_none() {
-        *cached_bytes += index.memory_bytes();
-    }
-    Ok(index)
+    over.map_or(Ok(written.map(|()| rows)), |over| Err(range_too_large(over)))
 }

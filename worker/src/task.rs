@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
-use quipu_calc::reduce::GroupFileIndex;
-use quipu_net::wire::{FileRange, Lease};
+use quipu_calc::reduce::RunIndex;
+use quipu_net::wire::{FileRange, Lease, RunSource, RunSources};
 use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
@@ -38,8 +38,8 @@ pub struct OpenJob {
     pub sink: OnceLock<JobSink>,
     /// Set once the dataset in the sink was found to allow the job's commit.
     pub sink_checked: OnceLock<()>,
-    /// The indexes of files of groups by their checksums, with their total size. Every key range needs them again.
-    pub group_indexes: Mutex<(HashMap<u64, Arc<GroupFileIndex>>, usize)>,
+    /// The indexes of runs by their checksums, with their total size. Every shard needs them again.
+    pub run_indexes: Mutex<(HashMap<u64, Arc<RunIndex>>, usize)>,
     program: OnceLock<Result<JobProgram, CompileError>>,
 }
 
@@ -60,7 +60,7 @@ impl OpenJob {
             start: OnceLock::new(),
             sink: OnceLock::new(),
             sink_checked: OnceLock::new(),
-            group_indexes: Mutex::default(),
+            run_indexes: Mutex::default(),
             program: OnceLock::new(),
             fingerprints: Fingerprints::default(),
         }
@@ -114,6 +114,7 @@ pub struct ShardTask {
     pub first_row: u64,
     pub rows: u64,
     pub input: TaskInput,
+    pub runs: RunSources,
     /// The tables of its job's lookups, as far as they are here; it waits for the others.
     pub lookups: Vec<Arc<LoadedLookup>>,
     /// The span of the lease, where it is exported.
@@ -122,9 +123,9 @@ pub struct ShardTask {
 }
 
 impl ShardTask {
-    /// Whether it has the tables of all lookups that it needs. A shard of an auxiliary stage needs none.
+    /// Whether it has the tables of all lookups that it needs.
     pub fn has_lookups(&self) -> bool {
-        Stage::of(self.lease.job).is_some() || self.lookups.len() == self.job.spec.lookups.len()
+        !Stage::of(self.lease.job).is_none_or(Stage::reads_rows) || self.lookups.len() == self.job.spec.lookups.len()
     }
 }
 
@@ -141,10 +142,22 @@ pub struct AttemptFailure {
     pub reason: String,
     /// Set if every attempt would fail in the same way.
     pub code: Option<Code>,
+    /// Set if this run must be computed again first.
+    pub lost: Option<Box<RunSource>>,
+}
+
+impl AttemptFailure {
+    pub fn new(reason: String, code: Option<Code>) -> Self {
+        Self { reason, code, lost: None }
+    }
+
+    pub(crate) fn lost(source: &RunSource) -> Self {
+        Self { reason: "a run that it reads is lost".into(), code: None, lost: Some(Box::new(*source)) }
+    }
 }
 
 impl From<RunError> for AttemptFailure {
     fn from(error: RunError) -> Self {
-        Self { reason: error.to_string(), code: error.code() }
+        Self::new(error.to_string(), error.code())
     }
 }

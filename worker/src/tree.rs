@@ -12,6 +12,7 @@
 use crate::agent::{Agent, AgentArgs};
 use crate::cache::ShardCache;
 use crate::core::{Retirement, WorkerIdentity};
+use crate::exchange::RunExchange;
 use crate::executor::{BeforeTask, Executor, ExecutorArgs};
 use crate::message::{AgentMessage, ExecutorMessage};
 use futures_util::FutureExt;
@@ -41,6 +42,7 @@ pub struct WorkerTreeArgs {
     pub memory_bytes_max: u64,
     /// Where tables may be opened by their paths.
     pub storage: SharedStorage,
+    pub exchange: Arc<RunExchange>,
     /// The cache of shard outputs, if `worker.cache_dir` is set.
     pub cache: Option<Arc<ShardCache>>,
     /// Called with each task before it runs; tests use it to panic.
@@ -55,6 +57,7 @@ pub struct WorkerTree {
 
 /// The live executors, by slot.
 type Executors = Arc<Mutex<Vec<Option<ActorRef<ExecutorMessage>>>>>;
+type MakeExecutorArgs = Arc<dyn Fn(usize, ActorRef<AgentMessage>) -> ExecutorArgs + Send + Sync>;
 
 impl WorkerTree {
     /// Starts supervisor, agent and executors. Fails where a thread or an actor can't be started.
@@ -68,6 +71,7 @@ impl WorkerTree {
             identity: args.identity,
             embedded: args.embedded,
             retirement: args.retirement,
+            exchange: Arc::clone(&args.exchange),
             lookup_bytes_max: match args.embedded {
                 true => FormulaLimits::CEILING.lookup_bytes_max,
                 false => args.memory_bytes_max / LOOKUPS_PART,
@@ -79,19 +83,19 @@ impl WorkerTree {
         let storage = Arc::new(args.storage);
         let mut children = Vec::with_capacity(slots + 1);
         children.push(agent_child(agent_args, Arc::clone(&agent_sender), Arc::clone(&executors)));
-        for slot in 0..slots {
-            let (executors, memory) = (Arc::clone(&executors), Arc::clone(&memory));
-            let storage = Arc::clone(&storage);
-            children.push(executor_child(
-                slot,
-                agent.clone(),
-                executors,
-                memory,
-                storage,
-                args.cache.clone(),
-                args.before_task.clone(),
-            ));
-        }
+        let executor_args: MakeExecutorArgs = Arc::new(move |slot, agent| ExecutorArgs {
+            slot,
+            agent,
+            memory: Arc::clone(&memory),
+            storage: Arc::clone(&storage),
+            exchange: Arc::clone(&args.exchange),
+            cache: args.cache.clone(),
+            before_task: args.before_task.clone(),
+        });
+        children.extend(
+            (0..slots)
+                .map(|slot| executor_child(slot, agent.clone(), Arc::clone(&executors), Arc::clone(&executor_args))),
+        );
         let supervisor_args =
             SupervisorArgs { name: "worker".into(), children, intensity: RestartIntensity::default() };
         let (supervisor, _) = Actor::spawn(None, Supervisor, supervisor_args).await?;
@@ -140,20 +144,15 @@ fn executor_child(
     slot: usize,
     agent: watch::Receiver<Option<ActorRef<AgentMessage>>>,
     executors: Executors,
-    memory: Arc<RunMemory>,
-    storage: Arc<SharedStorage>,
-    cache: Option<Arc<ShardCache>>,
-    before_task: Option<BeforeTask>,
+    args: MakeExecutorArgs,
 ) -> ChildSpec {
     ChildSpec::new(format!("executor {slot}"), move |supervisor| {
-        let (agent, executors, before_task) = (agent.clone(), Arc::clone(&executors), before_task.clone());
-        let (memory, storage) = (Arc::clone(&memory), Arc::clone(&storage));
-        let cache = cache.clone();
+        let (agent, executors, args) = (agent.clone(), Arc::clone(&executors), Arc::clone(&args));
         async move {
             let Some(agent) = agent.borrow().clone() else {
                 return Err(SpawnErr::StartupFailed("the agent starts before its executors".into()));
             };
-            let args = ExecutorArgs { slot, agent, memory, storage, cache, before_task };
+            let args = args(slot, agent);
             let spawner = ThreadLocalActorSpawner::new();
             let (executor, _) = Executor::spawn_linked(None, args, supervisor, spawner).await?;
             executors.lock().unwrap_or_else(PoisonError::into_inner)[slot] = Some(executor.clone());
@@ -203,6 +202,7 @@ mod tests {
             retirement: Retirement::default(),
             memory_bytes_max: 1 << 20,
             storage: SharedStorage::of_user(&Default::default()),
+            exchange: RunExchange::embedded(crate::exchange::RunStore::new(&Default::default(), 0, false)),
             cache: None,
             before_task: Some(before_task),
         };
@@ -226,6 +226,7 @@ mod tests {
                 first_row: 0,
                 rows: 1,
                 input,
+                runs: Default::default(),
                 deadline_ms: None,
                 trace: None,
             });

@@ -484,13 +484,17 @@ impl MasterArgs {
 const FILES_BESIDE: u64 = 1_024;
 
 /// Raises this process's limit of open files as far as the system allows: many systems start services with 1,024.
-fn make_room_for_connections(connections: usize) {
-    let wanted = connections as u64 + FILES_BESIDE;
-    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return };
+/// Returns the limit if it stays below `wanted`.
+pub(super) fn raise_file_limit(wanted: u64) -> Option<u64> {
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
     let raised = soft >= wanted || setrlimit(Resource::RLIMIT_NOFILE, wanted.min(hard), hard).is_ok();
-    if !raised || hard < wanted {
+    Some(if raised { hard } else { soft }).filter(|limit| *limit < wanted)
+}
+
+fn make_room_for_connections(connections: usize) {
+    if let Some(files) = raise_file_limit(connections as u64 + FILES_BESIDE) {
         tracing::warn!(
-            files = hard.min(wanted),
+            files,
             connections,
             "the open file limit is below the connection limit; raise LimitNOFILE, or lower limits.connections_max"
         );

@@ -18,6 +18,7 @@ use quipu_node::config::Overrides;
 use quipu_spec::ids::{NodeId, Role};
 use quipu_worker::cache::ShardCache;
 use quipu_worker::core::Retirement;
+use quipu_worker::exchange::RunStore;
 use quipu_worker::node::{MasterSearch, WorkerNode, WorkerNodeConfig, WorkerNodeError};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -111,6 +112,9 @@ pub(crate) struct WorkerArgs {
     lifeline: Lifeline,
 }
 
+/// A worker may have two connections to each other worker.
+const FILES_WANTED: u64 = 10_240;
+
 /// A time of the configuration, where 0 means never.
 fn time(ms: u64) -> Option<Duration> {
     (ms > 0).then(|| Duration::from_millis(ms))
@@ -147,6 +151,7 @@ impl WorkerArgs {
         };
         let joining = config.worker.join.as_ref().map(|token| Joining::new(config, token)).transpose()?;
         let mut masters = MasterSearch::Dial(config.worker.masters.clone());
+        let mut advertise = None;
         let (identity, trust, joined, shutdown) = match joining {
             Some(joining) => {
                 install_crypto_provider();
@@ -165,6 +170,7 @@ impl WorkerArgs {
                 let parts = NodeParts::new(config, Role::Worker, node_id, config.worker.gossip, slots).await?;
                 tasks::spawn(Arc::clone(&parts.trust).keep_renewed());
                 let identity = parts.gossip.identity.clone();
+                advertise = parts.gossip.advertise.map(|address| address.ip());
                 if config.worker.masters.is_empty() {
                     if config.gossip.seeds.is_empty() {
                         return Err(Failure::new(Exit::Config, "this worker has no way to find a master".to_owned())
@@ -183,6 +189,8 @@ impl WorkerArgs {
         super::heap::keep_trimmed();
         let mut link = LinkConfig::new(Arc::clone(&trust));
         link.local = config.worker.rpc.map(|address| address.ip()).filter(|ip| !ip.is_unspecified());
+        let memory_bytes_max = config.worker.memory_bytes(slots, memory_bytes_max());
+        super::master::raise_file_limit(FILES_WANTED);
         let node = WorkerNode::start(WorkerNodeConfig {
             identity: identity.clone(),
             masters,
@@ -196,7 +204,11 @@ impl WorkerArgs {
             },
             tier: config.worker.tier,
             weight: config.worker.weight,
-            memory_bytes_max: config.worker.memory_bytes(slots, memory_bytes_max()),
+            memory_bytes_max,
+            runs: RunStore::new(&config.worker, memory_bytes_max, true),
+            // The certificate of a worker without the secret is only valid for a client.
+            exchange: config.worker.exchange.filter(|_| trust.holds_secret()),
+            advertise,
             storage: SharedStorage {
                 folders: config.shared_folders(),
                 output_folders: config.output_folders(),
@@ -228,6 +240,7 @@ impl WorkerArgs {
 
 fn failure(error: WorkerNodeError) -> Failure {
     let exit = match &error {
+        WorkerNodeError::Exchange(..) => Exit::Config,
         WorkerNodeError::Expelled(_) => Exit::NotAllowed,
         WorkerNodeError::Gossip(error) if error.is_of_configuration() => Exit::Config,
         _ => Exit::Internal,

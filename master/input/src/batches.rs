@@ -1,36 +1,54 @@
-//! Joins the small chunks of a request body, so that an upload is hashed and written in large steps.
+//! Collects the chunks of a request body, so that an upload is hashed and written in large steps without being copied.
 
 use bytes::Bytes;
 use futures_util::stream::{Stream, StreamExt};
-use std::io;
+use std::io::{self, IoSlice, Write};
 use std::time::Duration;
 use tokio::time::timeout;
 
 const BATCH_BYTES: usize = 512 << 10;
+/// A short chunk may keep a much larger buffer alive.
+const BATCH_CHUNKS_MAX: usize = 32;
 /// How long bytes wait for more. A job may be reading the upload as it arrives.
 const DELAY_MAX: Duration = Duration::from_millis(20);
 
-/// Replaces `batch` with the next bytes of a fused stream. It is empty only at the end.
-pub(crate) async fn read_batch(
-    chunks: &mut (impl Stream<Item = io::Result<Bytes>> + Unpin),
-    batch: &mut Vec<u8>,
-) -> io::Result<()> {
-    batch.clear();
-    fill(chunks, batch, 1).await?;
-    timeout(DELAY_MAX, fill(chunks, batch, BATCH_BYTES)).await.unwrap_or(Ok(()))
+#[derive(Default)]
+pub(crate) struct UploadBatch {
+    chunks: Vec<Bytes>,
+    pub bytes: usize,
 }
 
-async fn fill(
-    chunks: &mut (impl Stream<Item = io::Result<Bytes>> + Unpin),
-    batch: &mut Vec<u8>,
-    len: usize,
-) -> io::Result<()> {
-    while batch.len() < len
-        && let Some(chunk) = chunks.next().await
-    {
-        batch.extend_from_slice(&chunk?);
+impl UploadBatch {
+    /// Adds the next bytes of a fused stream. It adds none only at the end.
+    pub(crate) async fn read(&mut self, body: &mut (impl Stream<Item = io::Result<Bytes>> + Unpin)) -> io::Result<()> {
+        self.fill(body, 1).await?;
+        timeout(DELAY_MAX, self.fill(body, BATCH_BYTES)).await.unwrap_or(Ok(()))
     }
-    Ok(())
+
+    async fn fill(
+        &mut self,
+        body: &mut (impl Stream<Item = io::Result<Bytes>> + Unpin),
+        bytes: usize,
+    ) -> io::Result<()> {
+        while self.bytes < bytes
+            && self.chunks.len() < BATCH_CHUNKS_MAX
+            && let Some(chunk) = body.next().await.transpose()?
+        {
+            self.bytes += chunk.len();
+            self.chunks.extend((!chunk.is_empty()).then_some(chunk));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn store(self, hasher: &mut blake3::Hasher, file: &mut impl Write) -> io::Result<()> {
+        for chunk in &self.chunks {
+            hasher.update(chunk);
+        }
+        let mut rest = &mut Vec::from_iter(self.chunks.iter().map(|chunk| IoSlice::new(chunk)))[..];
+        let written = file.write_vectored(rest)?;
+        IoSlice::advance_slices(&mut rest, written);
+        rest.iter().try_for_each(|chunk| file.write_all(chunk))
+    }
 }
 
 #[cfg(test)]
@@ -40,11 +58,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn batches_end_when_full_or_late() {
-        let chunks = [0, BATCH_BYTES - 1, 1, 7].map(|len| Ok(Bytes::from(vec![0; len])));
-        let (mut chunks, mut batch) = (stream::iter(chunks).chain(stream::pending()), Vec::new());
-        for len in [BATCH_BYTES, 7] {
-            read_batch(&mut chunks, &mut batch).await.unwrap();
-            assert_eq!(batch.len(), len);
+        let chunks = [0, BATCH_BYTES - 1].into_iter().chain([1; 1 + BATCH_CHUNKS_MAX]).chain([7]);
+        let mut body = stream::iter(chunks.map(|len| Ok(Bytes::from(vec![0; len])))).chain(stream::pending());
+        for len in [BATCH_BYTES, BATCH_CHUNKS_MAX, 7] {
+            let mut batch = UploadBatch::default();
+            batch.read(&mut body).await.unwrap();
+            assert_eq!(batch.bytes, len);
         }
+    }
+
+    #[test]
+    fn short_write_is_an_error() {
+        let batch = UploadBatch { chunks: vec!["ab".into(), "cd".into()], bytes: 4 };
+        assert!(batch.store(&mut blake3::Hasher::new(), &mut &mut [0; 3][..]).is_err());
     }
 }

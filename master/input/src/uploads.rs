@@ -7,7 +7,7 @@
 //! `early-DIGEST-JOB` exists until that job has read all of them. A master that finds the marker at startup trusts none
 //! of the job's shards.
 
-use crate::batches::read_batch;
+use crate::batches::UploadBatch;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError, Upload};
@@ -19,7 +19,6 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -272,13 +271,14 @@ impl Uploads {
         bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError> {
         let mut file = part.reopen().map_err(|error| disk("open the upload's file", part.path(), &error))?;
-        let (mut bytes, mut batch) = (bytes.fuse(), Vec::new());
+        let mut bytes = bytes.fuse();
         let mut hasher = blake3::Hasher::new();
         let mut len = 0_u64;
         let mut charge = self.ledger.room(namespace, StoredKind::Uploads, 0)?.written();
         loop {
-            let read = read_batch(&mut bytes, &mut batch).await;
-            len += batch.len() as u64;
+            let mut batch = UploadBatch::default();
+            let read = batch.read(&mut bytes).await;
+            len += batch.bytes as u64;
             if len > self.bytes_max {
                 return Err(ServiceError::new(
                     Code::UploadTooLarge,
@@ -288,15 +288,12 @@ impl Uploads {
             read.map_err(|error| {
                 ServiceError::new(Code::UploadBroken, format!("the upload was interrupted after {len} bytes: {error}"))
             })?;
-            if batch.is_empty() {
+            if batch.bytes == 0 {
                 break;
             }
-            let room = self.ledger.room(namespace, StoredKind::Uploads, batch.len() as u64)?;
-            let written = blocking(move || {
-                hasher.update(&batch);
-                file.write_all(&batch).map(|()| (file, hasher, batch))
-            });
-            (file, hasher, batch) = written.await.map_err(|error| disk("write the upload", part.path(), &error))?;
+            let room = self.ledger.room(namespace, StoredKind::Uploads, batch.bytes as u64)?;
+            let written = blocking(move || batch.store(&mut hasher, &mut file).map(|()| (file, hasher)));
+            (file, hasher) = written.await.map_err(|error| disk("write the upload", part.path(), &error))?;
             if let (Some(all), Some(more)) = (&mut charge, room.written()) {
                 all.absorb(more);
             }

@@ -41,7 +41,7 @@ use port::LogPort;
 use quipu_master_core::jobs::entry::JobTable;
 use quipu_master_core::leadership::{Lead, Leadership, ReplicaState};
 use quipu_master_store::StoreError;
-use quipu_net::link::{LinkError, MasterChannel};
+use quipu_net::link::{LinkError, PeerChannel};
 use quipu_net::membership::{GossipHandle, LogAddress, Membership};
 use quipu_net::tasks;
 use quipu_net::trust::NodeTrust;
@@ -118,7 +118,7 @@ pub struct LogPeers {
     config: PeersConfig,
     listener: TcpListener,
     address: SocketAddr,
-    channel: MasterChannel,
+    channel: PeerChannel,
     directory: Directory,
     pub network: LogNetwork,
     pub vitals: Arc<Vitals>,
@@ -129,7 +129,7 @@ impl LogPeers {
     pub fn bind(config: PeersConfig, trust: &Arc<NodeTrust>) -> Result<Self, PeersError> {
         let failed = |source| PeersError::Listen { address: config.bind, source };
         let (listener, address) = LogPort::bind(config.bind).map_err(failed)?;
-        let channel = MasterChannel::new(Arc::clone(trust), PROTOCOL).map_err(LinkError::from)?;
+        let channel = PeerChannel::new(Arc::clone(trust), PROTOCOL).map_err(LinkError::from)?;
         let directory = Directory::default();
         let vitals = Arc::new(Vitals::new(Duration::from_millis(config.election_ms)));
         let network = LogNetwork::new(channel.clone(), directory.clone(), Arc::clone(&vitals));

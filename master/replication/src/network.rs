@@ -20,7 +20,7 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use quipu_master_store::blobs::PIECE_BYTES;
-use quipu_net::link::MasterChannel;
+use quipu_net::link::PeerChannel;
 use quipu_net::tasks;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -96,14 +96,14 @@ type Slot = Arc<tokio::sync::Mutex<Option<SendRequest<Body>>>>;
 /// Reaches the other masters.
 #[derive(Clone)]
 pub struct LogNetwork {
-    channel: MasterChannel,
+    channel: PeerChannel,
     directory: Directory,
     vitals: Arc<Vitals>,
     slots: Arc<Mutex<BTreeMap<(MemberId, Purpose), Slot>>>,
 }
 
 impl LogNetwork {
-    pub fn new(channel: MasterChannel, directory: Directory, vitals: Arc<Vitals>) -> Self {
+    pub fn new(channel: PeerChannel, directory: Directory, vitals: Arc<Vitals>) -> Self {
         Self { channel, directory, vitals, slots: Arc::default() }
     }
 
@@ -157,7 +157,7 @@ impl RaftNetworkFactory<Types> for LogNetwork {
 /// Another master, over one connection.
 #[derive(Clone)]
 pub struct LogPeer {
-    channel: MasterChannel,
+    channel: PeerChannel,
     directory: Directory,
     vitals: Arc<Vitals>,
     member: MemberId,
@@ -234,7 +234,7 @@ impl LogPeer {
     }
 }
 
-async fn dial(channel: &MasterChannel, address: SocketAddr, purpose: Purpose) -> io::Result<SendRequest<Body>> {
+async fn dial(channel: &PeerChannel, address: SocketAddr, purpose: Purpose) -> io::Result<SendRequest<Body>> {
     let (stream, _) = channel.connect(address).await?;
     let ping_timeout = match purpose {
         Purpose::Heartbeats | Purpose::Entries => PING_PATIENCE,

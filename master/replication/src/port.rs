@@ -15,7 +15,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use openraft::BasicNode;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
-use quipu_net::link::MasterChannel;
+use quipu_net::link::PeerChannel;
 use quipu_net::tasks;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -74,7 +74,7 @@ impl LogPort {
         Ok((listener, bound))
     }
 
-    pub fn serve(listener: TcpListener, channel: MasterChannel, members: Arc<Members>) -> io::Result<Self> {
+    pub fn serve(listener: TcpListener, channel: PeerChannel, members: Arc<Members>) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let stop = CancellationToken::new();
         let stopped = stop.clone();
@@ -92,7 +92,7 @@ impl LogPort {
     }
 }
 
-async fn accept(listener: TcpListener, channel: MasterChannel, members: Arc<Members>) {
+async fn accept(listener: TcpListener, channel: PeerChannel, members: Arc<Members>) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "listen for other masters"),
@@ -120,7 +120,7 @@ async fn accept(listener: TcpListener, channel: MasterChannel, members: Arc<Memb
     }
 }
 
-async fn meet(stream: TcpStream, channel: &MasterChannel) -> io::Result<impl Stream> {
+async fn meet(stream: TcpStream, channel: &PeerChannel) -> io::Result<impl Stream> {
     stream.set_nodelay(true)?;
     let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     Ok(channel.accept(begun).await?.0)

@@ -24,6 +24,17 @@ pub struct RunStatus {
     pub disk: DiskSpace,
 }
 
+impl RunStatus {
+    /// Returns the merge that frees memory, for a caller that cannot wait for a compaction.
+    pub fn urgent_goal(self) -> Option<MergeGoal> {
+        if self.can_spill {
+            Some(MergeGoal::Spill)
+        } else {
+            (self.can_compact && !self.has_files).then_some(MergeGoal::AllInMemory)
+        }
+    }
+}
+
 /// The space that the disk and the namespace's quota leave to a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum DiskSpace {

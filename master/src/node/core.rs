@@ -27,7 +27,7 @@ use quipu_master_replication::SharedLog;
 use quipu_master_replication::metrics::MastersCollector;
 use quipu_master_replication::replicas::LocalBlobs;
 use quipu_master_server::http::{self, MasterPeers};
-use quipu_net::link::{LinkError, MasterChannel};
+use quipu_net::link::{LinkError, PeerChannel};
 use quipu_node::files::SharedFolders;
 use quipu_node::live::Live;
 use quipu_spec::ids::NodeId;
@@ -174,7 +174,7 @@ fn register_collectors(service: &MasterService, log: Option<&SharedLog>, config:
 }
 
 fn relay_to_leader(log: &SharedLog, config: &MasterNodeConfig) -> Result<MasterPeers, LinkError> {
-    let channel = MasterChannel::new(Arc::clone(&config.link.trust), http::PROTOCOL)?;
+    let channel = PeerChannel::new(Arc::clone(&config.link.trust), http::PROTOCOL)?;
     Ok(MasterPeers {
         leadership: log.leadership.clone(),
         replica: log.replica(),

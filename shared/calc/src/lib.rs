@@ -21,8 +21,6 @@ pub mod program;
 pub mod render;
 pub mod result_list;
 mod row_number;
-pub mod totals;
-pub mod windows;
 pub mod workbook;
 
 pub use expression::{
@@ -31,6 +29,7 @@ pub use expression::{
 };
 pub use formula::{Arguments, CustomFunction, CustomFunctionError, ErrorCode, FormulaError, ValueRef};
 pub use math::NUMERICS_VERSION;
+pub use program::{totals, windows};
 pub use quipu_engine::{self as engine, source};
 pub use quipu_formula as formula;
 pub use quipu_kernel::{budget, calendar, decimal, math, memory, syntax};

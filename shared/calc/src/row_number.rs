@@ -7,10 +7,10 @@ use quipu_spec::lookup::LookupJoin;
 /// The variable that holds a row's number in the input, from 1.
 pub const ROW_NUMBER: &str = "row_number()";
 /// The key column of a lookup of window values.
-pub const ROW_COLUMN: &str = "_window_row";
+pub(crate) const ROW_COLUMN: &str = "_window_row";
 
 /// Whether a lookup holds the values of window functions.
-pub fn has_window_values(join: &LookupJoin) -> bool {
+pub(crate) fn has_window_values(join: &LookupJoin) -> bool {
     matches!(&join.keys[..], [key] if key.column == ROW_COLUMN && key.on == ROW_NUMBER)
 }
 

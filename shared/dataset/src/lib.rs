@@ -17,7 +17,7 @@ mod output_file;
 mod read;
 mod storage;
 mod temporary;
-mod windows;
+pub mod windows;
 mod write;
 
 pub use cancel::Cancel;
@@ -32,5 +32,4 @@ pub use read::{
 };
 pub use storage::SharedStorage;
 pub use temporary::temporary_table;
-pub use windows::{WindowError, window_values};
 pub use write::{DatasetWriter, OutputTarget, PendingCommit, WorkerRun, WriteOptions, is_folder, split};

@@ -240,7 +240,7 @@ pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<It
         format!("write {ours} for {sign}")
     } else if help::reads_other_rows(name) {
         "the window functions are lag, lead, cumsum, cummin, cummax, moving_sum, moving_mean, moving_min, moving_max and \
-         row_number() without arguments, in the row formulas of the commands map, sweep and sample".into()
+         row_number() without arguments, in the row formulas of map, sweep and sample".into()
     } else if let Some(near) = help::for_function(name).or_else(|| nearest(name, names)) {
         format!("did you mean {near}?")
     } else if functions::is_number_like(name) {

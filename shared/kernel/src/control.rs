@@ -45,6 +45,12 @@ impl RunControl {
         Self { keeps_errors: true, ..Self::default() }
     }
 
+    /// Sets whether the output lists every failed row.
+    #[must_use]
+    pub fn with_all_errors(self, keeps_errors: bool) -> Self {
+        Self { keeps_errors, ..self }
+    }
+
     /// Returns whether the output lists every failed row.
     pub fn keeps_errors(&self) -> bool {
         self.keeps_errors

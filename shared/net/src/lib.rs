@@ -9,6 +9,7 @@
 //! files (`quipu-node`).
 
 pub mod backoff;
+pub mod exchange;
 pub mod host;
 pub mod link;
 pub mod log_pace;
@@ -17,6 +18,7 @@ pub mod names;
 pub mod spec_json;
 pub mod supervise;
 pub mod tasks;
+pub mod ticket;
 pub mod trust;
 pub mod wire;
 

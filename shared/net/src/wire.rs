@@ -3,6 +3,12 @@
 //! Commands are imperative, events past tense. Every message is a value: the receiver counts and drops bytes that do
 //! not decode, and they never end its actor.
 
+mod runs;
+
+pub use runs::{
+    ExchangeCommand, ExchangeEvent, FETCHES_PER_SLOT, PeerAccess, RunAnswer, RunHolder, RunPart, RunSource, RunSources,
+};
+
 use crate::host::HostLoad;
 use bytes::Bytes;
 use quipu_spec::dataset::DatasetSink;
@@ -92,7 +98,9 @@ pub enum WorkerCommand {
         lease: Lease,
     },
     /// Answer to [`Hello`]: the worker is refused, for a reason that names both versions.
-    Refuse { reason: String },
+    Refuse {
+        reason: String,
+    },
     /// Announces a job before its first shard on this connection.
     OpenJob {
         job: JobId,
@@ -105,23 +113,33 @@ pub enum WorkerCommand {
         traceparent: Option<String>,
     },
     /// The job has ended: forget it, and stop its attempts.
-    CloseJob { job: JobId },
+    CloseJob {
+        job: JobId,
+    },
     LeaseShard {
         lease: Lease,
         first_row: u64,
         rows: u64,
         input: ShardInput,
+        runs: RunSources,
         /// Time left until the job's deadline.
         deadline_ms: Option<u64>,
         /// The span of the lease, where it is exported.
         trace: Option<TraceParent>,
     },
     /// Stop an attempt: another one won, or the lease has ended.
-    CancelAttempt { lease: Lease },
+    CancelAttempt {
+        lease: Lease,
+    },
     /// The completion is recorded (or not wanted): drop its output.
-    AcknowledgeShard { lease: Lease },
+    AcknowledgeShard {
+        lease: Lease,
+    },
     /// Send a chunk of a completed shard's output.
-    FetchOutput { lease: Lease, offset: u64 },
+    FetchOutput {
+        lease: Lease,
+        offset: u64,
+    },
     /// A chunk of a shard's input, the answer to [`WorkerEvent::InputWanted`].
     DeliverInput {
         lease: Lease,
@@ -133,13 +151,27 @@ pub enum WorkerCommand {
     /// Accept no leases, finish, leave. Also the answer to [`WorkerEvent::DrainStarted`].
     DrainWorker,
     /// Follows [`Self::OpenJob`] where the job's rows are read once more: each shard begins with this partial.
-    BeginPass { job: JobId, start: Bytes },
+    BeginPass {
+        job: JobId,
+        start: Bytes,
+    },
     /// The answer to [`WorkerEvent::LookupWanted`]: a chunk of one table, empty if the master no longer has it.
-    DeliverLookup { lease: Lease, offset: u64, bytes: Bytes },
+    DeliverLookup {
+        lease: Lease,
+        offset: u64,
+        bytes: Bytes,
+    },
     /// Follows [`Self::OpenJob`] where the job's rows go to a store. Files that are only compared are made, but not written.
-    WriteFiles { job: JobId, sink: Box<DatasetSink>, only_compares: bool },
+    WriteFiles {
+        job: JobId,
+        sink: Box<DatasetSink>,
+        only_compares: bool,
+    },
     /// A follower's answer to [`WorkerEvent::LeaderWanted`].
-    DialLeader { address: std::net::SocketAddr },
+    DialLeader {
+        address: std::net::SocketAddr,
+    },
+    Exchange(ExchangeCommand),
 }
 
 /// A spec travels as JSON, as it is stored: it omits the options that are not set, which postcard cannot represent.
@@ -241,13 +273,18 @@ pub enum WorkerEvent {
     },
     /// Asks a follower for the leader's address.
     LeaderWanted,
+    /// The attempt has ended because a run that it reads is missing or damaged.
+    RunLost {
+        lease: Lease,
+        source: RunSource,
+    },
+    Exchange(ExchangeEvent),
 }
 
 impl WorkerEvent {
     /// The leases that it speaks of.
     pub fn leases(&self) -> &[Lease] {
         match self {
-            Self::Joined(_) | Self::HostReported(_) | Self::LeaderWanted => &[],
             Self::ShardAccepted(lease)
             | Self::ShardRejected { lease, .. }
             | Self::ShardProgressed { lease, .. }
@@ -255,8 +292,11 @@ impl WorkerEvent {
             | Self::ShardFailed { lease, .. }
             | Self::InputWanted { lease, .. }
             | Self::LookupWanted { lease, .. }
+            | Self::RunLost { lease, .. }
+            | Self::Exchange(ExchangeEvent::RunWanted { lease, .. })
             | Self::OutputDelivered { lease, .. } => std::slice::from_ref(lease),
             Self::DrainStarted { returned } => returned,
+            Self::Joined(_) | Self::HostReported(_) | Self::LeaderWanted | Self::Exchange(_) => &[],
         }
     }
 }

@@ -43,7 +43,7 @@ mod tests;
 pub use aggregators::VALUES_KEPT_MAX;
 pub use error::ReduceError;
 pub use groups::{
-    CompactedRuns, GroupFileIndex, GroupPlan, GroupReducers, GroupSummary, KeyRanges, KeySamples, RowsSink, RunFile,
+    CompactedRuns, GroupPlan, GroupReducers, GroupSummary, KeyRanges, KeySamples, RowsSink, RunFile, RunIndex,
     RunStorage, column_of_values, count_entries, group_file, result_type, row_file, sorted_values, write_entry,
 };
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};

@@ -4,62 +4,98 @@ use crate::ids::JobId;
 use serde::{Deserialize, Serialize};
 
 /// Job ids never reach this bit, so the bits from here on can name a stage.
-const STAGE_SHIFT: u32 = 60;
+const STAGE_SHIFT: u32 = 56;
+/// How deep window functions may be nested.
+pub const WINDOW_LEVELS_MAX: u8 = 16;
 
 /// An auxiliary stage of a job. The scheduler and the workers treat it as a job of its own, whose id derives from its
-/// owner's. Its progress is not recorded: a new leader runs it again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// owner's. Its progress is not recorded: a new leader runs it again. A stage reads only the outputs of lesser ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Stage {
     /// Finds the records of text files. Its units are byte ranges.
-    Index = 1,
-    /// Merges the groups or sorted rows that the job's shards have written. Its units are key ranges.
-    Merge = 2,
+    Index,
+    /// Computes the window functions of one level of nesting.
+    Window(u8, WindowStep),
+    /// Repeats those of the job's own shards whose runs are lost. Its units are rows.
+    Rows,
+    /// Merges the runs of the job's shards. Its units are key ranges.
+    Merge,
     /// Adds the job's files to the manifest of their dataset. It has one unit.
-    Commit = 3,
+    Commit,
+}
+
+/// The two stages of window functions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum WindowStep {
+    /// Evaluates their arguments, and partitions these by group. Its units are rows.
+    Arguments,
+    /// Computes their values in row order. Its units are partitions.
+    Scan,
 }
 
 impl Stage {
-    /// Every stage.
-    pub const ALL: [Self; 3] = [Self::Index, Self::Merge, Self::Commit];
-
     /// The id under which this stage of a job is scheduled.
     pub fn id(self, job: JobId) -> JobId {
-        JobId(job.0 | (self as u64) << STAGE_SHIFT)
+        let number = match self {
+            Self::Index => 1,
+            Self::Rows => 2,
+            Self::Merge => 3,
+            Self::Commit => 4,
+            Self::Window(level, step) => 5 + 2 * u64::from(level) + step as u64,
+        };
+        JobId(job.0 | number << STAGE_SHIFT)
     }
 
     /// The stage that an id names; `None` for the id of a job.
     pub fn of(id: JobId) -> Option<Self> {
-        Self::ALL.into_iter().find(|stage| id.0 >> STAGE_SHIFT == *stage as u64)
+        Some(match (id.0 >> STAGE_SHIFT) as u8 {
+            0 => return None,
+            1 => Self::Index,
+            2 => Self::Rows,
+            3 => Self::Merge,
+            4 => Self::Commit,
+            number if number % 2 == 1 => Self::Window((number - 5) / 2, WindowStep::Arguments),
+            number => Self::Window((number - 5) / 2, WindowStep::Scan),
+        })
+    }
+
+    /// Whether its shards evaluate formulas over the job's input.
+    pub fn reads_rows(self) -> bool {
+        matches!(self, Self::Rows | Self::Window(_, WindowStep::Arguments))
     }
 }
 
 impl JobId {
     /// The job that a [`Stage`] belongs to. The id of a job stays as it is.
     pub fn owner(self) -> Self {
-        Stage::of(self).map_or(self, |stage| Self(self.0 ^ (stage as u64) << STAGE_SHIFT))
+        Self(self.0 & ((1 << STAGE_SHIFT) - 1))
     }
 }
 
-/// The sorted groups or rows of one shard, in a file in the job's output directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupFile {
-    /// The first row of its shard.
+/// Identifies a run: the data that a shard leaves for a later stage. The shard's output begins with this, or is empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StageRun {
+    /// The first unit of its shard.
     pub first_row: u64,
-    /// The offset of its index, which follows the groups and ends the file.
+    /// The offset of its index, which follows the data and ends the run.
     pub index_offset: u64,
-    /// The checksum of its index, which has the checksums of the groups.
+    /// Its length.
+    pub bytes: u64,
+    /// The checksum of its index, which has the checksums of the data.
     pub checksum: u64,
 }
 
 /// One unit of [`Stage::Merge`]. Keys are compared in their encoded form.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
+    /// Its position in key order.
+    pub number: u64,
     /// The inclusive lower bound.
     pub start: Vec<u8>,
     /// The exclusive upper bound; `None` for the last range.
     pub end: Option<Vec<u8>>,
-    /// The files that may have such keys.
-    pub files: Vec<GroupFile>,
+    /// The first rows of the runs that may have such keys.
+    pub runs: Vec<u64>,
 }
 
 #[cfg(test)]
@@ -70,7 +106,8 @@ mod tests {
     fn stage_ids_name_their_job_and_stage() {
         let job = JobId((1 << 53) + 7);
         assert_eq!((Stage::of(job), job.owner()), (None, job));
-        for stage in Stage::ALL {
+        let windows = [Stage::Window(0, WindowStep::Arguments), Stage::Window(WINDOW_LEVELS_MAX, WindowStep::Scan)];
+        for stage in [Stage::Index, Stage::Rows, Stage::Merge, Stage::Commit].into_iter().chain(windows) {
             assert_eq!((Stage::of(stage.id(job)), stage.id(job).owner()), (Some(stage), job));
         }
     }

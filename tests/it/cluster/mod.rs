@@ -4,6 +4,7 @@ mod columns;
 mod direct;
 mod disk;
 mod equality;
+mod exchange;
 mod handbook;
 mod http;
 mod logs;

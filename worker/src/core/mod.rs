@@ -20,13 +20,14 @@ use bytes::{Bytes, BytesMut};
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunControl};
 use quipu_net::host::HostLoad;
 use quipu_net::wire::{
-    CHUNK_BYTES, CHUNKS_IN_FLIGHT, HeldShard, Hello, INLINE_BYTES_MAX, Lease, SPARE_SLOTS, ShardInput, WorkerCommand,
-    WorkerEvent,
+    CHUNK_BYTES, CHUNKS_IN_FLIGHT, HeldShard, Hello, INLINE_BYTES_MAX, Lease, RunSources, SPARE_SLOTS, ShardInput,
+    WorkerCommand, WorkerEvent,
 };
 use quipu_spec::access::Namespace;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::ids::{Epoch, Generation, JobId, NodeId};
+use quipu_spec::stage::Stage;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -87,6 +88,8 @@ pub enum CoreEvent {
         result: Result<ProgramOutput, AttemptFailure>,
     },
     ProgressDue,
+    /// A job may still need runs that this worker holds, so it is not idle.
+    RunsNeeded,
     HostMeasured(HostLoad),
     /// Finish running attempts, hand back the others, leave.
     DrainRequested,
@@ -235,6 +238,7 @@ impl WorkerCore {
                     self.send(WorkerEvent::HostReported(host), effects);
                 }
             }
+            CoreEvent::RunsNeeded => self.busy_at = Some(now),
             CoreEvent::DrainRequested => self.drain(effects),
         }
         self.fetch_lookups(effects);
@@ -331,7 +335,7 @@ impl WorkerCore {
                 self.send(WorkerEvent::ShardAccepted(lease), effects);
                 self.send(WorkerEvent::ShardFailed { lease, reason, code: None }, effects);
             }
-            WorkerCommand::LeaseShard { lease, first_row, rows, input, deadline_ms, trace } => {
+            WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace } => {
                 let deadline = deadline_ms.map(|ms| now + Duration::from_millis(ms));
                 if let Some(Err(reason)) = self.jobs.get(&lease.job).map(|job| self.lookups.check(&job.spec)) {
                     self.send(WorkerEvent::ShardAccepted(lease), effects);
@@ -340,7 +344,7 @@ impl WorkerCore {
                 }
                 match self.accept(lease, first_row, rows, input, deadline) {
                     Ok((task, transfer)) => {
-                        self.queue.push_back(Queued { task: ShardTask { trace, ..task }, transfer });
+                        self.queue.push_back(Queued { task: ShardTask { runs, trace, ..task }, transfer });
                         self.send(WorkerEvent::ShardAccepted(lease), effects);
                         self.pull(lease, effects);
                     }
@@ -364,8 +368,8 @@ impl WorkerCore {
             WorkerCommand::DeliverLookup { lease, offset, bytes } => self.take_lookup(lease, offset, &bytes, effects),
             WorkerCommand::DrainWorker if self.draining => self.drain_is_known = true,
             WorkerCommand::DrainWorker => self.drain(effects),
-            // The node handles it, before a master is served.
-            WorkerCommand::DialLeader { .. } => {}
+            // The node and the agent handle these.
+            WorkerCommand::DialLeader { .. } | WorkerCommand::Exchange(_) => {}
         }
     }
 
@@ -469,8 +473,14 @@ impl WorkerCore {
                 (TaskInput::Here(ProgramInput::Records(Bytes::new())), Some(transfer))
             }
         };
-        let control = Arc::new(RunControl::new(deadline).of_namespace(job.spec.queue.namespace.clone()));
-        Ok((ShardTask { lease, job, first_row, rows, input, lookups: Vec::new(), trace: None, control }, transfer))
+        // The job's shards repeat the errors in the arguments of its window functions.
+        let keeps_errors = matches!(Stage::of(lease.job), Some(Stage::Window(..))) && !job.spec.fails_with(1);
+        let control = RunControl::new(deadline).of_namespace(job.spec.queue.namespace.clone());
+        let (control, runs) = (Arc::new(control.with_all_errors(keeps_errors)), RunSources::default());
+        Ok((
+            ShardTask { lease, job, first_row, rows, input, runs, lookups: Vec::new(), trace: None, control },
+            transfer,
+        ))
     }
 
     /// Asks for chunks of a queued lease's input, as many as may be in flight.
@@ -590,7 +600,10 @@ impl WorkerCore {
             Err(_) if cancelled => {
                 self.send(WorkerEvent::ShardRejected { lease, reason: "cancelled".into() }, effects);
             }
-            Err(AttemptFailure { reason, code }) => {
+            Err(AttemptFailure { lost: Some(source), .. }) => {
+                self.send(WorkerEvent::RunLost { lease, source: *source }, effects);
+            }
+            Err(AttemptFailure { reason, code, .. }) => {
                 let code = code.map(Into::into);
                 self.send(WorkerEvent::ShardFailed { lease, reason, code }, effects);
             }

@@ -6,10 +6,12 @@
 use crate::cache::ShardCache;
 use crate::commit;
 use crate::core::{CoreEvent, Slot};
+use crate::exchange::{RunExchange, RunReader};
 use crate::message::{AgentMessage, ExecutorMessage};
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
-use crate::{sink, stages};
+use crate::{sink, stages, windows};
 use bytes::Bytes;
+use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunError};
 use quipu_calc::table::TableFile;
@@ -20,7 +22,7 @@ use quipu_net::wire::FileRange;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, TableInput};
-use quipu_spec::stage::Stage;
+use quipu_spec::stage::{Stage, WindowStep};
 use ractor::thread_local::ThreadLocalActor;
 use ractor::{ActorProcessingErr, ActorRef};
 use std::ops::Range;
@@ -39,6 +41,7 @@ pub struct ExecutorArgs {
     pub memory: Arc<RunMemory>,
     /// Where tables may be opened by their paths.
     pub storage: Arc<SharedStorage>,
+    pub exchange: Arc<RunExchange>,
     /// The cache of shard outputs, if `worker.cache_dir` is set.
     pub cache: Option<Arc<ShardCache>>,
     pub before_task: Option<BeforeTask>,
@@ -109,43 +112,56 @@ impl ThreadLocalActor for Executor {
 }
 
 fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, AttemptFailure> {
-    let ExecutorArgs { memory, storage, .. } = args;
+    let ExecutorArgs { memory, storage, exchange, .. } = args;
+    let (reader, stage) = (RunReader { task, exchange, storage, memory }, Stage::of(task.lease.job));
+    if let Some(Stage::Window(level, WindowStep::Scan)) = stage {
+        return windows::scan(reader, level);
+    }
     let input = match &task.input {
         TaskInput::Unindexed(range) => return Ok(stages::index_file(task, open(range, storage)?, range)?),
-        TaskInput::Here(ProgramInput::Records(list)) if Stage::of(task.lease.job) == Some(Stage::Index) => {
+        TaskInput::Here(ProgramInput::Records(list)) if stage == Some(Stage::Index) => {
             return Ok(stages::index_pieces(task, &pieces(list, storage)?)?);
         }
         TaskInput::Groups(ranges) => {
-            let merged = stages::merge(task, ranges, storage, memory);
-            return merged.or_else(|failure| commit::unless_committed(failure, &task.job, storage));
+            let merged = stages::merge(reader, ranges);
+            return merged.or_else(|failure| commit::unless_committed(failure, ranges.len(), &task.job, storage));
         }
-        TaskInput::Here(ProgramInput::Records(file_list)) if Stage::of(task.lease.job) == Some(Stage::Commit) => {
+        TaskInput::Here(ProgramInput::Records(file_list)) if stage == Some(Stage::Commit) => {
             return commit::commit(&task.job, file_list, storage);
         }
         TaskInput::File(range) => &locate(task, range, storage)?,
         TaskInput::Here(input) => input,
     };
     let rows = task.first_row..task.first_row + task.rows;
-    let Some(sink) = task.job.sink.get() else { return Ok(run(task, rows, input, args)?) };
+    let run = |rows: Range<u64>| Ok(run(task, rows.clone(), input, &windows::lookups(reader, &rows)?, args)?);
     commit::check(&task.job, storage)?;
+    if let Some(Stage::Window(level, _)) = stage {
+        return windows::keep_arguments(reader, level, run(rows)?);
+    }
+    let Some(sink) = task.job.sink.get() else { return run(rows) };
     if !task.job.spec.reduces() && !task.job.spec.sorts_rows() {
-        return sink::write_shard(task, sink, storage, memory, |rows| run(task, rows, input, args));
+        return sink::write_shard(task, sink, storage, memory, run);
     }
-    let output = run(task, rows, input, args)?;
-    if task.job.spec.fails_with(output.failed) {
-        Ok(output)
-    } else {
-        stages::write_run(task, sink, output, storage, memory)
+    let mut output = run(rows.clone())?;
+    while let Some(end) = stages::earlier_end(reader, &output) {
+        drop(output);
+        output = run(rows.start..end)?;
+        output.rows_left += rows.end - end;
     }
+    if task.job.spec.fails_with(output.failed) { Ok(output) } else { stages::write_run(reader, sink, output) }
 }
 
 fn run(
     task: &ShardTask,
     range: Range<u64>,
     input: &ProgramInput,
+    lookups: &[Arc<LoadedLookup>],
     ExecutorArgs { memory, storage, cache, .. }: &ExecutorArgs,
 ) -> Result<ProgramOutput, RunError> {
-    let program = task.job.program()?;
+    let program = match Stage::of(task.lease.job) {
+        Some(Stage::Window(level, _)) => &windows::pass_of(task, level)?.arguments,
+        _ => task.job.program()?,
+    };
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
     let input = match input {
         ProgramInput::Records(pulled) if is_dataset => &ProgramInput::Pieces(Arc::new(
@@ -160,7 +176,7 @@ fn run(
         tracing::debug!(first_row = task.first_row, "shard found in the cache");
         return Ok(output);
     }
-    let output = program.run_with(range, input, &task.lookups, &task.control, memory)?;
+    let output = program.run_with(range, input, lookups, &task.control, memory)?;
     if let Some(Err(error)) = entry.map(|(cache, key)| cache.put(&key, &output)) {
         tracing::error!(error = %error, "write to the cache (worker.cache_dir)");
     }

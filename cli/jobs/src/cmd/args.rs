@@ -9,7 +9,6 @@ use crate::failure::Failure;
 use clap::{Args, ValueEnum};
 use quipu_calc::formula::{FunctionLibrary, add_needed, defined_name};
 use quipu_calc::result_list::{ResultEntry, set_results};
-use quipu_calc::windows::may_call_window;
 use quipu_spec::job::{
     Aggregate, Division, FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SortKey, SymbolPolicy,
 };
@@ -192,15 +191,6 @@ pub struct RowJobArgs {
 }
 
 impl RowJobArgs {
-    /// Whether the job may have lookups, which also hold the values of window functions. `own` are its other formulas.
-    pub(crate) fn may_have_lookups(&self, own: &[&Option<String>]) -> bool {
-        let (set, lets) = self.columns.named(&self.rows.column).unwrap_or_default();
-        let (keys, aggregates) = (self.rows.by(), self.rows.aggregates());
-        let reduced = keys.iter().chain(aggregates.iter().flat_map(Aggregate::formulas));
-        let mut texts = set.values().chain(lets.values()).chain(reduced).chain(own.iter().copied().flatten());
-        !self.lookups.is_empty() || texts.any(|text| may_call_window(text))
-    }
-
     pub(crate) fn check(&self) -> Result<(), Failure> {
         self.formula.bindings()?;
         self.columns.named(&self.rows.column)?;

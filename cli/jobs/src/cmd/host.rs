@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use quipu_api::service::{JobView, ServiceError};
 use quipu_calc::program::{CompileError, JobProgram, sort_column};
 use quipu_calc::render::OutputCell;
-use quipu_calc::totals::bound_total;
+use quipu_calc::totals::{bound_total, unbound_call};
 use quipu_calc::windows::{ROW_NUMBER, reads_row_number};
 use quipu_sdk::Cluster;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -134,7 +134,8 @@ fn omit_inputs(spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> R
 pub(super) fn check_partitionable(spec: &JobSpec, has_limit: bool) -> Result<(), Failure> {
     use Reduction::{Argmax, Argmin, Bottom, First, Last, Top};
     let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|one| &one.reduction));
-    let feature = match bound_total(spec) {
+    let window = unbound_call(spec, &FormulaLimits::CEILING);
+    let feature = match bound_total(spec).or(window.as_deref()) {
         Some(call) => call,
         _ if reads_row_number(spec) => ROW_NUMBER,
         _ if spec.draws.is_some() => "draw",

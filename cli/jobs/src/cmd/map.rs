@@ -95,7 +95,7 @@ pub(crate) enum JobStart {
 
 impl MapArgs {
     pub fn may_have_lookups(&self) -> bool {
-        self.job.common.may_have_lookups(&[&self.job.formula, &self.job.condition])
+        !self.job.common.lookups.is_empty()
     }
 
     pub async fn run(mut self, context: &Context) -> Result<(), Failure> {
@@ -241,7 +241,7 @@ impl MapJob {
                 None => table.hand_over(session).await?,
             };
         }
-        totals::bind((context, session), &mut spec, &self.common.job, &mut tables).await?;
+        totals::bind((context, session), &mut spec, &self.common.job).await?;
         lookup::warn_of_unmatched((context, session), &spec, &table, &tables).await?;
         // The steps above read the local table, with its own schema.
         if let (JobKind::Map { schema, .. }, Some(projected)) = (&mut spec.kind, projected_schema) {

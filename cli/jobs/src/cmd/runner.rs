@@ -56,8 +56,7 @@ pub(crate) async fn run(
     let job = patience.submit(submission.request(session)).await?.id;
     let mut document = Vec::new();
     let has_document = reduced.as_ref().is_some_and(|spec| spec.by.is_empty());
-    let mut encoder =
-        Copying { copy: has_document.then_some(&mut document), encoder: Some(encoder), bytes: 0, bytes_max: u64::MAX };
+    let mut encoder = Copying { copy: has_document.then_some(&mut document), encoder: Some(encoder), bytes: 0 };
     let view = follow(session, job, &mut encoder, out, progress, OnInterrupt::Cancel).await?;
     if session.remote && encoder.bytes >= DIRECT_HINT_BYTES_MIN {
         session.note(format_args!(
@@ -73,15 +72,14 @@ pub(crate) async fn run(
     session.ui.check_strict().map(|()| view)
 }
 
-/// Runs a job, and appends its results to `output`. Fails once that is longer than `bytes_max`.
+/// Runs a job, and appends its results to `output`.
 pub(crate) async fn collect(
     session: &Session,
     submission: Submission,
     output: &mut Vec<u8>,
-    bytes_max: u64,
 ) -> Result<JobView, Failure> {
     let job = Patience::new(session, submission.no_wait).submit(submission.request(session)).await?.id;
-    let mut encoder = Copying { copy: Some(output), encoder: None, bytes: 0, bytes_max };
+    let mut encoder = Copying { copy: Some(output), encoder: None, bytes: 0 };
     follow(session, job, &mut encoder, &mut Destination::open(None)?, session.ui.progress(false), OnInterrupt::Cancel)
         .await
 }
@@ -92,16 +90,12 @@ struct Copying<'a> {
     encoder: Option<&'a mut dyn Encoder>,
     /// The size of the results so far.
     bytes: u64,
-    bytes_max: u64,
 }
 
 impl Encoder for Copying<'_> {
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
         self.bytes += bytes.len() as u64;
         self.copy.iter_mut().for_each(|copy| copy.extend_from_slice(bytes));
-        if self.bytes > self.bytes_max {
-            return Err(io::Error::other("the results are too large"));
-        }
         self.encoder.iter_mut().try_for_each(|encoder| encoder.push(bytes, out))
     }
 

@@ -112,7 +112,7 @@ impl From<Method> for SampleMethod {
 
 impl SampleArgs {
     pub fn may_have_lookups(&self) -> bool {
-        self.job.common.may_have_lookups(&[&self.job.formula])
+        !self.job.common.lookups.is_empty()
     }
 
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
@@ -141,9 +141,9 @@ impl SampleJob {
             method: self.method.into(),
         };
         let mut spec = JobSpec { over: self.over.clone(), ..self.common.spec(context, kind, format)? };
-        let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
+        let tables = self.common.lookups.attach(session, &mut spec, None).await?;
         crate::cmd::input::fit_empty_columns(&mut spec, &[], &tables, &session.formula_limits);
-        crate::cmd::totals::bind((context, session), &mut spec, &self.common.job, &mut tables).await?;
+        crate::cmd::totals::bind((context, session), &mut spec, &self.common.job).await?;
         Ok((spec, tables))
     }
 }

@@ -65,7 +65,7 @@ pub struct SweepJob {
 
 impl SweepArgs {
     pub fn may_have_lookups(&self) -> bool {
-        self.job.common.may_have_lookups(&[&self.job.formula])
+        !self.job.common.lookups.is_empty()
     }
 
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
@@ -102,7 +102,7 @@ impl SweepJob {
         let mut spec = self.common.spec(context, kind, format)?;
         let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
         crate::cmd::input::fit_empty_columns(&mut spec, &[], &tables, &session.formula_limits);
-        totals::bind((context, session), &mut spec, &self.common.job, &mut tables).await?;
+        totals::bind((context, session), &mut spec, &self.common.job).await?;
         tables.extend(points);
         Ok((spec, tables))
     }

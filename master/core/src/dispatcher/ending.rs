@@ -4,6 +4,7 @@ use super::Context;
 use super::spans::JobSpans;
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, ErrorKind, JobState, ServiceError};
+use quipu_master_stages::partials::job_error;
 use quipu_master_store::command::{Command, Conclusion};
 use quipu_master_store::record::ResultHead;
 use quipu_master_store::sequencer::unix_ms;
@@ -82,7 +83,7 @@ impl Ending {
                 let reason = last_failure.map(|reason| format!(": {reason}")).unwrap_or_default();
                 let message = format!(
                     "shard {shard} (rows {first_row} to {last_row}) of job {job} failed {attempts} times{reason}; \
-                     find the row with a smaller input"
+                     if a row is the cause, find the row with a smaller input"
                 );
                 Self::without_result(ServiceError::new(Code::PoisonShard, message))
             }
@@ -179,7 +180,7 @@ fn finish_results(entry: &JobEntry) -> Result<ResultHead, ServiceError> {
         }
         return Ok(ResultHead::Rows { header: entry.results.header().clone(), rows });
     };
-    let document = entry.admitted.shape.finish(reducers, rows, failed, u64::MAX).map_err(super::reducing::job_error)?;
+    let document = entry.admitted.shape.finish(reducers, rows, failed, u64::MAX).map_err(job_error)?;
     match &entry.recheck {
         Some(recheck) => recheck.finish(Some(blake3::hash(&document))).map(ResultHead::Document),
         None => Ok(ResultHead::Document(document.into())),
@@ -218,10 +219,8 @@ fn row_failed(entry: &JobEntry, row: u64) -> ServiceError {
     ServiceError {
         kind: ErrorKind::Evaluation,
         code: known.map_or_else(|| Code::RowFailed.into(), |error| error.code.clone()),
-        message: known.map_or_else(
-            || format!("row {} failed", row + 1),
-            |error| format!("{error}; use --on-error null or skip to continue past such rows"),
-        ),
+        message: known
+            .map_or_else(|| format!("row {} failed", row + 1), quipu_master_stages::graph::failed_row_message),
         place: None,
         retry_after_s: None,
     }

@@ -3,7 +3,6 @@
 use super::Context;
 use super::peers::Peers;
 use super::spans::JobSpans;
-use super::stages::{StageState, bytes_of};
 use super::transfers::{TransferPeer, Transfers};
 use crate::jobs::attempts::{AttemptPhase, NewAttempt};
 use crate::jobs::entry::JobEntry;
@@ -11,11 +10,14 @@ use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_input::dataset::RowIndex;
 use quipu_master_input::table_index::{PulledShard, TablePlace};
+use quipu_master_stages::graph::{StageGraph, bytes_of};
+use quipu_master_stages::holders::RunHolders;
 use quipu_master_store::sequencer::unix_ms;
-use quipu_net::wire::{FileRange, Lease, ShardInput, WorkerCommand};
+use quipu_net::wire::{FileRange, Lease, RunSources, ShardInput, WorkerCommand};
 use quipu_scheduler::RowRange;
-use quipu_spec::ids::{JobId, WorkerId};
+use quipu_spec::ids::{JobId, NodeId, WorkerId};
 use quipu_spec::job::JobKind;
+use quipu_spec::stage::{Stage, WindowStep};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -25,7 +27,8 @@ use std::time::Instant;
 /// The parts of the dispatcher that a lease changes.
 pub(super) struct Leasing<'a> {
     pub ctx: &'a Context,
-    pub stages: &'a BTreeMap<JobId, StageState>,
+    pub stages: &'a mut BTreeMap<JobId, StageGraph>,
+    pub holders: &'a mut RunHolders,
     pub peers: &'a mut Peers,
     pub spans: &'a mut JobSpans,
     pub transfers: &'a Transfers,
@@ -42,15 +45,20 @@ impl Leasing<'_> {
         speculative: bool,
     ) -> Result<(), ServiceError> {
         let RowRange { first_row, rows } = range;
-        let input = self
-            .input_of(entry, lease.job, range)
-            .ok_or_else(|| ServiceError::new(Code::NoInput, format!("rows {first_row}.. have no known offset")))?;
+        let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return Ok(()) };
+        let no_input = || ServiceError::new(Code::NoInput, format!("rows {first_row}.. have no known input"));
+        let input = self.input_of(entry, lease.job, range, &node).ok_or_else(no_input)?;
+        let mut runs = RunSources::default();
+        if let Some(graph) = self.stages.get(&entry.id) {
+            let ranges = if let ShardInput::Groups(ranges) = &input { &ranges[..] } else { &[] };
+            runs = graph.sources(Stage::of(lease.job).unwrap_or(Stage::Rows), range, ranges).ok_or_else(no_input)?;
+            self.holders.issue_tickets(&mut runs, worker, &entry.admitted.spec.queue.namespace, entry.id);
+        }
         if speculative {
             tracing::debug!(job_id = %lease.job, shard_id = %lease.shard, attempt = %lease.attempt, worker_id = %worker, "speculative attempt");
         } else {
             tracing::debug!(job_id = %lease.job, shard_id = %lease.shard, attempt = %lease.attempt, worker_id = %worker, first_row, rows, "shard leased");
         }
-        let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return Ok(()) };
         if self.peers.open_job(worker, lease.job) {
             let (spec, traceparent) = (Arc::clone(&entry.admitted.lean_spec), entry.traceparent.clone());
             let limits = self.ctx.args.formula_limits.clone();
@@ -70,7 +78,7 @@ impl Leasing<'_> {
         let trace = span.as_ref().and_then(|span| span.context());
         self.offer_input(entry, worker, lease, range);
         self.offer_lookups(entry, worker, lease);
-        self.peers.send(worker, WorkerCommand::LeaseShard { lease, first_row, rows, input, deadline_ms, trace });
+        self.peers.send(worker, WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace });
         let phase = AttemptPhase::Offered { since: Instant::now() };
         let now_ms = unix_ms();
         self.ctx.attempts().begin(NewAttempt {
@@ -118,21 +126,21 @@ impl Leasing<'_> {
     }
 
     /// `id` is that of the job, or of one of its stages.
-    fn input_of(&self, entry: &JobEntry, id: JobId, range: RowRange) -> Option<ShardInput> {
+    fn input_of(&mut self, entry: &JobEntry, id: JobId, range: RowRange, node: &NodeId) -> Option<ShardInput> {
         let RowRange { first_row, rows } = range;
         if let Some(list) = self.list_of_stage(entry, id, range) {
             return Some(ShardInput::Pulled { len: list.len() as u64 });
         }
-        match self.stages.get(&id) {
-            Some(StageState::Index(_)) => {
+        match Stage::of(id) {
+            Some(Stage::Index) => {
                 let place = entry.index.as_ref()?.as_file()?.place();
                 return file_range(place, bytes_of(range), [0; 2]).map(ShardInput::Unindexed);
             }
-            Some(StageState::Merge(merge)) => {
-                let ranges = (first_row..first_row + rows).map(|number| merge.ranges.get(number));
-                return ranges.collect::<Option<_>>().map(ShardInput::Groups);
+            Some(Stage::Merge) => {
+                return self.stages.get_mut(&entry.id)?.key_ranges(range, node).map(ShardInput::Groups);
             }
-            Some(StageState::Commit { .. }) | None => {}
+            Some(Stage::Window(_, WindowStep::Scan)) => return Some(ShardInput::Generated),
+            _ => {}
         }
         match &entry.admitted.spec.kind {
             JobKind::Eval { formulas } => {
@@ -148,7 +156,7 @@ impl Leasing<'_> {
                     let records_after = [start.records_after, end.records_after];
                     file_range(index.place(), start.offset..end.offset, records_after).map(ShardInput::File)
                 } else {
-                    let shard = PulledShard::new(first_row, rows, &entry.admitted.read_columns);
+                    let shard = pulled_shard(entry, id, range);
                     Some(ShardInput::Pulled { len: index.pulled_bytes(&shard)? })
                 }
             }
@@ -157,10 +165,11 @@ impl Leasing<'_> {
 
     /// The list that a shard of a stage pulls: the files to commit, or the byte ranges of a dataset to index.
     fn list_of_stage(&self, entry: &JobEntry, id: JobId, units: RowRange) -> Option<Bytes> {
-        match (self.stages.get(&id)?, entry.index.as_deref()) {
-            (StageState::Commit { file_list, .. }, _) => Some(file_list.clone()),
-            (StageState::Index(assembly), Some(RowIndex::Dataset(index))) => {
-                Some(index.unindexed_input(assembly.ranges(bytes_of(units))).into())
+        let graph = self.stages.get(&entry.id)?;
+        match (Stage::of(id)?, entry.index.as_deref()) {
+            (Stage::Commit, _) => Some(graph.file_list().clone()),
+            (Stage::Index, Some(RowIndex::Dataset(index))) => {
+                Some(index.unindexed_input(graph.index.as_ref()?.ranges(bytes_of(units))).into())
             }
             _ => None,
         }
@@ -182,13 +191,22 @@ impl Leasing<'_> {
             };
             self.transfers.offer_input(to, Arc::new(read));
         } else if let Some(index) = entry.index.clone()
+            && Stage::of(lease.job).is_none_or(Stage::reads_rows)
             && !(self.opens_files(entry) && index.as_file().is_some())
         {
-            let shard = PulledShard::new(range.first_row, range.rows, &entry.admitted.read_columns);
+            let shard = pulled_shard(entry, lease.job, range);
             let read = move |offset, len| index.read_pulled(&shard, offset, len);
             self.transfers.offer_input(to, Arc::new(read));
         }
     }
+}
+
+fn pulled_shard(entry: &JobEntry, id: JobId, RowRange { first_row, rows }: RowRange) -> PulledShard {
+    let columns = match Stage::of(id) {
+        Some(Stage::Window(level, _)) => &entry.admitted.windows[usize::from(level)].1,
+        _ => &entry.admitted.read_columns,
+    };
+    PulledShard::new(first_row, rows, columns)
 }
 
 fn file_range(place: &TablePlace, bytes: Range<u64>, records_after: [u8; 2]) -> Option<FileRange> {

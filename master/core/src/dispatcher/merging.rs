@@ -7,7 +7,8 @@ use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
 use crate::permits::NamespacePermits;
 use quipu_api::service::ServiceError;
-use quipu_calc::reduce::{CompactedRuns, RunStorage};
+use quipu_calc::reduce::CompactedRuns;
+use quipu_master_stages::partials::{job_error, merge_runs};
 use quipu_master_store::command::{CheckpointPiece, Command, CommandOutcome};
 use quipu_master_store::progress::Progress;
 use quipu_net::tasks;
@@ -44,7 +45,8 @@ impl Merging {
     pub fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
-        let runs = RunStatus { exceeds_memory: entry.charge_without_compacting(memory).is_err(), ..run_status(entry) };
+        let (exceeds_memory, disk) = (entry.charge_without_compacting(memory).is_err(), disk_space(entry));
+        let runs = RunStatus { exceeds_memory, disk, ..entry.recorded().run_status(entry.spill_space()) };
         if !self.state.admit(entry.id, runs, new_bytes) {
             entry.charge_memory(memory)?;
         }
@@ -57,7 +59,7 @@ impl Merging {
     /// The run comes back as [`DispatcherMessage::Compacted`].
     fn compact(&self, ctx: &Context, entry: &Arc<JobEntry>, goal: MergeGoal) {
         let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
-        let disk = entry.results.disk().filter(|_| goal != MergeGoal::AllInMemory).cloned();
+        let disk = entry.results.disk().cloned();
         // A job that ends while it waits gives its memory back at once.
         let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(&self.permits), ctx.myself.clone());
         tasks::spawn(async move {
@@ -67,13 +69,12 @@ impl Merging {
                 Some((recorded.groups()?.clone(), (recorded.progress.clone(), recorded.run_bytes)))
             });
             let Some((groups, whole)) = taken else { return };
-            let compact = move || match disk.as_ref().map(|disk| disk as &dyn RunStorage) {
-                Some(disk) if goal == MergeGoal::Spill => {
-                    groups.spilled(disk).map(|runs| Box::new(Compaction { runs, whole: None }))
-                }
-                disk => groups.compacted(disk).map(|runs| Box::new(Compaction { runs, whole: Some(whole) })),
+            let compact = move || {
+                let whole = (goal != MergeGoal::Spill).then_some(whole);
+                merge_runs(&groups, goal, disk.as_ref().map(|disk| disk as _))
+                    .map(|runs| Box::new(Compaction { runs, whole }))
             };
-            let compacted = permit.run(move || compact().map_err(super::reducing::job_error)).await;
+            let compacted = permit.run(move || compact().map_err(job_error)).await;
             // A dispatcher that is gone is started again, and reads the partials again.
             let _ = dispatcher.cast(DispatcherMessage::Compacted(job, compacted.and_then(|compacted| compacted)));
         });
@@ -131,20 +132,6 @@ fn count_runs(ctx: &Context, entry: &JobEntry) {
     if bytes > 0 {
         ctx.args.opener.ledger.document_found(entry.id, &entry.admitted.spec.queue.namespace, bytes);
     }
-}
-
-/// Returns all but whether the runs fit into memory.
-fn run_status(entry: &JobEntry) -> RunStatus {
-    let (space, disk, mut recorded) = (disk_space(entry), entry.results.disk(), entry.recorded());
-    recorded.groups().map_or_else(RunStatus::default, |groups| RunStatus {
-        exceeds_memory: false,
-        can_compact: groups.can_compact(),
-        is_compaction_due: groups.is_compaction_due(),
-        can_spill: disk.is_some() && groups.unspilled_bytes() > 0,
-        is_spill_due: disk.is_some_and(|disk| disk.should_spill(groups)),
-        has_files: groups.files() > 0,
-        disk: space,
-    })
 }
 
 fn disk_space(entry: &JobEntry) -> DiskSpace {

@@ -31,7 +31,6 @@ mod recording;
 mod reducing;
 mod serving;
 pub(crate) mod spans;
-mod stages;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -212,7 +211,7 @@ pub(crate) enum DispatcherMessage {
     /// Workers are to index a job's table.
     IndexWanted(JobId, Box<IndexAssembly>),
     /// The input of the stage that follows a job's shards was read from their records.
-    StagePrepared(JobId, Result<Box<stages::StageState>, ServiceError>),
+    StagePrepared(JobId, Result<quipu_master_stages::graph::FinalStage, ServiceError>),
     /// The reader of an embedded job has taken rows, or was dropped.
     ResultsTaken(JobId),
     /// Bytes of an output have arrived.

@@ -3,20 +3,23 @@
 //! A further pass schedules the same job again. Nothing is recorded when it begins: its first partial makes the store
 //! drop the previous pass, and a master that restarts before then derives the same pass again.
 
-use super::stages::{MergeStage, StageState, check_file_list};
 use super::{Context, DispatcherMessage};
 use crate::errors::store_error;
 use crate::jobs::entry::JobEntry;
 use crate::jobs::spill::storage_error;
 use crate::permits::{NamespacePermit, NamespacePermits};
 use bytes::Bytes;
-use quipu_api::service::{Code, ErrorKind, ServiceError};
-use quipu_calc::reduce::{GroupReducers, JobReducers, KeySamples, ReduceError};
+use quipu_api::service::{Code, ServiceError};
+use quipu_calc::reduce::{GroupReducers, JobReducers, ReduceError};
+use quipu_master_stages::graph::FinalStage;
+use quipu_master_stages::merge::{MergeInput, check_file_list};
+use quipu_master_stages::partials::job_error;
 use quipu_master_store::memory::HeldKind;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::COUNTED_RESULT_BYTES_MAX;
 use quipu_net::tasks;
+use quipu_scheduler::RowRange;
 use std::sync::Arc;
 
 /// What a pass begins with goes to workers in one message.
@@ -34,8 +37,8 @@ pub(crate) enum PassEnd {
     Again(Box<JobReducers>, Bytes),
 }
 
-/// Whether a job's partials are merged in its entry alone. A store in memory would merge millions of groups a second time for
-/// nothing: the entry outlives a dispatcher as well.
+/// Whether a job's completions are recorded without their partials. A store in memory would hold a second copy of millions
+/// of groups for nothing: the entry outlives a dispatcher as well.
 pub(super) fn bypasses_store(ctx: &Context, entry: &JobEntry) -> bool {
     let is_one_pass =
         |reducers: &JobReducers| matches!(reducers, JobReducers::Groups(_)) && !reducers.may_take_passes();
@@ -82,13 +85,13 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let range_groups = entry.admitted.spec.sink.as_ref().and_then(|sink| sink.file_rows);
     let groups_max =
         if entry.admitted.spec.sorts_rows() { u64::MAX } else { ctx.args.formula_limits.groups_max as u64 };
-    let mut samples = entry.admitted.workers_merge().then(|| KeySamples::new(groups_max));
+    let mut runs = entry.admitted.workers_merge().then(|| MergeInput::new(groups_max));
     tasks::spawn_blocking(move || {
         let (mut added, mut file_list) = (Ok(()), Vec::new());
-        let read = store.shards(job, &mut |_, shard| {
+        let read = store.shards(job, &mut |first_row, shard| {
             if let OutputRecord::Inline(output) = &shard.output {
-                added = match &mut samples {
-                    Some(samples) => samples.add(output).map_err(job_error),
+                added = match &mut runs {
+                    Some(runs) => runs.add(RowRange { first_row, rows: shard.rows }, output, shard.made_by.clone()),
                     None => {
                         check_file_list(file_list.len() + output.len()).map(|()| file_list.extend_from_slice(output))
                     }
@@ -96,12 +99,12 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
             }
             added.is_ok()
         });
-        let stage = read.map_err(store_error).and(added).map(|()| match samples {
-            Some(samples) => StageState::Merge(MergeStage::new(samples.into_ranges(range_groups), groups_max)),
-            None => StageState::commit(&file_list),
+        let stage = read.map_err(store_error).and(added).map(|()| match runs {
+            Some(runs) => FinalStage::Merge(Box::new(runs.plan(range_groups))),
+            None => FinalStage::Commit(file_list.into()),
         });
         // A dispatcher that is gone is started again, and finds the rows done.
-        let _ = dispatcher.cast(DispatcherMessage::StagePrepared(job, stage.map(Box::new)));
+        let _ = dispatcher.cast(DispatcherMessage::StagePrepared(job, stage));
     });
 }
 
@@ -193,15 +196,5 @@ impl ResultLimit {
         let ReduceError::ResultTooLarge(_) = error else { return job_error(error) };
         let fix = "keep shorter lists and texts, or reduce a part of the keys in each job (--where)";
         ServiceError::new(error.code(), format!("{error} ({}); {fix}", self.name))
-    }
-}
-
-/// The error of a job whose partials give no result.
-pub(super) fn job_error(error: ReduceError) -> ServiceError {
-    let failure = ServiceError::new(error.code(), error.to_string());
-    match error.code() {
-        Code::TooManyGroups | Code::BadPartial => failure,
-        _ if matches!(error, ReduceError::Storage { .. }) => failure,
-        _ => failure.of_kind(ErrorKind::Evaluation),
     }
 }

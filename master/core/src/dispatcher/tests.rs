@@ -27,7 +27,10 @@ use quipu_master_store::reads::Reads as _;
 use quipu_master_store::record::{FunctionRecord, OutputRecord, PlaceRecord, Table};
 use quipu_master_store::sequencer::{Decided, Sequencer};
 use quipu_master_store::{Layout, Opened, StoreError};
-use quipu_net::wire::{CHUNK_BYTES, Hello, Lease, Payload, ShardInput, ShardOutput, WorkerCommand, WorkerEvent};
+use quipu_net::wire::{
+    CHUNK_BYTES, ExchangeCommand, ExchangeEvent, Hello, Lease, Payload, RunAnswer, RunPart, ShardInput, ShardOutput,
+    WorkerCommand, WorkerEvent,
+};
 use quipu_node::config::LimitsConfig;
 use quipu_node::files::SharedFolders;
 use quipu_node::live::Live;
@@ -298,6 +301,32 @@ fn ready(bytes: &[u8]) -> Payload {
 }
 
 #[tokio::test]
+async fn runs_are_relayed_only_for_the_job_of_a_lease() {
+    let bench = Bench::start(10, |kv| kv).await;
+    let mut workers = Vec::new();
+    for (id, namespace) in [(1, "a"), (2, "b")] {
+        let mut spec = sweep(10);
+        spec.queue.namespace = namespace.parse().expect("a namespace");
+        let mut worker = bench.join(id, 1).await;
+        bench.submit(spec).await;
+        workers.push((worker.leased().await.0, worker));
+    }
+    let [(own, reader), (foreign, holder)] = &mut workers[..] else { unreachable!() };
+    let run = quipu_spec::stage::StageRun { first_row: 0, index_offset: 0, bytes: 1, checksum: 0 };
+    for (request, lease) in [(1, Lease { job: foreign.job, ..*own }), (2, *own)] {
+        let (holder, part) = (holder.node.clone(), RunPart { run, offset: 0, len: 1 });
+        reader.say(WorkerEvent::Exchange(ExchangeEvent::RunWanted { lease, request, holder, part }));
+    }
+    let WorkerCommand::Exchange(answer) = reader.next().await else { panic!("no answer") };
+    assert_eq!(answer, ExchangeCommand::DeliverRun { request: 1, answer: RunAnswer::Refused });
+    let WorkerCommand::Exchange(ExchangeCommand::ReadRun { namespace, job, .. }) = holder.next().await else {
+        panic!("not relayed")
+    };
+    assert_eq!((namespace.as_str(), job), ("a", own.job));
+    bench.tree.stop().await;
+}
+
+#[tokio::test]
 async fn final_view_counts_the_last_shard() {
     let bench = Bench::start(10, |kv| kv).await;
     let job = bench.submit(sweep(1)).await;
@@ -534,13 +563,14 @@ async fn job_stands_in_memory_as_it_is_recorded() {
     let stored = bench.opener.recorded(job, &entry.admitted).expect("recorded");
     {
         let memory = entry.recorded();
-        let counts = |recorded: &crate::jobs::entry::Recorded| {
+        let counts = |recorded: &quipu_master_stages::partials::Recorded| {
             let progress = &recorded.progress;
             (progress.ranges.clone(), progress.shards, progress.next_shard, progress.failed, progress.errors.clone())
         };
         assert_eq!(counts(&memory), counts(&stored));
         assert_eq!((memory.progress.shards, memory.progress.failed), (3, 3));
-        let bytes = |recorded: &crate::jobs::entry::Recorded| recorded.reducers.as_ref().map(JobReducers::to_bytes);
+        let bytes =
+            |recorded: &quipu_master_stages::partials::Recorded| recorded.reducers.as_ref().map(JobReducers::to_bytes);
         assert_eq!(bytes(&memory), bytes(&stored));
     }
     bench.tree.stop().await;

@@ -12,7 +12,9 @@ use quipu_calc::table::columnar::Codec;
 use quipu_calc::table::columnar::ShardColumns;
 use quipu_calc::table::dataset::check_dataset;
 use quipu_calc::totals::unbound_total;
+use quipu_calc::windows::WindowPass;
 use quipu_master_input::table_index::shared_file_error;
+use quipu_master_stages::graph::{RUNS_MAX, WindowPlan};
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
 use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectStores, SharedUrls, is_url};
@@ -72,6 +74,10 @@ const FILE_BYTES_TARGET: u64 = 16 << 20;
 const SHARD_FILES_MAX: u64 = 16;
 /// The same before a worker's rate is known.
 const INITIAL_SHARD_FILES: u64 = 3;
+/// A shard holds the values of its window functions in memory, and is cut for this many bytes of them.
+const WINDOW_BYTES_TARGET: u64 = 8 << 20;
+/// Each partition of a window function reads from every shard of its arguments, so these are this much longer than usual.
+const ARGUMENT_ROWS_FACTOR: u64 = 4;
 const SORT_KEYS_MAX: usize = 64;
 /// Columns that the folders of a dataset are made by.
 const PARTITION_COLUMNS_MAX: usize = 16;
@@ -114,6 +120,8 @@ pub struct AdmittedJob {
     pub shared_input: bool,
     /// The columns of the table that workers read.
     pub read_columns: Arc<ShardColumns>,
+    /// Each level of its window functions, with the columns that its arguments read.
+    pub windows: Vec<(WindowPlan, Arc<ShardColumns>)>,
 }
 
 impl AdmittedJob {
@@ -255,10 +263,13 @@ impl Admission {
                 "exact quantiles may take several passes, which workers can't merge; leave out --direct or --exact";
             return Err(ServiceError::new(Code::BadField, message));
         }
+        let plan = JobPlan { data_zone: self.data_zones.of(spec), ..self.plan(&program, spec) };
+        let windows = program.window_passes().iter().map(|pass| plan_window(pass, &plan)).collect::<Result<_, _>>()?;
         Ok(AdmittedJob {
+            windows,
             spec: Arc::new(spec.clone()),
             lean_spec,
-            plan: JobPlan { data_zone: self.data_zones.of(spec), ..self.plan(&program, spec) },
+            plan,
             reducers: program.reducers().filter(|_| spec.sink.is_none()).cloned(),
             shape: Arc::clone(program.result_shape()),
             header: if spec.sink.is_some() { Vec::new() } else { program.header().to_vec() },
@@ -375,6 +386,12 @@ impl Admission {
 
     fn plan(&self, program: &JobProgram, spec: &JobSpec) -> JobPlan {
         let plan = plan(program, spec);
+        if let Some(rows) =
+            WINDOW_BYTES_TARGET.checked_div(program.window_passes().iter().map(WindowPass::row_bytes).sum())
+        {
+            let shard_rows_max = plan.shard_rows_max.min(rows.max(1).next_multiple_of(plan.granule));
+            return JobPlan { shard_rows_max, initial_rows: plan.initial_rows.min(shard_rows_max), ..plan };
+        }
         if self.folders == SharedFolders::Any || !spec.reads_shared_file() {
             return plan;
         }
@@ -552,6 +569,23 @@ pub fn check_priority(priority: i8) -> Result<(), ServiceError> {
     }
     let message = format!("priority {priority} is not from -{PRIORITY_MAX} to {PRIORITY_MAX}");
     Err(ServiceError::new(Code::BadPriority, message))
+}
+
+fn plan_window(pass: &WindowPass, job: &JobPlan) -> Result<(WindowPlan, Arc<ShardColumns>), ServiceError> {
+    let spec = pass.arguments.spec();
+    let JobPlan { granule, initial_rows, shard_rows_max, .. } = plan(&pass.arguments, spec);
+    let in_columns = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
+    let longest = if in_columns { shard_rows_max } else { ARGUMENT_ROWS_FACTOR * shard_rows_max };
+    let shard_rows_max = longest.min((WINDOW_BYTES_TARGET / pass.row_bytes()).max(1).next_multiple_of(granule));
+    let rows_max = RUNS_MAX as u64 * shard_rows_max;
+    if job.rows_known > rows_max {
+        return Err(ServiceError::new(
+            Code::TooManyRows,
+            format!("these window functions take at most {rows_max} rows"),
+        ));
+    }
+    let arguments = JobPlan { granule, initial_rows, shard_rows_max, ..job.clone() };
+    Ok((WindowPlan { arguments, partitions: pass.partitions() }, pass.arguments.read_columns().into()))
 }
 
 /// How the scheduler cuts and serves a job.

@@ -12,12 +12,12 @@ use crate::jobs::view::view_with_progress;
 use crate::schedules::ScheduleFigures;
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
-use quipu_calc::reduce::{CompactedRuns, GroupReducers, JobReducers, ReduceError};
+use quipu_calc::reduce::JobReducers;
 use quipu_master_input::dataset::RowIndex;
+use quipu_master_stages::partials::{Recorded, SpillSpace, job_error};
 use quipu_master_store::apply::Changes;
-use quipu_master_store::command::{Completion, VerifiedCounts};
+use quipu_master_store::command::VerifiedCounts;
 use quipu_master_store::memory::{HeldKind, MemoryLedger};
-use quipu_master_store::progress::{Progress, merge_partial};
 use quipu_master_store::record::JobRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::access::Namespace;
@@ -31,66 +31,6 @@ use tokio::sync::{Notify, watch};
 
 /// Groups that could go to a file leave this part of a namespace's memory to what could not.
 const SPARED_PART: u64 = 8;
-
-/// The part of a job's recorded progress that the master keeps in memory.
-#[derive(Default)]
-pub struct Recorded {
-    pub progress: Progress,
-    /// The merged partials, where the job has reductions.
-    pub reducers: Option<JobReducers>,
-    /// In a further pass: the partial that each shard begins with.
-    pub start: Option<bytes::Bytes>,
-    /// Bytes of the partials that the store keeps without merging them.
-    pub run_bytes: u64,
-}
-
-impl Recorded {
-    /// Adds a completion that the store has recorded. Fails where its partial can't be merged. Runs of groups
-    /// pile up until somebody compacts them.
-    pub fn complete(&mut self, done: &Completion) -> Result<(), ReduceError> {
-        if self.progress.complete(done)
-            && let Some(bytes) = done.output.partial()
-        {
-            self.progress.unmerged = 0;
-            self.run_bytes += if self.progress.runs.is_some() { bytes.len() as u64 } else { 0 };
-            match &mut self.reducers {
-                Some(reducers) => {
-                    reducers.append(JobReducers::from_bytes(bytes)?)?;
-                    reducers.check_size()?;
-                }
-                None => self.merge(bytes)?,
-            }
-        }
-        Ok(())
-    }
-
-    pub fn groups(&mut self) -> Option<&mut GroupReducers> {
-        self.reducers.as_mut()?.groups()
-    }
-
-    /// Takes runs of its groups that were compacted elsewhere. Fails where that shows too many groups.
-    pub fn adopt(&mut self, compacted: CompactedRuns) -> Result<(), ReduceError> {
-        if let Some(groups) = self.groups() {
-            groups.adopt(compacted);
-        }
-        self.reducers.as_ref().map_or(Ok(()), JobReducers::check_size)
-    }
-
-    pub fn merge(&mut self, partial: &[u8]) -> Result<(), ReduceError> {
-        merge_partial(&mut self.reducers, partial)?;
-        self.reducers.as_ref().map_or(Ok(()), JobReducers::check_size)
-    }
-
-    /// How many passes over the rows came before this one.
-    pub fn pass(&self) -> u8 {
-        self.reducers.as_ref().map_or(0, JobReducers::pass)
-    }
-
-    pub fn begin_pass(&mut self, reducers: JobReducers, start: bytes::Bytes) {
-        self.progress.begin_pass();
-        (self.reducers, self.start, self.run_bytes) = (Some(reducers), Some(start), 0);
-    }
-}
 
 pub struct JobEntry {
     pub id: JobId,
@@ -257,20 +197,14 @@ impl JobEntry {
     /// Charges the memory of a served job: its merged partials and the index of its table. Spills or compacts groups if
     /// they do not fit. Errors: [`Code::JobMemory`]
     pub fn charge_memory(&self, ledger: &MemoryLedger) -> Result<(), ServiceError> {
-        self.charge_without_compacting(ledger).or_else(|error| {
-            let mut recorded = self.recorded();
-            let is_smaller = match (recorded.groups(), self.results.disk()) {
-                (Some(groups), Some(disk)) if groups.unspilled_bytes() > 0 => {
-                    let spilled = groups.spilled(disk);
-                    groups.adopt(spilled.map_err(|error| ServiceError::new(error.code(), error.to_string()))?);
-                    true
-                }
-                (Some(_), None) => recorded.reducers.as_mut().is_some_and(|reducers| reducers.compact().is_ok()),
-                _ => false,
-            };
-            drop(recorded);
-            if is_smaller { self.charge_without_compacting(ledger) } else { Err(error) }
+        self.charge_without_compacting(ledger).or_else(|_| {
+            self.recorded().shrink(self.spill_space()).map_err(job_error)?;
+            self.charge_without_compacting(ledger)
         })
+    }
+
+    pub fn spill_space(&self) -> SpillSpace<'_> {
+        self.results.disk().map(|disk| disk as _)
     }
 
     /// The memory of its merged partials.

@@ -2,7 +2,7 @@
 
 use crate::errors::{no_uploads, repeated_sink, store_error, unknown_job, unknown_upload};
 use crate::jobs::admission::{Admission, AdmittedJob};
-use crate::jobs::entry::{JobEntry, JobTable, Recorded};
+use crate::jobs::entry::{JobEntry, JobTable};
 use crate::jobs::index::Opener;
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::{Recheck, SignBytes};
@@ -17,13 +17,13 @@ use quipu_calc::table::dataset::DatasetIndex;
 use quipu_master_input::dataset::{AdmittedParts, RowIndex};
 use quipu_master_input::table_index::{TableIndex, TablePlace};
 use quipu_master_input::uploads::Uploads;
+use quipu_master_stages::partials::Recorded;
 use quipu_master_store::blobs;
 use quipu_master_store::blobs::{Blob, OutputBlob};
 use quipu_master_store::command::{Command, NewJob};
 use quipu_master_store::keys::{KeyOwner, scoped_key};
 use quipu_master_store::ledger::ByteLedger;
 use quipu_master_store::memory::HeldKind;
-use quipu_master_store::progress::merge_partial;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{JobFacts, RecheckRecord};
 use quipu_master_store::sequencer::unix_ms;
@@ -203,23 +203,27 @@ impl JobOpener {
         };
         let start = progress.partial.as_deref().and_then(JobReducers::start_of_pass);
         let further = start.as_deref().map(JobReducers::from_bytes).transpose().map_err(bad)?;
-        let mut reducers = further.or_else(|| admitted.reducers.clone());
-        let mut run_bytes = 0;
-        if reducers.is_some() && progress.shards > 0 {
+        let reducers = further.or_else(|| admitted.reducers.clone());
+        let mut recorded = Recorded { progress: progress.clone(), reducers, start, run_bytes: 0 };
+        if recorded.reducers.is_some() && progress.shards > 0 {
             let disk = self.disk_results(job, &admitted.spec.queue.namespace);
-            let mut add = |bytes: &[u8]| add_recorded(&mut reducers, bytes, disk.as_ref());
-            let mut merged = progress.partial.iter().try_for_each(|bytes| add(bytes));
+            let space = disk.as_ref().map(|disk| disk as _);
+            let mut merged = progress.partial.iter().try_for_each(|bytes| recorded.append(bytes));
+            // No checkpoint frees the partial that the store has merged.
+            recorded.run_bytes = 0;
             let read = self.store.shards(job, &mut |first_row, shard| {
                 if let Some(bytes) = shard.output.partial().filter(|_| merged.is_ok() && progress.counts(first_row)) {
-                    run_bytes += if progress.runs.is_some() { bytes.len() as u64 } else { 0 };
-                    merged = add(bytes);
+                    merged = recorded.append(bytes);
+                }
+                if merged.is_ok() && recorded.run_status(space).is_spill_due {
+                    merged = recorded.shrink(space);
                 }
                 merged.is_ok()
             });
             read.map_err(store_error)?;
             merged.map_err(bad)?;
         }
-        Ok(Recorded { progress, reducers, start, run_bytes })
+        Ok(recorded)
     }
 
     /// The place of a job's results on the disk.
@@ -435,16 +439,6 @@ impl JobOpener {
         };
         Ok(RowIndex::File(Box::new(TableIndex::new(place, schema))))
     }
-}
-
-/// Merges a partial of the job log, which may have more groups than fit into memory.
-fn add_recorded(merged: &mut Option<JobReducers>, bytes: &[u8], disk: Option<&DiskResults>) -> Result<(), ReduceError> {
-    let (Some(reducers), Some(disk)) = (merged.as_mut(), disk) else { return merge_partial(merged, bytes) };
-    reducers.append(JobReducers::from_bytes(bytes)?)?;
-    if let Some(groups) = reducers.groups().filter(|groups| disk.should_spill(groups)) {
-        groups.adopt(groups.spilled(disk)?);
-    }
-    Ok(())
 }
 
 /// The submitter of a new job.

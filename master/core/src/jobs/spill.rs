@@ -6,7 +6,7 @@
 use crate::jobs::results::DiskResults;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::Charge;
-use quipu_calc::reduce::{GroupReducers, ReduceError, RunFile, RunStorage};
+use quipu_calc::reduce::{ReduceError, RunFile, RunStorage};
 use quipu_master_store::ledger::StoredKind;
 use quipu_master_store::memory::HeldKind;
 use std::fmt;
@@ -17,13 +17,6 @@ use std::os::unix::fs::FileExt;
 
 /// A merged run stays in memory up to this part of what its namespace may take there.
 const KEPT_PART: u64 = 3;
-
-impl DiskResults {
-    /// Whether so much of these groups is in memory that the next partials may not fit beside it.
-    pub fn should_spill(&self, groups: &GroupReducers) -> bool {
-        groups.unspilled_bytes() / 2 > self.memory_bytes_max()
-    }
-}
 
 impl RunStorage for DiskResults {
     fn memory_bytes_max(&self) -> usize {

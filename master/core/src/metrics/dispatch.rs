@@ -23,6 +23,8 @@ pub struct DispatchMetrics {
     pub shards_completed: Counter,
     pub rows: Counter,
     pub rows_failed: Counter,
+    pub runs_lost: Counter,
+    pub relayed_bytes: Counter,
     /// In the order of [`EvalTier::ALL`], like `tier_us`.
     tier_rows: ByLabel<Counter, TIERS>,
     execution: ByLabel<AtomicHistogram, TIERS>,
@@ -54,6 +56,8 @@ impl Default for DispatchMetrics {
             shards_completed: Counter::default(),
             rows: Counter::default(),
             rows_failed: Counter::default(),
+            runs_lost: Counter::default(),
+            relayed_bytes: Counter::default(),
             tier_rows: ByLabel::new("tier", tiers, Counter::default),
             execution: ByLabel::new("tier", tiers, || AtomicHistogram::new(Buckets::LATENCY)),
             job_queue: AtomicHistogram::new(Buckets::JOB_TIME),
@@ -104,6 +108,16 @@ impl DispatchMetrics {
         registry.register("quipu_attempts_ended", "Attempts by how their lease ended", self.outcomes.clone());
         registry.register("quipu_shards_completed", "Shards whose output is recorded", self.shards_completed.clone());
         registry.register("quipu_rows", "Rows whose values are recorded", self.rows.clone());
+        registry.register(
+            "quipu_runs_lost",
+            "Runs that were lost on workers, and are computed again",
+            self.runs_lost.clone(),
+        );
+        registry.register(
+            "quipu_relayed_bytes",
+            "Bytes of runs that the master relayed between workers",
+            self.relayed_bytes.clone(),
+        );
         registry.register("quipu_rows_failed", "Recorded rows that failed", self.rows_failed.clone());
         registry.register(
             "quipu_evaluated_rows",

@@ -21,7 +21,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quipu_api::service::Code;
 use quipu_master_core::access::pool::PermitUsage;
-use quipu_net::link::MasterChannel;
+use quipu_net::link::PeerChannel;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
@@ -67,7 +67,7 @@ pub(super) struct ConnectionContext {
     pub(super) router: CompressingRouter,
     pub(super) acceptor: Option<TlsAcceptor>,
     /// For other masters, which speak TLS also where clients do not.
-    pub(super) masters: Option<MasterChannel>,
+    pub(super) masters: Option<PeerChannel>,
     pub(super) protocol: ProtocolLimits,
     pub(super) stop: CancellationToken,
     pub(super) metrics: Arc<Metrics>,

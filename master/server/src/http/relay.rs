@@ -2,7 +2,7 @@
 //! streams the response back. It never redirects, because clients drop their token when they change hosts.
 //!
 //! The follower's guard has admitted the request within its own limits; the leader's guard checks it again, against the
-//! latest tokens. Masters authenticate each other with the cluster secret ([`MasterChannel`]), so the leader trusts the
+//! latest tokens. Masters authenticate each other with the cluster secret ([`PeerChannel`]), so the leader trusts the
 //! client address that the follower reports.
 
 use super::{ApiState, Declared, streams};
@@ -29,7 +29,7 @@ use quipu_master_core::access::shares::Claim;
 use quipu_master_core::errors::store_error;
 use quipu_master_core::leadership::{Lead, Leader, Leadership, ReplicaState};
 use quipu_master_store::{Store, StoreError};
-use quipu_net::link::MasterChannel;
+use quipu_net::link::PeerChannel;
 use quipu_net::tasks;
 use quipu_spec::access::Caller;
 use std::io;
@@ -84,7 +84,7 @@ pub struct MasterPeers {
     pub leadership: Leadership,
     pub replica: watch::Receiver<ReplicaState>,
     /// For [`PROTOCOL`].
-    pub channel: MasterChannel,
+    pub channel: PeerChannel,
     /// How long requests wait for a leader: longer than an election takes.
     pub patience: Duration,
 }

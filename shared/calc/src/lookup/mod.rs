@@ -17,6 +17,7 @@ use quipu_formula::NameTable;
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::control::RunControl;
 use quipu_kernel::memory::{KeptMemory, RunMemory};
+use quipu_spec::block::RowError;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, TableSchema};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
@@ -47,6 +48,8 @@ pub struct LoadedLookup {
     /// Held while the index is built, so that other shards wait for it.
     building: Mutex<()>,
     index: Arc<KeptIndex>,
+    /// For the values of window functions: the rows whose arguments have failed, in row order.
+    pub(crate) failures: Arc<[RowError]>,
 }
 
 /// An index is charged to the memory of runs, and built again after others have needed that.
@@ -68,7 +71,13 @@ impl KeptMemory for KeptIndex {
 impl LoadedLookup {
     /// The lookup with the bytes of its table.
     pub fn new(lookup: JobLookup, bytes: Bytes) -> Self {
-        Self { lookup, bytes: Some(bytes), building: Mutex::default(), index: Arc::default() }
+        Self { lookup, bytes: Some(bytes), building: Mutex::default(), index: Arc::default(), failures: Arc::default() }
+    }
+
+    /// Makes the join of window functions fail these rows, which are in row order.
+    #[must_use]
+    pub fn with_failures(self, failures: Arc<[RowError]>) -> Self {
+        Self { failures, ..self }
     }
 
     /// The lookup for a table of [`describe_file`], which is read from its path. Only a process that trusts the job may

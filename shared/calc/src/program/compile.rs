@@ -4,6 +4,8 @@ use super::columnar::OpenFile;
 use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
 use super::results::ResultShape;
+use super::totals::{bind_windows, may_have_windows};
+use super::windows::WindowPass;
 use crate::error::CompileError;
 use crate::names::{name_table, text_views};
 use crate::row_number::reads_row_number;
@@ -68,7 +70,10 @@ pub(super) fn refuse(code: Code) -> impl Fn(&dyn Display) -> CompileError {
 /// Master, worker and client compile the same spec and so agree on what it means.
 pub struct JobProgram {
     /// Without the formulas of an `eval`, and without options of the queue.
+    given: Arc<JobSpec>,
+    /// The same with the lookups of its window functions.
     pub(super) spec: Arc<JobSpec>,
+    windows: Vec<WindowPass>,
     pub(super) limits: FormulaLimits,
     /// Functions that its formulas may call.
     pub(super) definitions: Arc<Definitions>,
@@ -125,12 +130,31 @@ impl JobProgram {
     /// The first thing that is wrong with the spec.
     pub fn compile(spec: &JobSpec, limits: &FormulaLimits, tier: TierChoice) -> Result<Self, CompileError> {
         check_fields(spec)?;
+        if !may_have_windows(spec) {
+            return Self::compile_bound(spec, limits, tier);
+        }
+        let mut given = lean(spec);
+        let mut bound = given.clone();
+        let (windows, _) = bind_windows(&mut bound, limits, tier)?;
+        // A cache knows a shard by its own rows, and a window reads others.
+        given.queue.cache &= windows.is_empty();
+        Ok(Self { given: Arc::new(given), windows, ..Self::compile_bound(&bound, limits, tier)? })
+    }
+
+    /// Compiles a job that has a lookup for each of its window functions.
+    pub(super) fn compile_bound(
+        spec: &JobSpec,
+        limits: &FormulaLimits,
+        tier: TierChoice,
+    ) -> Result<Self, CompileError> {
         let definitions =
             Definitions::of_policy(&spec.symbols, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
-        let lean = lean(spec);
+        let lean = Arc::new(lean(spec));
         let definitions = definitions.with_names(name_table(&lean));
         let mut job = Self {
-            spec: Arc::new(lean),
+            given: Arc::clone(&lean),
+            spec: lean,
+            windows: Vec::new(),
             limits: limits.clone(),
             definitions,
             formulas: None,
@@ -462,8 +486,14 @@ impl JobProgram {
 
     /// The spec, as workers get it: without the formulas of an `eval`, which come with each shard, and without what only
     /// a queue looks at.
+    #[expect(clippy::misnamed_getters, reason = "callers must not see the internal lookups of window functions")]
     pub fn spec(&self) -> &Arc<JobSpec> {
-        &self.spec
+        &self.given
+    }
+
+    /// The passes of its window functions, which run in this order before its own shards.
+    pub fn window_passes(&self) -> &[WindowPass] {
+        &self.windows
     }
 
     /// The names that its formulas may use.
@@ -621,7 +651,14 @@ impl JobProgram {
             format!("{name} is a column of the table and hides the lookup; write {name}.COLUMN, or rename the lookup")
         });
         let own = formulas.notes(&self.columns, &self.spec.bindings);
-        hidden.chain(own).chain(self.shape.warnings.iter().cloned()).chain(unused).take(NOTES_MAX).collect()
+        let arguments = self.windows.iter().flat_map(|pass| pass.arguments.notes());
+        hidden
+            .chain(own)
+            .chain(arguments)
+            .chain(self.shape.warnings.iter().cloned())
+            .chain(unused)
+            .take(NOTES_MAX)
+            .collect()
     }
 }
 

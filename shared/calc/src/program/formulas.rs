@@ -626,8 +626,9 @@ impl<'a> FormulaRun<'a> {
             return Ok(());
         }
         if let Some(name) = &formula.name {
+            let is_named = formula.supplied.as_deref().is_some_and(Supplied::joins_windows);
             // A row that could not be read is no fault of the formula.
-            for error in errors.iter_mut().filter(|error| !error.message.is_empty()) {
+            for error in errors.iter_mut().filter(|error| !is_named && !error.message.is_empty()) {
                 if block.bad_rows.binary_search_by_key(&error.row, |bad| bad.row).is_err() {
                     error.message = format!("{name}: {}", error.message);
                 }

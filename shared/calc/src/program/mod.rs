@@ -14,6 +14,8 @@ mod sheet;
 mod sorted_rows;
 mod streamed;
 mod supplied;
+pub mod totals;
+pub mod windows;
 
 pub use crate::error::{CompileError, RunError};
 pub(crate) use compile::result_column;

@@ -13,6 +13,7 @@ use crate::lookup::{
 use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
 use quipu_kernel::memory::RunMemory;
+use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, ERRORS_KEPT_MAX, RowError, RowState, Values};
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, OnError};
@@ -162,6 +163,11 @@ impl Supplied {
         matches!(&self.source, Supplier::Row { join, .. } if join.missing == OnMissing::Error)
     }
 
+    /// Whether it joins the values of window functions, whose errors name their formulas already.
+    pub(super) fn joins_windows(&self) -> bool {
+        matches!(&self.source, Supplier::Row { join, .. } if has_window_values(join))
+    }
+
     /// The lookup and the column of it, if it is such a column.
     pub(super) fn cell(&self) -> Option<(usize, usize)> {
         if let Supplier::Cell { lookup, column } = self.source { Some((lookup, column)) } else { None }
@@ -178,6 +184,7 @@ impl Supplied {
 /// The lookups of a job while a shard is run.
 pub(super) struct SupplyRun {
     indexes: Vec<Arc<LookupIndex>>,
+    failures: Vec<Arc<[RowError]>>,
 }
 
 impl SupplyRun {
@@ -198,7 +205,7 @@ impl SupplyRun {
             indexes.push(lookup.index(name, read, bytes_max, memory, control)?);
             check_size(indexes.iter().map(|index| index.memory_bytes()).sum(), bytes_max).map_err(RunError::Lookup)?;
         }
-        Ok(Self { indexes })
+        Ok(Self { indexes, failures: loaded.iter().map(|lookup| Arc::clone(&lookup.failures)).collect() })
     }
 
     /// Gives the valid rows of `out` their values. `read` has the columns of [`Supplied::reads`]; with `offsets`, only
@@ -213,15 +220,14 @@ impl SupplyRun {
     ) {
         match &supplied.source {
             Supplier::Row { lookup, compared, wanted, join } => {
+                repeat_failures(&self.failures[*lookup], read.first_row, offsets, on_error, out);
                 let rows = match converted_keys(read, compared, wanted) {
                     Some(keys) => self.indexes[*lookup].find(&keys, &Vec::from_iter(0..compared.len()), out),
                     None => self.indexes[*lookup].find(read, compared, out),
                 };
-                if join.missing == OnMissing::Error {
-                    let reason = |row| match has_window_values(join) {
-                        true => "an argument of a window function failed".to_owned(),
-                        false => format!("its table has no row for {}", LookupIndex::shown_key(read, compared, row)),
-                    };
+                if join.missing == OnMissing::Error && !has_window_values(join) {
+                    let reason =
+                        |row| format!("its table has no row for {}", LookupIndex::shown_key(read, compared, row));
                     fail_rows(&rows, read, reason, on_error, out);
                 }
             }
@@ -247,6 +253,27 @@ impl SupplyRun {
             }
         }
     }
+}
+
+/// Fails the valid rows of a block that are among `failures`.
+fn repeat_failures(
+    failures: &[RowError],
+    first_row: u64,
+    offsets: Option<&[u32]>,
+    on_error: OnError,
+    out: &mut Values,
+) {
+    let later = &failures[failures.partition_point(|error| error.row < first_row)..];
+    for error in later.iter().take_while(|error| (first_row..first_row + BLOCK_ROWS).contains(&error.row)) {
+        let offset = (error.row - first_row) as u32;
+        let row = offsets.map_or(Ok(offset as usize), |offsets| offsets.binary_search(&offset)).ok();
+        let Some(row) = row.filter(|row| out.states.get(*row) == Some(&RowState::Valid)) else { continue };
+        out.errors.push(RowError { row: first_row + row as u64, ..error.clone() });
+        if on_error != OnError::Null {
+            out.states[row] = RowState::Hole;
+        }
+    }
+    out.errors.sort_by_key(|error| error.row);
 }
 
 fn fail_rows(rows: &[usize], read: &Block, reason: impl Fn(usize) -> String, on_error: OnError, out: &mut Values) {

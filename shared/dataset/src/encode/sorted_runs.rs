@@ -35,6 +35,12 @@ impl<'a> RunSorter<'a> {
         Ok(Self { spec, header: program.header(), codec })
     }
 
+    /// Estimates, generously, the memory that [`Self::sort`] needs for an output of at most `rows` rows.
+    pub fn estimated_bytes(output_bytes: u64, rows: u64) -> u64 {
+        // Keys repeat values, entries exist twice, and each has a position and lengths.
+        6 * output_bytes + rows.min(output_bytes) * 2 * SORT_BYTES as u64
+    }
+
     /// Turns the output of the shard that begins at `first_row` into the contents of a file. Returns `None` if it has no
     /// rows.
     ///

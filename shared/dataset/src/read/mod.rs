@@ -6,6 +6,7 @@ mod find;
 mod frames;
 mod json;
 mod local;
+mod local_windows;
 mod many;
 mod options;
 mod part;
@@ -71,7 +72,7 @@ pub struct OpenDataset {
     hints: Vec<(String, String)>,
     storage: SharedStorage,
     /// Keeps the temporary copies alive.
-    copies: Vec<TempPath>,
+    _copies: Vec<TempPath>,
     unfinished: Mutex<Option<UnfinishedCopy>>,
 }
 
@@ -152,14 +153,9 @@ impl OpenDataset {
             is_spreadsheet,
             hints,
             storage,
-            copies,
+            _copies: copies,
             unfinished,
         })
-    }
-
-    /// Keeps a temporary file for as long as the table lives.
-    pub fn keep_alive(&mut self, file: TempPath) {
-        self.copies.push(file);
     }
 
     /// Takes the copy that is still being written, if [`TableUse::may_overlap`] has left one.

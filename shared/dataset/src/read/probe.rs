@@ -1,10 +1,10 @@
 //! Tries the lookups of a job on the first rows of its table, to find those that match nothing.
 
 use super::LocalTable;
+use super::local_windows::LocalLookups;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
 use quipu_calc::reduce::JobReducers;
-use quipu_calc::windows::has_window_values;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{Aggregate, JobKind, JobSpec, OnError, Reduction};
 use quipu_spec::lookup::OnMissing;
@@ -49,11 +49,7 @@ impl LocalTable {
             *condition = None;
         }
         // Under `--on-missing error` the job itself says so.
-        for (name, lookup) in spec
-            .lookups
-            .iter()
-            .filter(|(_, lookup)| lookup.join.missing == OnMissing::Null && !has_window_values(&lookup.join))
-        {
+        for (name, lookup) in spec.lookups.iter().filter(|(_, lookup)| lookup.join.missing == OnMissing::Null) {
             let aggregate = |reduction, of, result| Aggregate {
                 reduction,
                 of: Some(of),
@@ -69,6 +65,8 @@ impl LocalTable {
             JobProgram::compile(&probe, limits, TierChoice::Auto).ok().filter(|_| !probe.aggregates.is_empty())?;
         let (rows, is_whole) = self.index_first_block()?;
         let input = ProgramInput::Pieces(self.pieces(&(0..rows)).ok()?);
+        // No key reads a window function, so these need no values.
+        let lookups = &LocalLookups::new(self, 0, &program, lookups).ok()?.of_rows(&(0..rows)).ok()?;
         let output = program.run_with(0..rows, &input, lookups, &Arc::new(RunControl::default()), &self.memory).ok()?;
         let document = JobReducers::from_bytes(&output.bytes).ok()?.finish(rows, 0).ok()?;
         Some((rows, is_whole, serde_json::from_slice::<serde_json::Value>(&document).ok()?["result"].take()))

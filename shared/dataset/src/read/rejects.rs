@@ -4,6 +4,7 @@
 //! local pass finds the rest. It stops at the last one.
 
 use super::local::LocalTable;
+use super::local_windows::LocalLookups;
 use crate::error::DatasetError;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
@@ -38,10 +39,12 @@ impl LocalTable {
             let program = JobProgram::compile(spec, limits, TierChoice::Auto).map_err(internal)?;
             let (rows, control) = (self.count_rows()?, Arc::new(RunControl::keeping_errors()));
             let (mut next, mut found) = (first / BLOCK_ROWS * BLOCK_ROWS, 0);
+            let lookups = LocalLookups::new(self, rows, &program, lookups).map_err(internal)?;
             while next < rows && found < rows_failed {
                 let shard = next..rows.min((next / Self::SHARD_ROWS + 1) * Self::SHARD_ROWS);
                 let pieces = self.pieces(&shard)?;
                 let input = ProgramInput::Pieces(Arc::clone(&pieces));
+                let lookups = &lookups.of_rows(&shard).map_err(internal)?;
                 let output =
                     program.run_with(shard.clone(), &input, lookups, &control, &self.memory).map_err(internal)?;
                 let failed: Vec<u64> = output.errors.iter().map(|error| error.row - shard.start).collect();

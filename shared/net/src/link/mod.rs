@@ -21,7 +21,7 @@
 //! A worker without the secret has a certificate instead, which a master has signed ([`mod@join`]); then the certificates alone
 //! authenticate both ends.
 //!
-//! Masters open connections to each other for protocols of their own, with the same handshake ([`MasterChannel`]).
+//! Masters open connections to each other for protocols of their own, with the same handshake ([`PeerChannel`]).
 //!
 //! A process can have only one link, because ractor's registries of actors and process groups are global.
 
@@ -39,7 +39,7 @@ mod server;
 pub use config::{LinkConfig, LinkLimits, MasterStatus};
 pub use hub::{LinkEvent, LinkStats, LinkedMaster, PeerId, SendError};
 pub use join::{JoinApplication, JoinError, JoinRefusal, WorkerRegistry, join, keep_joined};
-pub use peers::MasterChannel;
+pub use peers::PeerChannel;
 
 use crate::wire::{WireMessage, WorkerCommand, WorkerEvent};
 use hub::{Events, Hub};

@@ -1,10 +1,9 @@
-//! Connections between masters, whatever they speak over them: mutual TLS, and then the prefaces of links, by which both
-//! ends prove that they hold the cluster's secret.
+//! Connections between nodes of the same role, for any protocol: mutual TLS, and then the prefaces of links, which
+//! authenticate the names of both ends.
 
 use super::handshake::{Channel, HandshakeError, read_preface, write_preface};
 use crate::trust::proof::Side;
 use crate::trust::{NodeName, NodeTrust, TrustError};
-use quipu_spec::ids::Role;
 use rustls::server::ClientHello;
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::ServerName;
@@ -15,16 +14,16 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::{StartHandshake, TlsConnector, client, server};
 
-/// Makes and accepts connections between the masters of a cluster, for one protocol.
+/// Makes and accepts connections between the masters of a cluster, or between its workers, for one protocol.
 #[derive(Clone, Debug)]
-pub struct MasterChannel {
+pub struct PeerChannel {
     trust: Arc<NodeTrust>,
     protocol: &'static [u8],
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
 }
 
-impl MasterChannel {
+impl PeerChannel {
     /// The protocol's name (ALPN) tells its connections from others to the same port.
     pub fn new(trust: Arc<NodeTrust>, protocol: &'static [u8]) -> Result<Self, TrustError> {
         let mut server = Arc::unwrap_or_clone(trust.link_server_config()?);
@@ -39,7 +38,7 @@ impl MasterChannel {
         hello.alpn().is_some_and(|mut protocols| protocols.any(|name| name == self.protocol))
     }
 
-    /// Completes a connection that another master has opened, and says which one. Fails for everybody else.
+    /// Completes a connection that a node of the same role has opened, and returns its name.
     pub async fn accept<S>(&self, begun: StartHandshake<S>) -> io::Result<(server::TlsStream<S>, NodeName)>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -48,13 +47,13 @@ impl MasterChannel {
         let name = async {
             let channel = Channel::of_server(stream.get_ref().1)?;
             write_preface(&mut stream, Side::Server, &channel, &self.trust).await?;
-            master(read_preface(&mut stream, Side::Client, &channel, &self.trust).await?)
+            self.check_role(read_preface(&mut stream, Side::Client, &channel, &self.trust).await?)
         };
         let name = name.await.map_err(io::Error::other)?;
         Ok((stream, name))
     }
 
-    /// Opens a connection to another master.
+    /// Opens a connection to a node of the same role.
     pub async fn connect(&self, address: SocketAddr) -> io::Result<(client::TlsStream<TcpStream>, NodeName)> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -63,19 +62,17 @@ impl MasterChannel {
         let mut stream = TlsConnector::from(Arc::clone(&self.client)).connect(name, stream).await?;
         let name = async {
             let channel = Channel::of_client(stream.get_ref().1)?;
-            let name = master(read_preface(&mut stream, Side::Server, &channel, &self.trust).await?)?;
+            let name = self.check_role(read_preface(&mut stream, Side::Server, &channel, &self.trust).await?)?;
             write_preface(&mut stream, Side::Client, &channel, &self.trust).await?;
             Ok::<_, HandshakeError>(name)
         };
         let name = name.await.map_err(io::Error::other)?;
         Ok((stream, name))
     }
-}
 
-fn master(name: NodeName) -> Result<NodeName, HandshakeError> {
-    match name.role() {
-        Role::Master => Ok(name),
-        Role::Worker => Err(HandshakeError::WrongRole(name.to_string(), Role::Master)),
+    fn check_role(&self, name: NodeName) -> Result<NodeName, HandshakeError> {
+        let role = self.trust.name().role();
+        if name.role() == role { Ok(name) } else { Err(HandshakeError::WrongRole(name.to_string(), role)) }
     }
 }
 
@@ -83,21 +80,21 @@ fn master(name: NodeName) -> Result<NodeName, HandshakeError> {
 mod tests {
     use super::*;
     use crate::trust::{ClusterSecret, Pki, node_name};
-    use quipu_spec::ids::NodeId;
+    use quipu_spec::ids::{NodeId, Role};
     use std::time::SystemTime;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio_rustls::LazyConfigAcceptor;
     use uuid::Uuid;
 
-    fn channel(secret: &ClusterSecret, role: Role, protocol: &'static [u8]) -> MasterChannel {
+    fn channel(secret: &ClusterSecret, role: Role, protocol: &'static [u8]) -> PeerChannel {
         let name = node_name(role, &NodeId::random(role), Uuid::new_v4());
         let trust = NodeTrust::new(secret, "peers", name, &Pki::Derived, SystemTime::now()).unwrap();
-        MasterChannel::new(Arc::new(trust), protocol).unwrap()
+        PeerChannel::new(Arc::new(trust), protocol).unwrap()
     }
 
     /// What the accepting end thinks of who dials it, and whether that one is content.
-    async fn meet(there: MasterChannel, here: &MasterChannel) -> (bool, io::Result<String>, bool) {
+    async fn meet(there: PeerChannel, here: &PeerChannel) -> (bool, io::Result<String>, bool) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let accepted = tokio::spawn(async move {

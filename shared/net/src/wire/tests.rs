@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::PROTOCOL_VERSION;
+use crate::ticket::TicketKey;
 use quipu_spec::block::RowError;
 use quipu_spec::error::Code;
 use quipu_spec::ids::{AttemptId, ShardId};
@@ -12,11 +13,16 @@ use quipu_spec::job::{
     TableFormat, TableInput, TableSchema,
 };
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
+use quipu_spec::stage::{Stage, StageRun, WindowStep};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
 const GOLDEN: &str = include_str!("golden.txt");
 const LEASE: Lease = Lease { epoch: Epoch(1), job: JobId(300), shard: ShardId(3), attempt: AttemptId(4) };
+const KEY: TicketKey = TicketKey([7; 32]);
+const RUN: StageRun = StageRun { first_row: 4_096, index_offset: 300, bytes: 301, checksum: 7 };
+const PART: RunPart = RunPart { run: RUN, offset: 1, len: 300 };
+const SOURCE: RunSource = RunSource { stage: Stage::Window(1, WindowStep::Scan), run: RUN, holder: Some(0), losses: 2 };
 const STORE: uuid::Uuid = uuid::Uuid::from_u128(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef);
 
 /// Adds a line for each message, of which there is one of each variant at least.
@@ -197,20 +203,25 @@ fn commands() -> Vec<WorkerCommand> {
     commands.push(WorkerCommand::CloseJob { job: JobId(300) });
     let (path, folder) = ("/t".into(), Some("/".into()));
     let range = FileRange { path, folder, version: None, offset: 1, len: 300, records_after: [2, 3] };
-    let files = vec![quipu_spec::stage::GroupFile { first_row: 4_096, index_offset: 300, checksum: 7 }];
+    let (node, address): (NodeId, _) = ("worker-1".to_owned().try_into().unwrap(), ([10, 0, 0, 1], 300).into());
+    let name = crate::trust::node_name(quipu_spec::ids::Role::Worker, &node, STORE);
+    let ticket = KEY.issue(&name, &Default::default(), JobId(300), 1);
+    let holders = vec![RunHolder { node, access: Some(PeerAccess { name: "w".into(), address, ticket }) }];
+    let mut runs = RunSources { runs: vec![SOURCE], holders };
     let inputs = [
         ShardInput::Generated,
         ShardInput::Formulas(vec!["1 + 2".into()]),
         ShardInput::File(range.clone()),
         ShardInput::Pulled { len: 300 },
         ShardInput::Unindexed(range),
-        ShardInput::Groups(vec![KeyRange { start: vec![1], end: Some(vec![2]), files }]),
+        ShardInput::Groups(vec![KeyRange { number: 3, start: vec![1], end: Some(vec![2]), runs: vec![4_096] }]),
     ];
     commands.extend(inputs.map(|input| WorkerCommand::LeaseShard {
         lease: LEASE,
         first_row: 4_096,
         rows: 300,
         input,
+        runs: std::mem::take(&mut runs),
         deadline_ms: Some(5),
         trace: Some(TraceParent { trace_id: 1, parent_id: 2, flags: 1 }),
     }));
@@ -233,7 +244,15 @@ fn commands() -> Vec<WorkerCommand> {
             }),
             only_compares: true,
         },
-        WorkerCommand::DialLeader { address: ([10, 0, 0, 1], 300).into() },
+        WorkerCommand::DialLeader { address },
+        WorkerCommand::Exchange(ExchangeCommand::ReadRun {
+            request: 1,
+            namespace: Default::default(),
+            job: JobId(300),
+            part: PART,
+        }),
+        WorkerCommand::Exchange(ExchangeCommand::DeliverRun { request: 1, answer: RunAnswer::Found("run".into()) }),
+        WorkerCommand::Exchange(ExchangeCommand::DropRuns { jobs: vec![JobId(300)] }),
     ]);
     commands
 }
@@ -267,7 +286,7 @@ fn events() -> Vec<WorkerEvent> {
     };
     let rows = Payload::Inline(Bytes::from_static(b"rows"));
     vec![
-        WorkerEvent::Joined(hello),
+        WorkerEvent::Joined(hello.clone()),
         WorkerEvent::ShardAccepted(LEASE),
         WorkerEvent::ShardRejected { lease: LEASE, reason: "full".into() },
         WorkerEvent::ShardProgressed { lease: LEASE, rows_done: 300 },
@@ -282,6 +301,11 @@ fn events() -> Vec<WorkerEvent> {
         WorkerEvent::DrainStarted { returned: vec![LEASE] },
         WorkerEvent::LookupWanted { lease: LEASE, offset: 300 },
         WorkerEvent::LeaderWanted,
+        WorkerEvent::RunLost { lease: LEASE, source: SOURCE },
+        WorkerEvent::Exchange(ExchangeEvent::PortOpened { address: ([10, 0, 0, 1], 300).into(), key: KEY }),
+        WorkerEvent::Exchange(ExchangeEvent::RunWanted { lease: LEASE, request: 1, holder: hello.node_id, part: PART }),
+        WorkerEvent::Exchange(ExchangeEvent::RunRead { request: 1, bytes: Some("run".into()) }),
+        WorkerEvent::Exchange(ExchangeEvent::RunsHeld { jobs: vec![JobId(300)] }),
     ]
 }
 

@@ -48,8 +48,9 @@ const NAMESPACES: &str = "namespaces";
 
 /// Keys of paths. In a file, a relative one starts at that file's folder, because the working folder of a service is
 /// arbitrary.
-const PATH_KEYS: [&str; 11] = [
+const PATH_KEYS: [&str; 12] = [
     "worker.cache_dir",
+    "worker.spill_dir",
     "log.file",
     "client.token_file",
     "client.ca_file",

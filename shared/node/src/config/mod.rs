@@ -344,6 +344,10 @@ pub struct WorkerConfig {
     /// Listen address for gossip; port 0 picks a free port.
     #[serde(deserialize_with = "listen_address::<_, 0>")]
     pub gossip: SocketAddr,
+    /// Listen address (TCP) for other workers. If unset, a worker takes a free port on its gossip interface, or
+    /// none without gossip.
+    #[serde(deserialize_with = "optional_address::<_, 0>")]
+    pub exchange: Option<SocketAddr>,
     /// Link addresses (`HOST:PORT`) of masters to connect to, instead of using gossip.
     pub masters: Vec<String>,
     /// File that holds a join token, for a worker without the secret.
@@ -368,6 +372,11 @@ pub struct WorkerConfig {
     pub cache_dir: Option<PathBuf>,
     /// Size of the cache. The least recently used entries are evicted.
     pub cache_bytes_max: u64,
+    /// Directory for the intermediate data of groups, sorts and window functions. If unset, it is the temporary
+    /// directory, or `/var/tmp` if that is in memory.
+    pub spill_dir: Option<PathBuf>,
+    /// Size of that data. On a cluster, one namespace may take half.
+    pub spill_bytes_max: u64,
     /// Memory shared by all slots. 0 means 256 MiB plus 64 MiB per additional slot, capped at half of the host's or
     /// container's memory.
     pub memory_bytes_max: u64,
@@ -398,6 +407,7 @@ impl Default for WorkerConfig {
             node_id: None,
             rpc: None,
             gossip,
+            exchange: None,
             masters: Vec::new(),
             join: None,
             slots: 0,
@@ -410,6 +420,8 @@ impl Default for WorkerConfig {
             tier: TierChoice::Auto,
             cache_dir: None,
             cache_bytes_max: 4 << 30,
+            spill_dir: None,
+            spill_bytes_max: 64 << 30,
             memory_bytes_max: 0,
         }
     }

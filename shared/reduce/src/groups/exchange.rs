@@ -1,7 +1,7 @@
-//! Merges groups in parallel by key range, through files that all workers can read.
+//! Merges groups in parallel by key range, through runs that workers exchange.
 //!
 //! Each shard writes its sorted run as a file ([`group_file`]) and reports a [`GroupSummary`]. The master cuts the keys
-//! into [`KeyRanges`], and a shard of the second stage reads its ranges from every file ([`GroupReducers::read_range`]).
+//! into [`KeyRanges`], and a shard of the second stage reads its ranges from every file ([`RunIndex::read_range`]).
 //! Rows are sorted in the same way ([`row_file`]), as entries whose keys are all distinct.
 //!
 //! A key is sampled by its hash. The set of distinct samples therefore does not depend on the sharding, and neither do the
@@ -15,9 +15,10 @@ use crate::aggregators::take_slice;
 use bytes::Bytes;
 use quipu_spec::dataset::ByteRanges;
 use quipu_spec::error::Code;
-use quipu_spec::stage::{GroupFile, KeyRange};
+use quipu_spec::stage::{KeyRange, StageRun};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::ops::Range;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// One key in this many is sampled.
@@ -42,7 +43,7 @@ const SAMPLES_SLACK: u64 = 64;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupSummary {
     /// The file.
-    pub file: GroupFile,
+    pub file: StageRun,
     first_key: Vec<u8>,
     last_key: Vec<u8>,
     samples: Vec<Vec<u8>>,
@@ -63,9 +64,10 @@ struct FileSpan {
     checksum: u64,
 }
 
-/// The index of a [`GroupFile`].
-#[derive(Debug)]
-pub struct GroupFileIndex(Vec<FileSpan>);
+/// The index of a [`StageRun`]. A run of groups or rows has a span for every few entries. Any other run consists of opaque
+/// chunks, each with a number as its key.
+#[derive(Debug, Default)]
+pub struct RunIndex(Vec<FileSpan>);
 
 fn bound(key: &[u8]) -> Vec<u8> {
     key[..key.len().min(BOUND_BYTES_MAX)].to_vec()
@@ -142,8 +144,7 @@ fn indexed_file(
         spans.push(FileSpan { first_key: bound(first.key), end, checksum });
     }
     let Some(first_key) = spans.first().map(|span| span.first_key.clone()) else { return Ok(None) };
-    let index = postcard::to_stdvec(&spans).map_err(|error| ReduceError::Write(error.to_string()))?;
-    let file = GroupFile { first_row, index_offset: run.len() as u64, checksum: xxh3_64(&index) };
+    let (index, file) = RunIndex(spans).encode(first_row);
     Ok(Some(([run, &index].concat(), GroupSummary { file, first_key, last_key: bound(last_key), samples })))
 }
 
@@ -153,12 +154,12 @@ fn read(file: &dyn ByteRanges, start: u64, end: u64) -> Result<Vec<u8>, ReduceEr
     file.read(start, len as usize).map_err(unreadable)
 }
 
-impl GroupFileIndex {
+impl RunIndex {
     /// Reads the index of a file.
     ///
     /// # Errors
     /// [`ReduceError::Storage`] if the file can't be read, and [`ReduceError::Corrupt`] if it is damaged.
-    pub fn read(bytes: &dyn ByteRanges, file: &GroupFile) -> Result<Self, ReduceError> {
+    pub fn read(bytes: &dyn ByteRanges, file: &StageRun) -> Result<Self, ReduceError> {
         let index = Some(read(bytes, file.index_offset, bytes.bytes())?).filter(|own| xxh3_64(own) == file.checksum);
         index.and_then(|index| postcard::from_bytes(&index).ok()).map(Self).ok_or(ReduceError::DAMAGED)
     }
@@ -176,15 +177,7 @@ impl GroupFileIndex {
         let spans_before = |key: &[u8]| self.0.partition_point(|span| *span.first_key < *key);
         let first = spans_before(&range.start).saturating_sub(1);
         let end = range.end.as_deref().map_or(self.0.len(), spans_before).max(first);
-        let base = self.start(first);
-        let bytes = Bytes::from(read(file, base, self.start(end))?);
-        let span = |number: usize| {
-            let (start, end) = (self.start(number).checked_sub(base)?, self.0[number].end.checked_sub(base)?);
-            bytes.get(start as usize..end as usize)
-        };
-        if !(first..end).all(|number| span(number).is_some_and(|own| xxh3_64(own) == self.0[number].checksum)) {
-            return Err(ReduceError::DAMAGED);
-        }
+        let (base, bytes) = (self.start(first), self.read_spans(file, first..end)?);
         // Only the span before the first that begins at a key or later can have smaller keys.
         let offset_of = |key: &[u8]| {
             let from = self.start(spans_before(key).saturating_sub(1).clamp(first, end)) - base;
@@ -201,23 +194,53 @@ impl GroupFileIndex {
         Ok(if own.len() < bytes.len() / 4 * 3 { Bytes::copy_from_slice(&own) } else { own })
     }
 
+    /// Adds the next chunk of a run. The keys must ascend, or descend.
+    pub fn push_chunk(&mut self, key: u64, chunk: &[u8]) {
+        let end = self.start(self.0.len()) + chunk.len() as u64;
+        self.0.push(FileSpan { first_key: key.to_be_bytes().into(), end, checksum: xxh3_64(chunk) });
+    }
+
+    /// Returns the bytes that end the run of the shard that begins at `first_row`, and the run's identity.
+    pub fn encode(&self, first_row: u64) -> (Vec<u8>, StageRun) {
+        // Writing into memory has no errors.
+        let (index, index_offset) = (postcard::to_stdvec(&self.0).unwrap_or_default(), self.start(self.0.len()));
+        let (bytes, checksum) = (index_offset + index.len() as u64, xxh3_64(&index));
+        (index, StageRun { first_row, index_offset, bytes, checksum })
+    }
+
+    /// Reads the concatenated chunks that have these keys.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_chunks(&self, file: &dyn ByteRanges, keys: Range<u64>) -> Result<Bytes, ReduceError> {
+        let descends = self.0.first().zip(self.0.last()).is_some_and(|(first, last)| first.first_key > last.first_key);
+        let [start, end] = [keys.start, keys.end]
+            .map(|key| self.0.partition_point(|span| (span.first_key[..] < key.to_be_bytes()[..]) != descends));
+        self.read_spans(file, start.min(end)..start.max(end))
+    }
+
+    fn read_spans(&self, file: &dyn ByteRanges, mut spans: Range<usize>) -> Result<Bytes, ReduceError> {
+        let base = self.start(spans.start);
+        let bytes = Bytes::from(read(file, base, self.start(spans.end))?);
+        let span = |number: usize| {
+            let (start, end) = (self.start(number).checked_sub(base)?, self.0[number].end.checked_sub(base)?);
+            bytes.get(start as usize..end as usize)
+        };
+        let is_intact = spans.all(|number| span(number).is_some_and(|own| xxh3_64(own) == self.0[number].checksum));
+        if is_intact { Ok(bytes) } else { Err(ReduceError::DAMAGED) }
+    }
+
     fn start(&self, span: usize) -> u64 {
         span.checked_sub(1).map_or(0, |before| self.0[before].end)
     }
 }
 
 impl GroupReducers {
-    /// Adds the groups of a file that are in a range of keys, and returns the bytes of memory that all groups now take.
+    /// Adds the groups that [`RunIndex::read_range`] has read, and returns the bytes of memory that all now take.
     ///
     /// # Errors
-    /// As [`GroupFileIndex::read`].
-    pub fn read_range(
-        &mut self,
-        file: &dyn ByteRanges,
-        index: &GroupFileIndex,
-        range: &KeyRange,
-    ) -> Result<u64, ReduceError> {
-        let entries = index.read_range(file, range)?;
+    /// They are not sorted groups.
+    pub fn add_entries(&mut self, entries: Bytes) -> Result<u64, ReduceError> {
         if !entries.is_empty() {
             self.runs.push(SortedRun::new(entries)?);
         }
@@ -280,7 +303,10 @@ impl KeySamples {
         let count = (count as usize).min(samples.len());
         let later = (1..count).map(|number| samples[number * samples.len() / count].clone());
         let starts = std::iter::once(Vec::new()).chain(later);
-        KeyRanges { files: self.files, starts: starts.collect() }
+        let middles = (0..count).map(|number| samples[(2 * number + 1) * samples.len() / (2 * count)]);
+        let with_key = |key| self.files.iter().find(|own| (&own.first_key..=&own.last_key).contains(&key));
+        let main_runs = middles.map(|key| with_key(key).map(|own| own.file.first_row)).collect();
+        KeyRanges { files: self.files, starts: starts.collect(), main_runs }
     }
 }
 
@@ -289,6 +315,7 @@ impl KeySamples {
 pub struct KeyRanges {
     files: Vec<GroupSummary>,
     starts: Vec<Vec<u8>>,
+    main_runs: Vec<Option<u64>>,
 }
 
 impl KeyRanges {
@@ -302,14 +329,19 @@ impl KeyRanges {
         self.files.len() as u64
     }
 
+    /// Returns the first row of a run that spans the middle of a range. If the input is ordered by key, it has most of that.
+    pub fn main_run(&self, number: u64) -> Option<u64> {
+        *self.main_runs.get(number as usize)?
+    }
+
     /// Returns a range by its number in key order.
     pub fn get(&self, number: u64) -> Option<KeyRange> {
         let number = usize::try_from(number).ok()?;
         let (start, end) = (self.starts.get(number)?.clone(), self.starts.get(number + 1).cloned());
         let overlaps =
             |own: &&GroupSummary| own.last_key >= start && end.as_ref().is_none_or(|end| own.first_key < *end);
-        let files = self.files.iter().filter(overlaps).map(|own| own.file).collect();
-        Some(KeyRange { start, end, files })
+        let runs = self.files.iter().filter(overlaps).map(|own| own.file.first_row).collect();
+        Some(KeyRange { number: number as u64, start, end, runs })
     }
 }
 
@@ -319,7 +351,6 @@ mod tests {
     use crate::{JobReducers, KeyColumn, NamedResult, write_entry};
     use quipu_spec::block::{Block, Column, RowState, Values};
     use quipu_spec::job::{ColumnType, Reduction, RowFormat};
-    use std::ops::Range;
 
     const ROWS: u64 = 10 * 4096;
 
@@ -381,9 +412,10 @@ mod tests {
         let ranges = samples.into_ranges(Some(1));
         let rows = |range: KeyRange| {
             let mut groups = no_groups();
-            for file in &range.files {
-                let (bytes, _) = &files[(file.first_row / shard_rows) as usize];
-                groups.read_range(bytes, &GroupFileIndex::read(bytes, file).unwrap(), &range).unwrap();
+            for first_row in &range.runs {
+                let (bytes, summary) = &files[(first_row / shard_rows) as usize];
+                let index = RunIndex::read(bytes, &summary.file).unwrap();
+                groups.add_entries(index.read_range(bytes, &range).unwrap()).unwrap();
             }
             groups.finish(u64::MAX).unwrap()
         };
@@ -428,13 +460,23 @@ mod tests {
     }
 
     #[test]
+    fn chunks_are_found_in_either_order() {
+        for (keys, found) in [([1, 2, 2, 4, 5], [2, 2, 4]), ([5, 4, 2, 2, 1], [4, 2, 2])] {
+            let (mut index, run) = (RunIndex::default(), InMemory(keys.into()));
+            keys.iter().for_each(|key| index.push_chunk(u64::from(*key), &[*key]));
+            assert_eq!(index.read_chunks(&run, 2..5).unwrap(), found[..]);
+            assert!(index.read_chunks(&run, 3..4).unwrap().is_empty());
+        }
+    }
+
+    #[test]
     fn damaged_file_is_refused() {
-        let all = KeyRange { start: Vec::new(), end: None, files: Vec::new() };
+        let all = KeyRange::default();
         for from_end in [3, 100_000] {
             let (mut bytes, summary) = file_of(0..4096);
             *bytes.0.iter_mut().nth_back(from_end).unwrap() ^= 1;
-            let index = GroupFileIndex::read(&bytes, &summary.file);
-            assert_eq!(index.and_then(|index| no_groups().read_range(&bytes, &index, &all)), Err(ReduceError::DAMAGED));
+            let index = RunIndex::read(&bytes, &summary.file);
+            assert_eq!(index.and_then(|index| index.read_range(&bytes, &all)), Err(ReduceError::DAMAGED));
         }
     }
 }

@@ -64,7 +64,7 @@ pub use file::unfolded_bytes;
 pub(crate) use guard::name as format_name;
 pub(crate) use logical::{parquet_schemas, with_parquet_units};
 pub(crate) use schema::{check_columnar, conflict_field, conflict_in, encode as encode_types, is_conflict};
-pub use schema::{default_type, reads_as};
+pub use schema::{default_type, infer_types, reads_as};
 pub(crate) use spellings::Spellings;
 
 use quipu_spec::BLOCK_ROWS;

@@ -15,7 +15,10 @@ const TYPES_BYTES_MAX: usize = 4 * 1024 * 1024;
 const CONFLICT: &str = "quipu:conflict";
 
 /// Builds the schema that formulas see from a file's Arrow types and row count.
-pub(super) fn infer_types(format: TableFormat, types: &Schema, rows: u64) -> Result<Inferred, TableError> {
+///
+/// # Errors
+/// There are too many columns, or their names are too long.
+pub fn infer_types(format: TableFormat, types: &Schema, rows: u64) -> Result<Inferred, TableError> {
     if types.fields().len() > COLUMNS_MAX {
         return Err(TableError::TooManyColumns { max: COLUMNS_MAX });
     }

@@ -50,6 +50,7 @@ fn hello_names_the_store_and_what_is_held_finished_ones_first() {
             rows,
             input,
             deadline_ms: None,
+            runs: Default::default(),
             trace: None,
         });
     }

@@ -77,6 +77,7 @@ impl Bench {
             rows: 1,
             input,
             deadline_ms: None,
+            runs: Default::default(),
             trace: None,
         });
     }
@@ -104,7 +105,7 @@ impl Bench {
 }
 
 fn failed(reason: &str, code: Option<Code>) -> Result<ProgramOutput, AttemptFailure> {
-    Err(AttemptFailure { reason: reason.into(), code })
+    Err(AttemptFailure::new(reason.into(), code))
 }
 
 fn is_completed(event: &WorkerEvent, shard: u64) -> bool {
@@ -136,6 +137,7 @@ fn lease_of_another_epoch_is_refused() {
         rows: 1,
         input,
         deadline_ms: None,
+        runs: Default::default(),
         trace: None,
     });
     assert!(matches!(&bench.sent()[..], [WorkerEvent::ShardRejected { lease, .. }] if *lease == stale));
@@ -432,6 +434,7 @@ fn a_namespace_with_nothing_running_does_not_wait_for_a_long_shard_of_another() 
             rows: 1,
             input,
             deadline_ms: None,
+            runs: Default::default(),
             trace: None,
         });
     };

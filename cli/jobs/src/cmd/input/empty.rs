@@ -2,7 +2,6 @@
 
 use super::InputTable;
 use quipu_calc::program::JobProgram;
-use quipu_calc::totals::EarlierPass;
 use quipu_dataset::words_of;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn};
@@ -25,10 +24,7 @@ type EmptyColumn = (Option<String>, usize);
 /// If the job does not compile, gives its empty string columns types with which it does. `empty` are those of its own
 /// table, and `lookups` are the tables of its lookups, in the order of their names.
 pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &[InputTable], limits: &FormulaLimits) {
-    let fits = |spec: &JobSpec| {
-        JobProgram::compile(spec, limits, TierChoice::Auto).is_ok()
-            || matches!(EarlierPass::next(spec, limits), Ok(Some(EarlierPass::Windows(_))))
-    };
+    let fits = |spec: &JobSpec| JobProgram::compile(spec, limits, TierChoice::Auto).is_ok();
     let mut columns: Vec<EmptyColumn> = empty.iter().map(|place| (None, *place)).collect();
     for (name, table) in spec.lookups.keys().zip(lookups) {
         let is_text = |place: &&usize| table.schema.columns[**place].ty == ColumnType::String;

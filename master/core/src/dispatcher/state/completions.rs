@@ -47,7 +47,8 @@ impl DispatcherState {
     fn deliver(&mut self, completed: Completed) {
         let Completed { worker, lease, busy_us, mut output } = completed;
         let Some(entry) = self.ctx.job(lease.job) else { return };
-        if entry.recheck.as_ref().is_some_and(Recheck::compares_shards) {
+        let is_stage = lease.job != entry.id;
+        if !is_stage && entry.recheck.as_ref().is_some_and(Recheck::compares_shards) {
             // A recheck keeps only the digest.
             let digest = match &output.payload {
                 Payload::Inline(bytes) => *blake3::hash(bytes).as_bytes(),
@@ -67,7 +68,6 @@ impl DispatcherState {
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
         // Every record needs disk space. Rows reserve theirs here, before they are fetched.
-        let is_stage = lease.job != entry.id;
         let (wanted, room) = match entry.admitted.has_row_results() {
             _ if is_stage => (0, Ok(StorageRoom::default())),
             true if entry.admitted.spec.sink.is_some() => (len, entry.results.room_for_file_list(len)),

@@ -151,6 +151,7 @@ impl DispatcherState {
         }
         self.merging.state.forget(job);
         self.stop_attempts(job);
+        self.stages.remove(&job);
     }
 
     pub(super) fn stop_attempts(&mut self, job: JobId) {
@@ -158,7 +159,7 @@ impl DispatcherState {
         self.transfers.end_job(self.ctx.epoch, job);
         self.peers.close_job(job);
         for stage in self.stages_of(job) {
-            self.stop_stage(stage);
+            self.stop_stage(job, stage);
         }
     }
 

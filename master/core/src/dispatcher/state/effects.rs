@@ -7,6 +7,7 @@ use crate::dispatcher::recording::CompletedOutput;
 use crate::dispatcher::reducing;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{JobState, NodeState};
+use quipu_master_stages::partials::job_error;
 use quipu_master_store::record::OutputRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::{Lease, WorkerCommand};
@@ -46,7 +47,7 @@ impl DispatcherState {
                 };
                 self.transfers.end_input(&lease);
                 match Stage::of(job) {
-                    Some(_) => self.stage_shard_done(lease, RowRange { first_row, rows }, output),
+                    Some(stage) => self.stage_shard_done(stage, lease, RowRange { first_row, rows }, output),
                     None => self.record(lease, RowRange { first_row, rows }, output),
                 }
             }
@@ -81,8 +82,10 @@ impl DispatcherState {
                     });
                 }
             }
-            Effect::EndJob { job, outcome } if Stage::of(job).is_some() => self.end_stage(job, outcome),
-            Effect::EndJob { job, outcome } => self.end_job(job, outcome),
+            Effect::EndJob { job, outcome } => match Stage::of(job) {
+                Some(stage) => self.end_stage(job.owner(), stage, outcome),
+                None => self.end_job(job, outcome),
+            },
             Effect::ArmTimer(at) => self.core.arm_timer(at, &self.ctx.myself),
         }
     }
@@ -92,7 +95,7 @@ impl DispatcherState {
         if let OutputRecord::Partial(bytes) = &output.stored.record
             && let Some(entry) = self.ctx.job(lease.job).filter(|entry| reducing::bypasses_store(&self.ctx, entry))
         {
-            merged = entry.recorded().merge(bytes);
+            merged = entry.recorded().append(bytes);
             output.stored.record = OutputRecord::None;
         }
         if let Some(bytes) = output.stored.record.partial()
@@ -103,13 +106,13 @@ impl DispatcherState {
         }
         self.recorder.propose(&self.ctx, lease, rows, output);
         if let Err(error) = merged {
-            self.fail_job(lease.job, reducing::job_error(error));
+            self.fail_job(lease.job, job_error(error));
         }
     }
 
     fn lease(&mut self, worker: WorkerId, lease: Lease, range: RowRange, speculative: bool) {
         let Some(entry) = self.ctx.job(lease.job) else { return };
-        let is_stopped_stage = lease.job != entry.id && !self.stages.contains_key(&lease.job);
+        let is_stopped_stage = Stage::of(lease.job).is_some_and(|stage| !self.stages_of(entry.id).contains(&stage));
         if self.phases.is_concluding(entry.id) || is_stopped_stage {
             // The scheduler is about to be told, and cancels the lease.
             return;
@@ -130,7 +133,8 @@ impl DispatcherState {
     fn leasing(&mut self) -> Leasing<'_> {
         Leasing {
             ctx: &self.ctx,
-            stages: &self.stages,
+            stages: &mut self.stages,
+            holders: &mut self.holders,
             peers: &mut self.peers,
             spans: &mut self.spans,
             transfers: &self.transfers,

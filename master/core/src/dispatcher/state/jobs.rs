@@ -11,6 +11,7 @@ use quipu_master_input::table_index::IndexProgress;
 use quipu_master_store::ledger::StorageRoom;
 use quipu_scheduler::SchedulerEvent;
 use quipu_spec::ids::JobId;
+use quipu_spec::stage::Stage;
 use quipu_spec::trace::trace_id_of;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,15 +41,16 @@ impl DispatcherState {
         (priority.unwrap_or(entry.admitted.plan.priority), is_paused)
     }
 
-    /// Returns true if the job's leases wait for reindexing or for a compaction.
+    /// Returns true if the job's leases wait for reindexing, a compaction or an earlier stage.
     fn is_throttled(&self, job: JobId) -> bool {
-        self.phases.is_reindexing(job) || self.merging.state.is_behind(job)
+        self.phases.is_reindexing(job) || self.merging.state.is_behind(job) || self.is_waiting(job, Stage::Rows)
     }
 
     /// Sends a job's priority and pause to the scheduler. A throttled job counts as paused.
     pub(super) fn sync_priority_and_pause(&mut self, entry: &JobEntry) {
         let (priority, is_paused) = self.priority_and_pause(entry);
-        for job in self.stages_of(entry.id) {
+        for stage in self.stages_of(entry.id) {
+            let (job, is_paused) = (stage.id(entry.id), is_paused || self.is_waiting(entry.id, stage));
             self.step(SchedulerEvent::JobChanged { job, priority, is_paused });
         }
         let is_paused = is_paused || self.is_throttled(entry.id);
@@ -111,6 +113,10 @@ impl DispatcherState {
         if serving::needs_reindex(entry) {
             self.phases.set_reindexing(entry.id, true);
         }
+        if !entry.admitted.windows.is_empty() {
+            self.graph(entry).begin_windows();
+            self.follow_stages(entry);
+        }
         let terms = (terms.0, terms.1 || self.is_throttled(entry.id));
         let (dispatcher, job) = (self.ctx.myself.clone(), entry.id);
         entry.results.on_window_moved(move || drop(dispatcher.cast(DispatcherMessage::ResultsTaken(job))));
@@ -136,7 +142,11 @@ impl DispatcherState {
                 {
                     entry.update(|view| view.rows_total = Some(rows));
                 }
-                self.step(SchedulerEvent::RowsKnown { job, rows, last });
+                self.stages.entry(job).and_modify(|graph| graph.rows_known(rows, last));
+                let stages = self.stages_of(job).into_iter().filter(|stage| stage.reads_rows());
+                for job in stages.map(|stage| stage.id(job)).chain([job]) {
+                    self.step(SchedulerEvent::RowsKnown { job, rows, last });
+                }
                 if self.phases.is_reindexing(job)
                     && let Some(entry) = self.ctx.job(job).filter(|entry| last || !serving::needs_reindex(entry))
                 {
@@ -155,6 +165,7 @@ impl DispatcherState {
     }
 
     pub fn explain(&self, job: JobId) -> Vec<String> {
-        self.explain_hold(job).into_iter().chain(self.explain_stages(job)).chain(self.core.explain(job)).collect()
+        let own = if self.is_waiting(job, Stage::Rows) { Vec::new() } else { self.core.explain(job) };
+        self.explain_hold(job).into_iter().chain(self.explain_stages(job)).chain(own).collect()
     }
 }

@@ -4,6 +4,7 @@
 mod completions;
 mod conclusion;
 mod effects;
+mod exchange;
 mod holding;
 mod jobs;
 mod reductions;
@@ -22,9 +23,10 @@ use super::recording::Recorder;
 use super::reducing;
 use super::serving::{Found, Serving};
 use super::spans::JobSpans;
-use super::stages::StageState;
 use super::transfers::Transfers;
 use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_master_stages::graph::StageGraph;
+use quipu_master_stages::holders::RunHolders;
 use quipu_master_store::StoreError;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::tasks;
@@ -47,8 +49,9 @@ pub(crate) struct DispatcherState {
     phases: JobPhases,
     serving: Serving,
     merging: Merging,
-    /// By the ids under which the scheduler has them.
-    stages: BTreeMap<JobId, StageState>,
+    /// Of the served jobs that have had a stage.
+    stages: BTreeMap<JobId, StageGraph>,
+    holders: RunHolders,
     chores: Chores,
     spans: JobSpans,
     /// Whether a [`super::DispatcherMessage::LookForRoom`] is pending.
@@ -67,6 +70,7 @@ impl DispatcherState {
             serving: Serving::default(),
             merging: Merging::default(),
             stages: BTreeMap::new(),
+            holders: RunHolders::default(),
             chores: Chores::default(),
             spans: JobSpans::default(),
             is_disk_check_armed: false,

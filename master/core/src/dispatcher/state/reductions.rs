@@ -7,6 +7,7 @@ use crate::dispatcher::phase::JobPhase;
 use crate::dispatcher::reducing::{self, PassEnd};
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::ServiceError;
+use quipu_master_stages::partials::job_error;
 use quipu_master_store::record::ResultHead;
 use quipu_scheduler::JobOutcome;
 use quipu_spec::ids::JobId;
@@ -32,7 +33,7 @@ impl DispatcherState {
             if !matches!(self.phases.get(job), Some(JobPhase::Reducing)) {
                 self.merging.checkpoint(&self.ctx, &entry, &compaction);
             }
-            entry.recorded().adopt(compaction.runs).map_err(reducing::job_error)
+            entry.recorded().adopt(compaction.runs).map_err(job_error)
         });
         // The job's last rows were completed during the compaction.
         let is_done = self.phases.end_reducing(job);

@@ -1,15 +1,15 @@
-//! Begins and ends the auxiliary stages of jobs, and takes their outputs.
+//! Gives the stages of a job's [`StageGraph`] to the scheduler, and their outputs and outcomes to the graph.
 
 use super::DispatcherState;
 use crate::dispatcher::ending::Ending;
 use crate::dispatcher::phase::JobPhase;
 use crate::dispatcher::recording::CompletedOutput;
 use crate::dispatcher::serving;
-use crate::dispatcher::stages::{StageState, bytes_of};
 use crate::jobs::entry::JobEntry;
 use quipu_api::detail::AttemptOutcome;
-use quipu_api::service::{Code, ServiceError};
+use quipu_api::service::ServiceError;
 use quipu_master_input::assembly::IndexAssembly;
+use quipu_master_stages::graph::{FinalStage, StageGraph, StageOutput, StageStart, bytes_of};
 use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::Lease;
@@ -18,141 +18,133 @@ use quipu_spec::ids::JobId;
 use quipu_spec::stage::Stage;
 
 impl DispatcherState {
+    pub(super) fn graph(&mut self, JobEntry { id, admitted, .. }: &JobEntry) -> &mut StageGraph {
+        let windows = || admitted.windows.iter().map(|(plan, _)| plan.clone()).collect();
+        self.stages
+            .entry(*id)
+            .or_insert_with(|| StageGraph::new(admitted.plan.clone(), windows(), admitted.spec.worker_commits()))
+    }
+
+    pub(super) fn stages_of(&self, job: JobId) -> Vec<Stage> {
+        self.stages.get(&job).map(StageGraph::active).unwrap_or_default()
+    }
+
+    pub(super) fn is_waiting(&self, job: JobId, stage: Stage) -> bool {
+        self.stages.get(&job).is_some_and(|graph| graph.is_waiting(stage))
+    }
+
     /// Has the workers index a job's table, unless the job was stopped meanwhile.
     pub fn begin_index_stage(&mut self, job: JobId, assembly: IndexAssembly) {
         if let Some(entry) = self.ctx.job(job).filter(|_| matches!(self.phases.get(job), Some(JobPhase::Running))) {
-            self.begin_stage(&entry, StageState::Index(assembly));
+            self.graph(&entry).begin_index(assembly);
+            self.follow_stages(&entry);
         }
     }
 
-    /// Has the workers merge a job's groups or commit its files, unless the job was stopped meanwhile.
-    pub fn begin_prepared_stage(&mut self, job: JobId, stage: Result<Box<StageState>, ServiceError>) {
-        let is_reducing = matches!(self.phases.get(job), Some(JobPhase::Reducing));
-        match (self.ctx.job(job).filter(|_| is_reducing), stage) {
-            (Some(entry), Ok(stage)) => self.begin_stage(&entry, *stage),
-            (Some(_), Err(error)) => self.fail_job(job, error),
-            (None, _) => {}
+    /// Has the workers merge a job's runs or commit its files, unless the job was stopped meanwhile.
+    pub fn begin_prepared_stage(&mut self, job: JobId, stage: Result<FinalStage, ServiceError>) {
+        let is_due = matches!(self.phases.get(job), Some(JobPhase::Reducing)) && self.stages_of(job).is_empty();
+        let Some(entry) = self.ctx.job(job).filter(|_| is_due) else { return };
+        match stage {
+            Ok(stage) => self.graph(&entry).begin_final(stage),
+            Err(error) => self.fail_job(job, error),
         }
+        self.follow_stages(&entry);
     }
 
-    fn begin_stage(&mut self, entry: &JobEntry, state: StageState) {
-        let id = state.stage().id(entry.id);
-        if self.stages.contains_key(&id) {
-            return;
-        }
+    /// Tells the scheduler of the changes in a job's graph.
+    pub(super) fn follow_stages(&mut self, entry: &JobEntry) {
+        let Some(starts) = self.stages.get_mut(&entry.id).map(StageGraph::take_starts) else { return };
+        self.sync_priority_and_pause(entry);
         let (priority, is_paused) = self.priority_and_pause(entry);
-        let mut plan = state.plan(JobPlan { priority, is_paused, ..entry.admitted.plan.clone() });
-        plan.verification.permille = if state.stage() == Stage::Commit { 0 } else { self.verified_permille(entry) };
-        self.stages.insert(id, state);
-        self.step(SchedulerEvent::JobSubmitted { job: id, plan });
+        for StageStart { stage, plan, done } in starts {
+            let mut plan = JobPlan { priority, is_paused: is_paused || self.is_waiting(entry.id, stage), ..plan };
+            plan.verification.permille = if stage == Stage::Commit { 0 } else { self.verified_permille(entry) };
+            // An earlier step may have failed the job.
+            if self.stages.contains_key(&entry.id) {
+                self.step(SchedulerEvent::JobRecovered { job: stage.id(entry.id), plan, done });
+            }
+        }
     }
 
-    /// Returns the ids of a job's running stages.
-    pub(super) fn stages_of(&self, job: JobId) -> Vec<JobId> {
-        Stage::ALL.into_iter().map(|stage| stage.id(job)).filter(|id| self.stages.contains_key(id)).collect()
+    /// Interrupts a stage. Returns false if it was not active.
+    pub(super) fn stop_stage(&mut self, job: JobId, stage: Stage) -> bool {
+        let was_active = self.stages.get_mut(&job).is_some_and(|graph| graph.stop(stage));
+        if was_active {
+            self.close_stage(stage.id(job));
+            self.step(SchedulerEvent::JobCancelled { job: stage.id(job) });
+        }
+        was_active
     }
 
-    /// Stops a stage, here and on the workers.
-    pub(super) fn stop_stage(&mut self, id: JobId) -> Option<StageState> {
-        let state = self.stages.remove(&id)?;
+    fn close_stage(&mut self, id: JobId) {
         self.ctx.attempts().forget(id);
         self.transfers.end_job(self.ctx.epoch, id);
         self.peers.close_job(id);
-        self.step(SchedulerEvent::JobCancelled { job: id });
-        Some(state)
     }
 
     /// Takes an output that the scheduler has accepted.
-    pub(super) fn stage_shard_done(&mut self, lease: Lease, units: RowRange, output: CompletedOutput) {
-        let (Some(entry), Some(state), OutputRecord::Inline(bytes)) =
-            (self.ctx.job(lease.job), self.stages.get_mut(&lease.job), output.stored.record)
+    pub(super) fn stage_shard_done(&mut self, stage: Stage, lease: Lease, units: RowRange, output: CompletedOutput) {
+        let CompletedOutput { counts, stored, made_by } = output;
+        let (Some(entry), Some(graph), OutputRecord::Inline(bytes)) =
+            (self.ctx.job(lease.job), self.stages.get_mut(&lease.job.owner()), stored.record)
         else {
             return;
         };
         self.ctx.attempts().ended(&lease, AttemptOutcome::Completed, unix_ms(), None);
-        match state {
-            StageState::Index(assembly) => {
-                let Some(index) = &entry.index else { return };
-                if assembly.add(bytes_of(units), &bytes).is_err() {
-                    return self.end_index_stage(lease.job);
-                }
-                let progress = index.adopt(assembly);
-                self.rows_indexed(
-                    entry.id,
-                    entry.charge_memory(self.ctx.args.opener.ledger.memory()).map(|()| progress),
-                );
+        if stage != Stage::Index {
+            let (has_failed_rows, first_error) = (counts.failed > 0, counts.errors.into_iter().next());
+            if let Err(error) =
+                graph.add_output(stage, units, StageOutput { bytes, made_by, has_failed_rows, first_error })
+            {
+                self.fail_job(entry.id, error);
             }
-            StageState::Commit { committed, .. } => *committed = bytes,
-            StageState::Merge(merge) => {
-                if let Some(error) = output.counts.errors.into_iter().next() {
-                    merge.fail(error);
-                } else if let Err(error) = merge.add(units, bytes) {
-                    self.fail_job(entry.id, error);
-                }
+        } else if let (Some(index), Some(assembly)) = (&entry.index, &mut graph.index) {
+            if assembly.add(bytes_of(units), &bytes).is_err() {
+                return self.end_index_stage(entry.id);
             }
+            let progress = index.adopt(assembly);
+            self.rows_indexed(entry.id, entry.charge_memory(self.ctx.args.opener.ledger.memory()).map(|()| progress));
         }
     }
 
     /// Ends an index stage. If the index is incomplete, a sequential pass replaces it, which also gives exact errors.
-    fn end_index_stage(&mut self, id: JobId) {
-        if self.stop_stage(id).is_some()
-            && let Some(entry) = self.ctx.job(id)
+    fn end_index_stage(&mut self, job: JobId) {
+        if self.stop_stage(job, Stage::Index)
+            && let Some(entry) = self.ctx.job(job)
             && entry.index.as_ref().is_some_and(|index| !index.is_built())
         {
-            tracing::info!(job_id = %entry.id, "workers could not index the table; the master reads it");
+            tracing::info!(job_id = %job, "workers could not index the table; the master reads it");
             serving::index_rows(&self.ctx, &entry, false);
         }
     }
 
     /// Handles the outcome with which the scheduler has ended a stage.
-    pub(super) fn end_stage(&mut self, id: JobId, outcome: JobOutcome) {
+    pub(super) fn end_stage(&mut self, job: JobId, stage: Stage, outcome: JobOutcome) {
         // Only `stop_stage` cancels a stage, which may have begun again since.
-        if outcome == JobOutcome::Cancelled {
+        if outcome == JobOutcome::Cancelled || !self.stages_of(job).contains(&stage) {
             return;
         }
-        if Stage::of(id) == Some(Stage::Index) {
-            return self.end_index_stage(id);
+        if stage == Stage::Index {
+            return self.end_index_stage(job);
         }
-        let (Some(state), Some(entry)) = (self.stop_stage(id), self.ctx.job(id)) else { return };
-        let reason = self.phases.last_failure(entry.id).unwrap_or("its workers were lost");
-        let result = match (state, outcome) {
-            (StageState::Merge(merge), JobOutcome::Succeeded) if entry.admitted.spec.worker_commits() => {
-                return self.begin_stage(&entry, StageState::commit(&merge.file_list()));
+        self.close_stage(stage.id(job));
+        let (Some(graph), Some(entry)) = (self.stages.get_mut(&job), self.ctx.job(job)) else { return };
+        match graph.end(stage, outcome, self.phases.last_failure(job).unwrap_or("its workers were lost")) {
+            Ok(Some(file_list)) if self.phases.end_reducing(job) => {
+                self.propose_end(&entry, Ending::of_result(&entry, Ok(ResultHead::Document(file_list))));
             }
-            (StageState::Merge(merge), JobOutcome::Succeeded) => Ok(ResultHead::Document(merge.file_list())),
-            (StageState::Merge(_), JobOutcome::Poisoned { first_row, attempts, .. }) => {
-                let message =
-                    format!("merging key range {first_row} of job {} failed {attempts} times: {reason}", entry.id);
-                Err(ServiceError::new(Code::PoisonShard, message))
-            }
-            (StageState::Merge(merge), _) => Err(merge.error().unwrap_or_else(|| {
-                ServiceError::new(Code::ResultsDiffer, "two workers merged a key range differently")
-            })),
-            (StageState::Commit { committed, .. }, JobOutcome::Succeeded) => Ok(ResultHead::Document(committed)),
-            _ => Err(ServiceError::new(Code::PoisonShard, format!("the commit of job {} failed: {reason}", entry.id))),
-        };
-        if self.phases.end_reducing(entry.id) {
-            self.propose_end(&entry, Ending::of_result(&entry, result));
+            Ok(_) => self.follow_stages(&entry),
+            Err(error) => self.fail_job(job, error),
         }
     }
 
     pub(super) fn explain_stages(&self, job: JobId) -> Vec<String> {
-        let sorts_rows = self.ctx.job(job).is_some_and(|entry| entry.admitted.spec.sorts_rows());
-        let explain = |id: JobId| {
-            let headline = match &self.stages[&id] {
-                StageState::Index(_) => "workers are finding the records of the table".into(),
-                StageState::Commit { .. } => "a worker is committing the files".into(),
-                StageState::Merge(merge) => format!(
-                    "workers are merging the {}: {} of {} key ranges are done",
-                    if sorts_rows { "sorted rows" } else { "groups" },
-                    merge.ranges_done(),
-                    merge.ranges.count()
-                ),
-            };
+        let explain = |stage: Stage| {
             // The scheduler's first line counts rows. While the table is indexed, the job's own lines say the rest.
-            let details = self.core.explain(id).into_iter().skip(1).filter(move |_| id != Stage::Index.id(job));
-            std::iter::once(headline).chain(details)
+            let details = self.core.explain(stage.id(job)).into_iter().skip(usize::from(!stage.reads_rows()));
+            std::iter::once(self.stages[&job].explain(stage)).chain(details.filter(move |_| stage != Stage::Index))
         };
-        self.stages_of(job).into_iter().flat_map(explain).collect()
+        self.stages_of(job).into_iter().filter(|stage| !self.is_waiting(job, *stage)).flat_map(explain).collect()
     }
 }

@@ -40,7 +40,8 @@ impl DispatcherState {
             (recorded.progress.rows(), recorded.progress.shards)
         };
         // The scheduler forgets a job at its last completion, before that is recorded.
-        let counts = self.core.job_counts(job).or_else(|| self.core.job_counts(Stage::Merge.id(job)));
+        let stage = self.stages_of(job).into_iter().find(|stage| *stage != Stage::Index);
+        let counts = self.core.job_counts(stage.map_or(job, |stage| stage.id(job)));
         entry.update(|view| {
             if !view.state.is_final() {
                 view.rows_done = view.rows_total.map_or(done + running, |total| (done + running).min(total));

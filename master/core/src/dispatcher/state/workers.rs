@@ -7,9 +7,11 @@ use bytes::Bytes;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{Code, CodeText, ErrorKind, NodeState, ServiceError};
 use quipu_master_store::sequencer::unix_ms;
+use quipu_net::trust::node_name;
 use quipu_net::wire::{Hello, WorkerCommand, WorkerEvent};
 use quipu_scheduler::{SchedulerEvent, WorkerFacts};
-use quipu_spec::ids::{NodeId, WorkerId};
+use quipu_spec::ids::{NodeId, Role, WorkerId};
+use quipu_spec::stage::Stage;
 use std::sync::Arc;
 
 impl DispatcherState {
@@ -65,6 +67,8 @@ impl DispatcherState {
             WorkerEvent::ShardFailed { lease, reason, code: None } => {
                 self.attempt_failed(worker, lease, reason);
             }
+            WorkerEvent::RunLost { lease, source } => self.run_lost(worker, lease, &source),
+            WorkerEvent::Exchange(event) => self.exchange_event(worker, event),
             // Only followers answer it.
             WorkerEvent::LeaderWanted => {}
             WorkerEvent::HostReported(host) => {
@@ -141,6 +145,8 @@ impl DispatcherState {
             "worker joined"
         );
         self.peers.welcome(worker, hello.clone());
+        let name = node_name(Role::Worker, &hello.node_id, hello.boot_id);
+        self.holders.join(worker, hello.node_id.clone(), name, hello.slots);
         let (epoch, lease_ttl_ms, store) = (self.ctx.epoch, self.core.lease_ttl_ms(), self.ctx.store().id());
         self.peers.send(worker, WorkerCommand::Welcome { epoch, lease_ttl_ms, store });
         self.ctx.args.nodes.joined(&hello);
@@ -149,6 +155,8 @@ impl DispatcherState {
             // Claims on shards of an older epoch cannot be verified, and would let this worker choose its shards.
             held.retain(|held| held.lease.epoch == epoch);
         }
+        // Under another leader, a unit of the merge stage stands for another key range.
+        held.retain(|held| held.lease.epoch == epoch || Stage::of(held.lease.job) != Some(Stage::Merge));
         let facts = WorkerFacts {
             node: hello.node_id,
             slots: hello.slots,
@@ -244,6 +252,7 @@ impl DispatcherState {
     fn lose_attempts(&mut self, worker: WorkerId) {
         self.ctx.attempts().lost(worker, unix_ms());
         self.transfers.end_worker(worker);
+        self.holders.leave(worker).into_iter().for_each(|answer| self.send_exchange(answer));
         self.step(SchedulerEvent::WorkerLost { worker });
     }
 

@@ -10,7 +10,7 @@ use quipu_master_core::leadership::{Lead, Leader, Leadership};
 use quipu_master_store::Opened;
 use quipu_master_store::command::Command;
 use quipu_master_store::testing::new_job;
-use quipu_net::link::MasterChannel;
+use quipu_net::link::PeerChannel;
 use quipu_net::trust::{ClusterSecret, NodeTrust, Pki, node_name};
 use quipu_spec::ids::{JobId, NodeId, Role};
 use quipu_test_master::{eval_spec, eval_spec_with_rows};
@@ -34,7 +34,7 @@ impl Master {
     async fn start(secret: &ClusterSecret, lead: Lead, configure: impl FnOnce(&mut HttpConfig)) -> Self {
         let name = node_name(Role::Master, &NodeId::random(Role::Master), Uuid::new_v4());
         let trust = NodeTrust::new(secret, "relay", name, &Pki::Derived, SystemTime::now()).unwrap();
-        let channel = MasterChannel::new(Arc::new(trust), PROTOCOL).unwrap();
+        let channel = PeerChannel::new(Arc::new(trust), PROTOCOL).unwrap();
         let (lead, leads) = watch::channel(lead);
         let server = start(|config| {
             config.peers = Some(MasterPeers {

@@ -2,46 +2,63 @@
 //!
 //! A job cannot compute its own totals. Its client runs a [`TotalsPass`] first, which binds each total as a variable whose
 //! name is the text of the call. Totals that the condition reads are over all rows, and all others over the rows that pass it.
-//! [Window functions](crate::windows) are found and ordered in the same way.
+//! [Window functions](crate::windows) are found and ordered in the same way, but are stages of their job.
 
+use super::windows::{WindowCall, WindowFunction, WindowPass, may_call_window};
+use super::{JobProgram, scalar_of_json};
 use crate::error::CompileError;
 use crate::names::{name_table, named_formulas, reduced_formulas};
-use crate::program::{JobProgram, scalar_of_json};
 use crate::result_list::aggregate_of;
 use crate::row_number::bound_windows;
-use crate::windows::{WindowCall, WindowFunction, WindowPass};
 use quipu_formula::{Definitions, Formula, FormulaLimits, FormulaType, Symbols, call_sites, constant, function_named};
 use quipu_reduce::{REDUCTIONS_MAX, result_type, split_list};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, QuantileMethod, QueueOptions, Reduction, RowFormat};
+use quipu_spec::stage::WINDOW_LEVELS_MAX;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A job that must run before another one.
-#[derive(Clone, Debug)]
-pub enum EarlierPass {
-    /// It computes totals.
+/// What must be computed before the formulas of a job.
+enum EarlierPass {
     Totals(TotalsPass),
-    /// It computes the arguments of window functions.
-    Windows(WindowPass),
+    /// With a job that has the named formulas that they read.
+    Windows(JobSpec, Vec<WindowCall>),
 }
 
-impl EarlierPass {
-    /// Returns the next pass that `spec` needs, or `None` once all of its totals and windows are bound.
-    ///
-    /// # Errors
-    /// A call is malformed or depends on itself, or there are too many.
-    pub fn next(spec: &JobSpec, limits: &FormulaLimits) -> Result<Option<Self>, CompileError> {
-        Finder::new(spec, limits, true).map_or(Ok(None), |finder| finder.next_pass())
+/// Whether a row formula of `spec` may call a window function.
+pub(super) fn may_have_windows(spec: &JobSpec) -> bool {
+    !matches!(spec.kind, JobKind::Eval { .. }) && spec.formulas().any(may_call_window)
+}
+
+/// Adds a lookup for the values of each window function, up to the first total that is not bound. Returns their passes, and
+/// that of the total.
+pub(super) fn bind_windows(
+    spec: &mut JobSpec,
+    limits: &FormulaLimits,
+    tier: TierChoice,
+) -> Result<(Vec<WindowPass>, Option<TotalsPass>), CompileError> {
+    let mut passes = Vec::new();
+    loop {
+        let pass = match Finder::new(spec, limits).map_or(Ok(None), |finder| finder.next_pass())? {
+            None => return Ok((passes, None)),
+            Some(EarlierPass::Totals(totals)) => return Ok((passes, Some(totals))),
+            Some(EarlierPass::Windows(..)) if passes.len() == usize::from(WINDOW_LEVELS_MAX) => {
+                let message = format!("window functions are nested at most {WINDOW_LEVELS_MAX} deep");
+                return Err(CompileError::Spec { code: Code::BadReduction, message });
+            }
+            Some(EarlierPass::Windows(job, calls)) => WindowPass::new(job, calls, limits, tier)?,
+        };
+        spec.lookups.extend(pass.scans.iter().map(|scan| (scan.name.clone(), scan.lookup.clone())));
+        passes.push(pass);
     }
 }
 
-/// Whether `spec` has a total or a window function that is not bound. While its table has no schema, whether it may.
+/// Whether `spec` has a window function, or a total that is not bound. While its table has no schema, whether it may.
 pub fn has_earlier_pass(spec: &JobSpec, limits: &FormulaLimits) -> bool {
     let lacks_schema = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.columns.is_empty());
-    Finder::new(spec, limits, true).and_then(|finder| Finder { lacks_schema, ..finder }.first_call()).is_some()
+    Finder::new(spec, limits).and_then(|finder| Finder { lacks_schema, ..finder }.first_call()).is_some()
 }
 
 /// A job that computes totals for another job.
@@ -57,8 +74,12 @@ impl TotalsPass {
     /// # Errors
     /// A total depends on itself, or there are too many.
     pub fn next(spec: &JobSpec, limits: &FormulaLimits) -> Result<Option<Self>, CompileError> {
-        let pass = Finder::new(spec, limits, false).map_or(Ok(None), |finder| finder.next_pass())?;
-        Ok(if let Some(EarlierPass::Totals(pass)) = pass { Some(pass) } else { None })
+        if Finder::new(spec, limits).is_none() {
+            return Ok(None);
+        }
+        let (_, pass) = bind_windows(&mut spec.clone(), limits, TierChoice::Auto)?;
+        // The job of the pass computes the windows that it reads.
+        Ok(pass.map(|pass| Self { job: JobSpec { lookups: spec.lookups.clone(), ..pass.job } }))
     }
 
     /// Binds the totals in `spec` to the values in the `output` of [`Self::job`].
@@ -78,12 +99,21 @@ impl TotalsPass {
 
 /// Returns the text of a total in `spec` that is not bound.
 pub fn unbound_total(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
-    Finder::new(spec, limits, false)?.first_call()
+    match may_have_windows(spec) {
+        // Whether a call is a total may depend on the type of a window function.
+        true => TotalsPass::next(spec, limits).ok()??.job.aggregates.pop()?.name,
+        false => unbound_call(spec, limits),
+    }
 }
 
-/// Returns the text of a total or window function that is bound in `spec`.
+/// Returns the text of a window function in `spec`, or of a total that is not bound.
+pub fn unbound_call(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
+    Finder::new(spec, limits)?.first_call()
+}
+
+/// Returns the text of a total that is bound in `spec`.
 pub fn bound_total(spec: &JobSpec) -> Option<&str> {
-    spec.bindings.iter().map(|(name, _)| name.as_str()).chain(bound_windows(spec)).find(|name| name.ends_with(')'))
+    spec.bindings.iter().map(|(name, _)| name.as_str()).find(|name| name.ends_with(')'))
 }
 
 fn condition_of(spec: &JobSpec) -> Option<&str> {
@@ -131,7 +161,6 @@ impl From<Aggregate> for PassCall {
 }
 
 struct Finder<'a> {
-    finds_windows: bool,
     /// Any argument may then be a header, even `e` or `2024`.
     lacks_schema: bool,
     spec: &'a JobSpec,
@@ -152,11 +181,11 @@ struct Reach<'a> {
 
 impl<'a> Finder<'a> {
     /// Returns `None` if no formula of the job has a call that could be a total.
-    fn new(spec: &'a JobSpec, limits: &'a FormulaLimits, finds_windows: bool) -> Option<Self> {
+    fn new(spec: &'a JobSpec, limits: &'a FormulaLimits) -> Option<Self> {
         let named = named_formulas(spec).map(|(_, text)| text);
         let texts = named.chain(condition_of(spec)).chain(reduced_formulas(spec)).filter(|text| text.contains('('));
         let sites = texts.flat_map(|text| call_sites(text, limits).into_iter().map(move |site| (site, text)));
-        let is_window = |name: &str| finds_windows && WindowFunction::named(name).is_some();
+        let is_window = |name: &str| WindowFunction::named(name).is_some();
         let mut calls =
             sites.filter(|(site, _)| quipu_reduce::is_reduction(&site.name) || is_window(&site.name)).peekable();
         calls.peek()?;
@@ -169,15 +198,7 @@ impl<'a> Finder<'a> {
         }
         let definitions = Definitions::of_policy(&spec.symbols, limits, &[]).ok()?.with_names(table);
         let nodes_left = Cell::new(8 * limits.effective().job_nodes_max);
-        Some(Self {
-            finds_windows,
-            lacks_schema: false,
-            spec,
-            limits,
-            definitions,
-            named: named_formulas(spec).collect(),
-            nodes_left,
-        })
+        Some(Self { lacks_schema: false, spec, limits, definitions, named: named_formulas(spec).collect(), nodes_left })
     }
 
     /// The formulas of rows, each with its name if it has one.
@@ -214,7 +235,7 @@ impl<'a> Finder<'a> {
                 skipped_to = skipped_to.max(call_end);
             }
             let is_taken = call_end <= skipped_to || self.definitions.names().any(|name| name == site.name);
-            if let Some(function) = WindowFunction::named(&site.name).filter(|_| self.finds_windows && !is_taken) {
+            if let Some(function) = WindowFunction::named(&site.name).filter(|_| !is_taken) {
                 let mut window = WindowCall::parse(call, function, &self.spec.bindings);
                 let formulas = window.as_ref().map(|window| window.formulas.clone()).unwrap_or_default();
                 let mut read =
@@ -306,7 +327,7 @@ impl<'a> Finder<'a> {
         let job = self.job(totals, &needed, is_filtered);
         Ok(Some(match job.reduces() {
             true => EarlierPass::Totals(TotalsPass { job }),
-            false => EarlierPass::Windows(WindowPass::new(JobSpec { exact: false, ..job }, windows, self.limits)?),
+            false => EarlierPass::Windows(job, windows),
         }))
     }
 

@@ -1,0 +1,129 @@
+//! The merge stage: which worker merges which range of keys, and the files that they have written.
+
+use crate::partials::job_error;
+use crate::runs::HeldRuns;
+use bytes::Bytes;
+use quipu_api::service::{Code, ServiceError};
+use quipu_calc::reduce::{KeyRanges, KeySamples, ReduceError};
+use quipu_scheduler::RowRange;
+use quipu_spec::dataset::ShardFiles;
+use quipu_spec::ids::NodeId;
+use quipu_spec::stage::KeyRange;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The key ranges in one shard, and the runs that they may list together.
+const SHARD_RANGES_MAX: u64 = 16;
+const LEASE_RUNS_MAX: u64 = 2048;
+/// The list of a job's files is one record of the job log.
+const FILE_LIST_BYTES_MAX: usize = 32 << 20;
+
+/// Refuses a list of files that is too long for the job log.
+pub fn check_file_list(bytes: usize) -> Result<(), ServiceError> {
+    let message = "the job makes too many files; give more --file-rows, or partition by fewer values";
+    if bytes > FILE_LIST_BYTES_MAX { Err(ServiceError::new(Code::OutputTooLarge, message)) } else { Ok(()) }
+}
+
+/// Collects the recorded outputs of a job's shards.
+pub struct MergeInput {
+    samples: KeySamples,
+    runs: HeldRuns,
+    groups_max: u64,
+}
+
+impl MergeInput {
+    pub fn new(groups_max: u64) -> Self {
+        Self { samples: KeySamples::new(groups_max), runs: HeldRuns::default(), groups_max }
+    }
+
+    pub fn add(&mut self, rows: RowRange, output: &[u8], made_by: Option<NodeId>) -> Result<(), ServiceError> {
+        self.samples.add(output).map_err(job_error)?;
+        self.runs.add(rows, output, made_by, false)
+    }
+
+    /// Cuts the keys into ranges of about `range_groups` groups.
+    pub fn plan(self, range_groups: Option<u64>) -> PlannedMerge {
+        let (ranges, mut unassigned) = (self.samples.into_ranges(range_groups), BTreeMap::<_, VecDeque<_>>::new());
+        for number in 0..ranges.count() {
+            let holder = ranges.main_run(number).and_then(|first_row| self.runs.0.get(&first_row)?.holder.clone());
+            unassigned.entry(holder).or_default().push_back(number);
+        }
+        let (assigned, lines, groups_max) = (BTreeMap::new(), BTreeMap::new(), self.groups_max);
+        PlannedMerge(
+            MergeStage { ranges, unassigned, assigned, lines, line_bytes: 0, groups: 0, groups_max },
+            self.runs,
+        )
+    }
+}
+
+pub struct PlannedMerge(pub(crate) MergeStage, pub(crate) HeldRuns);
+
+pub(crate) struct MergeStage {
+    pub ranges: KeyRanges,
+    /// The ranges that no unit stands for yet, by the worker that holds most of each.
+    unassigned: BTreeMap<Option<NodeId>, VecDeque<u64>>,
+    /// The range of each unit that has been leased.
+    assigned: BTreeMap<u64, u64>,
+    /// The line that lists the files of each finished range.
+    lines: BTreeMap<u64, Bytes>,
+    line_bytes: usize,
+    groups: u64,
+    groups_max: u64,
+}
+
+impl MergeStage {
+    pub fn shard_ranges(&self) -> u64 {
+        (LEASE_RUNS_MAX / self.ranges.file_count().max(1)).clamp(1, SHARD_RANGES_MAX)
+    }
+
+    /// Returns the ranges of a shard. Its first lease chooses them: those that `worker` holds, then those of the busiest.
+    pub fn assign(&mut self, units: RowRange, worker: &NodeId) -> Option<Vec<KeyRange>> {
+        let range_of = |unit| {
+            let number = (self.assigned.get(&unit).copied())
+                .or_else(|| self.unassigned.get_mut(&Some(worker.clone()))?.pop_front())
+                .or_else(|| self.unassigned.values_mut().max_by_key(|ranges| ranges.len())?.pop_back())?;
+            self.assigned.insert(unit, number);
+            self.ranges.get(number)
+        };
+        (units.first_row..units.first_row + units.rows).map(range_of).collect()
+    }
+
+    /// Adds a shard's output, which has a line for each range. Fails if it is invalid, or the job has too many groups or files.
+    pub fn add(&mut self, units: RowRange, mut output: Bytes) -> Result<(), ServiceError> {
+        for unit in units.first_row..units.first_row + units.rows {
+            let line = output.split_to(output.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1));
+            let (Some(range), Ok(ShardFiles { files, .. })) = (self.assigned.get(&unit), serde_json::from_slice(&line))
+            else {
+                return Err(ServiceError::new(Code::BadPartial, "a worker did not list the files of a key range"));
+            };
+            self.groups = files.iter().fold(self.groups, |groups, file| groups.saturating_add(file.rows));
+            self.line_bytes += line.len();
+            self.lines.insert(*range, line);
+        }
+        if self.groups > self.groups_max {
+            return Err(job_error(ReduceError::TooManyGroups(self.groups_max)));
+        }
+        check_file_list(self.line_bytes)
+    }
+
+    /// Returns those of the runs, by their first rows, that no unfinished range reads.
+    pub fn unneeded(&self, mut runs: BTreeSet<u64>) -> BTreeSet<u64> {
+        let mut unfinished = (0..self.ranges.count()).filter(|number| !self.lines.contains_key(number));
+        while !runs.is_empty()
+            && let Some(range) = unfinished.next().and_then(|number| self.ranges.get(number))
+        {
+            for run in &range.runs {
+                runs.remove(run);
+            }
+        }
+        runs
+    }
+
+    pub fn ranges_done(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Returns the job's result: the files of all ranges, in key order.
+    pub fn file_list(&self) -> Bytes {
+        self.lines.values().flatten().copied().collect()
+    }
+}

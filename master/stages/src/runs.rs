@@ -1,0 +1,63 @@
+//! The runs that the shards of one stage have left on workers.
+
+use quipu_api::service::{Code, ServiceError};
+use quipu_scheduler::RowRange;
+use quipu_spec::ids::NodeId;
+use quipu_spec::stage::StageRun;
+use std::collections::BTreeMap;
+
+/// A lease may list all runs of a stage, and must fit into one message.
+pub const RUNS_MAX: usize = 200_000;
+
+pub(crate) struct HeldRun {
+    pub run: StageRun,
+    /// Those of its shard.
+    pub units: RowRange,
+    pub holder: Option<NodeId>,
+    pub has_failed_rows: bool,
+    pub losses: u32,
+}
+
+/// By the first units of their shards.
+#[derive(Default)]
+pub(crate) struct HeldRuns(pub BTreeMap<u64, HeldRun>);
+
+impl HeldRuns {
+    /// Adds the run of a shard, unless its output is empty.
+    pub fn add(
+        &mut self,
+        units: RowRange,
+        output: &[u8],
+        holder: Option<NodeId>,
+        has_failed_rows: bool,
+    ) -> Result<(), ServiceError> {
+        if output.is_empty() {
+            return Ok(());
+        }
+        if self.0.len() == RUNS_MAX {
+            let message =
+                format!("a sort, a merge or a window function has at most {RUNS_MAX} shards; split the input");
+            return Err(ServiceError::new(Code::TooManyRows, message));
+        }
+        self.0.insert(
+            units.first_row,
+            HeldRun { run: run_of(units, output)?, units, holder, has_failed_rows, losses: 0 },
+        );
+        Ok(())
+    }
+
+    /// Takes a run that was computed again. Later stages have planned with its rows, so it must have exactly those.
+    pub fn replace(&mut self, units: RowRange, output: &[u8], holder: Option<NodeId>) -> Result<(), ServiceError> {
+        let Some(held) = self.0.get_mut(&units.first_row).filter(|held| held.units == units) else {
+            let message = format!("the lost shard at row {} ended early when it was computed again", units.first_row);
+            return Err(ServiceError::new(Code::ResultsDiffer, message));
+        };
+        (held.run, held.holder, held.losses) = (run_of(units, output)?, holder, held.losses + 1);
+        Ok(())
+    }
+}
+
+fn run_of(RowRange { first_row, .. }: RowRange, output: &[u8]) -> Result<StageRun, ServiceError> {
+    let run = postcard::from_bytes::<StageRun>(output).ok().filter(|run| run.first_row == first_row);
+    run.ok_or_else(|| ServiceError::new(Code::BadPartial, format!("the shard at row {first_row} names no run")))
+}

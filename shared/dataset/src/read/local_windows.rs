@@ -1,0 +1,108 @@
+//! Runs the stages of window functions over a local table, on one thread and through a temporary file.
+
+use super::local::LocalTable;
+use crate::windows::{FAILURES_KEY, KeyedChunks, PartitionScan, failures_of, partition, value_keys, values_of};
+use bytes::Bytes;
+use quipu_calc::lookup::LoadedLookup;
+use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
+use quipu_calc::windows::WindowPass;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Seek, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+/// The offsets and lengths of chunks in the file, by their keys.
+type StoredChunks = BTreeMap<u64, Vec<(u64, usize)>>;
+
+/// All lookups of a job, including those of its window functions.
+pub(super) struct LocalLookups<'a> {
+    tables: BTreeMap<&'a String, Arc<LoadedLookup>>,
+    file: Option<File>,
+    /// Each finished pass with its failed rows by shard, and the values of its scans.
+    passes: Vec<(&'a WindowPass, StoredChunks, Vec<StoredChunks>)>,
+}
+
+impl<'a> LocalLookups<'a> {
+    /// Computes the window functions of the first `rows` rows. `tables` are the job's other lookups.
+    pub(super) fn new(
+        table: &LocalTable,
+        rows: u64,
+        program: &'a JobProgram,
+        tables: &[Arc<LoadedLookup>],
+    ) -> io::Result<Self> {
+        let tables = program.spec().lookups.keys().zip(tables.iter().cloned()).collect();
+        let file = (!program.window_passes().is_empty()).then(tempfile::tempfile).transpose()?;
+        let mut lookups = Self { tables, file, passes: Vec::new() };
+        for pass in program.window_passes() {
+            let (arguments, failures) = lookups.evaluate(table, rows, pass)?;
+            lookups.passes.push((pass, failures, lookups.scan(pass, arguments)?));
+        }
+        Ok(lookups)
+    }
+
+    /// Returns the lookups for a shard, in the order of their names.
+    pub(super) fn of_rows(&self, rows: &Range<u64>) -> io::Result<Vec<Arc<LoadedLookup>>> {
+        let read = |chunks: &StoredChunks, keys: Range<u64>| -> io::Result<Vec<Bytes>> {
+            chunks.range(keys).flat_map(|(_, all)| all).map(|chunk| self.read(*chunk)).collect()
+        };
+        let mut all = self.tables.clone();
+        for (pass, failures, scans) in &self.passes {
+            let shards = rows.start / LocalTable::SHARD_ROWS..rows.end.div_ceil(LocalTable::SHARD_ROWS);
+            let failures = failures_of(&read(failures, shards)?).map_err(io::Error::other)?;
+            for (scan, values) in pass.scans.iter().zip(scans) {
+                let chunks = read(values, value_keys(scan, rows))?;
+                all.insert(&scan.name, values_of(scan, &chunks, &failures).map_err(io::Error::other)?);
+            }
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// Returns the arguments by partition, and the failed rows by shard.
+    fn evaluate(&self, table: &LocalTable, rows: u64, pass: &WindowPass) -> io::Result<(StoredChunks, StoredChunks)> {
+        let (mut arguments, mut failures, mut next) = (StoredChunks::new(), StoredChunks::new(), 0);
+        let control = Arc::new(RunControl::keeping_errors());
+        while next < rows {
+            let number = next / LocalTable::SHARD_ROWS;
+            let shard = next..rows.min((number + 1) * LocalTable::SHARD_ROWS);
+            let input = ProgramInput::Pieces(table.pieces(&shard).map_err(io::Error::other)?);
+            let output =
+                pass.arguments.run_with(shard.clone(), &input, &self.of_rows(&shard)?, &control, &table.memory);
+            let mut output = output.map_err(io::Error::other)?;
+            output.errors.iter_mut().for_each(|error| pass.name_call(error));
+            self.write(partition(pass, &output).map_err(io::Error::other)?, &mut arguments)?;
+            failures.entry(number).or_default().extend(arguments.remove(&FAILURES_KEY).unwrap_or_default());
+            next = shard.end - output.rows_left;
+        }
+        Ok((arguments, failures))
+    }
+
+    fn scan(&self, pass: &WindowPass, arguments: StoredChunks) -> io::Result<Vec<StoredChunks>> {
+        let mut values = vec![StoredChunks::new(); pass.scans.len()];
+        for (partition, mut chunks) in arguments {
+            let number = pass.scans.partition_point(|scan| scan.partitions.end <= partition);
+            let mut scan = PartitionScan::new(pass, &pass.scans[number]).map_err(io::Error::other)?;
+            if pass.scans[number].is_reversed {
+                chunks.reverse();
+            }
+            for chunk in chunks {
+                self.write(scan.push(&self.read(chunk)?).map_err(io::Error::other)?, &mut values[number])?;
+            }
+        }
+        Ok(values)
+    }
+
+    fn write(&self, chunks: KeyedChunks, stored: &mut StoredChunks) -> io::Result<()> {
+        let mut file = self.file.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        chunks.into_iter().try_for_each(|(key, chunk)| {
+            stored.entry(key).or_default().push((file.stream_position()?, chunk.len()));
+            file.write_all(&chunk)
+        })
+    }
+
+    fn read(&self, (offset, len): (u64, usize)) -> io::Result<Bytes> {
+        let mut bytes = vec![0; len];
+        self.file.as_ref().ok_or(io::ErrorKind::NotFound)?.read_exact_at(&mut bytes, offset).map(|()| bytes.into())
+    }
+}

@@ -1,0 +1,28 @@
+//! Byte ranges of runs between workers, over mutual TLS.
+//!
+//! A request is a 16-bit length and the postcard form of a [ticket](crate::ticket) and a [`RunPart`](crate::wire::RunPart). The answer is a status
+//! byte, and then the bytes. This is no actor, because every peer of `ractor_cluster` can call every remotable actor.
+
+mod client;
+mod server;
+#[cfg(test)]
+mod tests;
+
+pub use client::ExchangeClient;
+pub use server::{ExchangeServer, ReadRun};
+
+use std::io;
+use std::time::Duration;
+
+/// The ALPN name for [`PeerChannel`](crate::link::PeerChannel).
+pub const PROTOCOL: &[u8] = b"quipu-exchange/1";
+/// How long a handshake or one chunk may take.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+const FOUND: u8 = 0;
+const MISSING: u8 = 1;
+const REFUSED: u8 = 2;
+
+async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(STEP_TIMEOUT, step).await?
+}

@@ -1,0 +1,241 @@
+//! The runs that a worker holds until their jobs end: in memory at first, then in one unnamed file for each job.
+//!
+//! Nothing is synced. A run that is lost is computed again.
+
+use bytes::Bytes;
+use nix::sys::statvfs::fstatvfs;
+use quipu_calc::budget::{ByteBudget, Charge};
+use quipu_net::wire::RunPart;
+use quipu_node::config::WorkerConfig;
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::JobId;
+use quipu_spec::stage::StageRun;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Runs in memory take this part of `worker.memory_bytes_max`, in addition to it.
+const MEMORY_PART: u64 = 8;
+/// Spilling leaves this much of a disk free, or a tenth of a smaller one.
+const DISK_RESERVE_BYTES: u64 = 1 << 30;
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Spilling to a `tmpfs` would only take more memory.
+fn temporary_directory_on_disk() -> Option<PathBuf> {
+    #[cfg(target_os = "linux")]
+    {
+        use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+        use nix::unistd::{AccessFlags, access};
+        let is_in_memory = |path: &PathBuf| statfs(path).is_ok_and(|mount| mount.filesystem_type() == TMPFS_MAGIC);
+        if is_in_memory(&std::env::temp_dir()) {
+            return Some("/var/tmp".into())
+                .filter(|path| !is_in_memory(path) && access(path, AccessFlags::W_OK).is_ok());
+        }
+    }
+    Some(std::env::temp_dir())
+}
+
+pub struct RunStore {
+    directory: PathBuf,
+    memory: Arc<ByteBudget>,
+    disk: Arc<ByteBudget>,
+    has_tenants: bool,
+    jobs: Mutex<BTreeMap<JobId, Arc<JobRuns>>>,
+}
+
+struct JobRuns {
+    namespace: Namespace,
+    /// Shared by the jobs of its namespace.
+    disk: Arc<ByteBudget>,
+    /// The charge is the file's length.
+    spill: Mutex<Option<(Arc<File>, Charge)>>,
+    runs: Mutex<BTreeMap<StageRun, Arc<[RunSegment]>>>,
+}
+
+struct RunSegment {
+    /// Offsets in the run.
+    start: u64,
+    end: u64,
+    bytes: SegmentBytes,
+}
+
+enum SegmentBytes {
+    Memory { bytes: Bytes, _charge: Charge },
+    Disk { file: Arc<File>, offset: u64 },
+}
+
+impl RunStore {
+    /// `memory_bytes_max` is the memory of all slots. A worker with tenants gives each at most half of its disk.
+    pub fn new(config: &WorkerConfig, memory_bytes_max: u64, has_tenants: bool) -> Self {
+        let (directory, disk) = match config.spill_dir.clone().or_else(temporary_directory_on_disk) {
+            Some(directory) => (directory, ByteBudget::new("worker.spill_bytes_max", config.spill_bytes_max)),
+            None => (
+                std::env::temp_dir(),
+                ByteBudget::new("that directory is in memory", config.spill_bytes_max.min(memory_bytes_max / 2)),
+            ),
+        };
+        Self {
+            directory,
+            memory: ByteBudget::new("worker.memory_bytes_max", memory_bytes_max / MEMORY_PART),
+            disk,
+            has_tenants,
+            jobs: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn begin_run(&self, namespace: &Namespace, job: JobId) -> NewRun<'_> {
+        let mut jobs = lock(&self.jobs);
+        let disk = match jobs.values().find(|other| other.namespace == *namespace) {
+            Some(other) => Arc::clone(&other.disk),
+            None if self.has_tenants => self.disk.part("half of the spill space", self.disk.max() / 2),
+            None => Arc::clone(&self.disk),
+        };
+        let new = || JobRuns { namespace: namespace.clone(), disk, spill: Mutex::default(), runs: Mutex::default() };
+        NewRun {
+            store: self,
+            job: Arc::clone(jobs.entry(job).or_insert_with(|| Arc::new(new()))),
+            segments: Vec::new(),
+        }
+    }
+
+    fn find(&self, namespace: &Namespace, job: JobId, run: &StageRun) -> Option<Arc<[RunSegment]>> {
+        lock(&lock(&self.jobs).get(&job).filter(|job| job.namespace == *namespace)?.runs).get(run).cloned()
+    }
+
+    pub(super) fn has(&self, namespace: &Namespace, job: JobId, run: &StageRun) -> bool {
+        self.find(namespace, job, run).is_some()
+    }
+
+    /// Returns `None` unless this job of this namespace has the bytes, and they are readable. May block.
+    pub(super) fn read(&self, namespace: &Namespace, job: JobId, part: RunPart) -> Option<Vec<u8>> {
+        let segments = self.find(namespace, job, &part.run)?;
+        let end = part.offset.checked_add(part.len).filter(|end| *end <= part.run.bytes)?;
+        let mut read = vec![0; part.len as usize];
+        let first = segments.partition_point(|segment| segment.end <= part.offset);
+        for segment in segments[first..].iter().take_while(|segment| segment.start < end) {
+            let (from, to) = (segment.start.max(part.offset), segment.end.min(end));
+            let (out, skipped) =
+                (&mut read[(from - part.offset) as usize..(to - part.offset) as usize], from - segment.start);
+            match &segment.bytes {
+                SegmentBytes::Memory { bytes, .. } => out.copy_from_slice(&bytes[skipped as usize..][..out.len()]),
+                SegmentBytes::Disk { file, offset } => file.read_exact_at(out, offset + skipped).ok()?,
+            }
+        }
+        Some(read)
+    }
+
+    /// Drops a damaged run.
+    pub(super) fn remove(&self, job: JobId, run: &StageRun) {
+        lock(&self.jobs).get(&job).into_iter().for_each(|job| drop(lock(&job.runs).remove(run)));
+    }
+
+    pub(super) fn jobs(&self) -> Vec<JobId> {
+        lock(&self.jobs).keys().copied().collect()
+    }
+
+    /// Removes the runs of these jobs. Dropping the returned value frees their disk space, which may block.
+    pub(super) fn take_jobs(&self, ended: &[JobId]) -> impl Send + use<> {
+        let mut jobs = lock(&self.jobs);
+        Vec::from_iter(ended.iter().filter_map(|job| jobs.remove(job)))
+    }
+}
+
+/// A run that is being written.
+pub(crate) struct NewRun<'a> {
+    store: &'a RunStore,
+    job: Arc<JobRuns>,
+    segments: Vec<RunSegment>,
+}
+
+impl NewRun<'_> {
+    /// Fails if the bytes fit neither into memory nor on the disk.
+    pub(crate) fn append(&mut self, bytes: Bytes) -> io::Result<()> {
+        let (start, len) = (self.segments.last().map_or(0, |last| last.end), bytes.len() as u64);
+        let bytes = match self.store.memory.charge(len) {
+            Ok(charge) => SegmentBytes::Memory { bytes, _charge: charge },
+            Err(_) => self.spill(&bytes).map_err(|error| {
+                io::Error::other(format!("spill to {} (worker.spill_dir): {error}", self.store.directory.display()))
+            })?,
+        };
+        self.segments.push(RunSegment { start, end: start + len, bytes });
+        Ok(())
+    }
+
+    fn spill(&self, bytes: &[u8]) -> io::Result<SegmentBytes> {
+        let more = self.job.disk.charge(bytes.len() as u64).map_err(io::Error::other)?;
+        let mut spill = lock(&self.job.spill);
+        let (file, charge) = match &mut *spill {
+            Some(open) => open,
+            none => {
+                let file = Arc::new(tempfile::tempfile_in(&self.store.directory)?);
+                none.insert((file, self.job.disk.charge(0).map_err(io::Error::other)?))
+            }
+        };
+        let disk = fstatvfs(&**file)?;
+        let [free, total] =
+            [disk.blocks_available(), disk.blocks()].map(|blocks| blocks as u128 * disk.fragment_size() as u128);
+        if total > 0 && free < (total / 10).min(DISK_RESERVE_BYTES.into()) + bytes.len() as u128 {
+            return Err(io::Error::other("the disk is nearly full"));
+        }
+        let offset = charge.bytes();
+        file.write_all_at(bytes, offset)?;
+        charge.absorb(more);
+        Ok(SegmentBytes::Disk { file: Arc::clone(file), offset })
+    }
+
+    pub(crate) fn finish(self, run: StageRun) {
+        lock(&self.job.runs).insert(run, self.segments.into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RUN: StageRun = StageRun { first_row: 0, index_offset: 0, bytes: 9, checksum: 0 };
+
+    /// Job 1 of namespace `a` has 3 bytes in memory and 6 on the disk, where a namespace may have 10.
+    fn store() -> (RunStore, [Namespace; 2]) {
+        let store = RunStore::new(
+            &WorkerConfig { spill_dir: Some(std::env::temp_dir()), spill_bytes_max: 20, ..WorkerConfig::default() },
+            3 * MEMORY_PART,
+            true,
+        );
+        let namespaces = ["a", "b"].map(|name| name.parse().unwrap());
+        let mut run = store.begin_run(&namespaces[0], JobId(1));
+        ["012", "345", "678"].into_iter().for_each(|bytes| run.append(bytes.into()).unwrap());
+        run.finish(RUN);
+        (store, namespaces)
+    }
+
+    #[test]
+    fn reads_span_memory_and_disk() {
+        let (store, [own, _]) = store();
+        let read = |offset, len| store.read(&own, JobId(1), RunPart { run: RUN, offset, len });
+        assert_eq!(read(1, 7).unwrap(), b"1234567");
+        assert_eq!(read(8, 1).unwrap(), b"8");
+        assert_eq!([read(8, 2), read(1, u64::MAX)], [None, None]);
+    }
+
+    #[test]
+    fn run_is_hidden_from_other_jobs_and_namespaces() {
+        let ((store, [own, other]), part) = (store(), RunPart { run: RUN, offset: 0, len: 1 });
+        assert_eq!([store.read(&other, JobId(1), part), store.read(&own, JobId(2), part)], [None, None]);
+    }
+
+    #[test]
+    fn namespace_has_half_of_the_disk_until_its_job_ends() {
+        let (store, [own, other]) = store();
+        let append = |namespace, job| store.begin_run(namespace, JobId(job)).append("01234".into());
+        assert!(append(&own, 2).unwrap_err().to_string().contains("half of the spill space"));
+        append(&other, 3).unwrap();
+        drop(store.take_jobs(&[JobId(1)]));
+        append(&own, 2).unwrap();
+    }
+}
