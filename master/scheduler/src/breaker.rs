@@ -39,7 +39,7 @@ pub(super) enum Circuit {
 pub(super) struct Breaker {
     pub circuit: Circuit,
     /// Failures since its last completion.
-    failures: u32,
+    pub failures: u32,
     /// How often it has opened since it was last closed.
     openings: u32,
     /// Whether it has made a result that another node's contradicts.

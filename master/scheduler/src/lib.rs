@@ -533,11 +533,12 @@ impl Scheduler {
     /// Leases shards in quarantine: each runs alone on its worker, which gets no other shards until then.
     fn lease_quarantined(&mut self) {
         while let Some(job) = self.groups.next_quarantined()
-            && let Some(shard) = self.jobs.get(job).and_then(Job::next_quarantined)
+            && let Some(state) = self.jobs.get(job)
+            && let Some(shard) = state.next_quarantined()
         {
             let made_by = shard.results.iter().map(|result| result.node);
             let elsewhere: Vec<_> = shard.failed_on.iter().copied().chain(made_by).collect();
-            let Some(worker) = self.workers.for_quarantined(&elsewhere) else {
+            let Some(worker) = self.workers.for_quarantined(&elsewhere, &self.groups.failed_on(state.group, 1)) else {
                 // Wait for a worker on which this shard has not failed: only its result can show whether the shard or a
                 // worker is at fault.
                 break;

@@ -478,18 +478,22 @@ impl Workers {
 
     /// Chooses the worker for a quarantined shard that has failed on the nodes `failed_on`; it gets the shard once it is
     /// idle. Order of preference: a node where the shard has not failed, a worker without recent failures, an idle or
-    /// already reserved worker. Returns `None` if the best choice must not be given work now.
-    pub fn for_quarantined(&self, failed_on: &[NodeKey]) -> Option<WorkerId> {
+    /// already reserved worker. Other open shards have failed on the `suspects`.
+    /// Returns `None` if the best choice must not be given work now.
+    pub fn for_quarantined(&self, failed_on: &[NodeKey], suspects: &[NodeKey]) -> Option<WorkerId> {
         let failures = |worker: &Worker| failed_on.iter().filter(|node| **node == worker.node).count();
-        let other_may_come = || self.table.values().any(|worker| self.is_eligible(worker) && failures(worker) == 0);
+        let has_failed = |worker: &Worker| {
+            failures(worker) > 0 || self.breaker(worker).failures > 0 || suspects.contains(&worker.node)
+        };
         let rank = |(&id, worker): (&WorkerId, &Worker)| {
             let is_reserved = self.reserved == Some(id);
             let load = worker.load_permille();
-            (failures(worker), !self.breaker(worker).is_closed(), load != 0, !is_reserved, load, id)
+            (failures(worker), has_failed(worker), !self.breaker(worker).is_closed(), load != 0, !is_reserved, load, id)
         };
         let willing = self.table.iter().filter(|(_, worker)| self.is_willing(worker));
-        let (failed, .., worker) = willing.map(rank).min()?;
-        (failed == 0 || !other_may_come()).then_some(worker)
+        let (failed, is_suspect, .., worker) = willing.map(rank).min()?;
+        let is_better = |other: &Worker| (failures(other) > 0, has_failed(other)) < (failed > 0, is_suspect);
+        (!self.table.values().any(|other| self.is_eligible(other) && is_better(other))).then_some(worker)
     }
 
     // Breakers.

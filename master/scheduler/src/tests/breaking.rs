@@ -249,3 +249,17 @@ fn shard_in_quarantine_goes_where_it_has_not_failed() {
     let then = leases(&fixture.complete(other));
     assert_eq!(then.iter().map(|sent| (sent.worker.0, sent.lease.job)).collect::<Vec<_>>(), [(2, JOB)]);
 }
+
+#[test]
+fn retries_find_the_only_worker_that_does_not_fail() {
+    let mut fixture = Fixture::new();
+    (1..=6).for_each(|worker| drop(fixture.join(worker, 1, 1)));
+    let mut effects = fixture.submit(plan(600));
+    while super::outcome(&effects).is_none() && fixture.now < 600_000 {
+        let (good, bad): (Vec<_>, Vec<_>) = leases(&effects).into_iter().partition(|sent| sent.worker == WorkerId(6));
+        effects = bad.into_iter().flat_map(|sent| fixture.panic(sent)).collect();
+        effects.extend(fixture.timer(fixture.now + 200));
+        effects.extend(good.into_iter().flat_map(|sent| fixture.complete(sent)));
+    }
+    assert_eq!(super::outcome(&effects), Some(crate::JobOutcome::Succeeded));
+}
