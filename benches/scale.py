@@ -172,11 +172,6 @@ def run(job: list[str], on: Cluster | None, clocks: list[Callable[[], float]]) -
     return [clock() - start for clock, start in zip(clocks, before, strict=True)]
 
 
-def medians(job: list[str], on: Cluster | None, clocks: list[Callable[[], float]]) -> list[float]:
-    turns = [run(job, on, clocks) for _ in range(args.turns)]
-    return [statistics.median(times) for times in zip(*turns, strict=True)]
-
-
 def command_seconds() -> float:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
@@ -202,9 +197,10 @@ def cpu() -> None:
     print("| job | workers | leader | all masters | client | embedded | all / embedded |\n" + "|---" * 7 + "|")
     with cluster(2) as own:
         for name, job in jobs.items():
-            _, embedded = medians(job, None, [command_seconds])
             clocks = [command_seconds, clock_of(own.workers), *(clock_of([pid]) for pid in own.masters)]
-            _, client, workers, *masters = medians(job, own, clocks)
+            # In turns, so that a change of the machine's speed affects both.
+            turns = [run(job, None, clocks[:1]) + run(job, own, clocks) for _ in range(args.turns)]
+            _, embedded, _, client, workers, *masters = map(statistics.median, zip(*turns, strict=True))
             shares = " | ".join(f"{100 * seconds / workers:.1f} %" for seconds in [max(masters), sum(masters)])
             ratio = (client + workers + sum(masters)) / embedded
             print(f"| {name} | {workers:.2f} s | {shares} | {client:.2f} s | {embedded:.2f} s | {ratio:.2f} |")
