@@ -130,7 +130,10 @@ impl<'a> ChunkWriter<'a> {
 
     fn flush(&mut self) -> Result<(), AttemptFailure> {
         // Without a code: another worker may have space.
-        let appended = self.run.append(Bytes::copy_from_slice(&self.segment));
+        let appended = self
+            .run
+            .append(Bytes::copy_from_slice(&self.segment))
+            .inspect_err(|error| tracing::warn!(%error, "no space for a run"));
         self.segment.clear();
         appended.map_err(|error| AttemptFailure::new(error.to_string(), None))
     }

@@ -235,12 +235,14 @@ impl Formula {
 /// The message for a call of something that is no function. `next` is the name behind it, `own` are functions beside the
 /// built-in ones.
 pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<Item = &'n str>) -> String {
+    if let Some(message) = help::for_window_function(name) {
+        return message;
+    }
     let names = FUNCTIONS.iter().map(|info| info.name).chain(own);
     let hint = if let Some((sign, ours)) = [name, next].iter().find_map(|sign| Some((sign, help::for_sign(sign)?))) {
         format!("write {ours} for {sign}")
     } else if help::reads_other_rows(name) {
-        "the window functions are lag, lead, cumsum, cummin, cummax, moving_sum, moving_mean, moving_min, moving_max and \
-         row_number() without arguments, in the row formulas of map, sweep and sample".into()
+        format!("the window functions are {}", help::WINDOW_FUNCTIONS.join(", "))
     } else if let Some(near) = help::for_function(name).or_else(|| nearest(name, names)) {
         format!("did you mean {near}?")
     } else if functions::is_number_like(name) {
@@ -256,7 +258,7 @@ pub fn function_named(name: &str) -> Result<&'static FunctionInfo, String> {
     functions::find(name).ok_or_else(|| {
         let near = help::for_function(name).or_else(|| nearest(name, FUNCTIONS.iter().map(|info| info.name)));
         let hint = near.map_or_else(String::new, |near| format!(": did you mean {near}?"));
-        format!("there is no function {}{hint}", echo(name))
+        help::for_window_function(name).unwrap_or_else(|| format!("there is no function {}{hint}", echo(name)))
     })
 }
 

@@ -149,10 +149,36 @@ pub(super) fn for_function(name: &str) -> Option<&'static str> {
     ELSEWHERE.iter().find(|(_, names)| has_name(names)).map(|(ours, _)| *ours)
 }
 
-/// Whether `name` is a window function, here or in other tools.
+pub(super) const WINDOW_FUNCTIONS: [&str; 10] = [
+    "lag",
+    "lead",
+    "cumsum",
+    "cummin",
+    "cummax",
+    "moving_sum",
+    "moving_mean",
+    "moving_min",
+    "moving_max",
+    "row_number",
+];
+
+/// Says where and how a window function can be called.
+pub(super) fn for_window_function(name: &str) -> Option<String> {
+    let note = if name == "row_number" {
+        "; it takes no arguments, and cumsum(1, KEY) numbers the rows of a group"
+    } else {
+        ""
+    };
+    WINDOW_FUNCTIONS.contains(&name).then(|| {
+        format!("{name} is a window function, which only the row formulas of map, sweep and sample can call{note}")
+    })
+}
+
+/// Whether `name` looks like a window function of another tool.
 pub(super) fn reads_other_rows(name: &str) -> bool {
-    let names = ["cumsum", "cummin", "cummax", "cumprod", "lag", "lead", "shift", "rank", "row_number", "rolling"];
-    name.starts_with("moving_") || names.iter().any(|known| known.eq_ignore_ascii_case(name))
+    let mut names = WINDOW_FUNCTIONS.iter().chain(&["cumprod", "shift", "rank"]);
+    ["moving_", "rolling", "cum_"].iter().any(|prefix| name.starts_with(prefix))
+        || names.any(|known| known.eq_ignore_ascii_case(name))
 }
 
 /// Our replacement for a word or sign that is an operator elsewhere.

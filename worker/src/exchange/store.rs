@@ -89,11 +89,23 @@ impl RunStore {
         }
     }
 
+    /// Refuses a `worker.spill_dir` that takes no files. A full disk may recover, and so is accepted.
+    pub fn check_directory(config: &WorkerConfig) -> Result<(), String> {
+        match config.spill_dir.as_ref().map(|path| (path, tempfile::tempfile_in(path))) {
+            Some((path, Err(error))) if error.kind() != io::ErrorKind::StorageFull => {
+                Err(format!("create a file in {} (worker.spill_dir): {}", path.display(), error.kind()))
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn begin_run(&self, namespace: &Namespace, job: JobId) -> NewRun<'_> {
         let mut jobs = lock(&self.jobs);
         let disk = match jobs.values().find(|other| other.namespace == *namespace) {
             Some(other) => Arc::clone(&other.disk),
-            None if self.has_tenants => self.disk.part("half of the spill space", self.disk.max() / 2),
+            None if self.has_tenants => {
+                self.disk.part("half of the spill space; see worker.spill_bytes_max", self.disk.max() / 2)
+            }
             None => Arc::clone(&self.disk),
         };
         let new = || JobRuns { namespace: namespace.clone(), disk, spill: Mutex::default(), runs: Mutex::default() };

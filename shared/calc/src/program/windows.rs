@@ -81,8 +81,8 @@ impl WindowCall {
             let message = match is_cumulative {
                 true => format!("{text:.80}: write {name}(X), or {name}(X, KEY, ..) for each group"),
                 false => format!(
-                    "{text:.80}: write {name}(X, N), or {name}(X, N, KEY, ..) for each group, where N is a constant int \
-                     of at least {least}"
+                    "{text:.80}: write {name}(X, N), or {name}(X, N, KEY, ..) for each group, where N is an int literal \
+                     or a --var of at least {least}"
                 ),
             };
             CompileError::Spec { code: Code::BadReduction, message }
@@ -113,7 +113,9 @@ impl WindowCall {
     fn check_type(&self, ty: FormulaType) -> Result<(), CompileError> {
         use ColumnType::{Date, Decimal, String, Timestamp};
         let problem = match (self.function, ty) {
-            (_, FormulaType::Any) => "its type depends on the row; write float(..) or str(..) around its argument",
+            (_, FormulaType::Any) => {
+                "its argument is a tuple, or its type depends on the row; write float(..) or str(..) around it"
+            }
             (_, FormulaType::One(Decimal(None))) => {
                 "its decimal places depend on the row; write round(X, 2), or read it as decimal(2)"
             }
@@ -176,7 +178,11 @@ impl WindowPass {
             let (value, keys) = (column(&call.formulas[0]), call.formulas[1..].iter().map(&mut column).collect());
             alike.entry((keys, call.function == WindowFunction::Lead)).or_default().push((call, value));
         }
-        let mut pass = Self { arguments: JobProgram::compile_bound(&job, limits, tier)?, scans: Vec::new() };
+        let mut arguments = JobProgram::compile_bound(&job, limits, tier);
+        if let Err(CompileError::Formula { error, .. }) = &mut arguments {
+            name_call(&mut error.message, &job, alike.values().flatten().map(|(call, _)| call));
+        }
+        let mut pass = Self { arguments: arguments?, scans: Vec::new() };
         let names = (1..).map(|number| format!("_window{number}")).filter(|name| !job.lookups.contains_key(name));
         for (((keys, is_reversed), calls), name) in alike.into_iter().zip(names) {
             let (types, first) = (pass.value_types(&calls)?, pass.partitions());
@@ -226,16 +232,18 @@ impl WindowPass {
 
     /// Makes an error of [`Self::arguments`] name its call.
     pub fn name_call(&self, error: &mut RowError) {
-        let reworded = || {
-            let (before, rest) = error.message.split_once(ARGUMENT)?;
-            let (number, reason) = rest.split_once(": ")?;
-            let formula = self.arguments.spec.set.get(&format!("{ARGUMENT}{number}"))?;
-            let call = self.scans.iter().flat_map(|scan| &scan.calls).find(|call| call.formulas.contains(formula))?;
-            Some(format!("{before}{:.80}: {reason}", call.text))
-        };
-        if let Some(message) = reworded() {
-            error.message = message;
-        }
+        name_call(&mut error.message, &self.arguments.spec, self.scans.iter().flat_map(|scan| &scan.calls));
+    }
+}
+
+/// Replaces the internal name of an argument of `job` with the text of its call.
+fn name_call<'a>(message: &mut String, job: &JobSpec, mut calls: impl Iterator<Item = &'a WindowCall>) {
+    if let Some((before, rest)) = message.split_once(ARGUMENT)
+        && let Some((number, reason)) = rest.split_once(": ")
+        && let Some(formula) = job.set.get(&format!("{ARGUMENT}{number}"))
+        && let Some(call) = calls.find(|call| call.formulas.contains(formula))
+    {
+        *message = format!("{before}{:.80}: {reason}", call.text);
     }
 }
 

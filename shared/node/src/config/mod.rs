@@ -377,7 +377,7 @@ pub struct WorkerConfig {
     pub spill_dir: Option<PathBuf>,
     /// Size of that data. On a cluster, one namespace may take half.
     pub spill_bytes_max: u64,
-    /// Memory shared by all slots. 0 means 256 MiB plus 64 MiB per additional slot, capped at half of the host's or
+    /// Memory shared by all slots, at least 64 MiB. 0 means 256 MiB plus 64 MiB per additional slot, capped at half of the host's or
     /// container's memory.
     pub memory_bytes_max: u64,
 }

@@ -23,7 +23,7 @@ pub(crate) struct DatasetArgs {
     partition_by: Vec<String>,
 
     /// Start new files after N rows; for Parquet, at the end of the row group [default: 1048576]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = |text: &str| text.parse().ok().filter(|rows: &u64| *rows > 0).ok_or("give a number of at least 1"))]
     file_rows: Option<u64>,
 
     /// Replace an existing dataset
