@@ -365,3 +365,25 @@ fn total_of_a_column_named_like_a_constant_reads_every_partition() {
     let job = ["map", "t", "--where", "year == 2 && e > mean(e)", "--select", "e"];
     assert_eq!(crate::support::command::run_in(folder.path(), &job).ok(), "e\n4\n8\n");
 }
+
+#[test]
+fn files_longer_than_a_read_buffer_keep_their_rows_and_lines() {
+    let files = Files::of(&[]);
+    let text = |i: usize| format!("\"{}\r\n,\"\"\n.\"", "x".repeat(if i == 20_000 { 600_000 } else { i % 23 }));
+    let rows = |rows: std::ops::Range<usize>, row: &dyn Fn(usize) -> String| Vec::from_iter(rows.map(row)).join("\r\n");
+    let (plain, swapped) = (|i| format!("{i},{}", text(i)), |i| format!("{},{i}", text(i)));
+    files.write("one.csv", format!("i,t\n{}", rows(0..90_000, &plain)));
+    for [a, b, c] in [["flat/a", "flat/b", "flat/c"], ["keyed/p=1/a", "keyed/p=2/b", "keyed/p=3/c"]] {
+        files.write(&format!("{a}.csv"), format!("\u{feff}i,t\r\n{}", rows(0..30_000, &plain)));
+        files.write(&format!("{b}.csv"), format!("t,i\n{}\n\n", rows(30_000..60_000, &swapped)));
+        files.write(&format!("{c}.csv"), format!("i,t\n{}", rows(60_000..90_000, &plain)));
+    }
+    for folder in ["flat", "keyed"] {
+        for job in ["'len(t) * 0.1 * i' --reduce sum,count --on-error null", "--select i,t -O ndjson"] {
+            let [many, one] = [folder, "one.csv"].map(|table| files.run(&format!("map {job} {table}")));
+            assert!(many.code == Some(0) && many.out == one.out, "{folder} {job}: {}", many.err);
+        }
+        let failed = files.run(&format!("map '1 % (i - 59000)' {folder} --reduce sum"));
+        assert!(failed.err.contains("b.csv:87002: "), "{}", failed.err);
+    }
+}

@@ -606,8 +606,8 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     };
     let reduces = program.reducers().is_some();
     // Such shards are read block by block, so their length costs no memory. The cache hashes a shard's text whole.
-    let is_shared_file = matches!(&spec.kind, JobKind::Map { input: TableInput::Shared { .. }, .. });
-    let is_streamed = reduces && (in_columns || (is_shared_file && !spec.queue.cache));
+    let is_shared = matches!(&spec.kind, JobKind::Map { input, .. } if input.upload().is_none());
+    let is_streamed = reduces && (in_columns || (is_shared && !spec.queue.cache));
     let initial_rows = match &spec.kind {
         JobKind::Eval { .. } => EVAL_INITIAL_ROWS,
         JobKind::Map { .. } if pulled => PULLED_COLUMNAR_ROWS,

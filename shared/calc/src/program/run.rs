@@ -130,12 +130,10 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
             prepared.file.check()?;
             result
         }
-        (JobKind::Map { schema, .. }, ProgramInput::File { file, offset, len }) if prepared.reducers.is_some() => {
-            let bytes = *offset..offset.saturating_add(*len);
-            let rows = StreamedRows::new(prepared, (file, schema), bytes, task.range.start, task.memory)?;
-            Shard::new(task, prepared, 0)?.run(rows)
-        }
         (JobKind::Map { schema, .. }, input) => {
+            if let Some(rows) = StreamedRows::open(prepared, (input, schema), task.range.start, task.memory)? {
+                return Shard::new(task, prepared, 0)?.run(rows);
+            }
             let (bytes, _charge) = match input {
                 ProgramInput::Pieces(pieces) => pieces.records(schema, task.memory)?,
                 _ => (table_bytes(input)?, task.memory.charge(0)?),

@@ -1,25 +1,28 @@
-//! Reads a shard of a text file through a small buffer, so that a shard that is only reduced can have any length.
+//! Reads a shard of text through a small buffer, so that a shard that is only reduced can have any length.
 
-use super::JobProgram;
 use super::output::ShardText;
 use super::run::Rows;
+use super::{JobProgram, ProgramInput};
 use crate::error::{RunError, StepError};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Values};
 use quipu_spec::job::{TableFormat, TableSchema};
-use quipu_table::TableFile;
+use quipu_table::dataset::PieceRecords;
 use std::ops::Range;
 
 /// The least that is read at once.
 const READ_BYTES_MIN: usize = 512 << 10;
 
+/// Fills a buffer with the next bytes, which are at this offset. Returns their number, which is smaller only at the end.
+type ReadText<'a> = Box<dyn FnMut(u64, &mut [u8]) -> Result<usize, StepError> + 'a>;
+
 pub(super) struct StreamedRows<'a> {
     prepared: &'a JobProgram,
     schema: &'a TableSchema,
-    file: &'a TableFile,
-    /// The bytes of the shard after the blocks so far.
+    read: ReadText<'a>,
+    /// The bytes of the shard after the blocks so far. The end of a dataset's is unknown until it is read.
     unparsed: Range<u64>,
     next_row: u64,
     buffer: Vec<u8>,
@@ -33,17 +36,32 @@ pub(super) struct StreamedRows<'a> {
 }
 
 impl<'a> StreamedRows<'a> {
-    pub(super) fn new(
+    /// Returns `None` for a shard that writes rows, or whose input is in memory already.
+    pub(super) fn open(
         prepared: &'a JobProgram,
-        (file, schema): (&'a TableFile, &'a TableSchema),
-        bytes: Range<u64>,
+        (input, schema): (&'a ProgramInput, &'a TableSchema),
         first_row: u64,
         memory: &'a RunMemory,
-    ) -> Result<Self, StepError> {
-        Ok(Self {
+    ) -> Result<Option<Self>, StepError> {
+        let (bytes, read): (_, ReadText<'a>) = match input {
+            _ if prepared.reducers.is_none() => return Ok(None),
+            ProgramInput::File { file, offset, len } => {
+                let read = |offset, out: &mut [u8]| {
+                    file.read_into(offset, out).map_err(|error| RunError::of_file(file.path(), error))?;
+                    Ok(out.len())
+                };
+                (*offset..offset.saturating_add(*len), Box::new(read))
+            }
+            ProgramInput::Pieces(pieces) => {
+                let mut records = PieceRecords::new(pieces, schema, memory)?;
+                (0..u64::MAX, Box::new(move |_, out| Ok(records.read(out)?)))
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(Self {
             prepared,
             schema,
-            file,
+            read,
             unparsed: bytes,
             next_row: first_row,
             buffer: Vec::new(),
@@ -52,7 +70,7 @@ impl<'a> StreamedRows<'a> {
             records: Vec::new(),
             memory,
             charge: memory.charge(0)?,
-        })
+        }))
     }
 
     fn bytes_left(&self) -> usize {
@@ -72,9 +90,11 @@ impl<'a> StreamedRows<'a> {
             self.buffer.reserve_exact(len - self.buffer.len());
             self.buffer.resize(len, 0);
         }
-        let read = self.file.read_into(self.unparsed.start + kept as u64, &mut self.buffer[kept..len]);
-        self.buffered = 0..len;
-        Ok(read.map_err(|error| RunError::of_file(self.file.path(), error))?)
+        self.buffered = 0..kept + (self.read)(self.unparsed.start + kept as u64, &mut self.buffer[kept..len])?;
+        if self.buffered.end < len {
+            self.unparsed.end = self.unparsed.start + self.buffered.end as u64;
+        }
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ pub mod range_index;
 mod records;
 mod schema;
 mod summary;
+mod text;
 mod union;
 
 pub use crate::names::given_type;
@@ -21,6 +22,7 @@ pub use pieces::{Pieces, RowPlace};
 pub use records::{CsvLayout, respell_keys, respelled_keys};
 pub use schema::{PathColumn, check_dataset};
 pub use summary::{ColumnSummary, TableSummary};
+pub use text::PieceRecords;
 pub use union::{UnionOptions, declare_type, unite};
 
 pub use batches::OpenParts;

@@ -2,6 +2,7 @@
 
 use super::range_index::{RangeIndex, index_range, record_after};
 use super::records::{CsvLayout, RecordWriter, each_record};
+use super::text::{PieceRecords, PieceText};
 use super::{FILE_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, in_parallel};
 use crate::TableError;
 use bytes::Bytes;
@@ -166,25 +167,15 @@ impl Pieces {
         });
     }
 
-    fn text(&self, (piece, sent): &(Piece, Option<Bytes>)) -> Result<Bytes, TableError> {
-        let read = || {
-            let opened = self.opener.open(&piece.part, piece.folder.as_deref())?;
-            let Range { start, end } = piece.text.bytes;
-            opened.check(opened.source()?.read(start, (end - start) as usize).map_err(TableError::from))
-        };
-        sent.clone().map_or_else(read, Ok).map_err(|error| error.in_part(&piece.part.name))
-    }
-
     /// All rows of a table of text, as the records of one file with the dataset's columns.
     pub fn records(&self, schema: &TableSchema, memory: &RunMemory) -> Result<(Bytes, Charge), TableError> {
         let writers = self.pieces.iter().map(|(piece, _)| RecordWriter::new(schema, piece));
         let writers = writers.collect::<Result<Vec<_>, _>>()?;
         let room = writers.iter().map(RecordWriter::bytes_max).fold(0, u64::saturating_add);
         let charge = memory.charge(room)?;
-        let mut out = Vec::with_capacity(room as usize);
-        for (at, (writer, piece)) in writers.iter().zip(&self.pieces).enumerate() {
-            self.read_ahead(at);
-            writer.write(&self.text(piece)?, &mut out);
+        let (mut out, mut records) = (Vec::with_capacity(room as usize), PieceRecords::new(self, schema, memory)?);
+        while let Some(chunk) = records.next_chunk()? {
+            out.extend_from_slice(&chunk);
         }
         Ok((out.into(), charge))
     }
@@ -195,28 +186,46 @@ impl Pieces {
     /// A part can't be read.
     pub fn places(&self, schema: &TableSchema, mut rows: &[u64]) -> Result<Vec<RowPlace>, TableError> {
         let (mut places, mut first) = (Vec::new(), 0);
-        for entry @ (piece, _) in &self.pieces {
+        for (at, (piece, _)) in self.pieces.iter().enumerate() {
             let end = first + (piece.rows.end - piece.rows.start);
             let own;
             (own, rows) = rows.split_at(rows.partition_point(|row| *row < end));
-            let (mut text, mut records) = (Bytes::new(), Vec::new());
+            let known = places.len();
+            places.extend(own.iter().map(|row| RowPlace {
+                file: piece.part.name.clone(),
+                row: piece.rows.start + (row - first) + 1,
+                line: None,
+                text: Bytes::new(),
+            }));
             if !own.is_empty() && !schema.format.is_columnar() {
-                text = self.text(entry)?;
-                each_record(schema, piece, &text, |record| records.push(record));
-            }
-            let (mut line, mut counted) = (piece.text.line, 0);
-            for row in own.iter().map(|row| row - first) {
-                let record = records.get(row as usize).cloned();
-                if let Some(record) = &record {
-                    line += memchr::memchr_iter(b'\n', &text[counted..record.start]).count() as u64;
-                    counted = record.start;
-                }
-                let line = (record.is_some() && !piece.part.rewritten).then_some(line);
-                let (file, text) = (piece.part.name.clone(), text.slice(record.unwrap_or_default()));
-                places.push(RowPlace { file, row: piece.rows.start + row + 1, line, text });
+                self.find_records(at, schema, &mut places[known..])?;
             }
             first = end;
         }
         Ok(places)
+    }
+
+    /// Sets the line and the text of rows in one piece.
+    fn find_records(&self, at: usize, schema: &TableSchema, places: &mut [RowPlace]) -> Result<(), TableError> {
+        let line_feeds = |text: &[u8]| memchr::memchr_iter(b'\n', text).count() as u64;
+        let (piece, mut text) = (&self.pieces[at].0, PieceText::open(self, at, schema)?);
+        let (mut places, mut row, mut line) = (places.iter_mut().peekable(), piece.rows.start, piece.text.line);
+        while places.peek().is_some()
+            && let Some([header, body]) = text.records(FILE_READ_BYTES)?
+        {
+            let mut counted = 0;
+            line += line_feeds(&header);
+            each_record(schema, &body, |record| {
+                row += 1;
+                while let Some(place) = places.next_if(|place| place.row == row) {
+                    line += line_feeds(&body[counted..record.start]);
+                    counted = record.start;
+                    place.line = (!piece.part.rewritten).then_some(line);
+                    place.text = Bytes::copy_from_slice(&body[record.clone()]);
+                }
+            });
+            line += line_feeds(&body[counted..]);
+        }
+        Ok(())
     }
 }

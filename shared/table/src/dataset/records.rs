@@ -37,21 +37,16 @@ impl CsvLayout {
     }
 }
 
-/// The text of a piece without what stands at the start of a file: a byte order mark, a header.
-fn body<'t>(schema: &TableSchema, piece: &Piece, text: &'t [u8]) -> &'t [u8] {
-    if piece.text.bytes.start > 0 {
-        return text;
-    }
-    let text = text.strip_prefix(BOM).unwrap_or(text);
+/// Returns the length of the byte order mark and the header with which a file begins.
+pub(super) fn header_bytes(schema: &TableSchema, head: &[u8]) -> usize {
+    let text = head.strip_prefix(BOM).unwrap_or(head);
     let header = || CsvCursor::new(text, schema.delimiter).next_record(&mut Vec::new(), 0);
-    &text[(schema.format == TableFormat::Csv).then(header).flatten().map_or(0, |header| header.range.end)..]
+    head.len() - text.len()
+        + (schema.format == TableFormat::Csv).then(header).flatten().map_or(0, |header| header.range.end)
 }
 
-/// Tells where each row is in the text of a piece.
-pub(super) fn each_record(schema: &TableSchema, piece: &Piece, text: &[u8], mut tell: impl FnMut(Range<usize>)) {
-    let body = body(schema, piece, text);
-    let skipped = text.len() - body.len();
-    let tell = |range: Range<usize>| tell(skipped + range.start..skipped + range.end);
+/// Reports the range of each record in `body`, which has no header.
+pub(super) fn each_record(schema: &TableSchema, body: &[u8], tell: impl FnMut(Range<usize>)) {
     if schema.format == TableFormat::Csv {
         let (mut cursor, mut fields) = (CsvCursor::new(body, schema.delimiter), Vec::new());
         std::iter::from_fn(|| Some(cursor.next_record(&mut fields, 0)?.range)).for_each(tell);
@@ -89,31 +84,34 @@ impl<'p> RecordWriter<'p> {
         Ok(Self { schema, piece, constants, suffix })
     }
 
-    /// The most that [`Self::write`] appends.
-    pub(super) fn bytes_max(&self) -> u64 {
-        let Piece { rows, text, .. } = self.piece;
-        let added = self.suffix.len() + text.layout.as_ref().map_or(0, |layout| layout.places.len() + 2);
-        (rows.end - rows.start).saturating_mul(added as u64).saturating_add(text.bytes.end - text.bytes.start + 1)
+    /// The most that rewriting adds to a record; 0 if the records need no rewriting.
+    pub(super) fn added_bytes(&self) -> usize {
+        self.suffix.len() + self.piece.text.layout.as_ref().map_or(0, |layout| layout.places.len() + 2)
     }
 
-    pub(super) fn write(&self, text: &[u8], out: &mut Vec<u8>) {
-        let Self { schema, piece, .. } = *self;
-        match &piece.text.layout {
-            Some(layout) => self.rearrange(layout, body(schema, piece, text), out),
-            None if self.suffix.is_empty() => {
-                out.extend_from_slice(body(schema, piece, text));
-                out.push(b'\n');
-            }
-            None => each_record(schema, piece, text, |record| {
-                if schema.format == TableFormat::Csv {
-                    out.extend_from_slice(&text[record]);
+    /// The most that the rewritten piece takes.
+    pub(super) fn bytes_max(&self) -> u64 {
+        let Piece { rows, text, .. } = self.piece;
+        (rows.end - rows.start)
+            .saturating_mul(self.added_bytes() as u64)
+            .saturating_add(text.bytes.end - text.bytes.start + 2)
+    }
+
+    pub(super) fn rewrite(&self, body: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(body.len() + body.len() / 2);
+        match &self.piece.text.layout {
+            Some(layout) => self.rearrange(layout, body, &mut out),
+            None => each_record(self.schema, body, |record| {
+                if self.schema.format == TableFormat::Csv {
+                    out.extend_from_slice(&body[record]);
                     out.extend_from_slice(&self.suffix);
                 } else {
-                    self.extend_object(&text[record], out);
+                    self.extend_object(&body[record], &mut out);
                 }
                 out.push(b'\n');
             }),
         }
+        out
     }
 
     fn rearrange(&self, layout: &CsvLayout, body: &[u8], out: &mut Vec<u8>) {

@@ -1,0 +1,155 @@
+//! Reads the pieces of a text dataset through small buffers.
+
+use super::pieces::{Piece, Pieces};
+use super::records::{RecordWriter, header_bytes};
+use super::{FILE_READ_BYTES, PartBytes};
+use crate::{RecordIndexer, TableError};
+use bytes::Bytes;
+use quipu_kernel::budget::Charge;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::job::{TableFormat, TableSchema};
+use std::io::{Cursor, Read};
+use std::ops::Range;
+
+/// Chunks get shorter in proportion if rewriting adds more than this to each record.
+const ADDED_BYTES_FREE: usize = 16;
+
+/// The text of a piece, in chunks.
+pub(super) struct PieceText<'p> {
+    schema: &'p TableSchema,
+    piece: &'p Piece,
+    /// `None` if all bytes came with the shard.
+    file: Option<PartBytes>,
+    /// The offsets of the bytes after the chunks so far. `buffered` has the first of them.
+    rest: Range<u64>,
+    buffered: Bytes,
+}
+
+impl<'p> PieceText<'p> {
+    pub(super) fn open(pieces: &'p Pieces, at: usize, schema: &'p TableSchema) -> Result<Self, TableError> {
+        let (piece, sent) = &pieces.pieces[at];
+        let file = sent.is_none().then(|| pieces.opener.open(&piece.part, piece.folder.as_deref()));
+        let file = file.transpose().map_err(|error| error.in_part(&piece.part.name))?;
+        Ok(Self { schema, piece, file, rest: piece.text.bytes.clone(), buffered: sent.clone().unwrap_or_default() })
+    }
+
+    /// Returns the next bytes, up to the length that `len` finds in those that are buffered. They are empty at the end.
+    fn take(&mut self, len: impl FnOnce(&[u8]) -> usize) -> Result<Bytes, TableError> {
+        if let Some(file) = self.file.as_ref().filter(|_| self.buffered.is_empty() && !self.rest.is_empty()) {
+            let len = (self.rest.end - self.rest.start).min(file.read_bytes() as u64) as usize;
+            self.buffered =
+                file.read(self.rest.start, len).map_err(|error| error.in_part(&self.piece.part.name))?.into();
+        }
+        let taken = self.buffered.split_to(len(&self.buffered).min(self.buffered.len()));
+        self.rest.start += taken.len() as u64;
+        Ok(taken)
+    }
+
+    /// Returns the file's header if that comes next, and whole records of up to about `len` bytes. Returns `None` at the end.
+    pub(super) fn records(&mut self, len: usize) -> Result<Option<[Bytes; 2]>, TableError> {
+        let (start, schema) = (self.rest.start, self.schema);
+        let len = if start == 0 { 1 } else { len };
+        let evident =
+            self.take(|bytes| evident_end(schema, &bytes[..len.min(bytes.len())]).filter(|_| start > 0).unwrap_or(0))?;
+        if !evident.is_empty() {
+            return Ok(Some([Bytes::new(), evident]));
+        }
+        let mut indexer = RecordIndexer::new(self.schema)?.starting_at(start, quipu_spec::BLOCK_ROWS);
+        let (mut text, mut more) = (Vec::new(), self.take(|_| len)?);
+        while !more.is_empty() {
+            text.extend_from_slice(&more);
+            indexer.push(&more).map_err(|error| error.in_part(&self.piece.part.name))?;
+            if indexer.is_between_records() {
+                break;
+            }
+            more = self.take(|bytes| memchr::memchr2(b'\n', b'\r', bytes).map_or(bytes.len(), |end| end + 1))?;
+        }
+        let mut text = Bytes::from(text);
+        let header = if start == 0 { header_bytes(self.schema, &text) } else { 0 };
+        Ok((!text.is_empty()).then(|| [text.split_to(header), text]))
+    }
+}
+
+/// Returns the end of the last line if it evidently ends a record. `text` begins between two records.
+fn evident_end(schema: &TableSchema, text: &[u8]) -> Option<usize> {
+    let end = memchr::memrchr(b'\n', text)? + 1;
+    // A quote after an ordinary byte closes a field or is text, so what follows is not quoted.
+    let is_ordinary = |byte: &u8| ![b'"', b'\r', b'\n', schema.delimiter].contains(byte);
+    let is_unquoted =
+        memchr::memrchr(b'"', &text[..end]).is_none_or(|quote| text[..quote].last().is_some_and(is_ordinary));
+    (is_unquoted || schema.format != TableFormat::Csv).then_some(end)
+}
+
+/// The rows of all pieces, as the records of one file with the dataset's columns.
+pub struct PieceRecords<'p> {
+    pieces: &'p Pieces,
+    schema: &'p TableSchema,
+    unopened: Range<usize>,
+    open: Option<(PieceText<'p>, RecordWriter<'p>)>,
+    chunk: Cursor<Bytes>,
+    memory: &'p RunMemory,
+    charge: Charge,
+}
+
+impl<'p> PieceRecords<'p> {
+    /// Its buffers are charged to `memory`.
+    pub fn new(pieces: &'p Pieces, schema: &'p TableSchema, memory: &'p RunMemory) -> Result<Self, TableError> {
+        let (unopened, charge) = (0..pieces.pieces.len(), memory.charge(0)?);
+        Ok(Self { pieces, schema, unopened, open: None, chunk: Cursor::default(), memory, charge })
+    }
+
+    /// Returns the next bytes, which may end within a record.
+    pub(super) fn next_chunk(&mut self) -> Result<Option<Bytes>, TableError> {
+        let (text, writer) = match &mut self.open {
+            Some(open) => open,
+            none => {
+                let Some(at) = self.unopened.next() else { return Ok(None) };
+                self.pieces.read_ahead(at);
+                let text = PieceText::open(self.pieces, at, self.schema)?;
+                let read_bytes = text.file.as_ref().map_or(0, PartBytes::read_bytes) as u64;
+                self.memory.resize(&mut self.charge, read_bytes.min(text.rest.end - text.rest.start))?;
+                let writer = RecordWriter::new(self.schema, text.piece)?;
+                none.insert((text, writer))
+            }
+        };
+        let chunk = match writer.added_bytes() {
+            0 if text.rest.start == 0 => text.records(1)?.map(|[_, body]| body),
+            0 => Some(text.take(<[u8]>::len)?).filter(|bytes| !bytes.is_empty()),
+            added => {
+                let len = FILE_READ_BYTES.div_ceil(added.div_ceil(ADDED_BYTES_FREE));
+                text.records(len)?.map(|[_, body]| writer.rewrite(&body).into())
+            }
+        };
+        // The last record of a file may lack its line end.
+        Ok(chunk.or_else(|| self.open.take().map(|_| Bytes::from_static(b"\n"))))
+    }
+
+    /// Fills `out` unless the records end before, and returns the number of bytes.
+    pub fn read(&mut self, out: &mut [u8]) -> Result<usize, TableError> {
+        let mut len = self.chunk.read(out)?;
+        while len < out.len() {
+            // Frees the buffer before the next is allocated.
+            self.chunk = Cursor::default();
+            let Some(chunk) = self.next_chunk()? else { break };
+            self.chunk = Cursor::new(chunk);
+            len += self.chunk.read(&mut out[len..])?;
+        }
+        Ok(len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn evident_ends_are_between_records(text in "[a ,\"\r\n]{0,16}") {
+            let schema: TableSchema = serde_json::from_str(r#"{"format":"csv","delimiter":44,"columns":[]}"#).unwrap();
+            assert_eq!(evident_end(&schema, b"\"a\nb\",c\nd"), Some(8));
+            let mut indexer = RecordIndexer::new(&schema).unwrap().starting_at(1, 1);
+            indexer.push(&text.as_bytes()[..evident_end(&schema, text.as_bytes()).unwrap_or(0)]).unwrap();
+            assert!(indexer.is_between_records());
+        }
+    }
+}
