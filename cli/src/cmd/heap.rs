@@ -13,6 +13,8 @@ const CHANGE_BYTES_MIN: u64 = 256 << 10;
 const GROWTH_BYTES: u64 = 32 << 20;
 /// The interval at which it is released in any case, since the work that needed it may have ended.
 const TRIM_PERIOD: Duration = Duration::from_secs(10);
+/// About the memory that the chunks of an upload or a shard's input take at once.
+const TRANSFER_BYTES: usize = 2 << 20;
 
 /// Keeps freed buffers for the next shard: new pages from the system cost more than the work that fills them.
 pub(crate) fn keep_freed_buffers() {
@@ -27,6 +29,8 @@ pub(crate) fn keep_freed_buffers() {
 
 /// Returns freed memory to the system for as long as the process lives.
 pub(crate) fn keep_trimmed() {
+    // Freeing a block raises glibc's dynamic thresholds to its size, so that it keeps such buffers: see mallopt(3).
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(TRANSFER_BYTES)));
     let work = || {
         let mut period = BUSY_PERIOD;
         loop {

@@ -5,6 +5,7 @@
 
 use super::clocks::{Clocked, Clocks, Liveness};
 use super::compress::CompressingRouter;
+use super::repoll::repolled;
 use super::stall::StallTimeout;
 use super::strict_lines::StrictLines;
 use super::{ProtocolLimits, relay};
@@ -89,10 +90,11 @@ pub(super) fn serve_connection(
 ) -> BoxFuture<'static, ()> {
     let evicted = usage.evicted().clone();
     Box::pin(async move {
+        let serving = pin!(serve_stream(stream, peer, is_overflow, usage, context));
         tokio::select! {
             biased;
             () = evicted.cancelled() => tracing::debug!(%peer, "idle connection closed to admit another"),
-            () = serve_stream(stream, peer, is_overflow, usage, context) => {}
+            () = repolled(serving) => {}
         }
     })
 }

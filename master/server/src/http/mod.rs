@@ -32,6 +32,7 @@ mod metrics;
 mod openapi;
 mod pacing;
 mod relay;
+mod repoll;
 mod routing;
 mod schedules;
 mod server;

@@ -1,0 +1,74 @@
+//! Polls a future again at once if it wakes itself.
+//!
+//! An HTTP/1 connection wakes its own task for every chunk of a request body. Tokio takes that for a yield and wakes
+//! another thread, which costs more than reading the chunk.
+
+use futures_util::task::AtomicWaker;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+/// Other tasks get a turn after this many polls.
+const POLLS_MAX: usize = 32;
+const IDLE: u8 = 0;
+const POLLING: u8 = 1;
+const WOKEN: u8 = 2;
+
+#[derive(Default)]
+struct RepollWaker {
+    state: AtomicU8,
+    task: AtomicWaker,
+}
+
+impl Wake for RepollWaker {
+    fn wake(self: Arc<Self>) {
+        if self.state.swap(WOKEN, Ordering::AcqRel) == IDLE {
+            self.task.wake();
+        }
+    }
+}
+
+pub(super) fn repolled<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
+    let own = Arc::new(RepollWaker::default());
+    let waker = Waker::from(Arc::clone(&own));
+    poll_fn(move |context| {
+        own.task.register(context.waker());
+        for _ in 0..POLLS_MAX {
+            own.state.swap(POLLING, Ordering::AcqRel);
+            let poll = Pin::new(&mut future).poll(&mut Context::from_waker(&waker));
+            if own.state.swap(IDLE, Ordering::AcqRel) != WOKEN || poll.is_ready() {
+                return poll;
+            }
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    fn waking(times: usize) -> impl Future<Output = ()> + Unpin {
+        let mut wakes = 0..times;
+        poll_fn(move |context| {
+            context.waker().wake_by_ref();
+            wakes.next().map_or(Poll::Ready(()), |_| Poll::Pending)
+        })
+    }
+
+    #[tokio::test]
+    async fn yields_only_after_many_wakes() {
+        assert_eq!(repolled(waking(POLLS_MAX - 1)).now_or_never(), Some(()));
+        assert_eq!(repolled(waking(POLLS_MAX)).now_or_never(), None);
+        repolled(waking(3 * POLLS_MAX)).await;
+    }
+
+    #[tokio::test]
+    async fn later_wake_reaches_the_task() {
+        assert_eq!(repolled(tokio::spawn(async { 7 })).await.unwrap(), 7);
+    }
+}
