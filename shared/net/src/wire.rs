@@ -41,10 +41,33 @@ impl<T> Wire<T> {
 }
 
 /// Any value that can be sent over the link.
-pub trait WireMessage: Serialize + DeserializeOwned + Send + 'static {}
-impl<T: Serialize + DeserializeOwned + Send + 'static> WireMessage for T {}
+pub trait WireMessage: Serialize + DeserializeOwned + Send + 'static {
+    /// The chunk of data that it carries, which the link sends without copying it.
+    fn chunk_mut(&mut self) -> Option<&mut Bytes>;
+}
 
-impl<T: WireMessage> BytesConvertable for Wire<T> {
+impl WireMessage for WorkerCommand {
+    fn chunk_mut(&mut self) -> Option<&mut Bytes> {
+        match self {
+            Self::DeliverInput { bytes, .. }
+            | Self::DeliverLookup { bytes, .. }
+            | Self::Exchange(ExchangeCommand::DeliverRun { answer: RunAnswer::Found(bytes), .. }) => Some(bytes),
+            _ => None,
+        }
+    }
+}
+
+impl WireMessage for WorkerEvent {
+    fn chunk_mut(&mut self) -> Option<&mut Bytes> {
+        match self {
+            Self::OutputDelivered { bytes, .. } => Some(bytes),
+            Self::Exchange(ExchangeEvent::RunRead { bytes, .. }) => bytes.as_mut(),
+            _ => None,
+        }
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> BytesConvertable for Wire<T> {
     fn into_bytes(self) -> Vec<u8> {
         self.0.ok().and_then(|value| postcard::to_stdvec(&value).ok()).unwrap_or_default()
     }

@@ -138,6 +138,7 @@ impl Dialer {
         admission.leads_to(LinkedMaster { store, leads, address });
         write_preface(&mut stream, Side::Client, &channel, &self.trust).await?;
         let peer = admission.peer;
+        stream.get_mut().1.set_buffer_limit(Some(super::TLS_BUFFER_BYTES));
         self.node.open(Box::new(admission.guard(stream)), false);
         Ok(peer)
     }

@@ -4,7 +4,10 @@
 //! no bytes; stops reading while the owner is behind; counts messages that are queued and not yet written; and can be
 //! closed from outside. Both halves and the hub share the state in [`Gate`].
 
+use super::bulk::{BulkFrame, BulkReader};
 use super::config::LinkLimits;
+use super::frames::{FrameWalk, HEADER_BYTES, TAG_NODE};
+use bytes::{Buf, Bytes};
 use futures_util::task::AtomicWaker;
 use ractor_cluster::{BoxRead, BoxWrite, ClusterBidiStream};
 use std::collections::VecDeque;
@@ -13,20 +16,17 @@ use std::io::{Error, ErrorKind, Result};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf, ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
+use tokio_util::io::poll_write_buf;
 
 /// Two TLS records: ractor_cluster reads in small pieces.
 const READ_BUFFER_BYTES: usize = 32 * 1024;
 /// Bytes of one read before authentication; a handshake message is smaller.
 const PREAUTH_READ_BYTES: usize = 1024;
-/// The protobuf tag of a frame that carries an actor message.
-const TAG_NODE: u8 = 0x12;
-/// Bytes of a frame's length.
-const HEADER_BYTES: usize = 8;
 
 /// State of one stream, shared by its halves and the hub.
 #[derive(Debug, Default)]
@@ -38,8 +38,13 @@ pub(super) struct Gate {
     writer: AtomicWaker,
     inbound_bytes: AtomicUsize,
     inbound_bytes_max: usize,
-    outbound: Mutex<VecDeque<usize>>,
+    /// Bulk frames that have arrived, and wait for their actor messages. The last does not count as inbound yet, so that
+    /// it cannot keep its own message from being read.
+    bulk_bodies: Mutex<VecDeque<Bytes>>,
+    /// The size of each message that is not flushed, and its bulk frame until the writer takes it.
+    outbound: Mutex<VecDeque<(usize, Option<BulkFrame>)>>,
     outbound_bytes: AtomicUsize,
+    outbound_bulk_frames: AtomicUsize,
     outbound_empty: Notify,
 }
 
@@ -80,15 +85,43 @@ impl Gate {
         }
     }
 
+    pub(super) fn add_bulk_body(&self, body: Bytes) {
+        let mut bodies = self.bulk_bodies.lock().unwrap_or_else(PoisonError::into_inner);
+        self.add_inbound(bodies.back().map_or(0, Bytes::len));
+        bodies.push_back(body);
+    }
+
+    pub(super) fn take_bulk_body(&self) -> Option<Bytes> {
+        let mut bodies = self.bulk_bodies.lock().unwrap_or_else(PoisonError::into_inner);
+        let body = bodies.pop_front()?;
+        if !bodies.is_empty() {
+            self.take_inbound(body.len());
+        }
+        Some(body)
+    }
+
+    /// Takes the bulk frame of a message, by its index among those that are not flushed.
+    fn take_bulk_frame(&self, index: usize) -> Option<BulkFrame> {
+        let frame = self.outbound.lock().unwrap_or_else(PoisonError::into_inner).get_mut(index)?.1.take()?;
+        self.outbound_bulk_frames.fetch_sub(1, Ordering::AcqRel);
+        Some(frame)
+    }
+
     /// Counts a message that is about to be queued. If that would be too much, returns the bytes that are queued
     /// already.
-    pub(super) fn add_outbound(&self, bytes: usize, max: usize) -> std::result::Result<(), usize> {
+    pub(super) fn add_outbound(
+        &self,
+        bytes: usize,
+        bulk: Option<BulkFrame>,
+        max: usize,
+    ) -> std::result::Result<(), usize> {
         let mut sizes = self.outbound.lock().unwrap_or_else(PoisonError::into_inner);
         let queued = self.outbound_bytes.load(Ordering::Acquire);
         if queued.saturating_add(bytes) > max {
             return Err(queued);
         }
-        sizes.push_back(bytes);
+        self.outbound_bulk_frames.fetch_add(usize::from(bulk.is_some()), Ordering::AcqRel);
+        sizes.push_back((bytes, bulk));
         self.outbound_bytes.store(queued + bytes, Ordering::Release);
         Ok(())
     }
@@ -101,7 +134,7 @@ impl Gate {
     fn take_outbound(&self, messages: usize) {
         let mut sizes = self.outbound.lock().unwrap_or_else(PoisonError::into_inner);
         let known = messages.min(sizes.len());
-        let bytes: usize = sizes.drain(..known).sum();
+        let bytes: usize = sizes.drain(..known).map(|(bytes, _)| bytes).sum();
         self.outbound_bytes.fetch_sub(bytes, Ordering::AcqRel);
         if sizes.is_empty() {
             self.outbound_empty.notify_waiters();
@@ -132,9 +165,9 @@ impl Gate {
         self.closed.load(Ordering::Acquire)
     }
 
-    fn fail<T>(&self, reason: &'static str) -> Poll<Result<T>> {
+    pub(super) fn fail<T>(&self, kind: ErrorKind, reason: &'static str) -> Poll<Result<T>> {
         self.close(reason);
-        Poll::Ready(Err(Error::new(ErrorKind::TimedOut, reason)))
+        Poll::Ready(Err(Error::new(kind, reason)))
     }
 }
 
@@ -162,6 +195,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ClusterBidiStream for G
             paused: false,
             _admission: guard.admission,
         };
+        let read = BufReader::with_capacity(READ_BUFFER_BYTES, read);
+        let read = BulkReader::new(read, guard.gate.clone(), guard.limits.message_bytes_max);
         let stall = guard.limits.write_stall_timeout;
         let write = GuardedWrite {
             stream: write,
@@ -170,9 +205,10 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ClusterBidiStream for G
             stall,
             stalled: false,
             frames: FrameWalk::default(),
+            bulk: None,
             unflushed: 0,
         };
-        (Box::new(BufReader::with_capacity(READ_BUFFER_BYTES, read)), Box::new(write))
+        (Box::new(read), Box::new(write))
     }
 
     fn peer_label(&self) -> Option<String> {
@@ -203,7 +239,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedRead<S> {
     /// Reads within the budget before authentication; the deadline is fixed, and bytes do not extend it.
     fn poll_preauth(&mut self, cx: &mut Context<'_>, out: &mut ReadBuf<'_>, budget: usize) -> Poll<Result<()>> {
         if self.alarm.as_mut().poll(cx).is_ready() {
-            return self.gate.fail("the peer did not authenticate in time");
+            return self.gate.fail(ErrorKind::TimedOut, "the peer did not authenticate in time");
         }
         let mut bytes = [0; PREAUTH_READ_BYTES];
         let room = budget.min(out.remaining()).min(PREAUTH_READ_BYTES);
@@ -254,7 +290,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for GuardedRead<S> {
         while me.alarm.as_mut().poll(cx).is_ready() {
             let deadline = me.last + me.idle;
             if Instant::now() >= deadline {
-                return me.gate.fail("the peer is silent");
+                return me.gate.fail(ErrorKind::TimedOut, "the peer is silent");
             }
             me.alarm.as_mut().reset(deadline);
         }
@@ -269,6 +305,8 @@ struct GuardedWrite<S> {
     stall: Duration,
     stalled: bool,
     frames: FrameWalk,
+    /// The rest of the bulk frame that precedes the next message.
+    bulk: Option<BulkFrame>,
     /// Messages that are at least partly in the TLS library's buffer.
     unflushed: usize,
 }
@@ -289,7 +327,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedWrite<S> {
             self.stalled = true;
             self.alarm.as_mut().reset(Instant::now() + self.stall);
         }
-        if self.alarm.as_mut().poll(cx).is_ready() { self.gate.fail("the peer does not read") } else { Poll::Pending }
+        if self.alarm.as_mut().poll(cx).is_ready() {
+            self.gate.fail(ErrorKind::TimedOut, "the peer does not read")
+        } else {
+            Poll::Pending
+        }
     }
 
     fn poll_open(&self, cx: &Context<'_>) -> Result<()> {
@@ -302,9 +344,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GuardedWrite<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for GuardedWrite<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, mut bytes: &[u8]) -> Poll<Result<usize>> {
         let me = &mut *self;
         me.poll_open(cx)?;
+        if me.gate.outbound_bulk_frames.load(Ordering::Acquire) > 0 {
+            // ractor_cluster offers whole frames. They are written one by one, so that bulk frames fit in between.
+            if me.bulk.is_none() && me.frames.is_between_frames() && bytes.get(HEADER_BYTES) == Some(&TAG_NODE) {
+                me.bulk = me.gate.take_bulk_frame(me.unflushed);
+            }
+            bytes = me.frames.rest_of_frame(bytes);
+        }
+        while let Some(frame) = me.bulk.as_mut().filter(|frame| frame.has_remaining()) {
+            let polled = poll_write_buf(Pin::new(&mut me.stream), cx, frame);
+            if ready!(me.watch(cx, polled))? == 0 {
+                return Poll::Ready(Ok(0));
+            }
+        }
+        me.bulk = None;
         let polled = Pin::new(&mut me.stream).poll_write(cx, bytes);
         if let Poll::Ready(Ok(written)) = polled {
             me.unflushed += me.frames.advance(&bytes[..written]);
@@ -324,47 +380,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for GuardedWrite<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
-/// Finds the ends of actor messages in the outgoing bytes: a frame is a length (8 bytes, big endian) and a protobuf
-/// message whose first byte has its type.
-#[derive(Debug, Default)]
-struct FrameWalk {
-    header: [u8; HEADER_BYTES],
-    header_len: usize,
-    /// Remaining bytes of the body; valid once the header is complete.
-    body_left: u64,
-    tag: Option<u8>,
-}
-
-impl FrameWalk {
-    /// Returns how many actor messages end within these bytes.
-    fn advance(&mut self, mut bytes: &[u8]) -> usize {
-        let mut ended = 0;
-        while !bytes.is_empty() {
-            if self.header_len < HEADER_BYTES {
-                let take = bytes.len().min(HEADER_BYTES - self.header_len);
-                self.header[self.header_len..self.header_len + take].copy_from_slice(&bytes[..take]);
-                self.header_len += take;
-                bytes = &bytes[take..];
-                if self.header_len < HEADER_BYTES {
-                    break;
-                }
-                self.body_left = u64::from_be_bytes(self.header);
-                self.tag = None;
-            } else {
-                let take = usize::try_from(self.body_left).map_or(bytes.len(), |left| left.min(bytes.len()));
-                self.tag = self.tag.or(bytes.first().copied());
-                self.body_left -= take as u64;
-                bytes = &bytes[take..];
-            }
-            if self.header_len == HEADER_BYTES && self.body_left == 0 {
-                ended += usize::from(self.tag == Some(TAG_NODE));
-                self.header_len = 0;
-            }
-        }
-        ended
     }
 }
 

@@ -3,12 +3,14 @@
 //! Frames come from the port, connects and disconnects from the node server: two actors, whose messages may overtake
 //! each other. The hub keeps frames until their peer is connected and drops them after it has disconnected.
 
+use super::bulk;
 use super::config::LinkLimits;
 use super::guard::{Gate, Guard};
 use super::handshake::{HandshakeError, SessionToken};
 use super::port::{self, Inbox};
 use crate::trust::{JoinedWorker, NodeName};
 use crate::wire::{Wire, WireMessage};
+use bytes::Bytes;
 use quipu_spec::ids::NodeId;
 use ractor::{ActorCell, BytesConvertable};
 use ractor_cluster::node::NodeServerSessionInformation;
@@ -393,20 +395,22 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         self.changed.notify_waiters();
     }
 
-    pub(super) fn send(&self, peer: PeerId, message: Out) -> Result<(), SendError> {
-        let payload = Wire::new(message).into_bytes();
-        let bytes = payload.len();
-        if bytes == 0 {
+    pub(super) fn send(&self, peer: PeerId, mut message: Out) -> Result<(), SendError> {
+        let chunk = bulk::take_chunk(&mut message);
+        let mut payload = Wire::new(message).into_bytes();
+        let bytes = payload.len() + chunk.as_ref().map_or(0, Bytes::len);
+        if payload.is_empty() {
             return Err(SendError::Unencodable);
         }
         if bytes > self.limits.message_bytes_max {
             return Err(SendError::TooLarge { bytes, max: self.limits.message_bytes_max });
         }
+        let bulk = chunk.map(|chunk| bulk::encode(&std::mem::take(&mut payload), chunk));
         let state = self.lock();
         let found = state.sessions.get(&peer).and_then(|session| session.port.as_ref().map(|port| (session, port)));
         let Some((session, port)) = found else { return Err(SendError::NotConnected(peer)) };
         // Under the lock, so that the gate counts messages in the order of the frames.
-        if let Err(queued_bytes) = session.gate.add_outbound(bytes, self.limits.outbound_bytes_max) {
+        if let Err(queued_bytes) = session.gate.add_outbound(bytes, bulk, self.limits.outbound_bytes_max) {
             bump(&self.counters.frames_refused);
             return Err(SendError::QueueFull { peer, queued_bytes });
         }
@@ -425,6 +429,11 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
             Some(gate) => gate.flushed().await,
             None => false,
         }
+    }
+
+    fn take_bulk_body(&self, token: SessionToken) -> Option<Bytes> {
+        let state = self.lock();
+        state.sessions.get(state.by_token.get(&token)?)?.gate.take_bulk_body()
     }
 
     pub(super) fn count_failed_handshake(&self) {
@@ -457,8 +466,10 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
 
 impl<In: WireMessage, Out: WireMessage> Inbox for Hub<In, Out> {
     fn frame(&self, token: SessionToken, payload: Vec<u8>) {
-        let bytes = payload.len();
-        let decoded = Wire::<In>::from_bytes(payload).0;
+        let (bytes, decoded) = match payload.is_empty().then(|| self.take_bulk_body(token)).flatten() {
+            Some(body) => (body.len(), bulk::decode(&body)),
+            None => (payload.len(), Wire::<In>::from_bytes(payload).0),
+        };
         let mut state = self.lock();
         let HubState { sessions, by_token, events, .. } = &mut *state;
         let found = by_token.get(&token).and_then(|&peer| sessions.get_mut(&peer).map(|session| (peer, session)));

@@ -16,7 +16,7 @@
 //! ractor_cluster carries frames between authenticated streams and finds the peer's [`port`] through a process group.
 //! Authentication is done before it: its own listener is bound to loopback and refuses every handshake, and its cookie
 //! is a constant. A frame names its session by a token that both ends export from their TLS session, so that a frame of
-//! an old or foreign session is dropped, whatever path it took.
+//! an old or foreign session is dropped, whatever path it took. Chunks of data travel beside its frames ([`bulk`]).
 //!
 //! A worker without the secret has a certificate instead, which a master has signed ([`mod@join`]); then the certificates alone
 //! authenticate both ends.
@@ -25,8 +25,10 @@
 //!
 //! A process can have only one link, because ractor's registries of actors and process groups are global.
 
+mod bulk;
 mod client;
 mod config;
+mod frames;
 mod guard;
 mod handshake;
 mod hub;
@@ -41,7 +43,7 @@ pub use hub::{LinkEvent, LinkStats, LinkedMaster, PeerId, SendError};
 pub use join::{JoinApplication, JoinError, JoinRefusal, WorkerRegistry, join, keep_joined};
 pub use peers::PeerChannel;
 
-use crate::wire::{WireMessage, WorkerCommand, WorkerEvent};
+use crate::wire::{CHUNK_BYTES, WireMessage, WorkerCommand, WorkerEvent};
 use hub::{Events, Hub};
 use node::Node;
 use std::io;
@@ -52,6 +54,8 @@ use tokio::task::JoinSet;
 
 /// Version of the link's preface; nodes of other versions are refused with a message that names both.
 pub const LINK_VERSION: u8 = 3;
+/// Encrypted bytes that may wait for the socket, so that a chunk takes one system call.
+const TLS_BUFFER_BYTES: usize = CHUNK_BYTES + 1024;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {

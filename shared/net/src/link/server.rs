@@ -156,6 +156,7 @@ impl Acceptance {
         if (self.status)() != told {
             return Err(HandshakeError::LeaderChanged);
         }
+        stream.get_mut().1.set_buffer_limit(Some(super::TLS_BUFFER_BYTES));
         self.node.open(Box::new(admission.guard(stream)), true);
         Ok(())
     }

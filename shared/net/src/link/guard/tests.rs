@@ -1,5 +1,6 @@
 use super::{FrameWalk, Gate, Guard, TAG_NODE};
-use crate::link::LinkLimits;
+use crate::link::{LinkLimits, bulk};
+use bytes::Bytes;
 use ractor_cluster::{BoxRead, BoxWrite, ClusterBidiStream};
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -140,9 +141,9 @@ async fn queued_messages_are_counted_until_they_are_flushed() {
     let (mut far, _read, mut write, gate) = guarded(1 << 20);
     gate.authenticate();
     for bytes in [10, 20, 30] {
-        gate.add_outbound(bytes, 60).unwrap();
+        gate.add_outbound(bytes, None, 60).unwrap();
     }
-    assert_eq!(gate.add_outbound(1, 60), Err(60));
+    assert_eq!(gate.add_outbound(1, None, 60), Err(60));
     // A ping in between is no message.
     write.write_all(&[frame(TAG_NODE, 12), frame(0x1a, 5), frame(TAG_NODE, 25)].concat()).await.unwrap();
     assert_eq!(gate.outbound_bytes(), 60, "written is not flushed");
@@ -157,10 +158,64 @@ async fn queued_messages_are_counted_until_they_are_flushed() {
     assert!(flushed.await.unwrap());
     far.read_exact(&mut [0; 20 + 13 + 33 + 43]).await.unwrap();
 
-    gate.add_outbound(5, 60).unwrap();
+    gate.add_outbound(5, None, 60).unwrap();
     gate.close("test");
     assert!(!gate.flushed().await);
     assert_eq!(write.write_all(b"x").await.unwrap_err().kind(), ErrorKind::ConnectionAborted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_bulk_frame_arrives_just_before_its_message() {
+    for pipe_bytes in [1, 3, 8, 13, 1 << 20] {
+        let (far, _read, mut write, sender) = guarded(pipe_bytes);
+        let limits = LinkLimits::default();
+        let gate = Arc::new(Gate::new(&limits));
+        gate.authenticate();
+        let guard = Guard { stream: far, label: String::new(), gate: gate.clone(), limits, admission: Box::new(()) };
+        let (mut read, _write) = Box::new(guard).split();
+        let chunks =
+            [None, Some(0x80), Some(TAG_NODE), None, Some(0)].map(|byte| Some(Bytes::from(vec![byte?; 20_000])));
+        for chunk in chunks.clone() {
+            sender.add_outbound(1, chunk.map(|chunk| bulk::encode(b"", chunk)), 60).unwrap();
+        }
+        // A ping precedes each message.
+        let frames = [frame(0x9a, 200), frame(TAG_NODE, 12)].concat();
+        let receive = async {
+            for chunk in &chunks {
+                let mut passed = vec![0; frames.len()];
+                read.read_exact(&mut passed).await.unwrap();
+                assert_eq!(passed, frames);
+                assert_eq!([gate.take_bulk_body(), gate.take_bulk_body()], [chunk.clone(), None]);
+            }
+        };
+        tokio::join!(receive, async { write.write_all(&frames.repeat(chunks.len())).await.unwrap() });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn malformed_bulk_frames_are_errors() {
+    use ErrorKind::{InvalidData, UnexpectedEof};
+    let max = limits().message_bytes_max as u64;
+    for (len, kind) in [(0, InvalidData), (max + 1, InvalidData), (u64::MAX, InvalidData), (max, UnexpectedEof)] {
+        let (mut far, mut read, _write, gate) = guarded(64);
+        gate.authenticate();
+        far.write_u64(1 << 63 | len).await.unwrap();
+        drop(far);
+        assert_eq!(read.read_u8().await.unwrap_err().kind(), kind, "{len}");
+        assert_eq!(gate.take_bulk_body(), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bulk_frames_without_messages_stop_the_reader() {
+    let (mut far, mut read, _write, gate) = guarded(1 << 20);
+    gate.authenticate();
+    for _ in 0..5 {
+        far.write_all_buf(&mut bulk::encode(b"", vec![0; 100_000].into())).await.unwrap();
+    }
+    tokio::time::timeout(Duration::from_secs(1), read.read_u8()).await.unwrap_err();
+    assert_eq!(std::iter::from_fn(|| gate.take_bulk_body()).count(), 2);
+    assert!(!gate.is_full());
 }
 
 #[test]

@@ -5,11 +5,12 @@ use crate::link::hub::{Hub, PeerId};
 use crate::link::port::Inbox;
 use crate::link::{LinkLimits, SendError};
 use crate::trust::{NodeName, node_name};
+use crate::wire::{WorkerCommand, WorkerEvent};
 use quipu_spec::ids::{NodeId, Role};
 use std::sync::Arc;
 use uuid::Uuid;
 
-type TestHub = Hub<u64, u64>;
+type TestHub = Hub<WorkerEvent, WorkerCommand>;
 
 fn name() -> NodeName {
     node_name(Role::Worker, &NodeId::random(Role::Worker), Uuid::new_v4())
@@ -38,7 +39,11 @@ fn name_is_admitted_once_at_a_time() {
     let name = name();
     let first = hub.admit(&name, [1; 16], None).ok().unwrap();
     assert!(matches!(hub.admit(&name, [2; 16], None), Err(HandshakeError::Duplicate(taken)) if taken == name));
-    assert_eq!(hub.send(first.peer, 1), Err(SendError::NotConnected(first.peer)), "admitted is not connected");
+    assert_eq!(
+        hub.send(first.peer, WorkerCommand::DrainWorker),
+        Err(SendError::NotConnected(first.peer)),
+        "admitted is not connected"
+    );
     let peer = first.peer;
     drop(first);
     let second = hub.admit(&name, [2; 16], None).ok().unwrap();
