@@ -15,6 +15,7 @@
 
 pub mod cell;
 pub mod columnar;
+mod csv_marks;
 mod csv_record;
 pub mod dataset;
 mod error;

@@ -1,8 +1,8 @@
 //! Writes some columns of a table as a table of their own, without parsing a value.
 
 use crate::columnar::{encode_types, project_parquet};
-use crate::csv_record::is_blank_line;
-use crate::{BOM, CsvCursor, TableError, arrow_schema};
+use crate::csv_marks::{ChunkMarks, FieldRuns, copy_fields};
+use crate::{BOM, TableError, arrow_schema};
 use quipu_spec::job::{TableFormat, TableSchema};
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -51,12 +51,20 @@ impl TableProjection {
             chunk.clear();
         }
         // With a byte order mark in front, the start of the first header cannot be taken for one.
-        let mut records = BOM.to_vec();
+        let (mut records, mut marks) = (BOM.to_vec(), ChunkMarks::default());
+        let runs = self.columns.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..run[0] + run.len()).collect();
+        let wanted = FieldRuns { delimiter: self.schema.delimiter, fields: self.source_columns, runs };
         loop {
             let kept = chunk.len();
             let read = source.by_ref().take((chunk_bytes - kept) as u64).read_to_end(&mut chunk)?;
             let is_last = kept + read < chunk_bytes;
-            let used = self.project_records(&chunk, is_last, &mut records).filter(|used| is_last || *used > 0);
+            if is_last {
+                chunk.push(b'\n');
+            }
+            marks.scan(&chunk, wanted.delimiter);
+            // At the end, only an unclosed quote leaves bytes over.
+            let used_min = if is_last { chunk.len() } else { 1 };
+            let used = copy_fields(&chunk, &marks, &wanted, &mut records).filter(|used| *used >= used_min);
             chunk.drain(..used.ok_or_else(|| io::Error::other("a record is malformed or very long"))?);
             out.write_all(&records)?;
             records.clear();
@@ -65,37 +73,12 @@ impl TableProjection {
             }
         }
     }
-
-    /// Appends the complete records of `bytes` to `out`. Returns their end, or `None` if one is malformed.
-    fn project_records(&self, bytes: &[u8], is_last: bool, out: &mut Vec<u8>) -> Option<usize> {
-        let (delimiter, fields_max) = (self.schema.delimiter, self.columns.last()? + 1);
-        let (mut cursor, mut fields, mut used) = (CsvCursor::new(bytes, delimiter), Vec::new(), 0);
-        while let Some(record) = cursor.next_record(&mut fields, fields_max)
-            && (is_last || record.range.end < bytes.len())
-        {
-            if record.unclosed || record.fields != self.source_columns {
-                return None;
-            }
-            let start = out.len();
-            for column in &self.columns {
-                out.extend_from_slice(fields[*column].raw(bytes));
-                out.push(delimiter);
-            }
-            if is_blank_line(&out[start..], delimiter) {
-                // A blank line is no record. Quotes make it one, and change no value.
-                out.insert(start + fields[self.columns[0]].raw(bytes).len(), b'"');
-                out.insert(start, b'"');
-            }
-            *out.last_mut()? = b'\n';
-            used = record.range.end;
-        }
-        Some(used)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::CsvCursor;
     use proptest::prelude::*;
     use quipu_spec::job::{ColumnType, TableColumn};
 
@@ -132,11 +115,11 @@ mod tests {
         #[test]
         fn cells_survive_any_chunk_size(
             rows in prop::collection::vec(
-                (prop::array::uniform3("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"w?"), "\n|\r\n|\r|\n \n"),
-                0..40,
+                (prop::array::uniform3("| |\t|v{60,140}|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"w?"), "\n|\r\n|\r|\n \n"),
+                0..80,
             ),
             columns in prop::sample::subsequence(vec![0, 1, 2], 1..=2),
-            chunk_bytes in 120..200_usize,
+            chunk_bytes in prop_oneof![430..600_usize, Just(CHUNK_BYTES)],
         ) {
             let text: String = rows.iter().map(|(cells, end)| cells.join(",") + end).collect();
             let projected = project(&text, &columns, chunk_bytes).unwrap();

@@ -61,15 +61,12 @@ struct Found {
 #[multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
 pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mut Marks) -> ScanState {
     let (blocks, rest) = bytes.as_chunks::<BLOCK>();
-    let words = marks.delimiters.iter_mut().zip(&mut marks.ends).zip(&mut marks.line_feeds).zip(&mut marks.blanks);
     let mut padded = [0; BLOCK];
     if let Some(room) = padded.get_mut(..rest.len()) {
         room.copy_from_slice(rest);
     }
-    let last = (!rest.is_empty()).then_some((&padded, rest.len()));
-    for ((block, len), (((delimiters, ends), line_feeds), blanks)) in
-        blocks.iter().map(|block| (block, BLOCK)).chain(last).zip(words)
-    {
+    for word in 0..bytes.len().div_ceil(BLOCK).min(BLOCKS) {
+        let (block, len) = if word < blocks.len() { (&blocks[word], BLOCK) } else { (&padded, rest.len()) };
         let found = match_target! {
             "x86_64+avx2+bmi1+bmi2+lzcnt+popcnt" => find_avx2(block, delimiter),
             _ => find(block, delimiter),
@@ -77,10 +74,10 @@ pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mu
         let (inside, after) =
             quoted(found, state, len).unwrap_or_else(|| quoted_by_bytes(block, delimiter, state, len));
         // Padding is zeros, which are neither delimiters nor line ends.
-        *delimiters = found.delimiters & !inside;
-        *ends = (found.line_feeds | found.returns) & !inside;
-        *line_feeds = found.line_feeds;
-        *blanks = found.blanks;
+        marks.delimiters[word] = found.delimiters & !inside;
+        marks.ends[word] = (found.line_feeds | found.returns) & !inside;
+        marks.line_feeds[word] = found.line_feeds;
+        marks.blanks[word] = found.blanks;
         state = after;
     }
     state

@@ -1,0 +1,96 @@
+//! Copies some fields of each CSV record. It counts delimiters in bitmaps, and so never visits the other fields.
+
+use crate::csv_record::is_blank_line;
+use crate::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
+use std::ops::Range;
+
+/// The unquoted delimiters and line ends of a chunk of CSV that starts with a record. Each word has one bit per byte.
+#[derive(Default)]
+pub(crate) struct ChunkMarks {
+    /// Ends with two empty words, so that 64 bits can be read from any position.
+    delimiters: Vec<u64>,
+    ends: Vec<u64>,
+}
+
+/// The fields to copy from records with `fields` fields.
+pub(crate) struct FieldRuns {
+    pub delimiter: u8,
+    pub fields: usize,
+    /// Ascending ranges of adjacent fields.
+    pub runs: Vec<Range<usize>>,
+}
+
+impl ChunkMarks {
+    /// Replaces the marks with those of `bytes`.
+    pub(crate) fn scan(&mut self, bytes: &[u8], delimiter: u8) {
+        self.delimiters.clear();
+        self.ends.clear();
+        let (mut state, mut marks) = (ScanState::Open, Marks::NONE);
+        for window in bytes.chunks(WINDOW) {
+            state = scan(window, delimiter, state, &mut marks);
+            let words = window.len().div_ceil(BLOCK);
+            self.delimiters.extend_from_slice(&marks.delimiters[..words]);
+            self.ends.extend_from_slice(&marks.ends[..words]);
+        }
+        self.delimiters.extend([0; 2]);
+    }
+
+    /// Returns the position after `count` more delimiters from `position` on. They must exist.
+    #[inline(always)]
+    fn skip_fields(&self, mut position: usize, mut count: usize) -> usize {
+        while count > 0 {
+            let pair = &self.delimiters[position / BLOCK..][..2];
+            let mut bits = ((u128::from(pair[1]) << BLOCK | u128::from(pair[0])) >> (position % BLOCK)) as u64;
+            let found = bits.count_ones() as usize;
+            if count <= found {
+                for _ in 1..count {
+                    bits &= bits.wrapping_sub(1);
+                }
+                return position + bits.trailing_zeros() as usize + 1;
+            }
+            (position, count) = (position + BLOCK, count - found);
+        }
+        position
+    }
+}
+
+/// Appends the wanted fields of each complete line to `out`. Returns the end of these lines, or `None` if a record has the
+/// wrong number of fields.
+#[multiversion::multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
+pub(crate) fn copy_fields(bytes: &[u8], marks: &ChunkMarks, wanted: &FieldRuns, out: &mut Vec<u8>) -> Option<usize> {
+    let (mut start, mut fields) = (0, 1);
+    for word in 0..marks.ends.len() {
+        let (mut ends, mut delimiters) = (marks.ends[word], marks.delimiters[word]);
+        while ends != 0 {
+            let (end, own_bits) = (word * BLOCK + ends.trailing_zeros() as usize, ends ^ (ends - 1));
+            if !is_blank_line(&bytes[start..end], wanted.delimiter) {
+                if fields + (delimiters & own_bits).count_ones() as usize != wanted.fields {
+                    return None;
+                }
+                copy_record(bytes, start..end, marks, wanted, out);
+            }
+            (start, fields, ends, delimiters) = (end + 1, 1, ends & !own_bits, delimiters & !own_bits);
+        }
+        fields += delimiters.count_ones() as usize;
+    }
+    Some(start)
+}
+
+#[inline(always)]
+fn copy_record(bytes: &[u8], record: Range<usize>, marks: &ChunkMarks, wanted: &FieldRuns, out: &mut Vec<u8>) {
+    let (line_start, mut position, mut field) = (out.len(), record.start, 0);
+    for run in &wanted.runs {
+        let from = marks.skip_fields(position, run.start - field);
+        position = if run.end == wanted.fields { record.end + 1 } else { marks.skip_fields(from, run.len()) };
+        out.extend_from_slice(&bytes[from..position]);
+        field = run.end;
+    }
+    out.pop();
+    let line = &out[line_start..];
+    if is_blank_line(line, wanted.delimiter) {
+        // A blank line is no record. Quotes around its first field make it one, and change no value.
+        out.insert(line_start + memchr::memchr(wanted.delimiter, line).unwrap_or(line.len()), b'"');
+        out.insert(line_start, b'"');
+    }
+    out.push(b'\n');
+}
