@@ -98,7 +98,7 @@ impl Packing {
             let (from, to) = (offset.max(at), end.min(at + part_len));
             if from < to {
                 let wanted = usize::try_from(to - from).map_err(io::Error::other)?;
-                out.extend_from_slice(&source.read(part.start + (from - at), wanted)?);
+                source.append_to(&mut out, part.start + (from - at), wanted)?;
             }
             at += part_len;
         }

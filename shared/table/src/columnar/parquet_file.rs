@@ -45,6 +45,7 @@ const TAIL_BYTES: usize = 8;
 pub(super) struct ParquetFile {
     source: Arc<Source>,
     metadata: Arc<ParquetMetaData>,
+    footer_at: u64,
     /// The types of the columns, with dictionaries resolved.
     types: SchemaRef,
     /// The same without what [`annotated`] adds, as the stored jobs of earlier releases have them.
@@ -85,7 +86,7 @@ impl ParquetFile {
         let stored = guarded(FORMAT, || parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata()))?;
         let plain_types = with_int96_as_microseconds(&without_dictionaries(&stored), file.schema_descr());
         let types = Arc::new(annotated(&plain_types, file.schema_descr()));
-        Ok(Self { source: Arc::new(source), metadata, types, plain_types, starts })
+        Ok(Self { source: Arc::new(source), metadata, footer_at, types, plain_types, starts })
     }
 
     pub(super) fn plain_types(&self) -> &Schema {
@@ -139,23 +140,25 @@ impl ParquetFile {
         gaps.into()
     }
 
-    /// The chunks of the row groups that rows lie in, and everything after the last chunk: indexes and footer.
+    /// The chunks of the row groups that rows lie in, their page indexes, and the footer.
     pub(super) fn parts_of(&self, rows: &Range<u64>, columns: Option<&[usize]>) -> Vec<Range<u64>> {
-        let chunks = |group: &RowGroupMetaData| -> Vec<Range<u64>> {
-            let ranges = group.columns().iter().map(|column| column.byte_range());
-            ranges.map(|(start, len)| start..start.saturating_add(len)).collect()
+        let index = |start: Option<i64>, len: Option<i32>| {
+            let (start, len) = (u64::try_from(start?).ok()?, u64::try_from(len?).ok()?);
+            Some(start..start + len).filter(|index| index.end <= self.bytes())
         };
-        let groups = self.metadata.row_groups();
-        let chunks_end = groups.iter().flat_map(chunks).map(|chunk| chunk.end).max().unwrap_or(0);
         let leaves = self.metadata.file_metadata().schema_descr();
         let is_read =
             |leaf| columns.is_none_or(|columns| columns.binary_search(&leaves.get_column_root_idx(leaf)).is_ok());
         let mut parts = Vec::new();
-        for group in groups.get(self.groups_of(rows)).unwrap_or_default() {
-            let own = (0..leaves.num_columns()).zip(chunks(group));
-            parts.extend(own.filter_map(|(leaf, chunk)| is_read(leaf).then_some(chunk)));
+        for group in self.metadata.row_groups().get(self.groups_of(rows)).unwrap_or_default() {
+            for (_, chunk) in (0..leaves.num_columns()).zip(group.columns()).filter(|(leaf, _)| is_read(*leaf)) {
+                let (start, len) = chunk.byte_range();
+                parts.push(start..start.saturating_add(len));
+                parts.extend(index(chunk.column_index_offset(), chunk.column_index_length()));
+                parts.extend(index(chunk.offset_index_offset(), chunk.offset_index_length()));
+            }
         }
-        parts.push(chunks_end.min(self.bytes())..self.bytes());
+        parts.push(self.footer_at..self.bytes());
         parts
     }
 

@@ -93,6 +93,16 @@ impl Source {
         }
     }
 
+    /// Like [`Self::read`], but a file is read straight into `out`.
+    pub(super) fn append_to(&self, out: &mut Vec<u8>, offset: u64, len: usize) -> io::Result<()> {
+        let Self::File { file, .. } = self else {
+            return self.read(offset, len).map(|bytes| out.extend_from_slice(&bytes));
+        };
+        let start = out.len();
+        out.resize(start + len, 0);
+        file.read_exact_at(&mut out[start..], offset)
+    }
+
     /// The bytes at a place: `len`, or fewer at the end of the file.
     ///
     /// # Errors

@@ -665,6 +665,20 @@ fn packing_has_only_the_columns_that_are_read() {
 }
 
 #[test]
+fn packing_has_only_the_page_indexes_of_its_row_groups() {
+    let bytes = written(&table(9_000), ways(3_000).remove(1));
+    let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes)).unwrap();
+    let packed = file.packing(&(3_000..6_000), None).read(file.source(), 0, usize::MAX).unwrap().into();
+    let part = super::unpack(TableFormat::Parquet, &packed).unwrap();
+    for (group, is_packed) in [false, true, false].into_iter().enumerate() {
+        let chunk = file.parquet().unwrap().metadata().row_group(group).column(0);
+        for offset in [chunk.column_index_offset(), chunk.offset_index_offset()] {
+            assert_eq!(part.read(offset.unwrap() as u64, 1).is_ok(), is_packed);
+        }
+    }
+}
+
+#[test]
 fn incompressible_pages_of_a_file_have_the_rows_of_its_bytes() {
     let noise =
         std::iter::successors(Some(7_i64), |state| Some(state.wrapping_mul(6_364_136_223_846_793_005) ^ state >> 29));
