@@ -4,7 +4,7 @@
 //! File names include part of the content digest, so an attempt with a different result overwrites nothing.
 
 use crate::task::{AttemptFailure, JobSink, ShardTask, output_without_rows};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_calc::table::columnar::Codec;
@@ -19,7 +19,7 @@ use quipu_spec::error::Code;
 use quipu_spec::job::RowFormat;
 use quipu_spec::stage::StageRun;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub(crate) fn write_shard(
         let next_row = (first_row + 1).next_multiple_of(file_rows).min(end_row);
         let mut output = run(first_row..next_row)?;
         if !task.job.spec.fails_with(output.failed) {
-            lines.extend(write_rows(&mut files, first_row, [header, &output.bytes], memory)?);
+            lines.extend(write_rows(&mut files, first_row, header, output.bytes, memory)?);
         }
         all.errors.append(&mut output.errors);
         all.errors.truncate(ERRORS_KEPT_MAX);
@@ -72,13 +72,14 @@ pub(crate) fn write_shard(
 pub(crate) fn write_rows(
     files: &mut ShardWriter<'_>,
     position: u64,
-    [header, rows]: [&[u8]; 2],
+    header: &[u8],
+    rows: Bytes,
     memory: &RunMemory,
 ) -> Result<Bytes, AttemptFailure> {
     let (spec, JobSink { dataset: sink, only_compares }) = (&files.task.job.spec, files.sink);
     let bad_rows = |error: io::Error| final_failure(Code::BadField, error.to_string());
     let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
-    let bytes = if is_decoded { split::decoded_bytes(rows).map_err(bad_rows)? } else { 0 };
+    let bytes = if is_decoded { split::decoded_bytes(&rows).map_err(bad_rows)? } else { 0 };
     let _charge = memory.charge(bytes + ROW_COPIES * rows.len() as u64).map_err(|over| AttemptFailure {
         reason: format!("the files of a shard need more memory than a worker has: {over}; write CSV with fewer --file-rows, or leave out --direct"),
         code: over.is_final().then_some(Code::WorkerMemory),
@@ -92,7 +93,7 @@ pub(crate) fn write_rows(
         codec: sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy),
     };
     let (mut written, mut failure) = (ShardFiles::default(), None);
-    let split = splitter.split(header.chain(rows), &mut |folders, bytes, rows| {
+    let split = splitter.split_buffer(header.chain(rows), &mut |folders, bytes, rows| {
         if rows == 0 {
             return Ok(());
         }

@@ -154,7 +154,7 @@ pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<Progra
             let parts = &mut parts.take(range.runs.len());
             match if task.job.spec.sorts_rows() { Ok(merge_rows(reader, parts)?) } else { merge_groups(reader, parts)? }
             {
-                Ok(rows) => lines[position] = sink::write_rows(&mut files, range.number, [&[], &rows], memory)?,
+                Ok(rows) => lines[position] = sink::write_rows(&mut files, range.number, &[], rows.into(), memory)?,
                 Err(error) => errors.push(RowError::new(range.number, error.code(), error.to_string())),
             }
         }

@@ -34,11 +34,17 @@ pub struct StagedFile<'a> {
 }
 
 impl StagedFile<'_> {
+    /// Starts the writeback of dirty pages, and frees clean ones, so that outputs do not evict inputs from the page cache.
+    fn release_pages(&self) {
+        #[cfg(target_os = "linux")]
+        let _ = nix::fcntl::posix_fadvise(&self.file, 0, 0, nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+    }
+
     /// Makes the files durable under their names.
     pub fn commit_all(files: &[Self]) -> Result<(), SharedFileError> {
         // Step by step, so that the files share the commits of the file system's journal.
         let steps: [fn(&Self, OutputRoot<'_>) -> io::Result<()>; 3] = [
-            |own, _| own.file.sync_all(),
+            |own, _| own.file.sync_all().map(|()| own.release_pages()),
             |own, root| {
                 let ((staging, temporary), (directory, name)) = (root.entry(&own.temporary)?, root.entry(&own.path)?);
                 Ok(renameat(&staging, temporary, &directory, name)?)
@@ -75,9 +81,7 @@ impl SharedFolders {
             let mut staged = StagedFile { folders: self, file, path: path.into(), temporary: temporary.into() };
             root.inherit(&staged.file, &directory, FILE_BITS)?;
             staged.file.write_all(bytes)?;
-            // For dirty pages, this advice starts the writeback and does not wait for it.
-            #[cfg(target_os = "linux")]
-            let _ = nix::fcntl::posix_fadvise(&staged.file, 0, 0, nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            staged.release_pages();
             Ok(staged)
         })
     }

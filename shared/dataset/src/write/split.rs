@@ -6,7 +6,7 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Date32Type;
 use arrow_array::{Array, RecordBatch, UInt32Array, downcast_integer_array};
 use arrow_schema::DataType;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use percent_encoding::percent_encode_byte;
 use quipu_calc::render::record::csv_line;
@@ -61,12 +61,24 @@ impl<T> HeldRows<T> {
 
 impl Splitter {
     /// Reads `results` to their end, and passes each file to `sink`.
-    pub fn split(&self, results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
+    pub fn split(&self, mut results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
         match self.format {
             RowFormat::Csv => self.split_csv(results, sink),
-            RowFormat::Parquet => self.split_parquet(results, sink),
+            RowFormat::Parquet => self.split_parquet(&mut || next_group(&mut results), sink),
             _ => self.split_json(results, sink),
         }
+    }
+
+    /// Like [`Self::split`] for results in memory, whose row groups it does not copy.
+    pub fn split_buffer(&self, mut results: impl Buf, sink: FileSink<'_>) -> io::Result<()> {
+        if self.format != RowFormat::Parquet {
+            return self.split(results.reader(), sink);
+        }
+        let mut groups = || {
+            let len = results.has_remaining().then(|| results.try_get_u64_le()).transpose()?;
+            Ok(len.map(|len| results.copy_to_bytes(results.remaining().min(len as usize))))
+        };
+        self.split_parquet(&mut groups, sink)
     }
 
     /// Calls `next` to buffer rows until it returns false, and writes the files that `encode` makes of them. Without
@@ -174,25 +186,29 @@ impl Splitter {
         }
     }
 
-    fn split_parquet(&self, mut results: impl BufRead, sink: FileSink<'_>) -> io::Result<()> {
-        let header = next_group(&mut results)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+    fn split_parquet(
+        &self,
+        groups: &mut dyn FnMut() -> io::Result<Option<Bytes>>,
+        sink: FileSink<'_>,
+    ) -> io::Result<()> {
+        let header = groups()?.ok_or(io::ErrorKind::UnexpectedEof)?;
         let empty = ParquetJoiner::join(&header, &[], self.codec)?;
         if self.partition_by.is_empty() {
             // Row groups stay as the workers have encoded them.
             let next = |held: &mut HeldRows<Bytes>| {
-                let Some(group) = next_group(&mut results)? else { return Ok(false) };
+                let Some(group) = groups()? else { return Ok(false) };
                 let rows =
                     ParquetRecordBatchReaderBuilder::try_new(group.clone())?.metadata().file_metadata().num_rows();
                 held.add(String::new(), [group.clone()], rows.cast_unsigned(), group.len());
                 Ok(true)
             };
-            return self.write_files(next, |groups| ParquetJoiner::join(&header, &groups, self.codec), &empty, sink);
+            return self.write_files(next, |held| ParquetJoiner::join(&header, &held, self.codec), &empty, sink);
         }
         let schema = ParquetRecordBatchReaderBuilder::try_new(header.clone())?.schema().clone();
         let (keys, others) =
             self.places(&schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>())?;
         let next = |held: &mut HeldRows<RecordBatch>| {
-            let Some(group) = next_group(&mut results)? else { return Ok(false) };
+            let Some(group) = groups()? else { return Ok(false) };
             let reader = ParquetRecordBatchReaderBuilder::try_new(group)?;
             for batch in reader.with_batch_size(usize::MAX).build()? {
                 self.scatter(&batch.map_err(io::Error::other)?, (&keys, &others), held)?;
