@@ -87,7 +87,7 @@ fn try_scan(reader: RunReader<'_>, level: u8) -> Result<Result<ProgramOutput, Ov
     reader.read_all(&sources, &|_, index, run| index.read_chunks(run, unit..unit + 1), |chunks| {
         for chunk in chunks {
             match state.push(&chunk?) {
-                Err(error @ WindowError::Overflow(_)) => {
+                Err(error @ WindowError::Overflow(..)) => {
                     // As a failed row, so that the job reports the first partition that fails, whichever fails soonest.
                     let errors = vec![RowError::new(unit, Code::IntOverflow, error.to_string())];
                     return Ok(Ok(ProgramOutput { failed: 1, errors, ..output_without_rows(Bytes::new()) }));

@@ -45,9 +45,9 @@ pub type KeyedChunks = Vec<(u64, Vec<u8>)>;
 /// Why window functions have no values.
 #[derive(Debug, thiserror::Error)]
 pub enum WindowError {
-    /// The sum of this call does not fit its type.
-    #[error("{0:.80} overflows; write float(..) around its argument")]
-    Overflow(String),
+    /// The sum of this call does not fit its type at this row number.
+    #[error("row {1}: {0:.80} overflows; write float(..) around its argument")]
+    Overflow(String, i64),
     /// The arguments cannot be decoded, or are too large.
     #[error("read the arguments of window functions: {0}")]
     Arguments(#[from] ArrowError),
@@ -171,9 +171,16 @@ impl<'a> PartitionScan<'a> {
             Some(keys) => keys.iter().map(|key| self.group_of(key.data())).collect(),
             None => vec![0; batch.num_rows()],
         };
-        let mut columns = vec![Arc::clone(batch.column(0))];
-        for (call, column) in self.calls.iter_mut().zip(1..) {
-            columns.push(call.compute(batch.column(column), &groups, self.scan.types.field(column).data_type())?);
+        let (mut columns, mut overflows) = (vec![Arc::clone(batch.column(0))], Vec::new());
+        for ((state, call), column) in self.calls.iter_mut().zip(&self.scan.calls).zip(1..) {
+            match state.compute(batch.column(column), &groups, self.scan.types.field(column).data_type())? {
+                Ok(values) => columns.push(values),
+                Err(index) => overflows.push((index, &call.text)),
+            }
+        }
+        // The first row of any call, so that the error does not depend on where batches end.
+        if let Some((index, call)) = overflows.into_iter().min() {
+            return Err(WindowError::Overflow(call.clone(), batch.column(0).as_primitive::<Int64Type>().value(index)));
         }
         Ok(self.values.encode(&RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?)?)
     }

@@ -1,6 +1,5 @@
 //! The running state of one call of a window function, for each group.
 
-use super::WindowError;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, BooleanArray, Float64Array, PrimitiveArray, StringArray};
@@ -66,13 +65,14 @@ impl<'a> CallState<'a> {
         size_of_val(&*self.groups) + self.capacity * size_of::<Folded>() + texts
     }
 
-    /// Returns the call's values for the next rows, which have these arguments and belong to these groups.
+    /// Returns the call's values for the next rows, which have these arguments and belong to these groups. The inner
+    /// error is the index of the first row that overflows.
     pub(super) fn compute(
         &mut self,
         arguments: &ArrayRef,
         groups: &[usize],
         ty: &DataType,
-    ) -> Result<ArrayRef, WindowError> {
+    ) -> Result<Result<ArrayRef, usize>, ArrowError> {
         let mut values = values_in(arguments)?;
         self.seen =
             (self.seen.0 + values.len(), self.seen.1 + values.iter().map(WindowValue::text_bytes).sum::<usize>());
@@ -93,11 +93,7 @@ impl<'a> CallState<'a> {
             (Int(units), DataType::Decimal128(..)) => Decimal::new(*units, scale).is_some(),
             _ => !matches!(value, Overflow),
         };
-        values
-            .iter()
-            .all(fits)
-            .then(|| array_of(&values, ty))
-            .ok_or_else(|| WindowError::Overflow(self.call.text.clone()))
+        Ok(values.iter().position(|value| !fits(value)).map_or_else(|| Ok(array_of(&values, ty)), Err))
     }
 
     /// Adds the next value of a group, and returns its window.

@@ -21,7 +21,8 @@ fn computed(function: WindowFunction, rows: usize) -> Vec<Option<i64>> {
         let first = if function == WindowFunction::Lead { ROWS - 25 - step } else { step };
         let batch = first..first + 25;
         let arguments: ArrayRef = Arc::new(Int64Array::from_iter(batch.clone().map(value)));
-        let values = state.compute(&arguments, &Vec::from_iter(batch.clone().map(group)), &DataType::Int64).unwrap();
+        let values =
+            state.compute(&arguments, &Vec::from_iter(batch.clone().map(group)), &DataType::Int64).unwrap().unwrap();
         all.splice(batch, values.as_primitive::<Int64Type>());
     }
     all
