@@ -107,6 +107,14 @@ impl ColumnReducers {
         Ok(Self { sets, results })
     }
 
+    /// Checks the types of a column's values, without taking them.
+    ///
+    /// # Errors
+    /// The first row that [`Self::push`] would refuse.
+    pub fn check(&self, column: usize, values: &Values) -> Result<(), RowError> {
+        self.sets.get(column).map_or(Ok(()), |set| set.check_types(values, super::count_valid(&values.states)))
+    }
+
     /// Takes the values of one of the columns, as [`ReducerSet::push`] does, with those of the column behind it.
     ///
     /// # Errors

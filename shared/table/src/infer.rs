@@ -209,11 +209,12 @@ fn infer_csv(bytes: &[u8], complete: bool, delimiter: u8, rules: Arc<InferRules>
             break;
         }
         rows += 1;
-        for (field, seen) in fields.iter().zip(&mut seen) {
-            seen.csv(&field.text(bytes), field.is_quoted(bytes), rows, &rules);
-        }
         if record.fields != headers.len() {
             ragged.get_or_insert((rows, record.fields));
+            continue;
+        }
+        for (field, seen) in fields.iter().zip(&mut seen) {
+            seen.csv(&field.text(bytes), field.is_quoted(bytes), rows, &rules);
         }
     }
     for seen in &mut seen {
@@ -238,7 +239,9 @@ fn find_twins(bytes: &[u8], delimiter: u8, rows: u64, seen: &mut [Evidence]) {
     let mut room = TWIN_VALUES_MAX;
     cursor.next_record(&mut fields, 0);
     for _ in 0..rows {
-        cursor.next_record(&mut fields, fields_max);
+        if cursor.next_record(&mut fields, fields_max).is_none_or(|record| record.fields != seen.len()) {
+            continue;
+        }
         for (place, firsts) in &mut columns {
             let seen = &mut seen[*place];
             let Some(field) = fields.get(*place).filter(|_| seen.twins.is_none()) else { continue };

@@ -216,7 +216,10 @@ impl CsvRows<'_> {
 fn csv_fault(record: &super::csv_record::CsvRecord, columns: usize) -> Option<RowFault> {
     let fields = record.fields;
     let (code, message) = if record.unclosed {
-        (Code::UnclosedQuote, "a quote is opened and never closed".to_string())
+        (
+            Code::UnclosedQuote,
+            "a quote is opened and never closed, so all following lines are part of this row".to_string(),
+        )
     } else if fields < columns {
         (Code::MissingCell, format!("it has {fields} of {columns} fields; an empty cell needs its delimiter too"))
     } else if fields > columns {

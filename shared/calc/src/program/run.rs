@@ -497,6 +497,31 @@ impl<'a> Shard<'a> {
             groups.push(block, &keys, &columns, &values[reduced.witness].states, offsets).map_err(RunError::Groups)?;
             return Ok(self.task.memory.resize(&mut self.charge, reducers.memory_bytes())?);
         }
+        // Returns false for a row outside the block.
+        let mut fail_row = |error: RowError, formulas: &[usize], values: &mut [Values]| {
+            for formula in formulas {
+                let Some(state) = values[*formula].states.get_mut((error.row - block.first_row) as usize) else {
+                    return false;
+                };
+                *state = if self.spec.on_error == OnError::Null { RowState::Null } else { RowState::Hole };
+            }
+            let errors = &mut self.formulas.errors;
+            if let Err(at) = errors.binary_search_by_key(&error.row, |earlier| earlier.row) {
+                errors.insert(at, error);
+            }
+            true
+        };
+        if let JobReducers::Several(columns) = reducers
+            && self.spec.on_error == OnError::Skip
+        {
+            // A row that one aggregate refuses is skipped by all.
+            for (column, formula) in reduced.columns.iter().enumerate() {
+                while columns
+                    .check(column, &values[*formula])
+                    .is_err_and(|error| fail_row(error, &reduced.columns, values))
+                {}
+            }
+        }
         for (column, formula) in reduced.columns.iter().enumerate() {
             let next = reduced.columns.get(column + 1).unwrap_or(formula);
             let mut push = |values: &[Values]| match reducers {
@@ -504,16 +529,7 @@ impl<'a> Shard<'a> {
                 JobReducers::Several(columns) => columns.push(column, block, &values[*formula], &values[*next]),
                 JobReducers::Groups(_) | JobReducers::Further(..) => Ok(()),
             };
-            while let Err(error) = push(values) {
-                let Some(state) = values[*formula].states.get_mut((error.row - block.first_row) as usize) else {
-                    break;
-                };
-                *state = if self.spec.on_error == OnError::Null { RowState::Null } else { RowState::Hole };
-                let errors = &mut self.formulas.errors;
-                if let Err(at) = errors.binary_search_by_key(&error.row, |earlier| earlier.row) {
-                    errors.insert(at, error);
-                }
-            }
+            while push(values).is_err_and(|error| fail_row(error, &[*formula], values)) {}
         }
         Ok(self.task.memory.resize(&mut self.charge, reducers.memory_bytes())?)
     }

@@ -145,6 +145,12 @@ fn ragged_rows_are_noted() {
 }
 
 #[test]
+fn ragged_rows_do_not_affect_types() {
+    assert_eq!(columns(&csv("a,b\n1,2\noops\n0.5,x,y\n3,4\n")), "a:int b:int");
+    assert_eq!(columns(&csv("a,b\n\"1.1\",2\n\"1.10\"\n")), "a:float b:int");
+}
+
+#[test]
 fn tables_without_rows_have_a_schema() {
     for text in ["a,b", "a,b\n", "a,b\r\n\r\n"] {
         let inferred = csv(text);
