@@ -45,7 +45,7 @@ Examples:
   quipu master transfer master-2
   quipu master remove master-3
 
-Without --secret-file, a secret is generated in the state directory. HTTP uses TLS except on loopback. The data directory
+Without --secret-file, the secret is in the data or the state directory. HTTP uses TLS except on loopback. The data directory
 holds jobs, results and uploads, and a master that restarts on it resumes them. Without --data-dir they are lost when the
 process exits. `quipu store` checks and backs up a data directory.
 
