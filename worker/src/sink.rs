@@ -149,6 +149,8 @@ impl<'a> ShardWriter<'a> {
         if self.staged.len() == STAGED_FILES_MAX {
             self.sync()?;
         }
+        // The previous file is usually on the disk by now, so this one can reuse its pages.
+        self.staged.last().into_iter().for_each(StagedFile::release_pages);
         let temporary = format!("{}{}", sink.dataset.folder, temporary_path(sink, &format!("{}.tmp", Uuid::new_v4())));
         let staged = storage.output_folders.stage(whole.as_ref(), temporary.as_ref(), bytes);
         self.staged.push(staged.map_err(|error| write_failure(sink, error))?);

@@ -35,7 +35,7 @@ pub struct StagedFile<'a> {
 
 impl StagedFile<'_> {
     /// Starts the writeback of dirty pages, and frees clean ones, so that outputs do not evict inputs from the page cache.
-    fn release_pages(&self) {
+    pub fn release_pages(&self) {
         #[cfg(target_os = "linux")]
         let _ = nix::fcntl::posix_fadvise(&self.file, 0, 0, nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED);
     }
