@@ -115,15 +115,19 @@ mod tests {
         #[test]
         fn cells_survive_any_chunk_size(
             rows in prop::collection::vec(
-                (prop::array::uniform3("| |\t|v{60,140}|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"w?"), "\n|\r\n|\r|\n \n"),
+                (prop::array::uniform3("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"w?"), "\n|\r\n|\r|\n \n"),
                 0..80,
             ),
             columns in prop::sample::subsequence(vec![0, 1, 2], 1..=2),
-            chunk_bytes in prop_oneof![430..600_usize, Just(CHUNK_BYTES)],
+            chunk_bytes in 120..200_usize,
+            long_bytes in 60..140_usize,
         ) {
             let text: String = rows.iter().map(|(cells, end)| cells.join(",") + end).collect();
-            let projected = project(&text, &columns, chunk_bytes).unwrap();
-            prop_assert_eq!(cells(&projected, &[0, 1][..columns.len()]), cells(text.as_bytes(), &columns));
+            let long = text.replace('x', &"x".repeat(long_bytes));
+            for (text, chunk_bytes) in [(&text, chunk_bytes), (&long, 4 * chunk_bytes), (&long, CHUNK_BYTES)] {
+                let projected = project(text, &columns, chunk_bytes).unwrap();
+                prop_assert_eq!(cells(&projected, &[0, 1][..columns.len()]), cells(text.as_bytes(), &columns));
+            }
         }
     }
 }
