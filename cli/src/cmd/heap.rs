@@ -12,7 +12,9 @@ const CHANGE_BYTES_MIN: u64 = 256 << 10;
 /// Growth of the resident memory after which freed memory is released.
 const GROWTH_BYTES: u64 = 32 << 20;
 /// The interval at which it is released in any case, since the work that needed it may have ended.
-const TRIM_PERIOD: Duration = Duration::from_secs(10);
+pub(crate) const MASTER_TRIM_PERIOD: Duration = Duration::from_secs(10);
+/// A worker's next job usually needs the same buffers, and every worker would pay the page faults again.
+pub(crate) const WORKER_TRIM_PERIOD: Duration = Duration::from_secs(60);
 /// About the memory that the chunks of an upload or a shard's input take at once.
 const TRANSFER_BYTES: usize = 2 << 20;
 
@@ -28,15 +30,15 @@ pub(crate) fn keep_freed_buffers() {
 }
 
 /// Returns freed memory to the system for as long as the process lives.
-pub(crate) fn keep_trimmed() {
+pub(crate) fn keep_trimmed(trim_period: Duration) {
     // Freeing a block raises glibc's dynamic thresholds to its size, so that it keeps such buffers: see mallopt(3).
     drop(std::hint::black_box(Vec::<u8>::with_capacity(TRANSFER_BYTES)));
-    let work = || {
+    let work = move || {
         let mut period = BUSY_PERIOD;
         loop {
             let (trimmed, trimmed_at) = (resident_bytes(), Instant::now());
             let mut resident = trimmed;
-            while resident <= trimmed + GROWTH_BYTES && trimmed_at.elapsed() < TRIM_PERIOD {
+            while resident <= trimmed + GROWTH_BYTES && trimmed_at.elapsed() < trim_period {
                 std::thread::sleep(period);
                 let change = std::mem::replace(&mut resident, resident_bytes()).abs_diff(resident);
                 period = if change < CHANGE_BYTES_MIN { IDLE_PERIOD.min(2 * period) } else { BUSY_PERIOD };

@@ -337,7 +337,7 @@ impl MasterArgs {
         health::serve();
         let identity = parts.gossip.identity.clone();
         export_traces(config, &identity)?;
-        super::heap::keep_trimmed();
+        super::heap::keep_trimmed(super::heap::MASTER_TRIM_PERIOD);
 
         let secret = Live::new(parts.secret);
         let tokens = Live::new(secret.get().http_tokens(&config.cluster.id));

@@ -187,7 +187,7 @@ impl WorkerArgs {
             }
         };
         export_traces(config, &identity)?;
-        super::heap::keep_trimmed();
+        super::heap::keep_trimmed(super::heap::WORKER_TRIM_PERIOD);
         let mut link = LinkConfig::new(Arc::clone(&trust));
         link.local = config.worker.rpc.map(|address| address.ip()).filter(|ip| !ip.is_unspecified());
         let memory_bytes_max = config.worker.memory_bytes(slots, memory_bytes_max());
