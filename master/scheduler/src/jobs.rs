@@ -414,6 +414,10 @@ impl Job {
         self.rates.get(&worker).map(|rate| rate.rows_per_us)
     }
 
+    pub fn has_rate(&self) -> bool {
+        self.rate.is_some()
+    }
+
     /// Adds a measurement; `worker` is `None` if it is gone.
     pub fn measure(&mut self, worker: Option<WorkerId>, rows: u64, busy_us: u64) {
         self.shards_done += 1;
@@ -449,10 +453,14 @@ impl Job {
             return None;
         }
         let rate = self.rates.get(&worker).or(self.rate.as_ref());
-        let expected_ms = rate.map_or(0, |rate| rate.us_for(shard.rows) / 1_000);
-        let patience_ms = expected_ms.saturating_mul(config.straggler_factor).max(config.straggler_min_ms).max(1);
-        Some(context.now + patience_ms)
+        Some(context.now + straggler_timeout_ms(config, rate, shard.rows))
     }
+}
+
+/// How long an attempt may run before it is a straggler.
+fn straggler_timeout_ms(config: &SchedulerConfig, rate: Option<&Rate>, rows: u64) -> Millis {
+    let expected_ms = rate.map_or(0, |rate| rate.us_for(rows) / 1_000);
+    expected_ms.saturating_mul(config.straggler_factor).max(config.straggler_min_ms).max(1)
 }
 
 /// Stragglers of which the next one is chosen; of more, those that have waited longest.
@@ -637,6 +645,20 @@ impl Jobs {
         let Some(shard) = job.shards.get(&first_row) else { return };
         let next = ShardState::Leased { attempt, straggler_at: job.straggler_at(shard, on, context) };
         self.set_state(id, first_row, next, context);
+    }
+
+    /// Applies a job's first measured rate to the shards that were leased without one, and so with the shortest timeout.
+    pub fn postpone_stragglers(&mut self, id: JobId, context: &mut SchedulerContext) {
+        let Some(job) = self.table.get(&id) else { return };
+        let postponed = Vec::from_iter(job.shards.values().filter_map(|shard| {
+            let ShardState::Leased { attempt, straggler_at: Some(at) } = shard.state else { return None };
+            let timeout_ms = |rate| straggler_timeout_ms(&context.config, rate, shard.rows);
+            let straggler_at = Some(at.saturating_add(timeout_ms(job.rate.as_ref()) - timeout_ms(None)));
+            Some((shard.first_row, ShardState::Leased { attempt, straggler_at }))
+        }));
+        for (first_row, state) in postponed {
+            self.set_state(id, first_row, state, context);
+        }
     }
 
     /// Pauses a shard without a live attempt after a failure.

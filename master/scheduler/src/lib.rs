@@ -273,6 +273,7 @@ impl Scheduler {
         self.end_shard(group, &shard, AttemptEnd::Superseded, done_on);
         let is_there = self.workers.has_completed(worker, lease.job, rows, busy_us, &mut self.context);
         let Some(job) = self.jobs.get_mut(lease.job) else { return };
+        let had_rate = job.has_rate();
         job.measure(is_there.then_some(worker), rows, busy_us);
         if rows < shard.rows {
             job.open_rest(&shard, rows);
@@ -282,6 +283,9 @@ impl Scheduler {
             for shard in self.jobs.fail_row(lease.job, row, &mut self.context) {
                 self.end_shard(group, &shard, AttemptEnd::Unwanted, None);
             }
+        }
+        if !had_rate {
+            self.jobs.postpone_stragglers(lease.job, &mut self.context);
         }
         self.settle(lease.job);
     }
