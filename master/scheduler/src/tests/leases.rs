@@ -216,6 +216,20 @@ fn straggler_is_judged_by_the_rate_of_its_worker() {
 }
 
 #[test]
+fn first_shards_are_judged_by_the_first_measured_rate() {
+    for (busy_us, due_at) in [(1_000, 1_000), (900_000, 3_600)] {
+        let mut fixture = Fixture::new();
+        fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
+        let first = leases(&fixture.join(1, 1, 1))[0];
+        fixture.join(2, 1, 1);
+        fixture.now = busy_us / 1_000;
+        fixture.complete_in(first, busy_us);
+        assert_eq!(leases(&fixture.timer(due_at - 10)), []);
+        assert_eq!(leases(&fixture.timer(due_at)).len(), 1);
+    }
+}
+
+#[test]
 fn straggler_is_not_duplicated_on_its_own_worker() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
