@@ -238,7 +238,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("kernel", &["spec"]),
     ("formula", &["kernel"]),
     ("engine", &["formula"]),
-    ("table", &["kernel"]),
+    ("pages", &["kernel"]),
+    ("table", &["pages"]),
     ("reduce", &["table"]),
     ("calc", &["engine", "reduce"]),
     ("api", &["calc"]),
@@ -427,7 +428,7 @@ fn messages_and_documents_name_keys_that_there_are() {
     let mut unknown = offences(
         |source| {
             !source.is_test
-                && !["calc", "engine", "formula", "kernel", "reduce", "table"]
+                && !["calc", "engine", "formula", "kernel", "pages", "reduce", "table"]
                     .iter()
                     .any(|name| source.name().starts_with(&format!("shared/{name}/")))
         },

@@ -3,6 +3,7 @@
 //! The output then has the row groups of the input. Which columns are copied depends only on the footer, so that all
 //! shards decide alike.
 
+use super::guard::invalid;
 use super::parquet_file::ParquetFile;
 use super::{ColumnarFile, parquet_schemas, with_parquet_units};
 use crate::TableError;
@@ -12,6 +13,7 @@ use parquet::basic::Compression;
 use parquet::column::writer::ColumnCloseResult;
 use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::schema::types::ColumnDescriptor;
+use quipu_spec::job::TableFormat;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -95,7 +97,10 @@ impl ChunkCopy {
         };
         let (start, len) = chunk.byte_range();
         let bytes = self.file.source().read(start, len as usize)?;
-        super::pages::check_headers(&bytes, chunk)?;
+        if !quipu_pages::has_valid_headers(&bytes, chunk) {
+            let name = chunk.column_path().string();
+            return Err(invalid(TableFormat::Parquet, format_args!("column {name:?} has a damaged page header")));
+        }
         Ok(Some((bytes, chunk)))
     }
 }

@@ -1,9 +1,7 @@
 //! An Arrow IPC file's footer, checked, and its record batches. A stream has no footer: its messages are walked instead.
 
 use super::guard::{guarded, invalid};
-use super::kept::{Decoded, KeptPages};
 use super::schema::without_dictionaries;
-use super::source::Source;
 use super::{BATCH_BYTES_MAX, FOOTER_BYTES_MAX, MemoryTable, PIECE_BYTES, part_of_block};
 use crate::TableError;
 use arrow_array::cast::AsArray;
@@ -17,6 +15,7 @@ use arrow_select::take::take;
 use bytes::{Buf, Bytes};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
+use quipu_pages::{Decoded, KeptPages, Source};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::TableFormat;
 use std::collections::HashSet;

@@ -7,9 +7,7 @@
 //! Files come from anywhere. Before anything is allocated for a declared size, it is checked against the limits here
 //! and the existing bytes; a panic of a decoder is caught in one place ([`guard`]) and becomes an error of the table.
 
-mod buffers;
 mod cells;
-mod codecs;
 mod convert;
 mod copy;
 mod direct;
@@ -18,40 +16,33 @@ mod footers;
 mod guard;
 mod in_memory;
 mod ipc_file;
-mod kept;
-mod legacy;
-mod levels;
-mod literals;
 mod logical;
 mod nested;
 mod packed;
-mod pages;
 mod parquet_file;
 mod projection;
 mod reader;
 mod retype;
 mod schema;
 mod selected;
-mod source;
 mod spellings;
 mod statistics;
-mod thrift;
 mod times;
 
-pub use codecs::Codec;
 pub(crate) use copy::closed_chunk;
 pub use copy::{ChunkCopy, CopyTarget};
 pub(crate) use file::infer_file;
 pub use file::{ColumnarFile, Decode, RowsRequest, infer_columnar};
 pub use in_memory::MemoryTable;
 pub use ipc_file::is_arrow_stream;
-pub use kept::KeptPages;
 pub use packed::{Packing, ShardColumns, unpack};
 pub(crate) use projection::project_parquet;
+pub use quipu_pages::{
+    Codec, KeptPages, PAGE_BYTES_MAX, PAGE_HEADER_BYTES_MAX, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX, Source,
+};
 pub(crate) use reader::BatchSource;
 pub use reader::ColumnarReader;
 pub use schema::{arrow_schema, check_formula_inputs, check_text_output};
-pub use source::Source;
 pub use spellings::same_name;
 pub use statistics::ColumnBound;
 pub use times::{StoredTime, has_whole_microseconds};
@@ -71,14 +62,6 @@ use quipu_spec::BLOCK_ROWS;
 
 /// Largest footer: thousands of row groups of hundreds of columns stay below it.
 pub const FOOTER_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Nodes of a file's schema, columns and all that is nested in them.
-pub const SCHEMA_NODES_MAX: usize = 65_536;
-/// Levels that columns may nest: decoders recurse, and a thread's stack is no place for a file to choose.
-pub const SCHEMA_DEPTH_MAX: usize = 32;
-/// Largest page, decompressed; writers make pages of about a megabyte, and 100 MiB at most.
-pub const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
-/// Largest header of a page; it may hold the least and the greatest text of the page.
-pub const PAGE_HEADER_BYTES_MAX: usize = 1024 * 1024;
 /// Values of nested columns that are decoded together if rows need not come in whole blocks: a row may have millions.
 pub const NESTED_VALUES_AT_ONCE: u64 = 1024 * 1024;
 /// Bytes of rows that are decoded or copied together if they need not come in whole blocks.

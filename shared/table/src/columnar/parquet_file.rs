@@ -1,12 +1,8 @@
 //! A Parquet file's footer, checked: where its rows are and what they are.
 
 use super::guard::{guarded, invalid};
-use super::legacy::decode_footer;
 use super::logical::{annotated, with_int96_as_microseconds};
-use super::pages::{CheckedPages, PageCharges, general, value_bytes};
 use super::schema::{map_types, without_dictionaries};
-use super::source::{SharedSource, Source};
-use super::thrift::{Trouble, check_footer};
 use super::{
     ColumnBound, FOOTER_BYTES_MAX, KeptPages, NESTED_VALUES_AT_ONCE, NESTED_VALUES_MAX, PIECE_BYTES, RowsRequest,
     part_of_block,
@@ -27,6 +23,9 @@ use parquet::record::reader::RowIter;
 use parquet::schema::types::Type as SchemaType;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
+use quipu_pages::{
+    CheckedPages, PageCharges, SharedSource, Source, Trouble, check_footer, decode_footer, general, value_bytes,
+};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::TableFormat;
 use std::collections::VecDeque;

@@ -1,14 +1,13 @@
 //! Row groups and pages of Parquet in which a condition is true in no row, as their least and greatest values show.
 
 use super::guard::guarded;
-use super::source::Source;
-use super::thrift::check_structure;
 use arrow_schema::{DataType, TimeUnit};
 use parquet::file::metadata::ColumnChunkMetaData;
 use parquet::file::page_index::column_index::{ColumnIndexMetaData, PrimitiveColumnIndex};
 use parquet::file::page_index::index_reader::{decode_column_index, decode_offset_index};
 use parquet::file::statistics::{Statistics, ValueStatistics};
 use quipu_kernel::compare::{Comparison, order};
+use quipu_pages::{Source, check_structure};
 use quipu_spec::job::{Scalar, TableFormat};
 use std::ops::Range;
 

@@ -3,7 +3,6 @@
 use super::file::{ColumnarFile, Decode, RowsRequest, infer_file};
 use super::nested::nested_field;
 use super::schema::arrow_schema;
-use super::source::Source;
 use super::spellings::same_name;
 use crate::{TableError, words};
 use arrow_array::cast::AsArray;
@@ -11,6 +10,7 @@ use arrow_array::types::TimestampNanosecondType;
 use arrow_schema::{DataType, TimeUnit};
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::memory::RunMemory;
+use quipu_pages::Source;
 use quipu_spec::block::Block;
 use quipu_spec::job::{TableFormat, TableSchema};
 use std::collections::BTreeSet;

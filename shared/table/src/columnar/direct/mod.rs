@@ -3,29 +3,22 @@
 //! This covers the plain and the dictionary encoding, which most files use. A dictionary of strings stays one. Other
 //! columns go through the `parquet` crate's Arrow reader, which can do neither cheaply for scattered rows.
 
-mod chunk;
-mod hybrid;
 mod output;
-#[cfg(test)]
-mod tests;
-mod values;
 
 use super::cells::{Faults, finish_moments, is_valid_moment, too_long};
 use super::guard::guarded;
-use super::pages::{CheckedPages, PageCharges};
 use super::parquet_file::ParquetFile;
 use super::statistics::ends;
 use crate::{STRING_CELL_BYTES_MAX, TableError, shorten};
 use arrow_schema::DataType;
-use chunk::{ChunkReader, DecodedCells, PageBuffers};
 use parquet::basic::Encoding;
 use parquet::file::metadata::ColumnChunkMetaData;
 use quipu_kernel::columns::{make_canonical, offsets_of};
+use quipu_pages::{CheckedPages, ChunkReader, DecodedCells, PageBuffers, PageCharges, Storage};
 use quipu_spec::block::Column;
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat};
 use std::ops::Range;
 use std::sync::Arc;
-use values::Storage;
 
 pub(super) use output::OutputColumn;
 
@@ -56,7 +49,8 @@ impl DirectColumn {
         charges: &Arc<PageCharges>,
     ) -> Option<Self> {
         let (leaf, stored) = (file.leaf_of(index)?, file.types().fields().get(index)?.data_type().clone());
-        let storage = Storage::of(&file.metadata().file_metadata().schema_descr().column(leaf), &stored, ty)?;
+        (super::default_type(&stored) == Some(ty)).then_some(())?;
+        let storage = Storage::of(&file.metadata().file_metadata().schema_descr().column(leaf), &stored)?;
         let groups = file.groups_of(rows);
         #[expect(deprecated, reason = "writers list it for levels that a flat column does not have")]
         let is_known = |encoding| {

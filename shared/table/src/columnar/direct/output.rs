@@ -1,8 +1,6 @@
 //! Decodes the rows that a filter has left of an output column, as the array that the Arrow reader would give.
 
 use super::DirectColumn;
-use super::chunk::DecodedCells;
-use super::values::Storage;
 use crate::TableError;
 use arrow_array::builder::StringViewBuilder;
 use arrow_array::types::{
@@ -13,6 +11,7 @@ use arrow_array::{ArrayRef, ArrowPrimitiveType, Float64Array, PrimitiveArray};
 use arrow_buffer::NullBuffer;
 use arrow_schema::{DataType, TimeUnit};
 use quipu_kernel::columns::offsets_of;
+use quipu_pages::{DecodedCells, Storage};
 use quipu_spec::block::{Column, Texts};
 use quipu_spec::job::ColumnType;
 use std::ops::Range;

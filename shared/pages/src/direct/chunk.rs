@@ -2,8 +2,8 @@
 
 use super::hybrid::{Damaged, Hybrid};
 use super::values::{Storage, append_texts, check_indexes, find_texts};
-use crate::columnar::literals::{LiteralReader, TAG_BYTES_MAX};
-use crate::columnar::pages::{CheckedPages, general};
+use crate::literals::{LiteralReader, TAG_BYTES_MAX};
+use crate::pages::{CheckedPages, general};
 use bytes::Bytes;
 use parquet::basic::Encoding;
 use parquet::column::page::{Page, PageReader};
@@ -25,18 +25,18 @@ impl From<Damaged> for ParquetError {
 }
 
 /// What has been read of a block's column.
-pub(super) struct DecodedCells<'a> {
+pub struct DecodedCells<'a> {
     /// The values of the rows that are not null.
-    pub(super) values: &'a mut Column,
+    pub values: &'a mut Column,
     /// For each row whether it is null.
-    pub(super) nulls: &'a mut Vec<bool>,
+    pub nulls: &'a mut Vec<bool>,
     /// The strings that are too long for a formula: index among the values, and length.
-    pub(super) too_long: Vec<(usize, usize)>,
+    pub too_long: Vec<(usize, usize)>,
 }
 
 /// Buffers that are reused from block to block.
 #[derive(Default)]
-pub(super) struct PageBuffers {
+pub struct PageBuffers {
     levels: Vec<u32>,
     value_picks: Vec<u32>,
     indexes: Vec<u32>,
@@ -44,7 +44,8 @@ pub(super) struct PageBuffers {
     numbers: Vec<u8>,
 }
 
-pub(super) struct ChunkReader {
+/// Decodes the rows of one column chunk.
+pub struct ChunkReader {
     pages: CheckedPages,
     storage: Storage,
     is_optional: bool,
@@ -80,7 +81,7 @@ enum PageValues {
 
 impl ChunkReader {
     /// For a chunk that begins with `first_row`.
-    pub(super) fn new(
+    pub fn new(
         pages: CheckedPages,
         storage: Storage,
         is_optional: bool,
@@ -101,7 +102,7 @@ impl ChunkReader {
 
     /// Appends `rows`, or those of them whose distance from `base` is in `picks`. Rows before the end of an earlier call
     /// cannot be read.
-    pub(super) fn read(
+    pub fn read(
         &mut self,
         rows: Range<u64>,
         (base, mut picks): (u64, Option<&[u32]>),
@@ -318,7 +319,7 @@ impl ChunkReader {
     }
 
     /// No string is longer than this, by the sizes of the pages.
-    pub(super) fn longest_text_bound(&self) -> u64 {
+    pub fn longest_text_bound(&self) -> u64 {
         self.pages.values_bytes_max()
     }
 }

@@ -7,13 +7,11 @@
 use super::PAGE_HEADER_BYTES_MAX;
 use super::buffers::filled;
 use super::codecs::decompress;
-use super::guard::invalid;
 use super::kept::{Decoded, KeptPages};
 use super::levels::{longest_record, longest_text};
 use super::literals::{LITERAL_BYTES_MIN, LiteralReader, TAG_BYTES_MAX};
 use super::source::{SharedSource, Source};
 use super::thrift::{PageHeader, Trouble};
-use crate::TableError;
 use bytes::Bytes;
 use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::page::{Page, PageMetadata, PageReader};
@@ -24,7 +22,6 @@ use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
-use quipu_spec::job::TableFormat;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -44,7 +41,7 @@ const FACTS_BYTES: u64 = (size_of::<PageFacts>() + size_of::<PageLocation>()) as
 
 /// Charges the memory of pages and of the values that are decoded from them.
 #[derive(Debug)]
-pub(super) struct PageCharges {
+pub struct PageCharges {
     memory: Arc<RunMemory>,
     kept: Arc<KeptPages>,
     /// The number of rows that are decoded together.
@@ -60,7 +57,8 @@ struct ChargesState {
 }
 
 impl PageCharges {
-    pub(super) fn new(memory: Arc<RunMemory>, kept: Arc<KeptPages>, batch_rows: u64) -> Arc<Self> {
+    /// For decoders that return `batch_rows` rows at a time.
+    pub fn new(memory: Arc<RunMemory>, kept: Arc<KeptPages>, batch_rows: u64) -> Arc<Self> {
         Arc::new(Self { memory, kept, batch_rows, state: Mutex::default() })
     }
 
@@ -69,12 +67,12 @@ impl PageCharges {
     }
 
     /// Called before the next rows are decoded. Releases the charges of pages that no decoder uses any more.
-    pub(super) fn begin(&self) {
+    pub fn begin(&self) {
         self.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
     }
 
     /// The refused charge, if the decoder was stopped for lack of memory.
-    pub(super) fn take_refused(&self) -> Option<OverBudget> {
+    pub fn take_refused(&self) -> Option<OverBudget> {
         self.lock().refused.take()
     }
 
@@ -98,7 +96,8 @@ impl AsRef<[u8]> for ChargedBytes {
     }
 }
 
-pub(super) fn general(reason: impl Into<String>) -> ParquetError {
+/// Returns an error with this message.
+pub fn general(reason: impl Into<String>) -> ParquetError {
     ParquetError::General(reason.into())
 }
 
@@ -164,21 +163,15 @@ fn walk(
     Ok((pages, charge))
 }
 
-/// Checks that `bytes` are whole pages with as many values as the chunk has.
-pub(super) fn check_headers(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result::Result<(), TableError> {
+/// Returns whether `bytes` are whole pages with as many values as the chunk has.
+pub fn has_valid_headers(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> bool {
     let mut values = 0_i64;
     while let Ok(header) = PageHeader::read(bytes)
         && bytes.split_off(..header.header_len + header.compressed as usize).is_some()
     {
         values = values.saturating_add(if header.is_data() { header.values } else { 0 });
     }
-    if bytes.is_empty() && values == chunk.num_values() {
-        return Ok(());
-    }
-    Err(invalid(
-        TableFormat::Parquet,
-        format_args!("column {:?} has a damaged page header", chunk.column_path().string()),
-    ))
+    bytes.is_empty() && values == chunk.num_values()
 }
 
 /// The place and the first row of each data page.
@@ -208,7 +201,7 @@ fn read_header(source: &SharedSource, at: u64, end: u64) -> Result<PageHeader> {
 }
 
 /// Bytes of a decoded value of a column.
-pub(super) fn value_bytes(column: &ColumnDescriptor) -> u64 {
+pub fn value_bytes(column: &ColumnDescriptor) -> u64 {
     match column.physical_type() {
         Type::BOOLEAN => 1,
         Type::INT32 | Type::FLOAT => 4,
@@ -219,7 +212,8 @@ pub(super) fn value_bytes(column: &ColumnDescriptor) -> u64 {
     }
 }
 
-pub(super) struct CheckedPages {
+/// The pages of a column chunk, decompressed and checked.
+pub struct CheckedPages {
     /// It takes the pages for uncompressed ones.
     inner: SerializedPageReader<SharedSource>,
     source: SharedSource,
@@ -243,7 +237,7 @@ pub(super) struct CheckedPages {
 
 impl CheckedPages {
     /// The pages of a column of a row group.
-    pub(super) fn open(
+    pub fn open(
         source: &SharedSource,
         group: &RowGroupMetaData,
         column: usize,

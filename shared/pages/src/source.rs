@@ -94,7 +94,7 @@ impl Source {
     }
 
     /// Like [`Self::read`], but a file is read straight into `out`.
-    pub(super) fn append_to(&self, out: &mut Vec<u8>, offset: u64, len: usize) -> io::Result<()> {
+    pub fn append_to(&self, out: &mut Vec<u8>, offset: u64, len: usize) -> io::Result<()> {
         let Self::File { file, .. } = self else {
             return self.read(offset, len).map(|bytes| out.extend_from_slice(&bytes));
         };
@@ -123,7 +123,7 @@ impl Source {
 
 /// A [`Source`] as the `parquet` crate reads it.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedSource(pub(crate) Arc<Source>);
+pub struct SharedSource(pub Arc<Source>);
 
 impl Length for SharedSource {
     fn len(&self) -> u64 {
@@ -146,7 +146,7 @@ impl ChunkReader for SharedSource {
 
 /// Reads on from a place.
 #[derive(Debug)]
-pub(crate) struct SourceRead {
+pub struct SourceRead {
     source: Arc<Source>,
     at: u64,
 }

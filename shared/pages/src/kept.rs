@@ -12,7 +12,7 @@ const PARTS_KEPT_MAX: usize = 64;
 
 /// A part of a file, with the charge of its memory.
 #[derive(Clone, Debug)]
-pub(super) enum Decoded {
+pub enum Decoded {
     /// A page of Parquet, decompressed.
     Page(Page, Arc<Charge>),
     /// A record batch of Arrow IPC.
@@ -31,12 +31,13 @@ impl KeptPages {
         self.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn get(&self, offset: u64) -> Option<Decoded> {
+    /// Returns the part at this offset of the file.
+    pub fn get(&self, offset: u64) -> Option<Decoded> {
         self.lock().iter().find(|(kept, _)| *kept == offset).map(|(_, part)| part.clone())
     }
 
     /// Keeps a part, and drops the oldest one where there are too many.
-    pub(super) fn keep(&self, offset: u64, part: Decoded) {
+    pub fn keep(&self, offset: u64, part: Decoded) {
         let mut parts = self.lock();
         parts.retain(|(kept, _)| *kept != offset);
         parts.push_back((offset, part));

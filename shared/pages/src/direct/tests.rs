@@ -54,7 +54,7 @@ fn texts(values: &[&[u8]]) -> Result<Vec<String>, Damaged> {
     let (mut spans, mut list) = (Vec::new(), TextList::default());
     assert_eq!(find_texts(&bytes[..bytes.len() - 1], values.len(), &mut spans), Err(Damaged));
     assert_eq!(find_texts(&bytes, values.len(), &mut spans), Ok(bytes.len()));
-    append_texts(&bytes, &spans, &mut list, crate::STRING_CELL_BYTES_MAX, |_, _| panic!("no text is too long"))?;
+    append_texts(&bytes, &spans, &mut list, usize::MAX, |_, _| panic!("no text is too long"))?;
     Ok(list.iter().map(str::to_owned).collect())
 }
 

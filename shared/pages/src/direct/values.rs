@@ -5,11 +5,11 @@ use arrow_schema::DataType;
 use parquet::basic::Type;
 use parquet::schema::types::ColumnDescriptor;
 use quipu_spec::block::{Column, Decimals, TextList};
-use quipu_spec::job::ColumnType;
 
 /// How the values of a column are stored.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Storage {
+#[allow(missing_docs)]
+pub enum Storage {
     /// Little-endian, 32 bits.
     Int32,
     UInt32,
@@ -22,12 +22,10 @@ pub(super) enum Storage {
 }
 
 impl Storage {
-    /// Returns `None` unless the column is flat, is read as the type that the file gives it, and is stored in a way that
-    /// this module decodes.
-    pub(super) fn of(leaf: &ColumnDescriptor, stored: &DataType, wanted: ColumnType) -> Option<Self> {
+    /// Returns `None` unless the column is flat, and is stored in a way that this module decodes.
+    pub fn of(leaf: &ColumnDescriptor, stored: &DataType) -> Option<Self> {
         use DataType as T;
-        let is_plain = leaf.max_rep_level() == 0 && leaf.max_def_level() <= 1;
-        (is_plain && crate::columnar::default_type(stored) == Some(wanted)).then_some(())?;
+        (leaf.max_rep_level() == 0 && leaf.max_def_level() <= 1).then_some(())?;
         let is_decimal = matches!(stored, T::Decimal32(_, 0..) | T::Decimal64(_, 0..) | T::Decimal128(_, 0..));
         Some(match (leaf.physical_type(), stored) {
             (Type::INT32, T::Int8 | T::Int16 | T::Int32 | T::Date32) => Self::Int32,

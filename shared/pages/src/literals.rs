@@ -94,7 +94,7 @@ fn parse_tag([first, rest @ ..]: [u8; TAG_BYTES_MAX]) -> Option<(usize, usize)> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::columnar::Codec;
+    use crate::Codec;
 
     fn noise(len: usize) -> Vec<u8> {
         let step = |state: &u64| Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));

@@ -8,7 +8,7 @@ use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, ParquetMetaD
 const DICTIONARY_HEADER_BYTES_MAX: i64 = 100;
 
 /// Decodes a checked footer that begins at `data_end`.
-pub(super) fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
+pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
     let metadata = ParquetMetaDataReader::decode_metadata(footer).or_else(|error| {
         without_foreign_fields(footer).map_or(Err(error), |footer| ParquetMetaDataReader::decode_metadata(&footer))
     })?;

@@ -8,7 +8,7 @@ const DEPTH_MAX: usize = 64;
 
 /// Why a structure is refused; the end of the bytes apart, as more of them may help.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub enum Trouble {
     /// The bytes end within the structure.
     Short,
     /// The structure is not valid.
@@ -87,12 +87,12 @@ impl PageHeader {
 }
 
 /// Checks any structure: it lies within the bytes, and so has no more elements than these.
-pub(super) fn check_structure(bytes: &[u8]) -> Result<(), Trouble> {
+pub fn check_structure(bytes: &[u8]) -> Result<(), Trouble> {
     Input { bytes, at: 0 }.skip(12, 0)
 }
 
 /// Checks a footer: a structure within the bytes, with a schema that does not nest too deep.
-pub(super) fn check_footer(bytes: &[u8]) -> Result<(), Trouble> {
+pub fn check_footer(bytes: &[u8]) -> Result<(), Trouble> {
     let mut input = Input { bytes, at: 0 };
     let mut children = Vec::new();
     input.fields(0, |input, id, ty| match (id, ty) {
