@@ -12,6 +12,8 @@ DEFINITION = re.compile(
     r"^pub (?:async |const (?=fn))?(struct|enum|trait|type|fn|const|static|mod) (\w+)", re.MULTILINE
 )
 REEXPORT = re.compile(r"^pub use ([\w:]+)::(?:\{([^}]*)\}|([\w ]+));", re.MULTILINE)
+RENAMED_CRATE = re.compile(r"^pub use (\w+) as (\w+);", re.MULTILINE)
+GLOB = re.compile(r"^pub use ([\w:]+)::\*;", re.MULTILINE)
 # An enum that a macro declares.
 NESTED_ENUM = r"^ +pub enum {name} \{{"
 
@@ -52,10 +54,17 @@ class Crates:
         """Yields the public names of a module with their definitions."""
         for name in [name for _, name in DEFINITION.findall(code_of(module))] + list(_reexports(module)):
             yield name, self._find(module, name)
+        yield from self._globbed(module)
 
-    def _find(self, module: Path, name: str) -> Item:
+    def _globbed(self, module: Path) -> Iterator[tuple[str, Item]]:
+        for source in GLOB.findall(code_of(module)):
+            yield from self.exports(self._resolve(module, source.split("::"), is_module=True).file)
+
+    def _find(self, module: Path, name: str, *, is_module: bool = False) -> Item:
         code = code_of(module)
-        if re.search(rf"^(?:pub\S* )?mod {name};", code, re.MULTILINE):
+        # A private module may have the name of a function that it exports.
+        visibility = r"(?:pub\S* )?" if is_module else "pub "
+        if re.search(rf"^{visibility}mod {name};", code, re.MULTILINE):
             directory = module.parent if module.stem in ("lib", "mod") else module.with_suffix("")
             file = directory / f"{name}.rs"
             return Item("mod", name, file if file.exists() else directory / name / "mod.rs")
@@ -64,20 +73,27 @@ class Crates:
                 return Item(kind, name, module)
         if re.search(NESTED_ENUM.format(name=name), code, re.MULTILINE):
             return Item("enum", name, module)
-        first, *rest = _reexports(module)[name]
+        if name not in _reexports(module):
+            return dict(self._globbed(module))[name]
+        return self._resolve(module, _reexports(module)[name])
+
+    def _resolve(self, module: Path, path: list[str], *, is_module: bool = False) -> Item:
+        first, *rest = path
         if first == "crate":
             item = Item("mod", first, next(path / "lib.rs" for path in module.parents if path.name == "src"))
+        elif first in self.roots:
+            item = Item("mod", first, self.roots[first])
         else:
-            item = Item("mod", first, self.roots[first]) if first in self.roots else self._find(module, first)
-        for segment in rest:
-            item = self._find(item.file, segment)
+            item = self._find(module, first, is_module=True)
+        for number, segment in enumerate(rest, 1):
+            item = self._find(item.file, segment, is_module=is_module or number < len(rest))
         return item
 
 
 def _reexports(module: Path) -> dict[str, list[str]]:
     """Returns the path behind each name that a module re-exports."""
-    found = {}
+    found = {alias: [crate] for crate, alias in RENAMED_CRATE.findall(code_of(module))}
     for prefix, several, single in REEXPORT.findall(code_of(module)):
         for entry in filter(None, map(str.strip, (several or single).split(","))):
-            found[entry.split()[-1]] = [*prefix.split("::"), entry.split()[0]]
+            found[entry.split()[-1]] = [part for part in [*prefix.split("::"), entry.split()[0]] if part != "self"]
     return found

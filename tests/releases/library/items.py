@@ -20,8 +20,8 @@ def items(root: Path, excepted: set[str]) -> Iterator[str]:
             if path not in excepted:
                 lines.append(f"use {path} as _;")
                 lines += [line for name, line in _members(path, item) if f"{path}::{name}" not in excepted]
-        # The globs are for the bounds of generic methods.
-        head = [f"use {crate}::*;", "fn any<T>() -> T { unreachable!() }"]
+        # The imports are for the bounds of generic methods.
+        head = [f"use {{{crate}::*, bytes::Buf, std::io::BufRead}};", "fn any<T>() -> T { unreachable!() }"]
         yield f"fn items_of_{crate}() {{\n" + "".join(f"    {line}\n" for line in head + lines) + "}"
 
 
