@@ -1,0 +1,136 @@
+"""Runs the properties over generated cases. See scripts/metamorphic."""
+
+import argparse
+import os
+import shlex
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain, count
+from pathlib import Path
+
+from . import constants, services
+from .options import ALWAYS, COMMANDS, EXEMPT, Job, covering_jobs, format_jobs, formats, options_in_help, options_of
+from .properties import PROPERTIES, Property, strict
+from .running import EXIT_DATA, EXIT_USAGE, Product, Trial, Violation, product, require
+
+REPORTS_MAX = 3
+
+
+@dataclass(frozen=True)
+class Verdict:
+    name: str
+    report: str | None = None
+
+
+def attempt(trial: Trial, check: Callable[[Trial], None]) -> str | None:
+    """Returns why a check fails. The log of the trial then has its commands."""
+    trial.log.clear()
+    try:
+        check(trial)
+    except Violation as violation:
+        return str(violation)
+    return None
+
+
+def verdict(trial: Trial, name: str, case: str, problem: str | None) -> Verdict:
+    """Skips a check that ran no command, since it does not apply to its case."""
+    if problem is None:
+        return Verdict(name if trial.log else "")
+    directory = Path(tempfile.mkdtemp(prefix="quipu-metamorphic-"))
+    trial.save(directory)
+    commands = "".join(f"\n  {n}$ quipu {shlex.join(command.args)}" for n, command in enumerate(trial.log, 1))
+    return Verdict(name, f"{name}, case {case}: {problem[:600]}{commands}\n  files: {directory}")
+
+
+def shrunk(trial: Trial, check: Property, job: Job) -> Job:
+    """Drops each option without which the check still fails."""
+    for option in sorted(job.options - ALWAYS[job.command] - {"--over", "--from"}):
+        smaller = job.without(option)
+        is_valid = (smaller.input, smaller.output, smaller.target) in formats(smaller.options)
+        if smaller != job and is_valid and attempt(trial, partial(check, job=smaller)):
+            job = smaller
+    return job
+
+
+def check_job(tested: Product, job: Job, shrinks: bool) -> list[Verdict]:
+    trial, checks = Trial(tested), [*PROPERTIES, strict] if "--strict" in job else PROPERTIES
+    job = job.without("--strict")
+    if {"--direct", "--exact"} <= job.options:
+        # Workers cannot merge exact quantiles.
+        job = job.given("has no quantile", "")
+    if job.input in ("json", "ndjson") or job.options & {"--no-header", "--names"}:
+        # Without a row, the file would have no columns.
+        job = job.given("least rows", "1")
+    if job.output == "plain":
+        # It would have all columns, and cannot tell a line break in one from the end of a row.
+        job = job.given("has formula", "")
+    if job.may_be_refused:
+        if trial.run(job).exit in (EXIT_USAGE, EXIT_DATA):
+            return [Verdict("refusal")]
+        checks = checks[:1]
+    verdicts = []
+    for check in checks:
+        problem = attempt(trial, partial(check, job=job))
+        if problem and shrinks:
+            problem = attempt(trial, partial(check, job=shrunk(trial, check, job)))
+        verdicts.append(verdict(trial, check.__name__, job.seed, problem))
+    return verdicts
+
+
+def check_case(tested: Product, check: Callable[..., None], seed: str) -> list[Verdict]:
+    trial = Trial(tested)
+    problem = attempt(trial, partial(check, seed=seed))
+    return [verdict(trial, check.__name__, seed, problem) if problem else Verdict(check.__name__)]
+
+
+def every_option(trial: Trial, seed: str) -> None:
+    """The generator covers each option in the help of a command, or exempts it with a reason."""
+    command = seed.rsplit("/", 1)[-1]
+    listed = options_in_help(trial.product.box.output(command, "--help")) - EXEMPT.keys()
+    covered = set(options_of(command))
+    require(listed == covered, f"options.py lacks {sorted(listed - covered)}, and the help {sorted(covered - listed)}")
+
+
+def cases(tested: Product, seed: int, shrinks: bool) -> Iterator[tuple[str, Callable[[], list[Verdict]]]]:
+    for command in COMMANDS:
+        yield f"{seed}/help/{command}", partial(check_case, tested, every_option, f"{seed}/help/{command}")
+    for check, number in (constants.CHECKS | services.CHECKS).items():
+        for name in (f"{seed}/{check.__name__}/{n}" for n in range(number)):
+            yield name, partial(check_case, tested, check, name)
+    for command in COMMANDS:
+        for job in chain(covering_jobs(command, seed), format_jobs(command, seed)):
+            yield job.seed, partial(check_job, tested, job, shrinks)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="scripts/metamorphic", description="Metamorphic tests of the binary.")
+    parser.add_argument("--seed", type=int, default=1, help="the first seed (default: 1)")
+    parser.add_argument("--minutes", type=float, default=0, help="go on with the next seeds for this long")
+    parser.add_argument("case", nargs="?", help="only this case of a report, or those below it, such as 1/map")
+    args = parser.parse_args()
+    passed, failed, end = Counter[str](), Counter[str](), time.monotonic() + 60 * args.minutes
+    for seed in count(int(args.case.split("/")[0]) if args.case else args.seed):
+        with product(Path(os.environ["QUIPU_BIN"])) as tested, ThreadPoolExecutor(os.cpu_count()) as pool:
+            # A single case is reduced to the options that it needs to fail.
+            named = cases(tested, seed, shrinks=bool(args.case) and args.case.count("/") == 2)
+            runs = (run for name, run in named if not args.case or f"{name}/".startswith(f"{args.case}/"))
+            for result in (one for results in pool.map(lambda run: run(), runs) for one in results if one.name):
+                (failed if result.report else passed)[result.name] += 1
+                if result.report and failed[result.name] <= REPORTS_MAX:
+                    print(result.report, flush=True)
+        if args.case or time.monotonic() >= end:
+            break
+    print(f"seeds {args.seed} to {seed}" if seed > args.seed and not args.case else f"seed {seed}")
+    for name in sorted(passed | failed):
+        print(f"  {name}: {passed[name]} of {passed[name] + failed[name]}")
+    print(f"{passed.total()} passed, {failed.total()} failed")
+    return 0 if passed and not failed else 1
+
+
+sys.exit(main())

@@ -1,0 +1,284 @@
+"""Turns a job into a command line and its files. Formulas name a column as `{price}`."""
+
+import re
+import uuid
+from dataclasses import dataclass, field
+from datetime import date
+from decimal import Decimal
+
+from .options import Job
+from .tables import DECLARED, TYPES, delimiter_of, file_bytes, separators_of, table_of
+
+FORMULAS = ["{price} * {qty}", "{price} + 1.5", "coalesce({price}, 0.5) * 2", 'if({g} == "a", {price}, 0.0)']
+# These read other rows, so a condition changes their values.
+ACROSS_ROWS = ["{price} - max({price})", "1.0 * cumsum({qty})", "coalesce(lag({price}, 1, {g}), 0.0)"]
+TERMS = {
+    "--var": "k",
+    "--draw": "z",
+    "--lookup": "coalesce(rate.factor, 1)",
+    "--let": "half",
+    "--define": "twice({qty})",
+    "--functions-from": "thrice({qty})",
+    "--division": "{qty} / 2",
+    # It fails where the quantity is 0.
+    "--on-error": "12 % {qty}",
+}
+COLUMNS = ["{qty} > 3", 'if({qty} > 5, "many", "few")', "if({qty} > 5, 1, 2.5)", '{g} + "!"', "-{qty}"]
+TABLE_COLUMNS = ["{day} + {qty}", "{amount} * 2", "if({paid}, {amount}, -{amount})", "{at}", "is_null({weight})"]
+AGGREGATES = [
+    "sum({qty})", "mean({price})", "count({price})", "max({g})", "median({price})", "distinct({qty})", "first({g})",
+    "stddev({qty})", "corr({price}, {qty})", "sum({price}) + count(*)",
+]  # fmt: skip
+TABLE_AGGREGATES = ["sum({amount})", "min({day})", "max({at})", "any({paid})", "distinct({code})", "last({code})"]
+CONDITIONS = ["{qty} > 3", '{g} != "a"', "{price} < 60 && {paid}", '{day} >= "2024-06-01"', "{id} % 3 != 1"]
+NULL_VALUES = {
+    "qty": ("7", 7),
+    "price": ("0", 0.0),
+    "g": ('"none"', "none"),
+    "paid": ("true", True),
+    "day": ('"2000-01-01"', date(2000, 1, 1)),
+    "amount": ("0.25", Decimal("0.25")),
+}
+CODECS = {"parquet": ["none", "snappy", "gzip", "brotli", "lz4", "zstd"], "arrow": ["none", "lz4", "zstd"]}
+# Options whose value is the same in every job.
+FIXED = {
+    "--file-column": "source",
+    "--sheet": "Data",
+    "--skip-lines": "2",
+    "--skip-footer": "1",
+    "--comment": "#",
+    "--quote": "'",
+    "--null": "NA",
+    "--encoding": "windows-1252",
+    "--date-order": "dmy",
+    "--json-key": "rows",
+    "--as": "y",
+    "--var": "k=3",
+    "--let": "half={price} / 2.0",
+    "--define": "twice(n) = n * 2",
+    "--lookup-types": "rate.factor=float",
+    "--lookup-option": "rate.delimiter=;",
+    "--correlate": "price,z=0.6",
+    "--functions": "all",
+    "--deadline": "5m",
+    "--name": "generated",
+    "--label": "team=tests",
+    "--priority": "5",
+}
+CHOICES = {
+    "--seed": ["1", "77"],
+    "--rows": ["1", "30", "30", "30", "200", "4200"],
+    "--method": ["random", "latin", "sobol"],
+    "--division": ["int", "float"],
+    "--on-error": ["null", "null", "skip"],
+    "--where": CONDITIONS,
+    "--limit": ["1", "3", "10", "4100"],
+    "--file-rows": ["1024", "5000"],
+    "--slots": ["1", "2", "3"],
+}
+SWITCHES = {
+    "--no-partitions", "--no-header", "--pad", "--trim", "--shared", "--verbose", "--pipelined", "--exact",
+    "--strict-exit", "--cache", "--no-wait", "--escape-formulas", "--overwrite", "--append", "--direct",
+    "--unsafe-commit", "--quiet", "--strict",
+}  # fmt: skip
+GENERATED = {
+    "sweep": [["--over", 'g="a","b","x,y"'], ["--over", "qty=-1:7"], ["--over", "price=0.25,10.5"]],
+    "sample": [
+        ["--draw", 'g=choice("a","b","x,y")'],
+        ["--draw", "qty=integer(-1,7)"],
+        ["--draw", "price=normal(9,4)"],
+    ],
+}
+FORMULA_OPTIONS = {"--set", "--file", "--as", *TERMS} - {"--on-error"}
+
+
+def chosen(job: Job, option: str) -> str:
+    return job.value(option) or FIXED.get(option) or job.random(option).choice(CHOICES[option])
+
+
+def has_table(job: Job) -> bool:
+    return job.command == "map" or "--from" in job
+
+
+def headers_of(job: Job) -> dict[str, str]:
+    """Returns the header of each input column."""
+    return table_of(job).headers if has_table(job) else {name: name for name in ("g", "qty", "price")}
+
+
+def base_formula(job: Job) -> str:
+    rng = job.random("formula")
+    return rng.choice(ACROSS_ROWS if rng.random() < 0.2 else FORMULAS)
+
+
+def computed_of(job: Job) -> dict[str, str]:
+    """Returns the formulas of the computed columns, by name."""
+    converts = job.random("converts").random() < 0.5 and job.value("has formula") is None
+    if job.command == "map" and converts and not job.options & FORMULA_OPTIONS:
+        return {}
+    formula = " + ".join([base_formula(job), *(term for option, term in TERMS.items() if option in job)])
+    if not job.options & {"--set", "--file"}:
+        return {chosen(job, "--as") if "--as" in job else "result": formula}
+    computed = {"y": formula}
+    for option in sorted(job.options & {"--set", "--file"}):
+        pool = COLUMNS + (TABLE_COLUMNS if has_table(job) else [])
+        computed[f"by_{option[2:]}"] = job.random(option).choice(pool)
+    return computed
+
+
+def key_of(job: Job) -> str:
+    return job.value("--by") or job.random("--by").choice(["g", "g", "qty", *(["price", "code"] * has_table(job))])
+
+
+def aggregates_of(job: Job) -> dict[str, str]:
+    if given := job.value("--reduce"):
+        return {"n": given}
+    pool = AGGREGATES + (TABLE_AGGREGATES if has_table(job) else [])
+    pool = [text for text in pool if "median" not in text or job.value("has no quantile") is None]
+    texts = job.random("--reduce").sample(pool, 2) + [f"sum({name})" for name in list(computed_of(job))[:1]]
+    return {"n": "count(*)"} | {f"r{number}": text for number, text in enumerate(texts)}
+
+
+def columns_of(job: Job) -> list[str]:
+    """Returns the columns of the output that properties compare: inputs by their keys in `TYPES`, others by name."""
+    if "--reduce" in job:
+        return [*([key_of(job)] if "--by" in job else []), *aggregates_of(job)]
+    return selected_of(job)
+
+
+def selected_of(job: Job) -> list[str]:
+    inputs = list(headers_of(job))
+    if "--select" not in job:
+        return [*inputs, *sorted(computed_of(job))]
+    # A note may have a line break, which plain output cannot tell from the end of a row.
+    others = job.random("--select").sample([name for name in inputs if name not in ("id", "g", "note")], 2)
+    return [*computed_of(job), *others, "g", *(["id"] if "id" in inputs else [])]
+
+
+def sort_keys_of(job: Job) -> list[tuple[str, bool]]:
+    """Returns each key, and whether it descends."""
+    rng = job.random("--sort")
+    names = [name for name in columns_of(job) if name != "geo"]
+    return [(name, rng.random() < 0.5) for name in rng.sample(names, min(len(names), rng.randint(1, 2)))]
+
+
+def null_values_of(job: Job) -> list[str]:
+    return job.random("--null-as").sample(list(NULL_VALUES), 3) if "--null-as" in job else []
+
+
+def partition_of(job: Job) -> str:
+    return key_of(job) if "--by" in job else "g"
+
+
+def codec_of(job: Job) -> str:
+    codecs = CODECS.get(job.output, ["gzip", "zstd"])
+    return job.random("--compression").choice(codecs) if "--compression" in job else "none"
+
+
+def variable_of(header: str) -> str:
+    """Returns the identifier that stands for a header."""
+    name = re.sub(r"\W+", "_", header).strip("_")
+    return f"_{name}" if name[0].isdigit() else name
+
+
+@dataclass
+class Command:
+    """Paths are relative to the directory in which it runs."""
+
+    args: list[str] = field(default_factory=list)
+    files: dict[str, bytes] = field(default_factory=dict)
+    output: str | None = None
+
+
+def command_of(job: Job) -> Command:
+    """Returns the command without the flags of a cluster."""
+    command, headers = Command([job.command]), headers_of(job)
+    quoted = {name: header if header == name else f"`{header}`" for name, header in headers.items()}
+
+    def add(option: str, value: str) -> None:
+        command.args.append(f"{option}={value.format_map(quoted)}")
+
+    def add_file(option: str, name: str, text: str) -> None:
+        command.files[name] = text.format_map(quoted).encode()
+        add(option, name)
+
+    def column(name: str) -> str:
+        return quoted.get(name, name)
+
+    computed = computed_of(job)
+    if extra := job.value("extra column"):
+        computed["extra"] = extra
+    if job.options & {"--set", "--file"} or extra:
+        in_file = {name for name in computed if "--file" in job and (name == "by_file" or "--set" not in job)}
+        for name in sorted(computed.keys() - in_file):
+            add("--set", f"{name}={computed[name]}")
+        if in_file:
+            add_file("--file", "columns.txt", "".join(f"{name} = {computed[name]}\n" for name in sorted(in_file)))
+    else:
+        command.args.extend(formula.format_map(quoted) for formula in computed.values())
+
+    if has_table(job):
+        name = "table.dat" if "--input-format" in job else f"table.{job.input}"
+        name = f"in/part=1/{name}" if "--no-partitions" in job else name
+        command.files[name] = file_bytes(job)
+        command.args.extend([name.split("/")[0]] if job.command == "map" else ["--from", name])
+    if job.command == "sample" or (job.command == "sweep" and "--over" in job):
+        command.args.extend(arg for pair in GENERATED[job.command] for arg in pair)
+
+    for option in sorted(job.options - {"--set", "--file", "--from", "--cluster", *(["--as"] if extra else [])}):
+        match option:
+            case _ if option in SWITCHES:
+                command.args.append(option)
+            case "--draw":
+                add(option, job.random(option).choice(["z=normal(0,1)", "z=uniform(0,1)", "z=poisson(3)"]))
+            case "--over":
+                command.args.extend(["--over", "point=1,2"] if job.command == "sample" else [])
+            case "--null-as":
+                for name in null_values_of(job):
+                    add(option, f"{variable_of(headers[name])}={NULL_VALUES[name][0]}")
+            case "--input-format":
+                add(option, job.input)
+            case "--delimiter":
+                add(option, delimiter_of(job))
+            case "--types":
+                add(option, ",".join(f"{headers[name]}={ty}" for name, ty in DECLARED.items()))
+            case "--names":
+                add(option, ",".join(headers[name] for name in TYPES))
+            case "--decimal" | "--thousands":
+                add(option, separators_of(job)[option == "--thousands"])
+            case "--select":
+                add(option, ",".join([*map(column, selected_of(job)), *(["extra"] if extra else [])]))
+            case "--lookup":
+                rates = "key,factor\na,2\nb,30\nc d,4\n"
+                command.files["rates.csv"] = rates.replace(
+                    ",", ";" if job.options & {"--lookup-option", "--decimal"} else ","
+                ).encode()
+                add(option, "rate=rates.csv:key={g}")
+            case "--on-missing":
+                add(option, "error" if "--on-error" in job else "null")
+            case "--reduce":
+                more = {"extra": text} if (text := job.value("extra aggregate")) else {}
+                add(option, ",".join(f"{name}={text}" for name, text in (aggregates_of(job) | more).items()))
+            case "--by":
+                add(option, column(key_of(job)))
+            case "--sort":
+                add(option, ",".join(column(name) + (":desc" if down else "") for name, down in sort_keys_of(job)))
+            case "--rejects":
+                add(option, "rejects.csv")
+            case "--vars-only":
+                add(option, ",".join([*map(variable_of, headers.values()), "k", "z"]))
+            case "--functions-from":
+                add_file(option, "functions.txt", "thrice(n) = n * 3\n")
+            case "--idempotency-key":
+                add(option, str(uuid.uuid4()))
+            case "--output":
+                command.output = "out/" if job.target == "directory" else "out." + job.output.replace("plain", "txt")
+                add(option, command.output)
+            case "--format":
+                add(option, job.output)
+            case "--compression":
+                add(option, codec_of(job))
+            case "--partition-by":
+                add(option, headers[partition_of(job)])
+            case _:
+                add(option, chosen(job, option))
+    return command

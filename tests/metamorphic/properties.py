@@ -1,0 +1,208 @@
+"""Properties of a job: each relates its output to that of a job that differs in one respect."""
+
+import csv
+import io
+import math
+import re
+import struct
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from itertools import groupby
+
+from .commands import (
+    ACROSS_ROWS,
+    NULL_VALUES,
+    base_formula,
+    chosen,
+    codec_of,
+    computed_of,
+    has_table,
+    key_of,
+    null_values_of,
+    partition_of,
+    sort_keys_of,
+)
+from .options import OPTIONS, Job
+from .outputs import decompressed, is_same
+from .running import EXIT_DATA, EXIT_ROW_FAILED, Trial, Violation, require
+from .tables import Row, table_of
+
+
+def reference_of(job: Job) -> Job:
+    """Returns the same job in one process, from Parquet to a typed output, without the options that keep values."""
+    plain = job.without(*(name for name in job.options if OPTIONS[name].keeps_values))
+    # Only text has unreadable cells, and `skip` drops their rows.
+    source = "csv" if skips(job) and table_of(job).unreadable else "parquet"
+    output = "json" if job.is_one_result else "arrow"
+    return replace(plain, input=source, output=output, target="stdout").given("--format", output)
+
+
+def skips(job: Job) -> bool:
+    return "--on-error" in job and chosen(job, "--on-error") == "skip"
+
+
+def has_rows(job: Job) -> bool:
+    return "--reduce" not in job
+
+
+def require_same_rows(job: Job, expected: list[Row], rows: list[Row]) -> None:
+    require(len(rows) == len(expected), f"{len(rows)} rows in place of {len(expected)}")
+    if "--partition-by" in job:
+        # Each partition has its rows in order.
+        key = partition_of(job)
+        partitions = [list(group) for _, group in groupby(rows, lambda row: row[key])]
+        rows = []
+        for wanted in expected:
+            own = next((left for left in partitions if left and is_same(job, wanted[key], left[0][key])), None)
+            require(own, f"no partition has the row {wanted}")
+            rows.append((own or []).pop(0))
+    for number, (wanted, row) in enumerate(zip(expected, rows, strict=True), 1):
+        for name in differences(job, wanted, row):
+            raise Violation(f"row {number}: {name} is {row[name]!r} in place of {wanted[name]!r}")
+
+
+def differences(job: Job, expected: Row, row: Row) -> list[str]:
+    return [name for name in row if name in expected and not is_same(job, expected[name], row[name])]
+
+
+def cells(rows: list[Row]) -> list[str]:
+    """Returns the rows in a form that tells `1.10` from `1.1`."""
+    return list(map(repr, rows))
+
+
+def formats(trial: Trial, job: Job) -> None:
+    """Values and nulls depend neither on the formats nor on where the job runs."""
+    require_same_rows(job, trial.rows(reference_of(job)), trial.rows(job))
+
+
+def inputs(trial: Trial, job: Job) -> None:
+    """The output has the table's cells; an unreadable one is null, and --null-as fills nulls."""
+    if not (has_table(job) and has_rows(job)):
+        return
+    by_id = {row["id"]: row for row in table_of(job).rows}
+    for row in trial.rows(job):
+        expected = dict(by_id.get(int(str(row["id"])), {})) if "id" in row else {}
+        expected |= {name: NULL_VALUES[name][1] for name in null_values_of(job) if expected.get(name, 0) is None}
+        for name in differences(job, expected, row):
+            raise Violation(f"id {row['id']}: {name} is {row[name]!r} in place of {expected[name]!r}")
+
+
+def sort(trial: Trial, job: Job) -> None:
+    """--sort permutes the rows, stably and with nulls last, and changes no cell."""
+    if "--sort" not in job:
+        return
+    job = job.without("--limit", "--partition-by")
+    changed = Counter(cells(trial.rows(job))) - Counter(cells(trial.rows(job.without("--sort"))))
+    require(not changed, f"the unsorted output lacks {next(iter(changed), None)}")
+    reference = reference_of(job)
+    expected = trial.rows(reference.without("--sort"))
+    for name, descends in reversed(sort_keys_of(job)):
+        present = [row for row in expected if row[name] is not None]
+        present.sort(key=lambda row, name=name: order_of(row[name]), reverse=descends)
+        expected = present + [row for row in expected if row[name] is None]
+    require_same_rows(job, expected, trial.rows(job))
+
+
+def order_of(value: object) -> tuple[bool, object]:
+    is_nan = isinstance(value, float) and math.isnan(value)
+    return (is_nan, 0 if is_nan else value)
+
+
+def limit(trial: Trial, job: Job) -> None:
+    """--limit gives a prefix."""
+    if "--limit" in job:
+        job = job.without("--partition-by")
+        expected = cells(trial.rows(job.without("--limit")))[: int(chosen(job, "--limit"))]
+        require(cells(trial.rows(job)) == expected, "the rows are not the first of all")
+
+
+def where(trial: Trial, job: Job) -> None:
+    """--where gives a subset, and its negation the other rows."""
+    if "--where" not in job or not has_rows(job) or (computed_of(job) and base_formula(job) in ACROSS_ROWS):
+        return
+    job = job.without("--limit")
+    negated = job.given("--where", f"!coalesce({chosen(job, '--where')}, false)")
+    parts = Counter(cells(trial.rows(job))) + Counter(cells(trial.rows(negated)))
+    require(parts == Counter(cells(trial.rows(job.without("--where")))), "the two subsets are not all rows")
+
+
+def another_column(trial: Trial, job: Job) -> None:
+    """Another column or aggregate changes no existing one, even if it fails or reads an unreadable cell."""
+    if skips(job):
+        return
+    pool = ["{qty} + 1", "{price} * 2", *(["year({day})", "{amount} + 1"] if has_table(job) else [])]
+    formula = job.random("extra").choice(["60 % ({qty} - 1)", *pool] if "--on-error" in job else pool)
+    larger = job.given("extra column", formula) if has_rows(job) else job.given("extra aggregate", f"sum({formula})")
+    rows = [{name: cell for name, cell in row.items() if name != "extra"} for row in trial.rows(larger)]
+    for before, after in zip(cells(trial.rows(job)), cells(rows), strict=False):
+        require(before == after, f"{before} became {after}")
+    require(len(rows) == len(trial.rows(job)), "the number of rows changed")
+
+
+def distinct(trial: Trial, job: Job) -> None:
+    """`distinct` equals the number of groups whose key is not null."""
+    if "--by" not in job:
+        return
+    job = job.without("--sort", "--limit", "--output", "--compression", "--escape-formulas")
+    job = replace(job, output="json", target="stdout").given("--format", "json").given("--reduce", "count(*)")
+    key = key_of(job)
+    count = trial.rows(job.without("--by").given("--reduce", f"distinct({{{key}}})"))[0]["n"]
+    named = sum(group[key] is not None for group in trial.rows(job))
+    require(count == named, f"{count} distinct values in {named} groups")
+
+
+def slots(trial: Trial, job: Job) -> None:
+    """The bytes of the output do not depend on the number of slots."""
+    if job.output == "xlsx" or "--slots" not in job or "--cluster" in job:
+        return
+    other = job.given("--slots", "2" if chosen(job, "--slots") == "1" else "1")
+    contents = [[data for _, data in sorted(trial.succeeded(one).files.items())] for one in (job, other)]
+    require(contents[0] == contents[1], "the bytes differ")
+
+
+def dropped_rows(trial: Trial, job: Job) -> None:
+    """No output holds bytes of a row that it does not have."""
+    if not (has_table(job) and has_rows(job) and job.options & {"--where", "--limit", "--on-error"}):
+        return
+    if job.output in ("plain", "xlsx") or (job.output in ("parquet", "arrow") and codec_of(job) != "none"):
+        return
+    kept = {int(str(row["id"])) for row in trial.rows(job)}
+    data = b"".join(decompressed(job, data) for data in trial.succeeded(job).files.values())
+    for row in [row for row in table_of(job).rows if row["id"] not in kept][:100]:
+        traces = [row["note"].split("\n")[0].encode()] if isinstance(row["note"], str) else []
+        traces += [struct.pack("<d", row["weight"])] if row["weight"] is not None else []
+        require(not any(trace in data for trace in traces), f"the output has bytes of the dropped id {row['id']}")
+
+
+def failed_rows(trial: Trial, job: Job) -> None:
+    """--rejects and --strict-exit agree with the warning about failed rows."""
+    if not job.options & {"--rejects", "--strict-exit"}:
+        return
+    outcome = trial.succeeded(job.without("--quiet"))
+    reported = re.search(r"([\d,]+) of [\d,]+ rows? failed", outcome.stderr)
+    failed = int(reported[1].replace(",", "")) if reported else 0
+    if "--strict-exit" in job:
+        require(outcome.exit == (EXIT_ROW_FAILED if failed else 0), f"exit code {outcome.exit} for {failed} rows")
+    if "--rejects" in job:
+        rejected = len(list(csv.DictReader(io.StringIO((outcome.rejects or b"").decode(), newline=""))))
+        require(rejected == failed, f"{rejected} rejects for {failed} failed rows")
+
+
+def strict(trial: Trial, job: Job) -> None:
+    """--strict refuses a job that has a warning, without an output file, and changes no other."""
+    outcome, warnings = trial.run(job.given("--strict", "")), trial.succeeded(job.without("--quiet")).warnings
+    if outcome.exit == EXIT_DATA:
+        require(warnings, f"a job without a warning is refused: {outcome.stderr.strip()}")
+        require(job.target == "stdout" or not outcome.files, "a refused job has left its output")
+    else:
+        # `--strict-exit` is the option for failed rows.
+        others = [text for text in warnings if not re.search(r"rows? failed", text)]
+        require(not others, f"--strict passes in spite of: {others}")
+        require(cells(trial.rows(job.given("--strict", ""))) == cells(trial.rows(job)), "the rows differ")
+
+
+Property = Callable[[Trial, Job], None]
+PROPERTIES: list[Property] = [
+    formats, inputs, sort, limit, where, another_column, distinct, slots, dropped_rows, failed_rows,
+]  # fmt: skip
