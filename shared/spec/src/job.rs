@@ -108,9 +108,24 @@ pub struct JobSpec {
     /// With `copy_chunks` and a `sink`: the rows in a row group of the input. Shards are sized to hold equally many groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_group_rows: Option<u64>,
+    /// With the format `arrow`: each row is rendered as text, and comes with the columns that a client sorts it by.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyed_text: Option<KeyedText>,
     /// What the client has warned about, such as a guess about a file; at most 50 texts of 2,000 bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// Rows of text that can be sorted without being parsed again. Their Arrow batches have the key columns, then a binary
+/// column with each row's text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct KeyedText {
+    /// The format of the text: `csv`, `ndjson` or `plain`.
+    pub format: RowFormat,
+    /// Columns of the output.
+    pub keys: Vec<SortKey>,
 }
 
 /// One result of a job that aggregates.
@@ -329,6 +344,7 @@ impl JobSpec {
             end_row: None,
             copy_chunks: false,
             copied_group_rows: None,
+            keyed_text: None,
             warnings: Vec::new(),
         }
     }
@@ -361,9 +377,20 @@ impl JobSpec {
     /// The job that its shards run. If it sorts rows, they yield Arrow in row order, and workers sort that.
     pub fn of_shards(&self) -> Cow<'_, Self> {
         match self.sorts_rows() {
-            true => Cow::Owned(Self { format: RowFormat::Arrow, sort: Vec::new(), ..self.clone() }),
+            true => Cow::Owned(Self { sort: Vec::new(), ..self.sortable_by(&self.sort) }),
             false => Cow::Borrowed(self),
         }
+    }
+
+    /// The same job with its rows in Arrow, where they can be sorted by `keys`. Rows of text keep their bytes.
+    pub fn sortable_by(&self, keys: &[SortKey]) -> Self {
+        let keyed_text = (!self.format.is_columnar()).then(|| KeyedText { format: self.format, keys: keys.to_vec() });
+        Self { format: RowFormat::Arrow, keyed_text, ..self.clone() }
+    }
+
+    /// The format in which the cells of its rows are rendered.
+    pub fn cell_format(&self) -> RowFormat {
+        self.keyed_text.as_ref().map_or(self.format, |keyed| keyed.format)
     }
 
     /// The text of each of its formulas, with that of a condition.

@@ -25,13 +25,15 @@ pub struct TableReader<'a> {
     form: RowCursor<'a>,
 }
 
-/// A column that the formula reads.
+/// A column that a block has.
 #[derive(Debug)]
 struct WantedColumn {
     index: usize,
     column: TableColumn,
     /// The first slot that reads the same column of the table.
     first_slot: usize,
+    /// Whether it is a string column that is only written to the output.
+    is_copied: bool,
 }
 
 #[derive(Debug)]
@@ -89,7 +91,12 @@ impl<'a> TableReader<'a> {
             let column = schema.columns.get(*index).filter(|_| is_text || first_slot == slot);
             let column = column.ok_or_else(|| bad(format!("column {index} is wanted twice or does not exist")))?;
             let ty = if is_text { ColumnType::String } else { column.ty };
-            Ok(WantedColumn { index: *index, column: TableColumn { ty, ..column.clone() }, first_slot })
+            Ok(WantedColumn {
+                index: *index,
+                column: TableColumn { ty, ..column.clone() },
+                first_slot,
+                is_copied: false,
+            })
         };
         let wanted = wanted.iter().chain(texts).enumerate().map(column).collect::<Result<Vec<_>, TableError>>()?;
         let form = match schema.format {
@@ -123,6 +130,15 @@ impl<'a> TableReader<'a> {
         self
     }
 
+    /// Marks the columns of a block that no formula reads. Their strings may have any length, and nested JSON is read as
+    /// its text.
+    pub fn copying(mut self, slots: &[usize]) -> Self {
+        for slot in slots {
+            self.wanted[*slot].is_copied = self.wanted[*slot].column.ty == ColumnType::String;
+        }
+        self
+    }
+
     /// Reads up to [`BLOCK_ROWS`] rows, with one column for each that is wanted, and tells where each record stands in
     /// the bytes, without its line end. Gives how many rows there were, 0 at the end.
     pub fn next_block(&mut self, block: &mut Block, records: &mut Vec<Range<usize>>) -> Result<usize, TableError> {
@@ -144,7 +160,7 @@ impl<'a> TableReader<'a> {
                     let row = records.len();
                     faults.extend(keys.scan(&bytes[range.clone()]).map(|fault| (row, fault)));
                     for (slot, wanted) in wanted.iter().enumerate() {
-                        let result = set_json(&mut block.columns[slot], &wanted.column, keys.values[wanted.first_slot]);
+                        let result = set_json(&mut block.columns[slot], wanted, keys.values[wanted.first_slot]);
                         note_cell(result, &mut block.nulls[slot], row, &mut faults);
                     }
                     records.push(range);
@@ -171,6 +187,12 @@ impl<'a> TableReader<'a> {
     }
 }
 
+impl WantedColumn {
+    fn set(&self, values: &mut Column, cell: &[u8]) -> Result<bool, RowFault> {
+        set_text(values, &self.column, cell, if self.is_copied { usize::MAX } else { STRING_CELL_BYTES_MAX })
+    }
+}
+
 impl CsvRows<'_> {
     /// Appends some rows to a block: splits their records, then parses one column at a time. Returns whether more may
     /// follow in this block.
@@ -194,11 +216,11 @@ impl CsvRows<'_> {
             self.cells.extend(wanted.iter().map(|wanted| self.fields.get(wanted.index).copied().unwrap_or_default()));
             records.push(record.range);
         }
-        for (slot, WantedColumn { column, .. }) in wanted.iter().enumerate() {
+        for (slot, own) in wanted.iter().enumerate() {
             let (values, mut cells) = (&mut block.columns[slot], self.cells.chunks(wanted.len()).map(|row| row[slot]));
-            while let Some(field) = push_plain(values, column, &mut cells, bytes) {
+            while let Some(field) = push_plain(values, &own.column, &mut cells, bytes) {
                 let row = values.len();
-                note_cell(set_text(values, column, &field.text(bytes)), &mut block.nulls[slot], row, faults);
+                note_cell(own.set(values, &field.text(bytes)), &mut block.nulls[slot], row, faults);
             }
         }
         if self.becomes_json {
@@ -238,19 +260,18 @@ fn text_fault(record: &[u8]) -> Option<RowFault> {
     Some(RowFault { code: Code::InvalidUtf8, message })
 }
 
-/// Records the result of a cell: whether it is null, or its fault.
+/// Records the result of a cell: whether it is null, and its fault. A cell with a fault is null.
 fn note_cell(result: Result<bool, RowFault>, nulls: &mut Option<Vec<bool>>, row: usize, faults: &mut Faults) {
     match result {
-        Ok(false) => {}
-        Ok(true) => {
-            let nulls = nulls.get_or_insert_with(|| Vec::with_capacity(BLOCK_ROWS as usize));
-            nulls.resize(row, false);
-            nulls.push(true);
-        }
+        Ok(false) => return,
+        Ok(true) => {}
         // A row that has failed needs no second message.
         Err(_) if faults.last().is_some_and(|(last, _)| *last == row) => {}
         Err(fault) => faults.push((row, fault)),
     }
+    let nulls = nulls.get_or_insert_with(|| Vec::with_capacity(BLOCK_ROWS as usize));
+    nulls.resize(row, false);
+    nulls.push(true);
 }
 
 /// Pushes cells for as long as they are written in the most common way. Returns the first one that is not.
@@ -285,8 +306,8 @@ fn push_plain(
     }
 }
 
-/// Sets a cell from text; gives whether it is null. Every column gets a value, whatever the cell holds.
-fn set_text(values: &mut Column, column: &TableColumn, cell: &[u8]) -> Result<bool, RowFault> {
+/// Appends a cell from its text, and returns whether it is null. The column gets a value even if the cell is unreadable.
+fn set_text(values: &mut Column, column: &TableColumn, cell: &[u8], string_bytes_max: usize) -> Result<bool, RowFault> {
     // The result for a numeric or boolean cell whose text does not fit.
     let misfit = || if trim(cell).is_empty() { Ok(true) } else { Err(cell_fault(column, cell)) };
     match values {
@@ -328,7 +349,7 @@ fn set_text(values: &mut Column, column: &TableColumn, cell: &[u8]) -> Result<bo
             value.map_or_else(misfit, |_| Ok(false))
         }
         Column::String(values) => {
-            let result = check_text(column, if column.spelling.trim { trim(cell) } else { cell });
+            let result = check_text(column, if column.spelling.trim { trim(cell) } else { cell }, string_bytes_max);
             values.push(result.as_ref().map_or("", |text| text));
             result.map(str::is_empty)
         }
@@ -344,20 +365,21 @@ pub(super) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scal
         return Ok(Scalar::Int(number));
     }
     let mut values = Column::of_type(column.ty);
-    let is_null = set_text(&mut values, column, text.as_bytes()).map_err(|fault| TableError::Parts(fault.message))?;
+    let is_null = set_text(&mut values, column, text.as_bytes(), STRING_CELL_BYTES_MAX)
+        .map_err(|fault| TableError::Parts(fault.message))?;
     Ok(if is_null { Scalar::Empty } else { values.get(0) })
 }
 
 /// Sets a cell from a value's JSON text.
-fn set_json(values: &mut Column, column: &TableColumn, json: Option<&str>) -> Result<bool, RowFault> {
-    let json = json.unwrap_or("null");
+fn set_json(values: &mut Column, wanted: &WantedColumn, json: Option<&str>) -> Result<bool, RowFault> {
+    let (column, json) = (&wanted.column, json.unwrap_or("null"));
     match json.as_bytes() {
         b"null" => {
-            let _ = set_text(values, column, b"");
+            let _ = wanted.set(values, b"");
             Ok(true)
         }
-        [b'{', ..] => nested_fault(values, column, "an object"),
-        [b'[', ..] => nested_fault(values, column, "an array"),
+        [b'{', ..] if !wanted.is_copied => nested_fault(values, wanted, "an object"),
+        [b'[', ..] if !wanted.is_copied => nested_fault(values, wanted, "an array"),
         [b'"', inner @ .., b'"'] => {
             let text = match memchr::memchr(b'\\', inner) {
                 None => Cow::Borrowed(inner),
@@ -365,13 +387,13 @@ fn set_json(values: &mut Column, column: &TableColumn, json: Option<&str>) -> Re
                 Some(_) => match serde_json::from_str::<String>(json) {
                     Ok(text) => Cow::Owned(text.into_bytes()),
                     Err(_) => {
-                        let _ = set_text(values, column, b"");
+                        let _ = wanted.set(values, b"");
                         let message = format!("column {:?} holds text with half a surrogate pair", column.variable);
                         return Err(RowFault { code: Code::InvalidUtf8, message });
                     }
                 },
             };
-            let null = set_text(values, column, &text)?;
+            let null = wanted.set(values, &text)?;
             match column.ty {
                 // JSON has null for null, so that empty text is text.
                 ColumnType::String => Ok(false),
@@ -379,24 +401,22 @@ fn set_json(values: &mut Column, column: &TableColumn, json: Option<&str>) -> Re
                 _ => Ok(false),
             }
         }
-        token => set_text(values, column, token),
+        token => wanted.set(values, token),
     }
 }
 
-fn nested_fault(values: &mut Column, column: &TableColumn, what: &str) -> Result<bool, RowFault> {
-    let _ = set_text(values, column, b"");
-    let message = format!("column {:?} holds {what}, which a formula can't read", column.variable);
+fn nested_fault(values: &mut Column, wanted: &WantedColumn, what: &str) -> Result<bool, RowFault> {
+    let _ = wanted.set(values, b"");
+    let message = format!("column {:?} holds {what}, which a formula can't read", wanted.column.variable);
     Err(RowFault { code: Code::CellType, message })
 }
 
 /// The cell as text that a formula may read.
-fn check_text<'c>(column: &TableColumn, cell: &'c [u8]) -> Result<&'c str, RowFault> {
+fn check_text<'c>(column: &TableColumn, cell: &'c [u8], bytes_max: usize) -> Result<&'c str, RowFault> {
     let variable = &column.variable;
-    if cell.len() > STRING_CELL_BYTES_MAX {
-        let message = format!(
-            "column {variable:?} holds {} bytes of text; a formula reads at most {STRING_CELL_BYTES_MAX}",
-            cell.len()
-        );
+    if cell.len() > bytes_max {
+        let message =
+            format!("column {variable:?} holds {} bytes of text; a formula reads at most {bytes_max}", cell.len());
         return Err(RowFault { code: Code::CellTooLong, message });
     }
     std::str::from_utf8(cell).map_err(|_| {

@@ -40,6 +40,7 @@ pub fn apply_types(schema: &mut TableSchema, types: &str) -> Result<(), TableErr
             return Err(TableError::TypeGivenTwice { column: name.to_string() });
         }
         schema.columns[index].needs_offset = false;
+        schema.columns[index].is_declared = !schema.format.is_columnar();
         schema.columns[index].ty =
             parse_type(ty).ok_or_else(|| TableError::UnknownType { column: name.to_string(), ty: ty.to_string() })?;
     }

@@ -1,5 +1,7 @@
 //! Rows of a table in columns: a shard decodes the blocks that it needs from the file itself.
 
+use super::keyed::KeyedRows;
+use super::nulls::{NullValue, filled_batch};
 use super::output::ShardText;
 use super::run::Rows;
 use super::{JobProgram, ProgramInput};
@@ -112,6 +114,10 @@ pub(super) struct ColumnarRows {
     renderer: ColumnsRenderer,
     /// Where the output is in columns too.
     writer: Option<ChargedWriter>,
+    keyed: Option<KeyedRows>,
+    null_values: Vec<NullValue>,
+    /// The indexes in the table of a batch's columns.
+    decoded: Vec<usize>,
     batch: Option<RecordBatch>,
     /// The rows that a filter has left, in parts, if `batch` lacks columns.
     selected: Option<Vec<RecordBatch>>,
@@ -132,10 +138,21 @@ impl ColumnarRows {
         }
         let decoded = request.columns(schema);
         let (path, reader) = prepared.file.reader(input, schema, request, memory)?;
-        let renderer = ColumnsRenderer::new(schema, &prepared.layout, &decoded, spec.format);
+        let renderer = ColumnsRenderer::new(schema, &prepared.layout, &decoded, spec.cell_format());
         let writer = ChargedWriter::of(prepared, memory)?;
         let reader = reader.for_variables(&prepared.columns);
-        Ok(Self { path: path.to_owned(), reader, renderer, writer, batch: None, selected: None })
+        let (keyed, null_values) = (KeyedRows::of(prepared, memory)?, prepared.replaced_columns());
+        Ok(Self {
+            path: path.to_owned(),
+            reader,
+            renderer,
+            writer,
+            keyed,
+            null_values,
+            decoded,
+            batch: None,
+            selected: None,
+        })
     }
 
     fn write(
@@ -145,9 +162,14 @@ impl ColumnarRows {
         values: &[Values],
         out: &mut ShardText,
     ) -> Result<(), StepError> {
-        match &mut self.writer {
-            None => Ok(out.write(|out| self.renderer.render(batch, values, out))?),
-            Some(writer) => {
+        let filled = (!self.null_values.is_empty()).then(|| filled_batch(batch, &self.null_values, &self.decoded));
+        let filled = filled.transpose()?;
+        let batch = filled.as_ref().unwrap_or(batch);
+        let render = |out: &mut ShardText| Ok(out.write(|out| self.renderer.render(batch, values, out))?);
+        match (&mut self.keyed, &mut self.writer) {
+            (Some(keyed), _) => keyed.write((block, Some(batch)), values, out, render),
+            (None, None) => render(out),
+            (None, Some(writer)) => {
                 let bytes = written_bytes(batch, values);
                 writer.write(bytes, out, |writer, out| writer.write_batch(block.first_row, batch, values, out))
             }
@@ -226,7 +248,7 @@ impl ChargedWriter {
     /// The writer of a job's output; none for one of text or of reductions.
     fn of(prepared: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
         let spec = &prepared.spec;
-        let columns = prepared.output.clone().filter(|_| !spec.reduces());
+        let columns = prepared.output.clone().filter(|_| !spec.reduces() && spec.keyed_text.is_none());
         let writer = columns.map(|columns| ColumnarWriter::new(spec.format, columns)).transpose();
         let Some(writer) = writer.map_err(RunError::Input)?.flatten() else { return Ok(None) };
         Ok(Some(Self { writer, charge: memory.charge(0)?, memory: Arc::clone(memory) }))
@@ -256,11 +278,12 @@ impl ChargedWriter {
 pub(super) struct RowsInColumns<R> {
     rows: R,
     writer: Option<ChargedWriter>,
+    keyed: Option<KeyedRows>,
 }
 
 impl<R: Rows> RowsInColumns<R> {
     pub(super) fn new(rows: R, prepared: &JobProgram, memory: &Arc<RunMemory>) -> Result<Self, StepError> {
-        Ok(Self { rows, writer: ChargedWriter::of(prepared, memory)? })
+        Ok(Self { rows, writer: ChargedWriter::of(prepared, memory)?, keyed: KeyedRows::of(prepared, memory)? })
     }
 }
 
@@ -270,6 +293,9 @@ impl<R: Rows> Rows for RowsInColumns<R> {
     }
 
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError> {
+        if let Some(keyed) = &mut self.keyed {
+            return keyed.write((block, None), values, out, |text| self.rows.render(block, values, text));
+        }
         let Some(writer) = &mut self.writer else { return self.rows.render(block, values, out) };
         let bytes = block.columns.iter().chain(values.iter().map(|values| &values.column)).map(column_bytes).sum();
         writer.write(bytes, out, |writer, out| writer.write_block(block, values, out))

@@ -23,8 +23,8 @@ use quipu_spec::job::{
 };
 use quipu_table::columnar::{ColumnBound, Decode, RowsRequest, ShardColumns, default_type, nested_variables};
 use quipu_table::render::{
-    MapRenderer, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer,
-    columnar_header, unit_rows as unit_rows_of,
+    KeyedWriter, MapRenderer, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer,
+    columnar_header, keyed_schema, unit_rows as unit_rows_of,
 };
 use quipu_table::{arrow_schema, check_formula_inputs, check_output_name, check_schema, check_text_output, column_of};
 use std::collections::{BTreeSet, HashMap};
@@ -54,6 +54,14 @@ fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {
         }
         _ if spec.sorts_rows() && spec.sink.is_none() => {
             "a job sorts rows only if workers write them (-o DIR/ --direct)"
+        }
+        kind if spec.keyed_text.is_some()
+            && (kind == "eval"
+                || spec.reduces()
+                || spec.format != RowFormat::Arrow
+                || spec.cell_format().is_columnar()) =>
+        {
+            "keyed_text is for rows in the format arrow, and names a text format"
         }
         _ if spec.aggregates.is_empty() && !spec.results.is_empty() => "results are made of aggregates",
         _ => return Ok(()),
@@ -100,10 +108,14 @@ pub struct JobProgram {
     nested: Vec<usize>,
     /// The column of the table that each wanted variable is read from.
     pub(super) wanted_columns: Vec<usize>,
+    /// The columns of a block that only the output has, and no formula reads.
+    pub(super) copied: Vec<usize>,
     /// What rows of a table in columns must fulfil to be of interest.
     bounds: Vec<ColumnBound>,
     /// For an output in columns: its columns.
     pub(super) output: Option<OutputColumns>,
+    /// For keyed rows of text, whose keys are `output`: all their columns.
+    pub(super) keyed_schema: Option<arrow_schema::SchemaRef>,
     /// For a table in columns: its file.
     pub(super) file: OpenFile,
     /// Every variable with a value a row, whether or not a block has it.
@@ -169,7 +181,9 @@ impl JobProgram {
             nested: Vec::new(),
             wanted_columns: Vec::new(),
             bounds: Vec::new(),
+            copied: Vec::new(),
             output: None,
+            keyed_schema: None,
             file: OpenFile::default(),
             variables: Vec::new(),
             header: Vec::new(),
@@ -359,13 +373,20 @@ impl JobProgram {
         check_formula_inputs(schema, &names).map_err(|error| refuse(Code::UnreadableColumn)(&error))?;
         let kept: BTreeSet<usize> = self.layout.inputs().collect();
         if has_rows {
-            check_text_output(schema, spec.format, |place| kept.contains(&place))
+            check_text_output(schema, spec.cell_format(), |place| kept.contains(&place))
                 .map_err(|error| refuse(Code::ColumnWithoutText)(&error))?;
         }
+        self.check_null_values(schema)?;
         // A columnar file has the values of the others anyway.
-        let needs_kept = spec.format.is_columnar() && has_rows && !schema.format.is_columnar();
-        let is_wanted = |place: &usize| read.contains(place) || (needs_kept && kept.contains(place));
-        self.wanted = (0..self.variables.len()).filter(is_wanted).collect();
+        let mut written = BTreeSet::new();
+        if has_rows && !schema.format.is_columnar() {
+            written.extend(self.replaced_columns().iter().map(|replaced| replaced.column));
+            if spec.format.is_columnar() {
+                written.extend(self.typed_layout()?.inputs());
+            }
+        }
+        self.wanted = read.union(&written).copied().collect();
+        self.copied = (0..self.wanted.len()).filter(|slot| !read.contains(&self.wanted[*slot])).collect();
         let column = |place: &usize| place.checked_sub(self.own_columns()).map_or(*place, |nested| self.nested[nested]);
         self.wanted_columns = self.wanted.iter().map(column).collect();
         self.columns = self.wanted.iter().map(|place| self.variables[*place].clone()).collect();
@@ -376,12 +397,20 @@ impl JobProgram {
     fn take_output(&mut self) -> Result<(), CompileError> {
         let spec = Arc::clone(&self.spec);
         let Some(formulas) = self.formulas.as_ref().filter(|_| !spec.reduces()) else { return Ok(()) };
+        let format = spec.cell_format();
+        let text_header = match &spec.kind {
+            _ if format.is_columnar() => None,
+            JobKind::Map { schema, .. } => MapRenderer::new(schema, &self.layout, format).header(),
+            _ => RowRenderer::new(&self.column_names(), &self.layout, format).header(),
+        };
+        self.header = text_header.unwrap_or_default();
         if spec.format.is_columnar() {
-            let results =
-                self.layout.formulas().map(|place| result_column(formulas.formulas[place].value_type())).collect();
+            let layout = self.typed_layout()?.into_owned();
+            let results = layout.formulas().map(|place| result_column(formulas.formulas[place].value_type())).collect();
             let (output, inputs) = match &spec.kind {
                 JobKind::Map { schema, .. } => {
-                    let output = OutputColumns::of_table(schema, &self.layout, results);
+                    let output = OutputColumns::of_table(schema, &layout, results);
+                    let output = output.map(|output| self.with_filled_types(schema, output));
                     let inputs = match schema.format.is_columnar() {
                         true => self.rows_request(0..0).columns(schema),
                         false => self.wanted.clone(),
@@ -389,21 +418,20 @@ impl JobProgram {
                     (output.map_err(|error| refuse(Code::BadSchema)(&error))?, inputs)
                 }
                 _ => {
-                    let output = OutputColumns::of_inputs(&self.variables, &self.layout, results);
+                    let output = OutputColumns::of_inputs(&self.variables, &layout, results);
                     (output, (0..self.variables.len()).collect())
                 }
             };
-            self.header = columnar_header(spec.format, &output).map_err(|error| {
+            self.keyed_schema = spec.keyed_text.as_ref().map(|_| keyed_schema(&output, &self.header));
+            let header = match &self.keyed_schema {
+                Some(schema) => KeyedWriter::header(schema).map_err(|error| error.to_string()),
+                None => columnar_header(spec.format, &output),
+            };
+            self.header = header.map_err(|error| {
                 refuse(Code::ColumnWithoutForm)(&format!("the output can't keep the table's columns: {error}"))
             })?;
             self.output = Some(output.with_inputs(&inputs));
-            return Ok(());
         }
-        let header = match &spec.kind {
-            JobKind::Map { schema, .. } => MapRenderer::new(schema, &self.layout, spec.format).header(),
-            _ => RowRenderer::new(&self.column_names(), &self.layout, spec.format).header(),
-        };
-        self.header = header.unwrap_or_default();
         Ok(())
     }
 
@@ -536,13 +564,12 @@ impl JobProgram {
 
     /// The names of the columns that a columnar output of rows has as text, although their values need not be strings.
     pub fn stringified_columns(&self) -> Vec<String> {
-        let Some(output) = &self.output else { return Vec::new() };
-        let mut computed = self.computed_types().into_iter();
-        let mut type_of = |cell: &OutputCell| match cell {
+        let (Some(output), Ok(layout)) = (&self.output, self.typed_layout()) else { return Vec::new() };
+        let type_of = |cell: &OutputCell| match cell {
             OutputCell::Input(index) => Some(FormulaType::One(self.variables[*index].1)),
-            OutputCell::Computed(_) => computed.next(),
+            OutputCell::Computed(index) => self.formulas.as_ref().map(|set| set.formulas[*index].value_type()),
         };
-        let columns = self.layout.cells().iter().zip(output.schema().fields());
+        let columns = layout.cells().iter().zip(output.schema().fields());
         let stringified =
             columns.filter(|(cell, field)| type_of(cell).is_some_and(is_stringified) && field.data_type().is_string());
         stringified.map(|(_, field)| field.name().clone()).collect()
@@ -809,6 +836,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         end_row: spec.end_row,
         copy_chunks: spec.copy_chunks,
         copied_group_rows: None,
+        keyed_text: spec.keyed_text.clone(),
         warnings: Vec::new(),
     }
 }

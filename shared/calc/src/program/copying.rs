@@ -30,7 +30,10 @@ impl JobProgram {
         let has_every_row = matches!(spec.kind, JobKind::Map { condition: None, .. })
             && spec.on_error != OnError::Skip
             && spec.end_row.is_none();
-        let is_allowed = spec.copy_chunks && spec.format == RowFormat::Parquet && has_every_row;
+        let is_allowed = spec.copy_chunks
+            && spec.format == RowFormat::Parquet
+            && has_every_row
+            && self.replaced_columns().is_empty();
         let types = Arc::clone(self.output.as_ref().filter(|_| is_allowed)?.schema());
         let passed_on = |cell: &OutputCell| if let OutputCell::Input(column) = *cell { Some(column) } else { None };
         Some(CopyTarget { cells: self.layout.cells().iter().map(passed_on).collect(), types })

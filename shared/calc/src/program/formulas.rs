@@ -646,6 +646,14 @@ impl<'a> FormulaRun<'a> {
         Ok(())
     }
 
+    /// Adds rows that had failed before the formulas were evaluated.
+    pub(super) fn add_earlier_errors(&mut self, errors: Vec<RowError>) {
+        if !errors.is_empty() {
+            let later = std::mem::replace(&mut self.errors, errors);
+            self.add_errors(later);
+        }
+    }
+
     /// Adds failed rows; a row has the first error that is found.
     fn add_errors(&mut self, mut errors: Vec<RowError>) {
         if self.errors.is_empty() {

@@ -7,6 +7,8 @@ mod filter;
 mod fingerprint;
 mod formulas;
 mod guard;
+mod keyed;
+mod nulls;
 mod output;
 mod results;
 mod run;

@@ -54,6 +54,15 @@ impl ShardText {
         }
     }
 
+    /// Removes all rows, and records where each of the next ones ends. The capacity stays charged.
+    pub(super) fn restart_with_offsets(&mut self) {
+        self.text.restart_with_offsets();
+    }
+
+    pub(super) fn text(&self) -> &RowText {
+        &self.text
+    }
+
     /// Whether the shard should end after the current block.
     pub(super) fn is_long(&self) -> bool {
         self.text.len() >= SHARD_BYTES_MAX

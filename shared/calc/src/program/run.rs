@@ -8,6 +8,7 @@ use super::columnar::{ColumnarRows, RowsInColumns, column_bytes};
 use super::copying::CopyingRows;
 use super::filter::{Filter, FilterRun};
 use super::formulas::{BlockRows, FormulaRun, Reduced};
+use super::nulls::{BlockFill, NullValue, take_cell_errors};
 use super::output::ShardText;
 use super::sheet::ValueSource;
 use super::streamed::StreamedRows;
@@ -30,7 +31,7 @@ use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, Scalar, TableSchema};
 use quipu_table::TableReader;
 use quipu_table::columnar::{PIECE_BYTES, part_of_block};
-use quipu_table::render::{MapRenderer, RESULT_BYTES_GUESS, RowRenderer};
+use quipu_table::render::{MapRenderer, RESULT_BYTES_GUESS, ReplacedCells, RowRenderer};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -141,14 +142,23 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
             let reader = prepared.text_reader(schema, &bytes, task.range.start)?;
             // Of chosen columns only those are written, whatever else there is.
             let names = if prepared.layout.keeps_inputs() { prepared.layout.names() } else { &[] };
-            let reader = if !spec.reduces() { reader.for_output(spec.format, names) } else { reader };
-            let renderer = MapRenderer::new(schema, &prepared.layout, spec.format);
-            let rows = TableRows { reader, records: Vec::new(), bytes: &bytes, renderer };
+            let reader = if !spec.reduces() { reader.for_output(spec.cell_format(), names) } else { reader };
+            let renderer = MapRenderer::new(schema, &prepared.layout, spec.cell_format());
+            let (null_values, wanted) = (prepared.replaced_columns(), &prepared.wanted[..]);
+            let rows = TableRows {
+                reader,
+                records: Vec::new(),
+                bytes: &bytes,
+                renderer,
+                null_values,
+                wanted,
+                replaced: Vec::new(),
+            };
             let room = bytes.len() as u64 + RESULT_BYTES_GUESS as u64 * (task.range.end - task.range.start);
             Shard::new(task, prepared, room)?.run(RowsInColumns::new(rows, prepared, task.memory)?)
         }
         (JobKind::Sweep { .. } | JobKind::Sample { .. }, _) => {
-            let renderer = RowRenderer::new(&prepared.column_names(), &prepared.layout, spec.format);
+            let renderer = RowRenderer::new(&prepared.column_names(), &prepared.layout, spec.cell_format());
             let rows = GeneratedRows::new(task, prepared, renderer)?;
             Shard::new(task, prepared, 0)?.run(RowsInColumns::new(rows, prepared, task.memory)?)
         }
@@ -205,6 +215,7 @@ impl JobProgram {
         let own = self.wanted.partition_point(|variable| *variable < self.own_columns());
         let (typed, texts) = self.wanted_columns.split_at(own);
         TableReader::with_texts(schema, typed, texts, bytes, first_row)
+            .map(|reader| reader.copying(&self.copied))
             .map_err(|error| RunError::Table(error.to_string()))
     }
 
@@ -333,16 +344,25 @@ struct TableRows<'a> {
     records: Vec<Range<usize>>,
     bytes: &'a [u8],
     renderer: MapRenderer,
+    null_values: Vec<NullValue>,
+    /// The variables that a block has.
+    wanted: &'a [usize],
+    /// The cells of the last block that are not written as they are.
+    replaced: Vec<ReplacedCells>,
 }
 
 impl Rows for TableRows<'_> {
     fn next(&mut self, block: &mut Block) -> Result<bool, StepError> {
         let rows = self.reader.next_block(block, &mut self.records);
-        Ok(rows.map_err(|error| RunError::Table(error.to_string()))? > 0)
+        let rows = rows.map_err(|error| RunError::Table(error.to_string()))?;
+        self.replaced = self.null_values.iter().filter_map(|column| column.cells_of(block, self.wanted)).collect();
+        Ok(rows > 0)
     }
 
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError> {
-        Ok(out.write(|out| self.renderer.render(self.bytes, &self.records, block, values, out))?)
+        Ok(out.write(|out| {
+            self.renderer.render_replacing((self.bytes, &self.records), &self.replaced, block, values, out)
+        })?)
     }
 }
 
@@ -351,6 +371,7 @@ struct Shard<'a> {
     task: &'a ShardRun<'a>,
     spec: &'a JobSpec,
     filter: Option<&'a Filter>,
+    fill: BlockFill,
     formulas: FormulaRun<'a>,
     /// What is reduced.
     reduced: &'a Reduced,
@@ -371,6 +392,7 @@ impl<'a> Shard<'a> {
             task,
             spec: &prepared.spec,
             filter: prepared.filter.as_ref(),
+            fill: BlockFill::new(prepared),
             formulas: FormulaRun::new(
                 formulas,
                 SupplyRun::new(prepared, task.lookups, task.memory, task.control)?,
@@ -398,13 +420,17 @@ impl<'a> Shard<'a> {
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
         while rows.next(&mut block)? {
             let len = block.len as u64;
+            let mut unreadable = if on_error == OnError::Null { take_cell_errors(&mut block) } else { Vec::new() };
+            unreadable.retain(|error| end_row.is_none_or(|end| error.row < end));
             let mut own = BlockRows { offsets: None, is_tested: false, end_row };
             if let Some(filter) = filter.as_mut().filter(|_| end_row.is_none_or(|end| block.first_row + len <= end)) {
                 own.is_tested = filter.apply(&mut rows, &mut block)?;
                 own.offsets = filter.offsets();
             }
             (0..block.columns.len()).try_for_each(|column| rows.load(column, own.offsets, &mut block))?;
+            self.fill.apply(&mut block);
             self.formulas.evaluate(&mut block, own, on_error, &mut values)?;
+            self.formulas.add_earlier_errors(unreadable);
             // The values are incomplete if the run was over before their last row.
             self.task.control.check()?;
             let takes_selection = is_grouped || rows.select(own.offsets)?;
@@ -473,6 +499,11 @@ impl<'a> Shard<'a> {
             self.task.memory.grow(&mut self.charge, block.columns.iter().map(column_bytes).sum())?;
         }
         if let JobReducers::Groups(groups) = reducers {
+            if !self.formulas.errors.is_empty() {
+                // A row that has failed as a whole is in no group, so its keys must not make one.
+                let failed = values[reduced.witness].states.iter_mut().filter(|state| **state == RowState::Null);
+                failed.for_each(|state| *state = RowState::Hole);
+            }
             for (formula, ty) in reduced.columns.iter().zip(&groups.plan().columns) {
                 match ty {
                     ColumnType::Float => make_floats(&mut values[*formula].column),

@@ -400,7 +400,7 @@ impl JobProgram {
         if select.is_empty() {
             let added: Vec<&String> =
                 computed.iter().map(|(_, name)| name).filter(|name| table.column(name).is_none()).collect();
-            let only_copies = computed.is_empty() && self.spec.format == RowFormat::Plain;
+            let only_copies = computed.is_empty() && self.spec.cell_format() == RowFormat::Plain;
             if added.len() == computed.len() && !only_copies || self.spec.reduces() {
                 return Ok(OutputLayout::all(self.own_columns(), computed));
             }

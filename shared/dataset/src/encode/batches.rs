@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use quipu_calc::render::{
     ColumnarWriter, ColumnsRenderer, MapRenderer, OutputCell, OutputColumns, OutputLayout, RowText, columnar_header,
+    keyed_header, keyed_text,
 };
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::{check_text_output, infer_columnar};
@@ -201,6 +202,35 @@ pub(super) fn write_encoded(
         writer.finish(&mut encoded).map_err(unconvertible)?;
     }
     out.write_all(&encoded)
+}
+
+/// Returns a sink that writes the batches of a job that is [sortable](quipu_spec::job::JobSpec::sortable_by) in `format`,
+/// the job's own.
+pub(super) fn of_sortable(format: RowFormat) -> Box<dyn BatchSink> {
+    if format.is_columnar() { Box::new(Rendered::new(format)) } else { Box::new(RowTexts) }
+}
+
+/// Returns the indexes of the columns that such a sink needs.
+pub(super) fn written_columns(types: &SchemaRef, format: RowFormat) -> Vec<usize> {
+    let columns = types.fields().len();
+    (if format.is_columnar() { 0 } else { columns.saturating_sub(1) }..columns).collect()
+}
+
+/// Writes the text of keyed rows.
+struct RowTexts;
+
+impl BatchSink for RowTexts {
+    fn begin(&mut self, types: &SchemaRef, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(keyed_header(types))
+    }
+
+    fn batch(&mut self, batch: &RecordBatch, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(keyed_text(batch).ok_or_else(|| damaged("the rows have no text"))?)
+    }
+
+    fn end(&mut self, _out: &mut dyn Write) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Renders batches as a job renders its rows in `format`.

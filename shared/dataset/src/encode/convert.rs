@@ -224,7 +224,7 @@ impl TextRows {
         // Text is rendered from the records themselves, so that a cell need not fit its type.
         let wanted = Vec::from_iter(0..if self.to.is_columnar() { self.schema.columns.len() } else { 0 });
         let reader = TableReader::new(&self.schema, &wanted, &self.unread, self.rows).map_err(unconvertible)?;
-        let mut reader = reader.for_output(self.to, &[]);
+        let mut reader = reader.copying(&wanted).for_output(self.to, &[]);
         let (mut block, mut records, mut taken) = (Block::default(), Vec::new(), 0);
         loop {
             let rows = reader.next_block(&mut block, &mut records).map_err(unconvertible)? as u64;

@@ -1,6 +1,6 @@
 //! Keeps the first rows of a job's results, in their own order or in that of some columns.
 
-use super::batches::{BatchSink, Rendered, of_arrow};
+use super::batches::{BatchSink, of_arrow, of_sortable, written_columns};
 use super::sorted::{BatchSorter, RowCodec};
 use super::{Encoder, csv_delimiter};
 use arrow_array::RecordBatch;
@@ -49,29 +49,13 @@ impl RowWindow {
             let records_left = rows_left.saturating_add(usize::from(delimiter.is_some()));
             return Box::new(FirstRecords { records: RecordBuffer::new(delimiter), delimiter, records_left, full });
         }
-        let has_formula = spec.kind.formulas().next().is_some_and(|formula| !formula.is_empty());
-        let computed = spec.set.len() + usize::from(has_formula);
-        let last_columns =
-            Some(computed).filter(|count| format == RowFormat::Plain && spec.select.is_empty() && *count > 0);
-        let (sink, delimiter) = (Rendered::new(format), csv_delimiter(spec));
-        spec.format = RowFormat::Arrow;
+        *spec = spec.sortable_by(&self.sort);
         // The cluster reports why a job does not compile.
         let program = JobProgram::compile(spec, &FormulaLimits::CEILING, TierChoice::Auto);
         let stringified = program.map(|program| program.stringified_columns()).unwrap_or_default();
-        let rows =
-            FirstRows { keys: self.sort.clone(), stringified, sorter: None, rows_left, last_columns, sink, full };
-        let rows = of_arrow(Box::new(rows));
-        match redelimited(format, delimiter) {
-            Some(encoder) => super::chain(rows, encoder),
-            None => rows,
-        }
+        let (keys, sink) = (self.sort.clone(), of_sortable(format));
+        of_arrow(Box::new(FirstRows { keys, stringified, sorter: None, rows_left, format, sink, full }))
     }
-}
-
-/// Returns an encoder that gives [`Rendered`] rows this delimiter, if they need one.
-pub(super) fn redelimited(format: RowFormat, delimiter: u8) -> Option<Box<dyn Encoder>> {
-    let differs = format == RowFormat::Csv && delimiter != b',';
-    differs.then(|| super::delimited(b',', delimiter, super::FormulaCells::Keep, Box::new(|_| {})))
 }
 
 /// Copies the first records of CSV, with its header, or the first lines of NDJSON.
@@ -114,21 +98,14 @@ struct FirstRows {
     /// Set once the columns are known, if there are keys.
     sorter: Option<BatchSorter>,
     rows_left: usize,
-    /// Only so many columns at the end are written: plain output has the computed ones alone.
-    last_columns: Option<usize>,
-    sink: Rendered,
+    format: RowFormat,
+    sink: Box<dyn BatchSink>,
     full: WindowFull,
-}
-
-impl FirstRows {
-    fn written_columns(&self, columns: usize) -> Vec<usize> {
-        (self.last_columns.map_or(0, |count| columns.saturating_sub(count))..columns).collect()
-    }
 }
 
 impl BatchSink for FirstRows {
     fn begin(&mut self, types: &SchemaRef, out: &mut dyn Write) -> io::Result<()> {
-        let written = self.written_columns(types.fields().len());
+        let written = written_columns(types, self.format);
         if self.keys.is_empty() {
             return self.sink.begin(&Arc::new(types.project(&written).map_err(io::Error::other)?), out);
         }
@@ -142,7 +119,7 @@ impl BatchSink for FirstRows {
         if let Some(sorter) = &mut self.sorter {
             return sorter.push(batch);
         }
-        let batch = batch.project(&self.written_columns(batch.num_columns())).map_err(io::Error::other)?;
+        let batch = batch.project(&written_columns(batch.schema_ref(), self.format)).map_err(io::Error::other)?;
         let rows = batch.num_rows().min(self.rows_left);
         self.rows_left -= rows;
         if self.rows_left == 0 {

@@ -25,7 +25,7 @@ pub struct Block {
     pub columns: Vec<Column>,
     /// For each column, which rows are null; `None` where none is.
     pub nulls: Vec<Option<Vec<bool>>>,
-    /// Rows that could not be read as the schema says (`--types`), in row order.
+    /// Rows that could not be read as the schema says (`--types`), in row order. A cell that could not be read is null.
     pub bad_rows: Vec<RowError>,
 }
 

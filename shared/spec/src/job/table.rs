@@ -178,6 +178,10 @@ pub struct TableColumn {
     /// How a text file writes its values.
     #[serde(default, skip_serializing_if = "Spelling::is_plain")]
     pub spelling: Spelling,
+    /// Whether the user gave its type. Unless `on_error` is `fail`, a cell of another type then fails its row in text
+    /// output too, even if no formula reads it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_declared: bool,
 }
 
 /// How the cells of a column of text are written. The default is plain: a decimal point, no digit groups and ISO dates.
@@ -241,6 +245,7 @@ pub enum DateOrder {
 impl TableColumn {
     /// A column that takes every cell of its type.
     pub fn new(name: impl Into<String>, variable: impl Into<String>, ty: ColumnType) -> Self {
-        Self { name: name.into(), variable: variable.into(), ty, needs_offset: false, spelling: Spelling::default() }
+        let (name, variable) = (name.into(), variable.into());
+        Self { name, variable, ty, needs_offset: false, spelling: Spelling::default(), is_declared: false }
     }
 }

@@ -238,6 +238,7 @@ impl ColumnarReader {
         block.nulls.resize(self.wanted.len(), None);
         let mut faults = Vec::new();
         for index in 0..self.wanted.len() {
+            let known = faults.len();
             match &mut self.wanted[index] {
                 (Origin::Pages(pages), _) => {
                     self.deferred[index] = pages.is_faultless(&self.block_rows)?;
@@ -258,6 +259,9 @@ impl ColumnarReader {
                         &mut faults,
                     );
                 }
+            }
+            for (row, _) in &faults[known..] {
+                block.nulls[index].get_or_insert_with(|| vec![false; block.len])[*row] = true;
             }
         }
         // The first fault of each row, by the order of the columns.

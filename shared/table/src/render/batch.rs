@@ -102,6 +102,16 @@ impl OutputColumns {
         Self { schema: Arc::new(Schema::new(fields)), layout: layout.clone(), results }
     }
 
+    /// The same with another type for the column of an input. Call it before [`Self::with_inputs`].
+    pub fn with_input_type(self, input: usize, ty: &DataType) -> Self {
+        let field = |(cell, field): (&OutputCell, &FieldRef)| match *cell == OutputCell::Input(input) {
+            true => field.as_ref().clone().with_data_type(ty.clone()),
+            false => field.as_ref().clone(),
+        };
+        let fields = Vec::from_iter(self.layout.cells().iter().zip(self.schema.fields()).map(field));
+        Self { schema: Arc::new(Schema::new_with_metadata(fields, self.schema.metadata().clone())), ..self }
+    }
+
     /// The same for blocks or batches that have these inputs, in this order.
     pub fn with_inputs(self, inputs: &[usize]) -> Self {
         let layout = self.layout.with_inputs_at(|input| inputs.iter().position(|place| *place == input));
@@ -289,7 +299,8 @@ impl ResultColumn {
     }
 }
 
-fn type_of(ty: ColumnType) -> DataType {
+/// Returns the Arrow type in which values of this type are written.
+pub fn type_of(ty: ColumnType) -> DataType {
     match ty {
         ColumnType::Int => DataType::Int64,
         ColumnType::Float => DataType::Float64,

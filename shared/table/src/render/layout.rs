@@ -60,6 +60,14 @@ impl OutputLayout {
         Self { cells: cells.collect(), witness: place(self.witness), ..self.clone() }
     }
 
+    /// The layout of its columns at these indexes.
+    pub fn projected(&self, indexes: &[usize]) -> Self {
+        let headers = self.headers(|_| "");
+        let computed = indexes.iter().filter(|index| matches!(self.cells[**index], OutputCell::Computed(_)));
+        let names = computed.map(|index| headers[*index].to_owned()).collect();
+        Self::chosen(indexes.iter().map(|index| self.cells[*index]).collect(), names, self.witness)
+    }
+
     /// Its columns.
     pub fn cells(&self) -> &[OutputCell] {
         &self.cells
@@ -98,7 +106,7 @@ impl OutputLayout {
     }
 
     /// The names of all columns, where these are those of the inputs.
-    pub(super) fn headers<'a>(&'a self, input: impl Fn(usize) -> &'a str) -> Vec<&'a str> {
+    pub fn headers<'a>(&'a self, input: impl Fn(usize) -> &'a str) -> Vec<&'a str> {
         let mut names = self.names.iter();
         let name = |cell: &OutputCell| match cell {
             OutputCell::Input(place) => input(*place),
@@ -131,7 +139,7 @@ pub(super) fn computed(values: &[Values], formula: usize, row: usize) -> Cell<'_
 }
 
 /// The names of a table's columns in an output that has each name once: a second column of a name goes by its variable.
-pub(super) fn own_names(schema: &TableSchema) -> Vec<&str> {
+pub fn own_names(schema: &TableSchema) -> Vec<&str> {
     let mut seen = HashSet::new();
     let mut names = Vec::with_capacity(schema.columns.len());
     for TableColumn { name, variable, spelling, .. } in &schema.columns {

@@ -3,10 +3,10 @@
 //! If the output has the input's format, the input's fields stay as they are, byte for byte.
 
 use super::layout::{computed, object_keys, own_names};
+use super::replaced::{ReplacedCells, replaced_in, with_replaced_values};
 use super::rows::csv_header;
 use super::{
-    Cell, OutputCell, OutputLayout, RowText, end_csv_line, end_csv_record, json_escape_bytes, write_csv_text,
-    write_json_text,
+    Cell, OutputCell, OutputLayout, RowText, end_csv_record, json_escape_bytes, write_csv_text, write_json_text,
 };
 use crate::cell::{parse_flag, trim};
 use crate::spelling;
@@ -37,16 +37,28 @@ pub struct MapRenderer {
     fields: Vec<Field>,
 }
 
-/// The computed values of a row.
+/// The values of a row that do not come from its record.
 #[derive(Clone, Copy)]
 struct Computed<'a> {
     values: &'a [Values],
+    replaced: &'a [ReplacedCells],
     row: usize,
 }
 
 impl<'a> Computed<'a> {
     fn cell(self, formula: usize) -> Cell<'a> {
         computed(self.values, formula, self.row)
+    }
+
+    /// The value of an output's cell, or else the column of the record that it is copied from.
+    fn of(self, cell: OutputCell) -> Result<Cell<'a>, usize> {
+        match cell {
+            OutputCell::Computed(formula) => Ok(self.cell(formula)),
+            OutputCell::Input(input) => {
+                let own = replaced_in(self.replaced, self.row).find(|cells| cells.column == input);
+                own.map(|cells| Cell::from(&cells.value)).ok_or(input)
+            }
+        }
     }
 }
 
@@ -61,7 +73,7 @@ impl MapRenderer {
         let by_key = schema.columns.iter().enumerate().map(|(index, column)| (column.name.clone(), index)).collect();
         let (schema, layout) = (schema.clone(), layout.clone());
         let nested = NestedNames::among(schema.columns.iter().map(|column| column.name.as_str()));
-        let decimal = spelling::decimal_separator(&schema);
+        let decimal = if schema.format == TableFormat::Csv { spelling::decimal_separator(&schema) } else { b'.' };
         Self { schema, layout, format, decimal, keys, name_keys, by_key, nested, fields: Vec::new() }
     }
 
@@ -88,12 +100,25 @@ impl MapRenderer {
         values: &[Values],
         out: &mut RowText,
     ) -> bool {
+        self.render_replacing((bytes, records), &[], block, values, out)
+    }
+
+    /// Like [`Self::render`], with other values in the cells that are `replaced`.
+    pub fn render_replacing(
+        &mut self,
+        (bytes, records): (&[u8], &[Range<usize>]),
+        replaced: &[ReplacedCells],
+        block: &Block,
+        values: &[Values],
+        out: &mut RowText,
+    ) -> bool {
         let rows = out.rows_left(self.layout.rows(values).min(records.len()));
         let begin = records.get(rows.start).map_or(0, |first| first.start);
         let span = bytes.get(begin..records.last().map_or(0, |last| last.end)).unwrap_or_default();
         // Records follow each other, so that one pass finds the fields of all.
         let is_chosen = !self.layout.keeps_inputs();
-        let needs_fields = self.schema.format == TableFormat::Csv && (self.format == RowFormat::Ndjson || is_chosen);
+        let needs_fields = self.schema.format == TableFormat::Csv
+            && (self.format == RowFormat::Ndjson || is_chosen || !replaced.is_empty());
         let mut cursor = needs_fields.then(|| CsvCursor::new(span, self.schema.delimiter));
         let mut bad_rows = block.bad_rows.iter().peekable();
         for row in rows {
@@ -107,7 +132,8 @@ impl MapRenderer {
             if self.layout.is_hole(values, row) {
                 continue;
             }
-            let computed = Computed { values, row };
+            let computed = Computed { values, replaced, row };
+            let has_replaced = replaced_in(replaced, row).next().is_some();
             let record = bytes.get(range.clone()).unwrap_or_default();
             if !out.fits_text(record, json_escape_bytes) {
                 return out.end_row(row, start);
@@ -123,10 +149,16 @@ impl MapRenderer {
                     }
                     out.push(b'\n');
                 }
+                (TableFormat::Csv, _) if has_replaced => self.chosen(record, span, fault, computed, out),
+                (TableFormat::Ndjson, RowFormat::Ndjson) if has_replaced && fault != Some(Code::BadRecord) => {
+                    let own = self.json_values(record, fault);
+                    let record = with_replaced_values(record, &own, &self.schema, replaced_in(replaced, row));
+                    self.json_to_json(&record, fault, computed, out);
+                }
                 (TableFormat::Csv, RowFormat::Csv) => self.csv_to_csv(record, fault, computed, out),
                 (TableFormat::Csv, RowFormat::Ndjson) => self.csv_to_json(span, computed, out),
                 (TableFormat::Ndjson, RowFormat::Ndjson) => self.json_to_json(record, fault, computed, out),
-                (TableFormat::Ndjson, RowFormat::Csv) => self.json_to_csv(record, fault, computed, out),
+                (TableFormat::Ndjson, RowFormat::Csv) => self.chosen(record, span, fault, computed, out),
                 // Tables and outputs in columns have renderers of their own.
                 (_, RowFormat::Csv | RowFormat::Ndjson | RowFormat::Parquet | RowFormat::Arrow) => {}
             }
@@ -137,7 +169,7 @@ impl MapRenderer {
         out.end_block()
     }
 
-    /// Writes the chosen columns of a record; of a CSV record the fields were found last.
+    /// Writes a record cell by cell. The fields of a CSV record are in `self.fields`.
     fn chosen(&self, record: &[u8], span: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
         let (start, delimiter) = (out.len(), self.delimiter());
         let is_csv = self.schema.format == TableFormat::Csv;
@@ -149,13 +181,13 @@ impl MapRenderer {
                 RowFormat::Plain => out.push(b'\t'),
                 _ => out.push(delimiter),
             }
-            match *cell {
-                OutputCell::Computed(formula) => match self.format {
-                    RowFormat::Ndjson => computed.cell(formula).json(out),
-                    RowFormat::Plain => computed.cell(formula).plain(out),
-                    _ => computed.cell(formula).localised_csv(out, delimiter, self.decimal),
+            match computed.of(*cell) {
+                Ok(value) => match self.format {
+                    RowFormat::Ndjson => value.json(out),
+                    RowFormat::Plain => value.plain(out),
+                    _ => value.localised_csv(out, delimiter, self.decimal),
                 },
-                OutputCell::Input(input) if is_csv => {
+                Err(input) if is_csv => {
                     let field = self.fields.get(input);
                     let text = field.map_or(Cow::Borrowed(&b""[..]), |field| field.text(span));
                     match (self.format, field) {
@@ -169,7 +201,7 @@ impl MapRenderer {
                         _ => write_csv_text(out, &text, delimiter),
                     }
                 }
-                OutputCell::Input(input) => match (self.format, objects.get(input).copied().flatten()) {
+                Err(input) => match (self.format, objects.get(input).copied().flatten()) {
                     (RowFormat::Ndjson, json) => out.extend_from_slice(json.unwrap_or("null").as_bytes()),
                     (_, json) => write_json_as_csv(out, json),
                 },
@@ -266,21 +298,6 @@ impl MapRenderer {
             self.nested.fill(record, &mut row.values);
         }
         row.values
-    }
-
-    fn json_to_csv(&mut self, record: &[u8], fault: Option<Code>, computed: Computed<'_>, out: &mut Vec<u8>) {
-        let start = out.len();
-        for json in self.json_values(record, fault) {
-            write_json_as_csv(out, json);
-            out.push(b',');
-        }
-        for (index, formula) in self.layout.formulas().enumerate() {
-            if index > 0 {
-                out.push(b',');
-            }
-            computed.cell(formula).csv(out, b',');
-        }
-        end_csv_line(out, start);
     }
 }
 

@@ -14,22 +14,26 @@ mod copying;
 mod decimals;
 pub mod delimited;
 mod ipc;
+mod keyed;
 mod layout;
 mod map;
 mod parquet;
 pub mod record;
+mod replaced;
 mod rows;
 mod text;
 
 pub use batch::{OutputColumns, ResultColumn};
-pub use batch::{date_array, decimal_array, timestamp_array};
+pub use batch::{date_array, decimal_array, timestamp_array, type_of as arrow_type};
 pub use columnar::{ColumnarWriter, columnar_header, unit_rows};
 pub use columns::ColumnsRenderer;
 pub use copying::{CopyError, CopyingWriter};
 pub use ipc::{IpcJoiner, compacted};
-pub use layout::{OutputCell, OutputLayout};
+pub use keyed::{KeyedWriter, keyed_header, keyed_schema, keyed_text};
+pub use layout::{OutputCell, OutputLayout, own_names};
 pub use map::MapRenderer;
 pub use parquet::ParquetJoiner;
+pub use replaced::{ReplacedCells, holds, with_nulls_as};
 pub use rows::RowRenderer;
 pub use text::RowText;
 

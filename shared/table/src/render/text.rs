@@ -15,6 +15,8 @@ pub struct RowText {
     next_row: usize,
     /// Whether the current row is incomplete.
     is_cut: bool,
+    /// The offset after each row, if they are recorded.
+    row_ends: Option<Vec<usize>>,
 }
 
 impl RowText {
@@ -29,6 +31,22 @@ impl RowText {
     pub fn set_room(&mut self, room: usize) {
         self.room = room;
         self.bytes.reserve_exact(room.saturating_sub(self.bytes.len()));
+    }
+
+    /// Removes all rows, and records where each of the next ones ends.
+    pub fn restart_with_offsets(&mut self) {
+        self.bytes.clear();
+        self.row_ends.get_or_insert_default().clear();
+    }
+
+    /// The rows since [`Self::restart_with_offsets`].
+    pub(super) fn rows(&self) -> impl Iterator<Item = &[u8]> {
+        let mut start = 0;
+        self.row_ends
+            .as_deref()
+            .unwrap_or_default()
+            .iter()
+            .map(move |end| &self.bytes[std::mem::replace(&mut start, *end)..*end])
     }
 
     /// The text of all rows.
@@ -56,6 +74,9 @@ impl RowText {
     /// Ends a row that began at `start`. Returns false, and removes the row, if it is incomplete.
     pub(super) fn end_row(&mut self, row: usize, start: usize) -> bool {
         if self.fits(0) {
+            if let Some(ends) = &mut self.row_ends {
+                ends.push(self.bytes.len());
+            }
             return true;
         }
         self.bytes.truncate(start);

@@ -24,7 +24,7 @@ type EmptyColumn = (Option<String>, usize);
 /// If the job does not compile, gives its empty string columns types with which it does. `empty` are those of its own
 /// table, and `lookups` are the tables of its lookups, in the order of their names.
 pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &[InputTable], limits: &FormulaLimits) {
-    let fits = |spec: &JobSpec| JobProgram::compile(spec, limits, TierChoice::Auto).is_ok();
+    let fits = |spec: &JobSpec| JobProgram::compile(&spec.of_shards(), limits, TierChoice::Auto).is_ok();
     let mut columns: Vec<EmptyColumn> = empty.iter().map(|place| (None, *place)).collect();
     for (name, table) in spec.lookups.keys().zip(lookups) {
         let is_text = |place: &&usize| table.schema.columns[**place].ty == ColumnType::String;

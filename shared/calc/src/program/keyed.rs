@@ -1,0 +1,63 @@
+//! Rows of text with their sort keys: see [`KeyedText`](quipu_spec::job::KeyedText).
+
+use super::columnar::COPIES_WRITTEN;
+use super::output::ShardText;
+use super::{JobProgram, sort_column};
+use crate::error::{CompileError, RunError, StepError};
+use arrow_array::RecordBatch;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::block::{Block, Values};
+use quipu_spec::job::JobKind;
+use quipu_table::render::{KeyedWriter, OutputLayout, own_names};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+impl JobProgram {
+    /// The columns that a columnar output has with their types: all, or the keys of rows of text.
+    pub(super) fn typed_layout(&self) -> Result<Cow<'_, OutputLayout>, CompileError> {
+        let Some(keyed) = &self.spec.keyed_text else { return Ok(Cow::Borrowed(&self.layout)) };
+        let inputs = match &self.spec.kind {
+            JobKind::Map { schema, .. } => own_names(schema),
+            _ => self.variables.iter().map(|(name, _)| name.as_str()).collect(),
+        };
+        let names = self.layout.headers(|input| inputs[input]);
+        let mut indexes = keyed.keys.iter().map(|key| sort_column(key, &names)).collect::<Result<Vec<_>, _>>()?;
+        indexes.sort_unstable();
+        indexes.dedup();
+        Ok(Cow::Owned(self.layout.projected(&indexes)))
+    }
+}
+
+/// Writes the keyed rows of a shard.
+pub(super) struct KeyedRows {
+    writer: KeyedWriter,
+    /// The rows of the current block.
+    text: ShardText,
+    memory: Arc<RunMemory>,
+}
+
+impl KeyedRows {
+    /// Returns `None` for a job with another output.
+    pub(super) fn of(job: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
+        let Some((keys, schema)) = job.output.clone().zip(job.keyed_schema.clone()) else { return Ok(None) };
+        let writer = KeyedWriter::new(keys, schema).map_err(|error| RunError::Input(error.to_string()))?;
+        Ok(Some(Self { writer, text: ShardText::new(memory, 0)?, memory: Arc::clone(memory) }))
+    }
+
+    /// Appends the rows that `render` writes as text. See [`KeyedWriter::write`] for `inputs`.
+    pub(super) fn write(
+        &mut self,
+        inputs: (&Block, Option<&RecordBatch>),
+        values: &[Values],
+        out: &mut ShardText,
+        render: impl FnOnce(&mut ShardText) -> Result<(), StepError>,
+    ) -> Result<(), StepError> {
+        self.text.restart_with_offsets();
+        render(&mut self.text)?;
+        let _charge = self.memory.charge(COPIES_WRITTEN * self.text.text().len() as u64)?;
+        out.append(|out| {
+            let written = self.writer.write(inputs, values, self.text.text(), out);
+            written.map_err(|error| RunError::Output(format!("write rows: {error}")).into())
+        })
+    }
+}

@@ -1,0 +1,150 @@
+//! The nulls of a table: unreadable cells under `--on-error null`, and the values of `--null-as`.
+//!
+//! A binding that has the name of a column replaces that column's nulls, in formulas, keys and the output.
+
+use super::JobProgram;
+use super::compile::refuse;
+use crate::error::{CompileError, RunError};
+use arrow_array::RecordBatch;
+use arrow_schema::Schema;
+use quipu_spec::block::{Block, Column, RowError};
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, JobKind, OnError, RowFormat, Scalar, TableSchema};
+use quipu_table::arrow_schema;
+use quipu_table::render::{OutputColumns, ReplacedCells, arrow_type, holds, with_nulls_as};
+use std::sync::Arc;
+
+/// The errors that affect one cell. The others, such as a wrong number of fields, leave no cell of their row reliable.
+const CELL_ERRORS: [Code; 4] = [Code::CellType, Code::CellTooLong, Code::InvalidUtf8, Code::NewKey];
+
+/// Removes the errors of single cells from a block, so that formulas read those cells as null and the others as they are.
+pub(super) fn take_cell_errors(block: &mut Block) -> Vec<RowError> {
+    let is_of_cell = |error: &mut RowError| error.code.parse().is_ok_and(|code: Code| CELL_ERRORS.contains(&code));
+    block.bad_rows.extract_if(.., is_of_cell).collect()
+}
+
+/// A column whose nulls are written as a value.
+#[derive(Clone, Debug)]
+pub(super) struct NullValue {
+    /// Its index in the table.
+    pub(super) column: usize,
+    ty: ColumnType,
+    /// [`Scalar::Empty`] if only unreadable cells are replaced, by null.
+    value: Scalar,
+}
+
+impl JobProgram {
+    fn null_value(&self, variable: &str) -> Option<&Scalar> {
+        self.spec.bindings.iter().find(|(name, _)| name == variable).map(|(_, value)| value)
+    }
+
+    /// The columns that the output has from the table, but not with all cells as they are there.
+    pub(super) fn replaced_columns(&self) -> Vec<NullValue> {
+        let spec = &*self.spec;
+        let JobKind::Map { schema, .. } = &spec.kind else { return Vec::new() };
+        let writes_inputs = spec.keyed_text.is_some() || spec.format != RowFormat::Plain || !self.layout.keeps_inputs();
+        let replaced = |column: usize| {
+            let own = &schema.columns[column];
+            let is_checked = spec.on_error != OnError::Fail && own.is_declared && own.ty != ColumnType::String;
+            let value = self.null_value(&own.variable).cloned().or(is_checked.then_some(Scalar::Empty))?;
+            Some(NullValue { column, ty: own.ty, value })
+        };
+        self.layout.inputs().filter(|_| writes_inputs && !spec.reduces()).filter_map(replaced).collect()
+    }
+
+    /// Refuses a value for nulls that the stored type of its column cannot hold.
+    pub(super) fn check_null_values(&self, schema: &TableSchema) -> Result<(), CompileError> {
+        let Ok(Some(stored)) = arrow_schema(schema) else { return Ok(()) };
+        for NullValue { column, value, .. } in self.replaced_columns() {
+            let (ty, name) = (stored.field(column).data_type(), &schema.columns[column].variable);
+            if !ty.is_null() && !matches!(value, Scalar::Empty) && !holds(ty, &value) {
+                return Err(refuse(Code::WrongVariableType)(&format!(
+                    "the value for empty cells of {name} does not fit its stored type, {ty}; --set '{name}={name}' gives \
+                     the column a wider type"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the type of its value to each column that is stored with the type `null` and has its nulls replaced.
+    pub(super) fn with_filled_types(&self, schema: &TableSchema, output: OutputColumns) -> OutputColumns {
+        let Ok(Some(stored)) = arrow_schema(schema) else { return output };
+        let untyped = self.replaced_columns().into_iter().filter(|own| stored.field(own.column).data_type().is_null());
+        untyped.fold(output, |output, own| output.with_input_type(own.column, &arrow_type(own.ty)))
+    }
+}
+
+/// Replaces the nulls in the columns of blocks.
+pub(super) struct BlockFill {
+    /// Indexes of a block's columns, each with a column that has only its value.
+    values: Vec<(usize, Column)>,
+}
+
+impl BlockFill {
+    pub(super) fn new(job: &JobProgram) -> Self {
+        let value =
+            |(slot, (name, ty)): (usize, &(String, ColumnType))| Some((slot, single(job.null_value(name)?, *ty)?));
+        Self { values: job.columns.iter().enumerate().filter_map(value).collect() }
+    }
+
+    pub(super) fn apply(&self, block: &mut Block) {
+        for (slot, value) in &self.values {
+            let Some(nulls) = block.nulls.get_mut(*slot).and_then(Option::take) else { continue };
+            let column = &mut block.columns[*slot];
+            let last = column.len() as u32;
+            let rows = Vec::from_iter((0..last).zip(nulls).map(|(row, is_null)| if is_null { last } else { row }));
+            column.append(&mut value.clone());
+            *column = column.gather(&rows);
+        }
+    }
+}
+
+fn single(value: &Scalar, ty: ColumnType) -> Option<Column> {
+    let mut column = Column::of_type(ty);
+    match (&mut column, value) {
+        (Column::Int(all), Scalar::Int(value))
+        | (Column::Date(all), Scalar::Date(value))
+        | (Column::Timestamp(all), Scalar::Timestamp(value)) => all.push(*value),
+        (Column::Float(all), Scalar::Float(value)) => all.push(*value),
+        (Column::Boolean(all), Scalar::Boolean(value)) => all.push(*value),
+        (Column::String(all), Scalar::String(value)) => all.push(value),
+        (Column::Decimal(all), Scalar::Decimal(value)) => all.push(*value),
+        _ => return None,
+    }
+    Some(column)
+}
+
+impl NullValue {
+    /// The cells to replace in a block of text records that was just read. `wanted` are its columns' indexes in the table.
+    pub(super) fn cells_of(&self, block: &Block, wanted: &[usize]) -> Option<ReplacedCells> {
+        let nulls = block.nulls[wanted.binary_search(&self.column).ok()?].as_ref()?;
+        let rows = if matches!(self.value, Scalar::Empty) {
+            let mut rows = vec![false; nulls.len()];
+            for row in block.bad_rows.iter().map(|error| (error.row - block.first_row) as usize) {
+                rows[row] = nulls[row];
+            }
+            rows
+        } else {
+            nulls.clone()
+        };
+        rows.contains(&true).then(|| ReplacedCells { column: self.column, value: self.value.clone(), rows })
+    }
+}
+
+/// Replaces the nulls in a batch of a columnar table, which has the columns `decoded`.
+pub(super) fn filled_batch(
+    batch: &RecordBatch,
+    values: &[NullValue],
+    decoded: &[usize],
+) -> Result<RecordBatch, RunError> {
+    let failed = |error| RunError::Output(format!("replace nulls: {error}"));
+    let (mut fields, mut columns) = (batch.schema_ref().fields().to_vec(), batch.columns().to_vec());
+    for own in values.iter().filter(|own| !matches!(own.value, Scalar::Empty)) {
+        let Ok(index) = decoded.binary_search(&own.column) else { continue };
+        columns[index] = with_nulls_as(&columns[index], &own.value, &arrow_type(own.ty)).map_err(failed)?;
+        let ty = columns[index].data_type().clone();
+        fields[index] = Arc::new(fields[index].as_ref().clone().with_data_type(ty));
+    }
+    RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(failed)
+}

@@ -1,0 +1,80 @@
+//! Rows of text with their sort keys, as Arrow: see [`KeyedText`](quipu_spec::job::KeyedText).
+
+use super::ipc::IpcBatches;
+use super::{OutputColumns, RowText};
+use arrow_array::cast::AsArray;
+use arrow_array::{ArrayRef, LargeBinaryArray, RecordBatch};
+use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
+use quipu_spec::block::{Block, Values};
+use std::sync::Arc;
+
+/// The name of the last column.
+const TEXT_COLUMN: &str = "row text";
+/// The metadata of the schema that holds the header of the text.
+const HEADER_KEY: &str = "quipu:header";
+
+/// Returns the schema of rows with these keys, whose text begins with `header`.
+pub fn keyed_schema(keys: &OutputColumns, header: &[u8]) -> SchemaRef {
+    let text = Arc::new(Field::new(TEXT_COLUMN, DataType::LargeBinary, false));
+    let fields = Vec::from_iter(keys.schema().fields().iter().cloned().chain([text]));
+    let metadata = [(HEADER_KEY.to_owned(), String::from_utf8_lossy(header).into_owned())];
+    Arc::new(Schema::new(fields).with_metadata(metadata))
+}
+
+/// Returns the header of the text in batches of this schema.
+pub fn keyed_header(schema: &Schema) -> &[u8] {
+    schema.metadata().get(HEADER_KEY).map_or(&[], |header| header.as_bytes())
+}
+
+/// Returns the text of a batch's rows, or `None` if its last column is not such text.
+pub fn keyed_text(batch: &RecordBatch) -> Option<&[u8]> {
+    let rows = batch.columns().last()?.as_binary_opt::<i64>()?;
+    let offsets = rows.value_offsets();
+    rows.value_data().get(*offsets.first()? as usize..*offsets.last()? as usize)
+}
+
+/// Writes the rows of a shard.
+pub struct KeyedWriter {
+    keys: OutputColumns,
+    schema: SchemaRef,
+    batches: IpcBatches,
+}
+
+impl KeyedWriter {
+    /// For a schema that [`keyed_schema`] has made of `keys`.
+    ///
+    /// # Errors
+    /// Arrow cannot hold the type of a key.
+    pub fn new(keys: OutputColumns, schema: SchemaRef) -> Result<Self, ArrowError> {
+        Ok(Self { keys, batches: IpcBatches::new(&schema)?, schema })
+    }
+
+    /// Returns the first bytes of the output.
+    ///
+    /// # Errors
+    /// The same as for [`Self::new`].
+    pub fn header(schema: &SchemaRef) -> Result<Vec<u8>, ArrowError> {
+        IpcBatches::header(schema)
+    }
+
+    /// Appends the rows of a block, which are rendered in `text`. The inputs among the keys are in `batch` if the table is
+    /// columnar, and otherwise in `block`.
+    ///
+    /// # Errors
+    /// A key does not have its column's type.
+    pub fn write(
+        &mut self,
+        (block, batch): (&Block, Option<&RecordBatch>),
+        values: &[Values],
+        text: &RowText,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ArrowError> {
+        let mut columns: Vec<ArrayRef> = match batch {
+            _ if self.keys.schema().fields().is_empty() => Vec::new(),
+            Some(batch) => self.keys.of_batch(batch, values)?.columns().to_vec(),
+            None => self.keys.of_block(block, values)?.columns().to_vec(),
+        };
+        columns.push(Arc::new(LargeBinaryArray::from_iter_values(text.rows())));
+        self.batches.write(&RecordBatch::try_new(Arc::clone(&self.schema), columns)?, out)
+    }
+}
