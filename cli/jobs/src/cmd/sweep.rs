@@ -101,7 +101,8 @@ impl SweepJob {
         };
         let mut spec = self.common.spec(context, kind, format)?;
         let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
-        crate::cmd::input::fit_empty_columns(&mut spec, &[], &tables, &session.formula_limits);
+        let empty = points.as_ref().map_or(&[][..], |points| &points.empty);
+        crate::cmd::input::fit_empty_columns(&mut spec, empty, &tables, &session.formula_limits);
         totals::bind((context, session), &mut spec, &self.common.job).await?;
         tables.extend(points);
         Ok((spec, tables))

@@ -87,7 +87,7 @@ impl ColumnsRenderer {
                             out.push(b'\t');
                         }
                         match cell {
-                            OutputCell::Input(column) => write_csv_value(out, batch.column(column), row),
+                            OutputCell::Input(column) => write_plain_value(out, batch.column(column), row),
                             OutputCell::Computed(formula) => computed(values, formula, row).plain(out),
                         }
                     }
@@ -134,6 +134,21 @@ fn write_csv_value(out: &mut RowText, array: &dyn Array, row: usize) {
                 out.extend_from_slice(b"\"\"");
             }
         }
+    }
+}
+
+/// Writes a value as CSV does, but never in quotes.
+fn write_plain_value(out: &mut RowText, array: &dyn Array, row: usize) {
+    let text = match array.data_type() {
+        _ if is_null(array, row) => return,
+        DataType::Utf8 => array.as_string::<i32>().value(row),
+        DataType::LargeUtf8 => array.as_string::<i64>().value(row),
+        DataType::Utf8View => array.as_string_view().value(row),
+        ty if ty.is_nested() => return write_json_value(out, array, row),
+        _ => return write_csv_value(out, array, row),
+    };
+    if out.fits_text(text.as_bytes(), |_| 0) {
+        out.extend_from_slice(text.as_bytes());
     }
 }
 

@@ -203,7 +203,12 @@ impl MapRenderer {
                 }
                 Err(input) => match (self.format, objects.get(input).copied().flatten()) {
                     (RowFormat::Ndjson, json) => out.extend_from_slice(json.unwrap_or("null").as_bytes()),
-                    (_, json) => write_json_as_csv(out, json),
+                    (RowFormat::Plain, json) => out.extend_from_slice(text_of(json).unwrap_or_default().as_bytes()),
+                    (_, json) => {
+                        if let Some(text) = text_of(json) {
+                            write_csv_text(out, text.as_bytes(), b',');
+                        }
+                    }
                 },
             }
         }
@@ -301,16 +306,11 @@ impl MapRenderer {
     }
 }
 
-/// Writes a value of an object as a CSV field.
-fn write_json_as_csv(out: &mut Vec<u8>, json: Option<&str>) {
-    match json {
-        None | Some("null") => {}
-        Some(json) if json.starts_with('"') => match serde_json::from_str::<String>(json) {
-            Ok(text) => write_csv_text(out, text.as_bytes(), b','),
-            Err(_) => write_csv_text(out, json.as_bytes(), b','),
-        },
-        Some(json) => write_csv_text(out, json.as_bytes(), b','),
-    }
+/// Returns the text of an object's value: a string without its quotes, and any other as its JSON. `None` for null.
+fn text_of(json: Option<&str>) -> Option<Cow<'_, str>> {
+    let json = json.filter(|json| *json != "null")?;
+    let string = json.starts_with('"').then(|| serde_json::from_str::<String>(json).ok()).flatten();
+    Some(string.map_or(Cow::Borrowed(json), Cow::Owned))
 }
 
 /// Writes a CSV cell as the JSON of its type; one that does not fit stays text.
