@@ -325,7 +325,7 @@ impl WideProgram {
             }
             Operation::Unary(UnaryOperation::FloatToDecimal, a) => {
                 let a = bits(a);
-                each(to, checks, |row| decimal::of_float(f64::from_bits(a.at(row))))
+                each(to, checks, |row| decimal::of_rounded_float(f64::from_bits(a.at(row))))
             }
             Operation::Unary(UnaryOperation::Decimal(function), a) => {
                 let a = decimals(a);

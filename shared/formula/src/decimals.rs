@@ -30,15 +30,15 @@ fn by_zero(what: &str) -> ValueFailure {
     ValueFailure::new(ErrorCode::DivisionByZero, format!("{what} divides by 0: test the divisor first"))
 }
 
-/// A number beside a decimal, as one.
+/// Converts an operand of decimal arithmetic to a decimal.
 fn beside(what: &str, value: &Value) -> Result<Decimal, ValueFailure> {
     match value {
         Value::Decimal(decimal) => Ok(*decimal),
         Value::Int(int) => Ok(Decimal::from(*int)),
-        Value::Float(float) => decimal::of_float(*float).ok_or_else(|| {
+        Value::Float(float) => decimal::of_rounded_float(*float).ok_or_else(|| {
             let message = format!(
-                "{what} takes a float of at most {} digits beside a decimal, not {float:?}: round it, or write dec(\"..\")",
-                f64::DIGITS
+                "{what} cannot convert {float:?} to a decimal of at most {DIGITS_MAX} digits: round it, or write float(..) \
+                 around the decimal"
             );
             ValueFailure::new(ErrorCode::ArgumentOutOfRange, message)
         }),

@@ -283,6 +283,13 @@ pub fn of_float(x: f64) -> Option<Decimal> {
     Decimal::new(i128::from(digits).checked_mul(*zeros)?, u8::try_from(-exponent.min(0)).ok()?)
 }
 
+/// Converts a float that is an operand of decimal arithmetic. One that [`of_float`] refuses for its length is rounded to 15
+/// significant digits, which removes the rounding error of `1.0 - 0.07`. None for NaN, infinities, and beyond 38 digits.
+pub fn of_rounded_float(x: f64) -> Option<Decimal> {
+    let fraction_digits = f64::DIGITS as usize - 1;
+    of_float(x).or_else(|| of_float(format!("{x:.fraction_digits$e}").parse().ok()?))
+}
+
 /// How a decimal compares with the shortest decimal number that is read as a float; none for NaN.
 pub fn order_float(a: Decimal, x: f64) -> Option<Ordering> {
     let Some((digits, exponent)) = shortest(x) else {

@@ -58,6 +58,21 @@ fn decimals_keep_every_digit() {
 }
 
 #[test]
+fn long_float_is_rounded_to_15_digits() {
+    for (text, value) in [
+        ("round(dec(\"19.99\") * (1 - 0.07), 2)", "18.59"),
+        ("dec(0.1 + 0.2)", "0.3"),
+        ("dec(1) * (-2.0 / 3)", "-0.666666666666667"),
+        ("max(dec(0), 1.1 * 3)", "3.3"),
+        ("divide(dec(93), 1 - 0.07, 2)", "100.00"),
+        ("dec(1e20 / 3)", "33333333333333300000"),
+        ("dec(9007199254740991.0)", "9007199254740991"),
+    ] {
+        assert_eq!(said(text), value, "{text}");
+    }
+}
+
+#[test]
 fn decimals_are_equal_by_value_and_floats_are_what_is_written() {
     for text in [
         "dec(\"0.10\") == dec(\"0.1\")",
@@ -88,8 +103,8 @@ fn what_would_lose_a_digit_is_an_error() {
         (format!("int(dec(\"{most}\"))"), ErrorCode::ArgumentOutOfRange),
         (format!("dec(\"{most}1\")"), ErrorCode::UnreadableText),
         ("dec(\"1,5\")".into(), ErrorCode::UnreadableText),
-        ("dec(0.1 + 0.2)".into(), ErrorCode::ArgumentOutOfRange),
-        ("dec(1) * (1.0 / 3)".into(), ErrorCode::ArgumentOutOfRange),
+        ("dec(1e38 / 0.7)".into(), ErrorCode::ArgumentOutOfRange),
+        ("dec(1) * (1e-30 / 3)".into(), ErrorCode::ArgumentOutOfRange),
         ("dec(1) + nan".into(), ErrorCode::ArgumentOutOfRange),
         ("dec(1) / 3".into(), ErrorCode::WrongType),
         ("dec(1) + \"1\"".into(), ErrorCode::WrongType),

@@ -33,7 +33,7 @@ impl Lowerer<'_> {
                 Some(bits) => self.decimal(Decimal::from(bits.cast_signed())),
                 None => self.unary(UnaryOperation::IntToDecimal, register, RegisterType::Decimal),
             },
-            RegisterType::Float => match bits.and_then(|bits| decimal::of_float(f64::from_bits(bits))) {
+            RegisterType::Float => match bits.and_then(|bits| decimal::of_rounded_float(f64::from_bits(bits))) {
                 Some(value) => self.decimal(value),
                 None => self.unary(UnaryOperation::FloatToDecimal, register, RegisterType::Decimal),
             },
@@ -94,7 +94,7 @@ impl Lowerer<'_> {
         use RegisterType::{Decimal, Float, Int};
         match (self.ty(a), self.ty(b)) {
             (Decimal, Decimal | Int) | (Int, Decimal) => {}
-            // Converting a float can fail where comparing it does not, so only a convertible constant is lowered.
+            // A comparison does not round its float, so only a constant that converts exactly is lowered.
             (Float, Decimal) | (Decimal, Float) => {
                 let float = self.bits(if self.is_decimal(a) { b } else { a }).map(f64::from_bits);
                 if float.and_then(decimal::of_float).is_none() {
