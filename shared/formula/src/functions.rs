@@ -53,6 +53,8 @@ pub struct FunctionInfo {
     pub(super) from_scalars: bool,
     /// Whether tuples that stand in a call are arguments, as pairs are, and no values.
     pub(super) takes_tables: bool,
+    /// Whether an entry of its table may be null without the result being null.
+    pub(super) takes_null_entries: bool,
     /// How it is lowered to the intermediate representation.
     pub(super) lowering: Lowering,
     body: FunctionBody,
@@ -116,6 +118,7 @@ pub(super) const fn function(
             && !ends_with(bytes, b"-> tuple")
             && !matches!(body, FunctionBody::Distribution(_)),
         takes_tables: false,
+        takes_null_entries: false,
         lowering,
         body,
     }
@@ -132,6 +135,12 @@ impl FunctionInfo {
     pub(super) const fn with_nulls(mut self, nulls: &'static str) -> Self {
         self.nulls = nulls;
         self
+    }
+
+    /// For functions that search a table, whose null entries matter only if the result depends on them.
+    pub(super) const fn with_null_entries(mut self, nulls: &'static str) -> Self {
+        self.takes_null_entries = true;
+        self.with_nulls(nulls)
     }
 
     /// Several arguments are one tuple.

@@ -11,7 +11,8 @@ use super::program::{Part, Program};
 use super::resolve::resolve;
 use super::scan::{self, FormulaToken, Kind};
 use super::stack::with_levels;
-use super::tree::{Form, Tree, arity, assigns, form, is_null, walk};
+use super::tables::TableRole;
+use super::tree::{Form, Tree, arity, assigns, form, is_null, unwrapped, walk};
 use evalexpr::{EvalexprError, Node, Operator, Value};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::Division;
@@ -349,6 +350,18 @@ impl Names {
                             steps.extend(branch(otherwise));
                             steps.push(Step::DropOne);
                             steps.extend(branch(value));
+                        }
+                        (Operator::FunctionIdentifier { identifier }, [argument], None)
+                            if *unwrapped(argument).operator() == Operator::Tuple =>
+                        {
+                            let search = functions::find(identifier).filter(|info| info.takes_null_entries);
+                            let arguments = unwrapped(argument).children();
+                            for (index, argument) in arguments.iter().enumerate().rev() {
+                                match search.map(|info| TableRole::of(info, index, arguments.len())) {
+                                    Some(TableRole::Entry | TableRole::Default) => steps.extend(nullable(argument)),
+                                    Some(TableRole::Subject) | None => steps.push(Step::Enter(argument)),
+                                }
+                            }
                         }
                         // An argument of a function counts where that needs it.
                         (_, [name, value], _) if target(node).is_some_and(|name| asks || is_of_call(name)) => {

@@ -6,9 +6,11 @@
 use super::calls::describe;
 use super::custom::CustomFunction;
 use super::error::ErrorCode;
+use super::functions::FunctionInfo;
 use super::meter::{Meter, ValueFailure};
 use super::operators::{self, BinaryBody};
 use super::program::{Callee, Part, PartId, Program, TokenPlace};
+use super::tables::{self, TableRole};
 use super::value::Value;
 use quipu_spec::evaluation::FormulaLimits;
 use std::mem::discriminant;
@@ -274,6 +276,11 @@ impl Row {
     }
 
     fn call(&mut self, program: &Program, callee: Callee, argument: PartId, place: TokenPlace) -> Step {
+        if let (Callee::Named(info), Part::Arguments(arguments)) = (callee, program.part(argument))
+            && info.takes_null_entries
+        {
+            return self.search(program, info, arguments, place);
+        }
         let Some(argument) = self.value(program, argument)? else { return Ok(None) };
         if !callee.takes_tables() {
             at(place, self.meter.pay_for_call(&argument))?;
@@ -291,5 +298,48 @@ impl Row {
             Callee::Unknown => return Err(Stop::UnknownFunction(place)),
         };
         at(place, called).map(Some)
+    }
+
+    /// Calls a function that searches a table, in which entries and the default may be null.
+    fn search(&mut self, program: &Program, info: &FunctionInfo, parts: &[PartId], place: TokenPlace) -> Step {
+        let mut arguments = Vec::with_capacity(parts.len());
+        let mut has_nulls = false;
+        for (index, part) in parts.iter().enumerate() {
+            let argument = match (TableRole::of(info, index, parts.len()), program.part(*part)) {
+                (TableRole::Entry, Part::Arguments(elements) | Part::Tuple(elements)) => {
+                    let mut values = Vec::with_capacity(elements.len());
+                    for element in elements {
+                        values.push(self.value_or_empty(program, *element, &mut has_nulls)?);
+                    }
+                    let entry = Value::Tuple(values);
+                    if !info.takes_tables {
+                        at(None, self.meter.admit(&entry))?;
+                    }
+                    Some(entry)
+                }
+                (TableRole::Default, _) => Some(self.value_or_empty(program, *part, &mut has_nulls)?),
+                _ => self.value(program, *part)?,
+            };
+            arguments.extend(argument);
+        }
+        if arguments.len() < parts.len() {
+            return Ok(None);
+        }
+        let found = if has_nulls {
+            tables::call_with_nulls(info, arguments, &self.meter)
+        } else {
+            let argument = Value::Tuple(arguments);
+            if !info.takes_tables {
+                at(place, self.meter.pay_for_call(&argument))?;
+            }
+            info.call(&argument, &self.meter)
+        };
+        Ok(Some(at(place, found)?).filter(|value| *value != Value::Empty))
+    }
+
+    fn value_or_empty(&mut self, program: &Program, part: PartId, has_nulls: &mut bool) -> Result<Value, Stop> {
+        let value = self.value(program, part)?;
+        *has_nulls |= value.is_none();
+        Ok(value.unwrap_or(Value::Empty))
     }
 }

@@ -619,6 +619,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "whether the tuple has an element equal to `x`",
         ("contains((1, 2, 3), 2)", "true"),
     )
+    .with_null_entries("the result is null if `x` is null, or if an element is null and no other is equal")
     .with_tables()
     .outside_math(),
     function(
@@ -629,6 +630,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "the value of the first `(key, value)` entry whose key equals `x`, or else `otherwise`",
         ("lookup(\"NL\", (\"DE\", 19), (\"NL\", 21), 0)", "21"),
     )
+    .with_null_entries("the result is null if `x` or the chosen value is null; a null key never matches")
     .with_tables(),
     function(
         "step",
@@ -638,6 +640,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "the value of the last `(from, value)` entry with `from <= x`, or else `before`",
         ("step(30000, 0.0, (12000, 0.2), (40000, 0.4))", "0.2"),
     )
+    .with_null_entries("the result is null if `x` or the chosen value is null; a null `from` is never reached")
     .with_tables(),
     function(
         "interpolate",
@@ -647,6 +650,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "linear interpolation between ascending `(x, y)` points; constant beyond the ends",
         ("interpolate(2.5, (0, 0), (2, 10), (4, 30))", "15.0"),
     )
+    .with_null_entries("the result is null if any `x` is null, or a `y` that it depends on")
     .fails(&[ArgumentOutOfRange])
     .with_tables(),
     function(
@@ -665,6 +669,7 @@ distribution("math::binomial_inv", "p: number, trials: number, chance: number ->
         "whether the tuples have an element in common",
         ("contains_any((1, 2), (2, 5))", "true"),
     )
+    .with_null_entries("the result is null if an element is null and no others are equal")
     .outside_math(),
     function(
         "str::from",

@@ -6,9 +6,51 @@
 use super::calls::{Outcome, arguments, describe, number, wrong_count, wrong_type};
 use super::error::ErrorCode;
 use super::functions::FunctionInfo;
+use super::lowering::Lowering;
 use super::meter::{Meter, ValueFailure};
 use super::operators::{at_least, equality};
 use super::value::Value;
+
+/// What an argument is to a function that searches a table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TableRole {
+    /// The value that is searched for. If it is null, so is the result.
+    Subject,
+    /// The result if no entry matches.
+    Default,
+    /// A pair, a point, or a set of elements.
+    Entry,
+}
+
+impl TableRole {
+    /// Returns the role of the argument at `index`, of `count` arguments.
+    pub(super) fn of(info: &FunctionInfo, index: usize, count: usize) -> Self {
+        match (info.lowering, index) {
+            (Lowering::Contains, 1) | (Lowering::Lookup | Lowering::Step | Lowering::Interpolate, 0) => Self::Subject,
+            (Lowering::Step, 1) => Self::Default,
+            (Lowering::Lookup, _) if index + 1 == count => Self::Default,
+            _ => Self::Entry,
+        }
+    }
+}
+
+/// Calls a function whose default, or an element of whose entries, is null. `Value::Empty` stands for null, also in the result.
+pub(super) fn call_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, meter: &Meter) -> Outcome {
+    match info.lowering {
+        Lowering::Lookup | Lowering::Step => info.call(&Value::Tuple(arguments), meter),
+        Lowering::Interpolate => interpolate_with_nulls(info, arguments, meter),
+        // As with `IN` in SQL, a null element might be the one that is searched for.
+        _ => {
+            for argument in &mut arguments {
+                if let Value::Tuple(elements) = argument {
+                    elements.retain(|element| *element != Value::Empty);
+                }
+            }
+            let found = info.call(&Value::Tuple(arguments), meter)?;
+            Ok(if found == Value::Boolean(true) { found } else { Value::Empty })
+        }
+    }
+}
 
 /// The two elements of each pair.
 fn pair<'v>(info: &FunctionInfo, pair: &'v Value) -> Result<&'v [Value; 2], ValueFailure> {
@@ -38,7 +80,7 @@ pub(super) fn step(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
     let mut found = before;
     for entry in [first].into_iter().chain(rest) {
         let [begin, value] = pair(info, entry)?;
-        if at_least(x, begin)? {
+        if *begin != Value::Empty && at_least(x, begin)? {
             found = value;
         }
     }
@@ -74,6 +116,35 @@ pub(super) fn interpolate(info: &FunctionInfo, argument: &Value, _: &Meter) -> O
         }
     }
     Ok(Value::Float(if x >= *last { *level } else { value }))
+}
+
+/// A point affects the line strictly between its neighbours. Elsewhere any `y` gives the same value, so 0 replaces a null.
+fn interpolate_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, meter: &Meter) -> Outcome {
+    let mut unknown = Vec::new();
+    for (index, point) in arguments.iter_mut().enumerate().skip(1) {
+        let Value::Tuple(point) = point else { continue };
+        match point.as_mut_slice() {
+            [Value::Empty, _] => return Ok(Value::Empty),
+            [_, y @ Value::Empty] => {
+                *y = Value::Float(0.0);
+                unknown.push(index);
+            }
+            _ => {}
+        }
+    }
+    let call = Value::Tuple(arguments);
+    let value = info.call(&call, meter)?;
+    let arguments = super::calls::arguments(&call);
+    let x = number(info, &arguments[0])?;
+    let position = |index: usize| number(info, &pair(info, &arguments[index])?[0]);
+    for index in unknown {
+        let is_after_previous = index == 1 || x > position(index - 1)?;
+        let is_before_next = index + 1 == arguments.len() || x < position(index + 1)?;
+        if is_after_previous && is_before_next {
+            return Ok(Value::Empty);
+        }
+    }
+    Ok(value)
 }
 
 /// Whether a point may stand behind another one: finite steps only.

@@ -30,6 +30,31 @@ fn tables_give_what_stands_in_them() {
 }
 
 #[test]
+fn null_entry_matters_only_if_the_result_depends_on_it() {
+    for (text, value) in [
+        ("lookup(\"NL\", (\"NL\", 21), null)", Scalar::Int(21)),
+        ("lookup(\"DE\", (\"NL\", 21), null)", Scalar::Empty),
+        ("lookup(2, (1, null), (null, 7), (2, 20), 0)", Scalar::Int(20)),
+        ("lookup(1, (1, null), (1, 20), 0)", Scalar::Empty),
+        ("lookup(null, (null, 1), 0)", Scalar::Empty),
+        ("lookup((1, null), ((1, 2), 1), 0)", Scalar::Empty),
+        ("step(5, null, (1, 10), (null, 20), (9, null))", Scalar::Int(10)),
+        ("step(0, null, (1, 10))", Scalar::Empty),
+        ("contains((1, null), 1)", Scalar::Boolean(true)),
+        ("contains((1, null), 2)", Scalar::Empty),
+        ("contains_any((1, null), (null, 1))", Scalar::Boolean(true)),
+        ("contains_any((1, null), (null, 2))", Scalar::Empty),
+        ("interpolate(1, (0, 0), (2, 10), (4, null))", Scalar::Float(5.0)),
+        ("interpolate(2, (0, null), (2, 10), (4, null))", Scalar::Float(10.0)),
+        ("interpolate(3, (0, 0), (2, 10), (4, null))", Scalar::Empty),
+        ("interpolate(-1, (0, null), (2, 10))", Scalar::Empty),
+        ("interpolate(1, (0, 0), (2, 10), (null, 30))", Scalar::Empty),
+    ] {
+        assert_eq!(eval(text), Ok(value), "{text}");
+    }
+}
+
+#[test]
 fn tables_that_are_none_are_refused() {
     for (text, wanted) in [
         ("interpolate(1, (2, 1), (2, 3))", ErrorCode::ArgumentOutOfRange),

@@ -134,7 +134,7 @@ impl Lowerer<'_> {
     }
 
     /// Selects between two terms, including their null flags.
-    fn choose(&mut self, condition: Register, yes: Term, no: Term) -> Lowered<Term> {
+    pub(super) fn choose(&mut self, condition: Register, yes: Term, no: Term) -> Lowered<Term> {
         let null = if yes.null.is_some() || no.null.is_some() {
             let never = self.constant(0, RegisterType::Boolean)?;
             Some(self.select(condition, yes.null.unwrap_or(never), no.null.unwrap_or(never))?)

@@ -10,58 +10,118 @@ use evalexpr::{Node, Operator};
 impl Lowerer<'_> {
     pub(super) fn call_with_tables(&mut self, info: &FunctionInfo, nodes: &[Node]) -> Lowered<Term> {
         let name = info.name;
-        let mut terms = Vec::new();
-        // The length of each tuple argument; `None` for a scalar.
-        let mut widths = Vec::with_capacity(nodes.len());
-        for node in nodes.iter().map(unwrapped) {
-            let is_tuple = *node.operator() == Operator::Tuple;
-            let elements = if is_tuple { node.children() } else { std::slice::from_ref(node) };
-            widths.push(is_tuple.then_some(elements.len()));
-            for element in elements {
-                terms.push(self.value(element)?);
+        match (info.lowering, nodes) {
+            (Lowering::Contains, [elements, x]) if *unwrapped(elements).operator() == Operator::Tuple => {
+                self.contains(unwrapped(elements).children(), x)
             }
+            (Lowering::Lookup, [x, entries @ .., otherwise]) if !entries.is_empty() => {
+                let x = self.value(x)?;
+                let entries = self.entries(name, x, Comparison::Equal, entries)?;
+                let otherwise = self.optional(otherwise)?;
+                self.pick(name, x, entries.into_iter().rev(), otherwise)
+            }
+            (Lowering::Step, [x, before, entries @ ..]) if !entries.is_empty() => {
+                let x = self.value(x)?;
+                let before = self.optional(before)?;
+                let entries = self.entries(name, x, Comparison::LessEqual, entries)?;
+                self.pick(name, x, entries.into_iter(), before)
+            }
+            (Lowering::Interpolate, [x, points @ ..]) if points.len() >= 2 => self.interpolate_with_nulls(x, points),
+            _ => not_a_table(name),
         }
-        self.strictly(&terms, |this, registers| {
-            let is_pairs =
-                |widths: &[Option<usize>], min| widths.len() >= min && widths.iter().all(|width| *width == Some(2));
-            match (info.lowering, &widths[..], registers) {
-                (Lowering::Contains, [Some(_), None], [elements @ .., x]) => {
-                    let mut found = this.constant(0, RegisterType::Boolean)?;
-                    for element in elements {
-                        let is_equal = this.comparison(Comparison::Equal, *element, *x)?;
-                        found = this.either(found, is_equal)?;
-                    }
-                    Ok(found)
-                }
-                (Lowering::Lookup, [None, pairs @ .., None], [x, entries @ .., otherwise]) if is_pairs(pairs, 1) => {
-                    this.pick(name, *x, Comparison::Equal, entries.as_chunks().0.iter().rev(), *otherwise)
-                }
-                (Lowering::Step, [None, None, pairs @ ..], [x, before, entries @ ..]) if is_pairs(pairs, 1) => {
-                    this.pick(name, *x, Comparison::LessEqual, entries.as_chunks().0.iter(), *before)
-                }
-                (Lowering::Interpolate, [None, pairs @ ..], [x, points @ ..]) if is_pairs(pairs, 2) => {
-                    this.interpolate(*x, points.as_chunks().0)
-                }
-                _ => untyped(format!("{name} has an argument that is not a table, or the wrong number of them")),
-            }
-        })
     }
 
-    /// Selects the value of the last entry whose key satisfies `comparison` with `x`, or `found` if there is none.
-    fn pick<'e>(
+    /// Compares a key with `x`. The result is false where the key is null.
+    fn key_matches(&mut self, comparison: Comparison, key: Term, x: Term) -> Lowered<Register> {
+        let holds = self.strictly(&[key, x], |this, both| this.comparison(comparison, both[0], both[1]))?.register;
+        let Some(null) = key.null else { return Ok(holds) };
+        let is_there = self.not(null)?;
+        self.both(is_there, holds)
+    }
+
+    fn contains(&mut self, elements: &[Node], x: &Node) -> Lowered<Term> {
+        let elements: Vec<Term> = elements.iter().map(|element| self.value(element)).collect::<Lowered<_>>()?;
+        let x = self.value(x)?;
+        let mut register = self.constant(0, RegisterType::Boolean)?;
+        for element in &elements {
+            let is_equal = self.key_matches(Comparison::Equal, *element, x)?;
+            register = self.either(register, is_equal)?;
+        }
+        let Some(has_null) = self.any_null(&elements)? else { return Ok(Term { register, null: x.null }) };
+        let is_missing = self.not(register)?;
+        let found = Term { register, null: Some(self.both(is_missing, has_null)?) };
+        Ok(Term { register, null: self.any_null(&[x, found])? })
+    }
+
+    /// Lowers pairs. Returns for each whether its key satisfies `comparison` with `x`, and its value.
+    fn entries(
         &mut self,
         name: &str,
-        x: Register,
+        x: Term,
         comparison: Comparison,
-        entries: impl Iterator<Item = &'e [Register; 2]>,
-        mut found: Register,
-    ) -> Lowered<Register> {
-        for [key, value] in entries {
-            self.check_alike(name, found, *value)?;
-            let is_there = self.comparison(comparison, *key, x)?;
-            found = self.select(is_there, *value, found)?;
+        nodes: &[Node],
+    ) -> Lowered<Vec<(Register, Option<Term>)>> {
+        let mut entries = Vec::with_capacity(nodes.len());
+        for node in nodes {
+            let [key, value] = pair(name, node)?;
+            let key = self.value(key)?;
+            entries.push((self.key_matches(comparison, key, x)?, self.optional(value)?));
         }
-        Ok(found)
+        Ok(entries)
+    }
+
+    /// Selects the value of the last entry that matches `x`, or `found` if none does. A value of `None` is the literal
+    /// `null`.
+    pub(super) fn pick(
+        &mut self,
+        name: &str,
+        x: Term,
+        entries: impl Iterator<Item = (Register, Option<Term>)>,
+        mut found: Option<Term>,
+    ) -> Lowered<Term> {
+        for (is_match, value) in entries {
+            if value.is_some() || found.is_some() {
+                let (value, other) = self.alike(name, value, found)?;
+                found = Some(self.choose(is_match, value, other)?);
+            }
+        }
+        let Some(found) = found else { return untyped(format!("{name} is null in every row")) };
+        Ok(Term { null: self.any_null(&[x, found])?, ..found })
+    }
+
+    /// Lowers `interpolate`. A null `y` is replaced with 0, and makes the result null strictly between its neighbours.
+    fn interpolate_with_nulls(&mut self, x: &Node, nodes: &[Node]) -> Lowered<Term> {
+        let x = self.value(x)?;
+        let mut operands = vec![x];
+        let mut nulls = Vec::with_capacity(nodes.len());
+        for node in nodes {
+            let [position, y] = pair("interpolate", node)?;
+            operands.push(self.value(position)?);
+            let y = self.value(y)?;
+            let mut register = self.by_cases(&[y.register], &|this, y| this.float(y[0], "interpolate"))?;
+            if let Some(null) = y.null {
+                let zero = self.constant(0, RegisterType::Float)?;
+                register = self.select(null, zero, register)?;
+            }
+            operands.push(Term { register, null: None });
+            nulls.push(y.null);
+        }
+        let mut value = self.strictly(&operands, |this, all| this.interpolate(all[0], all[1..].as_chunks().0))?;
+        let position = |index: usize| operands.get(1 + 2 * index).map(|position| position.register);
+        for (index, null) in nulls.into_iter().enumerate() {
+            let Some(mut null) = null else { continue };
+            let previous = index.checked_sub(1).and_then(position);
+            for (comparison, neighbour) in [(Comparison::Greater, previous), (Comparison::Less, position(index + 1))] {
+                let Some(neighbour) = neighbour else { continue };
+                let is_within = self.by_cases(&[x.register, neighbour], &|this, both| {
+                    let (x, neighbour) = (this.float(both[0], "interpolate")?, this.float(both[1], "interpolate")?);
+                    this.comparison(comparison, x, neighbour)
+                })?;
+                null = self.both(null, is_within)?;
+            }
+            value.null = self.any_null(&[value, Term { null: Some(null), ..value }])?;
+        }
+        Ok(value)
     }
 
     fn interpolate(&mut self, x: Register, points: &[[Register; 2]]) -> Lowered<Register> {
@@ -110,4 +170,16 @@ impl Lowerer<'_> {
         let is_end = self.binary(CompareFloat(Comparison::GreaterEqual), x, *last, Boolean)?;
         self.select(is_end, *level, value)
     }
+}
+
+fn pair<'n>(name: &str, node: &'n Node) -> Lowered<[&'n Node; 2]> {
+    let node = unwrapped(node);
+    match (node.operator(), node.children()) {
+        (Operator::Tuple, [first, second]) => Ok([first, second]),
+        _ => not_a_table(name),
+    }
+}
+
+fn not_a_table<T>(name: &str) -> Lowered<T> {
+    untyped(format!("{name} has an argument that is not a table, or the wrong number of them"))
 }

@@ -125,22 +125,17 @@ impl Lowerer<'_> {
     }
 
     fn text_lookup(&mut self, column: usize, pairs: &[(&Node, String, &Node)], otherwise: &Node) -> Lowered<Term> {
-        // The operands are the results of the predicates, followed by the values.
-        let (mut answers, mut values) = (Vec::with_capacity(pairs.len()), Vec::with_capacity(pairs.len() + 1));
+        let mut entries = Vec::with_capacity(pairs.len());
+        let mut subject = None;
         for (key, text, value) in pairs {
             self.skip(key);
-            answers.push(self.test(column, TextTest::Compare(Comparison::Equal, text.clone()))?);
-            values.push(self.value(value)?);
+            let is_match = self.test(column, TextTest::Compare(Comparison::Equal, text.clone()))?;
+            entries.push((is_match.register, self.optional(value)?));
+            // Every test of the column has the column's null flag.
+            subject = Some(is_match);
         }
-        values.push(self.value(otherwise)?);
-        self.strictly(&[answers, values].concat(), |this, registers| {
-            let (answers, values) = registers.split_at(pairs.len());
-            let mut found = values[pairs.len()];
-            for (answer, value) in answers.iter().zip(values).rev() {
-                this.check_alike("lookup", found, *value)?;
-                found = this.select(*answer, *value, found)?;
-            }
-            Ok(found)
-        })
+        let otherwise = self.optional(otherwise)?;
+        let Some(subject) = subject else { return untyped("lookup has no entries") };
+        self.pick("lookup", subject, entries.into_iter().rev(), otherwise)
     }
 }
