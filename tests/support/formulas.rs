@@ -666,6 +666,10 @@ fn check_types(values: &Values, promised: FormulaType, text: &str) {
     for row in (0..values.states.len()).filter(|row| values.states[*row] == RowState::Valid) {
         let value = values.column.get(row);
         let fits = match promised {
+            // The places of a formula are the most that a row has.
+            FormulaType::One(ColumnType::Decimal(Some(most))) => {
+                matches!(&value, Scalar::Decimal(decimal) if decimal.scale() <= most)
+            }
             FormulaType::One(ty) => value.column_type().is_some_and(|found| ty.takes(found)),
             FormulaType::IntOrFloat => matches!(value, Scalar::Int(_) | Scalar::Float(_)),
             FormulaType::Any => true,

@@ -74,16 +74,22 @@ impl Plan {
         let symbols = || Symbols::new(variables, bindings, &SymbolPolicy::default());
         // A function's body may give another type than its signature names.
         let exact = typed.as_ref().ok().filter(|typed| !typed.has_texts());
-        // Where ints meet decimals, the types of outputs follow the tree, which knows no scales.
+        // Type inference on the tree knows no scales.
+        let places = || {
+            let of_branches = |_| TypedFormula::places_of_branches(formula, variables, bindings);
+            typed.as_ref().map_or_else(of_branches, TypedFormula::places)
+        };
         let value_type = match exact.filter(|typed| !typed.mixes_decimals()) {
             Some(typed) if typed.is_mixed() => FormulaType::IntOrFloat,
             Some(typed) => FormulaType::One(typed.column_type()),
-            None => formula.value_type(&symbols()),
+            None => match formula.value_type(&symbols()) {
+                FormulaType::One(ColumnType::Decimal(_)) => FormulaType::One(ColumnType::Decimal(places())),
+                ty => ty,
+            },
         };
-        let decimals = exact.filter(|typed| is_int_or_decimal(typed)).map(TypedFormula::column_type);
         let aggregated_type = value_type
             .in_groups()
-            .or_else(|| formula.is_int_or_decimal(&symbols()).then(|| decimals.unwrap_or(ColumnType::Decimal(None))));
+            .or_else(|| formula.is_int_or_decimal(&symbols()).then(|| ColumnType::Decimal(places())));
         let typed = typed.and_then(|typed| match is_int_or_decimal(&typed) && typed.scaled().is_none() {
             true => Err(Untyped { reason: "its type and its scale depend on the row".into(), character: None }),
             false => Ok(typed),
@@ -197,6 +203,14 @@ impl Plan {
     /// What its values are, whoever evaluates it.
     pub fn value_type(&self) -> FormulaType {
         self.value_type
+    }
+
+    /// The type of a typed output column of its values: ints among decimals of a known scale are converted to those.
+    pub fn output_type(&self) -> FormulaType {
+        match self.aggregated_type {
+            Some(ty @ ColumnType::Decimal(Some(_))) => FormulaType::One(ty),
+            _ => self.value_type,
+        }
     }
 
     /// The type in which its values are aggregated by group: ints among floats or decimals are converted to those.

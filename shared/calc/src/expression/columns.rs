@@ -321,7 +321,7 @@ impl ColumnEvaluator {
         for start in (0..rows.len.max(1)).step_by(BLOCK_ROWS as usize) {
             rows.fill(start..rows.len.min(start + BLOCK_ROWS as usize), start as u64, &mut self.block);
             self.engine.evaluate(&self.block, None, OnError::Null, &mut self.values);
-            arrays.push(result_column(inner.plan.value_type()).array(&self.values).map_err(misfit)?);
+            arrays.push(result_column(inner.plan.output_type()).array(&self.values).map_err(misfit)?);
             errors.append(&mut self.values.errors);
         }
         let arrays: Vec<&dyn Array> = arrays.iter().map(AsRef::as_ref).collect();

@@ -68,7 +68,7 @@ pub(super) struct SetFormula {
 
 impl SetFormula {
     pub(super) fn value_type(&self) -> FormulaType {
-        self.supplied.as_ref().map_or(self.plan.value_type(), |supplied| FormulaType::One(supplied.ty))
+        self.supplied.as_ref().map_or(self.plan.output_type(), |supplied| FormulaType::One(supplied.ty))
     }
 }
 

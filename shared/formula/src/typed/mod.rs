@@ -128,7 +128,7 @@ pub enum UnaryOperation {
     Date(Precision, DateFunction),
     /// An int as a decimal.
     IntToDecimal,
-    /// [`quipu_kernel::decimal::of_float`]; fails where that has no value.
+    /// [`quipu_kernel::decimal::of_rounded_float`]; fails where that has no value.
     FloatToDecimal,
     /// The whole part of a decimal; fails beyond 64 bits.
     DecimalToInt,
@@ -332,6 +332,11 @@ impl TypedFormula {
             RegisterType::Decimal => ColumnType::Decimal(self.places),
             ty => ty.column_type(),
         }
+    }
+
+    /// The most decimal places of a result that is a decimal, if they do not depend on the row.
+    pub fn places(&self) -> Option<u8> {
+        self.places
     }
 
     /// Constants that are decimals.

@@ -289,6 +289,7 @@ impl ResultColumn {
             ResultColumn::Decimal(places) => {
                 let values = cells.map(|cell| match cell {
                     Cell::Decimal(value) => Ok(value),
+                    Cell::Int(value) => Ok(Decimal::from(value)),
                     Cell::Null => Ok(Decimal::ZERO),
                     other => Err(misfit(other)),
                 });

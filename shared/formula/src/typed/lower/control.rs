@@ -3,6 +3,7 @@
 
 use super::variables::BranchAssignments;
 use super::{Lowered, Lowerer, Term, untyped};
+use crate::tree::assigns;
 use crate::typed::{BinaryOperation, Operation, Register, RegisterType};
 use evalexpr::{Node, Operator};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 impl Lowerer<'_> {
     /// Lowers `if`.
     pub(super) fn choice(&mut self, [condition, yes, no]: [&Node; 3]) -> Lowered<Term> {
-        let condition = self.value(condition)?;
+        let is_skipped = self.skips_conditions && !condition.iter().any(|node| assigns(node.operator()));
+        let condition =
+            if is_skipped { Term { register: self.unfolded_false()?, null: None } } else { self.value(condition)? };
         self.all(&[condition.register], RegisterType::Boolean, "if")?;
         let otherwise = self.not(condition.register)?;
         let (yes, assigned) = self.branch_of(condition, condition.register, yes)?;
@@ -64,8 +67,8 @@ impl Lowerer<'_> {
         let (value, assigned) = self.branch(always, value)?;
         let mut fails = std::mem::replace(&mut self.guards.caught, outer).unwrap_or(never);
         if self.effects.defers && fails == never {
-            // A false that is not folded: evalexpr may still take the other value, whose type counts.
-            fails = self.emit(Operation::Binary(BinaryOperation::And, never, never), RegisterType::Boolean)?;
+            // evalexpr may still take the other value, whose type counts.
+            fails = self.unfolded_false()?;
         }
         let works = self.not(fails)?;
         self.join(Term { register: works, null: None }, &assigned, &BTreeMap::new())?;
@@ -73,6 +76,12 @@ impl Lowerer<'_> {
         self.join(Term { register: fails, null: None }, &assigned, &BTreeMap::new())?;
         let (value, otherwise) = self.alike("try", value, otherwise)?;
         self.choose(fails, otherwise, value)
+    }
+
+    /// Returns a false that is not a constant, so that a selection by it keeps both of its values.
+    fn unfolded_false(&mut self) -> Lowered<Register> {
+        let never = self.constant(0, RegisterType::Boolean)?;
+        self.emit(Operation::Binary(BinaryOperation::And, never, never), RegisterType::Boolean)
     }
 
     /// Lowers a branch that is taken where `when` holds and `condition` is not null.

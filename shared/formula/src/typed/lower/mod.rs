@@ -62,7 +62,26 @@ impl TypedFormula {
         variables: &[(String, ColumnType)],
         bindings: &[(String, Scalar)],
     ) -> Result<Self, Untyped> {
+        Self::lower(formula, variables, bindings, false)
+    }
+
+    /// Returns the decimal places of a formula that [`Self::new`] refuses only for the conditions of its `if` calls.
+    pub fn places_of_branches(
+        formula: &Formula,
+        variables: &[(String, ColumnType)],
+        bindings: &[(String, Scalar)],
+    ) -> Option<u8> {
+        Self::lower(formula, variables, bindings, true).ok()?.places
+    }
+
+    fn lower(
+        formula: &Formula,
+        variables: &[(String, ColumnType)],
+        bindings: &[(String, Scalar)],
+        skips_conditions: bool,
+    ) -> Result<Self, Untyped> {
         let mut lowerer = Lowerer {
+            skips_conditions,
             formula,
             variables,
             bindings,
@@ -97,6 +116,8 @@ struct Lowerer<'a> {
     guards: Guards,
     locals: Locals,
     effects: Effects,
+    /// Whether only the result's type is wanted. The instructions must then not be run.
+    skips_conditions: bool,
 }
 
 /// Properties of the whole formula that are collected during lowering.
