@@ -126,7 +126,7 @@ def test_time_zones_are_instants():
         ("x", np.array([1], "m8[s]"), "duration"),
         ("x", np.array([1], "M8[ns]"), "nanoseconds"),
         ("x", pd.Categorical(["a"], ordered=True), "ordered"),
-        ("coalesce(x, 0)", [Decimal("1.5")], "as text"),
+        ("coalesce(x, 0.0)", [Decimal("1.5")], "as text"),
     ],
 )
 def test_lossy_conversions_warn(call, text, x, message):

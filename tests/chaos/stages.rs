@@ -33,7 +33,8 @@ fn survives_faults(job: &str, command: &[&str], options: &[&str]) {
     let out = tempfile::tempdir().expect("a directory");
     let [local, remote] = ["local/", "remote/"].map(|name| out.path().join(name).display().to_string());
     let job = |to| job.split(' ').chain(["-o", to]).collect::<Vec<&str>>();
-    run(&[&job(&local)[..], &["-O", "csv"]].concat()).ok();
+    // Sorting after a window function has a warning.
+    run(&[&job(&local)[..], &["-O", "csv", "-q"]].concat()).ok();
 
     let mut cluster = Ensemble::new(Site::Loopback);
     cluster.settings.push(("QUIPU_CLUSTER__OUTPUT_PATHS", out.path().display().to_string().leak()));

@@ -6,9 +6,8 @@ use crate::morsels::{MorselPlan, lock};
 use arrow_array::RecordBatch;
 use pyo3::prelude::*;
 use quipu_calc::engine::{Engine, InputSlice};
-use quipu_calc::program::is_stringified;
+use quipu_calc::program::{is_stringified, stringified_note};
 use quipu_calc::{Expression, FormulaError, RowError, RowEvaluator, Scalar, ValueRef};
-use quipu_cli_jobs::cmd::host::stringified_warning;
 use quipu_cli_jobs::failure::{Exit, Failure};
 use quipu_spec::error::Code;
 use std::sync::Mutex;
@@ -102,10 +101,10 @@ impl FormulaVariant {
             let batch = RecordBatch::try_from_iter_with_nullable([("result", array, true)]);
             batches.push(batch.map_err(|error| invalid(Code::WrongType, error))?);
         }
-        if is_stringified(self.expression.plan().value_type())
+        if is_stringified(self.expression.plan().output_type())
             && batches.iter().any(|batch| batch.column(0).null_count() < batch.num_rows())
         {
-            warn(py, &stringified_warning("the result"))?;
+            warn(py, &stringified_note("the result"))?;
         }
         match first_error {
             Some(error) if tolerates_errors => warn(py, &format!("{failed} of {rows} rows failed; first: {error}"))?,

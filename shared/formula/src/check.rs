@@ -29,6 +29,8 @@ pub const ERRORS_EACH_MAX: usize = 16;
 pub struct Symbols {
     /// Columns, axes, draws and bindings, with their types where those are known.
     pub variables: Vec<(String, Option<ColumnType>)>,
+    /// The variables that are tuples, with the distinct types of their elements.
+    pub tuples: Vec<(String, Vec<ColumnType>)>,
     /// The variables and functions that a formula may name.
     pub policy: SymbolPolicy,
 }
@@ -77,6 +79,17 @@ fn as_decimal(value: &Scalar, places: Option<u8>) -> Option<Decimal> {
     places.map_or(Some(found), |places| decimal::with_places(found, places))
 }
 
+/// Returns the distinct types of the elements of a tuple. Nulls and nested tuples have none.
+pub fn element_types(elements: &[Scalar]) -> Vec<ColumnType> {
+    let mut types = Vec::new();
+    for ty in elements.iter().filter_map(Scalar::column_type) {
+        if !types.contains(&ty) {
+            types.push(ty);
+        }
+    }
+    types
+}
+
 impl FunctionInfo {
     /// Whether formulas that are kept to a set may call it.
     pub fn is_in(&self, set: FunctionSet) -> bool {
@@ -88,8 +101,23 @@ impl Symbols {
     /// Columns with their types, and bindings with those of their values.
     pub fn new(columns: &[(String, ColumnType)], bindings: &[(String, Scalar)], policy: &SymbolPolicy) -> Self {
         let columns = columns.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
-        let bindings = bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
-        Self { variables: columns.chain(bindings).collect(), policy: policy.clone() }
+        let mut symbols = Self { variables: columns.collect(), tuples: Vec::new(), policy: policy.clone() };
+        bindings.iter().for_each(|(name, value)| symbols.add_constant(name, value));
+        symbols
+    }
+
+    /// Adds a variable with the type of its value. An earlier variable of the same name hides it.
+    pub fn add_constant(&mut self, name: &str, value: &Scalar) {
+        if let Scalar::Tuple(elements) = value
+            && self.variables.iter().all(|(known, _)| known != name)
+        {
+            self.tuples.push((name.to_owned(), element_types(elements)));
+        }
+        self.variables.push((name.to_owned(), value.column_type()));
+    }
+
+    pub(super) fn elements_of(&self, name: &str) -> Option<&[ColumnType]> {
+        self.tuples.iter().find(|(known, _)| known == name).map(|(_, types)| types.as_slice())
     }
 }
 
@@ -159,6 +187,10 @@ impl Formula {
             {
                 let message =
                     format!("the variable {} must be {}, but is {}", echo(name), wanted.name(), actual.name());
+                return Err(self.error_at(token, ErrorCode::WrongVariableType, message));
+            }
+            if let Some(wanted) = wanted.filter(|_| symbols.elements_of(name).is_some()) {
+                let message = format!("the variable {} must be {}, but is a tuple", echo(name), wanted.name());
                 return Err(self.error_at(token, ErrorCode::WrongVariableType, message));
             }
         }

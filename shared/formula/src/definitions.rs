@@ -256,6 +256,11 @@ impl Definitions {
         Some((&function.name, function.text.get(inside.start..inside.end)?))
     }
 
+    /// Returns the name, the text and the tokens of the formula of the definition at `index`.
+    pub(super) fn body(&self, index: usize) -> Option<(&str, &str, &[FormulaToken])> {
+        self.all.get(index).map(|function| (function.name.as_str(), function.text.as_str(), function.tokens.as_slice()))
+    }
+
     fn check_calls(&self, functions: &[CustomFunction]) -> Result<(), FormulaError> {
         for definition in &self.all {
             for (at, token) in definition.tokens.iter().enumerate().filter(|(_, token)| token.kind == Kind::Function) {

@@ -6,7 +6,8 @@
 //! - [`limits`], [`scan`] and [`grammar`] reject unsafe input before the parser sees it.
 //! - [`definitions`] and [`modules`] provide user-defined functions.
 //! - [`resolve`] maps the spellings of a name to the variable in a [`NameTable`].
-//! - [`Formula`] is the parsed and validated tree; [`check`] and [`types`] check it against a symbol table.
+//! - [`Formula`] is the parsed and validated tree; [`check`] and [`types`] check it against a symbol table, and
+//!   [`notation`] warns about text that means something else in other languages.
 //! - [`table`] defines each built-in function, with the types of [`functions`] and [`lowering`]; [`operators`] defines
 //!   the operators.
 //! - The [`Evaluator`] runs a [`program`] one [`row`] at a time, within a budget.
@@ -37,6 +38,7 @@ mod lowering;
 mod meter;
 mod modules;
 mod names;
+mod notation;
 mod numbers;
 mod operators;
 mod parse;
@@ -62,7 +64,7 @@ pub mod wasm;
 
 pub use call_sites::{CallSite, call_sites};
 pub use check::ERRORS_EACH_MAX;
-pub use check::{Symbols, become_type, declare, function_named};
+pub use check::{Symbols, become_type, declare, element_types, function_named};
 pub use custom::{CustomFunction, CustomFunctionError, ValueRef};
 pub use definitions::{
     DEFINITIONS_BYTES_MAX, Definitions, FunctionLibrary, add_needed, defined_name, split_definitions,

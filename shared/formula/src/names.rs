@@ -32,7 +32,8 @@ pub struct NameTable {
     others: HashSet<String>,
     /// Those of `others` that are the text of a call, such as `sum(qty)`.
     calls: HashSet<String>,
-    floats: HashMap<String, f64>,
+    /// The constants that decide how a column is compared with them: floats, strings and tuples.
+    constants: HashMap<String, Scalar>,
 }
 
 fn folded(name: &str) -> String {
@@ -77,8 +78,8 @@ impl NameTable {
             self.columns[*index].has_text = false;
             return;
         }
-        if let Scalar::Float(float) = value {
-            self.floats.insert(name.to_owned(), *float);
+        if matches!(value, Scalar::Float(_) | Scalar::String(_) | Scalar::Tuple(_)) {
+            self.constants.insert(name.to_owned(), value.clone());
         }
         self.add_variable(name);
     }
@@ -131,8 +132,8 @@ impl NameTable {
         &self.calls
     }
 
-    pub(super) fn float(&self, name: &str) -> Option<f64> {
-        self.floats.get(name).copied()
+    pub(super) fn constant(&self, name: &str) -> Option<&Scalar> {
+        self.constants.get(name)
     }
 
     pub(super) fn has_columns(&self) -> bool {

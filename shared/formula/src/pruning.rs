@@ -54,6 +54,21 @@ impl Formula {
         Some(conjuncts)
     }
 
+    /// Returns the variables of each test in a condition: of each operand of its outermost `&&`, `||` and `!` operators.
+    pub fn variables_by_test(&self) -> Vec<Vec<&str>> {
+        let (mut pending, mut tests) = (vec![self.tree().root()], Vec::new());
+        while let Some(node) = pending.pop().map(unwrapped) {
+            if matches!(node.operator(), Operator::And | Operator::Or | Operator::Not) {
+                pending.extend(node.children().iter().rev());
+                continue;
+            }
+            let nodes = [node].into_iter().chain(node.iter());
+            let read = nodes.filter(|node| node.children().is_empty()).filter_map(variable_of);
+            tests.push(read.filter(|name| self.variables().iter().any(|input| input == name)).collect());
+        }
+        tests
+    }
+
     /// The comparisons of a variable with a value that a condition begins with, between `&&`. The values are literals, or those
     /// of `bindings`. Where one of these comparisons is not true, neither is the condition.
     pub fn leading_comparisons(&self, bindings: &[(String, Scalar)]) -> Vec<(&str, Comparison, Scalar)> {

@@ -6,12 +6,12 @@ use super::functions;
 use super::lowering::Lowering;
 use super::names::{NameTable, NamedColumn, text_view};
 use super::scan::{FormulaToken, Kind, quoted_name};
-use super::tree::{Form, NULL, Tree, comparison_of, form, unwrapped, walk};
+use super::tree::{Form, NULL, Tree, comparison_of, form, is_null, unwrapped, walk};
 use super::types::literal_text;
 use super::value;
 use evalexpr::{Node, Operator, Value};
 use quipu_kernel::syntax::quoted;
-use quipu_spec::job::ColumnType;
+use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::{HashMap, HashSet};
 use std::{ptr, slice};
 
@@ -152,8 +152,8 @@ impl<'a> Resolver<'a> {
             }
             (operator, [left, right]) if comparison_of(operator).is_some() => {
                 let is_equality = matches!(operator, Operator::Eq | Operator::Neq);
-                self.adapt_comparison(left, slice::from_ref(right), is_equality);
-                self.adapt_comparison(right, slice::from_ref(left), is_equality);
+                self.adapt_comparison(left, &[right], is_equality);
+                self.adapt_comparison(right, &[left], is_equality);
             }
             _ => {}
         }
@@ -164,8 +164,17 @@ impl<'a> Resolver<'a> {
         let argument = unwrapped(argument);
         let is_tuple = |node: &Node| *node.operator() == Operator::Tuple;
         let arguments = if is_tuple(argument) { argument.children() } else { slice::from_ref(argument) };
-        if let (Lowering::Contains, [elements, value]) = (function.lowering, arguments) {
-            return self.adapt_comparison(value, unwrapped(elements).children(), true);
+        match (function.lowering, arguments) {
+            (Lowering::Contains, [elements, value]) if is_tuple(unwrapped(elements)) => {
+                return self.adapt_comparison(value, &Vec::from_iter(unwrapped(elements).children()), true);
+            }
+            (Lowering::Contains, [elements, value]) => return self.adapt_search(value, elements),
+            (Lowering::Lookup, [value, entries @ .., _]) | (Lowering::Step, [value, _, entries @ ..]) => {
+                let pairs = entries.iter().map(unwrapped).filter(|entry| is_tuple(entry));
+                let keys: Vec<&Node> = pairs.filter_map(|pair| pair.children().first()).collect();
+                return self.adapt_comparison(value, &keys, function.lowering == Lowering::Lookup);
+            }
+            _ => {}
         }
         for (index, argument) in arguments.iter().enumerate() {
             if function.parameter(index).is_some_and(|(_, types)| matches!(types, "string" | "string or tuple")) {
@@ -174,11 +183,36 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Returns the value of the constant that a node reads.
+    fn constant_of(&self, node: &Node) -> Option<&'a Scalar> {
+        let node = unwrapped(node);
+        let Operator::VariableIdentifierRead { .. } = node.operator() else { return None };
+        let name = &self.named.get(&ptr::from_ref(node))?.name;
+        self.table.constant(name).filter(|_| !self.assigned.contains(name))
+    }
+
+    /// Returns the string that a node is, as a literal or as a constant.
+    fn text_of<'n>(&self, node: &'n Node) -> Option<&'n str>
+    where
+        'a: 'n,
+    {
+        literal_text(node).or_else(|| scalar_text(self.constant_of(node)?))
+    }
+
+    /// Adapts the search for `read`, if it is a column, in a constant tuple.
+    fn adapt_search(&mut self, read: &Node, tuple: &Node) {
+        if let (Some(column), Some(Scalar::Tuple(elements))) = (self.column_of(read), self.constant_of(tuple))
+            && are_only_texts(column.ty, elements.iter().map(scalar_text))
+        {
+            self.read_as_text(read);
+        }
+    }
+
     /// Adapts the comparison of `read`, if it is a column, with each of `others`.
-    fn adapt_comparison(&mut self, read: &Node, others: &[Node], is_equality: bool) {
+    fn adapt_comparison(&mut self, read: &Node, others: &[&Node], is_equality: bool) {
         let Some(column) = self.column_of(read) else { return };
-        let is_only_text = |node: &Node| literal_text(node).is_some_and(|text| !is_moment(column.ty, text));
-        if is_equality && others.iter().all(|node| literal_text(node).is_some()) && others.iter().any(is_only_text) {
+        let values = others.iter().filter(|node| !is_null(unwrapped(node).operator()));
+        if is_equality && are_only_texts(column.ty, values.map(|node| self.text_of(node))) {
             self.read_as_text(read);
         }
         for other in others.iter().filter(|_| column.is_float32) {
@@ -186,11 +220,8 @@ impl<'a> Resolver<'a> {
             if let (Operator::Neg, [operand]) = (other.operator(), other.children()) {
                 other = unwrapped(operand);
             }
-            let value = match (other.operator(), self.named.get(&ptr::from_ref(other))) {
-                (Operator::Const { value: Value::Float(float) }, _) => Some(*float),
-                (Operator::VariableIdentifierRead { .. }, Some(read)) if !self.assigned.contains(&read.name) => {
-                    self.table.float(&read.name)
-                }
+            let value = match (other.operator(), self.constant_of(other)) {
+                (Operator::Const { value: Value::Float(float) }, _) | (_, Some(Scalar::Float(float))) => Some(*float),
                 _ => None,
             };
             if let Some(value) = value.filter(|value| super::numbers::as_float32(*value) == *value) {
@@ -211,7 +242,7 @@ impl<'a> Resolver<'a> {
                 }
                 _ => {
                     let is_string = self.column_of(node).is_some_and(|column| column.ty == ColumnType::String);
-                    return is_string || literal_text(node).is_some();
+                    return is_string || self.text_of(node).is_some();
                 }
             }
         }
@@ -236,6 +267,15 @@ impl<'a> Resolver<'a> {
             }
         }
     }
+}
+
+fn scalar_text(value: &Scalar) -> Option<&str> {
+    if let Scalar::String(text) = value { Some(text) } else { None }
+}
+
+/// Whether all `values` are strings, and one of them cannot be compared with a column of type `ty` as a date or timestamp.
+fn are_only_texts<'t>(ty: ColumnType, values: impl Iterator<Item = Option<&'t str>>) -> bool {
+    values.collect::<Option<Vec<_>>>().is_some_and(|texts| texts.iter().any(|text| !is_moment(ty, text)))
 }
 
 /// Whether `text` can be compared with values of type `ty` as a date or timestamp.

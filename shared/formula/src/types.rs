@@ -10,9 +10,11 @@ use super::error::{ErrorCode, FormulaError, echo};
 use super::functions;
 use super::lowering::Lowering;
 use super::meter::ValueFailure;
+use super::notation;
 use super::parse::{Formula, target};
 use super::scan;
 use super::stack::with_levels;
+use super::tables::TableRole;
 use super::tree::{Form, Places, form, is_null, unwrapped};
 use super::value;
 use evalexpr::{Node, Operator, Value};
@@ -25,8 +27,6 @@ const NOTES_MAX: usize = 3;
 /// Errors of types that are collected: to find the place of each costs a look at the text before it.
 const ERRORS_MAX: usize = 16;
 
-const COMMENT_NOTE: &str = "// begins a comment: write floor_div(a, b) for the whole part of a quotient";
-const COMMA_NOTE: &str = "a comma separates values, also between digits: write 1000 for 1,000";
 const SEMICOLON_NOTE: &str = "a formula that ends with ; has no value: leave that out";
 const ASSIGNMENT_NOTE: &str = "= assigns and has no value: write == to compare";
 
@@ -111,6 +111,13 @@ impl Types {
         self != Self::NONE && others != Self::NONE && self & others == Self::NONE
     }
 
+    /// Whether no value of these types equals one of the others.
+    fn is_never_equal(self, others: Self) -> bool {
+        // Numbers are equal by value, whatever their types.
+        let comparable = if self & Self::NUMBER == Self::NONE { self } else { self | Self::NUMBER };
+        others.is_never(comparable) && !is_said(self, others)
+    }
+
     /// For messages.
     fn describe(self) -> String {
         let names =
@@ -138,21 +145,33 @@ impl Formula {
     /// Returns a few warnings about what the formula does and may not be meant to, such as integer division, chained `^`,
     /// or a literal that hides a column.
     pub fn notes(&self, symbols: &Symbols) -> Vec<String> {
+        let is_column = |name: &str| self.definitions().name_table().quoted(name).is_some();
+        self.notes_among(symbols, &|name| is_column(name) || self.has_variable(symbols, name))
+    }
+
+    /// The same as [`Self::notes`], if `symbols` may lack variables that the formula does not read. Any name after `//` may
+    /// then be a divisor.
+    pub fn notes_with_unknown_variables(&self, symbols: &Symbols) -> Vec<String> {
+        self.notes_among(symbols, &|_| true)
+    }
+
+    /// Whether a variable of this name exists or is declared, even if the formula does not read it.
+    fn has_variable(&self, symbols: &Symbols, name: &str) -> bool {
+        let mut known = symbols.variables.iter().chain(symbols.policy.vars_only.iter().flatten());
+        self.definitions().name_table().is_other(name) || known.any(|(own, _)| own == name)
+    }
+
+    fn notes_among(&self, symbols: &Symbols, is_variable: &dyn Fn(&str) -> bool) -> Vec<String> {
         let mut findings = Findings::new(self, symbols);
         self.name_warnings().iter().for_each(|warning| findings.note(warning.clone()));
-        for (name, _) in &symbols.variables {
-            if scan::is_literal(name) && self.mentions_literal(name) {
-                let name = echo(name);
+        for literal in self.given_tokens().iter().filter(|token| token.kind == scan::Kind::Literal) {
+            let name = self.text().get(literal.start..literal.end).unwrap_or_default();
+            if self.has_variable(symbols, name) {
                 findings
                     .note(format!("{name} in the formula is a literal, not the variable of that name: write `{name}`"));
             }
         }
-        if self.divides_by_comment(symbols) {
-            findings.note(COMMENT_NOTE.into());
-        }
-        if self.groups_thousands() {
-            findings.note(COMMA_NOTE.into());
-        }
+        notation::notes(self, is_variable).take(NOTES_MAX).for_each(|note| findings.note(note));
         if findings.visit_all() == Types::EMPTY {
             findings.notes.splice(..0, self.why_empty().map(String::from));
             findings.notes.truncate(NOTES_MAX);
@@ -166,37 +185,6 @@ impl Formula {
             Some(scan::Kind::Semicolon) => Some(SEMICOLON_NOTE),
             _ => self.assigns().then_some(ASSIGNMENT_NOTE),
         }
-    }
-
-    /// Whether a comma stands as in `1,000`: before three digits that begin with 0, or that are outside all parentheses.
-    fn groups_thousands(&self) -> bool {
-        let source = |token: &scan::FormulaToken| self.text().get(token.start..token.end).unwrap_or_default();
-        let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then_some(text.len());
-        let mut open = 0;
-        self.given_tokens().array_windows().any(|[before, comma, after]| {
-            open += i32::from(before.kind == scan::Kind::Open) - i32::from(before.kind == scan::Kind::Close);
-            let group = source(after).split('.').next().unwrap_or_default();
-            comma.kind == scan::Kind::Comma
-                && after.start == before.end + 1
-                && matches!((digits(source(before)), digits(group)), (Some(1..=3), Some(3)))
-                && (open == 0 || group.starts_with('0'))
-        })
-    }
-
-    /// Whether a comment begins as the second half of a division does.
-    fn divides_by_comment(&self, symbols: &Symbols) -> bool {
-        let (text, tokens) = (self.text(), self.given_tokens());
-        let ends = tokens.iter().skip(1).map(|token| token.start).chain([text.len()]);
-        let mut gaps = tokens.iter().zip(ends).filter_map(|(token, end)| text.get(token.end..end));
-        gaps.any(|gap| {
-            let comment = gap.trim_start().strip_prefix("//").map(str::trim_start);
-            comment.is_some_and(|comment| {
-                let word = comment.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
-                let is_prose = comment[word.len()..].trim_start().starts_with(char::is_alphabetic);
-                let is_variable = !is_prose && symbols.variables.iter().any(|(name, _)| name == word);
-                is_variable || comment.starts_with(|c: char| c.is_ascii_digit() || c == '(')
-            })
-        })
     }
 
     /// Operators and functions whose operands are of a wrong type in every row.
@@ -242,11 +230,6 @@ impl Formula {
     /// Nodes of the tree.
     pub fn nodes(&self) -> usize {
         self.tree().nodes()
-    }
-
-    fn mentions_literal(&self, name: &str) -> bool {
-        let literals = self.given_tokens().iter().filter(|token| token.kind == scan::Kind::Literal);
-        literals.into_iter().any(|token| self.text().get(token.start..token.end) == Some(name))
     }
 }
 
@@ -548,9 +531,7 @@ impl<'a> Findings<'a> {
 
     /// Fails for values that are never equal.
     fn compare(&mut self, left: Types, right: Types, sign: &str, token: Option<usize>) {
-        // Numbers are equal by value, whatever their types.
-        let comparable = if left & Types::NUMBER == Types::NONE { left } else { left | Types::NUMBER };
-        if right.is_never(comparable) && !is_said(left, right) {
+        if left.is_never_equal(right) {
             let hint = moment_hint(left, right, false);
             let (left, right) = (left.describe(), right.describe());
             self.fail(token, format!("{sign} compares {left} with {right}, which are never equal{hint}"));
@@ -581,9 +562,22 @@ impl<'a> Findings<'a> {
                 _ => None,
             };
             found = Types::NONE;
+            // What a search compares: the types that its first argument offers, with those of the others.
+            let mut compared = [Vec::new(), Vec::new()];
+            let is_search = info.is_some_and(|info| info.takes_null_entries);
+            let count = argument.children().len();
             for (place, argument) in argument.children().iter().enumerate() {
-                let is_entry = place > 0 && otherwise.is_some_and(|otherwise| otherwise != place);
-                let (types, value) = if is_entry { self.entry(argument) } else { (self.visit(argument), Types::NONE) };
+                let compared = &mut compared[usize::from(place > 0)];
+                let (types, value) = match info.filter(|_| is_search).map(|info| TableRole::of(info, place, count)) {
+                    Some(TableRole::Entry) if otherwise.is_some() => self.entry(argument, compared),
+                    Some(TableRole::Entry) => (self.set(argument, compared), Types::NONE),
+                    Some(TableRole::Subject) => {
+                        let types = self.visit(argument);
+                        compared.push(types);
+                        (types, Types::NONE)
+                    }
+                    Some(TableRole::Default) | None => (self.visit(argument), Types::NONE),
+                };
                 found = found | if otherwise == Some(place) { types } else { value };
                 self.want(name, wanted(place), types, token);
                 let wrong =
@@ -593,6 +587,10 @@ impl<'a> Findings<'a> {
                 }
                 first.get_or_insert(types);
                 given = given | types;
+            }
+            // The others order their keys, which fails for such types.
+            if info.is_some_and(|info| !matches!(info.lowering, Lowering::Step | Lowering::Interpolate)) {
+                self.note_never_equal(name, compared, token);
             }
         } else {
             given = self.visit(argument);
@@ -604,7 +602,8 @@ impl<'a> Findings<'a> {
                 if combines && !matches!(argument.operator(), Operator::Const { .. }) {
                     let place = self.place(token);
                     self.note(format!(
-                        "{name}{place} gets one value and returns it: a column is aggregated only in a job's own formulas"
+                        "{name}{place} gets one value and returns it: to aggregate a column, pass its values as one tuple, or \
+                         use a job such as map"
                     ));
                 }
             }
@@ -625,12 +624,45 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// The types of an entry of a table, and of its value.
-    fn entry(&mut self, node: &'a Node) -> (Types, Types) {
+    fn note_never_equal(&mut self, name: &str, mut compared: [Vec<Types>; 2], token: Option<usize>) {
+        for types in &mut compared {
+            types.sort_unstable_by_key(|types| types.0);
+            types.dedup();
+        }
+        let [first, second] = &compared;
+        let mut pairs = first.iter().flat_map(|left| second.iter().map(move |right| (*left, *right)));
+        let Some((left, right)) = pairs.find(|(left, right)| left.is_never_equal(*right)) else { return };
+        let hint = match moment_hint(left, right, false) {
+            "" => ": give both one type, as with str(..) or int(..)",
+            hint => hint,
+        };
+        let (place, left, right) = (self.place(token), left.describe(), right.describe());
+        self.note(format!("{name}{place} compares {left} with {right}, which are never equal{hint}"));
+    }
+
+    /// Returns the types of an argument that should be a tuple, and adds those of its `elements`.
+    fn set(&mut self, node: &'a Node, elements: &mut Vec<Types>) -> Types {
+        let set = unwrapped(node);
+        match set.operator() {
+            Operator::Tuple => {
+                elements.extend(set.children().iter().map(|element| self.visit(element)));
+                return Types::TUPLE;
+            }
+            Operator::VariableIdentifierRead { identifier } if !self.assigned.contains_key(identifier.as_str()) => {
+                let types = self.symbols.elements_of(identifier).unwrap_or_default();
+                elements.extend(types.iter().map(|ty| Types::of_column(Some(*ty))));
+            }
+            _ => {}
+        }
+        self.visit(node)
+    }
+
+    /// Returns the types of an entry of a table and of its value, and adds those of its key to `keys`.
+    fn entry(&mut self, node: &'a Node, keys: &mut Vec<Types>) -> (Types, Types) {
         let pair = unwrapped(node);
         match (pair.operator(), pair.children()) {
             (Operator::Tuple, [key, value]) => {
-                self.visit(key);
+                keys.push(self.visit(key));
                 (Types::TUPLE, self.visit(value))
             }
             _ => (self.visit(node), Types::ANY),

@@ -74,11 +74,14 @@ fn files_in_columns_do_not_depend_on_executors() {
 fn computed_columns_have_the_types_of_their_formulas() {
     let folder = folder(10);
     let run = |args: &[&str]| run_in(folder.path(), args);
-    let types = |formula: &str| {
-        run(&["map", formula, "in.csv", "-o", "t.parquet"]).ok();
+    let written_type = || {
         let (_, err) = run(&["map", "1", "t.parquet", "--as", "one", "-O", "plain", "--verbose"]).ends(0);
         let line = err.lines().next().unwrap_or_default().to_owned();
         line.rsplit("result ").next().unwrap_or_default().to_owned()
+    };
+    let types = |formula: &str| {
+        run(&["map", formula, "in.csv", "-o", "t.parquet"]).ok();
+        written_type()
     };
     assert_eq!(types("id + 1"), "int");
     assert_eq!(types("id / 2.0"), "float");
@@ -95,7 +98,8 @@ fn computed_columns_have_the_types_of_their_formulas() {
     assert_eq!(types("if(id > 3, 1, 2.5)"), "float");
     assert!(values().starts_with("r\n2.5\n2.5\n2.5\n2.5\n1.0\n"), "{}", values());
     // Of no one type: text.
-    assert_eq!(types("if(id > 3, true, 2.5)"), "string");
+    run(&["map", "if(id > 3, true, 2.5)", "in.csv", "-o", "t.parquet"]).warns("result is output as text");
+    assert_eq!(written_type(), "string");
     assert!(values().starts_with("r\n2.5\n2.5\n2.5\n2.5\ntrue\n"), "{}", values());
     let rounded = run(&["map", "if(id > 3, 9007199254740993, 2.5)", "in.csv", "-o", "t.parquet"]).fails(1);
     assert!(rounded.contains("9007199254740993") && rounded.contains("str(..)"), "{rounded}");

@@ -55,7 +55,8 @@ impl ExchangeCluster {
     fn finish(&self, job: &str, mut client: Child) {
         let (line, embedded) = self.line(job, "embedded");
         if !embedded.exists() {
-            run(&Vec::from_iter(line.split(' '))).ok();
+            // Sorting after a window function has a warning.
+            run(&Vec::from_iter(line.split(' ').chain(["-q"]))).ok();
         }
         assert!(wait(&mut client).success(), "{job}");
         assert_eq!(dataset_digests(&self.line(job, "remote").1), dataset_digests(&embedded), "{job}");

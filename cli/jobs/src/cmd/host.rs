@@ -100,13 +100,6 @@ impl CommandHost {
     }
 }
 
-/// The warning for a column that the host gets as text, although its values are not.
-pub fn stringified_warning(name: &str) -> String {
-    format!(
-        "{name} is returned as text, because its type or decimal places depend on the row; write round(dec(..), 2), float(..) or str(..) around it"
-    )
-}
-
 /// Selects only the computed columns, the sort keys and the row numbers.
 fn omit_inputs(spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> Result<Option<RowLayout>, CompileError> {
     let JobKind::Map { schema, condition, .. } = &spec.kind else { return Ok(None) };

@@ -57,6 +57,7 @@ pub(crate) async fn run(
     encoder: &mut dyn Encoder,
     out: &mut Destination,
 ) -> Result<JobView, Failure> {
+    warnings::review_sort(session, &spec, &window.sort);
     warnings::review(session, &mut spec)?;
     let mut attempt = Attempt::run(session, &spec, window, args.key(1), args).await?;
     // The first failed row may be past the limit, so the rows before it are asked for again.

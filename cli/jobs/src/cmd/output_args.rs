@@ -1,6 +1,5 @@
 //! Options that say where results are written, and in which format.
 
-use crate::cmd::host::stringified_warning;
 use crate::cmd::{Context, Session, Terminal};
 use crate::failure::Failure;
 use crate::output::Format;
@@ -9,10 +8,8 @@ use crate::output::chart::ChartEncoder;
 use crate::output::destination::Destination;
 use crate::output::encoder::{Encoder, compressed, for_reductions, for_rows};
 use clap::Args;
-use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::Codec;
 use quipu_dataset::encode::{self, CellType, FormulaCells, Warn};
-use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::JobSpec;
 use std::path::{Path, PathBuf};
 
@@ -123,11 +120,6 @@ impl OutputArgs {
         Results { has_rows, delimiter, spec }: Results<'_>,
     ) -> Result<Box<dyn Encoder>, Failure> {
         if let Some(capture) = self.format_of_values(has_rows).and(self.capture.as_ref()) {
-            let program =
-                spec.and_then(|spec| JobProgram::compile(spec, &session.formula_limits, TierChoice::Auto).ok());
-            for name in program.iter().flat_map(JobProgram::stringified_columns) {
-                session.ui.warn(&stringified_warning(&name));
-            }
             capture.expect_results(spec.cloned());
             return Ok(Box::new(encode::Verbatim));
         }

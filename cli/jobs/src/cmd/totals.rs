@@ -2,7 +2,7 @@
 
 use crate::cmd::args::JobArgs;
 use crate::cmd::runner::{self, Submission};
-use crate::cmd::{Context, Session};
+use crate::cmd::{Context, Session, warnings};
 use crate::failure::Failure;
 use quipu_api::service::ServiceError;
 use quipu_calc::formula::add_needed;
@@ -24,6 +24,8 @@ pub(crate) async fn bind(
         spec.symbols.definitions = definitions;
     }
     while let Some(pass) = TotalsPass::next(spec, limits).map_err(ServiceError::from)? {
+        // Only this job has the formulas within the totals.
+        warnings::review(session, &mut pass.job.clone())?;
         let submission =
             Submission { spec: pass.job.clone(), key: uuid::Uuid::new_v4().to_string(), no_wait: args.no_wait };
         let mut output = Vec::new();

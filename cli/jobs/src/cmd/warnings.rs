@@ -5,7 +5,7 @@ use crate::cmd::{Session, Terminal};
 use crate::failure::{Exit, Failure};
 use quipu_calc::program::JobProgram;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{JobSpec, WARNING_BYTES_MAX, WARNINGS_MAX};
+use quipu_spec::job::{JobKind, JobSpec, SortKey, WARNING_BYTES_MAX, WARNINGS_MAX};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The warnings of one command.
@@ -58,21 +58,38 @@ impl Terminal {
 
 /// Warns about the formulas of a job, and records all warnings so far in its spec.
 pub(crate) fn review(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
-    of_formulas(spec, &session.formula_limits).iter().for_each(|warning| session.ui.warn(warning));
+    of_formulas(spec, &session.formula_limits, session.ui.is_strict())
+        .iter()
+        .for_each(|warning| session.ui.warn(warning));
     let shortened = |text: &String| text[..text.floor_char_boundary(WARNING_BYTES_MAX)].to_owned();
     spec.warnings = session.ui.warnings.given().iter().take(WARNINGS_MAX).map(shortened).collect();
     session.ui.check_strict()
 }
 
+/// Warns about the window functions of a job whose rows this client sorts by `keys`.
+pub(crate) fn review_sort(session: &Session, spec: &JobSpec, keys: &[SortKey]) {
+    if !keys.is_empty()
+        && let Ok(program) = JobProgram::compile(spec, &session.formula_limits, TierChoice::Auto)
+        && let Some(warning) = program.sort_note(keys)
+    {
+        session.ui.warn(&warning);
+    }
+}
+
 /// A job that will be refused has none: the cluster's error explains more.
-fn of_formulas(spec: &JobSpec, limits: &FormulaLimits) -> Vec<String> {
-    JobProgram::compile(spec, limits, TierChoice::Auto).map(|program| program.notes()).unwrap_or_default()
+fn of_formulas(spec: &JobSpec, limits: &FormulaLimits, is_strict: bool) -> Vec<String> {
+    let Ok(program) = JobProgram::compile(spec, limits, TierChoice::Auto) else { return Vec::new() };
+    match &spec.kind {
+        // Parsing a long batch on this thread would otherwise delay the job.
+        JobKind::Eval { formulas } if is_strict => program.notes_of_batch(formulas),
+        _ => program.notes(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quipu_spec::job::{JobKind, Scalar};
+    use quipu_spec::job::Scalar;
 
     fn spec(kind: JobKind, bindings: Vec<(String, Scalar)>) -> JobSpec {
         JobSpec { bindings, ..JobSpec::new(kind) }
@@ -80,11 +97,11 @@ mod tests {
 
     fn eval(formulas: &[&str], bindings: Vec<(String, Scalar)>) -> Vec<String> {
         let formulas = formulas.iter().map(|f| (*f).to_string()).collect();
-        of_formulas(&spec(JobKind::Eval { formulas }, bindings), &FormulaLimits::default())
+        of_formulas(&spec(JobKind::Eval { formulas }, bindings), &FormulaLimits::default(), false)
     }
 
     fn sweep(formula: &str, axis: &str) -> Vec<String> {
-        of_formulas(&sweep_spec(formula, axis), &FormulaLimits::default())
+        of_formulas(&sweep_spec(formula, axis), &FormulaLimits::default(), false)
     }
 
     fn sweep_spec(formula: &str, axis: &str) -> JobSpec {
@@ -108,7 +125,7 @@ mod tests {
     #[test]
     fn limits_are_those_of_the_configuration() {
         let long = sweep_spec(&format!("x / 2{}", " + x".repeat(1_000)), "x=0:10:1");
-        assert_eq!(of_formulas(&long, &FormulaLimits::default()), Vec::<String>::new());
-        assert_eq!(of_formulas(&long, &FormulaLimits::CEILING).len(), 1);
+        assert_eq!(of_formulas(&long, &FormulaLimits::default(), false), Vec::<String>::new());
+        assert_eq!(of_formulas(&long, &FormulaLimits::CEILING, false).len(), 1);
     }
 }

@@ -8,7 +8,7 @@ use quipu_calc::formula::{
 };
 use quipu_calc::workbook::{BookCell, BookError, BookPlan};
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{ColumnType, SymbolPolicy};
+use quipu_spec::job::ColumnType;
 use reqwest::Url;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -168,7 +168,7 @@ impl Document {
             None => formula.variables(),
         };
         let variables = names.iter().map(|name| (name.clone(), None)).collect();
-        Symbols { variables, policy: SymbolPolicy::default() }
+        Symbols { variables, ..Symbols::default() }
     }
 
     /// The cells of a workbook that formulas can name.

@@ -460,7 +460,7 @@ impl EvalEngine {
         let formula = Formula::parse_with(text, limits, definitions.as_ref().map_err(Clone::clone)?)?;
         let variables = names.iter().map(|(name, ty)| (name.to_owned(), ty)).collect();
         let policy = SymbolPolicy { definitions: Vec::new(), ..symbols.clone() };
-        formula.check(&Symbols { variables, policy })?;
+        formula.check(&Symbols { variables, policy, ..Symbols::default() })?;
         self.caches.formulas.insert(key, formula.clone());
         Ok(formula)
     }

@@ -40,8 +40,8 @@ const RECORD_BYTES_GUESS: u64 = 128;
 const CELL_BYTES_GUESS: u64 = 16;
 /// Notes on a job of several formulas: nobody would read more.
 const NOTES_MAX: usize = 10;
-/// Formulas of an `eval` that are looked at for notes; one that surprises is enough.
-const FORMULAS_NOTED_MAX: usize = 100;
+/// The formulas of an `eval` that [`JobProgram::notes`] examines.
+const FORMULAS_NOTED_MAX: usize = 1_000;
 
 /// Refuses fields that a job of another kind has.
 fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {
@@ -661,14 +661,45 @@ impl JobProgram {
         Some((plan.form(), columns))
     }
 
-    /// Warnings about parts of its formulas that may not mean what they seem to; for an `eval`, those of one formula.
+    /// Warnings that its result may not be what the job seems to mean. Of an `eval`, the first 1,000 formulas are examined.
     pub fn notes(&self) -> Vec<String> {
-        let Some(formulas) = &self.formulas else {
-            let symbols = self.symbols();
-            let parse = |text: &String| Formula::parse_with(text, &self.limits, &self.definitions).ok();
-            let mut warnings = self.batch.1.iter().filter_map(parse).map(|formula| formula.notes(&symbols));
-            return warnings.find(|warnings| !warnings.is_empty()).unwrap_or_default();
+        let mut notes = self.formula_notes();
+        if self.formulas.is_some() {
+            notes.extend(self.scope_notes());
+            notes.extend(self.stringified_notes());
+        }
+        notes
+    }
+
+    /// Warnings about independent formulas, as an `eval` has them. Of those that differ only in a number, such as a position,
+    /// the first is kept.
+    pub fn notes_of_batch(&self, formulas: &[String]) -> Vec<String> {
+        let (symbols, mut seen) = (self.symbols(), BTreeSet::new());
+        let parse = |text: &String| Formula::parse_with(text, &self.limits, &self.definitions).ok();
+        let notes = formulas.iter().filter_map(parse).flat_map(|formula| formula.notes(&symbols));
+        notes.filter(|note| seen.insert(note.replace(char::is_numeric, ""))).take(NOTES_MAX).collect()
+    }
+
+    /// Warnings about the columns that a typed output has as text.
+    fn stringified_notes(&self) -> Vec<String> {
+        if !self.spec.format.is_columnar() {
+            return Vec::new();
+        }
+        let of_groups = self.shape.stringified_columns().filter(|_| !self.spec.by.is_empty()).map(String::from);
+        let note = |name: String| match self.definitions.name_table().column_named(&name) {
+            Some(column) if column.ty == ColumnType::Decimal(None) && !self.spec.set.contains_key(&column.variable) => {
+                format!(
+                    "{name:.80} is output as text, because its decimal places may vary; declare them, as in --types '{name:.80}=decimal(2)'"
+                )
+            }
+            _ => stringified_note(&name),
         };
+        self.stringified_columns().into_iter().chain(of_groups).take(NOTES_MAX).map(note).collect()
+    }
+
+    /// Warnings about parts of its formulas.
+    fn formula_notes(&self) -> Vec<String> {
+        let Some(formulas) = &self.formulas else { return self.notes_of_batch(&self.batch.1) };
         let unused = self.unused.iter().map(|name| format!("no formula reads {name}, so it is not computed"));
         let is_hidden = |name: &&String| {
             let is_column = self.variables.iter().any(|(variable, _)| variable == *name);
@@ -677,8 +708,8 @@ impl JobProgram {
         let hidden = self.spec.lookups.keys().filter(is_hidden).map(|name| {
             format!("{name} is a column of the table and hides the lookup; write {name}.COLUMN, or rename the lookup")
         });
-        let own = formulas.notes(&self.columns, &self.spec.bindings);
-        let arguments = self.windows.iter().flat_map(|pass| pass.arguments.notes());
+        let own = formulas.notes(self);
+        let arguments = self.windows.iter().flat_map(|pass| pass.arguments.formula_notes());
         hidden
             .chain(own)
             .chain(arguments)
@@ -756,7 +787,7 @@ impl FormulaProgram {
             .and_then(|definitions| Formula::parse_with(text, limits, &definitions))
             .map_err(|error| RefusedFormula { errors: vec![error], columns: Vec::new() })?;
         let columns = surroundings.columns(&formula);
-        let symbols = Symbols::new(&columns, &bindings, surroundings.symbols);
+        let mut symbols = Symbols::new(&columns, &bindings, surroundings.symbols);
         let mut errors = formula.errors(&symbols, ERRORS_EACH_MAX);
         if errors.is_empty() {
             errors.extend(surroundings.must_be.and_then(|wanted| formula.check_result(&symbols, wanted).err()));
@@ -765,7 +796,12 @@ impl FormulaProgram {
             return Err(RefusedFormula { errors, columns });
         }
         let plan = Plan::new(&formula, &columns, &bindings, limits, tier);
-        Ok(Self { plan, columns, notes: formula.notes(&symbols) })
+        symbols.variables.extend(surroundings.types.iter().map(|(name, ty)| (name.clone(), Some(*ty))));
+        let notes = match surroundings.symbols.vars_only {
+            Some(_) => formula.notes(&symbols),
+            None => formula.notes_with_unknown_variables(&symbols),
+        };
+        Ok(Self { plan, columns, notes })
     }
 
     /// How it is evaluated.
@@ -844,6 +880,14 @@ fn lean(spec: &JobSpec) -> JobSpec {
 /// Whether no Arrow type holds all values of this type, so that they are written as text.
 pub fn is_stringified(ty: FormulaType) -> bool {
     result_column(ty) == ResultColumn::Text && ty != FormulaType::One(ColumnType::String)
+}
+
+/// Returns the warning for a computed column that a typed output has as text.
+pub fn stringified_note(name: &str) -> String {
+    format!(
+        "{name:.80} is output as text, because its type or decimal places depend on the row; write round(dec(..), 2), \
+         float(..) or str(..) around it"
+    )
 }
 
 /// Returns the type of the output column that holds a formula's values.

@@ -303,8 +303,11 @@ impl FormulaSet {
         FormulaFacts { result_type: None, cost_ns: self.cost_ns(), instructions: Some(lines), because: None }
     }
 
-    /// Warnings about the formulas and the condition. `columns` are those of a block.
-    pub(super) fn notes(&self, columns: &[(String, ColumnType)], bindings: &[(String, Scalar)]) -> Vec<String> {
+    /// Warnings about the formulas and the condition of `job`.
+    pub(super) fn notes(&self, job: &JobProgram) -> Vec<String> {
+        let (columns, bindings) = (&job.columns, &job.spec.bindings);
+        // The name table, which formulas consult, has no axes or draws of a sample.
+        let generated = if job.source.is_some() { &job.variables[..] } else { &[] };
         let named = self
             .formulas
             .iter()
@@ -315,7 +318,9 @@ impl FormulaSet {
             let read = plan.formula().variables();
             let bound: Vec<_> = bindings.iter().filter(|(name, _)| read.contains(name)).cloned().collect();
             let variables = if matches!(reads, Reads::Block) { columns } else { variables };
-            let own = plan.formula().notes(&Symbols::new(variables, &bound, &SymbolPolicy::default()));
+            let mut symbols = Symbols::new(variables, &bound, &SymbolPolicy::default());
+            symbols.variables.extend(generated.iter().map(|(name, ty)| (name.clone(), Some(*ty))));
+            let own = plan.formula().notes(&symbols);
             notes.extend(
                 own.into_iter().map(|note| name.map_or_else(|| note.clone(), |name| format!("{name}: {note}"))),
             );

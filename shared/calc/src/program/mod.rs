@@ -12,6 +12,7 @@ mod nulls;
 mod output;
 mod results;
 mod run;
+mod scope;
 mod sheet;
 mod sorted_rows;
 mod streamed;
@@ -21,7 +22,7 @@ pub mod windows;
 
 pub use crate::error::{CompileError, RunError};
 pub(crate) use compile::result_column;
-pub use compile::{FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula, is_stringified};
+pub use compile::{FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula, is_stringified, stringified_note};
 pub use fingerprint::Fingerprints;
 pub use quipu_kernel::control::RunControl;
 pub(crate) use results::scalar_of_json;

@@ -145,6 +145,13 @@ impl ResultShape {
         &self.columns[..self.columns.len() - self.formulas.len()]
     }
 
+    /// The names of the output's decimal columns whose places vary, which a typed output has as text.
+    pub(super) fn stringified_columns(&self) -> impl Iterator<Item = &str> {
+        let shown =
+            self.columns.iter().enumerate().filter(|(index, _)| self.output.is_empty() || self.output.contains(index));
+        shown.filter(|(_, (_, ty))| *ty == Some(ColumnType::Decimal(None))).map(|(_, (name, _))| name.as_str())
+    }
+
     fn unhidden_bindings(&self) -> Vec<(String, Scalar)> {
         let is_visible = |(name, _): &&(String, Scalar)| self.columns.iter().all(|(column, _)| column != name);
         self.bindings.iter().filter(is_visible).cloned().collect()

@@ -98,9 +98,7 @@ fn errors_name_the_function_and_the_place_in_it() {
     let error = parse("shere(1, 2)", &LIBRARY).unwrap().check(&Symbols::default()).unwrap_err();
     assert!(error.message.contains("did you mean share?"), "{error}");
     let policy = SymbolPolicy { functions: FunctionSet::None, ..SymbolPolicy::default() };
-    let check = |text, library: &[&str]| {
-        parse(text, library).unwrap().check(&Symbols { variables: Vec::new(), policy: policy.clone() })
-    };
+    let check = |text, library: &[&str]| parse(text, library).unwrap().check(&Symbols::new(&[], &[], &policy));
     assert_eq!(check("bmi(1, 2)", &LIBRARY), Ok(()));
     let error = check("root(2)", &["root(x) = sqrt(x)"]).unwrap_err();
     assert_eq!(error.code, ErrorCode::FunctionNotAllowed);

@@ -19,7 +19,7 @@ fn assert_error(text: &str, code: ErrorCode, place: Option<(u32, u32)>) {
 
 fn symbols(variables: &[(&str, Option<ColumnType>)], policy: SymbolPolicy) -> Symbols {
     let variables = variables.iter().map(|(name, ty)| ((*name).to_string(), *ty)).collect();
-    Symbols { variables, policy }
+    Symbols { variables, policy, ..Symbols::default() }
 }
 
 fn check(text: &str, symbols: &Symbols) -> Result<(), FormulaError> {

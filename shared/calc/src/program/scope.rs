@@ -1,0 +1,278 @@
+//! Warnings about totals and window functions that cover other rows than a user of SQL expects.
+//!
+//! Both ignore `--by` and `--sort`, and those that `--where` reads ignore `--where`. Each check looks for a sign that the job
+//! relies on the opposite.
+
+use super::windows::WindowCall;
+use super::{JobProgram, sort_column};
+use crate::names::named_formulas;
+use crate::row_number::ROW_NUMBER;
+use crate::windows::WindowFunction;
+use quipu_formula::{Formula, call_sites, constant, viewed_column};
+use quipu_reduce::split_list;
+use quipu_spec::job::{ColumnType, JobKind, SortKey};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most parts of a condition, aggregates and sort keys that are examined. Each may read every formula of the job.
+const PARTS_MAX: usize = 64;
+/// The functions that are a total with one argument, and combine several arguments within a row.
+const COMBINING: [&str; 5] = ["sum", "mean", "median", "min", "max"];
+/// Words that mark the name of an int column as that of a key rather than a quantity.
+const KEY_WORDS: &str = "account batch branch category class cluster code cohort customer day department dept g group grp \
+                         id key k month product quarter region segment shop site store team type user week year zip zone";
+
+/// What formulas read, directly or through named formulas.
+#[derive(Default)]
+struct Reads<'a> {
+    /// The variables that have a value in each row of the input.
+    inputs: BTreeSet<String>,
+    totals: BTreeSet<String>,
+    windows: Vec<&'a WindowCall>,
+}
+
+/// The formulas of a job that has totals or window functions.
+struct Scopes<'a> {
+    job: &'a JobProgram,
+    /// The text and the variables of each named formula.
+    named: BTreeMap<&'a str, (&'a str, Vec<String>)>,
+    windows: Vec<&'a WindowCall>,
+}
+
+impl JobProgram {
+    /// Returns the warnings about the rows that its totals and window functions cover.
+    pub(super) fn scope_notes(&self) -> Vec<String> {
+        let mut notes = Vec::from_iter(self.spec.formulas().find_map(|text| self.key_as_operand(text)));
+        if let Some(scopes) = Scopes::new(self) {
+            notes.extend(scopes.filter_of_groups());
+            notes.extend(scopes.filter_beside_call());
+            notes.extend(scopes.call_within_aggregate());
+            notes.extend(scopes.sort_after_window(&self.spec.sort));
+        }
+        notes
+    }
+
+    /// Returns the warning about its window functions, if the client sorts its rows by `keys` afterwards.
+    pub fn sort_note(&self, keys: &[SortKey]) -> Option<String> {
+        Scopes::new(self)?.sort_after_window(keys)
+    }
+
+    /// `sum(x, store)`, written like `cumsum(x, store)`. Only the names can tell a key from an operand.
+    fn key_as_operand(&self, text: &str) -> Option<String> {
+        if !text.contains(',') {
+            return None;
+        }
+        let is_defined = |name: &str| self.definitions.names().any(|own| own == name);
+        let mut sites = call_sites(text, &self.limits).into_iter();
+        sites.find_map(|site| {
+            COMBINING.contains(&site.name.as_str()).then_some(())?;
+            let call = &text[site.range];
+            let arguments = split_list(call.split_once('(')?.1.strip_suffix(')')?).ok()?;
+            let (value, keys) =
+                arguments.split_first().filter(|(_, keys)| !keys.is_empty() && !is_defined(&site.name))?;
+            let is_key = |key: &&str| {
+                // A sum of two values is usually written with `+`.
+                let is_odd_sum = site.name == "sum" && keys.len() == 1;
+                self.is_int_input(key) && !are_alike(value, key) && (is_odd_sum || is_key_name(key))
+            };
+            let is_varying = quipu_formula::parse_literal(value).is_err() && !is_key_name(value);
+            (is_varying && keys.iter().all(is_key)).then(|| {
+                let (name, value, keys) = (&site.name, value.trim(), keys.iter().map(|key| key.trim()));
+                let keys = keys.collect::<Vec<_>>();
+                format!(
+                    "{call:.80} combines its arguments within each row: for each group, use --by {:.80} --reduce \
+                     '{name}({value:.80})'; if the row is meant, write ({:.40}) in parentheses",
+                    keys.join(","),
+                    keys[0]
+                )
+            })
+        })
+    }
+
+    fn is_int_input(&self, text: &str) -> bool {
+        match self.definitions.name_table().column_named(text) {
+            Some(column) => column.ty == ColumnType::Int,
+            None => self.variables.iter().any(|(name, ty)| name == text.trim() && *ty == ColumnType::Int),
+        }
+    }
+}
+
+/// Splits a name into its words, in lower case and without digits.
+fn words(name: &str) -> Vec<String> {
+    let mut spaced = String::new();
+    for letter in name.chars() {
+        if letter.is_uppercase() && spaced.ends_with(char::is_lowercase) {
+            spaced.push(' ');
+        }
+        spaced.push(if letter.is_alphabetic() { letter } else { ' ' });
+    }
+    spaced.split_whitespace().map(str::to_lowercase).collect()
+}
+
+fn is_key_name(name: &str) -> bool {
+    words(name).last().is_some_and(|last| KEY_WORDS.split(' ').any(|word| word == last))
+}
+
+/// Whether two names seem to be of one series, as `q1` and `q2`, `net_eu` and `net_us`, or `a` and `b`.
+fn are_alike(first: &str, second: &str) -> bool {
+    let (first, second) = (words(first), words(second));
+    let letter = |words: &[String]| match words {
+        [word] if word.len() == 1 => word.bytes().next(),
+        _ => None,
+    };
+    let are_neighbours = letter(&first).zip(letter(&second)).is_some_and(|(first, second)| first.abs_diff(second) <= 2);
+    are_neighbours || second.is_empty() || first.iter().any(|word| second.contains(word))
+}
+
+impl<'a> Scopes<'a> {
+    /// Returns `None` if the job has neither totals nor window functions.
+    fn new(job: &'a JobProgram) -> Option<Self> {
+        let scans = job.window_passes().iter().flat_map(|pass| &pass.scans);
+        let windows: Vec<&WindowCall> = scans.flat_map(|scan| &scan.calls).collect();
+        if windows.is_empty() && super::totals::bound_total(&job.spec).is_none() {
+            return None;
+        }
+        let mut scopes = Self { job, named: BTreeMap::new(), windows };
+        scopes.named = named_formulas(&job.spec).map(|(name, text)| (name, (text, scopes.variables(text)))).collect();
+        Some(scopes)
+    }
+
+    fn parse(&self, text: &str) -> Option<Formula> {
+        Formula::parse_with(text, &self.job.limits, &self.job.definitions).ok()
+    }
+
+    /// Returns the variables of a formula or header. A total or window function is a variable with the text of its call.
+    fn variables(&self, text: &str) -> Vec<String> {
+        self.parse(&self.job.argument(text)).map(|formula| formula.variables().to_vec()).unwrap_or_default()
+    }
+
+    fn reads_of(&self, texts: &[String]) -> Reads<'a> {
+        self.reads(texts.iter().flat_map(|text| self.variables(text)), |_| true)
+    }
+
+    /// Follows `variables` into the named formulas whose text `enters` accepts.
+    fn reads(&self, variables: impl IntoIterator<Item = String>, enters: impl Fn(&str) -> bool) -> Reads<'a> {
+        let (mut reads, mut seen, mut pending) = (Reads::default(), BTreeSet::new(), Vec::from_iter(variables));
+        while let Some(name) = pending.pop() {
+            if !seen.insert(name.clone()) {
+                continue;
+            }
+            let input = viewed_column(&name).unwrap_or(&name);
+            let is_input = self.job.variables.iter().any(|(own, _)| own == input);
+            let is_bound = self.job.spec.bindings.iter().any(|(own, _)| *own == name);
+            if let Some((text, variables)) = self.named.get(name.as_str()) {
+                pending.extend(variables.iter().filter(|_| enters(text)).cloned());
+                reads.inputs.extend(is_input.then(|| input.to_owned()));
+            } else if let Some(window) = self.windows.iter().find(|window| window.text == name) {
+                reads.windows.push(window);
+            } else if is_bound && name.ends_with(')') {
+                reads.totals.insert(name);
+            } else if is_input || !(is_bound || constant(&name).is_some()) {
+                reads.inputs.insert(input.to_owned());
+            }
+        }
+        reads
+    }
+
+    fn condition(&self) -> Option<Formula> {
+        let JobKind::Map { condition, .. } = &self.job.spec.kind else { return None };
+        self.parse(condition.as_ref()?)
+    }
+
+    /// `--by g --where 'sum(x) > 50'`: the test has one result for all rows.
+    fn filter_of_groups(&self) -> Option<String> {
+        let condition = self.condition().filter(|_| !self.job.spec.by.is_empty())?;
+        condition.variables_by_test().into_iter().take(PARTS_MAX).find_map(|variables| {
+            let reads = self.reads(variables.into_iter().map(String::from), |_| true);
+            let total = reads.totals.first().filter(|_| reads.inputs.is_empty() && reads.windows.is_empty())?;
+            Some(format!(
+                "--where: {total:.80} covers all rows, not each group; to filter groups, pipe them into a second \
+                 command, as in --reduce 'value={total:.80}' | quipu map - --where 'value > ..'"
+            ))
+        })
+    }
+
+    /// `--where 'g == "a" && x > lag(x)'`: the call also covers the rows that the other test drops.
+    fn filter_beside_call(&self) -> Option<String> {
+        let conjuncts = self.condition()?.conjuncts(&self.job.limits, &self.job.definitions)?;
+        let reads = |conjunct: &Formula| self.reads(conjunct.variables().to_vec(), |_| true);
+        let all: Vec<Reads<'_>> = conjuncts.iter().take(PARTS_MAX).map(reads).collect();
+        let filters = all.iter().filter(|reads| reads.windows.is_empty() && reads.totals.is_empty());
+        let filtered: BTreeSet<&String> =
+            filters.flat_map(|reads| &reads.inputs).filter(|name| *name != ROW_NUMBER).collect();
+        let is_cut = |window: &&&WindowCall| {
+            // A test of the keys drops whole groups. `lag(x) < 0 && x > 0` compares neighbours.
+            let is_shift = matches!(window.function, WindowFunction::Lag | WindowFunction::Lead);
+            let harmless = self.reads_of(&window.formulas[usize::from(!is_shift)..]).inputs;
+            filtered.iter().any(|name| !harmless.contains(*name))
+        };
+        let window = all.iter().flat_map(|reads| &reads.windows).take(PARTS_MAX).find(is_cut).map(|call| &call.text);
+        // `x > mean(x)` has the same meaning in SQL and pandas. An output column changes its values when --where reads it.
+        let shown = self.reads(self.job.spec.set.keys().cloned(), |_| true).totals;
+        let total = all.iter().flat_map(|reads| &reads.totals).find(|total| shown.contains(*total));
+        let call = window.or(total.filter(|_| !filtered.is_empty()))?;
+        Some(format!(
+            "--where reads {call:.80}, which therefore also covers the rows that the rest of --where drops; apply the two \
+             tests in separate commands, in the order that you mean"
+        ))
+    }
+
+    /// `--by s --reduce 'mean(z - median(z))'`: the inner call ignores the groups.
+    fn call_within_aggregate(&self) -> Option<String> {
+        let spec = &*self.job.spec;
+        let keys = Some(spec.by.join(",")).filter(|keys| !keys.is_empty())?;
+        // A formula that is only a call names that value on purpose.
+        let is_call = |text: &str| {
+            let text = text.trim();
+            spec.bindings.iter().any(|(name, _)| name == text) || self.windows.iter().any(|call| call.text == text)
+        };
+        let has_default = !spec.reductions.is_empty() || spec.aggregates.iter().any(|own| own.of.is_none());
+        let computed = self.named.iter().filter(|(name, _)| has_default && !spec.lets.contains_key(**name));
+        let computed = computed.filter(|(name, _)| spec.by.iter().all(|key| key.trim() != **name));
+        let arguments = spec.aggregates.iter().flat_map(|aggregate| aggregate.formulas()).map(String::as_str);
+        let texts: Vec<&str> = arguments.chain(computed.map(|(name, _)| *name)).take(PARTS_MAX).collect();
+        let reads = self.reads(texts.iter().flat_map(|text| self.variables(text)), |text| !is_call(text));
+        // `sum(x / sum(x))` is the share of each group in the whole.
+        let is_share = |total: &str| {
+            let is_divisor = |text: &str| text.match_indices(total).all(|(at, _)| text[..at].trim_end().ends_with('/'));
+            (total.starts_with("sum") || total.starts_with("count"))
+                && texts.iter().copied().chain(self.named.values().map(|(text, _)| *text)).all(is_divisor)
+        };
+        if let Some(total) = reads.totals.iter().find(|total| !is_share(total)) {
+            return Some(format!(
+                "{total:.80} within an aggregate covers all rows, not each group; compute it with --by {keys:.80} in a \
+                 first command and read it with --lookup, or name it with --let if all rows are meant"
+            ));
+        }
+        let window = reads.windows.iter().find(|window| window.formulas.len() == 1)?;
+        Some(format!(
+            "{:.80} within an aggregate runs across the groups; pass {keys:.80} as its last argument, or name it with \
+             --let if all rows are meant",
+            window.text
+        ))
+    }
+
+    /// `--sort day --set 'c=cumsum(qty)'`: the window function has seen the rows in another order.
+    fn sort_after_window(&self, keys: &[SortKey]) -> Option<String> {
+        if keys.is_empty() || self.job.spec.reduces() {
+            return None;
+        }
+        let inputs = self.job.variables.iter().map(|(name, _)| name.as_str());
+        let names: Vec<&str> = self.named.keys().copied().chain(inputs).collect();
+        let reads_of_key = |key: &SortKey| match sort_column(key, &names) {
+            Ok(index) => self.reads([names[index].to_owned()], |_| true),
+            Err(_) => self.reads(self.variables(&key.column), |_| true),
+        };
+        let sorted: Vec<Reads<'_>> = keys.iter().take(PARTS_MAX).map(reads_of_key).collect();
+        let window = self.windows.iter().find(|window| {
+            // The sort is stable, so sorting by the group keys keeps the order within each group.
+            let grouped = self.reads_of(&window.formulas[1..]).inputs;
+            let first = sorted.iter().find(|key| !key.windows.is_empty() || !key.inputs.is_subset(&grouped));
+            first.is_some_and(|key| key.windows.is_empty() && !key.inputs.contains(ROW_NUMBER))
+        })?;
+        Some(format!(
+            "{:.80} reads the rows in input order, and --sort applies afterwards; sort in a separate command, as in quipu \
+             map FILE --sort KEY | quipu map - --set ..",
+            window.text
+        ))
+    }
+}
