@@ -13,6 +13,7 @@ pub use library::cluster::{Cluster, Running};
 pub use library::error::Error;
 pub use library::jobs::{Job, Sample, Sweep};
 pub use library::output::Output;
+pub use quipu_api::eval::{EvalNote, EvalRequest, EvalSubject, Evaluated, Evaluation, Variables};
 pub use quipu_api::service;
 pub use quipu_api::workbook::{WorkbookInput, WorkbookRequest};
 pub use quipu_calc::render::{EvalFailure, EvalOutcome, EvalResult};

@@ -59,6 +59,7 @@ fn job(id: u64, name: &str, state: JobState, done: u64, total: Option<u64>) -> J
         retry_of: None,
         schedule: None,
         owner: None,
+        warnings: Vec::new(),
     }
 }
 

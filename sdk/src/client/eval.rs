@@ -3,7 +3,7 @@
 use super::{Busy, HttpClient};
 use crate::client::requests::json;
 use quipu_api::api::EVAL_PATH;
-use quipu_api::eval::{EvalRequest, EvalSubject, Evaluation, Outcome};
+use quipu_api::eval::{EvalRequest, EvalSubject, Evaluated, Evaluation};
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_calc::render::EvalOutcome;
 use reqwest::Method;
@@ -16,12 +16,23 @@ const EVALUATIONS_MAX: usize = 1_000;
 
 #[derive(Deserialize)]
 struct Answer {
-    results: Vec<EvalOutcome>,
+    results: Vec<NotedOutcome>,
+    #[serde(default)]
+    notes: Vec<String>,
 }
 
-pub(super) async fn evaluate(client: &HttpClient, request: EvalRequest) -> Result<Vec<Outcome>, ServiceError> {
-    let count = request.evaluations();
-    let mut outcomes = Vec::with_capacity(count);
+#[derive(Deserialize)]
+struct NotedOutcome {
+    #[serde(flatten)]
+    outcome: EvalOutcome,
+    #[serde(default)]
+    notes: Vec<String>,
+}
+
+pub(super) async fn evaluate(client: &HttpClient, mut request: EvalRequest) -> Result<Evaluated, ServiceError> {
+    // The type of a column must not depend on where the request is split.
+    request.declare();
+    let mut done = Evaluated::default();
     // A stack: the last request is sent next.
     let mut parts = vec![in_list(request)];
     while let Some(part) = parts.pop() {
@@ -31,16 +42,29 @@ pub(super) async fn evaluate(client: &HttpClient, request: EvalRequest) -> Resul
             continue;
         }
         match ask(client, &part).await {
-            Ok(answered) if answered.len() == evaluations => outcomes.extend(answered),
-            Ok(answered) => {
-                let message = format!("{} outcomes for {evaluations} formulas", answered.len());
+            Ok(answer) if answer.results.len() == evaluations => append(&mut done, answer, &part.subject)?,
+            Ok(answer) => {
+                let message = format!("{} outcomes for {evaluations} formulas", answer.results.len());
                 return Err(ServiceError::new(Code::BadAnswer, message));
             }
             Err(error) if error.kind == ErrorKind::TooLarge && evaluations > 1 => parts.extend(halves(part)),
             Err(error) => return Err(error),
         }
     }
-    Ok(outcomes)
+    Ok(done)
+}
+
+fn append(done: &mut Evaluated, answer: Answer, subject: &EvalSubject) -> Result<(), ServiceError> {
+    if matches!(subject, EvalSubject::Rows(..)) {
+        answer.notes.iter().for_each(|note| done.add_note(0, note));
+    }
+    for NotedOutcome { outcome, notes } in answer.results {
+        let outcome =
+            outcome.into_result().ok_or_else(|| ServiceError::new(Code::BadAnswer, "a value does not fit its type"))?;
+        // The master has applied strict mode.
+        done.push(done.outcomes.len(), outcome, &notes, false);
+    }
+    Ok(())
 }
 
 /// Makes a list of a single formula: its failure is then an outcome, not an error of the request.
@@ -66,10 +90,8 @@ fn halves(mut request: EvalRequest) -> [EvalRequest; 2] {
     [EvalRequest { subject, ..request.clone() }, request]
 }
 
-async fn ask(client: &HttpClient, request: &EvalRequest) -> Result<Vec<Outcome>, ServiceError> {
+async fn ask(client: &HttpClient, request: &EvalRequest) -> Result<Answer, ServiceError> {
     let body = json("formulas", request)?;
     let make = || client.request(Method::POST, EVAL_PATH).header(CONTENT_TYPE, "application/json").body(body.clone());
-    let answer: Answer = client.ask(make, Busy::Tell).await?;
-    let outcomes = answer.results.into_iter().map(EvalOutcome::into_result).collect::<Option<_>>();
-    outcomes.ok_or_else(|| ServiceError::new(Code::BadAnswer, "a value does not fit its type"))
+    client.ask(make, Busy::Tell).await
 }

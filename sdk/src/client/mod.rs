@@ -40,7 +40,7 @@ use quipu_api::api::{
     UPLOADS_PATH, VERSION_PATH, VersionView, is_traceparent,
 };
 use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, NodeAttemptList, ShardMap};
-use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};
+use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated};
 use quipu_api::library::{FunctionView, LibraryList, NewFunctions};
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
@@ -391,7 +391,7 @@ async fn read_answer(base: &Url, response: Response) -> Result<Bytes, ServiceErr
 
 #[async_trait]
 impl JobService for HttpClient {
-    async fn evaluate(&self, _: &Caller, mut request: EvalRequest) -> Result<Vec<Outcome>, ServiceError> {
+    async fn evaluate_with_notes(&self, _: &Caller, mut request: EvalRequest) -> Result<Evaluated, ServiceError> {
         self.place(&mut request.namespace);
         eval::evaluate(self, request).await
     }

@@ -7,13 +7,14 @@ use crate::library::output::Output;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use quipu_api::driver::{self, EvalRunner, PassRunner, WorkbookRun};
-use quipu_api::eval::Outcome;
+use quipu_api::eval::{EvalRequest, Evaluated, Outcome};
 use quipu_api::service::{JobService, JobView, ServiceError, SubmitRequest};
 use quipu_api::workbook::WorkbookRequest;
 use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::render::EvalOutcome;
 use quipu_calc::workbook::BookPass;
 use quipu_node::config::{LimitsConfig, WorkerConfig};
+use quipu_spec::access::Caller;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat, TableInput};
@@ -74,6 +75,11 @@ impl Cluster {
         let spec =
             JobSpec { on_error: OnError::Null, format: RowFormat::Ndjson, ..JobSpec::new(JobKind::Eval { formulas }) };
         driver::evaluate(&*self.service, spec, &mut InMemory(self)).await
+    }
+
+    /// Evaluates formulas with variables, as `POST /v1/eval` does. Returns their outcomes and the warnings about them.
+    pub async fn evaluate(&self, request: EvalRequest) -> Result<Evaluated, Error> {
+        Ok(self.service.evaluate_with_notes(&Caller::cluster(), request).await?)
     }
 
     /// Submits a job and returns at once.

@@ -4,7 +4,7 @@
 //! works the same on an embedded and on a remote cluster.
 
 use crate::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, ShardMap};
-use crate::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};
+use crate::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated, Outcome};
 use crate::library::{FunctionView, NewFunctions};
 use crate::scale::{ScaleBounds, ScaleView};
 use crate::selection::{ChangedJobs, JobChange, JobSelection};
@@ -41,7 +41,11 @@ pub trait JobService: Send + Sync + 'static {
     /// [`ErrorKind::Deadline`], and can be submitted as a job.
     ///
     /// `caller` pays for it. The client of another process is its token there, whatever stands here.
-    async fn evaluate(&self, caller: &Caller, request: EvalRequest) -> Result<Vec<Outcome>, ServiceError>;
+    async fn evaluate_with_notes(&self, caller: &Caller, request: EvalRequest) -> Result<Evaluated, ServiceError>;
+    /// The same as [`Self::evaluate_with_notes`], without the warnings.
+    async fn evaluate(&self, caller: &Caller, request: EvalRequest) -> Result<Vec<Outcome>, ServiceError> {
+        Ok(self.evaluate_with_notes(caller, request).await?.outcomes)
+    }
     /// Says what is known of a formula without evaluating it. The same rules and the same payer as in
     /// [`Self::evaluate`].
     async fn check(&self, caller: &Caller, request: CheckRequest) -> Result<CheckAnswer, ServiceError>;
@@ -456,6 +460,10 @@ pub struct JobView {
     /// The token that it was submitted with; none for the cluster's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<TokenId>,
+    /// Warnings that its result may not be what it seems to mean. Only the answer to its submission has them; later, they are
+    /// in its detail.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl JobView {
@@ -494,6 +502,7 @@ impl JobView {
             retry_of: None,
             schedule: None,
             owner: None,
+            warnings: Vec::new(),
         }
     }
 }

@@ -315,6 +315,7 @@ codes! {
         WrongVariableType, "wrong_variable_type", Invalid, "A variable does not have its declared type.", "Pass a value of that type.";
         WrongArgumentCount, "wrong_argument_count", Invalid, "A call has too few or too many arguments.", "See `quipu functions NAME`.";
         NotALiteral, "not_a_literal", Invalid, "An expression appears where only a literal is allowed.", "Write the value, with strings in double quotes.";
+        FormulaWarning, "formula_warning", Invalid, "The formula has a warning, and the request is strict.", "Apply the remedy that the message names.";
         WrongType, "wrong_type", Evaluation, "An operator or function got a value of the wrong type.", "Convert it, for example with `float` or `str`.";
         IntOverflow, "int_overflow", Evaluation, "An integer result exceeds 64 bits.", "Make one operand a float.";
         DecimalOverflow, "decimal_overflow", Evaluation, "A decimal result exceeds 38 digits.", "Round the operands.";

@@ -99,7 +99,10 @@ fn values_are_those_of_a_job() {
     let json = [("content-type", "application/json")];
     let answer = client.ask("POST", "/v1/eval", &json, body.as_bytes()).expect("evaluated");
     assert_eq!(answer.status, 200);
-    assert_eq!(answer.json()["results"], job);
+    let mut results = answer.json()["results"].take();
+    // A job has its warnings apart from its results.
+    assert!(results[1].as_object_mut().expect("an outcome").remove("notes").is_some());
+    assert_eq!(results, job);
     // `quipu eval` asks for the same where it needs no job, and nobody sees a difference.
     let jobs = cluster.jobs().len();
     for format in ["plain", "ndjson", "json", "csv", "table"] {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, ShardMap};
-use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Outcome};
+use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated};
 use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
@@ -167,9 +167,9 @@ impl JobService for ServiceSpy {
         self.real.warnings()
     }
 
-    async fn evaluate(&self, caller: &Caller, request: EvalRequest) -> Result<Vec<Outcome>, ServiceError> {
+    async fn evaluate_with_notes(&self, caller: &Caller, request: EvalRequest) -> Result<Evaluated, ServiceError> {
         self.record().evaluations.push((caller.clone(), request.namespace.clone()));
-        self.service()?.evaluate(caller, request).await
+        self.service()?.evaluate_with_notes(caller, request).await
     }
 
     async fn check(&self, caller: &Caller, request: CheckRequest) -> Result<CheckAnswer, ServiceError> {

@@ -6,7 +6,7 @@ use super::Names;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use quipu_api::eval::Outcome;
-use quipu_calc::formula::Formula;
+use quipu_calc::formula::{Formula, element_types};
 use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
 use std::sync::Arc;
 
@@ -15,9 +15,12 @@ const ENTRY_BYTES: usize = 160;
 /// Expected size of entries, by which the caches lay out their shards; a formula of ten nodes takes about this.
 const ENTRY_BYTES_GUESS: u64 = 4 << 10;
 
+/// The warnings about a formula. `None` if it has none, which costs nothing to clone.
+pub(super) type Notes = Option<Arc<[String]>>;
+
 pub(super) struct Caches {
-    pub(super) formulas: Cache<FormulaKey, Formula, ByBytes>,
-    pub(super) values: Cache<ValueKey, Arc<Outcome>, ByBytes>,
+    pub(super) formulas: Cache<FormulaKey, (Formula, Notes), ByBytes>,
+    pub(super) values: Cache<ValueKey, Arc<(Outcome, Notes)>, ByBytes>,
 }
 
 impl Caches {
@@ -39,9 +42,13 @@ pub(super) struct FormulaKey([u8; 32]);
 impl FormulaKey {
     pub(super) fn new(text: &str, names: Names<'_>, policy: &SymbolPolicy) -> Self {
         let mut digest = Digest::new(text, policy);
-        for (name, ty) in names.iter() {
+        for (name, value) in names.iter() {
             digest.text(name);
-            digest.ty(ty);
+            if let Scalar::Tuple(elements) = value {
+                digest.text("tuple");
+                element_types(elements).into_iter().for_each(|ty| digest.ty(Some(ty)));
+            }
+            digest.ty(value.column_type());
         }
         Self(digest.finish())
     }
@@ -87,6 +94,9 @@ impl Digest {
 
     fn ty(&mut self, ty: Option<ColumnType>) {
         self.text(ty.map_or("", ColumnType::name));
+        if let Some(ColumnType::Decimal(places)) = ty {
+            self.0.update(&[places.unwrap_or(u8::MAX)]);
+        }
     }
 
     fn length(&mut self, length: usize) {
@@ -137,16 +147,20 @@ impl Digest {
 #[derive(Clone)]
 pub(super) struct ByBytes;
 
-impl Weighter<FormulaKey, Formula> for ByBytes {
-    fn weight(&self, _: &FormulaKey, formula: &Formula) -> u64 {
-        (ENTRY_BYTES + formula.memory_bytes()) as u64
+impl Weighter<FormulaKey, (Formula, Notes)> for ByBytes {
+    fn weight(&self, _: &FormulaKey, (formula, notes): &(Formula, Notes)) -> u64 {
+        (ENTRY_BYTES + formula.memory_bytes() + note_bytes(notes)) as u64
     }
 }
 
-impl Weighter<ValueKey, Arc<Outcome>> for ByBytes {
-    fn weight(&self, _: &ValueKey, outcome: &Arc<Outcome>) -> u64 {
-        (ENTRY_BYTES + size_of::<Outcome>() + outcome_bytes(outcome)) as u64
+impl Weighter<ValueKey, Arc<(Outcome, Notes)>> for ByBytes {
+    fn weight(&self, _: &ValueKey, value: &Arc<(Outcome, Notes)>) -> u64 {
+        (ENTRY_BYTES + size_of::<Outcome>() + outcome_bytes(&value.0) + note_bytes(&value.1)) as u64
     }
+}
+
+fn note_bytes(notes: &Notes) -> usize {
+    notes.as_deref().unwrap_or_default().iter().map(String::len).sum()
 }
 
 /// Bytes of an outcome beside its own size.

@@ -21,16 +21,16 @@ mod tests;
 
 use crate::access::tokens::{Token, TokenTable};
 use crate::permits::NamespacePermits;
-use cache::{Caches, FormulaKey, ValueKey, outcome_bytes};
+use cache::{Caches, FormulaKey, Notes, ValueKey, outcome_bytes};
 use pool::{Pool, PoolTask};
-use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, EvalSubject, Outcome, VARIABLES_MAX};
+use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, EvalSubject, Evaluated, Outcome, VARIABLES_MAX};
 use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
 use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaError, Symbols};
 use quipu_calc::render::EvalFailure;
 use quipu_node::config::{LimitsConfig, MasterConfig};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::TokenId;
-use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
+use quipu_spec::job::{Scalar, SymbolPolicy};
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::Deref;
@@ -56,7 +56,7 @@ const GRACE: Duration = Duration::from_millis(500);
 /// Seconds after which to try again when the queue is full.
 const BUSY_RETRY_AFTER_S: u64 = 1;
 
-type Parsed = Result<Formula, FormulaError>;
+type Parsed = Result<(Formula, Notes), FormulaError>;
 
 #[derive(Clone, Copy)]
 pub struct Payer<'a> {
@@ -171,7 +171,7 @@ impl EvalEngine {
         self: &Arc<Self>,
         payer: Payer<'_>,
         mut request: EvalRequest,
-    ) -> Result<Vec<Outcome>, ServiceError> {
+    ) -> Result<Evaluated, ServiceError> {
         let deadline = Instant::now() + Duration::from_millis(self.config.limits.eval_deadline_ms);
         self.admit(&request)?;
         request.declare();
@@ -183,20 +183,20 @@ impl EvalEngine {
             token.charge_formulas(count - 1);
         }
         let request = PreparedRequest { request, definitions: OnceLock::new() };
-        let outcomes = match self.evaluate_inline(&request) {
-            Some(outcomes) => outcomes,
+        let done = match self.evaluate_inline(&request) {
+            Some(done) => done,
             None => {
-                let mut outcomes = Vec::with_capacity(count);
+                let mut done = Evaluated { outcomes: Vec::with_capacity(count), notes: Vec::new() };
                 let work = move |engine: &Self, next: &dyn Fn() -> NextStep| {
-                    engine.run(&request, None, &mut outcomes, next);
-                    (outcomes.len() == count).then(|| std::mem::take(&mut outcomes))
+                    engine.run(&request, None, &mut done, next);
+                    (done.outcomes.len() == count).then(|| std::mem::take(&mut done))
                 };
                 self.in_pool(payer, deadline, work).await?
             }
         };
-        add(&self.counters.evaluations, outcomes.len());
-        add(&self.counters.failed, outcomes.iter().filter(|outcome| outcome.is_err()).count());
-        Ok(outcomes)
+        add(&self.counters.evaluations, done.outcomes.len());
+        add(&self.counters.failed, done.outcomes.iter().filter(|outcome| outcome.is_err()).count());
+        Ok(done)
     }
 
     /// Checks a formula without evaluating it. Fails like [`Self::evaluate`].
@@ -278,15 +278,16 @@ impl EvalEngine {
     }
 
     /// Evaluates on the caller's thread if that can't cost more than the hop to the pool.
-    fn evaluate_inline(&self, request: &PreparedRequest) -> Option<Vec<Outcome>> {
+    fn evaluate_inline(&self, request: &PreparedRequest) -> Option<Evaluated> {
         let parsed = self.cheap_formulas(request)?;
-        if !parsed.iter().flatten().all(|formula| formula.is_compiled(request.namespace.as_str(), Duration::ZERO)) {
+        if !parsed.iter().flatten().all(|(formula, _)| formula.is_compiled(request.namespace.as_str(), Duration::ZERO))
+        {
             return None;
         }
-        let mut outcomes = Vec::with_capacity(request.evaluations());
-        self.run(request, Some(parsed), &mut outcomes, &|| NextStep::Evaluate);
+        let mut done = Evaluated { outcomes: Vec::with_capacity(request.evaluations()), notes: Vec::new() };
+        self.run(request, Some(parsed), &mut done, &|| NextStep::Evaluate);
         add(&self.counters.inline, 1);
-        Some(outcomes)
+        Some(done)
     }
 
     /// The parsed formulas of a request in their order, if its estimated cost is low.
@@ -306,7 +307,7 @@ impl EvalEngine {
                 return None;
             }
             let key = FormulaKey::new(text, names, &request.symbols);
-            let formula = match self.known(&key) {
+            let (formula, notes) = match self.known(&key) {
                 Some(formula) => formula,
                 None => {
                     unparsed_bytes += text.len();
@@ -321,16 +322,18 @@ impl EvalEngine {
                 }
             };
             cost_ns += formula.tree_cost_ns() * evaluations as f64;
-            (formula.is_scalar() && cost_ns <= self.config.limits.eval_inline_cost_ns_max.into()).then_some(Ok(formula))
+            (formula.is_scalar() && cost_ns <= self.config.limits.eval_inline_cost_ns_max.into())
+                .then_some(Ok((formula, notes)))
         };
         let shared = &*request.variables.0;
         match &request.subject {
             EvalSubject::One(text) => Some(vec![price(text, Names::of(shared, &[]), 1)?]),
             EvalSubject::Rows(text, columns) => {
-                if !columns.iter().all(|(_, values)| values.iter().all(is_scalar)) {
+                let is_plain = |values: &[Scalar]| values.iter().all(|own| is_scalar(own) && is_alike(own, &values[0]));
+                if !columns.iter().all(|(_, values)| is_plain(values)) {
                     return None;
                 }
-                Some(vec![price(text, Names { shared, own: &[], columns }, request.evaluations())?])
+                Some(vec![price(text, Names { shared, own: &[], columns, row: 0 }, request.evaluations())?])
             }
             EvalSubject::Many(evaluations) => evaluations
                 .iter()
@@ -348,27 +351,34 @@ impl EvalEngine {
         &self,
         request: &PreparedRequest,
         parsed: Option<Vec<Parsed>>,
-        outcomes: &mut Vec<Outcome>,
+        done: &mut Evaluated,
         next: &dyn Fn() -> NextStep,
     ) {
         let shared = &*request.variables.0;
         let mut parsed = parsed.into_iter().flatten();
-        let mut answer_bytes: usize = outcomes.iter().map(outcome_bytes).sum();
+        let mut answer_bytes: usize = done.outcomes.iter().map(outcome_bytes).sum();
         let next = |answer_bytes: usize| match answer_bytes > self.config.limits.eval_bytes_max {
             true => NextStep::LeaveOut(too_long()),
             false => next(),
         };
+        // Returns the bytes of the outcome.
+        let push = |done: &mut Evaluated, formula: usize, (outcome, notes): (Outcome, Notes)| {
+            done.push(formula, outcome, notes.as_deref().unwrap_or_default(), request.strict);
+            done.outcomes.last().map_or(0, outcome_bytes)
+        };
         match &request.subject {
             EvalSubject::One(text) => {
-                outcomes.extend(self.one(text, parsed.next(), shared, Names::of(shared, &[]), request));
+                if let Some(one) = self.one(text, parsed.next(), shared, Names::of(shared, &[]), request) {
+                    push(done, 0, one);
+                }
             }
             EvalSubject::Many(evaluations) => {
-                for one in &evaluations[outcomes.len()..] {
+                for (index, one) in evaluations.iter().enumerate().skip(done.outcomes.len()) {
                     match next(answer_bytes) {
                         NextStep::Evaluate => {}
                         NextStep::Pause => return,
                         NextStep::LeaveOut(failure) => {
-                            outcomes.push(Err(failure));
+                            done.outcomes.push(Err(failure));
                             continue;
                         }
                     }
@@ -380,35 +390,34 @@ impl EvalEngine {
                         _ => Cow::Owned([shared, own].concat()),
                     };
                     let names = Names::of(shared, own);
-                    let Some(outcome) = self.one(&one.formula, parsed.next(), &variables, names, request) else {
-                        return;
-                    };
-                    answer_bytes += outcome_bytes(&outcome);
-                    outcomes.push(outcome);
+                    let Some(one) = self.one(&one.formula, parsed.next(), &variables, names, request) else { return };
+                    answer_bytes += push(done, index, one);
                 }
             }
             EvalSubject::Rows(text, columns) => {
+                let first = done.outcomes.len();
                 let mut variables = shared.to_vec();
-                variables.extend(columns.iter().map(|(name, _)| (name.clone(), Scalar::Empty)));
-                let names = Names { shared, own: &[], columns };
-                let formula = parsed.next().unwrap_or_else(|| self.formula(text, names, request));
-                for row in outcomes.len()..request.evaluations() {
+                variables
+                    .extend(columns.iter().filter_map(|(name, own)| Some((name.clone(), own.get(first)?.clone()))));
+                let mut formula = parsed.next();
+                for row in first..request.evaluations() {
                     match next(answer_bytes) {
                         NextStep::Evaluate => {}
                         NextStep::Pause => return,
                         NextStep::LeaveOut(failure) => {
-                            outcomes.push(Err(failure));
+                            done.outcomes.push(Err(failure));
                             continue;
                         }
                     }
                     for ((_, value), (_, values)) in variables[shared.len()..].iter_mut().zip(columns) {
+                        // The formula is checked for the types of each row, as if that were sent alone.
+                        formula.take_if(|_| !is_alike(value, &values[row]));
                         value.clone_from(&values[row]);
                     }
-                    let Some(outcome) = self.one(text, Some(formula.clone()), &variables, names, request) else {
-                        return;
-                    };
-                    answer_bytes += outcome_bytes(&outcome);
-                    outcomes.push(outcome);
+                    let names = Names { shared, own: &[], columns, row };
+                    let formula = formula.get_or_insert_with(|| self.formula(text, names, request)).clone();
+                    let Some(one) = self.one(text, Some(formula), &variables, names, request) else { return };
+                    answer_bytes += push(done, 0, one);
                 }
             }
         }
@@ -422,27 +431,28 @@ impl EvalEngine {
         variables: &[(String, Scalar)],
         names: Names<'_>,
         request: &PreparedRequest,
-    ) -> Option<Outcome> {
+    ) -> Option<(Outcome, Notes)> {
         let key = request.cache.then(|| ValueKey::new(text, variables, &request.symbols));
-        if let Some(outcome) = key.as_ref().and_then(|key| self.caches.values.get(key)) {
+        if let Some(cached) = key.as_ref().and_then(|key| self.caches.values.get(key)) {
             add(&self.counters.value_hits, 1);
-            return Some((*outcome).clone());
+            return Some((*cached).clone());
         }
-        let parsed = parsed.unwrap_or_else(|| self.formula(text, names, request));
-        if parsed.as_ref().is_ok_and(|formula| !formula.is_compiled(request.namespace.as_str(), COMPILER_PATIENCE)) {
-            return None;
-        }
-        let outcome = parsed
-            .and_then(|formula| Evaluator::new(&formula, &[], variables, &self.config.limits.formula).evaluate_once())
-            .map_err(|error| EvalFailure::from(&error));
+        let (value, notes) = match parsed.unwrap_or_else(|| self.formula(text, names, request)) {
+            Ok((formula, _)) if !formula.is_compiled(request.namespace.as_str(), COMPILER_PATIENCE) => return None,
+            Ok((formula, notes)) => {
+                (Evaluator::new(&formula, &[], variables, &self.config.limits.formula).evaluate_once(), notes)
+            }
+            Err(error) => (Err(error), None),
+        };
+        let evaluated = (value.map_err(|error| EvalFailure::from(&error)), notes);
         if let Some(key) = key {
             add(&self.counters.value_misses, 1);
-            self.caches.values.insert(key, Arc::new(outcome.clone()));
+            self.caches.values.insert(key, Arc::new(evaluated.clone()));
         }
-        Some(outcome)
+        Some(evaluated)
     }
 
-    fn known(&self, key: &FormulaKey) -> Option<Formula> {
+    fn known(&self, key: &FormulaKey) -> Option<(Formula, Notes)> {
         let formula = self.caches.formulas.get(key)?;
         add(&self.counters.formula_hits, 1);
         Some(formula)
@@ -455,14 +465,16 @@ impl EvalEngine {
 
     fn parse(&self, text: &str, names: Names<'_>, request: &PreparedRequest, key: FormulaKey) -> Parsed {
         add(&self.counters.formula_misses, 1);
-        let (limits, symbols) = (&self.config.limits.formula, &request.symbols);
-        let definitions = request.definitions.get_or_init(|| Definitions::of_policy(symbols, limits, &[]));
+        let (limits, policy) = (&self.config.limits.formula, &request.symbols);
+        let definitions = request.definitions.get_or_init(|| Definitions::of_policy(policy, limits, &[]));
         let formula = Formula::parse_with(text, limits, definitions.as_ref().map_err(Clone::clone)?)?;
-        let variables = names.iter().map(|(name, ty)| (name.to_owned(), ty)).collect();
-        let policy = SymbolPolicy { definitions: Vec::new(), ..symbols.clone() };
-        formula.check(&Symbols { variables, policy, ..Symbols::default() })?;
-        self.caches.formulas.insert(key, formula.clone());
-        Ok(formula)
+        let policy = SymbolPolicy { definitions: Vec::new(), ..policy.clone() };
+        let mut symbols = Symbols { policy, ..Symbols::default() };
+        names.iter().for_each(|(name, value)| symbols.add_constant(name, value));
+        formula.check(&symbols)?;
+        let notes: Notes = Some(formula.notes(&symbols)).filter(|notes| !notes.is_empty()).map(Arc::from);
+        self.caches.formulas.insert(key, (formula.clone(), notes.clone()));
+        Ok((formula, notes))
     }
 
     /// Runs work in the pool, slice by slice, until it gives something.
@@ -559,33 +571,33 @@ where
     }
 }
 
-/// The names of a formula's variables and their types; of a name that occurs twice the first counts.
+/// The variables of one evaluation. If a name occurs twice, the first counts.
 #[derive(Clone, Copy)]
 struct Names<'a> {
     shared: &'a [(String, Scalar)],
     own: &'a [(String, Scalar)],
     columns: &'a [(String, Vec<Scalar>)],
+    row: usize,
 }
 
 impl<'a> Names<'a> {
     fn of(shared: &'a [(String, Scalar)], own: &'a [(String, Scalar)]) -> Self {
-        Self { shared, own, columns: &[] }
+        Self { shared, own, columns: &[], row: 0 }
     }
 
     fn len(&self) -> usize {
         self.shared.len() + self.own.len() + self.columns.len()
     }
 
-    /// None is the type of tuples, and of columns whose values have several.
-    fn iter(&self) -> impl Iterator<Item = (&'a str, Option<ColumnType>)> {
-        let columns = self.columns.iter().map(|(name, values)| {
-            let mut types = values.iter().map(Scalar::column_type);
-            let first = types.next().flatten();
-            (name.as_str(), first.filter(|_| types.all(|ty| ty == first)))
-        });
-        let bound = self.own.iter().chain(self.shared).map(|(name, value)| (name.as_str(), value.column_type()));
-        columns.chain(bound)
+    fn iter(self) -> impl Iterator<Item = (&'a str, &'a Scalar)> {
+        let row = self.columns.iter().filter_map(move |(name, values)| Some((name.as_str(), values.get(self.row)?)));
+        row.chain(self.own.iter().chain(self.shared).map(|(name, value)| (name.as_str(), value)))
     }
+}
+
+/// Whether the check of a formula for one value certainly holds for the other.
+fn is_alike(a: &Scalar, b: &Scalar) -> bool {
+    a.column_type() == b.column_type() && !matches!((a, b), (Scalar::Tuple(_), _) | (_, Scalar::Tuple(_)))
 }
 
 fn is_scalar(value: &Scalar) -> bool {

@@ -38,7 +38,7 @@ async fn outcomes(engine: &Arc<EvalEngine>, json: &str) -> Vec<Outcome> {
 /// As the cluster's own token, which has no account.
 async fn evaluate(engine: &Arc<EvalEngine>, request: EvalRequest) -> Result<Vec<Outcome>, ServiceError> {
     let tokens = TokenTable::default();
-    engine.evaluate(Payer { token: None, tokens: &tokens }, request).await
+    Ok(engine.evaluate(Payer { token: None, tokens: &tokens }, request).await?.outcomes)
 }
 
 const MIXED: &str = r#"{"evaluations":[
@@ -85,7 +85,33 @@ async fn columns_give_a_value_a_row() {
     // A column has one type of numbers, so that the result has one.
     assert_eq!(outcomes[..2], [Ok(Scalar::Float(2.5)), Ok(Scalar::Float(5.0))]);
     assert_eq!(outcomes[2].as_ref().unwrap_err().code, "wrong_type");
-    assert_eq!(engine.stats().formula_misses, 1, "{:?}", engine.stats());
+    // The formula is checked once for each combination of types.
+    assert_eq!(engine.stats().formula_misses, 2, "{:?}", engine.stats());
+}
+
+#[tokio::test]
+async fn batch_equals_its_rows_sent_singly() {
+    use serde_json::json;
+    let numbers = json!([1, 2.5, 0.1, 0.300_000_000_000_000_04, 9_007_199_254_740_993_i64, {"decimal": "1.505"}]);
+    let others =
+        json!(["5", null, "2024-01-05", "31.01.2024", true, "1.50", {"decimal": "1.505"}, [1], 7, null, ["a"]]);
+    let shared = engine();
+    for ty in ["int", "float", "decimal", "decimal(2)", "string", "date", "boolean"] {
+        for formula in ["q + q", "q > \"2024-06-01\"", "q * 3", "coalesce(q, 0)", "q / 2"] {
+            for (values, strict) in [(&numbers, false), (&others, false), (&others, true)] {
+                let symbols = json!({"vars_only": [["q", ty]]});
+                let batch = json!({"formula": formula, "columns": {"q": values}, "symbols": symbols, "strict": strict});
+                let mut singly = Vec::new();
+                for value in values.as_array().unwrap() {
+                    let one =
+                        json!({"formula": formula, "variables": {"q": value}, "symbols": symbols, "strict": strict});
+                    shared.caches.formulas.clear();
+                    singly.extend(outcomes(&shared, &one.to_string()).await);
+                }
+                assert_eq!(outcomes(&shared, &batch.to_string()).await, singly, "{batch}");
+            }
+        }
+    }
 }
 
 #[tokio::test]
@@ -382,7 +408,7 @@ async fn a_bystander_is_served_while_others_evaluate_the_most_expensive_formulas
         let begun = Instant::now();
         let bystander = Payer { token: Some(TokenId(33)), tokens: &tokens };
         let outcomes = engine.evaluate(bystander, request(r#"{"formula":"len(\"abc\")"}"#)).await.unwrap();
-        assert_eq!(outcomes, [Ok(Scalar::Int(3))]);
+        assert_eq!(outcomes.outcomes, [Ok(Scalar::Int(3))]);
         times.push(begun.elapsed());
     }
     attackers.iter().for_each(tokio::task::JoinHandle::abort);

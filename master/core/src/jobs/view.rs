@@ -42,6 +42,7 @@ pub fn view_of(id: JobId, record: &JobRecord) -> JobView {
         retry_of: facts.retry_of,
         schedule: facts.schedule,
         owner: record.owner,
+        warnings: Vec::new(),
     }
 }
 

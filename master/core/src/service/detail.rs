@@ -16,18 +16,24 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::ids::{JobId, NodeId};
-use quipu_spec::job::JobKind;
+use quipu_spec::job::{JobKind, JobSpec};
 use std::collections::BTreeMap;
 
 const NODE_ATTEMPTS_MAX: usize = 50;
 
 impl MasterService {
-    pub(super) fn detail_of(&self, job: JobId, rows_done: u64) -> Result<JobDetail, ServiceError> {
-        let mut spec = self.spec(job)?;
-        let program = JobProgram::compile(&spec, &self.opener.admission.get().limits.formula, TierChoice::Auto).ok();
-        let form = program.as_ref().and_then(form);
+    /// Compiles a job. Returns its program, unless that is no longer accepted, and its client's warnings with its own.
+    pub(super) fn review(&self, spec: &JobSpec) -> (Option<JobProgram>, Vec<String>) {
+        let program = JobProgram::compile(spec, &self.opener.admission.get().limits.formula, TierChoice::Auto).ok();
         let mut warnings = spec.warnings.clone();
         warnings.extend(program.iter().flat_map(JobProgram::notes).filter(|warning| !spec.warnings.contains(warning)));
+        (program, warnings)
+    }
+
+    pub(super) fn detail_of(&self, job: JobId, rows_done: u64) -> Result<JobDetail, ServiceError> {
+        let mut spec = self.spec(job)?;
+        let (program, mut warnings) = self.review(&spec);
+        let form = program.as_ref().and_then(form);
         warnings.extend(estimate_warnings(&spec, rows_done, None));
         let formulas = match &mut spec.kind {
             JobKind::Eval { formulas } => {

@@ -29,7 +29,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, ShardMap};
-use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest};
+use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated};
 use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
@@ -152,7 +152,10 @@ impl MasterService {
     async fn accept_one(&self, request: SubmitRequest, origin: JobOrigin) -> Result<JobView, ServiceError> {
         let answer = self.accept(vec![request], origin).await?.pop();
         let (job, spec) = answer.unwrap_or_else(|| Err(undecided()))?;
-        let view = self.on_blocking_thread(move |service| service.view(job)).await;
+        let own = Arc::clone(&spec);
+        // Warnings are not stored, so the spec that an idempotency key or the cache compares stays as it was sent.
+        let view = move |service: &Self| Ok(JobView { warnings: service.review(&own).1, ..service.view(job)? });
+        let view = self.on_blocking_thread(view).await;
         // The job is accepted, even if it can't be read now or has been forgotten since.
         Ok(view.unwrap_or_else(|_| JobView::queued(job, &spec, unix_ms())))
     }
@@ -442,11 +445,7 @@ impl JobService for MasterService {
         self.nodes.rivals().iter().map(Rival::warning).chain(masters).collect()
     }
 
-    async fn evaluate(
-        &self,
-        caller: &Caller,
-        mut request: EvalRequest,
-    ) -> Result<Vec<quipu_api::eval::Outcome>, ServiceError> {
+    async fn evaluate_with_notes(&self, caller: &Caller, mut request: EvalRequest) -> Result<Evaluated, ServiceError> {
         self.admission().complete(&request.namespace, &mut request.symbols, request.subject.formulas());
         self.eval.evaluate(self.payer(caller), request).await
     }

@@ -9,7 +9,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use quipu_api::api::{CHECK_PATH, EVAL_PATH, FUNCTIONS_PATH};
-use quipu_api::eval::{CheckAnswer, CheckRequest, EvalAnswer, EvalRequest, EvalSubject, FunctionList, Outcome};
+use quipu_api::eval::{CheckAnswer, CheckRequest, EvalAnswer, EvalRequest, EvalSubject, Evaluated, FunctionList};
 use quipu_api::service::Code;
 use quipu_calc::render::{write_eval_object, write_typed_value};
 use quipu_master_core::eval::failure_error;
@@ -25,7 +25,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     let tag = tags::EVALUATE;
     let evaluated = "One formula returns its value, or an error with its position. Columns and multiple formulas \
                      return a list whose entries fail independently. Nothing is stored. The values are bit-identical \
-                     to those of an `eval` job.";
+                     to those of an `eval` job. `notes` has the warnings about the formulas.";
     vec![
         Endpoint::post(EVAL_PATH, Access::SUBMIT, evaluate)
             .anywhere()
@@ -65,36 +65,44 @@ async fn evaluate(
         EvalSubject::One(formula) => Some(formula.clone()),
         EvalSubject::Rows(..) | EvalSubject::Many(_) => None,
     };
-    let mut outcomes = api.service.evaluate(&caller, request).await?;
-    let answer = match alone {
-        Some(formula) => match outcomes.pop() {
-            Some(Ok(value)) => {
-                let mut out = Vec::with_capacity(OUTCOME_BYTES);
-                out.push(b'{');
-                write_typed_value(&mut out, &value);
-                out.push(b'}');
-                out
-            }
+    let has_many_formulas = matches!(request.subject, EvalSubject::Many(_));
+    let mut done = api.service.evaluate_with_notes(&caller, request).await?;
+    let mut out = Vec::with_capacity(done.outcomes.len() * OUTCOME_BYTES + 16);
+    out.push(b'{');
+    match alone {
+        Some(formula) => match done.outcomes.pop() {
+            Some(Ok(value)) => write_typed_value(&mut out, &value),
             Some(Err(failure)) => return Err(failure_error(&formula, failure).into()),
             None => return Err(Refusal::new(Code::NoOutcome, "a formula has no outcome")),
         },
-        None => write_outcomes(&outcomes),
-    };
-    Ok(([(header::CONTENT_TYPE, JSON)], answer).into_response())
+        None => write_results(&mut out, &done, has_many_formulas),
+    }
+    end_object(&mut out, &done.distinct_notes());
+    Ok(([(header::CONTENT_TYPE, JSON)], out).into_response())
 }
 
-/// The same objects as `quipu eval -O json` writes.
-fn write_outcomes(outcomes: &[Outcome]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(outcomes.len() * OUTCOME_BYTES + 16);
-    out.extend_from_slice(b"{\"results\":[");
-    for (index, outcome) in outcomes.iter().enumerate() {
+/// Writes the same objects as `quipu eval -O json`. Each of many formulas also has its own warnings.
+fn write_results(out: &mut Vec<u8>, done: &Evaluated, has_many_formulas: bool) {
+    out.extend_from_slice(b"\"results\":[");
+    for (index, outcome) in done.outcomes.iter().enumerate() {
         if index > 0 {
             out.push(b',');
         }
-        write_eval_object(&mut out, index as u64, outcome);
+        write_eval_object(out, index as u64, outcome);
+        if has_many_formulas && !done.notes.is_empty() {
+            out.pop();
+            end_object(out, &Vec::from_iter(done.notes_of(index)));
+        }
     }
-    out.extend_from_slice(b"]}");
-    out
+    out.push(b']');
+}
+
+/// Closes an object, with the member `notes` if there are any.
+fn end_object(out: &mut Vec<u8>, notes: &[&str]) {
+    if !notes.is_empty() {
+        out.extend_from_slice(format!(",\"notes\":{}", json!(notes)).as_bytes());
+    }
+    out.push(b'}');
 }
 
 async fn functions(State(api): ApiState, Extension(caller): Extension<Caller>) -> Json<FunctionList> {

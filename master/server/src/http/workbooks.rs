@@ -149,7 +149,8 @@ impl PassRunner for ReportedPasses {
         let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: self.caller.token };
         let mut job = service.submit(request).await?;
         let mut views = service.watch(job.id).await?;
-        while let Some(view) = views.next().await {
+        while let Some(mut view) = views.next().await {
+            view.warnings = std::mem::take(&mut job.warnings);
             job = view.clone();
             self.send(WorkbookEvent::Pass { number: pass.number, job: Box::new(view) }).await;
         }

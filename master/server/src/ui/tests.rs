@@ -37,6 +37,7 @@ fn job(name: &str) -> JobView {
         retry_of: None,
         schedule: None,
         owner: None,
+        warnings: Vec::new(),
     }
 }
 

@@ -18,6 +18,7 @@ fn list(formulas: impl IntoIterator<Item = String>) -> EvalRequest {
         variables: Variables(vec![("x".into(), Scalar::Float(0.5))]),
         symbols: SymbolPolicy::default(),
         cache: false,
+        strict: false,
         namespace: Namespace::default(),
     }
 }
@@ -42,6 +43,24 @@ async fn formulas_go_in_as_many_requests_as_the_limits_demand() {
     let rows = EvalSubject::Rows("n * 2".into(), vec![("n".into(), rows)]);
     let doubled = client.evaluate(&Caller::cluster(), EvalRequest { subject: rows, ..list([]) }).await.unwrap();
     assert_eq!(doubled, (0..7).map(|n| Ok(Scalar::Int(n * 2))).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn split_request_keeps_its_notes_and_column_types() {
+    let limits = LimitsConfig { eval_batch_max: 2, ..LimitsConfig::default() };
+    let server = start(|http| http.eval = EvalEngine::new(EvalConfig { limits, ..EvalConfig::default() })).await;
+    let client = client(server.address);
+    let evaluate = async |request| client.evaluate_with_notes(&Caller::cluster(), request).await.unwrap();
+    let formulas = list(["1", "2", "3", "7 / 2", "5"].map(String::from));
+    let strict = evaluate(EvalRequest { strict: true, ..formulas }).await;
+    assert_eq!(strict.notes.iter().map(|note| note.formula).collect::<Vec<_>>(), [3]);
+    assert_eq!(strict.outcomes[3].as_ref().unwrap_err().code, "formula_warning");
+
+    let column = vec![Scalar::Int(1), Scalar::Int(3), Scalar::Int(5), Scalar::Float(0.5)];
+    let subject = EvalSubject::Rows("sum(n) / 2".into(), vec![("n".into(), column)]);
+    let rows = evaluate(EvalRequest { subject, ..list([]) }).await;
+    assert_eq!(rows.outcomes, [0.5, 1.5, 2.5, 0.25].map(|half| Ok(Scalar::Float(half))));
+    assert_eq!(rows.notes.len(), 1);
 }
 
 #[tokio::test]

@@ -75,6 +75,7 @@ pub async fn evaluate_synchronously(
         variables: Variables(bindings.to_vec()),
         symbols: symbols.clone(),
         cache: false,
+        strict: false,
         namespace: Namespace::default(),
     };
     match service.evaluate(&Caller::cluster(), request).await {

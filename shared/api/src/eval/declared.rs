@@ -4,7 +4,7 @@ use super::{EvalRequest, EvalSubject, Variables};
 use quipu_calc::formula;
 use quipu_spec::job::{ColumnType, Scalar};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use utoipa::ToSchema;
 
 /// How numbers of a request are read.
@@ -19,8 +19,8 @@ pub enum Numbers {
 }
 
 impl EvalRequest {
-    /// Gives variables the types that the request's symbols declare for them, and the numbers of a column one type, so that
-    /// a formula's type does not change from row to row. Whoever evaluates a request does this first.
+    /// Converts each value to the type that the request's symbols declare for it, if it can have that type. In a column
+    /// without a declared type, ints among floats become floats. This must precede evaluation.
     pub fn declare(&mut self) {
         let Self { subject, variables, symbols, .. } = self;
         formula::declare(&mut variables.0, symbols);
@@ -36,11 +36,10 @@ impl EvalRequest {
                     let declared = symbols.vars_only.iter().flatten().find(|(known, _)| known == name);
                     let declared = declared.and_then(|(_, ty)| *ty);
                     let is_float = |value: &Scalar| matches!(value, Scalar::Float(_));
-                    let is_exact = matches!(declared, Some(ColumnType::Decimal(_)));
-                    if declared == Some(ColumnType::Float) || (!is_exact && values.iter().any(is_float)) {
-                        values.iter_mut().for_each(as_float);
-                    } else if let Some(ty) = declared {
+                    if let Some(ty) = declared {
                         values.iter_mut().for_each(|value| formula::become_type(value, ty));
+                    } else if values.iter().any(is_float) {
+                        values.iter_mut().for_each(as_float);
                     }
                 }
             }
@@ -52,9 +51,11 @@ impl EvalRequest {
         if numbers == Numbers::Written && types.is_empty() {
             return Ok(());
         }
+        let typed = self.symbols.vars_only.iter().flatten().filter(|(_, ty)| ty.is_some());
+        let declared: BTreeSet<&str> = typed.map(|(name, _)| name.as_str()).collect();
         let one = |name: &str, value: &mut Scalar| {
             let wanted = types.get(name).copied();
-            if wanted.map_or(numbers == Numbers::Float, |ty| ty == ColumnType::Float) {
+            if wanted.map_or(numbers == Numbers::Float && !declared.contains(name), |ty| ty == ColumnType::Float) {
                 as_float(value);
             } else if let Some(wanted) = wanted {
                 formula::become_type(value, wanted);

@@ -7,6 +7,7 @@
 
 mod check;
 mod declared;
+mod evaluated;
 mod schema;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ mod value;
 
 pub use check::{CheckAnswer, CheckRequest, CheckedColumn, CheckedError, FunctionList};
 pub use declared::Numbers;
+pub use evaluated::{EvalNote, Evaluated};
 pub use schema::EvalAnswer;
 
 use quipu_calc::render::EvalFailure;
@@ -29,6 +31,7 @@ pub const VARIABLES_MAX: usize = 1_000;
 /// The value of a formula, or why it has none.
 pub type Outcome = Result<Scalar, EvalFailure>;
 
+/// Formulas to evaluate synchronously, as the body of `POST /v1/eval` has them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "EvalBody", into = "EvalBody")]
 pub struct EvalRequest {
@@ -40,10 +43,13 @@ pub struct EvalRequest {
     /// Whether values may be cached for the next request with the same formula and variables, which helps if formulas
     /// are slow.
     pub cache: bool,
+    /// Whether a formula that has a warning fails with `formula_warning`.
+    pub strict: bool,
     /// The namespace whose rules they stand under, as that of a job.
     pub namespace: Namespace,
 }
 
+/// The formulas of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EvalSubject {
     One(String),
@@ -100,6 +106,7 @@ impl EvalRequest {
             variables,
             symbols: SymbolPolicy::default(),
             cache: false,
+            strict: false,
             namespace: Namespace::default(),
         }
     }
@@ -133,6 +140,8 @@ struct EvalBody {
     symbols: SymbolPolicy,
     #[serde(default)]
     cache: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    strict: bool,
     #[serde(default, skip_serializing_if = "Namespace::is_default")]
     namespace: Namespace,
 }
@@ -147,8 +156,8 @@ impl TryFrom<EvalBody> for EvalRequest {
             (None, None, Some(evaluations)) => EvalSubject::Many(evaluations),
             _ => return Err("give `formula`, or `formula` and `columns`, or `evaluations`".into()),
         };
-        let EvalBody { variables, types, numbers, symbols, cache, namespace, .. } = body;
-        let mut request = Self { subject, variables, symbols, cache, namespace };
+        let EvalBody { variables, types, numbers, symbols, cache, strict, namespace, .. } = body;
+        let mut request = Self { subject, variables, symbols, cache, strict, namespace };
         request.convert(numbers, &types)?;
         Ok(request)
     }
@@ -156,7 +165,7 @@ impl TryFrom<EvalBody> for EvalRequest {
 
 impl From<EvalRequest> for EvalBody {
     fn from(request: EvalRequest) -> Self {
-        let EvalRequest { subject, variables, symbols, cache, namespace } = request;
+        let EvalRequest { subject, variables, symbols, cache, strict, namespace } = request;
         let (formula, columns, evaluations) = match subject {
             EvalSubject::One(formula) => (Some(formula), None, None),
             EvalSubject::Rows(formula, columns) => (Some(formula), Some(value::Columns(columns)), None),
@@ -164,6 +173,6 @@ impl From<EvalRequest> for EvalBody {
         };
         // The values have the types that the request declared.
         let (types, numbers) = (BTreeMap::new(), Numbers::Written);
-        Self { formula, columns, evaluations, variables, types, numbers, symbols, cache, namespace }
+        Self { formula, columns, evaluations, variables, types, numbers, symbols, cache, strict, namespace }
     }
 }

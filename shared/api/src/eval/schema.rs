@@ -91,6 +91,9 @@ struct EvalOne {
     /// Whether its value may be cached.
     #[serde(default)]
     cache: bool,
+    /// Whether a formula that has a warning fails with `formula_warning`.
+    #[serde(default)]
+    strict: bool,
     /// The namespace whose rules apply; by default the token's.
     #[serde(default)]
     namespace: Namespace,
@@ -120,6 +123,9 @@ struct EvalRows {
     /// Whether values may be cached.
     #[serde(default)]
     cache: bool,
+    /// Whether a formula that has a warning fails with `formula_warning`.
+    #[serde(default)]
+    strict: bool,
     /// The namespace whose rules apply; by default the token's.
     #[serde(default)]
     namespace: Namespace,
@@ -147,6 +153,9 @@ struct EvalMany {
     /// Whether values may be cached.
     #[serde(default)]
     cache: bool,
+    /// Whether a formula that has a warning fails with `formula_warning`.
+    #[serde(default)]
+    strict: bool,
     /// The namespace whose rules apply; by default the token's.
     #[serde(default)]
     namespace: Namespace,
@@ -187,6 +196,9 @@ pub struct EvalValue {
     ty: ValueType,
     /// The value: floats as numbers, `"NaN"`, `"inf"` or `"-inf"`, tuples as arrays, empty as null.
     value: serde_json::Value,
+    /// Warnings about the formula; absent if there are none.
+    #[serde(default)]
+    notes: Vec<String>,
 }
 
 /// A formula or row that has a value.
@@ -200,6 +212,9 @@ struct EvalOutcomeValue {
     ty: ValueType,
     /// The value, as in the answer to one formula.
     value: serde_json::Value,
+    /// With `evaluations`, the warnings about this formula; absent if there are none.
+    #[serde(default)]
+    notes: Vec<String>,
 }
 
 /// A formula or row that has no value.
@@ -210,6 +225,9 @@ struct EvalOutcomeError {
     index: u64,
     /// The error.
     error: EvalFailure,
+    /// With `evaluations`, the warnings about this formula; absent if there are none.
+    #[serde(default)]
+    notes: Vec<String>,
 }
 
 /// Outcome of one formula or row.
@@ -227,6 +245,9 @@ enum EvalOutcome {
 pub struct EvalResults {
     /// The outcomes.
     results: Vec<EvalOutcome>,
+    /// The distinct warnings about all formulas, at most 50; absent if there are none.
+    #[serde(default)]
+    notes: Vec<String>,
 }
 
 /// Answer of `/v1/eval`: a value to a request for one formula, else a list.

@@ -7,7 +7,7 @@ use super::proto::{
 use crate::web::refusal::Refusal;
 use axum::http::StatusCode;
 use quipu_api::eval::{
-    CheckAnswer, CheckRequest, CheckedColumn, CheckedError, EvalRequest, EvalSubject, Evaluation, Numbers, Outcome,
+    CheckAnswer, CheckRequest, CheckedColumn, CheckedError, EvalRequest, EvalSubject, Evaluated, Evaluation, Numbers,
     Variables,
 };
 use quipu_api::service::{ErrorKind, JobState as State, JobView, Place, ServiceError};
@@ -109,6 +109,7 @@ pub(super) fn job(view: JobView) -> Result<Job, Status> {
         error: view.error.map(problem),
         traceparent: view.traceparent.unwrap_or_default(),
         view_json,
+        warnings: view.warnings,
     })
 }
 
@@ -132,13 +133,14 @@ pub(super) fn problem(error: ServiceError) -> Problem {
 
 /// A request's formula; its id stays with the caller.
 pub(super) fn evaluation(request: EvaluateRequest) -> Result<EvalRequest, Refusal> {
-    let EvaluateRequest { id: _, formula, variables: given, cache, symbols: may_name, namespace: name, types } =
+    let EvaluateRequest { id: _, formula, variables: given, cache, symbols: may_name, namespace: name, types, strict } =
         request;
     let request = EvalRequest {
         subject: EvalSubject::One(formula),
         variables: variables(given)?,
         symbols: symbols(may_name),
         cache,
+        strict,
         namespace: namespace(&name)?,
     };
     typed(request, types)
@@ -165,7 +167,8 @@ fn namespace(name: &str) -> Result<Namespace, Refusal> {
 }
 
 pub(super) fn eval_request(request: proto::EvalRequest) -> Result<EvalRequest, Refusal> {
-    let proto::EvalRequest { subject, variables: given, symbols: may_name, cache, namespace: name, types } = request;
+    let proto::EvalRequest { subject, variables: given, symbols: may_name, cache, namespace: name, types, strict } =
+        request;
     let subject = match subject {
         Some(eval_request::Subject::Formula(formula)) => EvalSubject::One(formula),
         Some(eval_request::Subject::Rows(proto::Rows { formula, columns })) => {
@@ -189,20 +192,25 @@ pub(super) fn eval_request(request: proto::EvalRequest) -> Result<EvalRequest, R
         variables: variables(given)?,
         symbols: symbols(may_name),
         cache,
+        strict,
         namespace: namespace(&name)?,
     };
     typed(request, types)
 }
 
-pub(super) fn eval_response(outcomes: Vec<Outcome>) -> proto::EvalResponse {
-    let outcomes = outcomes.into_iter().map(|outcome| {
+pub(super) fn eval_response(mut done: Evaluated, has_many_formulas: bool) -> proto::EvalResponse {
+    let outcomes = std::mem::take(&mut done.outcomes).into_iter().enumerate().map(|(index, outcome)| {
         let outcome = match outcome {
             Ok(scalar) => eval_outcome::Outcome::Value(value(scalar)),
             Err(failure) => eval_outcome::Outcome::Error(failure_problem(failure)),
         };
-        proto::EvalOutcome { outcome: Some(outcome) }
+        let notes = done.notes_of(index).filter(|_| has_many_formulas).map(String::from).collect();
+        proto::EvalOutcome { outcome: Some(outcome), notes }
     });
-    proto::EvalResponse { outcomes: outcomes.collect() }
+    proto::EvalResponse {
+        outcomes: outcomes.collect(),
+        notes: done.distinct_notes().into_iter().map(String::from).collect(),
+    }
 }
 
 pub(super) fn check_request(request: proto::CheckRequest) -> Result<CheckRequest, Refusal> {
@@ -346,8 +354,9 @@ fn scalar(value: Value, depth: usize) -> Result<Scalar, Refusal> {
     })
 }
 
-pub(super) fn evaluated(id: u64, outcomes: Result<Vec<Outcome>, ServiceError>) -> EvaluateResponse {
-    let outcome = match outcomes.map(|mut outcomes| outcomes.pop()) {
+pub(super) fn evaluated(id: u64, done: Result<Evaluated, ServiceError>) -> EvaluateResponse {
+    let notes = done.iter().flat_map(|done| done.notes_of(0)).map(String::from).collect();
+    let outcome = match done.map(|mut done| done.outcomes.pop()) {
         Ok(Some(Ok(scalar))) => evaluate_response::Outcome::Value(value(scalar)),
         Ok(Some(Err(failure))) => evaluate_response::Outcome::Error(failure_problem(failure)),
         Ok(None) => evaluate_response::Outcome::Error(Problem {
@@ -357,7 +366,7 @@ pub(super) fn evaluated(id: u64, outcomes: Result<Vec<Outcome>, ServiceError>) -
         }),
         Err(error) => evaluate_response::Outcome::Error(problem(error)),
     };
-    EvaluateResponse { id, outcome: Some(outcome) }
+    EvaluateResponse { id, outcome: Some(outcome), notes }
 }
 
 fn value(scalar: Scalar) -> Value {

@@ -22,6 +22,7 @@ use futures_util::future::{Either, FutureExt, pending};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
 use quipu_api::api::{TRACEPARENT_HEADER, check_idempotency_key, is_traceparent};
+use quipu_api::eval::EvalSubject;
 use quipu_api::service::{self, JobView};
 use quipu_api::workbook::WorkbookRequest;
 use quipu_spec::access::Caller;
@@ -121,8 +122,9 @@ impl Quipu for Calls {
         let memory = memory(request.extensions())?;
         let mut request = eval_request(request.into_inner()).map_err(refused)?;
         callers::place(&caller, &mut request.namespace).map_err(refused)?;
-        let outcomes = self.api.service.evaluate(&caller, request).await.map_err(|error| status_of(&error))?;
-        let answer = eval_response(outcomes);
+        let has_many_formulas = matches!(request.subject, EvalSubject::Many(_));
+        let done = self.api.service.evaluate_with_notes(&caller, request).await.map_err(|error| status_of(&error))?;
+        let answer = eval_response(done, has_many_formulas);
         memory.grow(answer.encoded_len()).map_err(refused)?;
         Ok(Response::new(answer))
     }
@@ -201,7 +203,7 @@ impl Quipu for Calls {
                         Ok(request)
                     });
                     Ok(match placed {
-                        Ok(request) => evaluated(id, api.service.evaluate(&caller, request).await),
+                        Ok(request) => evaluated(id, api.service.evaluate_with_notes(&caller, request).await),
                         Err(refusal) => evaluated(id, Err(refusal.into_error())),
                     })
                 }

@@ -512,3 +512,23 @@ async fn messages_take_their_memory_from_that_of_bodies() {
     assert_eq!((refused.code(), code(&refused)), (Code::ResourceExhausted, "request_too_large"));
     client.submit(of_length(100)).await.expect("the memory came back");
 }
+
+#[tokio::test]
+async fn warnings_come_with_values_and_jobs() {
+    let server = start(|_| ()).await;
+    let mut client = client(&server).await;
+    let one = EvalRequest { subject: Some(eval_request::Subject::Formula("7 / 2".into())), ..EvalRequest::default() };
+    let notes = client.eval(ours(one.clone())).await.unwrap().into_inner().notes;
+    assert!(notes[0].contains("divides two ints"), "{notes:?}");
+    assert_eq!(eval(&mut client, EvalRequest { strict: true, ..one }).await, [Err("formula_warning".into())]);
+
+    let request = EvaluateRequest { strict: true, ..evaluation(1, "7 / 2", &[]) };
+    let mut answers = client.evaluate(ours(stream::iter([request]))).await.unwrap().into_inner();
+    let answer = answers.message().await.unwrap().unwrap();
+    assert_eq!(answer.notes, notes);
+    assert!(matches!(answer.outcome, Some(Outcome::Error(error)) if error.code == "formula_warning"));
+
+    let job = Some(submit_request::Job::Formulas(Formulas { formulas: vec!["7 / 2".into()] }));
+    let job = client.submit(ours(SubmitRequest { job, ..SubmitRequest::default() })).await.unwrap().into_inner();
+    assert_eq!(job.warnings, notes);
+}
