@@ -166,7 +166,9 @@ impl Formula {
         self.name_warnings().iter().for_each(|warning| findings.note(warning.clone()));
         for literal in self.given_tokens().iter().filter(|token| token.kind == scan::Kind::Literal) {
             let name = self.text().get(literal.start..literal.end).unwrap_or_default();
-            if self.has_variable(symbols, name) {
+            // A constant that is compared with a 32-bit float has become a literal token, but is spelled as a name.
+            if scan::is_literal(name) && self.has_variable(symbols, name) {
+                let name = echo(name);
                 findings
                     .note(format!("{name} in the formula is a literal, not the variable of that name: write `{name}`"));
             }

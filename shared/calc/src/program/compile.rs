@@ -682,7 +682,7 @@ impl JobProgram {
 
     /// Warnings about the columns that a typed output has as text.
     fn stringified_notes(&self) -> Vec<String> {
-        if !self.spec.format.is_columnar() {
+        if !self.spec.cell_format().is_columnar() {
             return Vec::new();
         }
         let of_groups = self.shape.stringified_columns().filter(|_| !self.spec.by.is_empty()).map(String::from);

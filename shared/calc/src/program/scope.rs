@@ -18,8 +18,8 @@ const PARTS_MAX: usize = 64;
 /// The functions that are a total with one argument, and combine several arguments within a row.
 const COMBINING: [&str; 5] = ["sum", "mean", "median", "min", "max"];
 /// Words that mark the name of an int column as that of a key rather than a quantity.
-const KEY_WORDS: &str = "account batch branch category class cluster code cohort customer day department dept g group grp \
-                         id key k month product quarter region segment shop site store team type user week year zip zone";
+const KEY_WORDS: &str = "account batch branch category class cluster code cohort customer day department dept group grp \
+                         id key month product quarter region segment shop site store team type user week year zip zone";
 
 /// What formulas read, directly or through named formulas.
 #[derive(Default)]
@@ -245,8 +245,8 @@ impl<'a> Scopes<'a> {
         }
         let window = reads.windows.iter().find(|window| window.formulas.len() == 1)?;
         Some(format!(
-            "{:.80} within an aggregate runs across the groups; pass {keys:.80} as its last argument, or name it with \
-             --let if all rows are meant",
+            "{:.80} within an aggregate runs across the groups; give it the keys of --by, as in cumsum(X, {keys:.40}) or \
+             lag(X, 1, {keys:.40}), or name it with --let if all rows are meant",
             window.text
         ))
     }
@@ -258,16 +258,22 @@ impl<'a> Scopes<'a> {
         }
         let inputs = self.job.variables.iter().map(|(name, _)| name.as_str());
         let names: Vec<&str> = self.named.keys().copied().chain(inputs).collect();
-        let reads_of_key = |key: &SortKey| match sort_column(key, &names) {
-            Ok(index) => self.reads([names[index].to_owned()], |_| true),
-            Err(_) => self.reads(self.variables(&key.column), |_| true),
+        let variable_of = |key: &SortKey| match sort_column(key, &names) {
+            Ok(index) => names[index].to_owned(),
+            Err(_) => self.job.argument(&key.column),
         };
-        let sorted: Vec<Reads<'_>> = keys.iter().take(PARTS_MAX).map(reads_of_key).collect();
+        let sorted: Vec<(Reads<'_>, String)> = keys
+            .iter()
+            .take(PARTS_MAX)
+            .map(variable_of)
+            .map(|name| (self.reads([name.clone()], |_| true), name))
+            .collect();
         let window = self.windows.iter().find(|window| {
             // The sort is stable, so sorting by the group keys keeps the order within each group.
-            let grouped = self.reads_of(&window.formulas[1..]).inputs;
-            let first = sorted.iter().find(|key| !key.windows.is_empty() || !key.inputs.is_subset(&grouped));
-            first.is_some_and(|key| key.windows.is_empty() && !key.inputs.contains(ROW_NUMBER))
+            let grouped: BTreeSet<String> = window.formulas[1..].iter().map(|key| self.job.argument(key)).collect();
+            let reorders = |reads: &Reads<'_>| !reads.windows.is_empty() || !reads.inputs.is_subset(&grouped);
+            let first = sorted.iter().find(|(reads, name)| !grouped.contains(name) && reorders(reads));
+            first.is_some_and(|(reads, _)| reads.windows.is_empty() && !reads.inputs.contains(ROW_NUMBER))
         })?;
         Some(format!(
             "{:.80} reads the rows in input order, and --sort applies afterwards; sort in a separate command, as in quipu \
