@@ -54,15 +54,15 @@ pub(super) fn longest_text(values: &[u8], count: u64) -> Option<u64> {
 }
 
 /// Bytes, read bit by bit from the lowest on.
-struct Bits<'a> {
-    bytes: &'a [u8],
+pub(crate) struct Bits<'a> {
+    pub(crate) bytes: &'a [u8],
     /// The next bit.
-    at: u64,
+    pub(crate) at: u64,
 }
 
 impl Bits<'_> {
     /// A number of up to 64 bits.
-    fn take(&mut self, width: u32) -> Option<u64> {
+    pub(crate) fn take(&mut self, width: u32) -> Option<u64> {
         let (first, shift) = (usize::try_from(self.at / 8).ok()?, (self.at % 8) as u32);
         self.at = self.at.checked_add(width.into())?;
         let mut window = [0; 16];
@@ -73,7 +73,7 @@ impl Bits<'_> {
         Some((bits & ((1_u128 << width) - 1)) as u64)
     }
 
-    fn varint(&mut self) -> Option<u64> {
+    pub(crate) fn varint(&mut self) -> Option<u64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.take(8)?;
@@ -85,7 +85,7 @@ impl Bits<'_> {
         None
     }
 
-    fn zigzag(&mut self) -> Option<i64> {
+    pub(crate) fn zigzag(&mut self) -> Option<i64> {
         let value = self.varint()?;
         Some((value >> 1).cast_signed() ^ -(value & 1).cast_signed())
     }

@@ -11,6 +11,7 @@
 
 mod buffers;
 mod codecs;
+mod deltas;
 mod direct;
 mod kept;
 mod legacy;

@@ -7,6 +7,7 @@
 use super::PAGE_HEADER_BYTES_MAX;
 use super::buffers::filled;
 use super::codecs::decompress;
+use super::deltas::wrapped_deltas;
 use super::kept::{Decoded, KeptPages};
 use super::levels::{longest_record, longest_text};
 use super::literals::{LITERAL_BYTES_MIN, LiteralReader, TAG_BYTES_MAX};
@@ -32,8 +33,8 @@ const HEADER_BYTES_GUESS: usize = 512;
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Bytes of the two levels of a value of a nested column.
 const LEVEL_BYTES: u64 = 4;
-/// Julian days of an INT96 timestamp whose microseconds fit into 64 bits, whatever its time of day is.
-const INT96_DAYS_MAX: u32 = 104_000_000;
+/// Julian days of an INT96 timestamp whose microseconds fit into 64 bits, if its time of day is less than a day.
+const INT96_SAFE_DAYS: u32 = 104_000_000;
 /// Bytes of a view of a text.
 const VIEW_BYTES: u64 = 16;
 /// Bytes that are held for each page before it is read.
@@ -218,7 +219,7 @@ pub struct CheckedPages {
     inner: SerializedPageReader<SharedSource>,
     source: SharedSource,
     codec: Compression,
-    is_int96: bool,
+    physical_type: Type,
     /// Whether another shard may have rows of its row group.
     is_shared: bool,
     /// Highest repetition and definition level.
@@ -258,7 +259,7 @@ impl CheckedPages {
             inner,
             source: source.clone(),
             codec: chunk.compression(),
-            is_int96: descriptor.physical_type() == Type::INT96,
+            physical_type: descriptor.physical_type(),
             is_shared,
             levels,
             value_bytes,
@@ -312,7 +313,7 @@ impl CheckedPages {
         let decoded = if facts.is_data { 0 } else { u64::from(facts.values).saturating_mul(self.value_bytes) };
         let taken = bytes.saturating_add(decoded);
         let mut charge = charges.granted(charges.memory.charge(taken.saturating_add(facts.size.into())))?;
-        let page = if let Some(page) = self.read_incompressible(facts) {
+        let mut page = if let Some(page) = self.read_incompressible(facts) {
             skip(&mut self.inner)?;
             page
         } else {
@@ -321,7 +322,7 @@ impl CheckedPages {
         };
         // Without compression, the size in the header is unchecked.
         charge.shrink_to(decoded.saturating_add(bytes.max(page.buffer().len() as u64)));
-        let expanded = self.check(&page)?;
+        let expanded = self.check(&page)?.saturating_add(self.wrap_deltas(&mut page)?);
         charges.granted(charges.memory.grow(&mut charge, expanded))?;
         let charge = Arc::new(charge);
         let page = with_charge(page, &charge);
@@ -384,11 +385,30 @@ impl CheckedPages {
         Ok(page)
     }
 
+    /// Applies [`wrapped_deltas`] to a checked page. Returns the number of bytes by which it has grown.
+    fn wrap_deltas(&self, page: &mut Page) -> Result<u64> {
+        if self.physical_type != Type::INT32 || page.encoding() != Encoding::DELTA_BINARY_PACKED {
+            return Ok(0);
+        }
+        let (start, buf) = match page {
+            Page::DataPage { buf, .. } => (buf.len() - after_levels(buf, self.levels)?.len(), buf),
+            Page::DataPageV2 { buf, def_levels_byte_len, rep_levels_byte_len, .. } => {
+                (*def_levels_byte_len as usize + *rep_levels_byte_len as usize, buf)
+            }
+            Page::DictionaryPage { .. } => return Ok(0),
+        };
+        let Some(values) = wrapped_deltas(&buf[start..]) else { return Ok(0) };
+        let growth = (start + values.len()).saturating_sub(buf.len());
+        *buf = [&buf[..start], &values[..]].concat().into();
+        Ok(growth as u64)
+    }
+
     /// Refuses INT96 timestamps, as they stand in plain pages and dictionaries, that the decoder would wrap.
     fn check_int96(&self, values: &[u8]) -> Result<()> {
-        let is_far = |[.., a, b, c, d]: &[u8; 12]| i32::from_le_bytes([*a, *b, *c, *d]).unsigned_abs() > INT96_DAYS_MAX;
-        if self.is_int96 && values.as_chunks().0.iter().any(is_far) {
-            return Err(general("a column of INT96 holds a timestamp that is more than 270,000 years away"));
+        if self.physical_type == Type::INT96 && !values.as_chunks().0.iter().all(int96_fits) {
+            return Err(general(
+                "a column of INT96 holds a timestamp that is more than 292,000 years away; leave it out with --select",
+            ));
         }
         Ok(())
     }
@@ -443,6 +463,21 @@ impl CheckedPages {
         };
         Ok(at_once.saturating_mul(nested.saturating_add(text)).saturating_add(length_bytes * count))
     }
+}
+
+/// Returns whether wrapping arithmetic gives the right microseconds for an INT96 timestamp.
+fn int96_fits(&[ref nanos @ .., a, b, c, d]: &[u8; 12]) -> bool {
+    const MICROSECONDS_A_DAY: i128 = 86_400_000_000;
+    const JULIAN_DAY_OF_1970: i128 = 2_440_588;
+    let days = i32::from_le_bytes([a, b, c, d]);
+    if days.unsigned_abs() <= INT96_SAFE_DAYS {
+        return true;
+    }
+    let nanos = i64::from_le_bytes(*nanos);
+    let julian = i128::from(days) * MICROSECONDS_A_DAY + i128::from(nanos / 1_000);
+    // Spark's own sum wraps after the year 287,000, which leaves a negative time of day. Decoding wraps it back.
+    let is_wrapped = nanos < 0 && i64::try_from(julian).is_ok();
+    is_wrapped || i64::try_from(julian - JULIAN_DAY_OF_1970 * MICROSECONDS_A_DAY).is_ok()
 }
 
 /// Binds the charge to the page's bytes, because arrays of text keep them alive.

@@ -9,9 +9,9 @@ use super::{ColumnarFile, parquet_schemas, with_parquet_units};
 use crate::TableError;
 use arrow_schema::{DataType, SchemaRef};
 use bytes::Bytes;
-use parquet::basic::Compression;
+use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::writer::ColumnCloseResult;
-use parquet::file::metadata::ColumnChunkMetaData;
+use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
 use parquet::schema::types::ColumnDescriptor;
 use quipu_spec::job::TableFormat;
 use std::ops::Range;
@@ -48,12 +48,18 @@ impl ChunkCopy {
         let (_, written) = parquet_schemas(types).ok()?;
         let is_flat = types.fields().iter().all(|field| !field.data_type().is_nested());
         (is_flat && file.rows() >= GROUP_ROWS_MIN * groups.len().max(1) as u64).then_some(())?;
+        let is_duckdb = file.metadata().file_metadata().created_by().is_some_and(|name| name.starts_with("DuckDB"));
         let leaf = |(place, cell): (usize, &Option<usize>)| {
             let (column, field) = ((*cell)?, types.fields().get(place)?);
             let leaf = file.leaf_of(column).filter(|_| with_parquet_units(field).data_type() == field.data_type())?;
             let stored = file.metadata().file_metadata().schema_descr().column(leaf);
             let is_snappy = groups.iter().all(|group| group.column(leaf).compression() == Compression::SNAPPY);
-            (is_snappy && is_alike(&stored, &written.column(place), field.data_type())).then_some(leaf)
+            // Most readers refuse DuckDB's deltas of 32-bit integers, which do not wrap.
+            let has_deltas = |group: &RowGroupMetaData| {
+                group.column(leaf).encodings().any(|encoding| encoding == Encoding::DELTA_BINARY_PACKED)
+            };
+            let may_overflow = is_duckdb && stored.physical_type() == Type::INT32 && groups.iter().any(has_deltas);
+            (is_snappy && !may_overflow && is_alike(&stored, &written.column(place), field.data_type())).then_some(leaf)
         };
         let leaves: Vec<Option<usize>> = cells.iter().enumerate().map(leaf).collect();
         let is_small = groups.iter().all(|group| {
