@@ -1,8 +1,10 @@
-//! Decodes a Parquet footer, and corrects the known mistakes of old writers.
+//! Decodes a Parquet footer, corrects the known mistakes of old writers, and drops bounds whose order is unknown.
 
 use super::thrift::without_foreign_fields;
+use parquet::basic::{ColumnOrder, SortOrder, Type};
 use parquet::errors::Result;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::statistics::Statistics;
 
 /// The longest header of a dictionary page that parquet-mr wrote before 1.2.9.
 const DICTIONARY_HEADER_BYTES_MAX: i64 = 100;
@@ -13,8 +15,32 @@ pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
         without_foreign_fields(footer).map_or(Err(error), |footer| ParquetMetaDataReader::decode_metadata(&footer))
     })?;
     let has_short_chunks = metadata.file_metadata().created_by().is_some_and(omits_dictionary_headers);
+    let file = metadata.file_metadata();
+    let is_unordered = |leaf: &usize| {
+        let column = file.schema_descr().column(*leaf);
+        match file.column_order(*leaf) {
+            ColumnOrder::UNKNOWN => true,
+            // Writers without column orders compared everything as signed, and decimals byte by byte.
+            ColumnOrder::UNDEFINED => {
+                let is_bytes = matches!(column.physical_type(), Type::BYTE_ARRAY | Type::FIXED_LEN_BYTE_ARRAY);
+                is_bytes || matches!(column.sort_order(), SortOrder::UNSIGNED | SortOrder::UNDEFINED)
+            }
+            order => order.sort_order() == SortOrder::UNDEFINED,
+        }
+    };
+    let unordered: Vec<usize> = (0..file.schema_descr().num_columns()).filter(is_unordered).collect();
     let mut builder = metadata.into_builder();
     let mut groups = builder.take_row_groups();
+    for group in &mut groups {
+        for leaf in &unordered {
+            let Some(chunk) = group.columns_mut().get_mut(*leaf) else { continue };
+            let mut bare = chunk.clone().into_builder().set_column_index_offset(None).set_column_index_length(None);
+            if let Some(statistics) = chunk.statistics() {
+                bare = bare.set_statistics(without_bounds(statistics));
+            }
+            *chunk = bare.build()?;
+        }
+    }
     let mut chunks: Vec<_> = groups.iter_mut().flat_map(|group| group.columns_mut()).collect();
     // Some writers store 0 for "no dictionary"; no page can begin there.
     for chunk in chunks.iter_mut().filter(|chunk| chunk.dictionary_page_offset() == Some(0)) {
@@ -32,6 +58,21 @@ pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
         }
     }
     Ok(builder.set_row_groups(groups).build())
+}
+
+/// Returns statistics that have only the number of nulls.
+pub fn without_bounds(statistics: &Statistics) -> Statistics {
+    let nulls = statistics.null_count_opt();
+    match statistics {
+        Statistics::Boolean(_) => Statistics::boolean(None, None, None, nulls, false),
+        Statistics::Int32(_) => Statistics::int32(None, None, None, nulls, false),
+        Statistics::Int64(_) => Statistics::int64(None, None, None, nulls, false),
+        Statistics::Int96(_) => Statistics::int96(None, None, None, nulls, false),
+        Statistics::Float(_) => Statistics::float(None, None, None, nulls, false),
+        Statistics::Double(_) => Statistics::double(None, None, None, nulls, false),
+        Statistics::ByteArray(_) => Statistics::byte_array(None, None, None, nulls, false),
+        Statistics::FixedLenByteArray(_) => Statistics::fixed_len_byte_array(None, None, None, nulls, false),
+    }
 }
 
 /// Returns whether this writer left the header of the dictionary page out of a chunk's size.

@@ -24,8 +24,8 @@ mod thrift;
 pub use codecs::Codec;
 pub use direct::{ChunkReader, DecodedCells, PageBuffers, Storage};
 pub use kept::{Decoded, KeptPages};
-pub use legacy::decode_footer;
-pub use pages::{CheckedPages, PageCharges, general, has_valid_headers, value_bytes};
+pub use legacy::{decode_footer, without_bounds};
+pub use pages::{CheckedPages, PageCharges, check_chunk, general, value_bytes};
 pub use source::{SharedSource, Source, SourceRead};
 pub use thrift::{Trouble, check_footer, check_structure};
 

@@ -145,8 +145,10 @@ fn walk(
         // `PageHeader::read` has checked that these fit.
         let narrow = |bytes: i64| u32::try_from(bytes).unwrap_or(u32::MAX);
         let is_incompressible = (LITERAL_BYTES_MIN as i64..header.compressed).contains(&header.uncompressed);
-        let may_be_literals =
-            is_incompressible && header.is_plain && !header.has_checksum && chunk.compression() == Compression::SNAPPY;
+        let may_be_literals = is_incompressible
+            && header.is_plain
+            && header.checksum.is_none()
+            && chunk.compression() == Compression::SNAPPY;
         pages.push_back(PageFacts {
             offset: at,
             size: u32::try_from(size).map_err(|error| general(error.to_string()))?,
@@ -164,15 +166,25 @@ fn walk(
     Ok((pages, charge))
 }
 
-/// Returns whether `bytes` are whole pages with as many values as the chunk has.
-pub fn has_valid_headers(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> bool {
-    let mut values = 0_i64;
-    while let Ok(header) = PageHeader::read(bytes)
-        && bytes.split_off(..header.header_len + header.compressed as usize).is_some()
-    {
-        values = values.saturating_add(if header.is_data() { header.values } else { 0 });
+/// Checks the headers and checksums of a chunk that is copied. Returns the length of its dictionary page, or 0.
+pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result::Result<usize, &'static str> {
+    const DAMAGED: &str = "a damaged page header";
+    let (len, mut values, mut dictionary_bytes) = (bytes.len(), 0_i64, 0);
+    while !bytes.is_empty() {
+        let header = PageHeader::read(bytes).map_err(|_| DAMAGED)?;
+        let page = bytes.split_off(..header.header_len + header.compressed as usize).ok_or(DAMAGED)?;
+        if let Some(checksum) = header.checksum {
+            let mut crc = flate2::Crc::new();
+            crc.update(&page[header.header_len..]);
+            (crc.sum() == checksum).then_some(()).ok_or("a page with a checksum mismatch")?;
+        }
+        if header.is_data() {
+            values = values.saturating_add(header.values);
+        } else if header.kind == 2 && page.len() + bytes.len() == len {
+            dictionary_bytes = page.len();
+        }
     }
-    bytes.is_empty() && values == chunk.num_values()
+    if values == chunk.num_values() { Ok(dictionary_bytes) } else { Err(DAMAGED) }
 }
 
 /// The place and the first row of each data page.

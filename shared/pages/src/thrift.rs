@@ -34,7 +34,8 @@ pub(super) struct PageHeader {
     pub(super) has_indexes: bool,
     /// Whether it is a data page of version 1 with plain values and run-length encoded definition levels.
     pub(super) is_plain: bool,
-    pub(super) has_checksum: bool,
+    /// The CRC-32 of its body.
+    pub(super) checksum: Option<u32>,
     /// Bytes of the header itself.
     pub(super) header_len: usize,
 }
@@ -51,11 +52,11 @@ impl PageHeader {
         let mut page = Self { kind: -1, values: -1, ..Self::default() };
         let (mut encoding, mut level_encoding) = (-1, -1);
         input.fields(0, |input, id, ty| {
-            page.has_checksum |= id == 4;
             match (id, ty) {
                 (1, 4..=6) => page.kind = input.integer()?,
                 (2, 4..=6) => page.uncompressed = input.integer()?,
                 (3, 4..=6) => page.compressed = input.integer()?,
+                (4, 4..=6) => page.checksum = Some(input.integer()? as u32),
                 // The headers of data, dictionaries and data in version 2 all begin with the number of values.
                 (header @ (5 | 7 | 8), 12) => input.fields(1, |input, id, ty| match (id, ty) {
                     (1, 4..=6) => input.integer().map(|values| page.values = values),

@@ -28,6 +28,9 @@ pub enum EncodeError {
     /// The results list the files that workers wrote.
     #[error("the job wrote its rows to a directory, and its result is the list of those files")]
     FileList,
+    /// A page that was copied from the input cannot be decompressed.
+    #[error("{0}")]
+    DamagedInput(String),
     /// A stored row or column does not fit the output.
     #[error("convert the stored rows: {0}")]
     Conversion(String),
@@ -44,6 +47,7 @@ impl EncodeError {
         match self {
             Self::SheetRows => "filter or group the rows, or write CSV or Parquet",
             Self::SheetColumns(_) | Self::CellLength { .. } => "choose columns with --select, or write CSV or Parquet",
+            Self::DamagedInput(_) => "restore the input file, or leave the column out with --select",
             Self::FileList => "read the directory with `quipu map`",
             Self::UnknownTypes(_) | Self::PlainText(_) | Self::Conversion(_) => {
                 "write the result in its stored format, or submit the job again with --rows-as"

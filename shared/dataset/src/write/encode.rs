@@ -1,6 +1,8 @@
 //! Streaming encoders that turn the results of a job into one file: joined Parquet or Arrow, a JSON array, compressed text.
 
+use crate::encode::EncodeError;
 use quipu_calc::render::{IpcJoiner, ParquetJoiner};
+use quipu_calc::table::TableError;
 use quipu_calc::table::columnar::Codec;
 use std::io::{self, Write};
 
@@ -67,7 +69,10 @@ struct Joined<J>(Option<J>);
 
 impl Encoder for Joined<ParquetJoiner> {
     fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        self.0.as_mut().map_or(Ok(()), |joiner| joiner.push_into(bytes, out))
+        self.0.as_mut().map_or(Ok(()), |joiner| joiner.push_into(bytes, out)).map_err(|error| {
+            let is_of_input = error.get_ref().is_some_and(|cause| cause.is::<TableError>());
+            if is_of_input { EncodeError::DamagedInput(error.to_string()).into() } else { error }
+        })
     }
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
         self.0.take().map_or(Ok(Vec::new()), ParquetJoiner::finish).and_then(|bytes| out.write_all(&bytes))

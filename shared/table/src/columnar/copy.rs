@@ -97,17 +97,22 @@ impl ChunkCopy {
         &self,
         group: usize,
         column: usize,
-    ) -> Result<Option<(Bytes, &ColumnChunkMetaData)>, TableError> {
+    ) -> Result<Option<(Bytes, ColumnChunkMetaData)>, TableError> {
         let Some(chunk) = self.leaves[column].map(|leaf| self.file.metadata().row_group(group).column(leaf)) else {
             return Ok(None);
         };
         let (start, len) = chunk.byte_range();
         let bytes = self.file.source().read(start, len as usize)?;
-        if !quipu_pages::has_valid_headers(&bytes, chunk) {
-            let name = chunk.column_path().string();
-            return Err(invalid(TableFormat::Parquet, format_args!("column {name:?} has a damaged page header")));
-        }
-        Ok(Some((bytes, chunk)))
+        let dictionary_bytes = quipu_pages::check_chunk(&bytes, chunk).map_err(|damage| {
+            invalid(TableFormat::Parquet, format_args!("column {:?} has {damage}", chunk.column_path().string()))
+        })?;
+        // Older versions of parquet-mr declare no dictionary page, and give its offset as that of the data.
+        let chunk = chunk
+            .clone()
+            .into_builder()
+            .set_dictionary_page_offset((dictionary_bytes > 0).then_some(start.cast_signed()))
+            .set_data_page_offset((start + dictionary_bytes as u64).cast_signed());
+        Ok(Some((bytes, chunk.build().map_err(|error| invalid(TableFormat::Parquet, error))?)))
     }
 }
 

@@ -109,10 +109,10 @@ impl CopyingWriter {
                 None => {
                     let chunk = encoded.next().ok_or_else(|| ParquetError::General("a column is missing".into()))?;
                     let (start, len) = chunk.byte_range();
-                    (encoded_bytes.slice(start as usize..(start + len) as usize), chunk)
+                    (encoded_bytes.slice(start as usize..(start + len) as usize), chunk.clone())
                 }
             };
-            append_chunk(&mut written, &bytes, chunk, leaf, rows)?;
+            append_chunk(&mut written, &bytes, &chunk, leaf, rows)?;
         }
         written.close()?;
         file.close()?;

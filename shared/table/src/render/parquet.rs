@@ -4,6 +4,7 @@
 //! does not depend on shards. On its way it is a small Parquet file of its own with its length in front; a file without
 //! rows comes first and names the columns.
 
+use crate::TableError;
 use crate::columnar::{Codec, closed_chunk, converted, parquet_schemas, with_parquet_units};
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
@@ -18,6 +19,7 @@ use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::file::statistics::{Statistics, ValueStatistics};
 use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, SerializedRowGroupWriter, TrackedWrite};
 use parquet::schema::types::ColumnDescPtr;
+use quipu_pages::without_bounds;
 use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -89,13 +91,16 @@ fn declare_type_order(file: &mut [u8], columns: usize) -> Result<()> {
 }
 
 /// Gives a chunk of floats the statistics that the type-defined order requires: zero as a bound covers both signs.
-/// A chunk with NaN gets no bounds, because readers that sort NaN last would skip it by mistake.
+/// A chunk that is known to hold NaN gets no bounds, because readers that sort NaN last would skip it by mistake. Most
+/// writers do not count NaN; a copied chunk then keeps the bounds that readers of the input have.
 fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaData> {
-    fn bounded<T: Copy + PartialEq + std::ops::Neg<Output = T>>(
+    fn bounded<T: Copy + PartialOrd + std::ops::Neg<Output = T>>(
         of: &ValueStatistics<T>,
         zero: T,
     ) -> ValueStatistics<T> {
-        let has_nan = of.nan_count_opt() != Some(0);
+        let is_nan = |bound: &T| bound.partial_cmp(&zero).is_none();
+        let has_nan = of.nan_count_opt().is_some_and(|count| count > 0)
+            || [of.min_opt(), of.max_opt()].into_iter().flatten().any(is_nan);
         let bound = |bound: Option<&T>, zero| bound.filter(|_| !has_nan).map(|at| if *at == zero { zero } else { *at });
         ValueStatistics::new(bound(of.min_opt(), -zero), bound(of.max_opt(), zero), None, of.null_count_opt(), false)
     }
@@ -103,9 +108,7 @@ fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaD
         Some(Statistics::Float(of)) => Statistics::Float(bounded(of, 0.0)),
         Some(Statistics::Double(of)) => Statistics::Double(bounded(of, 0.0)),
         // Only floats count NaN; these have 16 bits.
-        Some(Statistics::FixedLenByteArray(of)) if of.nan_count_opt().is_some() => {
-            Statistics::fixed_len_byte_array(None, None, None, of.null_count_opt(), false)
-        }
+        Some(all @ Statistics::FixedLenByteArray(of)) if of.nan_count_opt().is_some() => without_bounds(all),
         _ => return Ok(chunk),
     };
     chunk.into_builder().set_statistics(statistics).build()
@@ -194,8 +197,10 @@ pub(super) fn append_chunk<W: Write + Send>(
         .set_total_uncompressed_size(chunk.uncompressed_size())
         .set_dictionary_page_offset(chunk.dictionary_page_offset().map(|_| 0))
         .set_data_page_offset(chunk.data_page_offset() - start);
-    if let Some(statistics) = chunk.statistics().filter(|statistics| !statistics.is_min_max_deprecated()) {
-        metadata = metadata.set_statistics(statistics.clone());
+    if let Some(statistics) = chunk.statistics() {
+        // The deprecated fields may be in another order than the one that the output declares.
+        let is_deprecated = statistics.is_min_max_deprecated();
+        metadata = metadata.set_statistics(if is_deprecated { without_bounds(statistics) } else { statistics.clone() });
     }
     group.append_column(bytes, closed_chunk(metadata.build()?, rows))
 }
@@ -240,7 +245,7 @@ impl ParquetJoiner {
     /// Takes the next bytes of a result, in pieces of any size; gives the next bytes of the file.
     ///
     /// # Errors
-    /// The bytes are no parts.
+    /// The bytes are no parts, or a page that was copied from the input is damaged. That error holds a [`TableError`].
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         self.push_into(bytes, &mut out).map(|()| out)
@@ -313,7 +318,10 @@ impl ParquetJoiner {
 }
 
 fn broken(error: ParquetError) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+    match error {
+        ParquetError::External(cause) if cause.is::<TableError>() => io::Error::new(io::ErrorKind::InvalidData, cause),
+        error => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
+    }
 }
 
 /// Appends the row groups of a part; the first part begins the file.
@@ -361,7 +369,11 @@ fn recompressed(
     let mut out = TrackedWrite::new(Vec::new());
     let (mut data_at, mut unpacked) = (None, 0);
     for page in SerializedPageReader::new(Arc::new(part.clone()), column, rows, None)? {
-        let mut page = page?;
+        // Only a copied page can be damaged: workers do not decompress those.
+        let mut page = page.map_err(|error| {
+            let reason = format!("column {:?} has a damaged page: {error}", column.column_path().string());
+            ParquetError::External(Box::new(TableError::Columnar { format: "Parquet", reason }))
+        })?;
         if page.is_data_page() {
             data_at.get_or_insert(out.bytes_written());
         }
@@ -382,7 +394,7 @@ fn recompressed(
         .clone()
         .into_builder()
         .set_compression(codec.of_parquet())
-        .set_dictionary_page_offset(column.dictionary_page_offset().map(|_| 0))
+        .set_dictionary_page_offset((data_at != Some(0)).then_some(0))
         .set_data_page_offset(data_at.unwrap_or_default() as i64)
         .set_total_compressed_size(out.bytes_written() as i64)
         .set_total_uncompressed_size(unpacked as i64);
