@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use quipu_calc::render::{
     ColumnarWriter, ColumnsRenderer, MapRenderer, OutputCell, OutputColumns, OutputLayout, RowText, columnar_header,
-    keyed_header, keyed_text,
+    compacted, keyed_header, keyed_text,
 };
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::{check_text_output, infer_columnar};
@@ -283,7 +283,7 @@ impl BatchSink for Rendered {
                 write_encoded(writer, encoded, false, out)
             }
             BatchWriter::Arrow(writer) => {
-                writer.write(batch).map_err(unconvertible)?;
+                compacted(batch).and_then(|batch| writer.write(&batch)).map_err(unconvertible)?;
                 out.write_all(&std::mem::take(writer.get_mut()))
             }
         }

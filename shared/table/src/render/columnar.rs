@@ -3,12 +3,10 @@
 use super::OutputColumns;
 use super::ipc::IpcBatches;
 use super::parquet::{ParquetGroups, group_rows};
-use arrow_array::cast::AsArray;
-use arrow_array::{ArrayRef, RecordBatch};
+use arrow_array::RecordBatch;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Values};
 use quipu_spec::job::RowFormat;
-use std::sync::Arc;
 
 /// Rows of an output's units, of which a shard must hold whole ones: [`BLOCK_ROWS`], and for Parquet a row group.
 pub fn unit_rows(format: RowFormat, columns: &OutputColumns) -> u64 {
@@ -84,18 +82,7 @@ impl ColumnarWriter {
     fn write(&mut self, first_row: u64, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<(), String> {
         match &mut self.form {
             RowEncoder::Parquet(groups) => groups.write(first_row, batch, out).map_err(|error| error.to_string()),
-            RowEncoder::Arrow(batches) => {
-                // Views would bring their whole pages along, with the rows that are left out and those of other blocks.
-                let own = |array: &ArrayRef| -> ArrayRef {
-                    match (array.as_string_view_opt(), array.as_binary_view_opt()) {
-                        (Some(texts), _) => Arc::new(texts.gc()),
-                        (_, Some(bytes)) => Arc::new(bytes.gc()),
-                        _ => Arc::clone(array),
-                    }
-                };
-                let batch = RecordBatch::try_new(batch.schema(), batch.columns().iter().map(own).collect());
-                batch.and_then(|batch| batches.write(&batch, out)).map_err(|error| error.to_string())
-            }
+            RowEncoder::Arrow(batches) => batches.write(batch, out).map_err(|error| error.to_string()),
         }
     }
 

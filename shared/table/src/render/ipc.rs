@@ -1,36 +1,19 @@
 //! Output as Arrow IPC. A result is a stream of encapsulated messages, the schema first, then a record batch for each
 //! block of rows; [`IpcJoiner`] turns them into the file format.
 
+use super::compacted;
 use super::parquet::Written;
 use crate::columnar::Codec;
-use arrow_array::cast::AsArray;
-use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::CompressionType;
 use arrow_ipc::reader::StreamDecoder;
 use arrow_ipc::writer::{FileWriter, IpcWriteOptions, StreamWriter};
 use arrow_schema::{ArrowError, SchemaRef};
 use std::io;
-use std::sync::Arc;
 
 /// The last bytes of a stream.
 const END: [u8; 8] = [0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
-
-/// Copies the strings that a batch's views refer to. IPC writes whole buffers, which a slice shares with all other rows.
-///
-/// # Errors
-/// The batch is inconsistent.
-pub fn compacted(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    let compact = |column: &ArrayRef| -> ArrayRef {
-        match (column.as_string_view_opt(), column.as_binary_view_opt()) {
-            (Some(strings), _) => Arc::new(strings.gc()),
-            (_, Some(bytes)) => Arc::new(bytes.gc()),
-            _ => Arc::clone(column),
-        }
-    };
-    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-    RecordBatch::try_new_with_options(batch.schema(), batch.columns().iter().map(compact).collect(), &options)
-}
 
 pub(super) struct IpcBatches {
     writer: StreamWriter<Vec<u8>>,

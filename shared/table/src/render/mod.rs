@@ -10,6 +10,7 @@
 mod batch;
 mod columnar;
 mod columns;
+mod compact;
 mod copying;
 mod decimals;
 pub mod delimited;
@@ -27,8 +28,9 @@ pub use batch::{OutputColumns, ResultColumn};
 pub use batch::{date_array, decimal_array, timestamp_array, type_of as arrow_type};
 pub use columnar::{ColumnarWriter, columnar_header, unit_rows};
 pub use columns::ColumnsRenderer;
+pub use compact::compacted;
 pub use copying::{CopyError, CopyingWriter};
-pub use ipc::{IpcJoiner, compacted};
+pub use ipc::IpcJoiner;
 pub use keyed::{KeyedWriter, keyed_header, keyed_schema, keyed_text};
 pub use layout::{OutputCell, OutputLayout, own_names};
 pub use map::MapRenderer;

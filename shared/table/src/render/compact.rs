@@ -1,0 +1,217 @@
+//! Rebuilds arrays so that their buffers hold nothing but their own values.
+//!
+//! Arrow IPC writes buffers as they are. Decoders leave other rows' values under nulls, and a slice or a filter shares the
+//! bytes of strings, lists and bitmaps with the rows around it. Such bytes would reveal dropped rows, and depend on the shards.
+
+use arrow_array::cast::AsArray;
+use arrow_array::types::{ByteArrayType, ByteViewType};
+use arrow_array::{
+    Array, ArrayRef, BooleanArray, FixedSizeListArray, GenericByteArray, GenericByteViewArray, GenericListArray,
+    GenericListViewArray, MapArray, OffsetSizeTrait, RecordBatch, RecordBatchOptions, StructArray, UInt64Array,
+    UnionArray, make_array,
+};
+use arrow_buffer::{ArrowNativeType, BooleanBuffer, BooleanBufferBuilder, MutableBuffer, NullBuffer, OffsetBuffer};
+use arrow_schema::{ArrowError, DataType, Field, FieldRef};
+use arrow_select::take::take;
+use std::ops::Range;
+use std::sync::Arc;
+
+type Result<T> = std::result::Result<T, ArrowError>;
+
+/// Returns the batch with zeros under its nulls, and without the bytes of other rows. Dictionaries stay as they are.
+///
+/// # Errors
+/// The batch is inconsistent.
+pub fn compacted(batch: &RecordBatch) -> Result<RecordBatch> {
+    let columns = batch.columns().iter().map(|column| compact(column, None, true)).collect::<Result<_>>()?;
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    RecordBatch::try_new_with_options(batch.schema(), columns, &options)
+}
+
+/// Compacts a child array. It has no values where its parent is null, which `visible` tells.
+fn child(array: &ArrayRef, visible: Option<&NullBuffer>, field: &Field) -> Result<ArrayRef> {
+    compact(array, visible, field.is_nullable())
+}
+
+fn compact(array: &ArrayRef, visible: Option<&NullBuffer>, is_nullable: bool) -> Result<ArrayRef> {
+    use DataType as T;
+    let present = NullBuffer::union(array.nulls(), visible).filter(|present| present.null_count() > 0);
+    let present = present.as_ref();
+    // A field that is not nullable gets zeros, and no nulls, under those of its parent.
+    let has_own_nulls = present.is_some_and(|all| all.null_count() > visible.map_or(0, NullBuffer::null_count));
+    let nulls = present.filter(|_| is_nullable || has_own_nulls).map(|nulls| NullBuffer::new(own_bits(nulls.inner())));
+    Ok(match array.data_type() {
+        T::Null | T::Dictionary(..) => Arc::clone(array),
+        T::Boolean => {
+            let values = array.as_boolean().values();
+            let values = present.map_or_else(|| values.clone(), |present| values & present.inner());
+            Arc::new(BooleanArray::new(own_bits(&values), nulls))
+        }
+        T::Utf8 => bytes(array.as_string::<i32>(), present, nulls)?,
+        T::LargeUtf8 => bytes(array.as_string::<i64>(), present, nulls)?,
+        T::Binary => bytes(array.as_binary::<i32>(), present, nulls)?,
+        T::LargeBinary => bytes(array.as_binary::<i64>(), present, nulls)?,
+        T::Utf8View => views(array.as_string_view(), present, nulls)?,
+        T::BinaryView => views(array.as_binary_view(), present, nulls)?,
+        T::Struct(fields) => {
+            let columns = array.as_struct().columns().iter().zip(fields);
+            let columns = columns.map(|(column, field)| child(column, present, field)).collect::<Result<_>>()?;
+            Arc::new(StructArray::try_new_with_length(fields.clone(), columns, nulls, array.len())?)
+        }
+        T::FixedSizeList(item, len) => {
+            let visible = present.map(|present| present.expand(len.as_usize()));
+            let values = child(array.as_fixed_size_list().values(), visible.as_ref(), item)?;
+            Arc::new(FixedSizeListArray::try_new_with_length(Arc::clone(item), *len, values, nulls, array.len())?)
+        }
+        T::List(item) => list(array.as_list::<i32>(), item, present, nulls)?,
+        T::LargeList(item) => list(array.as_list::<i64>(), item, present, nulls)?,
+        T::ListView(item) => list_view(array.as_list_view::<i32>(), item, present, nulls)?,
+        T::LargeListView(item) => list_view(array.as_list_view::<i64>(), item, present, nulls)?,
+        T::Map(entry, is_sorted) => {
+            let (map, entries) = (array.as_map(), Arc::new(array.as_map().entries().clone()) as ArrayRef);
+            let (offsets, spans) = spans(map.value_offsets(), present);
+            let entries = gathered(&entries, &spans, entry)?.as_struct().clone();
+            Arc::new(MapArray::try_new(Arc::clone(entry), offsets, entries, nulls, *is_sorted)?)
+        }
+        T::Union(..) => union(array.as_union(), visible)?,
+        T::RunEndEncoded(_, field) => {
+            let own = take(array, &UInt64Array::from_iter_values(0..array.len() as u64), None)?;
+            own.as_any_ree().with_values(child(own.as_any_ree().values(), None, field)?)
+        }
+        T::FixedSizeBinary(width) => fixed(array, width.as_usize(), present, nulls)?,
+        ty => fixed(array, ty.primitive_width().unwrap_or_default(), present, nulls)?,
+    })
+}
+
+/// Copies a bitmap. The copy has zeros after its last bit.
+fn own_bits(bits: &BooleanBuffer) -> BooleanBuffer {
+    let mut bytes = bits.sliced()[..bits.len().div_ceil(8)].to_vec();
+    if let (Some(last), used @ 1..) = (bytes.last_mut(), bits.len() % 8) {
+        *last &= (1 << used) - 1;
+    }
+    BooleanBuffer::new(bytes.into(), 0, bits.len())
+}
+
+/// Compacts values of `width` bytes. The IPC writer cuts their buffer to the rows of a slice.
+fn fixed(array: &ArrayRef, width: usize, present: Option<&NullBuffer>, nulls: Option<NullBuffer>) -> Result<ArrayRef> {
+    let data = array.to_data();
+    let Some(present) = present else {
+        return Ok(if array.nulls().is_none() { Arc::clone(array) } else { make_array(data) });
+    };
+    let stored = &data.buffers()[0][data.offset() * width..];
+    let mut values = MutableBuffer::from_len_zeroed(array.len() * width);
+    for (start, end) in present.valid_slices() {
+        values[start * width..end * width].copy_from_slice(&stored[start * width..end * width]);
+    }
+    Ok(make_array(data.into_builder().offset(0).buffers(vec![values.into()]).nulls(nulls).build()?))
+}
+
+/// Returns offsets from 0 in which absent rows are empty, and the ranges of the values that they refer to.
+fn spans<O: OffsetSizeTrait>(offsets: &[O], present: Option<&NullBuffer>) -> (OffsetBuffer<O>, Vec<Range<usize>>) {
+    let mut spans: Vec<Range<usize>> = Vec::new();
+    let lengths = offsets.windows(2).enumerate().map(|(row, ends)| {
+        let span = ends[0].as_usize()..ends[1].as_usize();
+        if span.is_empty() || present.is_some_and(|present| present.is_null(row)) {
+            return 0;
+        }
+        let len = span.len();
+        match spans.last_mut() {
+            Some(last) if last.end == span.start => last.end = span.end,
+            _ => spans.push(span),
+        }
+        len
+    });
+    (OffsetBuffer::from_lengths(lengths), spans)
+}
+
+/// Returns the compacted values of these ranges.
+fn gathered(values: &ArrayRef, spans: &[Range<usize>], field: &Field) -> Result<ArrayRef> {
+    let values = match spans {
+        [] => values.slice(0, 0),
+        [span] => values.slice(span.start, span.len()),
+        _ => take(values, &UInt64Array::from_iter_values(spans.iter().cloned().flatten().map(|at| at as u64)), None)?,
+    };
+    child(&values, None, field)
+}
+
+fn bytes<T: ByteArrayType>(
+    array: &GenericByteArray<T>,
+    present: Option<&NullBuffer>,
+    nulls: Option<NullBuffer>,
+) -> Result<ArrayRef> {
+    // The IPC writer cuts the bytes to those of a slice.
+    if present.is_none() && array.nulls().is_none() {
+        return Ok(Arc::new(array.clone()));
+    }
+    let (offsets, spans) = spans(array.value_offsets(), present);
+    let values = Vec::from_iter(spans.into_iter().map(|span| &array.value_data()[span])).concat();
+    Ok(Arc::new(GenericByteArray::<T>::try_new(offsets, values.into(), nulls)?))
+}
+
+fn views<T: ByteViewType + ?Sized>(
+    array: &GenericByteViewArray<T>,
+    present: Option<&NullBuffer>,
+    nulls: Option<NullBuffer>,
+) -> Result<ArrayRef> {
+    if present.is_none() && array.nulls().is_none() {
+        return Ok(Arc::new(array.gc()));
+    }
+    let own = |(row, view): (usize, &u128)| if present.is_some_and(|present| present.is_null(row)) { 0 } else { *view };
+    let views = array.views().iter().enumerate().map(own).collect();
+    Ok(Arc::new(GenericByteViewArray::<T>::try_new(views, array.data_buffers().to_vec(), nulls)?.gc()))
+}
+
+fn list<O: OffsetSizeTrait>(
+    array: &GenericListArray<O>,
+    item: &FieldRef,
+    present: Option<&NullBuffer>,
+    nulls: Option<NullBuffer>,
+) -> Result<ArrayRef> {
+    let (offsets, spans) = spans(array.value_offsets(), present);
+    let values = gathered(array.values(), &spans, item)?;
+    Ok(Arc::new(GenericListArray::try_new(Arc::clone(item), offsets, values, nulls)?))
+}
+
+/// Rows may share values, so each value that some row has is kept once.
+fn list_view<O: OffsetSizeTrait>(
+    array: &GenericListViewArray<O>,
+    item: &FieldRef,
+    present: Option<&NullBuffer>,
+    nulls: Option<NullBuffer>,
+) -> Result<ArrayRef> {
+    let (starts, sizes) = (array.value_offsets(), array.value_sizes());
+    let has_values = |row: &usize| sizes[*row].as_usize() > 0 && present.is_none_or(|present| present.is_valid(*row));
+    let mut rows: Vec<usize> = (0..array.len()).filter(has_values).collect();
+    rows.sort_by_key(|row| starts[*row].as_usize());
+    let (mut own_starts, mut own_sizes) = (vec![O::usize_as(0); array.len()], vec![O::usize_as(0); array.len()]);
+    let (mut spans, mut dropped) = (Vec::<Range<usize>>::new(), 0);
+    for row in rows {
+        let (start, end) = (starts[row].as_usize(), starts[row].as_usize() + sizes[row].as_usize());
+        match spans.last_mut() {
+            Some(last) if start <= last.end => last.end = last.end.max(end),
+            last => {
+                dropped += start - last.map_or(0, |last| last.end);
+                spans.push(start..end);
+            }
+        }
+        (own_starts[row], own_sizes[row]) = (O::usize_as(start - dropped), sizes[row]);
+    }
+    let values = gathered(array.values(), &spans, item)?;
+    Ok(Arc::new(GenericListViewArray::try_new(Arc::clone(item), own_starts.into(), own_sizes.into(), values, nulls)?))
+}
+
+fn union(array: &UnionArray, visible: Option<&NullBuffer>) -> Result<ArrayRef> {
+    let (mut offsets, mut children) = (vec![0; array.len()], Vec::new());
+    for (id, field) in array.fields().iter() {
+        let (mut indexes, mut shown) = (Vec::new(), BooleanBufferBuilder::new(array.len()));
+        for row in (0..array.len()).filter(|row| !array.is_dense() || array.type_id(*row) == id) {
+            offsets[row] = indexes.len() as i32;
+            indexes.push(array.value_offset(row) as u64);
+            shown.append(array.type_id(row) == id && visible.is_none_or(|visible| visible.is_valid(row)));
+        }
+        let values = take(array.child(id), &UInt64Array::from(indexes), None)?;
+        children.push(child(&values, Some(&NullBuffer::new(shown.finish())), field)?);
+    }
+    let offsets = array.is_dense().then(|| offsets.into());
+    Ok(Arc::new(UnionArray::try_new(array.fields().clone(), array.type_ids().to_vec().into(), offsets, children)?))
+}
