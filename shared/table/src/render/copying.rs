@@ -5,8 +5,9 @@ use super::{OutputColumns, parquet::begin_part};
 use crate::TableError;
 use crate::columnar::{ChunkCopy, Codec, parquet_schemas};
 use arrow_array::RecordBatch;
+use arrow_schema::Schema;
 use bytes::Bytes;
-use parquet::arrow::ArrowWriter;
+use parquet::arrow::{ArrowWriter, add_encoded_arrow_schema_to_metadata};
 use parquet::errors::ParquetError;
 use parquet::file::writer::SerializedFileWriter;
 use quipu_spec::block::Values;
@@ -98,10 +99,12 @@ impl CopyingWriter {
         out.reserve(
             encoded_bytes.len() + self.copy.bytes(group) as usize + 1024 * (1 + self.all.schema().fields().len()),
         );
-        let (mut encoded, (_, leaves)) = (encoded.iter(), parquet_schemas(self.all.schema())?);
+        let (mut encoded, (types, leaves)) = (encoded.iter(), parquet_schemas(self.all.schema())?);
+        // Partitioning and conversion decode a part, and need the Arrow types that Parquet's do not imply.
+        let mut properties = properties(Codec::Snappy);
+        add_encoded_arrow_schema_to_metadata(&Schema::new(types.fields), &mut properties);
         let start = begin_part(out);
-        let mut file =
-            SerializedFileWriter::new(&mut *out, leaves.root_schema_ptr(), Arc::new(properties(Codec::Snappy)))?;
+        let mut file = SerializedFileWriter::new(&mut *out, leaves.root_schema_ptr(), Arc::new(properties))?;
         let mut written = file.next_row_group()?;
         for (column, leaf) in leaves.columns().iter().enumerate() {
             let (bytes, chunk) = match self.copy.chunk(group, column)? {
