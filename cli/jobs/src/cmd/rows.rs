@@ -5,14 +5,15 @@ use crate::cmd::dataset::{DatasetArgs, StagedOutput};
 use crate::cmd::limit::{self, LimitArgs};
 use crate::cmd::output_args::{Results, refuse_binary};
 use crate::cmd::runner::{self, Submission};
-use crate::cmd::{Context, Session};
+use crate::cmd::{Context, Session, warnings};
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::destination::Destination;
 use crate::output::encoder::{Encoder, Verbatim};
 use quipu_api::service::JobView;
+use quipu_calc::table::columnar::drop_row_metadata;
 use quipu_dataset::encode::csv_delimiter;
-use quipu_spec::job::{JobSpec, RowFormat};
+use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 
 pub(crate) struct RowsPlan {
     format: Format,
@@ -69,6 +70,9 @@ impl RowsPlan {
     }
 
     fn encoder(&self, session: &Session, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
+        // A spreadsheet and the values of a host program pass through Arrow, but are read without its metadata.
+        let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
+        warnings::of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
         let results = Results { has_rows: self.has_rows, delimiter: csv_delimiter(spec), spec: Some(spec) };
         self.output.encoder(session, self.format, results)
     }
@@ -95,6 +99,11 @@ impl RowsPlan {
         let is_direct = self.staged.as_ref().is_some_and(StagedOutput::is_direct);
         if is_direct && job.idempotency_key.is_some() {
             return Err(Failure::usage("--direct takes an --idempotency-key only in `quipu submit`"));
+        }
+        if let JobKind::Map { schema, .. } = &mut spec.kind
+            && (window.is_some() || self.staged.as_ref().is_some_and(StagedOutput::takes_results))
+        {
+            drop_row_metadata(schema);
         }
         let mut encoder = self.encoder(session, &spec)?;
         let Self { format, output, staged, .. } = self;

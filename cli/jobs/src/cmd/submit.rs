@@ -275,6 +275,7 @@ async fn submit_one(
     queue: &QueueArgs,
     answer: &AnswerArgs,
 ) -> Result<(), Failure> {
+    warnings::of_lost_metadata(session, &spec, spec.format);
     let spec = match queue.schedule(spec)? {
         Err(spec) => *spec,
         Ok(_) if session.ui.host.is_some() => return Err(Failure::usage("schedules are added with the command line")),

@@ -3,9 +3,9 @@
 
 use crate::cmd::{Session, Terminal};
 use crate::failure::{Exit, Failure};
-use quipu_calc::program::JobProgram;
+use quipu_calc::program::{JobProgram, lost_metadata};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{JobKind, JobSpec, SortKey, WARNING_BYTES_MAX, WARNINGS_MAX};
+use quipu_spec::job::{JobKind, JobSpec, RowFormat, SortKey, WARNING_BYTES_MAX, WARNINGS_MAX};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The warnings of one command.
@@ -74,6 +74,11 @@ pub(crate) fn review_sort(session: &Session, spec: &JobSpec, keys: &[SortKey]) {
     {
         session.ui.warn(&warning);
     }
+}
+
+/// Warns about the logical types and the metadata of the job's table that rows in `format` lose.
+pub(crate) fn of_lost_metadata(session: &Session, spec: &JobSpec, format: RowFormat) {
+    lost_metadata(spec, format, &session.formula_limits).iter().for_each(|warning| session.ui.warn(warning));
 }
 
 /// A job that will be refused has none: the cluster's error explains more.

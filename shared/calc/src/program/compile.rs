@@ -3,6 +3,7 @@
 use super::columnar::OpenFile;
 use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
+use super::metadata::fit_metadata_to_rows;
 use super::results::ResultShape;
 use super::totals::{bind_windows, may_have_windows};
 use super::windows::WindowPass;
@@ -830,6 +831,9 @@ fn lean(spec: &JobSpec) -> JobSpec {
     if let JobKind::Map { input: TableInput::Dataset(dataset), .. } = &mut kind {
         // Each shard comes with its own.
         dataset.parts = Vec::new();
+    }
+    if let JobKind::Map { schema, .. } = &mut kind {
+        fit_metadata_to_rows(schema, spec);
     }
     let mut bindings = spec.bindings.clone();
     declare(&mut bindings, &spec.symbols);

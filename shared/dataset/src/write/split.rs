@@ -215,7 +215,7 @@ impl Splitter {
             }
             Ok(true)
         };
-        self.write_files(next, |batches| ParquetJoiner::file_of(&batches, self.codec), &empty, sink)
+        self.write_files(next, |batches| ParquetJoiner::file_of(&batches, schema.metadata(), self.codec), &empty, sink)
     }
 
     fn scatter(
@@ -270,7 +270,11 @@ pub fn types_of(file: &[u8]) -> io::Result<BTreeMap<String, String>> {
     let (rest, &[a, b, c, d, ..]) = file.split_last_chunk::<8>().ok_or(io::ErrorKind::UnexpectedEof)?;
     let footer = &file[rest.len().saturating_sub(u32::from_le_bytes([a, b, c, d]) as usize)..];
     let schema = ParquetRecordBatchReaderBuilder::try_new(Bytes::copy_from_slice(footer))?.schema().clone();
-    Ok(schema.fields().iter().map(|field| (field.name().clone(), field.data_type().to_string())).collect())
+    let name_of = |ty: &DataType| match ty {
+        DataType::Dictionary(_, values) => values.to_string(),
+        ty => ty.to_string(),
+    };
+    Ok(schema.fields().iter().map(|field| (field.name().clone(), name_of(field.data_type()))).collect())
 }
 
 /// Returns the type that formulas see for each column of results in Parquet, by its name in `--types`.

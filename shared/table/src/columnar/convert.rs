@@ -6,9 +6,9 @@ use crate::TableError;
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Decimal256Type, Int32Type, Int64Type};
 use arrow_array::{
-    Array, ArrayRef, Decimal128Array, Decimal256Array, FixedSizeListArray, Float64Array, Int32Array, Int64Array,
-    LargeBinaryArray, LargeListArray, LargeStringArray, ListArray, MapArray, StructArray, UInt64Array, make_array,
-    new_null_array,
+    Array, ArrayRef, BinaryArray, Decimal128Array, Decimal256Array, FixedSizeListArray, Float64Array, Int32Array,
+    Int64Array, LargeBinaryArray, LargeListArray, LargeStringArray, ListArray, MapArray, StructArray, UInt64Array,
+    make_array, new_null_array,
 };
 use arrow_buffer::{ArrowNativeType, OffsetBuffer, i256};
 use arrow_schema::{ArrowError, DataType, Field, Fields, TimeUnit};
@@ -39,6 +39,8 @@ pub(crate) fn converted(array: &ArrayRef, field: &Field, reserve: Reserve<'_>) -
         (_, T::Float64) if own.is_numeric() => Arc::new(Float64Array::new(floats(array).into(), nulls)),
         (T::Utf8, T::LargeUtf8) => Arc::new(array.as_string::<i32>().iter().collect::<LargeStringArray>()),
         (T::Utf8View, T::LargeUtf8) => Arc::new(array.as_string_view().iter().collect::<LargeStringArray>()),
+        // Jobs that earlier releases stored read ENUM as bytes.
+        (T::Utf8, T::Binary) => Arc::new(BinaryArray::from(array.as_string::<i32>().clone())),
         (T::Binary, T::LargeBinary) => Arc::new(array.as_binary::<i32>().iter().collect::<LargeBinaryArray>()),
         (T::BinaryView, T::LargeBinary) => Arc::new(array.as_binary_view().iter().collect::<LargeBinaryArray>()),
         (T::FixedSizeBinary(_), T::LargeBinary) => {

@@ -147,9 +147,8 @@ impl ColumnarFile {
     }
 
     fn checked_types(&self, schema: &TableSchema) -> Result<Schema, TableError> {
-        let is_own = |types: &Schema| match &self.form {
-            ColumnarFormat::Parquet(file) if types.fields() == file.plain_types().fields() => true,
-            _ => types.fields() == self.types().fields(),
+        let is_own = |types: &Schema| {
+            types.fields() == self.types().fields() || self.parquet().is_some_and(|file| file.had_types(types))
         };
         let changed = || invalid(schema.format, "its columns are not those of the job; has the file changed?");
         arrow_schema(schema)?.filter(is_own).ok_or_else(changed)

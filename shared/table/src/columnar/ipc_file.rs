@@ -1,6 +1,7 @@
 //! An Arrow IPC file's footer, checked, and its record batches. A stream has no footer: its messages are walked instead.
 
 use super::guard::{guarded, invalid};
+use super::metadata::with_retained_metadata;
 use super::schema::without_dictionaries;
 use super::{BATCH_BYTES_MAX, FOOTER_BYTES_MAX, MemoryTable, PIECE_BYTES, part_of_block};
 use crate::TableError;
@@ -184,7 +185,7 @@ impl IpcFile {
             next += batch.num_rows() as u64;
             starts.push(next);
         }
-        let types = Arc::new(without_dictionaries(&schema));
+        let types = Arc::new(with_retained_metadata(without_dictionaries(&schema), schema.metadata(), FORMAT));
         let stored = Arc::new(schema);
         let mut dictionary_bytes = 0_u64;
         for block in &dictionaries {

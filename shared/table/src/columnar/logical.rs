@@ -1,37 +1,115 @@
 //! Parquet's logical types that the `parquet` crate loses between a file and Arrow.
 
 use super::schema::map_field;
-use arrow_schema::{DataType, Field, FieldRef, Schema, TimeUnit};
+use arrow_schema::{DataType, Field, FieldRef, Metadata, Schema, TimeUnit};
 use parquet::arrow::ArrowSchemaConverter;
-use parquet::basic::{LogicalType, Type as PhysicalType};
+use parquet::basic::{ConvertedType, EdgeInterpolationAlgorithm, LogicalType, Type as PhysicalType};
 use parquet::errors::Result;
 use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
+use quipu_spec::job::RowFormat;
+use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The metadata key of a field whose logical type is [`UUID`] or [`JSON`]. Arrow has extension types for both, but polars 1
-/// cannot open a file that names one.
+/// The metadata key of a field whose logical type Arrow's data type does not imply. Arrow has extension types for some, but
+/// polars 1 cannot open a file that names one.
 const LOGICAL_TYPE: &str = "PARQUET:logical_type";
 const UUID: &str = "UUID";
 const JSON: &str = "JSON";
+const BSON: &str = "BSON";
+const ENUM: &str = "ENUM";
+const GEOMETRY: &str = "GEOMETRY";
+const GEOGRAPHY: &str = "GEOGRAPHY";
+const VARIANT: &str = "VARIANT";
+const FILE: &str = "FILE";
+/// Stands for a type that the `parquet` crate does not know, and so cannot write.
+const UNSUPPORTED: &str = "unsupported";
+/// Stands for the different types that a column has in the files of a dataset.
+const MIXED: &str = "mixed";
+/// The keys of a logical type's parameters.
+const CRS: &str = "PARQUET:crs";
+const EDGES: &str = "PARQUET:edges";
+const VERSION: &str = "PARQUET:variant_version";
+/// The value of the file's metadata key that a CRS of the form `projjson:KEY` refers to.
+const PROJJSON: &str = "PARQUET:projjson";
 /// The key by which the `parquet` crate writes a time of day as UTC.
 const ADJUSTED_TO_UTC: &str = "adjusted_to_utc";
 
-/// Replaces each field that is not nested, in the order of Parquet's columns.
-fn map_leaves(types: &Schema, replace: &mut dyn FnMut(Field) -> Field) -> Schema {
-    fn visit(field: &FieldRef, replace: &mut dyn FnMut(Field) -> Field) -> FieldRef {
+/// Identifies a node in both Arrow's and Parquet's schema, which differ in how they nest lists: the index of its first leaf,
+/// and the names of its children.
+type NodeKey = (usize, Vec<String>);
+
+/// Replaces each struct, and each field that is not nested. The latter come in the order of Parquet's columns.
+fn map_nodes(types: &Schema, replace: &mut dyn FnMut(NodeKey, Field) -> Field) -> Schema {
+    fn visit(field: &FieldRef, leaves: &mut usize, replace: &mut dyn FnMut(NodeKey, Field) -> Field) -> FieldRef {
+        let first = *leaves;
+        let mut inner = |field: &FieldRef| visit(field, leaves, replace);
         let ty = match field.data_type() {
-            DataType::List(item) => DataType::List(visit(item, replace)),
-            DataType::LargeList(item) => DataType::LargeList(visit(item, replace)),
-            DataType::ListView(item) => DataType::ListView(visit(item, replace)),
-            DataType::LargeListView(item) => DataType::LargeListView(visit(item, replace)),
-            DataType::FixedSizeList(item, len) => DataType::FixedSizeList(visit(item, replace), *len),
-            DataType::Map(entry, sorted) => DataType::Map(visit(entry, replace), *sorted),
-            DataType::Struct(fields) => DataType::Struct(fields.iter().map(|field| visit(field, replace)).collect()),
-            _ => return Arc::new(replace(Field::clone(field))),
+            DataType::List(item) => DataType::List(inner(item)),
+            DataType::LargeList(item) => DataType::LargeList(inner(item)),
+            DataType::ListView(item) => DataType::ListView(inner(item)),
+            DataType::LargeListView(item) => DataType::LargeListView(inner(item)),
+            DataType::FixedSizeList(item, len) => DataType::FixedSizeList(inner(item), *len),
+            DataType::Map(entry, sorted) => DataType::Map(inner(entry), *sorted),
+            DataType::Struct(fields) => {
+                let ty = DataType::Struct(fields.iter().map(inner).collect());
+                let names = fields.iter().map(|field| field.name().clone()).collect();
+                let field = Field::clone(field).with_data_type(ty);
+                return Arc::new(if fields.is_empty() { field } else { replace((first, names), field) });
+            }
+            _ => {
+                *leaves += 1;
+                return Arc::new(replace((first, Vec::new()), Field::clone(field)));
+            }
         };
         Arc::new(Field::clone(field).with_data_type(ty))
     }
-    Schema::new(types.fields().iter().map(|field| visit(field, replace)).collect::<Vec<_>>())
+    let mut leaves = 0;
+    Schema::new(types.fields().iter().map(|field| visit(field, &mut leaves, replace)).collect::<Vec<_>>())
+}
+
+/// Replaces each field that is not nested, in the order of Parquet's columns.
+fn map_leaves(types: &Schema, replace: &mut dyn FnMut(Field) -> Field) -> Schema {
+    map_nodes(types, &mut |(_, children), field| if children.is_empty() { replace(field) } else { field })
+}
+
+/// Replaces each node below the root of a Parquet schema for which `replace` gives a logical type.
+fn map_parquet_nodes(
+    schema: &SchemaDescriptor,
+    replace: &mut dyn FnMut(NodeKey, &Type) -> Option<LogicalType>,
+) -> Result<TypePtr> {
+    fn visit(
+        node: &TypePtr,
+        leaves: &mut usize,
+        replace: &mut dyn FnMut(NodeKey, &Type) -> Option<LogicalType>,
+    ) -> Result<TypePtr> {
+        let (first, info) = (*leaves, node.get_basic_info());
+        let id = info.has_id().then(|| info.id());
+        Ok(Arc::new(match &**node {
+            Type::GroupType { fields, .. } => {
+                let key = (first, fields.iter().map(|field| field.name().to_owned()).collect());
+                let logical = (info.has_repetition() && !fields.is_empty()).then(|| replace(key, node)).flatten();
+                let fields = fields.iter().map(|field| visit(field, leaves, replace)).collect::<Result<_>>()?;
+                if logical.is_none() {
+                    return Ok(Arc::new(Type::GroupType { basic_info: info.clone(), fields }));
+                }
+                let group = Type::group_type_builder(info.name()).with_repetition(info.repetition()).with_id(id);
+                group.with_fields(fields).with_logical_type(logical).build()?
+            }
+            Type::PrimitiveType { physical_type, type_length, .. } => {
+                *leaves += 1;
+                let Some(logical) = replace((first, Vec::new()), node) else { return Ok(Arc::clone(node)) };
+                Type::primitive_type_builder(info.name(), *physical_type)
+                    .with_repetition(info.repetition())
+                    .with_id(id)
+                    .with_length(*type_length)
+                    .with_logical_type(Some(logical))
+                    .build()?
+            }
+        }))
+    }
+    let (root, mut leaves) = (schema.root_schema(), 0);
+    let fields = root.get_fields().iter().map(|field| visit(field, &mut leaves, replace)).collect::<Result<_>>()?;
+    Ok(Arc::new(Type::GroupType { basic_info: root.get_basic_info().clone(), fields }))
 }
 
 /// Reads INT96 in microseconds: it holds any date, such as Spark's 9999-12-31, and 64 bits of nanoseconds end in 2262.
@@ -65,6 +143,134 @@ pub(super) fn annotated(types: &Schema, leaves: &SchemaDescriptor) -> Schema {
     })
 }
 
+/// Keeps the remaining logical types as field metadata, and reads ENUM as text. `metadata` is that of the file.
+pub(super) fn with_logical_types(types: &Schema, stored: &SchemaDescriptor, metadata: &Metadata) -> Result<Schema> {
+    let mut annotations = HashMap::new();
+    map_parquet_nodes(stored, &mut |key, node| {
+        annotations.extend(annotation_of(node, metadata).map(|annotation| (key, annotation)));
+        None
+    })?;
+    Ok(map_nodes(types, &mut |key, mut field| {
+        let Some(annotation) = annotations.remove(&key) else { return field };
+        field.metadata_mut().extend(annotation);
+        let text = match field.data_type() {
+            _ if logical_name(&field) != Some(ENUM) => return field,
+            DataType::Binary => DataType::Utf8,
+            DataType::LargeBinary => DataType::LargeUtf8,
+            DataType::BinaryView => DataType::Utf8View,
+            _ => return field,
+        };
+        field.with_data_type(text)
+    }))
+}
+
+/// Returns the field metadata that stands for a node's logical type, unless Arrow or [`annotated`] has that type.
+fn annotation_of(node: &Type, metadata: &Metadata) -> Option<Vec<(&'static str, String)>> {
+    let info = node.get_basic_info();
+    let (name, crs, parameter) = match (info.logical_type_ref(), info.converted_type()) {
+        (Some(LogicalType::Enum), _) | (None, ConvertedType::ENUM) => (ENUM, None, None),
+        (Some(LogicalType::Bson), _) | (None, ConvertedType::BSON) => (BSON, None, None),
+        (Some(LogicalType::File), _) => (FILE, None, None),
+        (Some(LogicalType::Variant(variant)), _) => {
+            (VARIANT, None, variant.specification_version.map(|version| (VERSION, version.to_string())))
+        }
+        (Some(LogicalType::Geometry(geometry)), _) => (GEOMETRY, geometry.crs.clone(), None),
+        (Some(LogicalType::Geography(geography)), _) => match geography.algorithm {
+            Some(EdgeInterpolationAlgorithm::_Unknown(_)) => (UNSUPPORTED, None, None),
+            edges => (GEOGRAPHY, geography.crs.clone(), edges.map(|edges| (EDGES, edges.to_string()))),
+        },
+        (Some(LogicalType::_Unknown { .. }), _) => (UNSUPPORTED, None, None),
+        _ => return None,
+    };
+    let definition = crs.as_deref().and_then(projjson_key).and_then(|key| metadata.get(key));
+    let parameters = [definition.map(|json| (PROJJSON, json.clone())), crs.map(|crs| (CRS, crs)), parameter];
+    Some(parameters.into_iter().flatten().chain([(LOGICAL_TYPE, name.to_owned())]).collect())
+}
+
+fn projjson_key(crs: &str) -> Option<&str> {
+    crs.strip_prefix("projjson:")
+}
+
+fn logical_name(field: &Field) -> Option<&str> {
+    field.metadata().get(LOGICAL_TYPE).map(String::as_str)
+}
+
+/// Returns the logical type that a field's metadata stands for, if it fits the field's data type.
+fn logical_type_of(field: &Field) -> Option<LogicalType> {
+    let parameter = |key: &str| field.metadata().get(key).cloned();
+    let ty = field.data_type();
+    let is_bytes = matches!(ty, DataType::Binary | DataType::LargeBinary | DataType::BinaryView);
+    Some(match (logical_name(field)?, ty) {
+        (UUID, DataType::FixedSizeBinary(16)) => LogicalType::Uuid,
+        (JSON, _) if ty.is_string() => LogicalType::Json,
+        (ENUM, _) if ty.is_string() => LogicalType::Enum,
+        (BSON, _) if is_bytes => LogicalType::Bson,
+        (GEOMETRY, _) if is_bytes => LogicalType::geometry(parameter(CRS)),
+        (GEOGRAPHY, _) if is_bytes => {
+            LogicalType::geography(parameter(CRS), parameter(EDGES).and_then(|edges| edges.parse().ok()))
+        }
+        (VARIANT, DataType::Struct(_)) => LogicalType::variant(parameter(VERSION).and_then(|text| text.parse().ok())),
+        (FILE, DataType::Struct(_)) => LogicalType::File,
+        _ => return None,
+    })
+}
+
+/// Returns the schema with which the `parquet` crate decodes these types. It validates UTF-8 only in columns of STRING.
+pub(super) fn with_validated_text(types: &Schema, stored: &SchemaDescriptor) -> Result<Option<SchemaDescriptor>> {
+    let (mut leaves, mut unchecked) = (stored.columns().iter().enumerate(), Vec::new());
+    map_leaves(types, &mut |field| {
+        let leaf = leaves.next().filter(|(_, leaf)| leaf.converted_type() != ConvertedType::UTF8);
+        unchecked.extend(leaf.filter(|_| field.data_type().is_string()).map(|(index, _)| index));
+        field
+    });
+    if unchecked.is_empty() {
+        return Ok(None);
+    }
+    let root = map_parquet_nodes(stored, &mut |(leaf, _), node| {
+        (node.is_primitive() && unchecked.binary_search(&leaf).is_ok()).then_some(LogicalType::String)
+    })?;
+    Ok(Some(SchemaDescriptor::new(root)))
+}
+
+/// Marks the common field of two files if no logical type is true for both.
+pub(crate) fn unite_logical_types(common: &mut Field, [one, other]: [&Field; 2]) {
+    let gives_meaning = |field: &Field| {
+        matches!(logical_name(field), Some(GEOMETRY | GEOGRAPHY | VARIANT | FILE | UNSUPPORTED | MIXED))
+    };
+    if !gives_meaning(one) && !gives_meaning(other) {
+        return;
+    }
+    // Variants that are shredded in different ways have no common struct.
+    let is_alike = !one.data_type().is_nested() || one.data_type().equals_datatype(other.data_type());
+    let agree = |key: &&str| one.metadata().get(key) == other.metadata().get(key);
+    if !(is_alike && [LOGICAL_TYPE, CRS, EDGES, PROJJSON].iter().all(agree)) {
+        common.metadata_mut().insert(LOGICAL_TYPE, MIXED);
+    }
+}
+
+/// Returns what an output loses of the logical types in a column, as the end of a sentence about that column.
+/// `has_geo` tells whether GeoParquet's metadata describes it.
+pub(super) fn lost_logical_type(column: &FieldRef, format: RowFormat, has_geo: bool) -> Option<String> {
+    let column = Schema::new([Arc::clone(column)]);
+    column.flattened_fields().into_iter().find_map(|field| {
+        let (name, remedy) = (logical_name(field)?, "leave it out with --select");
+        match (name, format) {
+            (UNSUPPORTED, RowFormat::Parquet | RowFormat::Arrow) => {
+                Some(format!("has a logical type that Quipu does not know and cannot write; {remedy}"))
+            }
+            (MIXED, RowFormat::Parquet | RowFormat::Arrow) => Some(format!(
+                "has different logical types in the files, so the output has none; convert each file alone, or {remedy}"
+            )),
+            (GEOMETRY | GEOGRAPHY, RowFormat::Arrow) if has_geo => None,
+            (VARIANT, RowFormat::Parquet) => None,
+            (GEOMETRY | GEOGRAPHY | FILE, RowFormat::Arrow) | (VARIANT, _) => Some(format!(
+                "holds {name}, which only Parquet keeps, and is written as it is stored; write Parquet, or {remedy}"
+            )),
+            _ => None,
+        }
+    })
+}
+
 /// Returns the field with the nearest types for which Parquet has a logical type. Other programs would read
 /// `date64`, `timestamp[s]` and `time32[s]` as plain integers.
 pub(crate) fn with_parquet_units(field: &FieldRef) -> FieldRef {
@@ -78,43 +284,32 @@ pub(crate) fn with_parquet_units(field: &FieldRef) -> FieldRef {
 
 /// Returns the Arrow schema and the Parquet schema of a file with these columns.
 pub(crate) fn parquet_schemas(types: &Schema) -> Result<(Schema, SchemaDescriptor)> {
+    let mut metadata = types.metadata().clone();
     let types = Schema::new(types.fields().iter().map(with_parquet_units).collect::<Vec<_>>());
-    let mut logical = Vec::new();
-    let types = map_leaves(&types, &mut |mut field| {
+    let (mut logical, mut leaves) = (HashMap::new(), 0);
+    let types = map_nodes(&types, &mut |key, mut field| {
+        leaves += usize::from(key.1.is_empty());
         let extensions = [("arrow.uuid", UUID), ("arrow.json", JSON)];
         if let Some((_, name)) = extensions.into_iter().find(|(known, _)| field.extension_type_name() == Some(known)) {
             field.metadata_mut().retain(|key, _| !key.starts_with("ARROW:extension:"));
             field.metadata_mut().insert(LOGICAL_TYPE, name);
         }
-        logical.push(match (field.metadata().get(LOGICAL_TYPE).map(String::as_str), field.data_type()) {
-            (Some(UUID), DataType::FixedSizeBinary(16)) => Some(LogicalType::Uuid),
-            (Some(JSON), DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View) => Some(LogicalType::Json),
-            _ => None,
-        });
+        if let Some(ty) = logical_type_of(&field) {
+            let key_of_crs = field.metadata().get(CRS).and_then(|crs| projjson_key(crs));
+            metadata.extend(key_of_crs.zip(field.metadata().get(PROJJSON)));
+            logical.insert(key, ty);
+        } else {
+            field
+                .metadata_mut()
+                .retain(|key, _| ![LOGICAL_TYPE, CRS, EDGES, PROJJSON, VERSION].contains(&key.as_str()));
+        }
         field
     });
+    let types = types.with_metadata(metadata);
     let plain = ArrowSchemaConverter::new().convert(&types)?;
-    if logical.len() != plain.num_columns() || logical.iter().all(Option::is_none) {
+    if leaves != plain.num_columns() || logical.is_empty() {
         return Ok((types, plain));
     }
-    let root = with_logical_types(&plain.root_schema_ptr(), &mut logical.into_iter())?;
+    let root = map_parquet_nodes(&plain, &mut |key, _| logical.remove(&key))?;
     Ok((types, SchemaDescriptor::new(root)))
-}
-
-fn with_logical_types(node: &TypePtr, logical: &mut dyn Iterator<Item = Option<LogicalType>>) -> Result<TypePtr> {
-    Ok(Arc::new(match &**node {
-        Type::GroupType { basic_info, fields } => {
-            let fields = fields.iter().map(|field| with_logical_types(field, logical)).collect::<Result<_>>()?;
-            Type::GroupType { basic_info: basic_info.clone(), fields }
-        }
-        Type::PrimitiveType { basic_info, physical_type, type_length, .. } => {
-            let Some(logical) = logical.next().flatten() else { return Ok(Arc::clone(node)) };
-            Type::primitive_type_builder(basic_info.name(), *physical_type)
-                .with_repetition(basic_info.repetition())
-                .with_id(basic_info.has_id().then(|| basic_info.id()))
-                .with_length(*type_length)
-                .with_logical_type(Some(logical))
-                .build()?
-        }
-    }))
 }

@@ -1,7 +1,8 @@
 //! A Parquet file's footer, checked: where its rows are and what they are.
 
 use super::guard::{guarded, invalid};
-use super::logical::{annotated, with_int96_as_microseconds};
+use super::logical::{annotated, with_int96_as_microseconds, with_logical_types, with_validated_text};
+use super::metadata::with_retained_metadata;
 use super::schema::{map_types, without_dictionaries};
 use super::{
     ColumnBound, FOOTER_BYTES_MAX, KeptPages, NESTED_VALUES_AT_ONCE, NESTED_VALUES_MAX, PIECE_BYTES, RowsRequest,
@@ -47,7 +48,7 @@ pub(super) struct ParquetFile {
     footer_at: u64,
     /// The types of the columns, with dictionaries resolved.
     types: SchemaRef,
-    /// The same without what [`annotated`] adds, as the stored jobs of earlier releases have them.
+    /// The same without what [`annotated`] and [`with_logical_types`] add.
     plain_types: Schema,
     /// First row of each row group, and the number of rows.
     pub(super) starts: Vec<u64>,
@@ -84,12 +85,16 @@ impl ParquetFile {
         let file = metadata.file_metadata();
         let stored = guarded(FORMAT, || parquet_to_arrow_schema(file.schema_descr(), file.key_value_metadata()))?;
         let plain_types = with_int96_as_microseconds(&without_dictionaries(&stored), file.schema_descr());
-        let types = Arc::new(annotated(&plain_types, file.schema_descr()));
+        let types = annotated(&plain_types, file.schema_descr());
+        let types = guarded(FORMAT, || with_logical_types(&types, file.schema_descr(), stored.metadata()))?;
+        let types = Arc::new(with_retained_metadata(types, stored.metadata(), FORMAT));
         Ok(Self { source: Arc::new(source), metadata, footer_at, types, plain_types, starts })
     }
 
-    pub(super) fn plain_types(&self) -> &Schema {
-        &self.plain_types
+    /// Returns whether a job that an earlier release stored has these types for the file.
+    pub(super) fn had_types(&self, types: &Schema) -> bool {
+        types.fields() == self.plain_types.fields()
+            || types.fields() == annotated(&self.plain_types, self.metadata.file_metadata().schema_descr()).fields()
     }
 
     pub(super) fn types(&self) -> &SchemaRef {
@@ -217,6 +222,8 @@ impl ParquetFile {
         });
         let selection = RowSelection::from(selectors);
         let reader = guarded(FORMAT, || {
+            let validated = with_validated_text(types, descriptor)?;
+            let descriptor = validated.as_ref().unwrap_or(descriptor);
             let levels = parquet_to_arrow_field_levels(descriptor, mask, Some(decoded.fields()))?;
             ParquetRecordBatchReader::try_new_with_row_groups(&levels, &window, batch_rows as usize, Some(selection))
         });

@@ -1,6 +1,8 @@
 //! The Arrow type in which a column of several files is read.
 
-use crate::columnar::{conflict_field, conflict_in, default_type, digits_and_scale, is_conflict, numbered_fields};
+use crate::columnar::{
+    conflict_field, conflict_in, default_type, digits_and_scale, is_conflict, numbered_fields, unite_logical_types,
+};
 use arrow_schema::{DECIMAL256_MAX_PRECISION, DataType, Field, FieldRef, Fields, TimeUnit};
 use quipu_spec::decimal::DIGITS_MAX;
 use std::collections::HashMap;
@@ -24,6 +26,7 @@ pub(super) fn common_field(one: &Field, other: &Field, conflict: Conflict<'_>) -
     };
     let mut field = one.clone().with_data_type(ty).with_nullable(one.is_nullable() || other.is_nullable());
     field.metadata_mut().retain(|key, value| other.metadata().get(key) == Some(&*value));
+    unite_logical_types(&mut field, [one, other]);
     field
 }
 

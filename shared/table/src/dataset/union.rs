@@ -3,10 +3,10 @@
 use super::common_type::{caveat, common_field};
 use super::schema::{PathColumn, numbered, stored_type};
 use crate::cell::MomentKind;
-use crate::columnar::{Spellings, conflict_in, default_type, encode_types};
+use crate::columnar::{Spellings, conflict_in, default_type, encode_types, united_types};
 use crate::infer::unite_spellings;
 use crate::{Inferred, NOTES_MAX, TableError, TableWarning, arrow_schema, check_schema, names};
-use arrow_schema::{DataType, Field, Schema, TimeUnit};
+use arrow_schema::{DataType, Field, TimeUnit};
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use std::collections::{BTreeSet, HashMap};
 
@@ -274,7 +274,8 @@ fn unite_types(
         }
     }
     let stored = || united.iter().filter_map(|column| column.stored.clone()).collect::<Vec<_>>();
-    let arrow = format.is_columnar().then(|| encode_types(&Schema::new(stored())));
+    let of_parts = || Vec::from_iter(alike(parts).filter_map(|run| arrow_schema(&run[0].1.schema).ok()?));
+    let arrow = format.is_columnar().then(|| encode_types(&united_types(&of_parts(), stored())));
     let warnings = united_warnings(parts, (&united[..of_files], &columns), &spellings, replaced_nulls);
     let mut inferred = Inferred {
         schema: TableSchema { format, delimiter, columns, arrow },

@@ -7,6 +7,7 @@
 
 use super::layout::own_names;
 use super::{Cell, OutputCell, OutputLayout};
+use crate::columnar::output_types;
 use crate::{TableError, arrow_schema};
 use arrow_array::{
     Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray,
@@ -83,7 +84,12 @@ impl OutputColumns {
                 None => Field::new(own, type_of(column.ty), true),
             });
         }
-        Ok(Self::new(&fields, layout, results))
+        let mut columns = Self::new(&fields, layout, results);
+        if let Some(types) = types.filter(|types| !types.metadata().is_empty()) {
+            let unchanged = layout.inputs().filter_map(|input| Some(fields.get(input)?.name().as_str())).collect();
+            columns.schema = Arc::new(output_types(types.metadata(), columns.schema.fields().to_vec(), &unchanged));
+        }
+        Ok(columns)
     }
 
     /// Generated inputs and computed columns of these types.

@@ -5,15 +5,17 @@
 //! rows comes first and names the columns.
 
 use crate::TableError;
-use crate::columnar::{Codec, closed_chunk, converted, parquet_schemas, with_parquet_units};
+use crate::columnar::{
+    Codec, closed_chunk, converted, encode_types, output_types, parquet_schemas, with_categoricals, with_parquet_units,
+};
 use arrow_array::RecordBatch;
-use arrow_schema::{Schema, SchemaRef};
+use arrow_schema::{Metadata, Schema, SchemaRef};
 use bytes::{Bytes, BytesMut};
-use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
+use parquet::arrow::{ARROW_SCHEMA_META_KEY, ArrowWriter, parquet_to_arrow_schema};
 use parquet::column::page::{CompressedPage, Page, PageWriter};
 use parquet::errors::{ParquetError, Result};
-use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaDataReader};
+use parquet::file::metadata::{ColumnChunkMetaData, FileMetaData, KeyValue, ParquetMetaDataReader};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::file::statistics::{Statistics, ValueStatistics};
@@ -58,6 +60,9 @@ pub(super) fn properties(codec: Codec) -> WriterProperties {
 /// Returns a writer for batches of `schema` that have passed [`in_parquet_units`].
 pub(super) fn writer(schema: &Schema, properties: WriterProperties) -> Result<ArrowWriter<Vec<u8>>> {
     let (schema, columns) = parquet_schemas(schema)?;
+    // Only Arrow's readers find metadata within the Arrow schema.
+    let pairs = schema.metadata().iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
+    let properties = properties.into_builder().set_key_value_metadata(Some(pairs.collect())).build();
     let options = ArrowWriterOptions::new().with_properties(properties).with_parquet_schema(columns);
     ArrowWriter::try_new_with_options(Vec::new(), Arc::new(schema), options)
 }
@@ -125,6 +130,8 @@ pub(super) struct ParquetGroups {
 impl ParquetGroups {
     pub(super) fn new(schema: SchemaRef) -> Self {
         let group_rows = group_rows(schema.fields().len());
+        // The header has the metadata.
+        let schema = Arc::new(Schema::new(schema.fields().clone()));
         Self { schema, group_rows, group: None, end: 0 }
     }
 
@@ -298,12 +305,14 @@ impl ParquetJoiner {
         joiner.finish()
     }
 
-    /// Returns a whole file of these batches, which have one schema.
+    /// Returns a whole file of these batches, which have one schema, with what `metadata` says of their columns.
     ///
     /// # Errors
     /// If there is no batch, or Parquet cannot keep a column.
-    pub fn file_of(batches: &[RecordBatch], codec: Codec) -> io::Result<Vec<u8>> {
+    pub fn file_of(batches: &[RecordBatch], metadata: &Metadata, codec: Codec) -> io::Result<Vec<u8>> {
         let schema = batches.first().ok_or(io::ErrorKind::UnexpectedEof)?.schema();
+        let names = schema.fields().iter().map(|field| field.name().as_str()).collect();
+        let schema = output_types(metadata, schema.fields().to_vec(), &names);
         let rows = group_rows(schema.fields().len()) as usize;
         let properties = properties(codec).into_builder().set_max_row_group_row_count(Some(rows)).build();
         let mut joiner = Self::default();
@@ -324,6 +333,18 @@ fn broken(error: ParquetError) -> io::Error {
     }
 }
 
+/// Returns the key-value metadata of a file that begins with this part. Parts declare no dictionary types, so that their
+/// readers need none.
+fn file_metadata(part: &FileMetaData) -> Result<Option<Vec<KeyValue>>> {
+    let mut pairs = part.key_value_metadata().cloned();
+    if let Some(types) = with_categoricals(&parquet_to_arrow_schema(part.schema_descr(), pairs.as_ref())?) {
+        for pair in pairs.iter_mut().flatten().filter(|pair| pair.key == ARROW_SCHEMA_META_KEY) {
+            pair.value = Some(encode_types(&types));
+        }
+    }
+    Ok(pairs)
+}
+
 /// Appends the row groups of a part; the first part begins the file.
 fn append(
     file: &mut Option<SerializedFileWriter<Written>>,
@@ -337,8 +358,7 @@ fn append(
         Some(file) => file,
         none => {
             let schema = of_part.schema_descr().root_schema_ptr();
-            let named =
-                properties(Codec::Snappy).into_builder().set_key_value_metadata(of_part.key_value_metadata().cloned());
+            let named = properties(Codec::Snappy).into_builder().set_key_value_metadata(file_metadata(of_part)?);
             none.insert(SerializedFileWriter::new(written.clone(), schema, Arc::new(named.build()))?)
         }
     };

@@ -1,0 +1,36 @@
+//! What the output of a job keeps of the logical types and the schema metadata of a Parquet or Arrow table.
+
+use super::JobProgram;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat, TableSchema};
+use quipu_table::columnar::{drop_row_metadata, output_losses};
+
+/// Drops the metadata of the job's table that is not true for the rows of its output.
+pub(super) fn fit_metadata_to_rows(schema: &mut TableSchema, spec: &JobSpec) {
+    let keeps_rows = matches!(spec.kind, JobKind::Map { condition: None, .. })
+        && spec.on_error != OnError::Skip
+        && spec.end_row.is_none()
+        && spec.sink.is_none();
+    if !keeps_rows {
+        drop_row_metadata(schema);
+    }
+}
+
+/// Returns warnings on what other programs know about the job's table, and not about its rows in `format`.
+pub fn lost_metadata(spec: &JobSpec, format: RowFormat, limits: &FormulaLimits) -> Vec<String> {
+    let JobKind::Map { schema, .. } = &spec.kind else { return Vec::new() };
+    if spec.reduces() || !schema.format.is_columnar() {
+        return Vec::new();
+    }
+    let mut schema = schema.clone();
+    fit_metadata_to_rows(&mut schema, spec);
+    // Most tables have nothing to lose, and need not be compiled.
+    if output_losses(&schema, &Vec::from_iter(0..schema.columns.len()), true, format).is_empty() {
+        return Vec::new();
+    }
+    let Ok(program) = JobProgram::compile(&spec.of_shards(), limits, TierChoice::Auto) else { return Vec::new() };
+    let layout = program.layout();
+    let shows_inputs = format != RowFormat::Plain || !layout.keeps_inputs();
+    let unchanged = Vec::from_iter(layout.inputs().filter(|_| shows_inputs));
+    output_losses(&schema, &unchanged, unchanged.len() < layout.cells().len(), format)
+}
