@@ -215,3 +215,81 @@ fn union(array: &UnionArray, visible: Option<&NullBuffer>) -> Result<ArrayRef> {
     let offsets = array.is_dense().then(|| offsets.into());
     Ok(Arc::new(UnionArray::try_new(array.fields().clone(), array.type_ids().to_vec().into(), offsets, children)?))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::builder::{Int64Builder, MapBuilder, StringBuilder, UnionBuilder};
+    use arrow_array::types::{Float64Type, Int32Type, Int64Type};
+    use arrow_array::{
+        FixedSizeBinaryArray, Int32Array, Int64Array, ListArray, ListViewArray, RunArray, StringArray, StringViewArray,
+    };
+    use arrow_ipc::writer::StreamWriter;
+
+    /// Arrays of four rows. Only the second row, which is null where it can be, and the last one depend on `secret`.
+    fn arrays(secret: i64) -> Vec<ArrayRef> {
+        let nulls = || Some(NullBuffer::from(vec![true, false, true, secret > 0]));
+        let numbers = [1, secret, 3, secret];
+        let words = numbers.map(|number| format!("a string that no view holds: {number}"));
+        let ints: ArrayRef = Arc::new(Int64Array::from(numbers.to_vec()));
+        let views: ArrayRef = Arc::new(StringViewArray::from_iter_values(&words));
+        let field = |array: &ArrayRef, is_nullable| Arc::new(Field::new("x", array.data_type().clone(), is_nullable));
+        let mut map = MapBuilder::new(None, StringBuilder::new(), Int64Builder::new());
+        for (word, number) in words.iter().zip(numbers) {
+            map.keys().append_value(word);
+            map.values().append_value(number);
+            map.append(true).unwrap();
+        }
+        let (ones, fields) = (|| OffsetBuffer::from_lengths([1; 4]), vec![field(&ints, false), field(&views, true)]);
+        let plain: Vec<ArrayRef> = vec![
+            Arc::clone(&ints),
+            Arc::clone(&views),
+            Arc::new(BooleanArray::from(numbers.map(|number| number > 0).to_vec())),
+            Arc::new(StringArray::from_iter_values(&words)),
+            Arc::new(FixedSizeBinaryArray::try_from_iter(numbers.map(i64::to_le_bytes).into_iter()).unwrap()),
+            Arc::new(StructArray::new(fields.into(), vec![Arc::clone(&ints), Arc::clone(&views)], None)),
+            Arc::new(ListArray::new(field(&views, true), ones(), Arc::clone(&views), None)),
+            Arc::new(FixedSizeListArray::new(field(&ints, false), 1, Arc::clone(&ints), None)),
+            Arc::new(ListViewArray::new(field(&ints, true), vec![2, 1, 0, 3].into(), vec![1; 4].into(), ints, None)),
+            Arc::new(map.finish()),
+        ];
+        let with_nulls = |array: ArrayRef| make_array(array.to_data().into_builder().nulls(nulls()).build().unwrap());
+        let mut all = Vec::from_iter(plain.into_iter().map(with_nulls));
+        for mut union in [UnionBuilder::new_dense(), UnionBuilder::new_sparse()] {
+            union.append::<Int64Type>("i", 1).unwrap();
+            union.append_null::<Int64Type>("i").unwrap();
+            union.append::<Float64Type>("f", 0.5).unwrap();
+            union.append::<Int64Type>("i", secret).unwrap();
+            all.push(Arc::new(union.build().unwrap()));
+        }
+        all.push(Arc::new(RunArray::<Int32Type>::try_new(&Int32Array::from(vec![1, 2, 3, 4]), &all[0]).unwrap()));
+        all
+    }
+
+    fn first_rows(array: &ArrayRef) -> RecordBatch {
+        RecordBatch::try_from_iter_with_nullable([("x", array.slice(0, 3), true)]).unwrap()
+    }
+
+    #[test]
+    fn written_bytes_depend_only_on_the_values() {
+        let written = |array: &ArrayRef| {
+            let batch = compacted(&first_rows(array)).unwrap();
+            let mut writer = StreamWriter::try_new(Vec::new(), batch.schema_ref()).unwrap();
+            writer.write(&batch).unwrap();
+            writer.into_inner().unwrap()
+        };
+        for (one, other) in arrays(987_654_321).iter().zip(&arrays(-7)) {
+            assert!(written(one) == written(other), "{}", one.data_type());
+        }
+    }
+
+    #[test]
+    fn values_are_kept() {
+        for array in arrays(5) {
+            for (first, len) in [(0, 4), (1, 3), (2, 1), (3, 0)] {
+                let rows = array.slice(first, len);
+                assert_eq!(&compact(&rows, None, true).unwrap(), &rows);
+            }
+        }
+    }
+}

@@ -1,5 +1,6 @@
-"""Writes the Parquet and Arrow files beside this script. Needs pyarrow and DuckDB."""
+"""Writes the Parquet and Arrow files beside this script. Needs pyarrow, DuckDB, pandas and polars."""
 
+import json
 import os
 import struct
 from datetime import UTC, date, datetime, time
@@ -11,10 +12,16 @@ from typing import Any
 pa: Any = import_module("pyarrow")
 pq: Any = import_module("pyarrow.parquet")
 duckdb: Any = import_module("duckdb")
+pd: Any = import_module("pandas")
+pl: Any = import_module("polars")
+
+# Enough for column chunks to be copied.
+COPIED_ROWS = 20_000
+DELTAS = "parquet_version v2, dictionary_size_limit 1"
 
 
 def write(name: str, columns: dict[str, object], **options: object) -> None:
-    Path(name).parent.mkdir(exist_ok=True)
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
     pq.write_table(pa.table(columns), name, **options)
 
 
@@ -114,7 +121,94 @@ def float32() -> None:
     write("float32.parquet", {"p": pa.array([0.1, 19.99], pa.float32()), "n": [1, 2]})
 
 
+def encodings() -> None:
+    duckdb.sql(f"""copy (select (hash(n) % 4294967296)::uinteger as u from range(300) t(n))
+        to 'deltas-unsigned.parquet' ({DELTAS})""")
+    duckdb.sql(f"""copy (select (case n when 1 then 2147483647 when 2 then -2147483648 else n end)::int as v
+        from range({COPIED_ROWS}) t(n)) to 'deltas.parquet' ({DELTAS})""")
+    steps = pa.array([n * 2**27 % 2**32 for n in range(5000)], pa.uint32())
+    delta = {"use_dictionary": False, "column_encoding": {"v": "DELTA_BINARY_PACKED"}, "store_schema": False}
+    write("deltas-constant.parquet", {"v": steps.view(pa.int32()), "n": [0] * 4999 + [1]}, **delta)
+    plain = {"use_dictionary": False, "compression": "none", "write_statistics": False, "store_schema": False}
+    write("int96-far.parquet", {"t": [datetime(1970, 1, 1)], "n": [1]}, use_deprecated_int96_timestamps=True, **plain)
+    # The first instant of the year 290000, after Spark's sum has wrapped and been divided with truncation.
+    days, micros = divmod(2**64 - 9089380393200000000 - 3_600_000_000 - 2440588 * 86_400_000_000, 86_400_000_000)
+    replace("int96-far.parquet", struct.pack("<qi", 0, 2440588), struct.pack("<qi", -1000 * micros, -days))
+
+
+def copies() -> None:
+    # The greatest float is legible in the file.
+    greatest = struct.unpack("<d", b"MAXIMUM@")[0]
+    floats = {"x": [1.5] * (COPIED_ROWS - 2) + [greatest, None], "nulls": pa.nulls(COPIED_ROWS, pa.float64())}
+    write("copy/floats.parquet", floats, store_schema=False)
+
+    types = {"at": pa.timestamp("ms", "Europe/Berlin"), "wait": pa.duration("s")}
+    write("copy/types.parquet", {name: pa.array([1] * COPIED_ROWS, ty) for name, ty in types.items()})
+
+    ints: dict[str, object] = {"v": [0x0102030405060708] + [1] * (COPIED_ROWS - 1)}
+    bare = {"write_statistics": False, "store_schema": False}
+    write("copy/flipped.parquet", ints, write_page_checksum=True, **bare)
+    replace("copy/flipped.parquet", b"\x08\x07\x06\x05", b"\x09\x07\x06\x05")
+    # The tag of Snappy's first literal becomes that of a copy.
+    write("copy/damaged.parquet", ints, **bare)
+    replace("copy/damaged.parquet", b"\x3c\x08\x07\x06\x05", b"\x3d\x08\x07\x06\x05")
+    write("copy/no-dictionary-offset.parquet", ints, **bare)
+    offset = pq.read_metadata("copy/no-dictionary-offset.parquet").row_group(0).column(0).data_page_offset
+    edit_footer("copy/no-dictionary-offset.parquet", (bytes([0x26, 2 * offset, 0x26, 8, 0x29]), b"\x26\x08\x49"))
+
+    # Its greatest value is said to be 0, which is right in some order.
+    path = Path("copy/unknown-order.parquet")
+    write(str(path), {"v": [1] * (COPIED_ROWS - 1) + [0x5555]}, store_schema=False)
+    path.write_bytes(path.read_bytes().replace(b"\x28\x08UU", b"\x28\x08\0\0"))
+    edit_footer(str(path), (b"\x19\x1c\x1c\0\0", b"\x19\x1c\xfc\0\0"))
+
+
+def logical_types() -> None:
+    """Replaces the annotation STRING in footers, as pyarrow writes none of these."""
+
+    def geometry(crs: bytes) -> bytes:
+        return b"\x6c\x0c\x22\x18" + bytes([len(crs)]) + crs + b"\0\0"
+
+    enum = b"\x25\x08\x4c\x4c\0\0"
+    annotations = {
+        "enum": enum,
+        "invalid-enum": enum,
+        "unknown": b"\x6c\x0c\xc8\x01\0\0",
+        "crs/a": geometry(b"srid:5070"),
+        "crs/b": geometry(b"srid:4326"),
+    }
+    for name, annotation in annotations.items():
+        path = f"types/{name}.parquet"
+        write(path, {"c": ["RED", "BLUE"], "n": [1, 2]}, compression="none", write_statistics=False, store_schema=False)
+        edit_footer(path, (b"\x25\x00\x4c\x1c\0\0", annotation))
+    replace("types/invalid-enum.parquet", b"BLUE", b"BL\xffE")
+    duckdb.sql("copy (select {'k': 1}::variant as v, 1 as n) to 'types/variant.parquet'")
+
+
+def metadata() -> None:
+    Path("metadata/dtypes").mkdir(parents=True, exist_ok=True)
+    frame = pd.DataFrame({"id": [7, 3, 5], "big": pd.array([2**53 + 1, None, 1], "Int64"), "n": [1, 2, 3]})
+    frame["kind"] = pd.Categorical(["b", "a", "b"])
+    frame["size"] = pd.Categorical(["S", "L", "S"], ["S", "L"], ordered=True)
+    frame.set_index("id").to_parquet("metadata/pandas.parquet")
+    frame[["n"]].to_parquet("metadata/default-index.parquet")
+    ranged = frame[["n"]].set_axis(pd.RangeIndex(10, 13, name="year"))
+    ranged.to_parquet("metadata/range.parquet")
+    ranged.to_parquet("metadata/stored-range.parquet", index=True)
+    pd.DataFrame([[1, 2]]).to_parquet("metadata/labels.parquet")
+    for name, dtype in [("a", "Int64"), ("b", "Int32")]:
+        pd.DataFrame({"v": pd.array([1], dtype), "w": pd.array([1], "Int8")}).to_parquet(
+            f"metadata/dtypes/{name}.parquet"
+        )
+    pl.DataFrame({"e": pl.Series(["lo"], dtype=pl.Enum(["lo", "hi"]))}).write_parquet("metadata/polars.parquet")
+
+    column = {"encoding": "WKB", "geometry_types": ["Point"], "crs": None, "bbox": [1, 2, 1, 2]}
+    geo = {"version": "1.1.0", "primary_column": "g", "columns": {"g": column}}
+    table = pa.table({"g": [struct.pack("<BIdd", 1, 1, 1, 2)], "n": [1]}, metadata={"geo": json.dumps(geo)})
+    pq.write_table(table, "metadata/geo.parquet")
+
+
 if __name__ == "__main__":
     os.chdir(Path(__file__).parent)
-    for step in (times, checksums, old_writers, big_endian, pairs, float32):
+    for step in (times, checksums, old_writers, big_endian, pairs, float32, encodings, copies, logical_types, metadata):
         step()
