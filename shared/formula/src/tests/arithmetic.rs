@@ -256,6 +256,6 @@ fn every_function_computes_the_bits_of_this_numerics_version() {
             add(eval_with(text, &[("a", Scalar::Float(*a)), ("b", Scalar::Float(*b))]));
         }
     }
-    assert_eq!(NUMERICS_VERSION, 5, "a new version needs a new digest");
+    assert_eq!(NUMERICS_VERSION, 6, "a new version needs a new digest");
     assert_eq!(hash.finalize().to_hex()[..16], *"7ce5c12b558e955b", "the bits have changed: raise NUMERICS_VERSION");
 }

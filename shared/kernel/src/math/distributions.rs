@@ -15,6 +15,9 @@ pub const TRIALS_MAX: u64 = 1_000_000_000_000;
 /// Work units of any call, and those for the root of the lesser shape, with which continued fractions grow.
 const CALL_UNITS: f64 = 1_000.0;
 const UNITS_A_ROOT: f64 = 8.0;
+/// A bound on the relative error of a count's tail, in ulps. It grows with the standard deviation and the tail's logarithm.
+const STEP_ULPS: f64 = 128.0;
+const STEP_ULPS_GROWTH: f64 = 16.0;
 
 /// Returns whether a number is valid as a shape parameter.
 pub fn is_shape(shape: &f64) -> bool {
@@ -115,23 +118,46 @@ impl DistributionFamily {
     }
 
     fn cdf(self, x: f64, a: f64, b: f64) -> f64 {
-        let of_beta = |x: f64, a: f64, b: f64| LogOdds::beta(a, b).tails(ln(x / (1.0 - x) * (b / a)));
-        let count = x.floor();
         match self {
             Self::Student => {
                 // The square of the variable is the odds of a beta variable, over those of its shapes.
                 let beyond = LogOdds::beta(0.5, a / 2.0).tails(2.0 * ln(x.abs()))[1] / 2.0;
                 if x < 0.0 { beyond } else { 1.0 - beyond }
             }
+            Self::Poisson | Self::Binomial => self.count_tails(x.floor(), a, b)[0],
             _ if x < 0.0 => 0.0,
-            Self::Beta => of_beta(x.min(1.0), a, b)[0],
+            Self::Beta => beta_tails(x.min(1.0), a, b)[0],
             // So far out, the beta variable that stands for it is none any more.
             Self::Gamma if x > a * SHAPE_MAX => 1.0,
             Self::Gamma => LogOdds::gamma(a).tails(ln(x / a))[0],
-            Self::Poisson if count >= SHAPE_MAX => 1.0,
-            Self::Poisson => LogOdds::gamma(count + 1.0).tails(ln(a / (count + 1.0)))[1],
-            Self::Binomial if count >= a => 1.0,
-            Self::Binomial => of_beta(b, count + 1.0, a - count)[1],
+        }
+    }
+
+    /// Returns the probabilities that a Poisson or binomial variable is at most `count`, and above it.
+    fn count_tails(self, count: f64, a: f64, b: f64) -> [f64; 2] {
+        let [above, at_most] = match self {
+            _ if count < 0.0 => [1.0, 0.0],
+            Self::Poisson if count >= SHAPE_MAX => [0.0, 1.0],
+            Self::Poisson => LogOdds::gamma(count + 1.0).tails(ln(a / (count + 1.0))),
+            _ if count >= a => [0.0, 1.0],
+            _ => beta_tails(b, count + 1.0, a - count),
+        };
+        [at_most, above]
+    }
+
+    /// Returns the mean and variance of a Poisson or binomial distribution.
+    pub fn count_moments(self, a: f64, b: f64) -> [f64; 2] {
+        if self == Self::Poisson { [a, a] } else { [a * b, a * b * (1.0 - b)] }
+    }
+
+    /// Returns the quantile `p` of a Poisson or binomial distribution, where `is_low` tells whether the cumulative
+    /// probability of a count is below `p`.
+    pub fn least_count(self, p: f64, a: f64, b: f64, is_low: impl Fn(f64) -> bool) -> f64 {
+        let [mean, variance] = self.count_moments(a, b);
+        match self {
+            _ if p == 0.0 => 0.0,
+            Self::Binomial if p == 1.0 => a * b.ceil(),
+            _ => search_count(mean + variance.sqrt() * normal::quantile(p), is_low),
         }
     }
 
@@ -143,15 +169,23 @@ impl DistributionFamily {
                 let beyond = 2.0 * p.min(1.0 - p);
                 exp(log_odds(LogOdds::beta(0.5, a / 2.0), 1.0 - beyond, beyond) / 2.0).copysign(p - 0.5)
             }
-            _ if p == 0.0 => 0.0,
-            Self::Binomial if p == 1.0 => a * b.ceil(),
-            Self::Poisson => least_count(a + a.sqrt() * normal::quantile(p), |count| self.cdf(count, a, b) < p),
-            Self::Binomial => {
-                let guess = a * b + (a * b * (1.0 - b)).sqrt() * normal::quantile(p);
-                least_count(guess, |count| self.cdf(count, a, b) < p)
+            Self::Poisson | Self::Binomial => {
+                // `p` may be exactly at a step, so a count within the rounding error of the smaller tail reaches it.
+                let tail = p.min(1.0 - p);
+                let ulps = STEP_ULPS + STEP_ULPS_GROWTH * (self.count_moments(a, b)[1].sqrt() - ln(tail));
+                let slack = tail * ulps * f64::EPSILON;
+                self.least_count(p, a, b, |count| {
+                    let [at_most, above] = self.count_tails(count, a, b);
+                    at_most < p - slack && (p <= 0.5 || 1.0 - (above - slack) < p)
+                })
             }
         }
     }
+}
+
+/// Returns the probabilities that a beta variable is below `x`, and above it.
+fn beta_tails(x: f64, a: f64, b: f64) -> [f64; 2] {
+    LogOdds::beta(a, b).tails(ln(x / (1.0 - x) * (b / a)))
 }
 
 /// The quantile with these probabilities on its sides, found from the lesser one, which has more digits.
@@ -161,7 +195,7 @@ fn log_odds(law: LogOdds, below: f64, above: f64) -> f64 {
 }
 
 /// The least whole number that is not too low, by steps that double from a guess, and then by bisection.
-fn least_count(guess: f64, is_low: impl Fn(f64) -> bool) -> f64 {
+fn search_count(guess: f64, is_low: impl Fn(f64) -> bool) -> f64 {
     let mut near = guess.round().max(0.0);
     let goes_up = is_low(near);
     let mut step = if goes_up { 1.0 } else { -1.0 };

@@ -42,7 +42,7 @@ use kernels::Swapped;
 use std::cmp::Ordering;
 
 /// Names the set of math definitions; attempts of one job run on one numerics version only.
-pub const NUMERICS_VERSION: u32 = 5;
+pub const NUMERICS_VERSION: u32 = 6;
 
 /// `$body` with the kernel of a function as type `$kernel`.
 macro_rules! with_kernel1 {
