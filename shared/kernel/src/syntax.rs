@@ -49,6 +49,15 @@ pub fn unquoted(text: &str) -> Option<String> {
 
 /// Splits at commas that are not in parentheses, quotes or backticks. The error describes what is malformed.
 pub fn split_at_commas(text: &str) -> Result<Vec<&str>, &'static str> {
+    let parts = split_with_blanks(text)?;
+    if parts.iter().any(|part| part.is_empty()) {
+        return Err("there is nothing between two commas");
+    }
+    Ok(parts)
+}
+
+/// Like [`split_at_commas`], but parts may be empty.
+pub fn split_with_blanks(text: &str) -> Result<Vec<&str>, &'static str> {
     let (mut parts, mut start, mut open) = (Vec::new(), 0, 0_usize);
     let (mut is_quoted, mut is_escaped) = (false, false);
     let mut name_end = 0;
@@ -75,9 +84,6 @@ pub fn split_at_commas(text: &str) -> Result<Vec<&str>, &'static str> {
     }
     if is_quoted {
         return Err("a quote is not closed");
-    }
-    if parts.iter().any(|part| part.is_empty()) {
-        return Err("there is nothing between two commas");
     }
     Ok(parts)
 }

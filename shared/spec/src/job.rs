@@ -3,10 +3,12 @@
 //! A spec is plain data: it travels as JSON in requests, on the link and in the job log. Older masters reject unknown
 //! fields, so a field that a release adds is omitted while it has its default.
 
+mod dependent;
 #[cfg(feature = "openapi")]
 mod schema;
 mod table;
 
+pub use dependent::{DependentDistribution, DrawFamily};
 pub use table::*;
 
 use crate::access::Namespace;
@@ -393,10 +395,16 @@ impl JobSpec {
         self.keyed_text.as_ref().map_or(self.format, |keyed| keyed.format)
     }
 
+    /// The random variables of a sample or of a table's rows.
+    pub fn all_draws(&self) -> impl Iterator<Item = &Draw> {
+        let sampled = if let JobKind::Sample { draws, .. } = &self.kind { &draws[..] } else { &[] };
+        sampled.iter().chain(self.draws.iter().flat_map(|draws| &draws.variables))
+    }
+
     /// The text of each of its formulas, with that of a condition.
     pub fn formulas(&self) -> impl Iterator<Item = &str> {
         let keys = self.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| &key.on);
-        let drawn = self.draws.iter().flat_map(|draws| &draws.variables).filter_map(|draw| draw.formula.as_ref());
+        let drawn = self.all_draws().flat_map(Draw::formulas);
         let named = self.set.values().chain(self.lets.values()).chain(&self.by).chain(keys).chain(drawn);
         let results = self.results.iter().filter_map(|result| result.formula.as_ref());
         let reduced = self.aggregates.iter().flat_map(Aggregate::formulas).chain(results);
@@ -812,6 +820,15 @@ pub struct Draw {
     pub formula: Option<String>,
 }
 
+impl Draw {
+    /// The formulas of its parameters and bounds, and the one that transforms it.
+    pub fn formulas(&self) -> impl Iterator<Item = &String> {
+        let dependent =
+            if let Distribution::Dependent(dependent) = &self.distribution { Some(dependent) } else { None };
+        dependent.into_iter().flat_map(DependentDistribution::formulas).chain(&self.formula)
+    }
+}
+
 /// Random variables of the rows of a table: row i has draw i of a sample with this seed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -896,6 +913,8 @@ pub enum Distribution {
     Geometric(f64),
     /// An integer from 0, with probability proportional to the weight at that index.
     Discrete(Vec<f64>),
+    /// A distribution whose parameters are formulas.
+    Dependent(DependentDistribution),
 }
 
 /// An aggregate that merges the partials of shards into one value.

@@ -113,8 +113,9 @@ fn samples_depend_on_the_seed_alone() {
     assert_eq!(few, run(&[&reduce[..], &["--slots", "4"]].concat()));
     for method in ["latin", "sobol"] {
         let args = ["--draw", "a=truncated(gamma(2,3),4,)", "--draw", b, "--correlate", "a,b=0.7", "--method", method];
-        let one = run(&[&args[..], &["--slots", "1", "-O", "plain"]].concat());
-        assert_eq!(one, run(&[&args[..], &["--slots", "3", "-O", "plain"]].concat()));
+        // Correlations in a Latin hypercube have a warning.
+        let one = run(&[&args[..], &["--slots", "1", "-O", "plain", "-q"]].concat());
+        assert_eq!(one, run(&[&args[..], &["--slots", "3", "-O", "plain", "-q"]].concat()));
         assert_eq!(one.lines().count(), 10_000);
     }
 }

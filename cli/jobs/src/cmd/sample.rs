@@ -62,8 +62,8 @@ pub struct SampleJob {
     /// NAME=bernoulli(P)             true with probability P
     /// NAME=truncated(DIST,LO,HI)    DIST restricted to LO..HI; one bound may be empty
     ///
-    /// Parameters can be formulas of other draws, as in x=normal(m, 0.1 * m), except for student, gamma, beta, pert,
-    /// poisson, binomial, discrete, choice and truncated.
+    /// Except in choice, parameters and bounds can be formulas of other draws, axes and -v variables, as in
+    /// x=normal(m, 0.1 * m). In a real-valued parameter, / divides as floats: bernoulli(1/6).
     #[arg(long = "draw", value_name = "DRAW", required = true, value_parser = parse::draw, verbatim_doc_comment)]
     draws: Vec<Draw>,
 
@@ -94,7 +94,7 @@ pub struct SampleJob {
 enum Method {
     /// Independent draws
     Random,
-    /// Latin hypercube: one draw in each of N equally likely intervals of every distribution
+    /// Latin hypercube: one draw in each of N equally likely intervals of every distribution; --correlate undoes this
     Latin,
     /// Scrambled Sobol sequence: the mean converges faster; best when N is a power of 2
     Sobol,

@@ -1,6 +1,7 @@
 //! From a spec to a program: what it means is settled here, and nowhere else.
 
 use super::columnar::OpenFile;
+use super::draws::{DrawStep, latin_warning};
 use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
 use super::metadata::fit_metadata_to_rows;
@@ -20,7 +21,7 @@ use quipu_reduce::{JobReducers, ReduceError, ReducerSet};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
-    ColumnType, Draw, JobKind, JobSpec, QueueOptions, Reduction, RowFormat, Scalar, SymbolPolicy, TableInput,
+    ColumnType, JobKind, JobSpec, QueueOptions, Reduction, RowFormat, SampleMethod, Scalar, SymbolPolicy, TableInput,
 };
 use quipu_table::columnar::{ColumnBound, Decode, RowsRequest, ShardColumns, default_type, nested_variables};
 use quipu_table::render::{
@@ -28,7 +29,7 @@ use quipu_table::render::{
     columnar_header, keyed_schema, unit_rows as unit_rows_of,
 };
 use quipu_table::{arrow_schema, check_formula_inputs, check_output_name, check_schema, check_text_output, column_of};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::Range;
 use std::sync::Arc;
@@ -99,8 +100,10 @@ pub struct JobProgram {
     pub(super) unused: Vec<String>,
     /// The source of generated rows.
     pub(super) source: Option<Box<dyn RowSource>>,
-    /// Generated variables that are made of others, each behind those that it reads: their columns and formulas.
-    pub(super) derived: Vec<(usize, Arc<Plan>)>,
+    /// What turns the generated columns of a sample into its draws, in order, each with its column.
+    pub(super) draw_steps: Vec<(usize, DrawStep)>,
+    /// Warnings about those draws.
+    pub(super) draw_notes: Vec<String>,
     /// The columns of a block, in order.
     pub(super) columns: Vec<(String, ColumnType)>,
     /// For a table: the indexes of these columns.
@@ -176,7 +179,8 @@ impl JobProgram {
             reduced: Reduced { columns: vec![0], ..Reduced::default() },
             unused: Vec::new(),
             source: None,
-            derived: Vec::new(),
+            draw_steps: Vec::new(),
+            draw_notes: Vec::new(),
             columns: Vec::new(),
             wanted: Vec::new(),
             nested: Vec::new(),
@@ -212,11 +216,12 @@ impl JobProgram {
                 let source = SampleSource::new(draws, *rows, *seed)
                     .and_then(|source| source.spread(*method).correlate(correlations))
                     .map_err(|error| refuse(Code::BadDraw)(&error))?;
+                job.draw_notes.extend(latin_warning(&source).filter(|_| *method == SampleMethod::Latin));
                 job.take_source(match &spec.over[..] {
                     [] => Box::new(source),
                     axes => Box::new(SweptSample::new(axes, source).map_err(|error| refuse(Code::BadAxis)(&error))?),
                 });
-                job.take_derived(draws, tier)?;
+                job.take_draw_steps(draws, correlations, tier)?;
                 job.take_formulas(formula, name, None, tier)?;
             }
             JobKind::Map { formula, condition, name, schema, .. } => {
@@ -258,54 +263,6 @@ impl JobProgram {
         self.variables = source.variables().iter().cloned().zip(source.column_types().iter().copied()).collect();
         self.columns = self.variables.clone();
         self.source = Some(source);
-    }
-
-    /// Draws that are made of others. In whatever order they are given, each is computed behind those that it reads.
-    fn take_derived(&mut self, draws: &[Draw], tier: TierChoice) -> Result<(), CompileError> {
-        let derived = (self.spec.over.len()..)
-            .zip(draws)
-            .filter_map(|(column, draw)| Some((column, draw, draw.formula.as_ref()?)));
-        let derived: Vec<(usize, &Draw, &String)> = derived.collect();
-        let places: HashMap<&str, usize> =
-            derived.iter().enumerate().map(|(place, (_, draw, _))| (draw.name.as_str(), place)).collect();
-        // For each, how many it still waits for, and who waits for it.
-        let (mut missing, mut waiting) = (vec![0_usize; derived.len()], vec![Vec::new(); derived.len()]);
-        for (place, (_, draw, text)) in derived.iter().enumerate() {
-            let formula = Formula::parse_with(text, &self.limits, &self.definitions)
-                .map_err(|error| CompileError::Formula { text: (*text).clone(), error })?;
-            let read = formula.variables().iter().filter(|name| **name != draw.name);
-            for other in read.filter_map(|name| places.get(name.as_str())) {
-                missing[place] += 1;
-                waiting[*other].push(place);
-            }
-        }
-        let mut ready: Vec<usize> = (0..derived.len()).filter(|place| missing[*place] == 0).collect();
-        while let Some(place) = ready.pop() {
-            let (column, draw, text) = derived[place];
-            let formula = self.parse(text)?;
-            let plan =
-                Plan::new(&formula, &self.columns, &self.spec.bindings, &self.limits, tier).for_rows(self.rows());
-            let has_one_type = |reason: &dyn Display| {
-                refuse(Code::BadDraw)(&format!("draw {:?}: it must have one type, but {reason}", draw.name))
-            };
-            plan.typed().map_err(|untyped| has_one_type(untyped))?;
-            let ty = plan.value_type().one().ok_or_else(|| has_one_type(&"its type depends on the row"))?;
-            (self.columns[column].1, self.variables[column].1) = (ty, ty);
-            self.derived.push((column, Arc::new(plan)));
-            for next in std::mem::take(&mut waiting[place]) {
-                missing[next] -= 1;
-                if missing[next] == 0 {
-                    ready.push(next);
-                }
-            }
-        }
-        match missing.iter().position(|missing| *missing > 0) {
-            None => Ok(()),
-            Some(place) => {
-                let name = &derived[place].1.name;
-                Err(refuse(Code::BadDraw)(&format!("draw {name:?}: it depends on draws that depend on it")))
-            }
-        }
     }
 
     /// Takes the one formula of the job, or those that have names.
@@ -638,7 +595,7 @@ impl JobProgram {
 
     /// Expected nanoseconds of a generated row on one core.
     pub fn row_cost_ns(&self) -> f64 {
-        let derived: f64 = self.derived.iter().map(|(_, plan)| plan.cost_ns()).sum();
+        let derived: f64 = self.draw_steps.iter().map(|(_, step)| step.cost_ns()).sum();
         self.formulas.as_ref().map_or(0.0, FormulaSet::cost_ns) + derived + SOURCE_NS * self.columns.len() as f64
     }
 
@@ -712,6 +669,7 @@ impl JobProgram {
         let own = formulas.notes(self);
         let arguments = self.windows.iter().flat_map(|pass| pass.arguments.formula_notes());
         hidden
+            .chain(self.draw_notes.iter().cloned())
             .chain(own)
             .chain(arguments)
             .chain(self.shape.warnings.iter().cloned())

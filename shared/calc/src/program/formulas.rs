@@ -313,7 +313,8 @@ impl FormulaSet {
             .iter()
             .map(|formula| (formula.name.as_deref(), &formula.plan, &formula.reads, &formula.variables));
         let tested = self.condition.iter().map(|test| (Some("--where"), &test.plan, &test.reads, &test.variables));
-        let mut notes = Vec::new();
+        let supplied = self.formulas.iter().filter_map(|formula| formula.supplied.as_deref());
+        let mut notes: Vec<String> = supplied.flat_map(Supplied::notes).cloned().collect();
         for (name, plan, reads, variables) in named.chain(tested) {
             let read = plan.formula().variables();
             let bound: Vec<_> = bindings.iter().filter(|(name, _)| read.contains(name)).cloned().collect();
@@ -619,7 +620,7 @@ impl<'a> FormulaRun<'a> {
                 lend(reads, block, values, &mut self.view);
                 engine.evaluate(&self.view, selected, on_error, &mut own);
                 if let Some(supplied) = &formula.supplied {
-                    self.supplies.fill(supplied, &self.view, offsets, on_error, &mut own);
+                    self.supplies.fill(supplied, &self.view, offsets, on_error, &mut own)?;
                 }
                 give_back(reads, block, values, &mut self.view);
             }
@@ -631,7 +632,7 @@ impl<'a> FormulaRun<'a> {
             return Ok(());
         }
         if let Some(name) = &formula.name {
-            let is_named = formula.supplied.as_deref().is_some_and(Supplied::joins_windows);
+            let is_named = formula.supplied.as_deref().is_some_and(Supplied::names_errors);
             // A row that could not be read is no fault of the formula.
             for error in errors.iter_mut().filter(|error| !is_named && !error.message.is_empty()) {
                 if block.bad_rows.binary_search_by_key(&error.row, |bad| bad.row).is_err() {

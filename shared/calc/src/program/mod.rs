@@ -3,6 +3,7 @@
 mod columnar;
 mod compile;
 mod copying;
+mod draws;
 mod filter;
 mod fingerprint;
 mod formulas;

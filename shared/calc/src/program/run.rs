@@ -6,6 +6,7 @@
 
 use super::columnar::{ColumnarRows, RowsInColumns, column_bytes};
 use super::copying::CopyingRows;
+use super::draws::StepRun;
 use super::filter::{Filter, FilterRun};
 use super::formulas::{BlockRows, FormulaRun, Reduced};
 use super::nulls::{BlockFill, NullValue, take_cell_errors};
@@ -18,7 +19,6 @@ use crate::error::{RunError, StepError};
 use crate::lookup::LoadedLookup;
 use crate::render::{EvalFailure, write_eval_line};
 use bytes::Bytes;
-use quipu_engine::Engine;
 use quipu_formula::{Evaluator, Formula, FormulaError, Symbols};
 use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
@@ -282,8 +282,8 @@ struct GeneratedRows<'a> {
     renderer: RowRenderer,
     next_row: u64,
     end: u64,
-    /// Variables that are made of others, by their columns.
-    derived: Vec<(usize, Engine)>,
+    /// The steps of draws that read other values, each with its column.
+    draw_steps: Vec<(usize, StepRun)>,
     values: Values,
     /// Rows that are generated together: fewer than a block if they are long.
     rows_at_once: u64,
@@ -305,10 +305,10 @@ impl<'a> GeneratedRows<'a> {
         };
         let (next_row, end) = (task.range.start, task.range.end);
         let charge = task.memory.charge(row_bytes.saturating_mul(rows_at_once.min(end - next_row)))?;
-        let engine = |(column, plan): &(usize, _)| Ok((*column, Engine::new(plan).of_run(task.memory, task.control)?));
-        let derived = prepared.derived.iter().map(engine).collect::<Result<_, OverBudget>>()?;
+        let step = |(column, step): &(usize, _)| Ok((*column, StepRun::new(step, task.memory, task.control)?));
+        let draw_steps = prepared.draw_steps.iter().map(step).collect::<Result<_, OverBudget>>()?;
         let values = Values::default();
-        Ok(Self { prepared, renderer, next_row, end, derived, values, rows_at_once, _charge: charge })
+        Ok(Self { prepared, renderer, next_row, end, draw_steps, values, rows_at_once, _charge: charge })
     }
 }
 
@@ -320,15 +320,8 @@ impl Rows for GeneratedRows<'_> {
         let source = self.prepared.source.as_ref().ok_or_else(|| RunError::Input("no source of rows".into()))?;
         let len = (self.end - self.next_row).min(self.rows_at_once);
         source.fill(self.next_row, len as usize, block);
-        for (column, engine) in &mut self.derived {
-            engine.evaluate(block, None, OnError::Null, &mut self.values);
-            engine.check_memory()?;
-            std::mem::swap(&mut block.columns[*column], &mut self.values.column);
-            let is_null = |state: &RowState| *state != RowState::Valid;
-            let states = &self.values.states;
-            block.nulls[*column] = states.iter().any(is_null).then(|| states.iter().map(is_null).collect());
-            // Among them are the rows that failed before.
-            std::mem::swap(&mut block.bad_rows, &mut self.values.errors);
+        for (column, step) in &mut self.draw_steps {
+            step.apply(*column, block, &mut self.values)?;
         }
         self.next_row += len;
         Ok(true)

@@ -1,6 +1,7 @@
 //! Formulas that have names and may read each other: parsed, put in order and checked.
 
 use super::compile::refuse;
+use super::draws::ParameterScope;
 use super::formulas::{FormulaSet, Reduced};
 use super::supplied::{Supplied, Supplies, drawn_name};
 use super::{CompileError, JobProgram};
@@ -620,7 +621,9 @@ fn check(
     formula.check(&symbols).map_err(refused)?;
     let plan = Plan::new(formula, &variables, &bindings, around.limits, around.tier).for_rows(around.rows);
     let supplied = around.supplied.get(name).cloned();
-    supplied.iter().try_for_each(|supplied| supplied.check(name, &variables))?;
+    let SheetSurroundings { limits, tier, rows, .. } = *around;
+    let scope = ParameterScope { columns: &variables, bindings: &bindings, symbols: &symbols, limits, tier, rows };
+    supplied.iter().try_for_each(|supplied| supplied.check(name, &scope))?;
     let ty = supplied.as_ref().map_or(plan.value_type().one(), |supplied| Some(supplied.ty));
     Ok(SheetFormula { name: name.to_owned(), plan: Arc::new(plan), reads, variables, ty, supplied })
 }

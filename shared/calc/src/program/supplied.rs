@@ -4,6 +4,7 @@
 //! then put in the place of that formula's. So they are ordered and pruned like all others, and a key may be any formula.
 
 use super::compile::refuse;
+use super::draws::{DependentDraw, DrawRun, ParameterParser, ParameterScope, ParsedDraw};
 use super::sheet::own_name;
 use super::{CompileError, JobProgram, RunControl};
 use crate::error::{RunError, StepError};
@@ -19,8 +20,9 @@ use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, OnError};
 use quipu_spec::lookup::{JobLookup, LookupJoin, OnMissing};
 use quipu_table::is_identifier;
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// One such value.
 #[derive(Debug)]
@@ -47,6 +49,13 @@ enum Supplier {
         column: usize,
     },
     Draw(Box<SampleSource>),
+    /// A draw whose parameters are formulas. [`Supplied::check`] compiles it, once the types of what it reads are known.
+    Dependent {
+        index: usize,
+        variates: Box<SampleSource>,
+        parsed: Box<ParsedDraw>,
+        compiled: OnceLock<Arc<DependentDraw>>,
+    },
     RowNumber,
 }
 
@@ -102,11 +111,23 @@ impl Supplies {
         let source = |draws| SampleSource::new(draws, ROWS_MAX, drawn.seed).map_err(|e| refuse(Code::BadDraw)(&e));
         // Checks their number and their names.
         source(&drawn.variables[..])?;
-        for draw in &drawn.variables {
-            let source = source(std::slice::from_ref(draw))?;
+        let mut parser = ParameterParser::new(job);
+        for (index, draw) in drawn.variables.iter().enumerate() {
+            let source = Box::new(source(std::slice::from_ref(draw))?);
             let name = if draw.formula.is_some() { drawn_name(&draw.name) } else { draw.name.clone() };
             self.formulas.extend(draw.formula.clone().map(|formula| (draw.name.clone(), formula)));
-            self.add(name, Vec::new(), source.column_types()[0], Supplier::Draw(Box::new(source)));
+            match parser.parse(draw)?.map(Box::new) {
+                None => self.add(name, Vec::new(), source.column_types()[0], Supplier::Draw(source)),
+                Some(parsed) => {
+                    let (reads, ty) = (parsed.reads.clone(), parsed.column_type());
+                    self.add(
+                        name,
+                        reads,
+                        ty,
+                        Supplier::Dependent { index, variates: source, parsed, compiled: OnceLock::new() },
+                    );
+                }
+            }
         }
         Ok(())
     }
@@ -161,11 +182,21 @@ impl Supplied {
     /// Whether it can make a row fail.
     pub(super) fn can_fail(&self) -> bool {
         matches!(&self.source, Supplier::Row { join, .. } if join.missing == OnMissing::Error)
+            || self.dependent().is_some_and(|draw| draw.can_fail())
     }
 
-    /// Whether it joins the values of window functions, whose errors name their formulas already.
-    pub(super) fn joins_windows(&self) -> bool {
-        matches!(&self.source, Supplier::Row { join, .. } if has_window_values(join))
+    /// Whether its errors name their formula or draw already, as those of window functions do.
+    pub(super) fn names_errors(&self) -> bool {
+        matches!(&self.source, Supplier::Row { join, .. } if has_window_values(join)) || self.dependent().is_some()
+    }
+
+    fn dependent(&self) -> Option<&Arc<DependentDraw>> {
+        if let Supplier::Dependent { compiled, .. } = &self.source { compiled.get() } else { None }
+    }
+
+    /// Warnings about the parameters of a draw.
+    pub(super) fn notes(&self) -> &[String] {
+        self.dependent().map_or(&[], |draw| &draw.notes)
     }
 
     /// The lookup and the column of it, if it is such a column.
@@ -173,18 +204,27 @@ impl Supplied {
         if let Supplier::Cell { lookup, column } = self.source { Some((lookup, column)) } else { None }
     }
 
-    /// Refuses keys that could find no row; `read` are the types of [`Self::reads`].
-    pub(super) fn check(&self, name: &str, read: &[(String, ColumnType)]) -> Result<(), CompileError> {
+    /// Refuses keys that could find no row, and compiles the parameters of a draw. The columns of `scope` are those of
+    /// [`Self::reads`].
+    pub(super) fn check(&self, name: &str, scope: &ParameterScope<'_>) -> Result<(), CompileError> {
+        if let Supplier::Dependent { parsed, compiled, .. } = &self.source {
+            let draw = Arc::new(parsed.compile(scope, false)?);
+            compiled.get_or_init(|| draw);
+        }
         let Supplier::Row { compared, wanted, join, .. } = &self.source else { return Ok(()) };
-        let given: Vec<ColumnType> = compared.iter().map(|place| read[*place].1).collect();
+        let given: Vec<ColumnType> = compared.iter().map(|place| scope.columns[*place].1).collect();
         check_keys(join, wanted, &given).map_err(|error| refuse(error.code())(&format!("{name}: {error}")))
     }
 }
 
-/// The lookups of a job while a shard is run.
+/// The lookups and draws of a job while a shard is run.
 pub(super) struct SupplyRun {
     indexes: Vec<Arc<LookupIndex>>,
     failures: Vec<Arc<[RowError]>>,
+    /// By the index of the draw, from its first use on.
+    draws: HashMap<usize, DrawRun>,
+    memory: Arc<RunMemory>,
+    control: Arc<RunControl>,
 }
 
 impl SupplyRun {
@@ -193,7 +233,7 @@ impl SupplyRun {
         job: &JobProgram,
         loaded: &[Arc<LoadedLookup>],
         memory: &Arc<RunMemory>,
-        control: &RunControl,
+        control: &Arc<RunControl>,
     ) -> Result<Self, StepError> {
         if loaded.len() != job.spec.lookups.len() {
             return Err(RunError::Input("a shard came without the lookups of its job".into()).into());
@@ -205,19 +245,20 @@ impl SupplyRun {
             indexes.push(lookup.index(name, read, bytes_max, memory, control)?);
             check_size(indexes.iter().map(|index| index.memory_bytes()).sum(), bytes_max).map_err(RunError::Lookup)?;
         }
-        Ok(Self { indexes, failures: loaded.iter().map(|lookup| Arc::clone(&lookup.failures)).collect() })
+        let failures = loaded.iter().map(|lookup| Arc::clone(&lookup.failures)).collect();
+        Ok(Self { indexes, failures, draws: HashMap::new(), memory: Arc::clone(memory), control: Arc::clone(control) })
     }
 
     /// Gives the valid rows of `out` their values. `read` has the columns of [`Supplied::reads`]; with `offsets`, only
     /// for those rows of the source's block.
     pub(super) fn fill(
-        &self,
+        &mut self,
         supplied: &Supplied,
         read: &Block,
         offsets: Option<&[u32]>,
         on_error: OnError,
         out: &mut Values,
-    ) {
+    ) -> Result<(), StepError> {
         match &supplied.source {
             Supplier::Row { lookup, compared, wanted, join } => {
                 repeat_failures(&self.failures[*lookup], read.first_row, offsets, on_error, out);
@@ -244,15 +285,28 @@ impl SupplyRun {
                     None => (first..first + read.len as i64).collect(),
                 });
             }
-            Supplier::Draw(source) => {
-                let len = offsets.and_then(<[u32]>::last).map_or(read.len, |last| *last as usize + 1);
-                let mut block = Block::default();
-                source.fill(read.first_row, len, &mut block);
-                out.column = block.columns.swap_remove(0);
-                offsets.into_iter().for_each(|offsets| out.column.keep(offsets));
+            Supplier::Draw(source) => out.column = draws_of(source, read, offsets),
+            Supplier::Dependent { index, variates, compiled, .. } => {
+                let draw = compiled.get().ok_or_else(|| RunError::Input("a draw is not compiled".into()))?;
+                let run = match self.draws.entry(*index) {
+                    Entry::Occupied(run) => run.into_mut(),
+                    Entry::Vacant(none) => none.insert(DrawRun::new(draw, &self.memory, &self.control)?),
+                };
+                run.fill(read, &draws_of(variates, read, offsets), on_error, out)?;
             }
         }
+        Ok(())
     }
+}
+
+/// Returns the one column of `source` for the rows of `read`, which are those at `offsets` in the table's block.
+fn draws_of(source: &SampleSource, read: &Block, offsets: Option<&[u32]>) -> Column {
+    let len = offsets.and_then(<[u32]>::last).map_or(read.len, |last| *last as usize + 1);
+    let mut block = Block::default();
+    source.fill(read.first_row, len, &mut block);
+    let mut column = block.columns.swap_remove(0);
+    offsets.into_iter().for_each(|offsets| column.keep(offsets));
+    column
 }
 
 /// Fails the valid rows of a block that are among `failures`.

@@ -104,6 +104,12 @@ impl Mixture {
         Ok(Self { places, factor })
     }
 
+    /// Returns the places of the variables that have [`Self::scores`].
+    pub(super) fn mixed_places(&self) -> impl Iterator<Item = usize> {
+        let is_mixed = |parts: &[f64]| parts.iter().filter(|part| **part != 0.0).count() > 1;
+        self.places.iter().zip(&self.factor).filter(move |(_, parts)| is_mixed(parts)).map(|(place, _)| *place)
+    }
+
     /// For each variable that depends on others, by its place, the normal variable behind its draws. The first of each
     /// group depends on none.
     pub(super) fn scores(&self, spreads: &[Spread], first_row: u64, len: usize) -> BTreeMap<usize, Vec<f64>> {

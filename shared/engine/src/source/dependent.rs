@@ -1,197 +1,157 @@
-//! Draws whose parameters are formulas. Each is rewritten as a formula over a draw with fixed parameters.
+//! Draws whose parameters are formulas. The caller evaluates the formulas, and a [`SampleSource`](super::SampleSource)
+//! yields the variates.
 
-use super::text::literal;
-use quipu_formula::{Formula, FormulaLimits};
-use quipu_kernel::syntax::split_at_commas;
-use quipu_spec::job::Distribution;
+use super::error::SourceError;
+use super::inversion::{Inversion, Variate};
+use super::parameters::{DrawNumber, check_signature, with_parameters};
+use quipu_spec::block::{Column, RowState, Values};
+use quipu_spec::job::{ColumnType, DependentDistribution, DrawFamily, Scalar};
 
-const UNIFORM: Distribution = Distribution::Uniform(0.0, 1.0);
-/// The least probability between the bounds of a truncated draw: a difference of probabilities has too few digits below.
-const KEPT_MIN: &str = "1e-9";
+/// After this many consecutive rows with equal parameters, probabilities are cached.
+const REPEATS_MIN: usize = 32;
+/// Nanoseconds of a draw in closed form, and of one by numerical inversion.
+const CLOSED_FORM_NS: f64 = 15.0;
+const INVERSION_NS: f64 = 500.0;
 
-/// The draw with fixed parameters and the formula of it; `None` where all parameters are literals, or it is no distribution.
-pub(super) fn dependent(variable: &str, text: &str) -> Option<Result<(Distribution, String), String>> {
-    let (mut name, mut arguments) = call(text)?;
-    let mut bounds = [None; 2];
-    if name == "truncated" {
-        let (inner, lo, hi) = truncation(arguments)?;
-        bounds = [lo, hi].map(|bound| Some(bound.trim()).filter(|bound| !bound.is_empty()));
-        (name, arguments) = call(inner)?;
-    }
-    let arguments = split_at_commas(arguments).ok()?;
-    let all = || arguments.iter().chain(bounds.iter().flatten());
-    if all().all(|argument| literal(argument).is_ok()) {
-        return None;
-    }
-    for argument in all() {
-        if Formula::parse(argument, &FormulaLimits::default()).ok()?.variables().iter().any(|read| read == variable) {
-            return Some(Err(format!("{variable} can't be a parameter of itself")));
-        }
-    }
-    let arguments: Vec<String> = arguments.iter().map(|argument| format!("({argument})")).collect();
-    match bounds {
-        [None, None] => whole(name, &arguments, variable).map(Ok),
-        bounds => truncated(name, &arguments, bounds, variable).map(|formula| Ok((UNIFORM, formula))),
-    }
+/// Draws from a [`DependentDistribution`].
+#[derive(Debug)]
+pub struct DependentSampler {
+    family: DrawFamily,
+    ty: ColumnType,
+    /// Whether there is a lower and an upper bound. Their values follow those of the parameters.
+    has_bounds: [bool; 2],
+    /// The values of the constant formulas, with a placeholder for each other one.
+    constants: Vec<DrawNumber>,
+    /// The indexes of the other formulas.
+    varying: Vec<usize>,
+    /// Set if all formulas are constant.
+    folded: Option<Inversion>,
+    /// Whether words are complemented before they are inverted.
+    is_reversed: bool,
 }
 
-fn call(text: &str) -> Option<(&str, &str)> {
-    let (name, arguments) = text.trim().strip_suffix(')')?.split_once('(')?;
-    Some((name.trim(), arguments))
-}
-
-/// The three arguments of `truncated`, of which the bounds may be empty.
-fn truncation(arguments: &str) -> Option<(&str, &str, &str)> {
-    let mut open = 0;
-    let mut parts = arguments.split(|character| {
-        open += i64::from(character == '(') - i64::from(character == ')');
-        character == ',' && open == 0
-    });
-    Some((parts.next()?, parts.next()?, parts.next()?)).filter(|_| parts.next().is_none())
-}
-
-/// A draw without bounds, made of the draw `x`.
-fn whole(name: &str, arguments: &[String], x: &str) -> Option<(Distribution, String)> {
-    let (normal, exponential) = (Distribution::Normal(0.0, 1.0), Distribution::Exponential(1.0));
-    Some(match (name, arguments) {
-        ("uniform", [a, b]) => (UNIFORM, format!("{a} + ({b} - {a}) * {x}")),
-        ("normal", [mean, sd]) => (normal, format!("{mean} + {sd} * {x}")),
-        ("lognormal", [mean, sd]) => (normal, format!("math::exp({mean} + {sd} * {x})")),
-        ("exponential", [rate]) => (exponential, format!("{x} / {rate}")),
-        ("weibull", [shape, scale]) => (exponential, format!("{scale} * {x} ^ (1.0 / {shape})")),
-        ("triangular", [lo, mode, hi]) => {
-            let (width, rise) = (format!("({hi} - {lo})"), format!("({mode} - {lo})"));
-            let up = format!("{lo} + math::sqrt({x} * {width} * {rise})");
-            let down = format!("{hi} - math::sqrt((1.0 - {x}) * {width} * ({hi} - {mode}))");
-            (UNIFORM, format!("if({x} * {width} < {rise}, {up}, {down})"))
+impl DependentSampler {
+    /// `constants` has the value of each of [`DependentDistribution::formulas`] that is the same for all rows. `label`
+    /// names the draw in an error.
+    ///
+    /// # Errors
+    /// The number of parameters is wrong, a constant is no number, or all are constant and out of range.
+    pub fn new(
+        label: &str,
+        dependent: &DependentDistribution,
+        constants: &[Option<Scalar>],
+        is_correlated: bool,
+    ) -> Result<Self, SourceError> {
+        let fail = |problem| SourceError::Draw { input: label.to_owned(), problem };
+        let number = |constant: &Option<Scalar>| constant.as_ref().map_or(Ok(DrawNumber::Int(0)), DrawNumber::new);
+        let mut sampler = Self {
+            family: dependent.family,
+            ty: check_signature(dependent).map_err(fail)?,
+            has_bounds: [dependent.lo.is_some(), dependent.hi.is_some()],
+            constants: constants.iter().map(number).collect::<Result<_, _>>().map_err(fail)?,
+            varying: (0..constants.len()).filter(|index| constants[*index].is_none()).collect(),
+            folded: None,
+            // A copula needs draws that rise with their words. An independent Bernoulli draw is true for the least words,
+            // and must keep its seeded values.
+            is_reversed: is_correlated && dependent.family == DrawFamily::Bernoulli,
+        };
+        if sampler.varying.is_empty() {
+            sampler.folded = Some(sampler.inversion(&sampler.constants).map_err(fail)?);
         }
-        ("bernoulli", [p]) => (UNIFORM, format!("{x} < {p}")),
-        ("geometric", [p]) => (exponential, format!("1 + int({x} / -math::log1p(-{p}))")),
-        ("integer", [lo, hi]) => (UNIFORM, format!("{lo} + int({x} * ({hi} - {lo} + 1))")),
-        ("gamma", [shape, scale]) => (UNIFORM, format!("{scale} * math::gamma_inv({x}, {shape})")),
-        ("pert", [lo, mode, hi]) => {
-            (UNIFORM, format!("{lo} + ({hi} - {lo}) * math::beta_inv({x}, {})", pert_shapes(lo, mode, hi)))
-        }
-        ("student" | "poisson", [_]) | ("beta" | "binomial", [_, _]) => {
-            (UNIFORM, format!("math::{name}_inv({x}, {})", arguments.join(", ")))
-        }
-        ("discrete", [weights @ .., _]) => {
-            // How many weights fit into the draw's share of all of them.
-            let rest = format!("{x}::rest");
-            let fit: String =
-                weights.iter().map(|weight| format!(" + ({rest} -= {weight}; int({rest} >= 0))")).collect();
-            (UNIFORM, format!("{rest} = {x} * sum({}); 0{fit}", arguments.join(", ")))
-        }
-        _ => return None,
-    })
-}
-
-fn pert_shapes(lo: &str, mode: &str, hi: &str) -> String {
-    format!("1 + 4.0 * ({mode} - {lo}) / ({hi} - {lo}), 1 + 4.0 * ({hi} - {mode}) / ({hi} - {lo})")
-}
-
-/// The probability of the float `at` or less, which is whole for a distribution of ints.
-fn cdf(name: &str, arguments: &[String], at: &str) -> Option<String> {
-    let unclamped = match (name, arguments) {
-        ("uniform", [a, b]) => format!("({at} - {a}) / ({b} - {a})"),
-        ("normal", [mean, sd]) => format!("math::norm_cdf(({at} - {mean}) / {sd})"),
-        ("lognormal", [mean, sd]) => format!("math::norm_cdf((math::ln(max({at}, 0.0)) - {mean}) / {sd})"),
-        ("exponential", [rate]) => format!("-math::expm1(-{at} * {rate})"),
-        ("weibull", [shape, scale]) => format!("-math::expm1(-((max({at}, 0.0) / {scale}) ^ {shape}))"),
-        ("triangular", [lo, mode, hi]) => {
-            let up = format!("max({at} - {lo}, 0.0) ^ 2 / ({hi} - {lo}) / ({mode} - {lo})");
-            format!(
-                "if({at} >= {hi}, 1.0, if({at} < {mode}, {up}, 1 - ({hi} - {at}) ^ 2 / ({hi} - {lo}) / ({hi} - {mode})))"
-            )
-        }
-        ("geometric", [p]) => format!("-math::expm1({at} * math::log1p(-{p}))"),
-        ("integer", [lo, hi]) => format!("({at} - {lo} + 1) / ({hi} - {lo} + 1)"),
-        ("gamma", [shape, scale]) => format!("math::gamma_cdf({at} / {scale}, {shape})"),
-        ("pert", [lo, mode, hi]) => {
-            format!("math::beta_cdf(({at} - {lo}) / ({hi} - {lo}), {})", pert_shapes(lo, mode, hi))
-        }
-        ("student" | "poisson" | "beta" | "binomial", _) => format!("math::{name}_cdf({at}, {})", arguments.join(", ")),
-        ("discrete", weights) => {
-            let kept: Vec<String> =
-                (0..).zip(weights).map(|(k, weight): (u32, _)| format!("float({at} >= {k}) * {weight}")).collect();
-            format!("sum({}) / sum({})", kept.join(", "), weights.join(", "))
-        }
-        _ => return None,
-    };
-    Some(format!("clamp({unclamped}, 0.0, 1.0)"))
-}
-
-/// A draw between bounds, made of the uniform draw `x`: that is moved between the probabilities of the bounds.
-fn truncated(name: &str, arguments: &[String], [lo, hi]: [Option<&str>; 2], x: &str) -> Option<String> {
-    let (made_of, value) = whole(name, arguments, x)?;
-    let counts = matches!(name, "geometric" | "integer" | "poisson" | "binomial" | "discrete");
-    let (up, down, before, ty) =
-        if counts { ("ceil", "floor", " - 1", "int") } else { ("float", "float", "", "float") };
-    let (mut value, mut below, mut within) = (format!("({value})"), "0.0".to_owned(), "1.0".to_owned());
-    if let Some(lo) = lo {
-        below = cdf(name, arguments, &format!("({up}({lo}){before})"))?;
-        value = format!("max({value}, {ty}({up}({lo})))");
-    }
-    if let Some(hi) = hi {
-        within = cdf(name, arguments, &format!("{down}({hi})"))?;
-        value = format!("min({value}, {ty}({down}({hi})))");
-    }
-    let p = format!("min({x}::below + {x} * {x}::kept, {:?})", 1.0_f64.next_down());
-    let drawn = match made_of {
-        Distribution::Normal(..) => format!("math::norm_inv({p})"),
-        Distribution::Exponential(_) => format!("-math::log1p(-{p})"),
-        _ => p,
-    };
-    Some(format!(
-        "{x}::below = {below}; {x}::kept = {within} - {x}::below; {x} = {drawn}; if({x}::kept >= {KEPT_MIN}, {value}, null)"
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::source::{RowSource, SampleSource, parse_draw};
-    use crate::{Engine, Plan};
-    use quipu_formula::{Formula, FormulaLimits};
-    use quipu_spec::block::{Block, RowState, Values};
-    use quipu_spec::evaluation::TierChoice;
-    use quipu_spec::job::{ColumnType, OnError, Scalar};
-    use std::sync::Arc;
-
-    /// Draws of a distribution in which `k` is 3.
-    fn draws(text: &str) -> Vec<Scalar> {
-        let (draw, limits) = (parse_draw(&format!("x={text}")).unwrap(), FormulaLimits::default());
-        let (mut block, mut values) = (Block::default(), Values::default());
-        SampleSource::new(std::slice::from_ref(&draw), 300, 5).unwrap().fill(0, 300, &mut block);
-        values.column = block.columns[0].clone();
-        if let Some(formula) = &draw.formula {
-            let (columns, k) = ([("x".into(), ColumnType::Float)], [("k".into(), Scalar::Int(3))]);
-            let plan = Plan::new(&Formula::parse(formula, &limits).unwrap(), &columns, &k, &limits, TierChoice::Auto);
-            assert!(plan.typed().is_ok(), "{formula}: {:?}", plan.typed());
-            Engine::new(&Arc::new(plan)).evaluate(&block, None, OnError::Fail, &mut values);
-            assert!(
-                values.states.iter().all(|state| *state == RowState::Valid),
-                "{formula}: {:?}",
-                values.errors.first()
-            );
-        }
-        (0..300).map(|row| values.column.get(row)).collect()
+        Ok(sampler)
     }
 
-    #[test]
-    fn a_formula_for_a_parameter_gives_the_draws_of_its_value() {
-        let all = "uniform(0,k) normal(k,2) lognormal(0,k) exponential(k) weibull(2,k) triangular(0,1,k) pert(0,k,9) beta(k,2) \
-            gamma(k,2) student(k) poisson(k) binomial(k,0.3) integer(-2,k) discrete(1,k,2,4) geometric(0.25)";
-        for whole in all.split(' ') {
-            for text in [whole.into(), format!("truncated({whole},0.5,2.5)"), format!("truncated({whole},,k)")] {
-                for pair in draws(&text).into_iter().zip(draws(&text.replace('k', "3"))) {
-                    match pair {
-                        (Scalar::Float(a), Scalar::Float(b)) => {
-                            assert!((a - b).abs() < 1e-8 * b.abs().max(1.0), "{text}: {a} {b}");
-                        }
-                        (a, b) => assert_eq!(a, b, "{text}"),
-                    }
+    /// Estimated nanoseconds per row, without the formulas.
+    pub fn cost_ns(&self) -> f64 {
+        use DrawFamily::{Beta, Binomial, Gamma, Pert, Poisson, Student};
+        match self.family {
+            Pert | Beta | Gamma | Student => INVERSION_NS,
+            Poisson | Binomial if self.folded.is_none() => INVERSION_NS,
+            _ => CLOSED_FORM_NS + self.constants.len() as f64,
+        }
+    }
+
+    #[inline(always)]
+    fn inversion(&self, numbers: &[DrawNumber]) -> Result<Inversion, String> {
+        let bounds = usize::from(self.has_bounds[0]) + usize::from(self.has_bounds[1]);
+        let (parameters, limits) = numbers.split_at(numbers.len() - bounds);
+        Inversion::new(
+            with_parameters(self.family, parameters)?,
+            DrawNumber::bounds(limits, self.has_bounds)?,
+            bounds > 0,
+        )
+    }
+
+    /// Returns a draw for each row whose state is valid, and the index and problem of each row that has none because its
+    /// parameters are out of range. `varying` has the values of the formulas that are not constant.
+    ///
+    /// # Panics
+    /// `variates` is not the column that a [`SampleSource`](super::SampleSource) yields for the distribution.
+    pub fn draw(&self, variates: &Column, varying: &[Values], states: &[RowState]) -> (Column, Vec<(usize, String)>) {
+        let variate = |row: usize| match variates {
+            Column::Float(scores) => Variate::Score(scores[row]),
+            Column::Int(words) if self.is_reversed => Variate::Word(!words[row].cast_unsigned()),
+            Column::Int(words) => Variate::Word(words[row].cast_unsigned()),
+            _ => unreachable!("variates are floats or ints"),
+        };
+        let (mut draws, mut failures) = (vec![DrawNumber::Int(0); states.len()], Vec::new());
+        let rows = (0..states.len()).filter(|row| states[*row] == RowState::Valid);
+        if let Some(folded) = &self.folded {
+            rows.for_each(|row| draws[row] = folded.draw(variate(row), true));
+            return (self.column(&draws), failures);
+        }
+        let (mut numbers, mut last, mut repeats) = (self.constants.clone(), None, 0);
+        for row in rows {
+            let drawn = self.load(varying, row, &mut numbers).and_then(|has_changed| {
+                if has_changed {
+                    (last, repeats) = (None, 0);
+                }
+                repeats += 1;
+                let inversion = match &mut last {
+                    Some(inversion) => inversion,
+                    none => none.insert(self.inversion(&numbers)?),
+                };
+                Ok(inversion.draw(variate(row), repeats > REPEATS_MIN))
+            });
+            match drawn {
+                Ok(value) => draws[row] = value,
+                Err(problem) => {
+                    last = None;
+                    failures.push((row, problem));
                 }
             }
+        }
+        (self.column(&draws), failures)
+    }
+
+    /// Writes the parameters of a row into `numbers`, and returns whether any has changed.
+    #[inline(always)]
+    fn load(&self, varying: &[Values], row: usize, numbers: &mut [DrawNumber]) -> Result<bool, String> {
+        let mut has_changed = false;
+        for (index, values) in self.varying.iter().zip(varying) {
+            let number = match &values.column {
+                Column::Float(floats) => DrawNumber::Float(floats[row]),
+                Column::Int(ints) => DrawNumber::Int(ints[row]),
+                column => DrawNumber::new(&column.get(row))?,
+            };
+            // By bits, so that the sign of a zero does not depend on the previous row.
+            has_changed |= match (std::mem::replace(&mut numbers[*index], number), number) {
+                (DrawNumber::Float(old), DrawNumber::Float(new)) => old.to_bits() != new.to_bits(),
+                (old, new) => old != new,
+            };
+        }
+        Ok(has_changed)
+    }
+
+    fn column(&self, draws: &[DrawNumber]) -> Column {
+        let int = |draw: &DrawNumber| match *draw {
+            DrawNumber::Int(k) => k,
+            DrawNumber::Float(x) => x as i64,
+        };
+        match self.ty {
+            ColumnType::Boolean => Column::Boolean(draws.iter().map(|draw| int(draw) != 0).collect()),
+            ColumnType::Int => Column::Int(draws.iter().map(int).collect()),
+            _ => Column::Float(draws.iter().map(|draw| draw.float()).collect()),
         }
     }
 }

@@ -9,6 +9,8 @@ mod correlation;
 mod dependent;
 mod draw;
 mod error;
+mod inversion;
+mod parameters;
 mod philox;
 mod quantile;
 mod sample;
@@ -21,6 +23,7 @@ mod text;
 
 pub use axis::{AXIS_POINTS_MAX, parse_axis};
 pub use correlation::{correlation_text, parse_correlation};
+pub use dependent::DependentSampler;
 pub use draw::{draw_text, parse_draw};
 pub use error::SourceError;
 pub use sample::SampleSource;

@@ -89,6 +89,8 @@ pub(super) struct Truncation {
 const BETWEEN_MIN: f64 = 1e-290;
 /// The least part of its end's tail that a truncated distribution may be: so many draws differ that none can tell.
 const PART_MIN: f64 = 1e-7;
+/// From this probability on, a difference of two cumulative probabilities has enough digits wherever it lies.
+pub(super) const DIFFERENCE_MIN: f64 = 1e-9;
 
 impl Truncation {
     /// Of a distribution that is given by its quantile function and lies partly within the bounds and partly not.
@@ -105,7 +107,7 @@ impl Truncation {
         if longest.is_nan() || longest <= BETWEEN_MIN {
             return Err("it is too unlikely to have a value there");
         }
-        if between.is_nan() || between <= PART_MIN * longest {
+        if between.is_nan() || (between < DIFFERENCE_MIN && between <= PART_MIN * longest) {
             return Err("the bounds are too close to each other; a uniform distribution between them is as good");
         }
         Ok(Self { bounds, below: lo[0], above: hi[1], between })
@@ -181,7 +183,16 @@ impl Quantile {
     /// Of a distribution with valid parameters; none for those without one. Of counts only those within the bounds.
     pub(super) fn new(distribution: &Distribution, bounds: Bounds) -> Option<Self> {
         // Beyond the bounds, tables go as far as a truncated distribution may.
-        let table = |law| OddsTable::new(law, if bounds == Bounds::NONE { OCTAVES } else { OCTAVES_MAX });
+        Self::with_octaves(distribution, bounds, if bounds == Bounds::NONE { OCTAVES } else { OCTAVES_MAX })
+    }
+
+    /// The same without interpolation tables, which pay off only over many draws.
+    pub(super) fn direct(distribution: &Distribution, bounds: Bounds) -> Option<Self> {
+        Self::with_octaves(distribution, bounds, 0)
+    }
+
+    fn with_octaves(distribution: &Distribution, bounds: Bounds, octaves: usize) -> Option<Self> {
+        let table = |law| OddsTable::new(law, octaves);
         let beta = |a: f64, b: f64, lo, hi| Self::Beta { odds: a / b, lo, hi, table: table(LogOdds::beta(a, b)) };
         Some(match *distribution {
             Distribution::Normal(mean, sd) => Self::Normal { mean, sd },
@@ -206,7 +217,8 @@ impl Quantile {
             Distribution::Uniform(..)
             | Distribution::Bernoulli(_)
             | Distribution::Integer(..)
-            | Distribution::Choice(_) => return None,
+            | Distribution::Choice(_)
+            | Distribution::Dependent(_) => return None,
         })
     }
 

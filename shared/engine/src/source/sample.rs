@@ -11,10 +11,13 @@
 //!   that would make some values likelier than others are replaced by those of the draw's next attempts (Lemire 2019),
 //!   so there is no bias at all.
 //! - all others: the quantile of (k + 1/2) / 2^52, as for `normal` ([`Quantile`]).
+//!
+//! For a distribution whose parameters are formulas, the source yields the variates of a
+//! [`DependentSampler`](super::DependentSampler): standard normal floats, or the words themselves as ints.
 
 use super::correlation::{Mixture, words_of_scores};
-use super::draw::{bounds, check};
 use super::error::SourceError;
+use super::parameters::{DrawNumber, bounds, check};
 use super::philox::Stream;
 use super::quantile::{Bounds, Quantile, Tail, Truncation};
 use super::spread::Spread;
@@ -23,12 +26,12 @@ use super::{DRAWS_MAX, ROWS_MAX, RowSource, begin_block, booleans, codes, floats
 use multiversion::multiversion;
 use quipu_kernel::math::{Function1, normal};
 use quipu_spec::block::{Block, Column};
-use quipu_spec::job::{ColumnType, Correlation, Distribution, Draw, SampleMethod};
+use quipu_spec::job::{ColumnType, Correlation, Distribution, Draw, DrawFamily, SampleMethod};
 
 /// Words that are made at once: they stay in the first-level cache.
 const CHUNK: usize = 512;
 /// 2^-53: the spacing of uniform fractions.
-const SPACING_53: f64 = 1.0 / 9_007_199_254_740_992.0;
+pub(super) const SPACING_53: f64 = 1.0 / 9_007_199_254_740_992.0;
 /// Numbers in the tables of all counts and weights of a sample: 64 of the longest lists.
 const TABLED_MAX: usize = 64 * LIST_LEN_MAX;
 
@@ -81,11 +84,36 @@ pub(super) enum Law {
 }
 
 impl Law {
-    /// Of a draw, if it can be had; the error is a problem for people.
+    /// Checks a draw, and returns its sampler and the type of what that yields.
     pub(super) fn new(draw: &Draw) -> Result<(Self, ColumnType), String> {
         let ty = check(&draw.distribution)?;
-        let kept = bounds(draw, ty)?;
-        let law = match (&draw.distribution, kept) {
+        match &draw.distribution {
+            Distribution::Dependent(_) if (draw.lo, draw.hi) != (None, None) => {
+                Err("the bounds of a dependent distribution are formulas; put lo and hi beside its parameters".into())
+            }
+            // A correlated normal draw is its latent variable, which is never rounded to a word.
+            Distribution::Dependent(dependent)
+                if matches!(dependent.family, DrawFamily::Normal | DrawFamily::LogNormal)
+                    && !dependent.is_truncated() =>
+            {
+                Ok((Self::Normal { mean: 0.0, sd: 1.0 }, ColumnType::Float))
+            }
+            Distribution::Dependent(_) => Ok((Self::Integer { lo: 0, span: 0 }, ColumnType::Int)),
+            distribution => {
+                let kept = bounds(distribution, [draw.lo, draw.hi], ty)?;
+                Ok((Self::from_parts(distribution, ty, kept, Quantile::new)?, ty))
+            }
+        }
+    }
+
+    /// Returns the sampler of a distribution that has passed [`check`], with the result of [`bounds`].
+    pub(super) fn from_parts(
+        distribution: &Distribution,
+        ty: ColumnType,
+        kept: Option<(Bounds, Bounds)>,
+        quantile: fn(&Distribution, Bounds) -> Option<Quantile>,
+    ) -> Result<Self, String> {
+        Ok(match (distribution, kept) {
             (Distribution::Uniform(a, b), None) => Self::Uniform { a: *a, b: *b },
             (Distribution::Uniform(..), Some((kept, _))) => Self::Uniform { a: kept.lo, b: kept.hi },
             (Distribution::Integer(lo, hi), kept) => {
@@ -99,7 +127,7 @@ impl Law {
             (Distribution::Bernoulli(p), _) => Self::Bernoulli { p: *p },
             (Distribution::Choice(values), _) => Self::Choice(list_column(values, ty)),
             (distribution, kept) => {
-                let Some(quantile) = Quantile::new(distribution, kept.map_or(Bounds::NONE, |(kept, _)| kept)) else {
+                let Some(quantile) = quantile(distribution, kept.map_or(Bounds::NONE, |(kept, _)| kept)) else {
                     unreachable!("the others have a quantile function");
                 };
                 let truncation = match kept {
@@ -108,8 +136,26 @@ impl Law {
                 };
                 if ty == ColumnType::Int { Self::Int(quantile, truncation) } else { Self::Float(quantile, truncation) }
             }
-        };
-        Ok((law, ty))
+        })
+    }
+
+    /// Returns the draw of one word, for a truncated distribution or one that has a [`Quantile`].
+    pub(super) fn draw_one(&self, word: u64) -> DrawNumber {
+        let mut out = [0.0];
+        match self {
+            Self::Uniform { a, b } => uniform(&[word], &mut out, *a, *b),
+            Self::Float(quantile, truncation) | Self::Int(quantile, truncation) => {
+                quantiles(&[word], &mut out, quantile, truncation);
+            }
+            Self::Integer { lo, span } => {
+                // The word is random, so it can stand for the row in the counter of further attempts.
+                return DrawNumber::Int(lo.wrapping_add(below(Stream::new(0, ""), *span, word, word) as i64));
+            }
+            Self::Normal { .. } | Self::Exponential { .. } | Self::Bernoulli { .. } | Self::Choice(_) => {
+                unreachable!("a dependent sampler draws these itself")
+            }
+        }
+        DrawNumber::Float(out[0])
     }
 }
 
@@ -165,6 +211,13 @@ impl SampleSource {
         names.sort_unstable();
         self.mixture = Mixture::new(&names, correlations)?;
         Ok(self)
+    }
+
+    /// Returns the variables that the copula mixes from several independent ones, in alphabetical order.
+    pub fn mixed_variables(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = self.variables.iter().map(String::as_str).collect();
+        names.sort_unstable();
+        self.mixture.mixed_places().map(|place| names[place]).collect()
     }
 }
 
@@ -261,7 +314,7 @@ fn fill(law: &Law, stream: Stream, words: Words<'_>, len: usize, column: &mut Co
 
 /// The upper 53 bits as a fraction in [0, 1).
 #[inline(always)]
-fn fraction(word: u64) -> f64 {
+pub(super) fn fraction(word: u64) -> f64 {
     // Through i64, which machines convert in one instruction.
     (word >> 11) as i64 as f64 * SPACING_53
 }

@@ -2,10 +2,12 @@
 
 mod statistics;
 
-use super::{RowSource, SampleSource, SourceError, SweepSource, draw_text, parse_axis, parse_draw};
+use super::{DependentSampler, RowSource, SampleSource, SourceError, SweepSource, draw_text, parse_axis, parse_draw};
 use proptest::prelude::{any, prop_assert_eq, proptest};
-use quipu_spec::block::{Block, Column};
-use quipu_spec::job::{Axis, AxisValues, ColumnType, Distribution, SampleMethod, Scalar};
+use quipu_spec::block::{Block, Column, RowState, Values};
+use quipu_spec::job::{
+    Axis, AxisValues, ColumnType, DependentDistribution, Distribution, DrawFamily, SampleMethod, Scalar,
+};
 
 fn axis(text: &str) -> Axis {
     parse_axis(text).unwrap_or_else(|error| panic!("{error}"))
@@ -318,18 +320,46 @@ fn draws_are_written_as_they_are_read() {
 
 #[test]
 fn parameters_may_be_formulas() {
-    for (text, distribution, formula) in [
-        ("x=normal(m, 2)", Distribution::Normal(0.0, 1.0), "(m) + (2) * x"),
-        ("x=exponential(max(a, 0.5))", Distribution::Exponential(1.0), "x / (max(a, 0.5))"),
-        (
-            "x=uniform(if(c == \"a,b\", 0, 1), 2)",
-            Distribution::Uniform(0.0, 1.0),
-            "(if(c == \"a,b\", 0, 1)) + ((2) - (if(c == \"a,b\", 0, 1))) * x",
-        ),
-        ("b=bernoulli(p)", Distribution::Uniform(0.0, 1.0), "b < (p)"),
-    ] {
-        let draw = parse_draw(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-        assert_eq!((draw.distribution, draw.formula.as_deref()), (distribution, Some(formula)), "{text}");
+    let draw = parse_draw("x=truncated(uniform(if(c == \"a,)b\", 0, 1), 2), , k / 2)").unwrap();
+    let parameters = vec!["if(c == \"a,)b\", 0, 1)".into(), "2".into()];
+    let dependent =
+        DependentDistribution { family: DrawFamily::Uniform, parameters, lo: None, hi: Some("k / 2".into()) };
+    assert_eq!((draw.distribution, draw.formula), (Distribution::Dependent(dependent), None));
+}
+
+/// Draws of a distribution in which `k` is 3: as a constant, or as a column.
+fn dependent_draws(text: &str, is_constant: bool) -> Vec<Scalar> {
+    let (draw, len) = (parse_draw(&format!("x={text}")).unwrap(), 300);
+    let Distribution::Dependent(dependent) = &draw.distribution else { panic!("{text} has no formula") };
+    let value = |text: &String| quipu_formula::parse_literal(text).ok().or(is_constant.then_some(Scalar::Int(3)));
+    let constants: Vec<_> = dependent.formulas().map(value).collect();
+    let k = Values { column: Column::Int(vec![3; len]), ..Values::default() };
+    let varying = vec![k; constants.iter().filter(|constant| constant.is_none()).count()];
+    let variates = rows(&SampleSource::new(std::slice::from_ref(&draw), len as u64, 5).unwrap(), 0, len);
+    let sampler = DependentSampler::new(text, dependent, &constants, false).unwrap();
+    let (column, failures) = sampler.draw(&variates[0], &varying, &vec![RowState::Valid; len]);
+    assert_eq!(failures, [], "{text}");
+    (0..len).map(|row| column.get(row)).collect()
+}
+
+#[test]
+fn formula_parameter_gives_the_draws_of_its_value() {
+    let all = "uniform(0,k) normal(k,2) lognormal(0,k) exponential(k) weibull(2,k) triangular(0,1,k) pert(0,k,9) beta(k,2) \
+        gamma(k,2) student(k) poisson(k) binomial(k,0.3) integer(-2,k) discrete(1,k,2,4)";
+    let forms = |whole: &str| [whole.into(), format!("truncated({whole},0.5,2.5)"), format!("truncated({whole},,k)")];
+    let far = "normal(k,1),20, normal(k,1),,-20 gamma(k,1),60, student(k),1e5, poisson(k),100, geometric(0.999),k,";
+    for text in all.split(' ').flat_map(forms).chain(far.split(' ').map(|far| format!("truncated({far})"))) {
+        let draws = dependent_draws(&text, true);
+        assert_eq!(draws, dependent_draws(&text, false), "{text}");
+        let literal = rows(&sample(&[&format!("x={}", text.replace('k', "3"))], 300, 5), 0, 300);
+        for (row, draw) in draws.into_iter().enumerate() {
+            match (draw, literal[0].get(row)) {
+                (Scalar::Float(a), Scalar::Float(b)) => {
+                    assert!((a - b).abs() < 1e-8 * b.abs().max(1.0), "{text}: {a} {b}")
+                }
+                (a, b) => assert_eq!(a, b, "{text}"),
+            }
+        }
     }
 }
 
@@ -365,7 +395,7 @@ fn draws_are_read() {
         ("x=student(0.02)", "student(0.02): the degrees of freedom must be from 0.1 to 2e9"),
         ("k=poisson(-1)", "poisson(-1): the mean must be from 0 to 1,000,000"),
         ("k=binomial(-1,0.5)", "-1 is a negative number of trials"),
-        ("k=binomial(1e3,0.5)", "\"1e3\" is not an int"),
+        ("k=binomial(2.5,0.5)", "\"2.5\" is not an int"),
         ("k=binomial(100000000,0.5)", "binomial(100000000, 0.5): the variance n p (1 - p) is above 1,000,000"),
         ("k=geometric(0)", "geometric(0): the probability must be from 1e-14 to 1"),
         ("k=discrete(0,0)", "discrete(0, 0): weights must be 0 or more, and one of them above 0"),
@@ -380,9 +410,15 @@ fn draws_are_read() {
         ("x=truncated(poisson(0),1,)", "poisson(0) has no value within the bounds; all are from 0 to 0"),
         ("x=truncated(discrete(1,0,1),1,1)", "discrete(1, 0, 1) has no value within the bounds"),
         ("x=truncated(normal(0,1),50,)", "it is too unlikely to have a value there"),
-        ("x=truncated(normal(0,1),1,1.00000001)", "the bounds are too close to each other; a uniform distribution"),
+        ("x=truncated(normal(0,1),1,1.000000001)", "the bounds are too close to each other; a uniform distribution"),
         ("x=truncated(choice(1,2),1,1)", "only distributions of numbers can be truncated"),
         ("k=gamm(1,1)", "unknown distribution \"gamm\"; did you mean gamma?"),
+        (
+            "x=beta(mean=0.39,sd=0.1)",
+            "\"mean=0.39\" names a parameter, but parameters go by position; beta takes two shapes",
+        ),
+        ("x=truncated(bernoulli(p),0,1)", "only distributions of numbers can be truncated"),
+        ("x=normal(m)", "normal takes a mean and a standard deviation"),
         ("x=normal(x,1)", "x can't be a parameter of itself"),
         ("x=truncated(gamma(m,1),x,)", "x can't be a parameter of itself"),
     ];

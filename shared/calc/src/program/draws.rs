@@ -1,0 +1,468 @@
+//! Draws that depend on other values: the formulas of their parameters, and their order in a sample.
+
+use super::compile::refuse;
+use super::{CompileError, JobProgram, RunControl};
+use quipu_engine::source::{DependentSampler, SampleSource};
+use quipu_engine::{Engine, Plan};
+use quipu_formula::{
+    Definitions, Evaluator, Formula, FormulaError, FormulaLimits, FormulaType, Symbols, call_sites, parse_literal,
+};
+use quipu_kernel::budget::{Charge, OverBudget};
+use quipu_kernel::memory::RunMemory;
+use quipu_reduce::{is_reduction, split_list};
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::error::Code;
+use quipu_spec::evaluation::TierChoice;
+use quipu_spec::job::{
+    ColumnType, Correlation, DependentDistribution, Distribution, Division, Draw, OnError, Scalar, SymbolPolicy,
+};
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::sync::Arc;
+
+/// Letters of a draw that a message quotes.
+const LABEL_CHARS_MAX: usize = 200;
+/// Bytes of a parameter's value and state, and the parameters of a draw that are not charged to the run's memory.
+const VALUE_BYTES: u64 = 9;
+const PARAMETERS_FREE: usize = 5;
+
+/// Parses the parameters of a job's draws.
+pub(super) struct ParameterParser<'a> {
+    job: &'a JobProgram,
+    /// For real-valued parameters, in which `/` divides as floats unless the job says otherwise.
+    real: Option<Arc<Definitions>>,
+    nodes: usize,
+}
+
+/// A dependent distribution whose formulas are parsed, but not yet checked.
+#[derive(Debug)]
+pub(super) struct ParsedDraw {
+    /// The draw as the user wrote it.
+    label: String,
+    dependent: DependentDistribution,
+    /// In the order of [`DependentDistribution::formulas`].
+    parameters: Vec<Parameter>,
+    /// The variables that they read, each once.
+    pub(super) reads: Vec<String>,
+}
+
+#[derive(Debug)]
+enum Parameter {
+    Literal(Scalar),
+    Formula(Formula),
+}
+
+/// What the parameters of a draw may read.
+pub(super) struct ParameterScope<'a> {
+    /// The columns of the blocks that they are evaluated on.
+    pub(super) columns: &'a [(String, ColumnType)],
+    pub(super) bindings: &'a [(String, Scalar)],
+    pub(super) symbols: &'a Symbols,
+    pub(super) limits: &'a FormulaLimits,
+    pub(super) tier: TierChoice,
+    pub(super) rows: Option<u64>,
+}
+
+/// A compiled dependent distribution.
+#[derive(Debug)]
+pub(super) struct DependentDraw {
+    label: String,
+    sampler: DependentSampler,
+    /// The parameters that are not constant.
+    plans: Vec<Arc<Plan>>,
+    pub(super) notes: Vec<String>,
+}
+
+impl<'a> ParameterParser<'a> {
+    pub(super) fn new(job: &'a JobProgram) -> Self {
+        Self { job, real: None, nodes: 0 }
+    }
+
+    fn real_definitions(&mut self) -> Result<Arc<Definitions>, CompileError> {
+        let JobProgram { spec, limits, definitions, .. } = self.job;
+        if self.real.is_none() && spec.symbols.division.is_none() {
+            let policy = SymbolPolicy { division: Some(Division::Float), ..spec.symbols.clone() };
+            let real =
+                Definitions::of_policy(&policy, limits, &[]).map_err(|error| refuse(error.code)(&error.message))?;
+            self.real = Some(real.with_names(definitions.name_table().clone()));
+        }
+        Ok(Arc::clone(self.real.as_ref().unwrap_or(definitions)))
+    }
+
+    /// Returns `None` for a draw with fixed parameters.
+    pub(super) fn parse(&mut self, draw: &Draw) -> Result<Option<ParsedDraw>, CompileError> {
+        let Distribution::Dependent(dependent) = &draw.distribution else { return Ok(None) };
+        let label = format!("{}={dependent}", draw.name).chars().take(LABEL_CHARS_MAX).collect();
+        let mut parsed = ParsedDraw { label, dependent: dependent.clone(), parameters: Vec::new(), reads: Vec::new() };
+        let (real, nodes_max) = (self.real_definitions()?, self.job.limits.effective().job_nodes_max);
+        for (index, text) in dependent.formulas().enumerate() {
+            let definitions = if dependent.family.takes_int(index) { &self.job.definitions } else { &real };
+            let formula = Formula::parse_with(text, &self.job.limits, definitions);
+            let formula = formula.map_err(|error| parsed.formula_error(text, error))?;
+            self.nodes += formula.nodes();
+            if self.nodes > nodes_max {
+                let message = format!("the draws have more than {nodes_max} nodes (limits.formula.job_nodes_max)");
+                return Err(refuse(Code::TooManyNodes)(&message));
+            }
+            parsed.reads.extend_from_slice(formula.variables());
+            parsed.parameters.push(parse_literal(text).map_or(Parameter::Formula(formula), Parameter::Literal));
+        }
+        parsed.reads.sort_unstable();
+        parsed.reads.dedup();
+        if parsed.reads.contains(&draw.name) {
+            return Err(parsed.error(&format!("{} can't be a parameter of itself", draw.name)));
+        }
+        let mut formulas = parsed.parameters.iter().filter_map(|parameter| match parameter {
+            Parameter::Formula(formula) => Some(formula),
+            Parameter::Literal(_) => None,
+        });
+        if let Some(call) = formulas.find_map(|formula| self.total_in(formula)) {
+            return Err(
+                parsed.error(&format!("a parameter can't have the total {call}; compute it first and give it with -v"))
+            );
+        }
+        Ok(Some(parsed))
+    }
+
+    /// Returns a call such as `mean(x)`. No pass computes it for a parameter, where it would be the row's own `x`.
+    fn total_in<'f>(&self, formula: &'f Formula) -> Option<&'f str> {
+        let is_defined = |name: &str| self.job.definitions.names().any(|own| own == name);
+        let is_one_value = |argument: &str| {
+            let is_tuple = |own: &Formula| {
+                let floats: Vec<_> = own.variables().iter().map(|name| (name.clone(), ColumnType::Float)).collect();
+                own.value_type(&Symbols::new(&floats, &[], &SymbolPolicy::default())) == FormulaType::Any
+            };
+            let is_row_value = |name: &String| {
+                formula.variables().contains(name) && self.job.spec.bindings.iter().all(|(bound, _)| bound != name)
+            };
+            let own = Formula::parse_with(argument, &self.job.limits, &self.job.definitions);
+            own.is_ok_and(|own| own.variables().iter().any(is_row_value) && !is_tuple(&own))
+        };
+        call_sites(formula.text(), &self.job.limits).into_iter().find_map(|site| {
+            let call = &formula.text()[site.range];
+            let is_aggregate = is_reduction(&site.name)
+                && !is_defined(&site.name)
+                && !formula.variables().iter().any(|name| name == call);
+            let arguments = split_list(call.split_once('(')?.1.strip_suffix(')')?).ok().filter(|_| is_aggregate)?;
+            matches!(arguments[..], [only] if is_one_value(only)).then_some(call)
+        })
+    }
+}
+
+impl ParsedDraw {
+    pub(super) fn column_type(&self) -> ColumnType {
+        self.dependent.family.column_type()
+    }
+
+    fn error(&self, problem: &dyn Display) -> CompileError {
+        refuse(Code::BadDraw)(&format!("draw {:?}: {problem}", self.label))
+    }
+
+    fn formula_error(&self, text: &str, mut error: FormulaError) -> CompileError {
+        error.message = format!("draw {:?}: {}", self.label, error.message);
+        CompileError::Formula { text: text.to_owned(), error }
+    }
+
+    /// Checks the formulas, and folds those that are constant.
+    pub(super) fn compile(
+        &self,
+        scope: &ParameterScope<'_>,
+        is_correlated: bool,
+    ) -> Result<DependentDraw, CompileError> {
+        let ParameterScope { columns, bindings, symbols, limits, tier, rows } = *scope;
+        let (mut constants, mut plans, mut notes) = (Vec::new(), Vec::new(), Vec::new());
+        for parameter in &self.parameters {
+            let formula = match parameter {
+                Parameter::Formula(formula) => formula,
+                Parameter::Literal(value) => {
+                    constants.push(Some(value.clone()));
+                    continue;
+                }
+            };
+            let refused = |error| self.formula_error(formula.text(), error);
+            formula.check(symbols).map_err(refused)?;
+            notes.extend(formula.notes(symbols).into_iter().map(|note| format!("draw {:?}: {note}", self.label)));
+            // Masters compile jobs too, so only cheap formulas are folded.
+            let is_constant =
+                formula.is_scalar() && columns.iter().all(|(name, _)| !formula.variables().contains(name));
+            let value = is_constant.then(|| Evaluator::new(formula, &[], bindings, limits).evaluate_once());
+            let constant = value.transpose().map_err(refused)?.filter(|value| *value != Scalar::Empty);
+            if constant.is_none() {
+                plans.push(Arc::new(Plan::new(formula, columns, bindings, limits, tier).for_rows(rows)));
+            }
+            constants.push(constant);
+        }
+        let sampler = DependentSampler::new(&self.label, &self.dependent, &constants, is_correlated)
+            .map_err(|error| refuse(Code::BadDraw)(&error))?;
+        Ok(DependentDraw { label: self.label.clone(), sampler, plans, notes })
+    }
+}
+
+impl DependentDraw {
+    /// Whether it can make a row fail.
+    pub(super) fn can_fail(&self) -> bool {
+        !self.plans.is_empty()
+    }
+
+    fn cost_ns(&self) -> f64 {
+        self.sampler.cost_ns() + self.plans.iter().map(|plan| plan.cost_ns()).sum::<f64>()
+    }
+}
+
+/// A [`DependentDraw`] while a shard runs.
+pub(super) struct DrawRun {
+    draw: Arc<DependentDraw>,
+    engines: Vec<Engine>,
+    parameters: Vec<Values>,
+    _charge: Charge,
+}
+
+impl DrawRun {
+    pub(super) fn new(
+        draw: &Arc<DependentDraw>,
+        memory: &Arc<RunMemory>,
+        control: &Arc<RunControl>,
+    ) -> Result<Self, OverBudget> {
+        let charge =
+            memory.charge(draw.plans.len().saturating_sub(PARAMETERS_FREE) as u64 * BLOCK_ROWS * VALUE_BYTES)?;
+        let engines =
+            draw.plans.iter().map(|plan| Engine::new(plan).of_run(memory, control)).collect::<Result<_, _>>()?;
+        let parameters = vec![Values::default(); draw.plans.len()];
+        Ok(Self { draw: Arc::clone(draw), engines, parameters, _charge: charge })
+    }
+
+    /// Draws for the valid rows of `out`, with parameters from `block`. A row with a null parameter becomes null.
+    pub(super) fn fill(
+        &mut self,
+        block: &Block,
+        variates: &Column,
+        on_error: OnError,
+        out: &mut Values,
+    ) -> Result<(), OverBudget> {
+        let failed = if on_error == OnError::Null { RowState::Null } else { RowState::Hole };
+        let labelled = |problem: &str| format!("draw {:?}: {problem}", self.draw.label);
+        let has_gaps = out.states.iter().any(|state| *state != RowState::Valid);
+        let selected: Option<Vec<bool>> =
+            has_gaps.then(|| out.states.iter().map(|state| *state == RowState::Valid).collect());
+        for (engine, values) in self.engines.iter_mut().zip(&mut self.parameters) {
+            engine.evaluate(block, selected.as_deref(), OnError::Null, values);
+            engine.check_memory()?;
+            for mut error in values.errors.drain(..) {
+                let state = &mut out.states[(error.row - block.first_row) as usize];
+                if *state == RowState::Valid {
+                    *state = failed;
+                    if !error.message.is_empty() {
+                        error.message = labelled(&error.message);
+                    }
+                    out.errors.push(error);
+                }
+            }
+        }
+        for values in &self.parameters {
+            for (state, own) in out.states.iter_mut().zip(&values.states) {
+                *state = if *state == RowState::Valid && *own != RowState::Valid { RowState::Null } else { *state };
+            }
+        }
+        let failures;
+        (out.column, failures) = self.draw.sampler.draw(variates, &self.parameters, &out.states);
+        for (row, problem) in failures {
+            out.states[row] = failed;
+            out.errors.push(RowError::new(block.first_row + row as u64, Code::BadDraw, labelled(&problem)));
+        }
+        out.errors.sort_by_key(|error| error.row);
+        Ok(())
+    }
+}
+
+/// A step that replaces a column of a sample's block.
+#[derive(Debug)]
+pub(super) enum DrawStep {
+    /// Turns variates into draws.
+    Dependent(Arc<DependentDraw>),
+    /// Applies [`Draw::formula`].
+    Transform(Arc<Plan>),
+}
+
+impl DrawStep {
+    pub(super) fn cost_ns(&self) -> f64 {
+        match self {
+            Self::Dependent(draw) => draw.cost_ns(),
+            Self::Transform(plan) => plan.cost_ns(),
+        }
+    }
+}
+
+/// A [`DrawStep`] while a shard runs.
+pub(super) enum StepRun {
+    Dependent(DrawRun),
+    Transform(Box<Engine>),
+}
+
+impl StepRun {
+    pub(super) fn new(step: &DrawStep, memory: &Arc<RunMemory>, control: &Arc<RunControl>) -> Result<Self, OverBudget> {
+        match step {
+            DrawStep::Dependent(draw) => DrawRun::new(draw, memory, control).map(Self::Dependent),
+            DrawStep::Transform(plan) => Engine::new(plan).of_run(memory, control).map(Box::new).map(Self::Transform),
+        }
+    }
+
+    /// Replaces a column of `block`, and adds the rows that fail to its bad rows. `values` is a buffer.
+    pub(super) fn apply(&mut self, column: usize, block: &mut Block, values: &mut Values) -> Result<(), OverBudget> {
+        // A draw that failed is null, and affects only the draws that read it.
+        let mut errors = std::mem::take(&mut block.bad_rows);
+        match self {
+            Self::Dependent(run) => {
+                values.states.clear();
+                values.states.resize(block.len, RowState::Valid);
+                run.fill(block, &block.columns[column], OnError::Null, values)?;
+            }
+            Self::Transform(engine) => {
+                engine.evaluate(block, None, OnError::Null, values);
+                engine.check_memory()?;
+            }
+        }
+        std::mem::swap(&mut block.columns[column], &mut values.column);
+        let is_null = |state: &RowState| *state != RowState::Valid;
+        block.nulls[column] = values.states.iter().any(is_null).then(|| values.states.iter().map(is_null).collect());
+        errors.append(&mut values.errors);
+        errors.sort_by_key(|error| error.row);
+        errors.dedup_by_key(|error| error.row);
+        block.bad_rows = errors;
+        Ok(())
+    }
+}
+
+/// A draw of a sample that reads other values.
+struct PendingDraw<'a> {
+    column: usize,
+    name: &'a str,
+    parsed: Option<ParsedDraw>,
+    transform: Option<Formula>,
+}
+
+impl JobProgram {
+    /// Compiles the draws of a sample that read other values, each after the draws that it reads.
+    pub(super) fn take_draw_steps(
+        &mut self,
+        draws: &[Draw],
+        correlations: &[Correlation],
+        tier: TierChoice,
+    ) -> Result<(), CompileError> {
+        let (mut parser, mut pending) = (ParameterParser::new(self), Vec::new());
+        for (column, draw) in (self.spec.over.len()..).zip(draws) {
+            let parse = |text: &String| {
+                Formula::parse_with(text, &self.limits, &self.definitions)
+                    .map_err(|error| CompileError::Formula { text: text.clone(), error })
+            };
+            let (parsed, transform) = (parser.parse(draw)?, draw.formula.as_ref().map(parse).transpose()?);
+            if parsed.is_some() || transform.is_some() {
+                pending.push(PendingDraw { column, name: &draw.name, parsed, transform });
+            }
+        }
+        for index in dependency_order(&pending)? {
+            let PendingDraw { column, name, parsed, transform } = &pending[index];
+            if let Some(parsed) = parsed {
+                let is_correlated =
+                    correlations.iter().any(|pair| pair.r != 0.0 && (pair.first == *name || pair.second == *name));
+                let draw = self.compile_dependent(parsed, is_correlated, tier)?;
+                self.draw_notes.extend_from_slice(&draw.notes);
+                self.add_step(*column, parsed.column_type(), DrawStep::Dependent(Arc::new(draw)));
+            }
+            if let Some(formula) = transform {
+                self.take_transform(*column, formula, tier)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn compile_dependent(
+        &self,
+        parsed: &ParsedDraw,
+        is_correlated: bool,
+        tier: TierChoice,
+    ) -> Result<DependentDraw, CompileError> {
+        let scope = ParameterScope {
+            columns: &self.columns,
+            bindings: &self.spec.bindings,
+            symbols: &self.symbols(),
+            limits: &self.limits,
+            tier,
+            rows: self.rows(),
+        };
+        parsed.compile(&scope, is_correlated).map_err(|mut refused| {
+            let is_computed = |name: &String| self.spec.lets.contains_key(name) || self.spec.set.contains_key(name);
+            if let CompileError::Formula { error, .. } = &mut refused
+                && error.code == Code::UnknownVariable
+                && let Some(name) = parsed.reads.iter().find(|name| is_computed(name))
+            {
+                error.message = format!(
+                    "draw {:?}: {name} is computed after the draws; a parameter can read other draws, axes and -v variables",
+                    parsed.label
+                );
+            }
+            refused
+        })
+    }
+
+    fn take_transform(&mut self, column: usize, formula: &Formula, tier: TierChoice) -> Result<(), CompileError> {
+        let (name, symbols) = (self.columns[column].0.clone(), self.symbols());
+        formula.check(&symbols).map_err(|error| CompileError::Formula { text: formula.text().to_owned(), error })?;
+        let plan = Plan::new(formula, &self.columns, &self.spec.bindings, &self.limits, tier).for_rows(self.rows());
+        let untyped = |reason: &dyn Display| {
+            refuse(Code::BadDraw)(&format!("draw {name:?}: it must have one type, but {reason}"))
+        };
+        plan.typed().map_err(|reason| untyped(reason))?;
+        let ty = plan.value_type().one().ok_or_else(|| untyped(&"its type depends on the row"))?;
+        self.draw_notes.extend(formula.notes(&symbols).into_iter().map(|note| format!("draw {name:?}: {note}")));
+        self.add_step(column, ty, DrawStep::Transform(Arc::new(plan)));
+        Ok(())
+    }
+
+    fn add_step(&mut self, column: usize, ty: ColumnType, step: DrawStep) {
+        (self.columns[column].1, self.variables[column].1) = (ty, ty);
+        self.draw_steps.push((column, step));
+    }
+}
+
+/// Returns the indexes of `draws` in an order in which each follows those that it reads.
+fn dependency_order(draws: &[PendingDraw<'_>]) -> Result<Vec<usize>, CompileError> {
+    let indexes: HashMap<&str, usize> = draws.iter().map(|draw| draw.name).zip(0..).collect();
+    let (mut missing, mut readers) = (vec![0_usize; draws.len()], vec![Vec::new(); draws.len()]);
+    for (index, draw) in draws.iter().enumerate() {
+        let of_parameters = draw.parsed.iter().flat_map(|parsed| &parsed.reads);
+        let reads = of_parameters.chain(draw.transform.iter().flat_map(Formula::variables));
+        for other in reads.filter(|name| *name != draw.name).filter_map(|name| indexes.get(name.as_str())) {
+            missing[index] += 1;
+            readers[*other].push(index);
+        }
+    }
+    let mut ready: Vec<usize> = (0..draws.len()).filter(|index| missing[*index] == 0).collect();
+    let mut order = Vec::with_capacity(draws.len());
+    while let Some(index) = ready.pop() {
+        order.push(index);
+        for reader in &readers[index] {
+            missing[*reader] -= 1;
+            if missing[*reader] == 0 {
+                ready.push(*reader);
+            }
+        }
+    }
+    match missing.iter().position(|missing| *missing > 0) {
+        None => Ok(order),
+        Some(index) => {
+            let name = draws[index].name;
+            Err(refuse(Code::BadDraw)(&format!("draw {name:?}: it depends on draws that depend on it")))
+        }
+    }
+}
+
+/// Returns a warning if correlations undo the stratification of a Latin hypercube.
+pub(super) fn latin_warning(source: &SampleSource) -> Option<String> {
+    let names = source.mixed_variables().join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "--correlate undoes the Latin hypercube for {names:.200}, so means converge more slowly; use --method sobol"
+        )
+    })
+}

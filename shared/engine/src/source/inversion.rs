@@ -1,0 +1,242 @@
+//! Inverse transform sampling for one set of parameters, without tables, as parameters may change with each row.
+//!
+//! Seeded draws are reproducible across releases, so the order of the floating-point operations here is fixed.
+
+use super::parameters::{DrawNumber, bounds, check};
+use super::quantile::{Bounds, DIFFERENCE_MIN, Quantile};
+use super::sample::{Law, SPACING_53, fraction};
+use quipu_kernel::math::{DistributionFamily, DistributionFunction, Function1, Function2, higher, lower};
+use quipu_spec::job::{ColumnType, Distribution};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Stands for the probability 0, whose quantile may be infinite.
+const PROBABILITY_MIN: f64 = SPACING_53 / 2.0;
+/// A fraction of 53 bits can choose among this many integers.
+const SPAN_MAX: u64 = 1 << 53;
+/// Widths whose squares are far from overflow and underflow.
+const WIDTHS: std::ops::Range<f64> = 1e-140..1e140;
+/// The cached counts reach this many standard deviations, and this many more counts, from the mean.
+const CACHED_SIGMAS: f64 = 7.0;
+const CACHED_MARGIN: f64 = 16.0;
+/// Marks a probability that is not computed yet. These are the bits of a NaN.
+const UNKNOWN: u64 = u64::MAX;
+
+/// The randomness of one draw.
+#[derive(Clone, Copy)]
+pub(super) enum Variate {
+    Word(u64),
+    /// A standard normal value, for a normal or lognormal distribution without bounds.
+    Score(f64),
+}
+
+/// A distribution whose parameters and bounds are checked.
+#[derive(Debug)]
+pub(super) struct Inversion {
+    distribution: Distribution,
+    method: Method,
+    cache: OnceLock<CountCache>,
+}
+
+#[derive(Debug)]
+enum Method {
+    Untruncated,
+    /// The probability is scaled to the interval of length `kept` above `below`.
+    Rescaled {
+        below: f64,
+        kept: f64,
+        bounds: Bounds,
+    },
+    /// The sampler of literal parameters, which is slower to set up but keeps its precision in far tails and wide ranges.
+    Literal(Box<Law>),
+}
+
+/// The cumulative probabilities of the counts from `first` on, each computed when it is first needed.
+#[derive(Debug)]
+struct CountCache {
+    first: f64,
+    bits: Box<[AtomicU64]>,
+}
+
+impl Inversion {
+    /// Fails as a draw with these literal parameters and bounds does.
+    #[inline(always)]
+    pub(super) fn new(
+        distribution: Distribution,
+        limits: [Option<f64>; 2],
+        is_truncated: bool,
+    ) -> Result<Self, String> {
+        let ty = check(&distribution)?;
+        let is_extreme = match distribution {
+            Distribution::Integer(lo, hi) => lo.abs_diff(hi) >= SPAN_MAX,
+            Distribution::Triangular(lo, _, hi) | Distribution::Pert(lo, _, hi) => !WIDTHS.contains(&(hi - lo)),
+            _ => false,
+        };
+        let method = match is_truncated || is_extreme {
+            true => Method::new(&distribution, ty, limits, is_extreme)?,
+            false => Method::Untruncated,
+        };
+        Ok(Self { distribution, method, cache: OnceLock::new() })
+    }
+
+    /// Returns one draw; a boolean is 0 or 1. `is_reused` says that many rows have these parameters.
+    #[inline(always)]
+    pub(super) fn draw(&self, variate: Variate, is_reused: bool) -> DrawNumber {
+        use Distribution::{Exponential, Geometric, LogNormal, Normal, Weibull};
+        let word = match variate {
+            Variate::Word(word) => word,
+            Variate::Score(z) => return self.transform(z, is_reused),
+        };
+        let is_exponential = matches!(self.distribution, Exponential(_) | Weibull(..) | Geometric(_));
+        match &self.method {
+            Method::Untruncated if is_exponential => {
+                self.transform(0.0 - Function1::Ln.of(fraction(!word) + SPACING_53), is_reused)
+            }
+            Method::Untruncated => self.transform(fraction(word), is_reused),
+            Method::Rescaled { below, kept, bounds } => {
+                let p = (below + fraction(word).max(PROBABILITY_MIN) * kept).min(1.0_f64.next_down());
+                let standard = match self.distribution {
+                    Normal(..) | LogNormal(..) => Function1::NormInv.of(p),
+                    _ if is_exponential => -Function1::Log1p.of(-p),
+                    _ => p,
+                };
+                match self.transform(standard, is_reused) {
+                    DrawNumber::Int(k) => DrawNumber::Int(k.max(bounds.lo as i64).min(bounds.hi as i64)),
+                    DrawNumber::Float(x) => DrawNumber::Float(lower(higher(x, bounds.lo), bounds.hi)),
+                }
+            }
+            Method::Literal(law) => law.draw_one(word),
+        }
+    }
+
+    /// Transforms a standard normal, exponential or uniform value, whichever the distribution is derived from.
+    #[inline(always)]
+    fn transform(&self, x: f64, is_reused: bool) -> DrawNumber {
+        use {Distribution as D, DistributionFamily as F};
+        let quantile = |family, p, a, b| DistributionFunction::Quantile(family).of([p, a, b]);
+        DrawNumber::Float(match self.distribution {
+            D::Uniform(a, b) => (a + (b - a) * x).min(b.next_down()),
+            D::Normal(mean, sd) => mean + sd * x,
+            D::LogNormal(mean, sd) => Function1::Exp.of(mean + sd * x),
+            D::Exponential(rate) => x / rate,
+            D::Weibull(shape, scale) => scale * Function2::Pow.of(x, 1.0 / shape),
+            D::Triangular(lo, mode, hi) if x * (hi - lo) < mode - lo => lo + (x * (hi - lo) * (mode - lo)).sqrt(),
+            D::Triangular(lo, mode, hi) => hi - ((1.0 - x) * (hi - lo) * (hi - mode)).sqrt(),
+            D::Pert(lo, mode, hi) => {
+                let [a, b] = pert_shapes(lo, mode, hi);
+                lo + (hi - lo) * quantile(F::Beta, x, a, b)
+            }
+            D::Beta(a, b) => quantile(F::Beta, x, a, b),
+            D::Gamma(shape, scale) => scale * quantile(F::Gamma, x, shape, 0.0),
+            D::Student(df) => quantile(F::Student, x.max(PROBABILITY_MIN), df, 0.0),
+            D::Bernoulli(p) => return DrawNumber::Int((x < p).into()),
+            D::Integer(lo, hi) => return DrawNumber::Int(lo + (x * (hi - lo + 1) as f64) as i64),
+            D::Geometric(p) => return DrawNumber::Int(1 + (x / -Function1::Log1p.of(-p)) as i64),
+            D::Poisson(mean) => return self.count(F::Poisson, x, [mean, 0.0], is_reused),
+            D::Binomial { n, p } => return self.count(F::Binomial, x, [n as f64, p], is_reused),
+            D::Discrete(ref weights) => {
+                let mut rest = x * weights.iter().sum::<f64>();
+                let passed = weights[..weights.len() - 1].iter().take_while(|weight| {
+                    rest -= **weight;
+                    rest >= 0.0
+                });
+                return DrawNumber::Int(passed.count() as i64);
+            }
+            D::Choice(_) | D::Dependent(_) => unreachable!("these are in no family"),
+        })
+    }
+
+    /// Returns the quantile of a Poisson or binomial distribution. The cache changes only the speed.
+    fn count(&self, family: DistributionFamily, p: f64, [a, b]: [f64; 2], is_reused: bool) -> DrawNumber {
+        let cache = is_reused.then(|| self.cache.get_or_init(|| CountCache::new(family.count_moments(a, b))));
+        let cdf = |count: f64| {
+            let compute = || DistributionFunction::Cdf(family).of([count, a, b]);
+            cache.map_or_else(compute, |cache| cache.get(count, compute))
+        };
+        DrawNumber::Int(family.least_count(p, a, b, |count| cdf(count) < p) as i64)
+    }
+}
+
+impl Method {
+    fn new(
+        distribution: &Distribution,
+        ty: ColumnType,
+        [lo, hi]: [Option<f64>; 2],
+        is_extreme: bool,
+    ) -> Result<Self, String> {
+        let range = bounds(distribution, [lo, hi], ty)?;
+        if !is_extreme {
+            let (lo, hi, step) = match ty {
+                ColumnType::Int => (lo.map(f64::ceil), hi.map(f64::floor), 1.0),
+                _ => (lo, hi, 0.0),
+            };
+            // Without `range`, the bounds exclude nothing, even if they touch a value that has all the probability.
+            let below = lo.filter(|_| range.is_some()).map_or(0.0, |lo| cdf(distribution, lo - step));
+            let kept = hi.filter(|_| range.is_some()).map_or(1.0, |hi| cdf(distribution, hi)) - below;
+            if kept >= DIFFERENCE_MIN {
+                let bounds = Bounds { lo: lo.unwrap_or(f64::NEG_INFINITY), hi: hi.unwrap_or(f64::INFINITY) };
+                return Ok(Self::Rescaled { below, kept, bounds });
+            }
+        }
+        Law::from_parts(distribution, ty, range, Quantile::direct).map(Box::new).map(Self::Literal)
+    }
+}
+
+impl CountCache {
+    fn new([mean, variance]: [f64; 2]) -> Self {
+        let reach = (CACHED_SIGMAS * variance.sqrt() + CACHED_MARGIN).ceil();
+        Self { first: mean.floor() - reach, bits: (0..2 * reach as usize).map(|_| AtomicU64::new(UNKNOWN)).collect() }
+    }
+
+    fn get(&self, count: f64, compute: impl Fn() -> f64) -> f64 {
+        let Some(slot) = self.bits.get((count - self.first) as usize).filter(|_| count >= self.first) else {
+            return compute();
+        };
+        match slot.load(Ordering::Relaxed) {
+            UNKNOWN => {
+                let probability = compute();
+                slot.store(probability.to_bits(), Ordering::Relaxed);
+                probability
+            }
+            bits => f64::from_bits(bits),
+        }
+    }
+}
+
+fn pert_shapes(lo: f64, mode: f64, hi: f64) -> [f64; 2] {
+    [mode - lo, hi - mode].map(|side| 1.0 + 4.0 * side / (hi - lo))
+}
+
+/// Returns the probability of a value up to `at`, which is whole for a distribution of ints.
+fn cdf(distribution: &Distribution, at: f64) -> f64 {
+    use {Distribution as D, DistributionFamily as F, Function1 as F1};
+    let of_family = |family, x, a, b| DistributionFunction::Cdf(family).of([x, a, b]);
+    let square = |x: f64| x * x;
+    let probability = match *distribution {
+        D::Uniform(a, b) => (at - a) / (b - a),
+        D::Normal(mean, sd) => F1::NormCdf.of((at - mean) / sd),
+        D::LogNormal(mean, sd) => F1::NormCdf.of((F1::Ln.of(higher(at, 0.0)) - mean) / sd),
+        D::Exponential(rate) => -F1::Expm1.of(-at * rate),
+        D::Weibull(shape, scale) => -F1::Expm1.of(-Function2::Pow.of(higher(at, 0.0) / scale, shape)),
+        D::Triangular(lo, ..) if at <= lo => 0.0,
+        D::Triangular(.., hi) if at >= hi => 1.0,
+        D::Triangular(lo, mode, hi) if at < mode => square(at - lo) / (hi - lo) / (mode - lo),
+        D::Triangular(lo, mode, hi) => 1.0 - square(hi - at) / (hi - lo) / (hi - mode),
+        D::Pert(lo, mode, hi) => {
+            let [a, b] = pert_shapes(lo, mode, hi);
+            of_family(F::Beta, (at - lo) / (hi - lo), a, b)
+        }
+        D::Beta(a, b) => of_family(F::Beta, at, a, b),
+        D::Gamma(shape, scale) => of_family(F::Gamma, at / scale, shape, 0.0),
+        D::Student(df) => of_family(F::Student, at, df, 0.0),
+        D::Integer(lo, hi) => (at - lo as f64 + 1.0) / (hi - lo + 1) as f64,
+        D::Geometric(p) => -F1::Expm1.of(at * F1::Log1p.of(-p)),
+        D::Poisson(mean) => of_family(F::Poisson, at, mean, 0.0),
+        D::Binomial { n, p } => of_family(F::Binomial, at, n as f64, p),
+        D::Discrete(ref weights) => {
+            weights.iter().take((at + 1.0) as usize).fold(0.0, |sum, weight| sum + weight) / weights.iter().sum::<f64>()
+        }
+        D::Bernoulli(_) | D::Choice(_) | D::Dependent(_) => unreachable!("`bounds` refuses these"),
+    };
+    probability.clamp(0.0, 1.0)
+}
