@@ -71,7 +71,7 @@ test('a job shows its formula, its intermediate representation and its settings'
 });
 
 test('a grouped result shows its table, with estimates marked', async () => {
-  const reductions = ['count', 'median'];
+  const reductions = ['count', { quantile_estimate: { p: 0.5 } }];
   const id = await cluster.submit(sweepSpec('x / 7.0', { int_range: { start: 0, stop: 200_000, step: 1 } }, { reductions, by: ['x % 2'] }));
   await cluster.until(id, 'succeeded');
   await page.goto(`/jobs/${id}`);

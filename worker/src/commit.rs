@@ -1,6 +1,7 @@
 //! The commit stage: adds the files of a job that no client follows to their dataset.
 
 use crate::task::{AttemptFailure, OpenJob, output_without_rows};
+use quipu_calc::estimates::estimates_of_files;
 use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_dataset::{DatasetError, SharedStorage, WorkerRun};
 use quipu_node::objects::ObjectError;
@@ -28,7 +29,8 @@ pub(crate) fn commit(
     file_list: &[u8],
     storage: &SharedStorage,
 ) -> Result<ProgramOutput, AttemptFailure> {
-    output_of(&run_of(job, storage)?.commit(file_list)?, 1)
+    let committed = run_of(job, storage)?.commit(file_list)?;
+    output_of(&ShardFiles { estimates: estimates_of_files(file_list), ..committed }, 1)
 }
 
 /// Handles a failed merge. A new leader repeats the merge stage even if the commit has already removed its inputs.

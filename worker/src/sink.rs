@@ -16,7 +16,7 @@ use quipu_node::shared_output::StagedFile;
 use quipu_spec::block::ERRORS_KEPT_MAX;
 use quipu_spec::dataset::{ByteRanges, DatasetFile, ShardFiles};
 use quipu_spec::error::Code;
-use quipu_spec::job::RowFormat;
+use quipu_spec::job::{ResultEstimates, RowFormat};
 use quipu_spec::stage::StageRun;
 use std::fs::File;
 use std::io;
@@ -53,7 +53,7 @@ pub(crate) fn write_shard(
         let next_row = (first_row + 1).next_multiple_of(file_rows).min(end_row);
         let mut output = run(first_row..next_row)?;
         if !task.job.spec.fails_with(output.failed) {
-            lines.extend(write_rows(&mut files, first_row, header, output.bytes, memory)?);
+            lines.extend(write_rows(&mut files, first_row, header, output.bytes, ResultEstimates::default(), memory)?);
         }
         all.errors.append(&mut output.errors);
         all.errors.truncate(ERRORS_KEPT_MAX);
@@ -68,12 +68,13 @@ pub(crate) fn write_shard(
 }
 
 /// Writes results, which are the concatenation of `header` and `rows`, as files. `position` orders them among the files
-/// of the job. Returns the line that lists them.
+/// of the job. Returns the line that lists them, with their `estimates`.
 pub(crate) fn write_rows(
     files: &mut ShardWriter<'_>,
     position: u64,
     header: &[u8],
     rows: Bytes,
+    estimates: ResultEstimates,
     memory: &RunMemory,
 ) -> Result<Bytes, AttemptFailure> {
     let (spec, JobSink { dataset: sink, only_compares }) = (&files.task.job.spec, files.sink);
@@ -92,7 +93,7 @@ pub(crate) fn write_rows(
         file_rows: u64::MAX,
         codec: sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy),
     };
-    let (mut written, mut failure) = (ShardFiles::default(), None);
+    let (mut written, mut failure) = (ShardFiles { estimates, ..ShardFiles::default() }, None);
     let split = splitter.split_buffer(header.chain(rows), &mut |folders, bytes, rows| {
         if rows == 0 {
             return Ok(());

@@ -15,6 +15,7 @@ use quipu_net::wire::FileRange;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
 use quipu_spec::error::Code;
+use quipu_spec::job::ResultEstimates;
 use quipu_spec::stage::{KeyRange, Stage};
 use std::io;
 use std::sync::Arc;
@@ -152,9 +153,14 @@ pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<Progra
     reader.read_all(&sources, &|read, index, run| index.read_range(run, wanted[read]), |parts| {
         for (position, range) in order {
             let parts = &mut parts.take(range.runs.len());
-            match if task.job.spec.sorts_rows() { Ok(merge_rows(reader, parts)?) } else { merge_groups(reader, parts)? }
-            {
-                Ok(rows) => lines[position] = sink::write_rows(&mut files, range.number, &[], rows.into(), memory)?,
+            let merged = match task.job.spec.sorts_rows() {
+                true => Ok((merge_rows(reader, parts)?, ResultEstimates::default())),
+                false => merge_groups(reader, parts)?,
+            };
+            match merged {
+                Ok((rows, estimates)) => {
+                    lines[position] = sink::write_rows(&mut files, range.number, &[], rows.into(), estimates, memory)?;
+                }
                 Err(error) => errors.push(RowError::new(range.number, error.code(), error.to_string())),
             }
         }
@@ -182,8 +188,11 @@ fn merge_rows(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<Vec<u8>, A
     with_sorter(reader, RANGE_ADVICE, |sorter, reserve| sorter.merge(&runs, reserve))
 }
 
-/// Returns the rows of the groups in a range, or the error of a group.
-fn merge_groups(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<Result<Vec<u8>, ReduceError>, AttemptFailure> {
+/// Returns the rows of the groups in a range and their estimates, or the error of a group.
+fn merge_groups(
+    reader: RunReader<'_>,
+    parts: RangeParts<'_>,
+) -> Result<Result<(Vec<u8>, ResultEstimates), ReduceError>, AttemptFailure> {
     let (program, memory) = (reader.task.job.program().map_err(RunError::from)?, reader.memory);
     let mut reducers = program.reducers().cloned();
     let groups = (reducers.as_mut().and_then(|reducers| reducers.groups()))
@@ -200,5 +209,6 @@ fn merge_groups(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<Result<V
         rows.extend_from_slice(bytes);
         if over.is_some() { Err(ReduceError::ResultTooLarge(rows.len() as u64)) } else { Ok(()) }
     });
-    over.map_or(Ok(written.map(|()| rows)), |over| Err(range_too_large(over)))
+    let merged = written.map(|estimates| (rows, ResultEstimates { is_direct: true, ..estimates }));
+    over.map_or(Ok(merged), |over| Err(range_too_large(over)))
 }

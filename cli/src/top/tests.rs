@@ -60,6 +60,7 @@ fn job(id: u64, name: &str, state: JobState, done: u64, total: Option<u64>) -> J
         schedule: None,
         owner: None,
         warnings: Vec::new(),
+        estimates: Default::default(),
     }
 }
 

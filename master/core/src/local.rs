@@ -176,6 +176,7 @@ impl LocalMaster {
                 only_row: None,
                 result: None,
                 verified: None,
+                estimates: None,
             })));
         }
         self.store.decide(commands).await.map(drop)

@@ -9,6 +9,7 @@ use quipu_api::service::{JobState, ScheduleChange};
 use quipu_spec::access::Namespace;
 use quipu_spec::block::RowError;
 use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, ShardId, TokenId};
+use quipu_spec::job::ResultEstimates;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -233,6 +234,9 @@ pub struct Conclusion {
     pub result: Option<super::record::ResultHead>,
     /// Shards that were verified meanwhile, of this job or of another one.
     pub verified: Option<VerifiedCounts>,
+    /// The results that are estimates, if any. Older commands end before it.
+    #[serde(deserialize_with = "super::record::default_at_end")]
+    pub estimates: Option<ResultEstimates>,
 }
 
 /// Shards of a job that were executed twice with the same result.

@@ -10,7 +10,7 @@ use quipu_api::service::{CodeText, ErrorKind, JobState, Place, ServiceError};
 use quipu_spec::access::{AccessRole, Namespace};
 use quipu_spec::block::RowError;
 use quipu_spec::ids::{JobId, NodeId, ScheduleId, ShardId, TokenId};
-use quipu_spec::job::{Dependency, ResultFormat};
+use quipu_spec::job::{Dependency, ResultEstimates, ResultFormat};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 
@@ -188,6 +188,9 @@ pub struct JobRecord {
     /// The token that submitted it; `None` for the cluster token and for a schedule.
     #[serde(deserialize_with = "default_at_end")]
     pub owner: Option<TokenId>,
+    /// Its results that are estimates, if any.
+    #[serde(deserialize_with = "default_at_end")]
+    pub estimates: Option<ResultEstimates>,
 }
 
 impl JobRecord {

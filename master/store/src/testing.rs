@@ -55,6 +55,7 @@ pub fn job_record(state: JobState) -> JobRecord {
         limits: BTreeMap::new(),
         opened_by: None,
         owner: None,
+        estimates: None,
     }
 }
 
@@ -111,6 +112,7 @@ pub fn conclude(job: u64, epoch: Epoch, state: JobState) -> Command {
         only_row: None,
         result: (state == JobState::Succeeded).then_some(result),
         verified: None,
+        estimates: None,
     }))
 }
 

@@ -20,7 +20,7 @@ use quipu_spec::access::{
 use quipu_spec::block::RowError;
 pub use quipu_spec::error::{Code, CodeText, ErrorKind, Place, ServiceError};
 use quipu_spec::ids::{JobId, NodeId, Role, ScheduleId, TokenId};
-use quipu_spec::job::{Dependency, FunctionSet, JobSpec, ResultFormat, ScheduleSpec};
+use quipu_spec::job::{Dependency, FunctionSet, JobSpec, ResultEstimates, ResultFormat, ScheduleSpec};
 pub use quipu_spec::scheduling::{BreakerState, NO_WORKER, ShardCounts};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -464,6 +464,9 @@ pub struct JobView {
     /// in its detail.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Its results that are estimates, once it has succeeded.
+    #[serde(default, skip_serializing_if = "ResultEstimates::is_empty")]
+    pub estimates: ResultEstimates,
 }
 
 impl JobView {
@@ -503,6 +506,7 @@ impl JobView {
             schedule: None,
             owner: None,
             warnings: Vec::new(),
+            estimates: ResultEstimates::default(),
         }
     }
 }

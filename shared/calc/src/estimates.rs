@@ -1,36 +1,102 @@
-//! Warnings about results that are estimates.
+//! Which quantiles are exact, and the warnings about results that are estimates.
 
-use quipu_reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX, aggregate_name};
-use quipu_spec::job::{Aggregate, JobSpec, Reduction};
+use quipu_engine::source::{RowSource, SweepSource};
+use quipu_reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
+use quipu_spec::dataset::ShardFiles;
+use quipu_spec::job::{JobKind, JobSpec, Reduction, ResultEstimates};
 
-/// Returns a warning for each kind of estimate that the results of a job over `rows` rows may have. With the `document` of a
-/// job without groups, counts of distinct values that are exact get none.
-pub fn estimate_warnings(spec: &JobSpec, rows: u64, document: Option<&[u8]>) -> Vec<String> {
-    use Reduction::{Distinct, Median, Quantile, QuantileBy};
-    let plain = spec.reductions.iter().map(|reduction| Aggregate {
-        reduction: reduction.clone(),
-        of: None,
-        with: None,
-        name: None,
-    });
-    let all: Vec<Aggregate> = plain.chain(spec.aggregates.iter().cloned()).filter(|_| !spec.exact).collect();
-    let document = document.and_then(|bytes| serde_json::from_slice::<serde_json::Value>(bytes).ok());
-    let may_be_estimate = |aggregate: &Aggregate| {
-        let count = document.as_ref().and_then(|document| document["result"][aggregate_name(aggregate)].as_u64());
-        aggregate.reduction == Distinct && count.unwrap_or(rows) > DISTINCT_EXACT_MAX as u64
+/// Returns the exact form of a quantile that asks neither for the exact value nor for an estimate.
+fn exact_form(reduction: &Reduction) -> Option<Reduction> {
+    let is_explicit =
+        matches!(reduction, Reduction::QuantileBy { exact: true, .. } | Reduction::QuantileEstimate { .. });
+    reduction.as_quantile().filter(|_| !is_explicit).map(|(p, method)| Reduction::QuantileBy { p, method, exact: true })
+}
+
+/// Returns a reduction as the job computes it.
+pub(crate) fn as_computed(spec: &JobSpec, reduction: &Reduction) -> Reduction {
+    exact_form(reduction).filter(|_| spec.exact_quantiles).unwrap_or_else(|| reduction.clone())
+}
+
+/// Whether [`JobSpec::exact_quantiles`] would change how a job is computed.
+pub fn has_default_quantiles(spec: &JobSpec) -> bool {
+    let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|aggregate| &aggregate.reduction));
+    !spec.exact && reductions.any(|reduction| exact_form(reduction).is_some())
+}
+
+/// Sets [`JobSpec::exact_quantiles`] in a newly submitted job. A stored job keeps the meaning that it was stored with.
+pub fn apply_quantile_default(spec: &mut JobSpec) {
+    // Invalid axes are reported when the job is compiled.
+    let points = |axes| SweepSource::new(axes).map_or(1, |grid| grid.rows());
+    let is_large = || match &spec.kind {
+        JobKind::Sweep { axes, .. } => points(axes) > VALUES_KEPT_MAX as u64,
+        JobKind::Sample { rows, .. } => points(&spec.over).saturating_mul(*rows) > VALUES_KEPT_MAX as u64,
+        JobKind::Eval { .. } | JobKind::Map { .. } => false,
     };
-    let is_quantile = |one: &Aggregate| matches!(one.reduction, Median | Quantile(_) | QuantileBy { exact: false, .. });
-    let mut warnings = Vec::new();
-    if rows > VALUES_KEPT_MAX as u64 && all.iter().any(is_quantile) {
-        warnings.push(format!(
-            "a quantile of more than {VALUES_KEPT_MAX} values is an estimate, up to 0.1 % off; --exact makes it exact"
-        ));
+    spec.exact_quantiles = spec.sink.is_none() && has_default_quantiles(spec) && (spec.exact_quantiles || is_large());
+}
+
+/// Returns the estimates in groups that workers wrote. `file_list` has one [`ShardFiles`] per line.
+pub fn estimates_of_files(file_list: &[u8]) -> ResultEstimates {
+    let mut estimates = ResultEstimates::default();
+    for shard in serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok) {
+        estimates.merge(shard.estimates);
     }
-    if all.iter().any(may_be_estimate) {
-        warnings.push(format!(
+    estimates
+}
+
+/// Returns a warning for each result that is an estimate.
+pub fn estimate_warnings(estimates: &ResultEstimates) -> Vec<String> {
+    // --exact would make an estimated distinct count fail.
+    let option =
+        if estimates.distinct_counts.is_empty() { "--exact" } else { "its option exact, as in median(x,exact)," };
+    let condition = if estimates.is_direct { " without --direct" } else { "" };
+    let quantiles = estimates.quantiles.iter().map(|(name, error)| {
+        format!("{name:.80} is an estimate, up to {} off; {option} makes it exact{condition}", rounded_up(*error))
+    });
+    let distinct = (!estimates.distinct_counts.is_empty()).then(|| {
+        format!(
             "a distinct count above {DISTINCT_EXACT_MAX} is an estimate, typically 0.4 % off; for the exact number, count the \
              rows that --by gives"
-        ));
+        )
+    });
+    quantiles.chain(distinct).collect()
+}
+
+/// Formats a positive bound with two significant digits, rounded up.
+fn rounded_up(bound: f64) -> String {
+    let text = format!("{bound:.15e}");
+    let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+    let digits = (digits.parse::<f64>().unwrap_or(bound) * 10.0).ceil() / 10.0;
+    let rounded = format!("{digits}e{exponent}").parse::<f64>().unwrap_or(bound);
+    if (1e-6..1e9).contains(&rounded) { rounded.to_string() } else { format!("{rounded:e}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::source::parse_axis;
+
+    fn sweep(axis: &str) -> JobSpec {
+        let kind = JobKind::Sweep { formula: "x".into(), name: "result".into(), axes: vec![parse_axis(axis).unwrap()] };
+        JobSpec { reductions: vec![Reduction::Median], ..JobSpec::new(kind) }
     }
-    warnings
+
+    #[test]
+    fn bounds_are_rounded_up() {
+        assert_eq!([0.009_581, 48.0, 991.0, 1.01e-9].map(rounded_up), ["0.0096", "48", "1000", "1.1e-9"]);
+    }
+
+    #[test]
+    fn stored_sweep_keeps_its_estimate() {
+        assert_eq!(as_computed(&sweep("x=0:70000"), &Reduction::Median), Reduction::Median);
+    }
+
+    #[test]
+    fn new_sweep_needs_passes_only_above_the_kept_values() {
+        for (axis, expected) in [("x=0:65536", false), ("x=0:65537", true)] {
+            let mut spec = sweep(axis);
+            apply_quantile_default(&mut spec);
+            assert_eq!(spec.exact_quantiles, expected, "{axis}");
+        }
+    }
 }

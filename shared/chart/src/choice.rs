@@ -57,7 +57,8 @@ fn of_document(document: &Value) -> Vec<Chart> {
         let x = ChartAxis::around(edges.iter().copied()).filter(|_| edges.len() == counts.len() + 1)?;
         let y = ChartAxis::around(counts.iter().map(|count| *count as f64).chain([0.0, 1.0]))?;
         let is_mark = |other: &str| {
-            matches!(other.split('(').next(), Some("quantile" | "median")) && subject(other) == subject(name)
+            let is_same = subject(other) == subject(name) || (other == "median(estimate)" && subject(name).is_none());
+            matches!(other.split('(').next(), Some("quantile" | "median")) && is_same
         };
         let marks = results().filter(|(other, _)| is_mark(other));
         let marks = marks.filter_map(|(other, at)| Some((clipped(other, LETTERS_MAX), at.as_f64()?)));

@@ -23,7 +23,7 @@ use super::prefetch::prefetch;
 use super::{PARTIAL_BYTES_MAX, REDUCTIONS_MAX, ReduceError, parse};
 use bytes::Bytes;
 use quipu_spec::block::{Block, RowState, Values};
-use quipu_spec::job::{ColumnType, Reduction, RowFormat};
+use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, RowFormat};
 use runs::{RangeGroups, RunEntry, RunWriter, SortedRun, are_disjoint, entries_of, for_ranges};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -115,7 +115,7 @@ pub fn result_type(reduction: &Reduction, of: ColumnType) -> ColumnType {
     use Reduction as R;
     match reduction {
         R::Count | R::Distinct => ColumnType::Int,
-        R::Sum if of == ColumnType::Boolean => ColumnType::Int,
+        R::Sum | R::Min | R::Max if of == ColumnType::Boolean => ColumnType::Int,
         R::Sum | R::Min | R::Max | R::First | R::Last => of,
         R::Any | R::All => ColumnType::Boolean,
         R::Top { .. } | R::Bottom { .. } | R::Argmin | R::Argmax | R::Histogram { .. } | R::AutoHistogram { .. } => {
@@ -443,11 +443,13 @@ impl GroupReducers {
     }
 
     /// Gives the bytes of those rows to `out` as they are made. The rows that are in memory at once may take `bytes_max`.
+    /// Returns the results that are estimates.
     ///
     /// # Errors
     /// That of `out`, [`ReduceError::ResultTooLarge`], [`ReduceError::TooManyGroups`], and that of a reduction.
-    pub fn write_rows(&self, bytes_max: u64, out: RowsSink<'_>) -> Result<(), ReduceError> {
-        rows::GroupRows::new(&self.plan, bytes_max).write(&self.all_runs()?, out)
+    pub fn write_rows(&self, bytes_max: u64, out: RowsSink<'_>) -> Result<ResultEstimates, ReduceError> {
+        let rows = rows::GroupRows::new(&self.plan, bytes_max);
+        rows.write(&self.all_runs()?, out).map(|()| rows.into_estimates())
     }
 
     /// Gives the same rows to `take` as blocks of [`GroupPlan::output_columns`], whose sizes depend on the shards.
@@ -458,8 +460,9 @@ impl GroupReducers {
         &self,
         bytes_max: u64,
         take: &mut dyn FnMut(Block) -> Result<(), ReduceError>,
-    ) -> Result<(), ReduceError> {
-        rows::GroupRows::new(&self.plan, bytes_max).for_each_block(&self.all_runs()?, take)
+    ) -> Result<ResultEstimates, ReduceError> {
+        let rows = rows::GroupRows::new(&self.plan, bytes_max);
+        rows.for_each_block(&self.all_runs()?, take).map(|()| rows.into_estimates())
     }
 }
 

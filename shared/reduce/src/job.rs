@@ -4,7 +4,7 @@ use super::groups::{GROUPS, GroupReducers};
 use super::partial::ReductionForm;
 use super::{ReduceError, ReducerSet, parse};
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
-use quipu_spec::job::{ColumnType, Reduction, Scalar};
+use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 
@@ -351,6 +351,26 @@ impl JobReducers {
             Self::Groups(groups) => groups.next_pass()?.map(Box::new).map(Self::Groups),
             Self::Further(_, inner) => inner.narrowed()?,
         })
+    }
+
+    /// Returns the results that are estimates. Those of groups are found by [`GroupReducers::write_rows`] instead.
+    pub fn estimates(&self) -> ResultEstimates {
+        let mut estimates = ResultEstimates::default();
+        match self {
+            Self::One(set) => {
+                for reduction in &set.reductions {
+                    set.note_estimate(&parse::reduction_name(reduction), reduction, &mut estimates);
+                }
+            }
+            Self::Several(columns) => {
+                for NamedResult { name, column, reduction } in &columns.results {
+                    columns.sets[*column].note_estimate(name, reduction, &mut estimates);
+                }
+            }
+            Self::Groups(_) => {}
+            Self::Further(_, inner) => return inner.estimates(),
+        }
+        estimates
     }
 
     /// The job's result: the document of [`ReducerSet::finish`] on a line, or a row for each group in the job's format.

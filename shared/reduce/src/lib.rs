@@ -52,7 +52,7 @@ pub use limits::{BINS_MAX, DISTINCT_EXACT_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX
 pub use parse::{
     RANKED_ROWS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name, split_list,
 };
-pub use parse::{check_aggregates, is_reduction, ranked_rows, split_name};
+pub use parse::{check_aggregates, is_reduction, median_option, ranked_rows, split_name};
 
 use aggregators::{Accumulators, AggregateResult, PassNeed};
 use decimals::DecimalSums;
@@ -66,7 +66,7 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, Decimals, RowError, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, Reduction, Scalar, float_name};
+use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar, float_name};
 use serde_json::{Map, Value};
 use split::Split;
 use sum::{Squares, Sums, Total};
@@ -82,6 +82,8 @@ pub struct ReducerSet {
     sums: Option<Sums>,
     /// Beside `sums`, for decimals.
     decimals: DecimalSums,
+    /// With `squares`: the sum of the decimals as floats.
+    decimal_floats: Sums,
     moments: Option<MomentTree>,
     squares: Option<Squares>,
     lowest: Option<Extreme>,
@@ -96,8 +98,6 @@ pub struct ReducerSet {
     /// The same for strings, which only `top` and `bottom` keep here.
     takes_strings: bool,
     wants_booleans: bool,
-    /// Whether booleans do where numbers are wanted: 0 and 1 have a sum and a mean.
-    takes_booleans: bool,
     scratch: Scratch,
 }
 
@@ -111,6 +111,7 @@ struct Truth {
 struct Scratch {
     mask: Vec<bool>,
     floats: Vec<f64>,
+    ints: Vec<i64>,
     split: Split,
 }
 
@@ -143,6 +144,7 @@ impl ReducerSet {
             truth: Truth::default(),
             sums: (has(&[Reduction::Sum, Reduction::Mean]) || (spread && exact)).then(Sums::default),
             decimals: DecimalSums::default(),
+            decimal_floats: Sums::default(),
             moments: (spread && !exact).then(MomentTree::default),
             squares: (spread && exact).then(Squares::default),
             lowest: has(&[Reduction::Min, Reduction::Argmin]).then(|| Extreme::new(End::Lowest)),
@@ -156,7 +158,6 @@ impl ReducerSet {
                 .iter()
                 .all(|reduction| !wants_numbers(reduction) || ranked_rows(reduction).is_some()),
             wants_booleans,
-            takes_booleans: all_take(ColumnType::Boolean),
             scratch: Scratch::default(),
         })
     }
@@ -226,12 +227,10 @@ impl ReducerSet {
         }
         let fits = |value: &Scalar| {
             let date = matches!(value, Scalar::Date(_) | Scalar::Timestamp(_));
-            // Their squares are not summed exactly.
-            let decimal = matches!(value, Scalar::Decimal(_)) && self.squares.is_none();
-            let number = decimal || matches!(value, Scalar::Int(_) | Scalar::Float(_)) || (date && self.takes_dates);
-            let number = number || (matches!(value, Scalar::String(_)) && self.takes_strings);
             let boolean = matches!(value, Scalar::Boolean(_));
-            (number || !self.wants_numbers || (boolean && self.takes_booleans)) && (boolean || !self.wants_booleans)
+            let number = boolean || matches!(value, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_));
+            let ordered = (date && self.takes_dates) || (matches!(value, Scalar::String(_)) && self.takes_strings);
+            (number || ordered || !self.wants_numbers) && (boolean || !self.wants_booleans)
         };
         let mut rows = (0..values.states.len()).filter(|&i| values.states[i] == RowState::Valid);
         let is_number = |value: &Scalar| matches!(value, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_));
@@ -268,19 +267,9 @@ impl ReducerSet {
             Scalar::Empty => "empty",
         };
         let boolean = |r: &Reduction| matches!(r, Reduction::Any | Reduction::All);
-        let is_number = matches!(value, Scalar::Int(_) | Scalar::Float(_));
-        if self.wants_numbers && !is_number && !(self.takes_booleans && matches!(value, Scalar::Boolean(_))) {
-            let name = match value {
-                // Some take booleans as 0 and 1.
-                Scalar::Boolean(_) => names(|r| !takes(r, ColumnType::Boolean)),
-                _ => names(wants_numbers),
-            };
-            let fix = match value {
-                Scalar::Boolean(_) => "; write if(.., 1, 0) around the formula",
-                Scalar::Decimal(_) => "; with --exact, write float(..) around the formula",
-                _ => "",
-            };
-            let message = format!("{name} takes numbers, but the value is {ty}{fix}");
+        let is_number = matches!(value, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_) | Scalar::Boolean(_));
+        if self.wants_numbers && !is_number {
+            let message = format!("{} takes numbers, but the value is {ty}", names(wants_numbers));
             RowError::new(row, Code::NotANumber, message)
         } else {
             let message = format!("{} takes booleans, but the value is {ty}; compare it, as in x > 0", names(boolean));
@@ -297,23 +286,20 @@ impl ReducerSet {
                 self.push_floats(block, values.first_row, floats, mask, valid);
                 self.push_as_floats(number, floats, mask, valid);
             }
-            Column::Int(ints) => {
-                self.push_ints(block, values.first_row, ints, mask, valid);
-                if self.moments.is_some() || self.histogram.is_some() {
-                    scratch.floats.resize(ints.len(), 0.0);
-                    kernels::to_floats(ints, &mut scratch.floats);
-                    self.push_as_floats(number, &scratch.floats, mask, valid);
-                }
-            }
+            Column::Int(ints) => self.push_int_block(block, values.first_row, ints, mask, &mut scratch.floats, valid),
             Column::Boolean(booleans) => {
                 if self.wants_booleans {
                     let truths = kernels::truths(booleans, mask);
                     self.push_truths(truths, valid - truths);
                 }
-                if let Some(sums) = &mut self.sums {
+                let has_extremes = self.lowest.is_some() || self.highest.is_some();
+                if has_extremes || self.moments.is_some() || self.squares.is_some() || self.histogram.is_some() {
+                    scratch.ints.clear();
+                    scratch.ints.extend(booleans.iter().map(|boolean| i64::from(*boolean)));
+                    self.push_int_block(block, values.first_row, &scratch.ints, mask, &mut scratch.floats, valid);
+                } else if let Some(sums) = &mut self.sums {
                     sums.add_truths(kernels::truths(booleans, mask), valid);
                 }
-                self.push_as_floats(number, &[], mask, 0);
             }
             Column::Date(days) => self.push_extremes(block, values.first_row, days, Number::Date, mask, valid),
             Column::Timestamp(moments) => {
@@ -329,6 +315,24 @@ impl ReducerSet {
             }
             Column::String(_) => self.push_as_floats(number, &[], mask, 0),
             Column::Mixed(mixed) => self.push_mixed(block, values.first_row, mixed, mask, scratch, valid),
+        }
+    }
+
+    /// Takes a block that has only ints. `floats` is a buffer.
+    fn push_int_block<M: Mask>(
+        &mut self,
+        block: &Block,
+        first_row: u64,
+        ints: &[i64],
+        mask: M,
+        floats: &mut Vec<f64>,
+        valid: u64,
+    ) {
+        self.push_ints(block, first_row, ints, mask, valid);
+        if self.moments.is_some() || self.histogram.is_some() {
+            floats.resize(ints.len(), 0.0);
+            kernels::to_floats(ints, floats);
+            self.push_as_floats(first_row / BLOCK_ROWS, floats, mask, valid);
         }
     }
 
@@ -409,6 +413,11 @@ impl ReducerSet {
         if self.sums.is_some() {
             self.decimals.push(values, mask, valid);
         }
+        if let Some(squares) = &mut self.squares {
+            let floats: Vec<f64> = values.iter().map(to_float).collect();
+            self.decimal_floats.push_floats_exactly(&floats, mask, valid);
+            squares.push_floats(&floats, mask);
+        }
         let wants_inputs = self.wants_inputs;
         for extreme in [&mut self.lowest, &mut self.highest].into_iter().flatten() {
             extreme.push_decimals(values, mask, first_row, |i| row_inputs(block, i, wants_inputs));
@@ -465,6 +474,7 @@ impl ReducerSet {
             mine.merge(theirs);
         }
         self.decimals.merge(&other.decimals);
+        self.decimal_floats.merge(&other.decimal_floats);
         if let (Some(mine), Some(theirs)) = (&mut self.squares, &other.squares) {
             mine.merge(theirs);
         }
@@ -503,7 +513,11 @@ impl ReducerSet {
     }
 
     fn value(&self, reduction: &Reduction) -> Result<Value, ReduceError> {
-        let exact = self.squares.as_ref().zip(self.sums.as_ref());
+        let exact = self.squares.as_ref().zip(self.sums.as_ref()).map(|(squares, sums)| {
+            let mut sums = sums.clone();
+            sums.merge(&self.decimal_floats);
+            (squares, sums)
+        });
         let variance = || self.moments.as_ref().and_then(MomentTree::variance);
         let name = parse::base_name(reduction);
         Ok(match *reduction {
@@ -532,11 +546,11 @@ impl ReducerSet {
             Reduction::Argmin => self.extreme_row(self.lowest.as_ref()),
             Reduction::Argmax => self.extreme_row(self.highest.as_ref()),
             Reduction::Variance => match exact {
-                Some((squares, sums)) => optional(squares.variance(sums)),
+                Some((squares, sums)) => optional(squares.variance(&sums)),
                 None => optional(variance()),
             },
             Reduction::Stddev => match exact {
-                Some((squares, sums)) => optional(squares.stddev(sums)),
+                Some((squares, sums)) => optional(squares.stddev(&sums)),
                 None => optional(variance().map(f64::sqrt)),
             },
             Reduction::Any => (self.truth.truths > 0).into(),
@@ -547,9 +561,21 @@ impl ReducerSet {
                     estimate.cast_unsigned().min(self.count).into()
                 }
                 AggregateResult::Scalar(value) => cell_json(&value.into()),
+                AggregateResult::Estimate { value, .. } => float_json(value),
                 AggregateResult::Json(text) => serde_json::from_str(&text).map_err(|_| ReduceError::DAMAGED)?,
             },
         })
+    }
+
+    /// Adds the result `name` to `estimates` if it is one.
+    fn note_estimate(&self, name: &str, reduction: &Reduction, estimates: &mut ResultEstimates) {
+        let is_large = self.count > VALUES_KEPT_MAX.min(DISTINCT_EXACT_MAX) as u64;
+        if is_large && (*reduction == Reduction::Distinct || reduction.as_quantile().is_some()) {
+            // An error is reported with the results.
+            if let Some(Ok(result)) = self.others.place(reduction).map(|place| self.others.result(0, place)) {
+                result.note_estimate(name, reduction, estimates);
+            }
+        }
     }
 
     fn extreme_value(&self, extreme: Option<&Extreme>) -> Value {
@@ -594,14 +620,13 @@ fn has_block_aggregator(reduction: &Reduction) -> bool {
     )
 }
 
-/// Whether a reduction takes values of a type.
+/// Whether a reduction takes values of a type. Where numbers are expected, booleans are 0 and 1.
 fn takes(reduction: &Reduction, ty: ColumnType) -> bool {
     use Reduction as R;
     match (reduction, ty) {
         (R::Count | R::First | R::Last | R::Distinct, _) => true,
         (R::Any | R::All, _) => ty == ColumnType::Boolean,
-        (_, ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_)) => true,
-        (_, ColumnType::Boolean) => matches!(reduction, R::Sum | R::Mean) || reduction.takes_two(),
+        (_, ColumnType::Int | ColumnType::Float | ColumnType::Decimal(_) | ColumnType::Boolean) => true,
         (_, ColumnType::Date | ColumnType::Timestamp) => {
             matches!(reduction, R::Min | R::Max | R::Argmin | R::Argmax | R::Top { .. } | R::Bottom { .. })
         }

@@ -20,6 +20,8 @@ const ALIASES: [(&str, &str); 7] = [
     ("nunique", "distinct"),
     ("count_distinct", "distinct"),
 ];
+/// The option of a quantile that asks for one pass.
+const ESTIMATE: &str = "estimate";
 const METHODS: [(&str, QuantileMethod); 4] = [
     ("linear", QuantileMethod::Linear),
     ("lower", QuantileMethod::Lower),
@@ -93,7 +95,7 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         ("top" | "bottom", [_, ..]) => (&arguments[1..], &arguments[..1]),
         ("histogram", [_, _, _, _] | [_, "auto", _]) => arguments.split_at(1),
         ("quantile", [_, p, ..]) if !is_quantile_option(p) => arguments.split_at(1),
-        // A column may well be called `lower`.
+        // A column may well be called `lower` or `estimate`; see `median_option`.
         ("median", [of, ..]) if *of != "exact" => arguments.split_at(1),
         ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
         _ => arguments.split_at(arguments.len()),
@@ -151,12 +153,16 @@ pub fn aggregate_name(aggregate: &Aggregate) -> String {
 }
 
 fn written(reduction: &Reduction, mut arguments: Vec<String>) -> String {
+    let method_name = |method| METHODS[1..].iter().find(|(_, known)| *known == method).map(|(name, _)| *name);
     match *reduction {
         Reduction::Quantile(p) => arguments.push(p.to_string()),
         Reduction::QuantileBy { p, method, exact } => {
-            let method = METHODS[1..].iter().find(|(_, known)| *known == method).map(|(name, _)| *name);
             arguments.push(p.to_string());
-            arguments.extend(method.into_iter().chain(exact.then_some("exact")).map(str::to_owned));
+            arguments.extend(method_name(method).into_iter().chain(exact.then_some("exact")).map(str::to_owned));
+        }
+        Reduction::QuantileEstimate { p, method } => {
+            arguments.push(p.to_string());
+            arguments.extend(method_name(method).into_iter().chain([ESTIMATE]).map(str::to_owned));
         }
         Reduction::Top { rows } | Reduction::Bottom { rows } => arguments.insert(0, rows.to_string()),
         _ => {}
@@ -210,7 +216,7 @@ pub(super) fn base_name(reduction: &Reduction) -> &'static str {
         Reduction::Any => "any",
         Reduction::All => "all",
         Reduction::Histogram { .. } | Reduction::AutoHistogram { .. } => "histogram",
-        Reduction::Quantile(_) | Reduction::QuantileBy { .. } => "quantile",
+        Reduction::Quantile(_) | Reduction::QuantileBy { .. } | Reduction::QuantileEstimate { .. } => "quantile",
         Reduction::Top { .. } => "top",
         Reduction::Bottom { .. } => "bottom",
         Reduction::Median => "median",
@@ -245,7 +251,9 @@ pub(super) fn check(reductions: &[Reduction]) -> Result<(), ReduceError> {
             Reduction::Top { rows } | Reduction::Bottom { rows } if !(1..=RANKED_ROWS_MAX).contains(&rows) => {
                 return Err(argument(base_name(reduction), format!("{rows} is not from 1 to {RANKED_ROWS_MAX}")));
             }
-            Reduction::Quantile(p) | Reduction::QuantileBy { p, .. } if !(0.0..=1.0).contains(&p) => {
+            Reduction::Quantile(p) | Reduction::QuantileBy { p, .. } | Reduction::QuantileEstimate { p, .. }
+                if !(0.0..=1.0).contains(&p) =>
+            {
                 return Err(argument("quantile", format!("{p} is not from 0 to 1")));
             }
             _ => {}
@@ -373,24 +381,37 @@ fn method_of(word: &str) -> Option<QuantileMethod> {
 }
 
 fn is_quantile_option(word: &str) -> bool {
-    word == "exact" || method_of(word).is_some()
+    word == "exact" || word == ESTIMATE || method_of(word).is_some()
 }
 
 fn quantile_of(p: f64, options: &[&str]) -> Result<Reduction, ReduceError> {
-    let (method, exact) = match options {
+    let (method, precision) = match *options {
         [] | ["linear"] => return Ok(Reduction::Quantile(p)),
-        ["exact"] => (Some(QuantileMethod::Linear), true),
-        [method] => (method_of(method), false),
-        [method, "exact"] | ["exact", method] => (method_of(method), true),
-        _ => (None, false),
+        [precision @ ("exact" | ESTIMATE)] => (Some(QuantileMethod::Linear), precision),
+        [method] => (method_of(method), ""),
+        [method, precision @ ("exact" | ESTIMATE)] | [precision @ ("exact" | ESTIMATE), method] => {
+            (method_of(method), precision)
+        }
+        _ => (None, ""),
     };
-    let problem = || {
-        format!(
-            "{:?} is not an option; the options are exact and one of linear, lower, higher, nearest",
-            options.join(",")
-        )
-    };
-    method.map(|method| Reduction::QuantileBy { p, method, exact }).ok_or_else(|| argument("quantile", problem()))
+    let method = method.ok_or_else(|| {
+        let known = "one of exact, estimate and one of linear, lower, higher, nearest";
+        argument("quantile", format!("{:?} is not an option; the options are {known}", options.join(",")))
+    })?;
+    Ok(match precision {
+        ESTIMATE => Reduction::QuantileEstimate { p, method },
+        _ => Reduction::QuantileBy { p, method, exact: precision == "exact" },
+    })
+}
+
+/// `median(estimate)` parses as the median of a column. Reads the word as the option instead, unless `is_variable` says
+/// that the job has a variable of that name.
+pub fn median_option(aggregate: Aggregate, is_variable: impl Fn(&str) -> bool) -> Aggregate {
+    if aggregate.reduction != Reduction::Median || aggregate.of.as_deref() != Some(ESTIMATE) || is_variable(ESTIMATE) {
+        return aggregate;
+    }
+    let reduction = Reduction::QuantileEstimate { p: 0.5, method: QuantileMethod::Linear };
+    Aggregate { reduction, of: None, name: Some(aggregate_name(&aggregate)), with: aggregate.with }
 }
 
 fn unknown(name: &str) -> ReduceError {

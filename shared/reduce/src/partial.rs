@@ -53,6 +53,7 @@ pub(super) enum ReductionForm {
     Top { rows: u32 },
     Bottom { rows: u32 },
     AutoHistogram { bins: u32 },
+    QuantileEstimate { p: f64, method: QuantileMethod },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -114,7 +115,11 @@ impl ReducerSet {
         if count == 0 && lowest.is_none() && highest.is_none() {
             return bytes;
         }
-        postcard::to_extend(&DecimalsForm { sums, count, lowest, highest }, bytes).unwrap_or_default()
+        let bytes = postcard::to_extend(&DecimalsForm { sums, count, lowest, highest }, bytes).unwrap_or_default();
+        match self.squares {
+            Some(_) => postcard::to_extend(&self.decimal_floats.to_form(), bytes).unwrap_or_default(),
+            None => bytes,
+        }
     }
 
     /// Fails where its bytes would be too many to be read again.
@@ -137,17 +142,20 @@ impl ReducerSet {
             return Err(ReduceError::Version { found: version, known: PARTIAL_VERSION });
         }
         let (form, left): (PartialForm, _) = postcard::take_from_bytes(rest).map_err(|_| ReduceError::DAMAGED)?;
-        let mut decimals = None;
-        if !left.is_empty() {
-            let beyond = ReduceError::Corrupt("it has trailing bytes");
-            match postcard::take_from_bytes::<DecimalsForm>(left) {
-                Ok((form, [])) if form.count > 0 || form.lowest.is_some() || form.highest.is_some() => {
-                    decimals = Some(form);
-                }
-                _ => return Err(beyond),
-            }
+        if left.is_empty() {
+            return Self::from_form(form, None);
         }
-        Self::from_form(form, decimals)
+        const BEYOND: ReduceError = ReduceError::Corrupt("it has trailing bytes");
+        let (decimals, left): (DecimalsForm, _) = postcard::take_from_bytes(left).map_err(|_| BEYOND)?;
+        let (floats, left) = match form.squares {
+            Some(_) => postcard::take_from_bytes(left)
+                .map(|(sums, left)| (Sums::from_form(&sums), left))
+                .map_err(|_| BEYOND)?,
+            None => (Some(Sums::default()), left),
+        };
+        let has_decimals = decimals.count > 0 || decimals.lowest.is_some() || decimals.highest.is_some();
+        let decimal_floats = floats.filter(|_| has_decimals && left.is_empty()).ok_or(BEYOND)?;
+        Ok(Self { decimal_floats, ..Self::from_form(form, Some(decimals))? })
     }
 
     fn from_form(form: PartialForm, decimals: Option<DecimalsForm>) -> Result<Self, ReduceError> {
@@ -190,6 +198,7 @@ impl ReducerSet {
         Ok(Self {
             exact: form.exact,
             decimals,
+            decimal_floats: empty.decimal_floats,
             count: form.count,
             truth: Truth { truths: form.truths, falsehoods: form.falsehoods },
             sums,
@@ -209,7 +218,6 @@ impl ReducerSet {
             takes_dates: empty.takes_dates,
             takes_strings: empty.takes_strings,
             wants_booleans: empty.wants_booleans,
-            takes_booleans: empty.takes_booleans,
             scratch: empty.scratch,
         })
     }

@@ -202,8 +202,9 @@ impl Sketch {
         self.nan > 0
     }
 
-    /// A value in the bucket of the one that has this rank, counted from 0; the first and the last exactly.
-    pub(super) fn at_rank(&self, rank: u64) -> Option<f64> {
+    /// A value in the bucket of the one that has this rank, counted from 0; the first and the last exactly. With it
+    /// comes a bound on its absolute error.
+    pub(super) fn at_rank(&self, rank: u64) -> Option<(f64, f64)> {
         let negative = self.negative.iter().rev().map(|(bucket, count)| (-value(bucket), count));
         let positive = self.positive.iter().map(|(bucket, count)| (value(bucket), count));
         let n = self
@@ -223,10 +224,14 @@ impl Sketch {
             passed = passed.saturating_add(count);
             if passed > rank {
                 return Some(match self.range {
-                    Some((least, _)) if x.is_finite() && rank == 0 => least,
-                    Some((_, greatest)) if x.is_finite() && rank == n - 1 => greatest,
-                    Some((least, greatest)) if x.is_finite() => x.clamp(least, greatest),
-                    _ => x,
+                    Some((least, _)) if x.is_finite() && rank == 0 => (least, 0.0),
+                    Some((_, greatest)) if x.is_finite() && rank == n - 1 => (greatest, 0.0),
+                    Some((least, greatest)) if x.is_finite() => {
+                        // The error is below 2^-10 of the true value, and so at most 1/1023 of the estimate.
+                        let (near, reach) = (x.clamp(least, greatest), x.abs() / (2 * BUCKETS_PER_OCTAVE - 1) as f64);
+                        (near, (near - (x - reach).max(least)).max((x + reach).min(greatest) - near))
+                    }
+                    _ => (x, 0.0),
                 });
             }
         }

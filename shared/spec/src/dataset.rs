@@ -145,6 +145,9 @@ pub struct ShardFiles {
     /// The types of their columns as Arrow names them, where they are Parquet.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub types: BTreeMap<String, String>,
+    /// The aggregates in them that are estimates.
+    #[serde(default, skip_serializing_if = "crate::job::ResultEstimates::is_empty")]
+    pub estimates: crate::job::ResultEstimates,
 }
 
 /// A file that was written into a dataset.

@@ -4,11 +4,13 @@
 //! fields, so a field that a release adds is omitted while it has its default.
 
 mod dependent;
+mod estimates;
 #[cfg(feature = "openapi")]
 mod schema;
 mod table;
 
 pub use dependent::{DependentDistribution, DrawFamily};
+pub use estimates::ResultEstimates;
 pub use table::*;
 
 use crate::access::Namespace;
@@ -48,6 +50,10 @@ pub struct JobSpec {
     /// Whether sums, means, variances and standard deviations are correctly rounded from their exact values.
     #[serde(default)]
     pub exact: bool,
+    /// Whether quantiles are exact unless they ask for an estimate. The master sets it for a new sweep or sample, and clears
+    /// it for a job with a `sink`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub exact_quantiles: bool,
     /// The format of rows in the sink; not used with reductions, and always [`RowFormat::Ndjson`] for `eval`.
     #[serde(default)]
     pub format: RowFormat,
@@ -326,6 +332,7 @@ impl JobSpec {
             on_error: OnError::default(),
             reductions: Vec::new(),
             exact: false,
+            exact_quantiles: false,
             format: RowFormat::default(),
             deadline_ms: None,
             name: None,
@@ -954,7 +961,8 @@ pub enum Reduction {
         #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 100_000))]
         bins: u32,
     },
-    /// Quantile, linear between two values: exact of up to 65,536 values, and within 0.1 % of more.
+    /// Quantile with linear interpolation. Above 65,536 values it is an estimate within 0.1 %, unless the job has `exact` or
+    /// `exact_quantiles`.
     Quantile(f64),
     /// Quantile by a chosen definition, or exact of any number of values.
     #[serde(rename = "quantile_by")]
@@ -1010,9 +1018,28 @@ pub enum Reduction {
         #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 100_000))]
         bins: u32,
     },
+    /// Quantile in one pass, even with `exact_quantiles`: above 65,536 values, an estimate within 0.1 %.
+    #[serde(rename = "quantile_estimate")]
+    QuantileEstimate {
+        /// From 0 to 1.
+        p: f64,
+        /// What is taken between two values.
+        #[serde(default)]
+        method: QuantileMethod,
+    },
 }
 
 impl Reduction {
+    /// The probability and interpolation of a quantile; `None` for other reductions.
+    pub fn as_quantile(&self) -> Option<(f64, QuantileMethod)> {
+        match *self {
+            Self::Median => Some((0.5, QuantileMethod::Linear)),
+            Self::Quantile(p) => Some((p, QuantileMethod::Linear)),
+            Self::QuantileBy { p, method, .. } | Self::QuantileEstimate { p, method } => Some((p, method)),
+            _ => None,
+        }
+    }
+
     /// Whether it reduces two formulas.
     pub fn takes_two(&self) -> bool {
         matches!(self, Self::WeightedMean | Self::Cov | Self::Corr | Self::Slope | Self::Intercept)

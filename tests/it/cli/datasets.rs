@@ -188,9 +188,10 @@ fn words_for_null_hold_for_lookups_too() {
 #[test]
 fn a_quantile_that_is_an_estimate_is_said_to_be_one() {
     let files = Files::of(&[]);
-    let line = |rest: &str| format!("sample z --draw 'z=normal(1000,0.01)' --seed 1 {rest}");
-    says(files.run(&line("-n 70000 --reduce median")).ends(0).1, &["is an estimate", "--exact"]);
-    for rest in ["-n 60000 --reduce median", "-n 70000 --reduce median --exact", "-n 70000 --reduce median -q"] {
+    let line =
+        |rest: &str| format!("sample z --draw 'z=normal(1000,0.01)' --seed 1 --reduce 'median(estimate)' {rest}");
+    says(files.run(&line("-n 70000")).ends(0).1, &["is an estimate", "--exact"]);
+    for rest in ["-n 60000", "-n 70000 --exact", "-n 70000 -q"] {
         files.run(&line(rest)).ok();
     }
 }

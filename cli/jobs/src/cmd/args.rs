@@ -295,7 +295,7 @@ pub(crate) struct RowArgs {
     ///
     /// count sum mean min max argmin argmax variance stddev any all
     /// median first last distinct product geomean top(K) bottom(K)
-    /// histogram(LO,HI,BINS) histogram(auto,BINS) quantile(P) quantile(P,exact)
+    /// histogram(LO,HI,BINS) histogram(auto,BINS) quantile(P) quantile(P,exact|estimate)
     ///
     /// Each can take a formula and a name: sum(price * qty),share=mean(paid)
     /// histogram(X,LO,HI,BINS) quantile(X,P) quantile(X,P,lower|higher|nearest) top(K,X)
@@ -319,8 +319,8 @@ pub(crate) struct RowArgs {
 
     /// Compute sum, mean, variance and stddev exactly, and round only the result
     ///
-    /// This is slower, but avoids cancellation errors on ill-conditioned data. Quantiles are exact too, which can take
-    /// up to four passes over the rows, and distinct fails instead of estimating.
+    /// This is slower, but avoids cancellation errors on ill-conditioned data. Quantiles are exact too, as they are
+    /// by default in a sweep or sample, which can take up to four passes over the rows; and distinct fails instead of estimating.
     #[arg(long, requires = "reduce")]
     pub(crate) exact: bool,
 

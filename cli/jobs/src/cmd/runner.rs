@@ -52,11 +52,8 @@ pub(crate) async fn run(
 ) -> Result<JobView, Failure> {
     warnings::review(session, &mut submission.spec)?;
     let mut patience = Patience::new(session, submission.no_wait);
-    let reduced = submission.spec.reduces().then(|| submission.spec.clone());
     let job = patience.submit(submission.request(session)).await?.id;
-    let mut document = Vec::new();
-    let has_document = reduced.as_ref().is_some_and(|spec| spec.by.is_empty());
-    let mut encoder = Copying { copy: has_document.then_some(&mut document), encoder: Some(encoder), bytes: 0 };
+    let mut encoder = Copying { copy: None, encoder: Some(encoder), bytes: 0 };
     let view = follow(session, job, &mut encoder, out, progress, OnInterrupt::Cancel).await?;
     if session.remote && encoder.bytes >= DIRECT_HINT_BYTES_MIN {
         session.note(format_args!(
@@ -64,9 +61,7 @@ pub(crate) async fn run(
             encoder.bytes / 1_000_000
         ));
     }
-    for warning in reduced.iter().flat_map(|spec| estimate_warnings(spec, view.rows_done, Some(&document))) {
-        session.ui.warn(&warning);
-    }
+    warn_of_estimates(session, &view);
     warn_of_failed_rows(session, &view);
     // Before the caller commits the output.
     session.ui.check_strict().map(|()| view)
@@ -266,6 +261,7 @@ impl ShownProgress {
 pub(crate) fn verdict(session: &Session, job: &JobView) -> Result<(), Failure> {
     match (job.state, &job.error) {
         (JobState::Succeeded, _) => {
+            warn_of_estimates(session, job);
             warn_of_failed_rows(session, job);
             Ok(())
         }
@@ -276,6 +272,10 @@ pub(crate) fn verdict(session: &Session, job: &JobView) -> Result<(), Failure> {
             Err(Failure::new(Exit::Unavailable, format!("the cluster stopped reporting job {}", job.id)))
         }
     }
+}
+
+pub(crate) fn warn_of_estimates(session: &Session, job: &JobView) {
+    estimate_warnings(&job.estimates).iter().for_each(|warning| session.ui.warn(warning));
 }
 
 pub(crate) fn warn_of_failed_rows(session: &Session, job: &JobView) {

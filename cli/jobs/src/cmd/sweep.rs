@@ -9,6 +9,7 @@ use crate::cmd::rows::RowsPlan;
 use crate::cmd::{Context, Session, argv, lookup, parse, totals};
 use crate::failure::Failure;
 use clap::Args;
+use quipu_calc::estimates::has_default_quantiles;
 use quipu_spec::job::{Axis, JobKind, JobSpec, RowFormat};
 use std::path::PathBuf;
 
@@ -100,6 +101,8 @@ impl SweepJob {
             }
         };
         let mut spec = self.common.spec(context, kind, format)?;
+        // The master knows a sweep by its kind, but the points of a table make a `map`.
+        spec.exact_quantiles = points.is_some() && has_default_quantiles(&spec);
         let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
         let empty = points.as_ref().map_or(&[][..], |points| &points.empty);
         crate::cmd::input::fit_empty_columns(&mut spec, empty, &tables, &session.formula_limits);

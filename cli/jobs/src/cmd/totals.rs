@@ -29,7 +29,7 @@ pub(crate) async fn bind(
         let submission =
             Submission { spec: pass.job.clone(), key: uuid::Uuid::new_v4().to_string(), no_wait: args.no_wait };
         let mut output = Vec::new();
-        runner::collect(session, submission, &mut output).await?;
+        runner::warn_of_estimates(session, &runner::collect(session, submission, &mut output).await?);
         pass.bind(spec, &output, limits).map_err(ServiceError::from)?;
     }
     Ok(())

@@ -13,11 +13,15 @@ use quipu_net::tasks;
 use quipu_scheduler::JobOutcome;
 use quipu_spec::block::RowError;
 use quipu_spec::ids::{JobId, WorkerId};
+use quipu_spec::job::ResultEstimates;
 use quipu_spec::trace::trace_id_of;
 use std::time::Duration;
 
 /// The delay before a job is retried after a failure that it did not cause.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
+
+/// The results of a job, and those of them that are estimates.
+pub(crate) type JobResult = (ResultHead, ResultEstimates);
 
 /// The end of a job, or of one try of it.
 #[derive(Clone)]
@@ -28,20 +32,21 @@ pub(super) struct Ending {
     pub result: Option<ResultHead>,
     /// Set where only the lowest failed row is reported.
     pub only_row: Option<u64>,
+    pub estimates: ResultEstimates,
 }
 
 impl Ending {
     pub fn without_result(error: ServiceError) -> Self {
         let state = if error.kind == ErrorKind::Cancelled { JobState::Cancelled } else { JobState::Failed };
-        Self { state, error: Some(error), result: None, only_row: None }
+        Self { state, error: Some(error), result: None, only_row: None, estimates: ResultEstimates::default() }
     }
 
     /// The end of a job whose rows are all done.
-    pub fn of_result(entry: &JobEntry, result: Result<ResultHead, ServiceError>) -> Self {
-        result.map_or_else(Self::without_result, |result| {
+    pub fn of_result(entry: &JobEntry, result: Result<JobResult, ServiceError>) -> Self {
+        result.map_or_else(Self::without_result, |(result, estimates)| {
             let error = formulas_failed(entry);
             let state = if error.is_some() { JobState::Failed } else { JobState::Succeeded };
-            Self { state, error, result: Some(result), only_row: None }
+            Self { state, error, result: Some(result), only_row: None, estimates }
         })
     }
 
@@ -93,9 +98,10 @@ impl Ending {
     /// Tells those who wait for a job how it stands.
     pub fn publish(&self, ctx: &Context, spans: &mut JobSpans, job: JobId) {
         let Some(entry) = ctx.job(job) else { return };
-        let Self { state, error, result, only_row } = self;
+        let Self { state, error, result, only_row, estimates } = self;
         let shards_done = entry.recorded().progress.shards;
         entry.update(|view| {
+            view.estimates.clone_from(estimates);
             if let Some(row) = only_row {
                 view.rows_failed = 1;
                 view.row_errors.retain(|error| error.row == *row);
@@ -153,6 +159,7 @@ impl Ending {
             only_row: self.only_row,
             result: self.result.clone(),
             verified,
+            estimates: Some(self.estimates.clone()).filter(|estimates| !estimates.is_empty()),
         }))
     }
 
@@ -169,22 +176,20 @@ impl Ending {
 }
 
 /// The results of a job whose rows are all done.
-fn finish_results(entry: &JobEntry) -> Result<ResultHead, ServiceError> {
+fn finish_results(entry: &JobEntry) -> Result<JobResult, ServiceError> {
     let (rows, failed, reducers) = {
         let mut recorded = entry.recorded();
         (recorded.progress.rows(), recorded.progress.failed, recorded.reducers.take())
     };
-    let Some(reducers) = reducers else {
-        if let Some(recheck) = &entry.recheck {
-            return recheck.finish(None).map(ResultHead::Document);
+    let finish = |reducers| entry.admitted.shape.finish_with_estimates(reducers, rows, failed, u64::MAX);
+    let exact = ResultEstimates::default();
+    Ok(match (&entry.recheck, reducers.map(finish).transpose().map_err(job_error)?) {
+        (Some(recheck), result) => {
+            (ResultHead::Document(recheck.finish(result.map(|(document, _)| blake3::hash(&document)))?), exact)
         }
-        return Ok(ResultHead::Rows { header: entry.results.header().clone(), rows });
-    };
-    let document = entry.admitted.shape.finish(reducers, rows, failed, u64::MAX).map_err(job_error)?;
-    match &entry.recheck {
-        Some(recheck) => recheck.finish(Some(blake3::hash(&document))).map(ResultHead::Document),
-        None => Ok(ResultHead::Document(document.into())),
-    }
+        (None, Some((document, estimates))) => (ResultHead::Document(document.into()), estimates),
+        (None, None) => (ResultHead::Rows { header: entry.results.header().clone(), rows }, exact),
+    })
 }
 
 /// Why a job whose rows are all done failed, if it did: its formulas have their outcomes, and some no value.

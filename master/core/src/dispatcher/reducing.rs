@@ -3,6 +3,7 @@
 //! A further pass schedules the same job again. Nothing is recorded when it begins: its first partial makes the store
 //! drop the previous pass, and a master that restarts before then derives the same pass again.
 
+use super::ending::JobResult;
 use super::{Context, DispatcherMessage};
 use crate::errors::store_error;
 use crate::jobs::entry::JobEntry;
@@ -30,7 +31,7 @@ pub(super) const PIECE_BYTES: usize = 4 << 20;
 pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
 
 pub(crate) enum PassEnd {
-    Result(ResultHead, Option<NamespacePermit>),
+    Result(JobResult, Option<NamespacePermit>),
     /// Of a result that is only compared.
     Digest(blake3::Hash),
     /// The reducers that the next pass begins with, and their bytes.
@@ -116,7 +117,7 @@ fn result(
     limit: ResultLimit,
     permit: Option<NamespacePermit>,
 ) -> Result<PassEnd, ReduceError> {
-    let head = match reducers.groups() {
+    let result = match reducers.groups() {
         Some(groups) if entry.recheck.is_some() => {
             let mut hasher = blake3::Hasher::new();
             entry.admitted.shape.write_groups(groups, limit.bytes_max, &mut |bytes| {
@@ -126,21 +127,25 @@ fn result(
             return Ok(PassEnd::Digest(hasher.finalize()));
         }
         Some(groups) if limit.takes_pieces => in_pieces(entry, groups, limit.bytes_max)?,
-        _ => ResultHead::Document(entry.admitted.shape.finish(reducers, rows, failed, limit.bytes_max)?.into()),
+        _ => {
+            let (document, estimates) =
+                entry.admitted.shape.finish_with_estimates(reducers, rows, failed, limit.bytes_max)?;
+            (ResultHead::Document(document.into()), estimates)
+        }
     };
-    Ok(match &head {
+    Ok(match &result.0 {
         ResultHead::Document(document) if entry.recheck.is_some() => PassEnd::Digest(blake3::hash(document)),
         // Kept until it is recorded, so that large results do not pile up before the store.
-        ResultHead::Document(document) if document.len() > COUNTED_RESULT_BYTES_MAX => PassEnd::Result(head, permit),
-        _ => PassEnd::Result(head, None),
+        ResultHead::Document(document) if document.len() > COUNTED_RESULT_BYTES_MAX => PassEnd::Result(result, permit),
+        _ => PassEnd::Result(result, None),
     })
 }
 
 /// Stores the rows of groups as they are made, unless they are few.
-fn in_pieces(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<ResultHead, ReduceError> {
+fn in_pieces(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<JobResult, ReduceError> {
     let put = |piece: Vec<u8>| entry.results.put_piece(piece.into()).map_err(storage_error);
     let (mut pieces, mut last) = (Vec::new(), Vec::new());
-    entry.admitted.shape.write_groups(groups, bytes_max, &mut |mut bytes| {
+    let estimates = entry.admitted.shape.write_groups(groups, bytes_max, &mut |mut bytes| {
         while let Some(filling) = bytes.split_off(..PIECE_BYTES - last.len()) {
             last.extend_from_slice(filling);
             pieces.push(put(std::mem::replace(&mut last, Vec::with_capacity(PIECE_BYTES)))?);
@@ -149,12 +154,12 @@ fn in_pieces(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result
         Ok(())
     })?;
     if pieces.is_empty() {
-        return Ok(ResultHead::Document(last.into()));
+        return Ok((ResultHead::Document(last.into()), estimates));
     }
     if !last.is_empty() {
         pieces.push(put(last)?);
     }
-    Ok(ResultHead::Pieces(pieces))
+    Ok((ResultHead::Pieces(pieces), estimates))
 }
 
 fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {
@@ -162,7 +167,7 @@ fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {
     if start.len() > START_BYTES_MAX {
         let message = format!(
             "the state for the next pass takes more than {START_BYTES_MAX} bytes; ask for fewer exact quantiles or \
-             bins in one job"
+             bins in one job, or for quantile(P,estimate)"
         );
         return Err(ServiceError::new(Code::JobMemory, message));
     }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
+use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::reduce::{JobReducers, ReduceError};
 use quipu_calc::table::dataset::DatasetIndex;
 use quipu_master_input::dataset::{AdmittedParts, RowIndex};
@@ -310,6 +311,9 @@ impl JobOpener {
                 return Err(repeated_sink());
             }
         }
+        if origin == JobOrigin::Client {
+            apply_quantile_default(&mut request.spec);
+        }
         let defined = request.spec.symbols.definitions.len();
         let admitted = admission.admit_new(&mut request.spec)?;
         let spec = &request.spec;
@@ -511,10 +515,14 @@ fn new_job(
 /// The identity of an idempotent request: the spec as the client wrote it, whatever became of its table and of the functions
 /// of its namespace since.
 fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32], ServiceError> {
-    if !spec.reads_shared_file() && !spec.worker_commits() && spec.symbols.definitions.len() == defined {
+    if !spec.reads_shared_file()
+        && !spec.worker_commits()
+        && !spec.exact_quantiles
+        && spec.symbols.definitions.len() == defined
+    {
         return Ok(*blake3::hash(json).as_bytes());
     }
-    let mut written = spec.clone();
+    let mut written = JobSpec { exact_quantiles: false, ..spec.clone() };
     if let JobKind::Map { input, .. } = &mut written.kind {
         input.shared_files_mut().into_iter().for_each(|(_, version)| *version = None);
     }

@@ -43,6 +43,7 @@ pub fn view_of(id: JobId, record: &JobRecord) -> JobView {
         schedule: facts.schedule,
         owner: record.owner,
         warnings: Vec::new(),
+        estimates: record.estimates.clone().unwrap_or_default(),
     }
 }
 

@@ -30,11 +30,11 @@ impl MasterService {
         (program, warnings)
     }
 
-    pub(super) fn detail_of(&self, job: JobId, rows_done: u64) -> Result<JobDetail, ServiceError> {
-        let mut spec = self.spec(job)?;
+    pub(super) fn detail_of(&self, view: &JobView) -> Result<JobDetail, ServiceError> {
+        let mut spec = self.spec(view.id)?;
         let (program, mut warnings) = self.review(&spec);
         let form = program.as_ref().and_then(form);
-        warnings.extend(estimate_warnings(&spec, rows_done, None));
+        warnings.extend(estimate_warnings(&view.estimates));
         let formulas = match &mut spec.kind {
             JobKind::Eval { formulas } => {
                 let count = formulas.len() as u64;

@@ -55,7 +55,7 @@ use quipu_spec::access::{
     Caller, IssuedJoinToken, IssuedToken, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView,
 };
 use quipu_spec::ids::{JobId, NodeId, ScheduleId, TokenId};
-use quipu_spec::job::{AxisValues, FunctionSet, JobKind, JobSpec, ScheduleSpec};
+use quipu_spec::job::{AxisValues, Draw, FunctionSet, JobKind, JobSpec, ScheduleSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -366,7 +366,7 @@ fn parts(spec: &JobSpec) -> usize {
     // Modules are compiled.
     let defined = spec.symbols.definitions.iter().map(|definition| definition.len() / DEFINED_AT_ONCE).sum::<usize>();
     let looked_up = spec.lookups.values().map(|lookup| lookup.table.schema.columns.len()).sum::<usize>();
-    let added = looked_up + spec.aggregates.len() + spec.by.len();
+    let added = looked_up + spec.aggregates.len() + spec.by.len() + spec.all_draws().flat_map(Draw::formulas).count();
     of_kind + added + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
 }
 
@@ -567,8 +567,8 @@ impl JobService for MasterService {
 
     async fn job_detail(&self, job: JobId) -> Result<JobDetail, ServiceError> {
         let _memory = self.charge_spec(job)?;
-        let rows_done = self.job(job).await?.rows_done;
-        self.on_blocking_thread(move |service| service.detail_of(job, rows_done)).await
+        let view = self.job(job).await?;
+        self.on_blocking_thread(move |service| service.detail_of(&view)).await
     }
 
     async fn job_shards(&self, job: JobId) -> Result<ShardMap, ServiceError> {

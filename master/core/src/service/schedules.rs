@@ -6,6 +6,7 @@ use crate::calendar::CronPattern;
 use crate::errors::store_error;
 use crate::schedules::spec_of;
 use quipu_api::service::{Code, EndedRun, RefusedRun, ScheduleChange, ScheduleView, ServiceError};
+use quipu_calc::estimates::apply_quantile_default;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::keys::{KeyOwner, is_of_another_version, scoped_key};
 use quipu_master_store::ledger::{StorageRoom, StoredKind};
@@ -72,6 +73,8 @@ pub(super) async fn add(
 fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, ServiceError> {
     CronPattern::parse(&spec.cron, &spec.time_zone)
         .map_err(|cause| ServiceError::new(Code::BadCron, cause.to_string()))?;
+    let mut spec = spec.clone();
+    apply_quantile_default(&mut spec.job);
     service.opener.admission.get().admit_new(&mut spec.job.clone())?;
     service.opener.check_input(&spec.job)?;
     if spec.job.sink.is_some() && !spec.job.worker_commits() {

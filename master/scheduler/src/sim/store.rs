@@ -194,6 +194,7 @@ impl StateMachine {
                 only_row: None,
                 result: None,
                 verified: None,
+                estimates: None,
             })),
         };
         match (self.decide(command), record) {

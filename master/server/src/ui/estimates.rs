@@ -2,9 +2,9 @@
 
 use super::format;
 use maud::{Markup, html};
-use quipu_calc::reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX, aggregate_name, reduction_name};
+use quipu_calc::reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 use quipu_chart::{number_text, round_to_digits};
-use quipu_spec::job::{JobSpec, Reduction};
+use quipu_spec::job::ResultEstimates;
 
 /// An estimated quantile has a relative error of at most 0.1 %.
 const QUANTILE_DIGITS: usize = 4;
@@ -13,7 +13,7 @@ const DISTINCT_DIGITS: usize = 3;
 /// A quantile with a text up to this length is not rounded: that of a small group is exact.
 const UNROUNDED_LETTERS_MAX: usize = 10;
 
-/// The names of the results that may be estimates.
+/// The names of the results that are estimates.
 #[derive(Debug, Default)]
 pub(super) struct Estimates {
     quantiles: Vec<String>,
@@ -21,26 +21,9 @@ pub(super) struct Estimates {
 }
 
 impl Estimates {
-    /// Finds them for a job that has read `rows` rows.
-    pub(super) fn of(spec: &JobSpec, rows: u64) -> Self {
-        let mut estimates = Self::default();
-        if spec.exact {
-            return estimates;
-        }
-        let plain = spec.reductions.iter().map(|reduction| (reduction, reduction_name(reduction)));
-        let aggregates = spec.aggregates.iter().map(|aggregate| (&aggregate.reduction, aggregate_name(aggregate)));
-        for (reduction, name) in plain.chain(aggregates) {
-            match reduction {
-                Reduction::Median | Reduction::Quantile(_) | Reduction::QuantileBy { exact: false, .. }
-                    if rows > VALUES_KEPT_MAX as u64 =>
-                {
-                    estimates.quantiles.push(name);
-                }
-                Reduction::Distinct if rows > DISTINCT_EXACT_MAX as u64 => estimates.distinct_counts.push(name),
-                _ => {}
-            }
-        }
-        estimates
+    pub(super) fn new(estimates: &ResultEstimates) -> Self {
+        let quantiles = estimates.quantiles.keys().cloned().collect();
+        Self { quantiles, distinct_counts: estimates.distinct_counts.iter().cloned().collect() }
     }
 
     /// Renders a value of the result `name`. An estimate is rounded and marked, with all its digits in a tooltip.
@@ -65,7 +48,7 @@ impl Estimates {
         }
     }
 
-    /// Explains the mark, if the job can have estimates.
+    /// Explains the mark, if the job has estimates.
     pub(super) fn legend(&self) -> Markup {
         html! {
             @if !self.quantiles.is_empty() {
@@ -86,17 +69,16 @@ impl Estimates {
 
 #[cfg(test)]
 mod tests {
-    use super::{Estimates, JobSpec};
-
-    fn spec(exact: bool) -> JobSpec {
-        let spec = serde_json::json!({ "kind": { "eval": { "formulas": [] } }, "exact": exact,
-            "reductions": ["mean", "median", "distinct"], "aggregates": [{ "reduction": { "quantile": 0.9 }, "name": "p90" }] });
-        serde_json::from_value(spec).unwrap()
-    }
+    use super::{Estimates, ResultEstimates};
 
     #[test]
     fn only_estimates_are_rounded() {
-        let estimates = Estimates::of(&spec(false), 100_000);
+        let quantiles = [("median".into(), 49.0), ("p90".into(), 0.000_12)].into();
+        let estimates = Estimates::new(&ResultEstimates {
+            quantiles,
+            distinct_counts: ["distinct".into()].into(),
+            is_direct: false,
+        });
         for (name, text, expected) in [
             ("median", "50015.979526551506", Some("50020")),
             ("p90", "0.12345678901234", Some("0.1235")),
@@ -111,10 +93,9 @@ mod tests {
     }
 
     #[test]
-    fn small_and_exact_jobs_have_no_estimates() {
-        for estimates in [Estimates::of(&spec(false), 65_536), Estimates::of(&spec(true), 100_000)] {
-            assert_eq!(estimates.value("median", "50015.979526551506").into_string(), "50015.979526551506");
-            assert_eq!(estimates.legend().into_string(), "");
-        }
+    fn exact_results_have_no_marks() {
+        let estimates = Estimates::new(&ResultEstimates::default());
+        assert_eq!(estimates.value("median", "50015.979526551506").into_string(), "50015.979526551506");
+        assert_eq!(estimates.legend().into_string(), "");
     }
 }

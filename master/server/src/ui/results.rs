@@ -45,7 +45,7 @@ impl PreviewPlan {
         let keys = (is_sweep || is_grouped).then(|| ChartKeys::of(spec));
         let delimiter =
             Some(csv_delimiter(spec)).filter(|delimiter| view.format == ResultFormat::Csv && *delimiter != b',');
-        Self { keys, is_grouped, estimates: Estimates::of(spec, view.rows_done), delimiter }
+        Self { keys, is_grouped, estimates: Estimates::new(&view.estimates), delimiter }
     }
 }
 

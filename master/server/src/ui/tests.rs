@@ -38,6 +38,7 @@ fn job(name: &str) -> JobView {
         schedule: None,
         owner: None,
         warnings: Vec::new(),
+        estimates: Default::default(),
     }
 }
 

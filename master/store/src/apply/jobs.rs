@@ -93,6 +93,7 @@ pub(super) fn submit(applier: &mut Applier<'_>, new: NewJob) -> Result<CommandOu
         limits: new.limits,
         opened_by: new.opened_by,
         owner: new.owner,
+        estimates: None,
         fixed: new.facts,
     };
     applier.put_job(job, record);
@@ -119,6 +120,7 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
     applier.draft.remove(Table::Progress, &key);
     record.state = end.state;
     record.error = end.error;
+    record.estimates = end.estimates;
     record.ended_at_ms = Some(applier.now_ms());
     record.rows_done = progress.rows();
     record.shards_done = progress.shards;

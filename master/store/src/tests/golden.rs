@@ -291,6 +291,7 @@ fn commands() -> Vec<Command> {
             only_row: Some(1),
             result: Some(ResultHead::Document(Bytes::from_static(b"{}"))),
             verified: Some(VerifiedCounts { job, shards: 2, alone: 1 }),
+            estimates: None,
         })),
         Command::Postpone { job, epoch, not_before_ms: 9, error: error_record(ErrorKind::Busy) },
         Command::Release { job },
@@ -364,6 +365,13 @@ fn entries_have_the_bytes_that_other_masters_read() {
     assert!(matches!(next, Err(postcard::Error::SerdeDeCustom)), "a command without a line: {next:?}");
     let all = LogEntry { now_ms: 300, commands: commands() };
     assert_eq!(LogEntry::from_bytes(&all.to_bytes()).expect("reads"), all);
+}
+
+#[test]
+fn conclusion_without_estimates_reads() {
+    let command = commands().into_iter().find(|command| matches!(command, Command::Conclude(_))).expect("one of each");
+    let bytes = postcard::to_extend(&command, Vec::<u8>::new()).expect("in memory");
+    assert_eq!(postcard::from_bytes(&bytes[..bytes.len() - 1]), Ok(command));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::results::ResultShape;
 use super::totals::{bind_windows, may_have_windows};
 use super::windows::WindowPass;
 use crate::error::CompileError;
+use crate::estimates::as_computed;
 use crate::names::{name_table, text_views};
 use crate::row_number::reads_row_number;
 use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
@@ -17,7 +18,7 @@ use quipu_formula::FormulaType;
 use quipu_formula::{
     Definitions, ERRORS_EACH_MAX, Formula, FormulaError, FormulaLimits, Symbols, become_type, constant, declare,
 };
-use quipu_reduce::{JobReducers, ReduceError, ReducerSet};
+use quipu_reduce::{ColumnReducers, JobReducers, NamedResult, ReduceError, ReducerSet, reduction_name};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
@@ -252,10 +253,26 @@ impl JobProgram {
             return Err(refuse(Code::BadReduction)(&ReduceError::ExactWithoutReductions));
         }
         if spec.reduces() && job.reducers.is_none() {
-            let set = ReducerSet::new(&spec.reductions, &job.column_names(), spec.exact);
-            job.reducers = Some(JobReducers::One(Box::new(set.map_err(|error| refuse(Code::BadReduction)(&error))?)));
+            job.reducers = Some(job.plain_reducers().map_err(|error| refuse(Code::BadReduction)(&error))?);
         }
         Ok(job)
+    }
+
+    /// Returns the reducers of a job that reduces its one formula.
+    fn plain_reducers(&self) -> Result<JobReducers, ReduceError> {
+        let (spec, inputs) = (&*self.spec, self.column_names());
+        let set = ReducerSet::new(&spec.reductions, &inputs, spec.exact)?;
+        if !spec.exact_quantiles {
+            return Ok(JobReducers::One(Box::new(set)));
+        }
+        // Results keep the names of the reductions as they were written.
+        let named = |reduction| NamedResult {
+            name: reduction_name(reduction),
+            column: 0,
+            reduction: as_computed(spec, reduction),
+        };
+        ColumnReducers::new(spec.reductions.iter().map(named).collect(), &[None], &inputs, spec.exact)
+            .map(JobReducers::Several)
     }
 
     /// Generated rows: each block has all variables.
@@ -809,6 +826,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         on_error: spec.on_error,
         reductions: spec.reductions.clone(),
         exact: spec.exact,
+        exact_quantiles: spec.exact_quantiles,
         format: spec.format,
         deadline_ms: spec.deadline_ms,
         name: spec.name.clone(),

@@ -10,7 +10,9 @@ use quipu_reduce::{GroupReducers, JobReducers, ReduceError, RowsSink, scalar_jso
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{ColumnType, OnError, ResultFormula, Scalar, SortKey, SymbolPolicy, named_float};
+use quipu_spec::job::{
+    ColumnType, OnError, ResultEstimates, ResultFormula, Scalar, SortKey, SymbolPolicy, named_float,
+};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
@@ -170,21 +172,35 @@ impl ResultShape {
     /// Those of [`JobReducers::finish_within`], or a formula fails.
     pub fn finish(
         &self,
-        mut reducers: JobReducers,
+        reducers: JobReducers,
         rows: u64,
         failed: u64,
         bytes_max: u64,
     ) -> Result<Vec<u8>, ReduceError> {
-        if self.output.is_empty() {
-            return reducers.finish_within(rows, failed, bytes_max);
-        }
-        let Some(groups) = reducers.groups() else { return self.document(&reducers.finish(rows, failed)?) };
+        self.finish_with_estimates(reducers, rows, failed, bytes_max).map(|(result, _)| result)
+    }
+
+    /// The same, with the aggregates that are estimates.
+    ///
+    /// # Errors
+    /// As [`Self::finish`].
+    pub fn finish_with_estimates(
+        &self,
+        mut reducers: JobReducers,
+        rows: u64,
+        failed: u64,
+        bytes_max: u64,
+    ) -> Result<(Vec<u8>, ResultEstimates), ReduceError> {
+        let Some(groups) = reducers.groups() else {
+            let (estimates, aggregates) = (reducers.estimates(), reducers.finish(rows, failed)?);
+            return Ok((if self.output.is_empty() { aggregates } else { self.document(&aggregates)? }, estimates));
+        };
         let mut all = Vec::new();
-        self.write_groups(groups, bytes_max, &mut |bytes| {
+        let estimates = self.write_groups(groups, bytes_max, &mut |bytes| {
             all.extend_from_slice(bytes);
             if all.len() as u64 > bytes_max { Err(ReduceError::ResultTooLarge(bytes_max)) } else { Ok(()) }
         })?;
-        Ok(all)
+        Ok((all, estimates))
     }
 
     fn document(&self, aggregates: &[u8]) -> Result<Vec<u8>, ReduceError> {
@@ -215,17 +231,23 @@ impl ResultShape {
     }
 
     /// Gives the rows of the groups to `out` as they are made. The rows that are in memory at once may take `bytes_max`.
+    /// Returns the aggregates that are estimates.
     ///
     /// # Errors
     /// Those of [`GroupReducers::write_rows`], or a formula fails.
-    pub fn write_groups(&self, groups: &GroupReducers, bytes_max: u64, out: RowsSink<'_>) -> Result<(), ReduceError> {
+    pub fn write_groups(
+        &self,
+        groups: &GroupReducers,
+        bytes_max: u64,
+        out: RowsSink<'_>,
+    ) -> Result<ResultEstimates, ReduceError> {
         if self.output.is_empty() {
             return groups.write_rows(bytes_max, out);
         }
         let columns = self.typed(self.output.iter().copied());
         let mut rows = SortedRows::new(&columns, groups.plan().format, &self.sort, self.limit, bytes_max, out)?;
         let mut engines: Vec<Engine> = self.formulas.iter().map(Engine::new).collect();
-        groups.for_each_block(bytes_max, &mut |mut block| {
+        let estimates = groups.for_each_block(bytes_max, &mut |mut block| {
             for engine in &mut engines {
                 self.add_column(engine, &mut block)?;
             }
@@ -233,7 +255,7 @@ impl ResultShape {
             let (columns, nulls) = self.output.iter().map(column).unzip();
             rows.push(Block { columns, nulls, len: block.len, ..Block::default() })
         })?;
-        rows.finish()
+        rows.finish().map(|()| estimates)
     }
 
     /// Appends the values of the next formula to a block of groups.

@@ -5,12 +5,13 @@ use super::draws::ParameterScope;
 use super::formulas::{FormulaSet, Reduced};
 use super::supplied::{Supplied, Supplies, drawn_name};
 use super::{CompileError, JobProgram};
+use crate::estimates::as_computed;
 use quipu_engine::Plan;
 use quipu_formula::{Definitions, Formula, FormulaError, FormulaLimits, Symbols, constant};
 use quipu_kernel::syntax::unquoted;
 use quipu_reduce::{
     ColumnReducers, GroupPlan, GroupReducers, JobReducers, NamedResult, ReduceError, aggregate_name, check_aggregates,
-    result_type,
+    median_option, result_type,
 };
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
@@ -204,8 +205,8 @@ impl JobProgram {
         formulas.extend(supplies.formulas.iter().map(|(name, text)| (&**name, &**text)));
         formulas.push(WITNESS);
         // What is reduced, and by what, are formulas of their own, unless they are names of others.
-        let aggregates = self.aggregates()?;
         let known: HashSet<&str> = formulas.iter().map(|(name, _)| *name).collect();
+        let aggregates = self.aggregates(&known)?;
         let is_input = |text: &String| self.variables.iter().any(|(name, _)| name == text);
         let reduced = aggregates.iter().flat_map(Aggregate::formulas).map(|text| self.argument(text));
         let keys = spec.by.iter().map(|text| self.key(text)).filter(|text| !is_input(text));
@@ -291,11 +292,17 @@ impl JobProgram {
         }
     }
 
-    /// Every reduction of the job.
-    fn aggregates(&self) -> Result<Vec<Aggregate>, CompileError> {
+    /// Every reduction of the job, which has these named `formulas`.
+    fn aggregates(&self, formulas: &HashSet<&str>) -> Result<Vec<Aggregate>, CompileError> {
         let plain = self.spec.reductions.iter().cloned();
         let plain = plain.map(|reduction| Aggregate { reduction, of: None, with: None, name: None });
-        let all: Vec<Aggregate> = plain.chain(self.spec.aggregates.iter().cloned()).collect();
+        let is_variable = |name: &str| {
+            let mut others =
+                self.variables.iter().map(|(own, _)| own).chain(self.spec.bindings.iter().map(|(own, _)| own));
+            formulas.contains(name) || self.argument(name) != name || others.any(|own| own == name)
+        };
+        let named = self.spec.aggregates.iter().map(|aggregate| median_option(aggregate.clone(), is_variable));
+        let all: Vec<Aggregate> = plain.chain(named).collect();
         check_aggregates(&all).map_err(|error| refuse(error.code())(&error))?;
         if all.is_empty() && !self.spec.by.is_empty() {
             return Err(refuse(Code::BadReduction)(&"groups need a reduction, such as count (--reduce)"));
@@ -334,7 +341,7 @@ impl JobProgram {
                 columns.extend(&read);
                 columns.len() - read.len()
             });
-            let result = NamedResult { name, column, reduction: aggregate.reduction.clone() };
+            let result = NamedResult { name, column, reduction: as_computed(&self.spec, &aggregate.reduction) };
             if let Some(second) = second {
                 let message = format!(
                     "the type of the second formula of {} depends on the row; write float(..) around it",

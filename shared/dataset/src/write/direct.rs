@@ -80,7 +80,8 @@ impl DatasetWriter {
         self.has_workers_writing = true;
         self.run.columns = self.planned_types();
         for shard in serde_json::Deserializer::from_reader(BufReader::new(file_list)).into_iter() {
-            let ShardFiles { files, mut types } = shard.map_err(|error| DatasetError::FileList(error.to_string()))?;
+            let ShardFiles { files, mut types, .. } =
+                shard.map_err(|error| DatasetError::FileList(error.to_string()))?;
             if let Some(foreign) = files.iter().find(|file| !self.is_own(&file.path)) {
                 return Err(DatasetError::FileList(format!("{:?} is not a file of this run", foreign.path)));
             }
@@ -195,7 +196,9 @@ impl WorkerRun {
         let found = self.0.files_of(|id| ended.contains(id))?;
         found.iter().filter(|path| !listed.contains(path.as_str())).try_for_each(|path| folder.remove(path))?;
         let own = manifest.runs.into_iter().find(|known| known.id == run.id);
-        Ok(own.map(|run| ShardFiles { files: run.files, types: run.types }).unwrap_or_default())
+        Ok(own
+            .map(|run| ShardFiles { files: run.files, types: run.types, ..ShardFiles::default() })
+            .unwrap_or_default())
     }
 }
 

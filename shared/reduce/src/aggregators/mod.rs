@@ -13,13 +13,13 @@ mod sums;
 mod totals;
 
 pub use quantiles::VALUES_KEPT_MAX;
-pub(super) use quantiles::{question_of, state_of_sketch};
+pub(super) use quantiles::state_of_sketch;
 
-use super::ReduceError;
 use super::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use super::{DISTINCT_EXACT_MAX, ReduceError};
 use quipu_kernel::decimal::to_float;
 use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
-use quipu_spec::job::{ColumnType, Reduction, Scalar};
+use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
@@ -52,6 +52,25 @@ pub(super) enum AggregateResult {
     Scalar(Scalar),
     /// As text.
     Json(String),
+    /// A quantile that is up to `error` from the exact one.
+    Estimate {
+        value: f64,
+        error: f64,
+    },
+}
+
+impl AggregateResult {
+    /// Adds the result `name` to `estimates` if it is one.
+    #[inline]
+    pub(super) fn note_estimate(&self, name: &str, reduction: &Reduction, estimates: &mut ResultEstimates) {
+        match (self, reduction) {
+            (Self::Estimate { error, .. }, _) => estimates.add_quantile(name, *error),
+            (Self::Scalar(Scalar::Int(count)), Reduction::Distinct) if *count > DISTINCT_EXACT_MAX as i64 => {
+                estimates.distinct_counts.insert(name.to_owned());
+            }
+            _ => {}
+        }
+    }
 }
 
 impl From<Option<f64>> for AggregateResult {
@@ -338,7 +357,7 @@ impl AggregatorKind {
             (R::Corr | R::Slope | R::Intercept, _) => Self::Pair { squares: true },
             (R::Product | R::Geomean, _) => Self::Product,
             (R::Distinct, _) => Self::Distinct,
-            (R::Median | R::Quantile(_), _) => Self::Quantiles { exact },
+            (R::Median | R::Quantile(_) | R::QuantileEstimate { .. }, _) => Self::Quantiles { exact },
             (R::QuantileBy { exact: own, .. }, _) => Self::Quantiles { exact: exact || *own },
             (R::AutoHistogram { bins }, _) => Self::Bins(*bins),
             (R::First | R::Last, _) => Self::Edge { last: *reduction == R::Last },
@@ -376,9 +395,10 @@ impl AggregatorKind {
             Self::Pair { squares } => of(sums::PairAggregator { squares }),
             Self::Product => of(product::ProductAggregator),
             Self::Distinct => of(distinct::DistinctAggregator { exact }),
-            Self::Quantiles { exact } => {
-                of(quantiles::QuantileAggregator { exact, questions: reductions.filter_map(question_of).collect() })
-            }
+            Self::Quantiles { exact } => of(quantiles::QuantileAggregator {
+                exact,
+                questions: reductions.filter_map(Reduction::as_quantile).collect(),
+            }),
             Self::Bins(bins) => of(bins::BinsAggregator { bins }),
             Self::Edge { last } => of(ranked::EdgeAggregator { last }),
             Self::Bound { highest, ty } => of(ranked::BoundAggregator { highest, ty }),

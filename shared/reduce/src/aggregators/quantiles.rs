@@ -26,15 +26,6 @@ const BITS_PER_PASS: u32 = 15;
 /// The share of values below a quantile, and what is taken between two of them.
 type Question = (f64, QuantileMethod);
 
-pub(crate) fn question_of(reduction: &Reduction) -> Option<Question> {
-    match *reduction {
-        Reduction::Median => Some((0.5, QuantileMethod::Linear)),
-        Reduction::Quantile(p) => Some((p, QuantileMethod::Linear)),
-        Reduction::QuantileBy { p, method, .. } => Some((p, method)),
-        _ => None,
-    }
-}
-
 /// The two ranks among `count` values that a quantile lies between, and how far it is from the first.
 fn ranks((p, method): Question, count: u64) -> ([u64; 2], f64) {
     let last = count.saturating_sub(1);
@@ -276,11 +267,12 @@ impl Aggregator for QuantileAggregator {
     }
 
     fn result(&self, state: &QuantileState, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
-        let Some(question) = question_of(reduction).filter(|_| state.count > 0) else { return Ok(None.into()) };
+        let Some(question) = reduction.as_quantile().filter(|_| state.count > 0) else { return Ok(None.into()) };
         let (ranks, share) = ranks(question, state.count);
-        let found = match state.whole_sketch() {
+        let sketch = state.whole_sketch();
+        let found = match &sketch {
             Some(sketch) if sketch.has_nan() => [Some(f64::NAN); 2],
-            Some(sketch) => ranks.map(|rank| sketch.at_rank(rank).filter(|_| !self.exact)),
+            Some(sketch) => ranks.map(|rank| sketch.at_rank(rank).map(|(x, _)| x).filter(|_| !self.exact)),
             None if !state.windows.is_empty() => ranks.map(|rank| {
                 state.narrow(rank).filter(|range| range.free == 0).map(|range| of_ordered_bits(range.first))
             }),
@@ -292,7 +284,14 @@ impl Aggregator for QuantileAggregator {
             }
         };
         let [Some(low), Some(high)] = found else { return Err(ReduceError::NeedsPasses("an exact quantile")) };
-        Ok(Some(interpolate(low, high, share)).into())
+        let value = interpolate(low, high, share);
+        let errors = sketch.iter().flat_map(|sketch| ranks.map(|rank| sketch.at_rank(rank))).flatten();
+        let error = errors.map(|(_, error)| error).fold(0.0, f64::max);
+        Ok(if error > 0.0 && value.is_finite() {
+            AggregateResult::Estimate { value, error }
+        } else {
+            Some(value).into()
+        })
     }
 
     #[inline(always)]
@@ -306,7 +305,7 @@ impl Aggregator for QuantileAggregator {
         let narrow = |rank: u64| match &sketch {
             Some(sketch) => {
                 let free = sketch::SHIFT;
-                sketch.at_rank(rank).map(|near| BitRange { first: bits_of(near) >> free << free, free })
+                sketch.at_rank(rank).map(|(near, _)| BitRange { first: bits_of(near) >> free << free, free })
             }
             None => state.narrow(rank),
         };

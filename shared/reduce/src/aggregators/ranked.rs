@@ -110,7 +110,7 @@ impl Aggregator for BoundAggregator {
 
     fn result(&self, state: &Option<i64>, _: &Reduction) -> Result<AggregateResult, ReduceError> {
         Ok(match (state.map(|x| self.directed(x)), self.ty) {
-            (Some(x), ColumnType::Int) => AggregateResult::Scalar(Scalar::Int(x)),
+            (Some(x), ColumnType::Int | ColumnType::Boolean) => AggregateResult::Scalar(Scalar::Int(x)),
             (Some(x), ColumnType::Date) => AggregateResult::Scalar(Scalar::Date(x)),
             (Some(x), ColumnType::Timestamp) => AggregateResult::Scalar(Scalar::Timestamp(x)),
             (x, _) => x.map(|x| of_ordered_bits(x.cast_unsigned() ^ SIGN)).into(),
@@ -281,7 +281,11 @@ impl Aggregator for RankedAggregator {
                 },
             )
         };
-        self.offer(state, rows.values.column.get(row).into(), rows.number(row), inputs);
+        let value = match rows.values.column.get(row) {
+            Scalar::Boolean(x) => InputCell::Int(x.into()),
+            value => value.into(),
+        };
+        self.offer(state, value, rows.number(row), inputs);
     }
 
     #[inline(always)]

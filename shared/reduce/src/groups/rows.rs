@@ -4,16 +4,16 @@ use super::keys::{read_key, take_int};
 use super::runs::{RangeGroups, SortedRun, for_ranges};
 use super::{GroupPlan, RowsSink};
 use crate::ReduceError;
-use crate::aggregators::AggregateResult;
+use crate::aggregators::{Accumulators, AggregateResult};
 use quipu_kernel::decimal::with_places;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
-use quipu_spec::job::{ColumnType, Scalar};
+use quipu_spec::job::{ColumnType, ResultEstimates, Scalar};
 use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, RowRenderer, RowText, columnar_header,
 };
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Room for the text of a range of groups, which is doubled where it is too small.
 const ROOM_BYTES: usize = 1024 * 1024;
@@ -31,13 +31,19 @@ pub(super) struct GroupRows<'a> {
     /// Bytes of texts and of rendered rows that are not written yet. Threads count them as they come: both may be far larger than
     /// states.
     held_bytes: AtomicUsize,
+    estimates: Mutex<ResultEstimates>,
 }
 
 impl<'a> GroupRows<'a> {
     pub(super) fn new(plan: &'a GroupPlan, bytes_max: u64) -> Self {
         let types = plan.output_columns();
         let layout = OutputLayout::chosen((0..types.len()).map(OutputCell::Input).collect(), Vec::new(), 0);
-        Self { plan, types, layout, bytes_max, held_bytes: AtomicUsize::new(0) }
+        Self { plan, types, layout, bytes_max, held_bytes: AtomicUsize::new(0), estimates: Mutex::default() }
+    }
+
+    /// Returns the results that were estimates in any of the groups so far.
+    pub(super) fn into_estimates(self) -> ResultEstimates {
+        self.estimates.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn write(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
@@ -164,6 +170,7 @@ impl<'a> GroupRows<'a> {
         held: &mut usize,
     ) -> Result<Option<Vec<ColumnBuilder>>, ReduceError> {
         let (mut columns, mut states, mut text_bytes) = (self.builders(), self.plan.accumulators(1), 0);
+        let mut estimates = ResultEstimates::default();
         for entries in groups.take(BLOCK_ROWS as usize) {
             super::merge_entries(&mut states, entries)?;
             let mut key = entries[0].key;
@@ -179,12 +186,13 @@ impl<'a> GroupRows<'a> {
                 }
                 let value = match result {
                     None => read_key(&mut key, *ty).ok_or(ReduceError::DAMAGED)?,
-                    Some(result) => match (states.result(0, result)?, ty) {
+                    Some(result) => match (self.result(&states, result, &mut estimates)?, ty) {
                         // The sum of no decimals has no places of its own.
                         (AggregateResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
                             Scalar::Decimal(with_places(x, *places).unwrap_or(x))
                         }
                         (AggregateResult::Scalar(value), _) => value,
+                        (AggregateResult::Estimate { value, .. }, _) => Scalar::Float(value),
                         (AggregateResult::Json(value), _) => Scalar::String(value),
                     },
                 };
@@ -198,7 +206,21 @@ impl<'a> GroupRows<'a> {
             }
         }
         self.hold(held, text_bytes)?;
+        self.estimates.lock().unwrap_or_else(PoisonError::into_inner).merge(estimates);
         Ok((rows_of(&columns) > 0).then_some(columns))
+    }
+
+    /// Returns a result of the group in `states`, and adds it to `estimates` if it is one.
+    #[inline]
+    fn result(
+        &self,
+        states: &Accumulators,
+        index: usize,
+        estimates: &mut ResultEstimates,
+    ) -> Result<AggregateResult, ReduceError> {
+        let (result, named) = (states.result(0, index)?, &self.plan.results[index]);
+        result.note_estimate(&named.name, &named.reduction, estimates);
+        Ok(result)
     }
 }
 

@@ -124,12 +124,19 @@ fn quantiles_count_infinities_end_with_the_extremes_and_are_nan_beside_one() {
 }
 
 #[test]
+fn booleans_reduce_as_zero_and_one() {
+    let reductions = "sum,mean,min,max,variance,stddev,histogram(0,1,2),median,product,geomean";
+    let finish = |block| reduced(reductions, &[block]).finish(3, 0).unwrap();
+    assert_eq!(finish(booleans(&[true, false, true])), finish(ints(&[1, 0, 1])));
+}
+
+#[test]
 fn value_of_another_type_is_named_and_leaves_no_trace() {
     let mut numbers = reduced(NUMERIC, &[ints(&[1, 2])]);
     let before = numbers.to_bytes();
-    let error = push(&mut numbers, &TestBlock { number: 1, ..booleans(&[true]) }).unwrap_err();
+    let error = push(&mut numbers, &TestBlock { number: 1, rows: vec![Some(Scalar::Date(1))] }).unwrap_err();
     assert_eq!((error.row, error.code.as_str()), (4096, "not_a_number"));
-    assert_eq!(error.message, "min takes numbers, but the value is a boolean; write if(.., 1, 0) around the formula");
+    assert_eq!(error.message, "sum takes numbers, but the value is a date");
     let mixed = TestBlock { number: 2, rows: vec![None, Some(Scalar::Int(1)), Some(Scalar::String("x".into()))] };
     let error = push(&mut numbers, &mixed).unwrap_err();
     assert_eq!((error.row, error.message.as_str()), (8194, "sum takes numbers, but the value is a string"));

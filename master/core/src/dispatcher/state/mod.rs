@@ -102,8 +102,8 @@ impl DispatcherState {
                     self.schedule(&entry);
                 }
                 Found::Ended(record, result) => {
-                    let error = record.error.map(Into::into);
-                    let ending = Ending { state: record.state, error, result, only_row: None };
+                    let (error, estimates) = (record.error.map(Into::into), record.estimates.unwrap_or_default());
+                    let ending = Ending { state: record.state, error, result, only_row: None, estimates };
                     ending.publish(&self.ctx, &mut self.spans, entry.id);
                 }
                 Found::Gone => jobs.stop_serving(entry.id, false),

@@ -1,7 +1,7 @@
 //! Handles the outcomes of compactions, checkpoints and reduction passes.
 
 use super::DispatcherState;
-use crate::dispatcher::ending::Ending;
+use crate::dispatcher::ending::{Ending, JobResult};
 use crate::dispatcher::merging::{CheckpointEnd, Compaction};
 use crate::dispatcher::phase::JobPhase;
 use crate::dispatcher::reducing::{self, PassEnd};
@@ -69,7 +69,10 @@ impl DispatcherState {
             }
             Ok(PassEnd::Digest(digest)) => {
                 let Some(recheck) = &entry.recheck else { return };
-                self.end_reduced(&entry, recheck.finish(Some(digest)).map(ResultHead::Document));
+                self.end_reduced(
+                    &entry,
+                    recheck.finish(Some(digest)).map(|document| (ResultHead::Document(document), Default::default())),
+                );
             }
             Err(error) => {
                 // Retry only when there is more disk space than this try has used.
@@ -79,7 +82,7 @@ impl DispatcherState {
         }
     }
 
-    fn end_reduced(&mut self, entry: &JobEntry, result: Result<ResultHead, ServiceError>) {
+    fn end_reduced(&mut self, entry: &JobEntry, result: Result<JobResult, ServiceError>) {
         self.propose_end(entry, Ending::of_result(entry, result));
         if self.phases.is_concluding(entry.id) {
             entry.recorded().reducers = None;

@@ -8,6 +8,7 @@ use crate::dispatcher::serving;
 use crate::jobs::entry::JobEntry;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::ServiceError;
+use quipu_calc::estimates::estimates_of_files;
 use quipu_master_input::assembly::IndexAssembly;
 use quipu_master_stages::graph::{FinalStage, StageGraph, StageOutput, StageStart, bytes_of};
 use quipu_master_store::record::{OutputRecord, ResultHead};
@@ -132,7 +133,8 @@ impl DispatcherState {
         let (Some(graph), Some(entry)) = (self.stages.get_mut(&job), self.ctx.job(job)) else { return };
         match graph.end(stage, outcome, self.phases.last_failure(job).unwrap_or("its workers were lost")) {
             Ok(Some(file_list)) if self.phases.end_reducing(job) => {
-                self.propose_end(&entry, Ending::of_result(&entry, Ok(ResultHead::Document(file_list))));
+                let estimates = estimates_of_files(if entry.admitted.spec.reduces() { &file_list } else { &[] });
+                self.propose_end(&entry, Ending::of_result(&entry, Ok((ResultHead::Document(file_list), estimates))));
             }
             Ok(_) => self.follow_stages(&entry),
             Err(error) => self.fail_job(job, error),
