@@ -1,7 +1,7 @@
 //! The rows of a lookup in memory: a map of their keys, and the rows of each key in order.
 
 use super::key_map::KeyMap;
-use super::keys::{is_null, shown, value, write_key};
+use super::keys::{is_null, shown, value, write_alias, write_key};
 use super::table::{read_table, unreadable};
 use super::{GROUP_KEY, JoinColumns, check_size};
 use crate::error::{CompileError, RunError, StepError};
@@ -26,6 +26,19 @@ const ORDERED_ROW_BYTES: u64 = 64;
 /// Memory of the list that each key has where rows are found by order.
 const LIST_BYTES: u64 = 128;
 
+/// The value of a key that stands for several keys of the table. No row has this number.
+const AMBIGUOUS: usize = u32::MAX as usize;
+
+/// What a job needs of an index.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct IndexNeeds {
+    /// The value columns, by their places among the join's.
+    pub(crate) values: BTreeSet<usize>,
+    /// For each equal key, its type in the job if that [has aliases](super::has_aliases) in the table. `None` if the job finds
+    /// no rows.
+    pub(crate) aliased: Option<Vec<Option<ColumnType>>>,
+}
+
 #[derive(Debug)]
 pub(crate) struct LookupIndex {
     /// All rows, with the columns that the join names.
@@ -40,6 +53,10 @@ pub(crate) struct LookupIndex {
     sorted: Option<Vec<Vec<(Scalar, usize)>>>,
     /// Whether null is a key like any other. It is so only among the groups of a workbook.
     has_null_keys: bool,
+    /// The [`IndexNeeds::aliased`] that `by_key` has aliases for.
+    aliased: Vec<Option<ColumnType>>,
+    /// Whether an alias is [`AMBIGUOUS`].
+    has_ambiguous: bool,
     /// Without that of `by_key`.
     memory_bytes: u64,
     /// Follows the memory block by block.
@@ -47,19 +64,19 @@ pub(crate) struct LookupIndex {
 }
 
 impl LookupIndex {
-    /// Reads the keys and the `wanted` value columns of a table, and indexes it. The index, and what is decoded for it,
-    /// are charged to `memory`.
+    /// Reads the keys and the value columns that a job `needs`, or else all, and indexes them. The index, and what is decoded
+    /// for it, are charged to `memory`.
     pub(super) fn build(
         lookup: &JobLookup,
         source: Source,
-        wanted: Option<&BTreeSet<usize>>,
+        needs: Option<&IndexNeeds>,
         bytes_max: u64,
         memory: &Arc<RunMemory>,
         control: &RunControl,
     ) -> Result<Self, StepError> {
         let schema = &lookup.table.schema;
         let mut columns = JoinColumns::new(schema, &lookup.join).map_err(RunError::Lookup)?;
-        let is_wanted = |(value, _): &(usize, usize)| wanted.is_none_or(|wanted| wanted.contains(value));
+        let is_wanted = |(value, _): &(usize, usize)| needs.is_none_or(|needs| needs.values.contains(value));
         let values: Vec<(usize, usize)> = columns.values.iter().copied().enumerate().filter(is_wanted).collect();
         columns.values = values.iter().map(|(_, column)| *column).collect();
         let read = columns.read();
@@ -70,26 +87,90 @@ impl LookupIndex {
         let (table, charge) = read_table(schema, &read, source, bytes_max, memory, control)?;
 
         let sorted = lookup.join.as_of.as_ref().map(|_| Vec::new());
+        let aliased =
+            needs.and_then(|needs| needs.aliased.clone()).unwrap_or_else(|| vec![None; lookup.join.keys.len()]);
+        let has_aliases = aliased.iter().any(Option::is_some);
         let dense = match columns.compared[..] {
-            [key] if sorted.is_none() && table.nulls[key].is_none() => KeyMap::dense(&table.columns[key]),
+            [key] if sorted.is_none() && !has_aliases && table.nulls[key].is_none() => {
+                KeyMap::dense(&table.columns[key])
+            }
             _ => None,
         };
         let unindexed = if dense.is_some() { 0 } else { table.len };
         let has_null_keys = lookup.join.keys.iter().any(|key| key.column.starts_with(GROUP_KEY));
         let (by_key, memory_bytes) = (dense.unwrap_or_default(), charge.bytes());
-        let mut index = Self { table, columns, values, by_key, sorted, has_null_keys, memory_bytes, charge };
+        let mut index = Self {
+            table,
+            columns,
+            values,
+            by_key,
+            sorted,
+            has_null_keys,
+            aliased,
+            has_ambiguous: false,
+            memory_bytes,
+            charge,
+        };
         for first in (0..=unindexed).step_by(BLOCK_ROWS as usize) {
             index.index_rows(first..unindexed.min(first + BLOCK_ROWS as usize), bytes_max).map_err(RunError::Lookup)?;
-            control.check()?;
-            let bytes = index.memory_bytes();
-            check_size(bytes, bytes_max).map_err(RunError::Lookup)?;
-            memory.resize(&mut index.charge, bytes)?;
+            index.account(bytes_max, memory, control)?;
+        }
+        if has_aliases {
+            let mut is_aliased = vec![false; unindexed];
+            for first in (0..unindexed).step_by(BLOCK_ROWS as usize) {
+                index.add_aliases(first..unindexed.min(first + BLOCK_ROWS as usize), &mut is_aliased);
+                index.account(bytes_max, memory, control)?;
+            }
         }
         for rows in index.sorted.iter_mut().flatten() {
             rows.sort_by(|a, b| order(&a.0, &b.0).unwrap_or(Ordering::Equal));
         }
         index.check_order().map_err(RunError::Lookup)?;
         Ok(index)
+    }
+
+    /// Charges its present size, unless that is too much or the run is cancelled.
+    fn account(&mut self, bytes_max: u64, memory: &RunMemory, control: &RunControl) -> Result<(), StepError> {
+        control.check()?;
+        let bytes = self.memory_bytes();
+        check_size(bytes, bytes_max).map_err(RunError::Lookup)?;
+        Ok(memory.resize(&mut self.charge, bytes)?)
+    }
+
+    /// Lets the job's keys find the rows that have them in another form: 1234 finds `01234`, and a date a time of that day.
+    /// A row with the plain form comes first. `is_aliased` marks the values of `by_key` that have an alias.
+    fn add_aliases(&mut self, rows: Range<usize>, is_aliased: &mut [bool]) {
+        let compared = self.columns.compared.clone();
+        let (keys, _) = self.split(&compared);
+        let (mut key, mut alias) = (Vec::new(), Vec::new());
+        for row in rows {
+            write_key(&mut key, &self.table, keys, row);
+            if !write_alias(&mut alias, &self.table, keys, &self.aliased, row) || alias == key {
+                continue;
+            }
+            let Some(own) = self.by_key.get(&key) else { continue };
+            match self.by_key.insert(&alias, own) {
+                None => is_aliased[own] = true,
+                Some(other) if other != own && is_aliased.get(other) == Some(&true) => {
+                    self.by_key.replace(&alias, AMBIGUOUS);
+                    self.has_ambiguous = true;
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Returns whether it finds the right rows for a job.
+    pub(super) fn fits_keys(&self, needs: &IndexNeeds) -> bool {
+        needs.aliased.as_ref().is_none_or(|aliased| *aliased == self.aliased)
+    }
+
+    /// Makes the rows null for which [`Self::find`] has found several, and returns them.
+    pub(crate) fn take_ambiguous(&self, found: &mut Values) -> Vec<usize> {
+        let (true, Column::Int(rows)) = (self.has_ambiguous, &found.column) else { return Vec::new() };
+        let ambiguous: Vec<usize> = (0..rows.len()).filter(|row| rows[*row] as usize == AMBIGUOUS).collect();
+        ambiguous.iter().for_each(|row| found.states[*row] = RowState::Null);
+        ambiguous
     }
 
     /// The value columns that it has, by their places among the join's.
@@ -189,9 +270,10 @@ impl LookupIndex {
         let only =
             if let [key] = keys { Some(&block.columns[*key]).filter(|_| block.nulls[*key].is_none()) } else { None };
         match (only, &self.by_key, self.sorted.as_ref().zip(at)) {
-            (_, _, Some((sorted, at))) => {
-                find_each(found, |row| self.find_as_of(&sorted[by_bytes(row)?], &value(block, at, row)))
-            }
+            (_, _, Some((sorted, at))) => find_each(found, |row| match by_bytes(row)? {
+                AMBIGUOUS => Some(AMBIGUOUS),
+                place => self.find_as_of(&sorted[place], &value(block, at, row)),
+            }),
             (Some(Column::Int(ints) | Column::Date(ints) | Column::Timestamp(ints)), KeyMap::Dense(map), _) => {
                 find_each(found, |row| map.get(ints[row]))
             }

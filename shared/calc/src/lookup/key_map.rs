@@ -75,6 +75,15 @@ impl KeyMap {
         None
     }
 
+    /// Replaces the value of a key that a map has which is not dense.
+    pub(super) fn replace(&mut self, key: &[u8], value: usize) {
+        if let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self
+            && let Some(entry) = entries.find_mut(hasher.hash_one(key), |entry| entry.key(bytes) == key)
+        {
+            entry.value = value as u32;
+        }
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Option<usize> {
         match self {
             Self::Hashed(HashedKeys { hasher, entries, bytes }) => {

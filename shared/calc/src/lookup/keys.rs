@@ -1,6 +1,7 @@
 //! Equality and order of keys. Numbers are compared by their values, whatever their types.
 
 use quipu_kernel::calendar::{date_text, parse_date};
+use quipu_kernel::decimal::to_float;
 use quipu_kernel::math;
 use quipu_reduce::column_of_values;
 use quipu_spec::block::{Block, Column};
@@ -39,33 +40,88 @@ pub(super) fn is_converted(given: ColumnType, wanted: ColumnType, by_order: bool
     }
 }
 
-/// Returns the `compared` columns of a block in the `wanted` types, if any has to be converted. A timestamp stands for its
-/// day in UTC, and a text that is no value of the type for null.
-pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[ColumnType]) -> Option<Block> {
-    let needs_conversion = |(column, wanted): (&usize, &ColumnType)| {
+/// The type of a column by which the rows of a lookup are found.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LookupKeyType {
+    pub(crate) ty: ColumnType,
+    /// Whether the file stores it as 32-bit floats.
+    pub(crate) is_float32: bool,
+}
+
+/// Returns whether several values of a lookup's column stand for one key of type `given`, as `01234` and `1234` do for an int.
+pub(crate) fn has_aliases(given: ColumnType, wanted: ColumnType) -> bool {
+    use ColumnType::{Date, Int, String, Timestamp};
+    matches!((given, wanted), (Int | Date, String) | (Date, Timestamp))
+}
+
+/// Converts a value between types for which [`is_converted`] is true. A timestamp stands for its day in UTC, and a text that
+/// is no value of the type for null.
+fn convert(value: Scalar, ty: ColumnType) -> Scalar {
+    match (value, ty) {
+        (Scalar::Int(int), _) => Scalar::String(int.to_string()),
+        (Scalar::Date(days), ColumnType::String) => Scalar::String(date_text(days)),
+        (Scalar::Date(days), _) => Scalar::Timestamp(days.saturating_mul(DAY_MICROSECONDS)),
+        (Scalar::Timestamp(moment), _) => Scalar::Date(moment.div_euclid(DAY_MICROSECONDS)),
+        (Scalar::String(text), ColumnType::Date) => {
+            parse_date(text.trim().as_bytes()).map_or(Scalar::Empty, Scalar::Date)
+        }
+        (Scalar::String(text), _) => text.trim().parse().map_or(Scalar::Empty, Scalar::Int),
+        _ => Scalar::Empty,
+    }
+}
+
+/// Returns the 32-bit float that prints as a number, widened as a lookup has it. Other numbers keep their value.
+fn widened_float32(value: Scalar) -> Scalar {
+    let x = match value {
+        Scalar::Float(x) => x,
+        Scalar::Int(int) => int as f64,
+        Scalar::Decimal(decimal) => to_float(decimal),
+        _ => return Scalar::Empty,
+    };
+    let narrow = x as f32;
+    let is_printed = f64::from(narrow) != x && narrow.to_string().parse() == Ok(x);
+    Scalar::Float(if is_printed { f64::from(narrow) } else { x })
+}
+
+/// Returns the `compared` columns of a block in the `wanted` types, if any has to be converted.
+pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[LookupKeyType]) -> Option<Block> {
+    let needs_conversion = |(column, wanted): (&usize, &LookupKeyType)| {
         let given = (block.len > 0).then(|| block.columns[*column].get(0).column_type()).flatten();
-        given.is_some_and(|given| is_converted(given, *wanted, false))
+        wanted.is_float32 || given.is_some_and(|given| is_converted(given, wanted.ty, false))
     };
     compared.iter().zip(wanted).any(needs_conversion).then_some(())?;
-    let convert = |(column, ty): (&usize, &ColumnType)| {
-        if !needs_conversion((column, ty)) {
+    let convert_column = |(column, wanted): (&usize, &LookupKeyType)| {
+        if !needs_conversion((column, wanted)) {
             return (block.columns[*column].clone(), block.nulls.get(*column).cloned().flatten());
         }
-        let converted = |row| match (value(block, *column, row), ty) {
-            (Scalar::Int(int), _) => Scalar::String(int.to_string()),
-            (Scalar::Date(days), ColumnType::String) => Scalar::String(date_text(days)),
-            (Scalar::Date(days), _) => Scalar::Timestamp(days.saturating_mul(DAY_MICROSECONDS)),
-            (Scalar::Timestamp(moment), _) => Scalar::Date(moment.div_euclid(DAY_MICROSECONDS)),
-            (Scalar::String(text), ColumnType::Date) => {
-                parse_date(text.trim().as_bytes()).map_or(Scalar::Empty, Scalar::Date)
-            }
-            (Scalar::String(text), _) => text.trim().parse().map_or(Scalar::Empty, Scalar::Int),
-            _ => Scalar::Empty,
-        };
-        column_of_values(*ty, &mut (0..block.len).map(converted))
+        let converted = |value| if wanted.is_float32 { widened_float32(value) } else { convert(value, wanted.ty) };
+        column_of_values(wanted.ty, &mut (0..block.len).map(|row| converted(value(block, *column, row))))
     };
-    let (columns, nulls) = compared.iter().zip(wanted).map(convert).unzip();
+    let (columns, nulls) = compared.iter().zip(wanted).map(convert_column).unzip();
     Some(Block { first_row: block.first_row, len: block.len, columns, nulls, bad_rows: Vec::new() })
+}
+
+/// Makes `key` the bytes that a job's keys are converted to if they stand for this row of a lookup. `given` has their types
+/// where those [have aliases](has_aliases). Returns false if no key stands for the row.
+pub(super) fn write_alias(
+    key: &mut Vec<u8>,
+    table: &Block,
+    columns: &[usize],
+    given: &[Option<ColumnType>],
+    row: usize,
+) -> bool {
+    key.clear();
+    for (column, given) in columns.iter().zip(given) {
+        let mut own = value(table, *column, row);
+        if let Some((given, ty)) = given.zip(own.column_type()) {
+            own = convert(convert(own, given), ty);
+        }
+        if own == Scalar::Empty {
+            return false;
+        }
+        write_value(key, &own);
+    }
+    true
 }
 
 /// Makes `key` bytes that are the same for equal values of these columns. As in groups, nulls are equal, and so are NaNs.

@@ -7,8 +7,8 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use index::LookupIndex;
-pub(crate) use keys::converted_keys;
+pub(crate) use index::{IndexNeeds, LookupIndex};
+pub(crate) use keys::{LookupKeyType, converted_keys, has_aliases};
 
 use crate::error::{CompileError, RunError, StepError};
 use crate::names::add_columns;
@@ -23,7 +23,6 @@ use quipu_spec::job::{ColumnType, TableSchema};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use quipu_table::columnar::Source;
 use quipu_table::{arrow_schema, check_formula_inputs, check_schema, column_of};
-use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -111,13 +110,13 @@ impl LoadedLookup {
     /// Builds the index in a memory budget of its own.
     fn build_apart(
         &self,
-        values: Option<&BTreeSet<usize>>,
+        needs: Option<&IndexNeeds>,
         bytes_max: u64,
         control: &RunControl,
     ) -> Result<LookupIndex, RunError> {
         // As much again for what is being decoded.
         let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
-        self.build(values, bytes_max, &memory, control).map_err(|error| match error {
+        self.build(needs, bytes_max, &memory, control).map_err(|error| match error {
             StepError::Run(error) => error,
             StepError::Memory(_) => RunError::Lookup(too_large(bytes_max)),
         })
@@ -125,12 +124,12 @@ impl LoadedLookup {
 
     fn build(
         &self,
-        values: Option<&BTreeSet<usize>>,
+        needs: Option<&IndexNeeds>,
         bytes_max: u64,
         memory: &Arc<RunMemory>,
         control: &RunControl,
     ) -> Result<LookupIndex, StepError> {
-        let build = |source| LookupIndex::build(&self.lookup, source, values, bytes_max, memory, control);
+        let build = |source| LookupIndex::build(&self.lookup, source, needs, bytes_max, memory, control);
         if let Some(bytes) = &self.bytes {
             return build(Source::bytes(bytes.clone()));
         }
@@ -144,11 +143,11 @@ impl LoadedLookup {
         built
     }
 
-    /// Returns an index that has at least these value columns, by their places among the join's.
+    /// Returns an index that has at least what a job `needs`.
     pub(crate) fn index(
         &self,
         name: &str,
-        mut values: BTreeSet<usize>,
+        mut needs: IndexNeeds,
         bytes_max: u64,
         memory: &Arc<RunMemory>,
         control: &RunControl,
@@ -157,14 +156,14 @@ impl LoadedLookup {
         let kept = self.index.lock().take();
         if let Some(index) = kept {
             // Another job may have read other columns of the same table.
-            values.extend(index.values());
-            if index.values().count() == values.len() {
+            needs.values.extend(index.values());
+            if index.values().count() == needs.values.len() && index.fits_keys(&needs) {
                 return Ok(Arc::clone(self.index.lock().insert(index)));
             }
         }
         let built = match self.bytes {
-            Some(_) => self.build(Some(&values), bytes_max, memory, control),
-            None => self.build_apart(Some(&values), bytes_max, control).map_err(StepError::Run),
+            Some(_) => self.build(Some(&needs), bytes_max, memory, control),
+            None => self.build_apart(Some(&needs), bytes_max, control).map_err(StepError::Run),
         };
         let index = Arc::new(built.map_err(|error| match error {
             StepError::Run(RunError::Lookup(error)) => RunError::Lookup(of_lookup(name, &error)).into(),
@@ -219,8 +218,17 @@ fn refused(message: impl ToString) -> CompileError {
 
 /// An error with the name of its lookup.
 pub(crate) fn of_lookup(name: &str, error: &CompileError) -> CompileError {
-    let message = error.to_string().replace("--types ", &format!("--lookup-types {name}."));
+    let message = with_lookup_options(name, &error.to_string());
     CompileError::Spec { code: error.code(), message: format!("lookup {name}: {message}") }
+}
+
+/// Rewrites the input options that a message names as those for the table of the lookup `name`.
+pub fn with_lookup_options(name: &str, message: &str) -> String {
+    let message = message.replace("--types ", &format!("--lookup-types {name}."));
+    let message = message.replace("--no-header", &format!("--lookup-option {name}.no-header"));
+    ["skip-lines", "skip-footer", "delimiter", "quote", "names"].iter().fold(message, |message, option| {
+        message.replace(&format!("--{option} "), &format!("--lookup-option {name}.{option}="))
+    })
 }
 
 /// The columns that a join names, by their places in the table.
@@ -297,7 +305,7 @@ pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[Col
         if !is_comparable(*given, *column, by_order) && !keys::is_converted(*given, *column, by_order) {
             let (column, given) = (column.name(), given.name());
             return Err(refused(format!(
-                "its column {} is {column}, but {} is {given}; set its type with --lookup-types, or convert the key with int(..), float(..), date(..) or str(..)",
+                "its column {} is {column}, but {} is {given}; set a type with --lookup-types or --types, or convert the key with int(..), float(..), date(..) or str(..)",
                 key.column, key.on
             )));
         }

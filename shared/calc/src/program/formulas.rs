@@ -9,6 +9,7 @@ use super::sheet::{Sheet, SheetFormula, ValueSource, formulas_of};
 use super::supplied::{Supplied, SupplyRun};
 use super::{JobProgram, RunControl, guard};
 use crate::error::StepError;
+use crate::lookup::IndexNeeds;
 use quipu_engine::{Engine, FormulaFacts, Plan, no_column};
 use quipu_formula::typed::{Join, JoinSource, TypedFormula};
 use quipu_formula::{Formula, FormulaType, Symbols};
@@ -223,7 +224,7 @@ impl FormulaSet {
         let cannot_fail = |formula: &SetFormula| {
             let is_plain = |typed: &TypedFormula| !typed.can_fail() && !typed.has_texts() && typed.tests().is_empty();
             formula.plan.vectorised().is_some_and(is_plain)
-                && !formula.supplied.as_deref().is_some_and(Supplied::can_fail)
+                && !formula.supplied.as_deref().is_some_and(|supplied| supplied.can_fail(&formula.variables))
         };
         let before = self.stages[..condition.stage].iter().flat_map(|stage| &self.formulas[stage.formulas.clone()]);
         before.into_iter().all(cannot_fail).then_some(())?;
@@ -250,13 +251,18 @@ impl FormulaSet {
         Some(Filter::new(&condition.plan, &conjuncts.unwrap_or_default(), &parts))
     }
 
-    /// For each of `count` lookups, the columns that formulas read.
-    pub(super) fn looked_up(&self, count: usize) -> Vec<BTreeSet<usize>> {
-        let mut columns = vec![BTreeSet::new(); count];
-        for (lookup, column) in self.formulas.iter().filter_map(|formula| formula.supplied.as_ref()?.cell()) {
-            columns[lookup].insert(column);
+    /// For each of `count` lookups, what the formulas need of its index.
+    pub(super) fn looked_up(&self, count: usize) -> Vec<IndexNeeds> {
+        let mut needs = vec![IndexNeeds::default(); count];
+        for (supplied, read) in self.formulas.iter().filter_map(|own| Some((own.supplied.as_ref()?, &own.variables))) {
+            if let Some((lookup, column)) = supplied.cell() {
+                needs[lookup].values.insert(column);
+            }
+            if let Some((lookup, aliased)) = supplied.aliased(read) {
+                needs[lookup].aliased = Some(aliased);
+            }
         }
-        columns
+        needs
     }
 
     /// Estimated nanoseconds a row on one core.

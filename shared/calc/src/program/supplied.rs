@@ -9,7 +9,8 @@ use super::sheet::own_name;
 use super::{CompileError, JobProgram, RunControl};
 use crate::error::{RunError, StepError};
 use crate::lookup::{
-    JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, check_keys, check_size, converted_keys, of_lookup,
+    JoinColumns, LOOKUPS_MAX, LoadedLookup, LookupIndex, LookupKeyType, check_keys, check_size, converted_keys,
+    has_aliases, of_lookup,
 };
 use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
@@ -40,7 +41,7 @@ enum Supplier {
     Row {
         lookup: usize,
         compared: Vec<usize>,
-        wanted: Vec<ColumnType>,
+        wanted: Vec<LookupKeyType>,
         join: LookupJoin,
     },
     /// A column of that row.
@@ -144,10 +145,11 @@ impl Supplies {
             return Err(refuse(Code::BadLookup)(&"choose a name of letters, digits and underscores"));
         }
         let columns = JoinColumns::new(&table.schema, join)?;
-        let (mut reads, mut compared) = (Vec::new(), Vec::new());
+        let (mut reads, mut compared, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
         for (key, column) in join.compared().zip(&columns.compared) {
             let own = format!("{name}.{}", table.schema.columns[*column].variable);
             let is_float32 = job.definitions.name_table().column(&own).is_some_and(|own| own.is_float32);
+            wanted.push(LookupKeyType { ty: table.schema.columns[*column].ty, is_float32 });
             let mut read = if is_float32 { job.argument(&key.on) } else { job.key(&key.on) };
             if !is_known(&read) {
                 let name = format!("key {}", own_name(&read));
@@ -159,7 +161,6 @@ impl Supplies {
             }));
         }
         let named = |place: &usize| (table.schema.columns[*place].variable.clone(), table.schema.columns[*place].ty);
-        let wanted = columns.compared_types(&table.schema);
         let row = format!("lookup {name}");
         let source = Supplier::Row { lookup, compared, wanted, join: join.clone() };
         self.add(row.clone(), reads, ColumnType::Int, source);
@@ -179,10 +180,21 @@ impl Supplies {
 }
 
 impl Supplied {
-    /// Whether it can make a row fail.
-    pub(super) fn can_fail(&self) -> bool {
+    /// Whether it can make a row fail; `read` are the types of [`Self::reads`].
+    pub(super) fn can_fail(&self, read: &[(String, ColumnType)]) -> bool {
         matches!(&self.source, Supplier::Row { join, .. } if join.missing == OnMissing::Error)
             || self.dependent().is_some_and(|draw| draw.can_fail())
+            || self.aliased(read).is_some_and(|(_, aliased)| aliased.iter().any(Option::is_some))
+    }
+
+    /// The lookup and its [`IndexNeeds::aliased`](crate::lookup::IndexNeeds::aliased), if it is the row that is found in one.
+    pub(super) fn aliased(&self, read: &[(String, ColumnType)]) -> Option<(usize, Vec<Option<ColumnType>>)> {
+        let Supplier::Row { lookup, compared, wanted, join } = &self.source else { return None };
+        let keys = compared.iter().zip(wanted).take(join.keys.len());
+        Some((
+            *lookup,
+            keys.map(|(place, wanted)| Some(read[*place].1).filter(|given| has_aliases(*given, wanted.ty))).collect(),
+        ))
     }
 
     /// Whether its errors name their formula or draw already, as those of window functions do.
@@ -213,7 +225,8 @@ impl Supplied {
         }
         let Supplier::Row { compared, wanted, join, .. } = &self.source else { return Ok(()) };
         let given: Vec<ColumnType> = compared.iter().map(|place| scope.columns[*place].1).collect();
-        check_keys(join, wanted, &given).map_err(|error| refuse(error.code())(&format!("{name}: {error}")))
+        let wanted: Vec<ColumnType> = wanted.iter().map(|wanted| wanted.ty).collect();
+        check_keys(join, &wanted, &given).map_err(|error| refuse(error.code())(&format!("{name}: {error}")))
     }
 }
 
@@ -269,8 +282,16 @@ impl SupplyRun {
                 if join.missing == OnMissing::Error && !has_window_values(join) {
                     let reason =
                         |row| format!("its table has no row for {}", LookupIndex::shown_key(read, compared, row));
-                    fail_rows(&rows, read, reason, on_error, out);
+                    fail_rows(&rows, read, Code::MissingKey, reason, on_error, out);
                 }
+                let reason = |row| {
+                    format!(
+                        "its table has several rows for {}, which differ in spelling or time of day; give both keys one type",
+                        LookupIndex::shown_key(read, compared, row)
+                    )
+                };
+                let ambiguous = self.indexes[*lookup].take_ambiguous(out);
+                fail_rows(&ambiguous, read, Code::DuplicateKey, reason, on_error, out);
             }
             Supplier::Cell { lookup, column } => self.indexes[*lookup].gather(*column, read, out),
             Supplier::RowNumber => {
@@ -330,10 +351,17 @@ fn repeat_failures(
     out.errors.sort_by_key(|error| error.row);
 }
 
-fn fail_rows(rows: &[usize], read: &Block, reason: impl Fn(usize) -> String, on_error: OnError, out: &mut Values) {
+fn fail_rows(
+    rows: &[usize],
+    read: &Block,
+    code: Code,
+    reason: impl Fn(usize) -> String,
+    on_error: OnError,
+    out: &mut Values,
+) {
     for (count, row) in rows.iter().enumerate() {
         let message = if count < ERRORS_KEPT_MAX { reason(*row) } else { String::new() };
-        out.errors.push(RowError::new(read.first_row + *row as u64, Code::MissingKey, message));
+        out.errors.push(RowError::new(read.first_row + *row as u64, code, message));
         if on_error != OnError::Null {
             out.states[*row] = RowState::Hole;
         }
