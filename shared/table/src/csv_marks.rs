@@ -10,6 +10,8 @@ pub(crate) struct ChunkMarks {
     /// Ends with two empty words, so that 64 bits can be read from any position.
     delimiters: Vec<u64>,
     ends: Vec<u64>,
+    /// False if no closing quote is followed by more text of its field.
+    pub(crate) may_have_stray_quote: bool,
 }
 
 /// The fields to copy from records with `fields` fields.
@@ -25,9 +27,11 @@ impl ChunkMarks {
     pub(crate) fn scan(&mut self, bytes: &[u8], delimiter: u8) {
         self.delimiters.clear();
         self.ends.clear();
+        self.may_have_stray_quote = false;
         let (mut state, mut marks) = (ScanState::Open, Marks::NONE);
         for window in bytes.chunks(WINDOW) {
             state = scan(window, delimiter, state, &mut marks);
+            self.may_have_stray_quote |= marks.may_have_stray_quote;
             let words = window.len().div_ceil(BLOCK);
             self.delimiters.extend_from_slice(&marks.delimiters[..words]);
             self.ends.extend_from_slice(&marks.ends[..words]);

@@ -1,5 +1,6 @@
 //! CSV records of bytes that are in memory.
 
+use super::quotes::has_joined_rows;
 use super::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
 use std::borrow::Cow;
 use std::ops::Range;
@@ -65,6 +66,8 @@ pub(crate) struct CsvRecord {
     pub(crate) fields: usize,
     /// Whether the bytes ended within quotes.
     pub(crate) unclosed: bool,
+    /// Whether it is several rows that two stray quotes have joined.
+    pub(crate) is_joined: bool,
 }
 
 /// Goes through the records of a CSV file or of a part of it that begins with a record.
@@ -84,6 +87,8 @@ pub(crate) struct CsvCursor<'a> {
     /// The first of the window's stops and record ends that have not been read.
     next_stop: usize,
     next_end: usize,
+    /// The end of the last window that may have a stray quote.
+    suspect_end: usize,
 }
 
 /// The marks of a window as lists.
@@ -127,7 +132,19 @@ impl<'a> CsvCursor<'a> {
     pub(crate) fn new(bytes: &'a [u8], delimiter: u8) -> Self {
         let (marks, state) = (Marks::NONE, ScanState::Open);
         let stops = Stops { offsets: vec![0; bytes.len().min(WINDOW) + BLOCK], len: 0, ends: Vec::new() };
-        Self { bytes, delimiter, position: 0, marks, scanned: 0, state, base: 0, stops, next_stop: 0, next_end: 0 }
+        Self {
+            bytes,
+            delimiter,
+            position: 0,
+            marks,
+            scanned: 0,
+            state,
+            base: 0,
+            stops,
+            next_stop: 0,
+            next_end: 0,
+            suspect_end: 0,
+        }
     }
 
     /// The next record; its first `fields_max` fields replace what `fields` held.
@@ -148,7 +165,7 @@ impl<'a> CsvCursor<'a> {
                 (self.next_stop, self.next_end, self.position) = (end, self.next_end + 1, start);
                 let range = record_start..start - 1;
                 if !is_blank_line(&self.bytes[range.clone()], self.delimiter) {
-                    return Some(CsvRecord { range, fields: count, unclosed: false });
+                    return Some(self.record(range, count, false));
                 }
                 // This includes the second half of a line end.
                 (record_start, count) = (start, 0);
@@ -164,9 +181,15 @@ impl<'a> CsvCursor<'a> {
                     fields.push(Field { start, end });
                 }
                 let unclosed = self.state == ScanState::Quoted;
-                return Some(CsvRecord { range: record_start..end, fields: count + 1, unclosed });
+                return Some(self.record(record_start..end, count + 1, unclosed));
             }
         }
+    }
+
+    #[inline]
+    fn record(&self, range: Range<usize>, fields: usize, unclosed: bool) -> CsvRecord {
+        let is_joined = range.start < self.suspect_end && has_joined_rows(&self.bytes[range.clone()], self.delimiter);
+        CsvRecord { range, fields, unclosed, is_joined }
     }
 
     /// Replaces the stops with those of the next window; false at the end.
@@ -176,6 +199,9 @@ impl<'a> CsvCursor<'a> {
         list_stops(&self.marks, window.len().div_ceil(BLOCK), &mut self.stops);
         (self.base, self.scanned) = (self.scanned, self.scanned + window.len());
         (self.next_stop, self.next_end) = (0, 0);
+        if self.marks.may_have_stray_quote {
+            self.suspect_end = self.scanned;
+        }
         !window.is_empty()
     }
 }

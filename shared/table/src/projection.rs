@@ -2,6 +2,7 @@
 
 use crate::columnar::{encode_types, project_parquet};
 use crate::csv_marks::{ChunkMarks, FieldRuns, copy_fields};
+use crate::quotes::has_joined_rows;
 use crate::{BOM, TableError, arrow_schema};
 use quipu_spec::job::{TableFormat, TableSchema};
 use std::fs::File;
@@ -62,6 +63,9 @@ impl TableProjection {
                 chunk.push(b'\n');
             }
             marks.scan(&chunk, wanted.delimiter);
+            if marks.may_have_stray_quote && has_joined_rows(&chunk, wanted.delimiter) {
+                return Err(io::Error::other("stray quotes join rows"));
+            }
             // At the end, only an unclosed quote leaves bytes over.
             let used_min = if is_last { chunk.len() } else { 1 };
             let used = copy_fields(&chunk, &marks, &wanted, &mut records).filter(|used| *used >= used_min);
@@ -106,7 +110,7 @@ mod tests {
 
     #[test]
     fn faults_in_other_columns_are_not_hidden() {
-        for last in ["1,2", "1,2,3,4", "1,2,\"3\n", "1,2,3333333333333333333"] {
+        for last in ["1,2", "1,2,3,4", "1,2,\"3\n", "1,2,\"\n,,5\"x", "1,2,3333333333333333333"] {
             assert_eq!(project(&format!("a,b,c\n{last}"), &[0], 16), None, "{last}");
         }
     }
@@ -115,7 +119,7 @@ mod tests {
         #[test]
         fn cells_survive_any_chunk_size(
             rows in prop::collection::vec(
-                (prop::array::uniform3("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"w?"), "\n|\r\n|\r|\n \n"),
+                (prop::array::uniform3("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"|\"(,|\"\"|z){0,3}\"w"), "\n|\r\n|\r|\n \n"),
                 0..80,
             ),
             columns in prop::sample::subsequence(vec![0, 1, 2], 1..=2),

@@ -240,8 +240,11 @@ fn csv_fault(record: &super::csv_record::CsvRecord, columns: usize) -> Option<Ro
     let (code, message) = if record.unclosed {
         (
             Code::UnclosedQuote,
-            "a quote is opened and never closed, so all following lines are part of this row".to_string(),
+            "a quote is opened and never closed, so all following lines are part of this row; --quote none takes quotes as text".to_string(),
         )
+    } else if record.is_joined {
+        let message = "a quote opens a cell and is closed within a later row; --quote none takes quotes as text";
+        (Code::UnclosedQuote, message.to_string())
     } else if fields < columns {
         (Code::MissingCell, format!("it has {fields} of {columns} fields; an empty cell needs its delimiter too"))
     } else if fields > columns {

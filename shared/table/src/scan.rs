@@ -38,12 +38,22 @@ pub(crate) struct Marks {
     pub(crate) line_feeds: [u64; BLOCKS],
     /// Every space and tab.
     pub(crate) blanks: [u64; BLOCKS],
+    /// False if no closing quote is followed by more text of its field.
+    pub(crate) may_have_stray_quote: bool,
+    /// 1 if the last byte is a closing quote, else 0. The scan of the next window reads it.
+    closes_quote: u64,
 }
 
 impl Marks {
     /// No mark.
-    pub(crate) const NONE: Self =
-        Self { delimiters: [0; BLOCKS], ends: [0; BLOCKS], line_feeds: [0; BLOCKS], blanks: [0; BLOCKS] };
+    pub(crate) const NONE: Self = Self {
+        delimiters: [0; BLOCKS],
+        ends: [0; BLOCKS],
+        line_feeds: [0; BLOCKS],
+        blanks: [0; BLOCKS],
+        may_have_stray_quote: false,
+        closes_quote: 0,
+    };
 }
 
 /// Which bytes of a block are what.
@@ -65,6 +75,7 @@ pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mu
     if let Some(room) = padded.get_mut(..rest.len()) {
         room.copy_from_slice(rest);
     }
+    let (mut strays, mut closes_quote) = (0, marks.closes_quote);
     for word in 0..bytes.len().div_ceil(BLOCK).min(BLOCKS) {
         let (block, len) = if word < blocks.len() { (&blocks[word], BLOCK) } else { (&padded, rest.len()) };
         let found = match_target! {
@@ -78,8 +89,11 @@ pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mu
         marks.ends[word] = (found.line_feeds | found.returns) & !inside;
         marks.line_feeds[word] = found.line_feeds;
         marks.blanks[word] = found.blanks;
-        state = after;
+        let closing = found.quotes & !inside;
+        strays |= (closing << 1 | closes_quote) & !(found.delimiters | found.line_feeds | found.returns | found.quotes);
+        (state, closes_quote) = (after, closing >> 63);
     }
+    (marks.may_have_stray_quote, marks.closes_quote) = (strays != 0, closes_quote);
     state
 }
 

@@ -4,7 +4,7 @@ use super::dialect::{Dialect, Quote};
 use quipu_calc::render::end_csv_record;
 use quipu_calc::render::record::{csv_line, write_field};
 use quipu_calc::table::cell::{CellKind, classify, trim};
-use quipu_calc::table::{RECORD_BYTES_MAX, TextLayout};
+use quipu_calc::table::{RECORD_BYTES_MAX, TextLayout, joins_rows};
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Write};
 
@@ -86,6 +86,11 @@ impl Record {
         starts.zip(&self.ends).map(|(start, (end, is_quoted))| (&self.text[start as usize..*end as usize], *is_quoted))
     }
 
+    /// Returns the text so far of the cell that is being read.
+    fn open_cell(&self) -> &[u8] {
+        &self.text[self.ends.last().map_or(0, |(end, _)| *end as usize)..]
+    }
+
     /// Drops the cells beyond `width`, if they are all blank.
     fn cut(&mut self, width: Option<usize>) {
         if let Some(width) = width.filter(|width| self.cells().skip(*width).all(|(cell, _)| trim(cell).is_empty())) {
@@ -128,7 +133,7 @@ impl Syntax {
     fn read(&self, source: &mut dyn BufRead, record: &mut Record) -> io::Result<bool> {
         record.text.clear();
         record.ends.clear();
-        let (mut state, mut is_quoted) = (State::FieldStart, false);
+        let (mut state, mut is_quoted, mut spans_rows) = (State::FieldStart, false, false);
         loop {
             let bytes = source.fill_buf()?;
             if bytes.is_empty() && state != State::Quoted {
@@ -169,6 +174,15 @@ impl Syntax {
                     }
                     State::FieldStart if byte == b' ' && self.skips_blanks => State::FieldStart,
                     _ => {
+                        spans_rows = match state {
+                            State::Closed => joins_rows(record.open_cell(), self.delimiter),
+                            _ => spans_rows && state == State::Plain,
+                        };
+                        if spans_rows && !b" \t".contains(&byte) {
+                            return Err(io::Error::other(
+                                "a quote opens a cell and is closed within a later row; --quote none takes quotes as text",
+                            ));
+                        }
                         record.text.push(byte);
                         State::Plain
                     }
