@@ -1,10 +1,12 @@
 //! The schema of a table, guessed from its first records.
 
 mod evidence;
+mod later_rows;
 mod reading;
 mod together;
 
-pub use reading::InferRules;
+pub use later_rows::SpellingSearch;
+pub use reading::{ColumnRole, ColumnRoles, InferRules};
 pub(crate) use together::unite_spellings;
 
 use super::cell::{MomentKind, trim};
@@ -83,6 +85,10 @@ pub(super) struct TextSample {
     file_notes: usize,
     /// The variables of string columns that look like numbers or dates, each with the way to read it so.
     hints: Vec<(String, String)>,
+    /// The warnings for a job that sorts by their columns.
+    pub(crate) order_doubts: Vec<TableWarning>,
+    /// The headers of the columns whose numbers are stored as text.
+    stored_as_text: Vec<String>,
 }
 
 /// Infers the schema from the first [`INFER_ROWS_MAX`] records, or fewer where they take over [`INFER_BYTES_MAX`].
@@ -115,16 +121,30 @@ impl Inferred {
         &self.sample.hints
     }
 
+    /// Returns the warnings for a job that sorts by their columns.
+    pub fn order_doubts(&self) -> &[TableWarning] {
+        &self.sample.order_doubts
+    }
+
+    /// Returns the headers of the columns whose numbers are stored as text, whichever type they were given.
+    pub fn stored_as_text(&self) -> &[String] {
+        &self.sample.stored_as_text
+    }
+
     /// Takes over what there is to say about a column.
     fn report(&mut self, reading: ColumnReading) {
-        let ColumnReading { column, note, warning, hint, .. } = reading;
+        let ColumnReading { column, note, warning, hint, order_doubt, is_stored_as_text, .. } = reading;
+        let of_column = |text| TableWarning { column: Some(column.name.clone()), text };
         self.notes.extend(note);
-        self.warnings.extend(warning.map(|text| TableWarning { column: Some(column.name), text }));
+        self.warnings.extend(warning.map(of_column));
+        self.sample.order_doubts.extend(order_doubt.map(of_column));
+        self.sample.stored_as_text.extend(is_stored_as_text.then_some(column.name));
         self.sample.hints.extend(hint.map(|hint| (column.variable, hint)));
     }
 
     /// Appends the columns with these headers and variables.
-    fn add_columns(&mut self, names: Vec<(String, String)>, evidence: Vec<Evidence>) {
+    fn add_columns(&mut self, names: Vec<(String, String)>, mut evidence: Vec<Evidence>) {
+        evidence.iter_mut().for_each(|seen| seen.is_partial = !self.is_whole);
         for (reading, seen) in read_columns(names, &evidence, self).into_iter().zip(&evidence) {
             self.empty.extend((seen.filled() == 0).then_some(self.schema.columns.len()));
             self.moments.push(reading.moments);

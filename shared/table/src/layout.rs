@@ -1,6 +1,6 @@
 //! Finds the table in the first bytes of a CSV file: its delimiter, its header line and its width.
 
-use super::cell::{CellKind, MomentKind, classify, parse_float, parse_int, trim};
+use super::cell::{CellKind, MomentKind, classify, is_null_word, parse_float, parse_int, trim};
 use super::spelling::{WrittenMoment, with_plain_digits};
 use super::{BOM, COLUMNS_MAX, CsvCursor};
 use quipu_spec::job::NumberFormat;
@@ -13,10 +13,15 @@ const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Records that tell the delimiter.
 const SNIFFED_RECORDS: usize = 20;
 
-/// The separator of a CSV table, from its first bytes: comma, semicolon, tab or bar, whichever cuts each record into as many
-/// fields as the first; else the only one that cuts the first record; else the comma, unless it is within numbers.
+/// Detects the delimiter of a CSV table from its first bytes: comma, semicolon, tab or bar, whichever splits each record into
+/// as many fields as the first; else the only one that splits the first record; else the comma, unless it is within numbers.
 /// `decimal` is the decimal separator, if that is known.
 pub fn delimiter_of(head: &[u8], complete: bool, decimal: Option<u8>) -> u8 {
+    sniff_delimiter(head, complete, decimal).0
+}
+
+/// Returns the delimiter, and another one that fits about as well.
+fn sniff_delimiter(head: &[u8], complete: bool, decimal: Option<u8>) -> (u8, Option<u8>) {
     let head = head.strip_prefix(BOM).unwrap_or(head);
     // How many fields the first record has, and whether others have as many.
     let cuts = |delimiter: u8| {
@@ -33,11 +38,50 @@ pub fn delimiter_of(head: &[u8], complete: bool, decimal: Option<u8>) -> u8 {
     };
     let found: Vec<(u8, bool)> =
         DELIMITERS.iter().filter(|sign| Some(**sign) != decimal).filter_map(|sign| cuts(*sign)).collect();
-    let even = found.iter().find(|(_, is_even)| *is_even);
-    match (even, &found[..]) {
-        (Some((delimiter, _)), _) | (None, [(delimiter, _)]) => *delimiter,
-        (None, []) if decimal == Some(b',') || is_one_column_of_numbers(head) => b';',
-        _ => b',',
+    let even: Vec<u8> = found.iter().filter(|(_, is_even)| *is_even).map(|(sign, _)| *sign).collect();
+    let mut ranked: Vec<(Misfits, u8)> = even.iter().map(|sign| (Misfits::count(head, *sign, &even), *sign)).collect();
+    ranked.sort_by_key(|(misfits, _)| *misfits);
+    match (&ranked[..], &found[..]) {
+        ([(best, delimiter), (second, rival), ..], _) => {
+            let is_clean = best.unsplit == 0 && second.unsplit > 0 && b";\t".contains(delimiter);
+            (*delimiter, (best.stray_quotes == second.stray_quotes && !is_clean).then_some(*rival))
+        }
+        ([(_, delimiter)], _) | ([], [(delimiter, _)]) => (*delimiter, None),
+        ([], []) if decimal == Some(b',') && cuts(b',') == Some((b',', true)) && has_quoted_comma(head) => (b',', None),
+        ([], []) if decimal == Some(b',') || is_one_column_of_numbers(head) => (b';', None),
+        _ => (b',', None),
+    }
+}
+
+/// Returns whether a comma is next to a quote, as it is where commas separate both fields and decimals.
+fn has_quoted_comma(head: &[u8]) -> bool {
+    head.windows(2).any(|pair| pair == b",\"" || pair == b"\",")
+}
+
+/// The numbers of fields that speak against a delimiter, the stronger evidence first.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Misfits {
+    /// With quotes that do not enclose the field.
+    stray_quotes: usize,
+    /// With another delimiter that is neither quoted, nor punctuation, nor a decimal comma.
+    unsplit: usize,
+}
+
+impl Misfits {
+    fn count(head: &[u8], delimiter: u8, candidates: &[u8]) -> Self {
+        let (mut cursor, mut fields, mut misfits) = (CsvCursor::new(head, delimiter), Vec::new(), Self::default());
+        for _ in 0..SNIFFED_RECORDS {
+            cursor.next_record(&mut fields, COLUMNS_MAX);
+            for cell in fields.iter().map(|field| trim(field.raw(head))) {
+                if matches!(cell, [b'"', .., b'"']) || (b";\t".contains(&delimiter) && is_number(cell)) {
+                    continue;
+                }
+                let separates = |at: usize| candidates.contains(&cell[at]) && cell.get(at + 1) != Some(&b' ');
+                misfits.stray_quotes += usize::from(cell.contains(&b'"'));
+                misfits.unsplit += usize::from((0..cell.len()).any(separates));
+            }
+        }
+        misfits
     }
 }
 
@@ -69,6 +113,23 @@ pub struct TextLayout {
     pub trails_evenly: bool,
     /// Whether quoted fields follow a blank after their delimiter.
     pub has_padded_quotes: bool,
+    /// Another delimiter that fits the lines about as well.
+    pub rival_delimiter: Option<u8>,
+    /// Why the line at `start` may not be the header that the user means.
+    pub header_doubt: Option<HeaderDoubt>,
+}
+
+/// Why the detected header of a CSV file may be wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeaderDoubt {
+    /// The lines above it were taken for titles.
+    BelowTitle,
+    /// It may be a title, and the line at this offset the header.
+    MayBeTitle(usize),
+    /// It has one field fewer than each row, as R and pandas write a table with row names.
+    LacksRowNames,
+    /// It has values like those of the rows.
+    MayBeData,
 }
 
 impl TextLayout {
@@ -84,21 +145,40 @@ impl TextLayout {
     ) -> Self {
         let (declared, mut start) = separator_line(head).map_or((None, 0), |(sign, len)| (Some(sign), len));
         let known = delimiter.or(declared);
-        let mut delimiter = known.unwrap_or_else(|| delimiter_of(head, complete, decimal));
-        if let Some(is_named) = is_named {
+        let (mut delimiter, mut rival_delimiter) =
+            known.map_or_else(|| sniff_delimiter(head, complete, decimal), |sign| (sign, None));
+        let mut header_doubt = None;
+        if is_named.is_some() {
             let body = &head[start..];
             let first_lines = |sign| lines(body, complete, sign).take(2 * TITLE_RECORDS_MAX).collect::<Vec<_>>();
             let own = first_lines(delimiter);
             let is_even = own.iter().all(|line| line.cells.len() > 1 && line.cells.len() == own[0].cells.len());
             // Another delimiter is tried only if the header does not fit the rows.
             let others = DELIMITERS.into_iter().filter(|sign| known.is_none() && !is_even && Some(*sign) != decimal);
-            let headers = others.chain([delimiter]).filter_map(|sign| {
-                let lines = first_lines(sign);
-                let header = &lines[header_below_title(&lines, is_named)?];
-                Some((header.filled(), sign, header.range.start))
-            });
-            if let Some((_, sign, offset)) = headers.max_by_key(|(filled, ..)| *filled) {
-                (delimiter, start) = (sign, start + offset);
+            let candidates: Vec<u8> = others.chain([delimiter]).collect();
+            let find_header = |is_named: Option<&dyn Fn(&str) -> bool>| {
+                let headers = candidates.iter().filter_map(|sign| {
+                    let lines = first_lines(*sign);
+                    let header = &lines[header_below_title(&lines, is_named)?];
+                    Some((header.filled(), *sign, header.range.start))
+                });
+                headers.max_by_key(|(filled, ..)| *filled).map(|(_, sign, offset)| (sign, offset))
+            };
+            if let Some((sign, offset)) = find_header(is_named) {
+                let table = &body[offset..];
+                let mut widths = lines(table, complete, sign).take(SNIFFED_RECORDS).map(|line| line.cells.len());
+                let splits_evenly = widths.next().is_some_and(|header| header > 1 && widths.all(|row| row == header));
+                (delimiter, rival_delimiter) = match known.is_none() && splits_evenly {
+                    true => sniff_delimiter(table, complete, decimal),
+                    false => (sign, None),
+                };
+                (start, header_doubt) = (start + offset, Some(HeaderDoubt::BelowTitle));
+            } else if let Some((_, offset)) = find_header(None) {
+                header_doubt = Some(HeaderDoubt::MayBeTitle(start + offset));
+            } else if lacks_row_names(&own) {
+                header_doubt = Some(HeaderDoubt::LacksRowNames);
+            } else if starts_with_data(&own) {
+                header_doubt = Some(HeaderDoubt::MayBeData);
             }
         }
         let body = &head[start..];
@@ -109,7 +189,7 @@ impl TextLayout {
         let width = width_without_trailing(lines(body, complete, delimiter));
         let mut lengths = lines(body, complete, delimiter).map(|line| line.cells.len());
         let is_even = width.is_some() && lengths.next().is_some_and(|header| lengths.all(|row| row == header));
-        Self { delimiter, start, width, trails_evenly: is_even, has_padded_quotes }
+        Self { delimiter, start, width, trails_evenly: is_even, has_padded_quotes, rival_delimiter, header_doubt }
     }
 }
 
@@ -147,8 +227,13 @@ impl Line<'_> {
 
     /// Returns whether its cells are words, or years beside words.
     fn may_be_header(&self) -> bool {
-        let is_year = |cell: &[u8]| parse_int(cell).is_some_and(|year| (1800..2200).contains(&year));
         self.values().all(|cell| !is_value(cell) || is_year(cell)) && self.values().any(|cell| !is_value(cell))
+    }
+
+    /// Returns whether its cells are written as programs name columns, and not as people write titles.
+    fn has_only_identifiers(&self) -> bool {
+        let is_plain = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || *byte == b'_';
+        self.values().all(|cell| cell[0].is_ascii_lowercase() && cell.iter().all(is_plain))
     }
 
     fn names(&self, is_named: &dyn Fn(&str) -> bool) -> bool {
@@ -160,8 +245,15 @@ impl Line<'_> {
 fn is_value(cell: &[u8]) -> bool {
     matches!(classify(cell), CellKind::Int | CellKind::Boolean)
         || (is_number(cell) && cell.iter().any(u8::is_ascii_digit))
-        || MomentKind::of(cell).is_some()
-        || WrittenMoment::parse(cell).is_some()
+        || is_moment(cell)
+}
+
+fn is_moment(cell: &[u8]) -> bool {
+    MomentKind::of(cell).is_some() || WrittenMoment::parse(cell).is_some()
+}
+
+fn is_year(cell: &[u8]) -> bool {
+    parse_int(cell).is_some_and(|year| (1800..2200).contains(&year))
 }
 
 /// Returns the records that are known to be whole.
@@ -176,8 +268,8 @@ fn lines(text: &[u8], complete: bool, delimiter: u8) -> impl Iterator<Item = Lin
     })
 }
 
-/// Returns the index of the header, if other lines are above it.
-fn header_below_title(lines: &[Line<'_>], is_named: &dyn Fn(&str) -> bool) -> Option<usize> {
+/// Returns the index of the header, if other lines are above it. Without `is_named`, only the shape of the lines counts.
+fn header_below_title(lines: &[Line<'_>], is_named: Option<&dyn Fn(&str) -> bool>) -> Option<usize> {
     let is_header = |index: &usize| {
         let (above, header, below) = (&lines[..*index], &lines[*index], &lines[index + 1..]);
         let (filled, extent) = (header.filled(), header.extent());
@@ -185,8 +277,18 @@ fn header_below_title(lines: &[Line<'_>], is_named: &dyn Fn(&str) -> bool) -> Op
         if !header.may_be_header() || 2 * fitting.count() < below.len() + usize::from(!below.is_empty()) {
             return false;
         }
-        let (is_named_here, is_named_above) = (header.names(is_named), above.iter().any(|line| line.names(is_named)));
-        let has_values = below.iter().any(|row| row.values().any(is_value));
+        let adjoins = *index == 1 && !header.follows_gap;
+        let has_unnamed_columns =
+            adjoins && above[0].cells.len() == header.cells.len() && above[0].has_only_identifiers();
+        let is_named_here = is_named.is_some_and(|is_named| header.names(is_named));
+        let is_named_above =
+            is_named.is_some_and(|is_named| has_unnamed_columns || above.iter().any(|line| line.names(is_named)));
+        // In the first row of a table with row names, `NA` is a missing value and not the name of a column.
+        let may_be_row = adjoins && above[0].cells.len() + 1 == header.cells.len();
+        let is_missing = |place: usize| may_be_row && header.cells.get(place).is_some_and(|cell| is_null_word(cell));
+        let has_values = below
+            .iter()
+            .any(|row| (0..).zip(&row.cells).any(|(place, cell)| is_value(trim(cell)) && !is_missing(place)));
         let is_narrower = |line: &Line<'_>| {
             line.filled() < filled && (line.extent() < extent || 2 * line.filled() <= filled && filled > 2)
         };
@@ -202,6 +304,34 @@ fn header_below_title(lines: &[Line<'_>], is_named: &dyn Fn(&str) -> bool) -> Op
         header.follows_gap && !is_named_above && (is_named_here || (is_no_table && has_values))
     };
     (1..lines.len().min(TITLE_RECORDS_MAX + 1)).find(is_header)
+}
+
+/// Returns whether each row has a name in front of as many fields as the header has.
+fn lacks_row_names(lines: &[Line<'_>]) -> bool {
+    let [header, rows @ ..] = lines else { return false };
+    let has_name = |row: &Line<'_>| row.cells.len() == header.cells.len() + 1 && !is_value(trim(&row.cells[0]));
+    rows.len() > 1 && rows.iter().all(has_name) && rows.iter().any(|row| row.extent() > header.cells.len())
+}
+
+/// Returns whether the first line has a number above each column of numbers, and a date above each column of dates. Years
+/// and ascending numbers are the usual headers of wide tables.
+fn starts_with_data(lines: &[Line<'_>]) -> bool {
+    let [first, rows @ ..] = lines else { return false };
+    let mut above_values = Vec::new();
+    for (place, own) in first.cells.iter().map(|cell| trim(cell)).enumerate() {
+        let cells = rows.iter().filter_map(|row| row.cells.get(place)).map(|cell| trim(cell));
+        let mut cells = cells.filter(|cell| !cell.is_empty() && !is_null_word(cell)).peekable();
+        let Some(is_dates) = cells.peek().map(|cell| is_moment(cell)) else { continue };
+        if cells.all(is_value) {
+            if !is_value(own) || is_moment(own) != is_dates {
+                return false;
+            }
+            above_values.push(own);
+        }
+    }
+    let ascends = |pair: &[&[u8]]| parse_float(pair[0]).zip(parse_float(pair[1])).is_some_and(|(one, next)| one < next);
+    let is_series = above_values.len() > 1 && above_values.windows(2).all(ascends);
+    first.filled() == first.cells.len() && !is_series && !above_values.iter().all(|cell| is_year(cell))
 }
 
 /// Returns the number of named columns, if the header or all rows have further fields, and these are all empty.
@@ -254,6 +384,43 @@ mod tests {
             "v\n1,5\n2,5\n",
         ] {
             assert_eq!(layout(text, "qty").start, 0, "{text}");
+        }
+    }
+
+    #[test]
+    fn doubtful_headers_are_reported() {
+        for (text, doubt) in [
+            ("Sales,,\nregion,qty,n\na,1,2\n", Some(HeaderDoubt::BelowTitle)),
+            ("Qty,,\nAnn,x,y\nBob,3,4\n", Some(HeaderDoubt::MayBeTitle(6))),
+            ("name,,\nAnn,x,y\nBob,3,4\n", Some(HeaderDoubt::MayBeTitle(7))),
+            ("s1,s2\nBRCA1,NA,NA\nTP53,5,6\n", Some(HeaderDoubt::LacksRowNames)),
+            ("Ann,3\nBob,4\n", Some(HeaderDoubt::MayBeData)),
+            ("2025-01-31,x,3.5\n2025-02-01,y,4\n", Some(HeaderDoubt::MayBeData)),
+            ("name,2024\nBob,4\n", None),
+            ("name,1,2\nBob,4,3\n", None),
+            ("name,2025-01-31\nBob,4\n", None),
+            (",0\nBob,4\n", None),
+            ("a,b\nx,1,\ny,2,\n", None),
+            ("sep=;\na;b\n1;2\n", None),
+        ] {
+            let found =
+                TextLayout::of(text.as_bytes(), true, None, None, Some(&|name: &str| name.eq_ignore_ascii_case("qty")));
+            assert_eq!(found.header_doubt, doubt, "{text}");
+        }
+    }
+
+    #[test]
+    fn fields_decide_between_delimiters_that_split_evenly() {
+        for (text, delimiter, rival) in [
+            ("Name;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
+            ("Liste\nName;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
+            ("Name;Preis,netto\nx;2,5\n", b';', Some(b',')),
+            ("Name, first\tage\nDoe, Jo\t3\n", b'\t', None),
+            ("a,\"b;c\"\n1,\"x;y\"\n", b',', None),
+            ("id,a|b\n1,2|3\n", b',', Some(b'|')),
+        ] {
+            let found = layout(text, "");
+            assert_eq!((found.delimiter, found.rival_delimiter), (delimiter, rival), "{text}");
         }
     }
 

@@ -42,8 +42,11 @@ pub use error::TableError;
 pub use file::TableFile;
 pub use growing::GrowingFile;
 pub use index::{RecordIndex, RecordIndexer};
-pub use infer::{InferOptions, InferRules, Inferred, TableWarning, infer, infer_bytes, infer_with, read_sample};
-pub use layout::{TextLayout, delimiter_of};
+pub use infer::{
+    ColumnRole, ColumnRoles, InferOptions, InferRules, Inferred, SpellingSearch, TableWarning, infer, infer_bytes,
+    infer_with, read_sample,
+};
+pub use layout::{HeaderDoubt, TextLayout, delimiter_of};
 pub use names::words;
 pub use projection::TableProjection;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};

@@ -260,7 +260,7 @@ fn a_description_names_the_options_that_read_a_table_better() {
     says(files.run("map 'n * 2' a.csv").err, &["row 3 holds \"NA\"; --null NA reads it as missing"]);
     files.write("b.csv", "Prices of May\n\nitem;price\npen;1,5\n");
     says(files.run("map 'price * 2' b.csv --skip-lines 0").fails(65), &["--skip-lines 2"]);
-    assert_eq!(files.run("map 'price * 2' b.csv -O plain").ok(), "3\n");
+    assert_eq!(files.run("map 'price * 2' b.csv -O plain --skip-lines 2").ok(), "3\n");
     says(files.run("map day a.csv --delimiter ,").fails(65), &["--delimiter ';'"]);
 }
 

@@ -5,8 +5,9 @@ use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure};
 use clap::{Args, FromArgMatches};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quipu_calc::lookup::{LoadedLookup, check_size, describe_file, describe_table};
+use quipu_calc::lookup::{LoadedLookup, check_size, describe_file, describe_table, with_lookup_options};
 use quipu_calc::reduce::split_list;
+use quipu_calc::table::ColumnRole;
 use quipu_spec::dataset::PartPlace;
 use quipu_spec::job::{ColumnType, JobSpec};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
@@ -77,7 +78,7 @@ impl LookupArgs {
     }
 
     /// Adds the lookups to a job. Gives their tables by name: they may be temporary files, which must outlive it. `input`
-    /// is the job's own table, if it has one.
+    /// is the job's own table, if it has one; the caller then calls [`match_keys`] once that is open.
     pub(crate) async fn attach(
         &self,
         session: &Session,
@@ -99,12 +100,17 @@ impl LookupArgs {
             let options = types.map(|given| format!("--types={given}")).chain(own.map(|given| format!("--{given}")));
             let own = input_args(&options.collect::<Vec<_>>(), std::slice::from_ref(file))?;
             let keys = || join.compared().map(|key| key.column.clone()).chain(join.to.clone()).collect();
-            let usage = || TableUse { words: keys(), types_all: true, ..TableUse::default() };
+            let roles = || join.keys.iter().map(|key| (key.column.to_lowercase(), [ColumnRole::Key].into())).collect();
+            let usage = || TableUse { words: keys(), roles: roles(), types_all: true, ..TableUse::default() };
+            let is_alone = input.is_none();
             let opened_table = open_lookup(session, own, input, usage).await;
             let mut input = opened_table.map_err(|mut failure| {
                 failure.message = failure.message.replace("--types", "--lookup-types");
                 failure
             })?;
+            if is_alone {
+                warn(session, name, &input);
+            }
             if input.empty.len() == input.schema.columns.len() {
                 session.ui.warn(&format!("the table of the lookup {name} has no rows, so nothing finds a match"));
             }
@@ -165,8 +171,34 @@ async fn open_lookup(
         let fit = |table: &InputTable| (table.schema.columns.len(), typed(table));
         table = open(plain).await.ok().filter(|plain| fit(plain) > fit(&table)).unwrap_or(table);
     }
-    table.warn(session);
     Ok(table)
+}
+
+/// Prints the warnings of the `table` of a lookup.
+fn warn(session: &Session, name: &str, table: &InputTable) {
+    for warning in &table.warnings {
+        session.ui.warn(&format!("{}: {}", table.name, with_lookup_options(name, warning)));
+    }
+}
+
+/// Lets the keys of a job stay text where those of its `lookups` are stored as text too.
+pub(crate) fn keep_text_keys(usage: &mut TableUse, spec: &JobSpec, lookups: &[InputTable]) {
+    for (lookup, table) in spec.lookups.values().zip(lookups) {
+        for key in lookup.join.keys.iter().filter(|key| table.stores_as_text(&key.column)) {
+            usage.roles.entry(key.on.trim_matches('`').to_lowercase()).or_default().remove(&ColumnRole::Matched);
+        }
+    }
+}
+
+/// Fits the types of the keys of the `lookups` to those in the job's `table`, and prints the warnings that remain.
+pub(crate) fn match_keys(session: &Session, spec: &mut JobSpec, table: &InputTable, lookups: &mut [InputTable]) {
+    for ((name, lookup), own) in spec.lookups.iter_mut().zip(lookups) {
+        for key in lookup.join.keys.iter().filter(|key| !spec.set.contains_key(&key.on)) {
+            own.match_codes(&key.column, table, &key.on);
+        }
+        lookup.table.schema.clone_from(&own.schema);
+        warn(session, name, own);
+    }
 }
 
 /// Warns about each lookup in which none of the first rows of the job's local `table` finds a row.

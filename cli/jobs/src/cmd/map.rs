@@ -80,6 +80,10 @@ pub struct MapJob {
     input: InputArgs,
     #[command(flatten)]
     pub common: RowJobArgs,
+
+    /// The columns by which the output is partitioned.
+    #[arg(skip)]
+    pub(crate) partition_by: Vec<String>,
 }
 
 /// When a job may start.
@@ -101,6 +105,7 @@ impl MapArgs {
     pub async fn run(mut self, context: &Context) -> Result<(), Failure> {
         self.job.settle_arguments(context)?;
         self.rejects.check(self.job.common.rows.on_error())?;
+        self.job.partition_by.clone_from(&self.dataset.partition_by);
         let has_limit = self.limit.is_given();
         let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;
@@ -201,7 +206,9 @@ impl MapJob {
         let mut tables = self.common.lookups.attach(session, &mut spec, Some(&self.input)).await?;
         let (limits, replaced_nulls) = (&context.config().limits, self.null_as.iter().map(|(name, _)| name.clone()));
         let computed = self.formula.iter().map(|_| column.clone()).collect();
-        let mut usage = TableUse { computed, replaced_nulls: replaced_nulls.collect(), ..TableUse::of(&spec, limits) };
+        let usage = TableUse::of_partitioned(&spec, &self.partition_by, limits);
+        let mut usage = TableUse { computed, replaced_nulls: replaced_nulls.collect(), ..usage };
+        lookup::keep_text_keys(&mut usage, &spec, &tables);
         let has_totals = has_earlier_pass(&spec, &limits.formula);
         let reads_computed =
             |text: &String| spec.set.keys().any(|name| text.to_lowercase().contains(&name.to_lowercase()));
@@ -211,6 +218,7 @@ impl MapJob {
         }
         usage.may_overlap = start == JobStart::DuringCopy && !has_totals && spec.lookups.is_empty();
         let table = InputTable::open_for(&session.signals, limits, self.input.clone(), usage).await?;
+        lookup::match_keys(session, &mut spec, &table, &mut tables);
         table.tell(session, self.input.verbose);
         if let JobKind::Map { schema, .. } = &mut spec.kind {
             schema.clone_from(&table.schema);
@@ -228,6 +236,9 @@ impl MapJob {
         spec.bindings.extend(self.null_as.iter().cloned());
         spec.copy_chunks = format == RowFormat::Parquet && table.schema.format == TableFormat::Parquet;
         fit_empty_columns(&mut spec, &table.empty, &tables, &session.formula_limits);
+        if let JobKind::Map { schema, .. } = &spec.kind {
+            table.untyped_columns(schema).iter().for_each(|warning| session.ui.warn(warning));
+        }
         // A key must give the same spec every time, whatever the client's version and its temporary space.
         let may_project = !has_totals && self.common.job.idempotency_key.is_none();
         let (projected, projected_schema) = match start {

@@ -200,6 +200,7 @@ impl SubmitCommand {
             }
             Self::Map(mut args) => {
                 args.job.settle_arguments(context)?;
+                args.job.partition_by.clone_from(&args.output.dataset.partition_by);
                 args.job.common.check()?;
                 args.queue.check()?;
                 args.queue.check_file(args.job.copied_input(), "to read the file again in each run, add --shared; ")?;

@@ -208,6 +208,12 @@ impl Workbook {
         all.chain(&self.select).map(|formula| formula.text.as_str())
     }
 
+    /// The text of each key of its groups, and of each equal key of its lookups.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        let matched = self.lookups.values().flat_map(|lookup| &lookup.join.keys).map(|key| key.on.as_str());
+        self.groups.values().flat_map(|group| &group.by).map(|key| key.text.as_str()).chain(matched)
+    }
+
     /// The names of its results, the main one first: rows where it computes or selects columns, `[reduce]`, groups.
     pub fn results(&self) -> Vec<String> {
         let has_rows = !(self.set.is_empty() && self.select.is_empty()) || self.groups.is_empty();

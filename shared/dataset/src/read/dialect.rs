@@ -2,6 +2,7 @@
 //! RFC 4180 quoting, and one JSON object per line.
 
 use super::frames::ZstdFrames;
+use super::guesses::LayoutGuesses;
 use super::json::{JsonRows, is_json_array};
 use super::options::TableUse;
 use super::rewrite::rewrite;
@@ -80,6 +81,12 @@ impl Arrangement {
     pub(super) fn delimiter(&self) -> Option<u8> {
         if let Self::Csv(layout) = self { Some(layout.delimiter) } else { None }
     }
+
+    /// `head` is the start of the decoded file.
+    pub(super) fn guesses(&self, head: &[u8]) -> LayoutGuesses {
+        let head = head.strip_prefix(BOM).unwrap_or(head);
+        if let Self::Csv(layout) = self { LayoutGuesses::new(layout, head) } else { LayoutGuesses::default() }
+    }
 }
 
 type Guessed = Arc<OnceLock<&'static Encoding>>;
@@ -91,6 +98,7 @@ pub(super) struct MadeCopy {
     /// Its delimiter, if it is CSV.
     pub(super) delimiter: Option<u8>,
     pub(super) notes: Vec<String>,
+    pub(super) guesses: LayoutGuesses,
     /// The encoding that was guessed, unless it is UTF-8. It is known only when the copy is complete.
     pub(super) guessed: Guessed,
     /// Whether every row keeps its line number.
@@ -152,6 +160,16 @@ fn unmarked_utf16(head: &[u8]) -> Option<&'static Encoding> {
         units.len() > 1 && 2 * ascii > units.len() && !units.contains(&[0, 0])
     };
     [(1, UTF_16LE), (0, UTF_16BE)].into_iter().find(|(side, _)| is_half_zero(*side)).map(|(_, encoding)| encoding)
+}
+
+/// Returns a delimiter that the header and the first rows all have equally often.
+fn even_delimiter(text: &[u8]) -> Option<u8> {
+    const LINES_MAX: usize = 20;
+    let lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).take(LINES_MAX).collect();
+    let count = |line: &[u8], sign: u8| line.iter().filter(|byte| **byte == sign).count();
+    let (header, rows) = lines.split_first().filter(|(_, rows)| !rows.is_empty())?;
+    let is_even = |sign: &u8| header.contains(sign) && rows.iter().all(|row| count(row, *sign) == count(header, *sign));
+    b";,|".iter().copied().find(is_even)
 }
 
 impl Dialect {
@@ -242,6 +260,9 @@ impl Dialect {
         let has_usual_header = !self.no_header && self.names.is_empty() && self.quote.is_none();
         let finds_titles = has_usual_header && self.skip_lines.is_none() && self.comment.is_none();
         let mut layout = TextLayout::of(&text, is_whole, delimiter, decimal, finds_titles.then_some(&is_named));
+        if is_tsv && facts.delimiter.is_none() && !text.contains(&b'\t') {
+            layout.rival_delimiter = even_delimiter(&text);
+        }
         if head.get(..layout.start) != text.get(..layout.start) {
             layout.start = 0;
         }
@@ -296,9 +317,10 @@ impl Dialect {
             .strip_bom(true)
             .utf8_passthru(true)
             .build(unpacked);
-        let mut decoded = BufReader::with_capacity(HEAD_BYTES, Readable { source: decoded, encoding, matched: 0 });
+        let (head, mut decoded) = with_head(Readable { source: decoded, encoding, matched: 0 })?;
+        let line_end = if head.contains(&b'\r') && !head.contains(&b'\n') { b'\r' } else { b'\n' };
         for _ in 0..self.skip_lines.unwrap_or(0) {
-            if decoded.skip_until(b'\n')? == 0 {
+            if decoded.skip_until(line_end)? == 0 {
                 break;
             }
         }
@@ -313,13 +335,13 @@ impl Dialect {
                 true
             }
             Arrangement::Csv(layout) => {
-                notes.extend(layout_notes(layout, &head));
+                notes.extend(layout.width.map(|_| "the delimiters at the ends of its lines are ignored".to_owned()));
                 self.rewrites_cells() || layout.width.is_some() || layout.has_padded_quotes
             }
         };
         let keeps_lines = self.skip_lines.unwrap_or(0) == 0 && !is_rewritten;
-        let (made, dialect) =
-            (MadeCopy { delimiter: arrangement.delimiter(), notes, guessed, keeps_lines }, self.clone());
+        let (delimiter, guesses) = (arrangement.delimiter(), arrangement.guesses(&head));
+        let (made, dialect) = (MadeCopy { delimiter, notes, guesses, guessed, keeps_lines }, self.clone());
         let write = move |out: &mut dyn Write| {
             let mut out = BufWriter::with_capacity(HEAD_BYTES, out);
             match arrangement {
@@ -342,15 +364,6 @@ impl Dialect {
         };
         Ok((made, Box::new(write)))
     }
-}
-
-fn layout_notes(layout: &TextLayout, head: &[u8]) -> impl Iterator<Item = String> {
-    let above = &head[..layout.start];
-    let lines = above.iter().filter(|byte| **byte == b'\n').count().max(above.split(|byte| *byte == b'\r').count() - 1);
-    let title =
-        format!("its header is line {}, and the lines above it are skipped; --skip-lines sets another", lines + 1);
-    let trailing = layout.width.map(|_| "the delimiters at the ends of its lines are ignored".to_owned());
-    (lines > 0).then_some(title).into_iter().chain(trailing)
 }
 
 /// Passes UTF-8 and UTF-16 with a byte order mark through, and decodes anything else as windows-1252. ASCII is the same
@@ -465,6 +478,8 @@ mod tests {
             ("--no-header", "1,2\n3,4\n", "c1,c2\n1,2\n3,4\n"),
             ("--names a,b", "1,2\n3,4\n", "a,b\n1,2\n3,4\n"),
             ("--skip-lines 2", "made by\n\na,b\n1,2\n", "a,b\n1,2\n"),
+            ("--skip-lines 2", "made by\r\ra,b\r1,2\r", "a,b\r1,2\r"),
+            ("--skip-lines 2", "made by\r\n\r\na,b\r\n", "a,b\r\n"),
             ("--skip-lines 1 --names x", "7\n1\n", "x\n1\n"),
             ("--comment #", "# one\na,b\n#two\n1,2\n", "a,b\n1,2\n"),
             ("--quote '", "a,b\n'1,5',2\n", "a,b\n\"1,5\",2\n"),

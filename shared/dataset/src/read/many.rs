@@ -1,6 +1,7 @@
 //! Combines files into one table: turns partitions into columns, prunes files, and unifies their schemas.
 
 use super::find::{FileOrigin, FoundFile, find, too_many_files};
+use super::guesses::title_warning;
 use super::part::{PartReader, ReadyPart, format_of_extension};
 use crate::error::DatasetError;
 use crate::folder::{WrittenTypes, dataset_folders};
@@ -38,14 +39,20 @@ impl PartReader<'_> {
         let (parts, mut inferred) = if let ([(file, _)], []) = (&files[..], &columns[..]) {
             let failure = |error: TableError| DatasetError::Table(error.in_part(&file.name));
             let ready = self.prepare(file, Vec::new(), self.options.usage.may_overlap)?;
-            let mut inferred = self.infer(&ready, INFER_ROWS_MAX).map_err(failure)?;
+            let inferred = self.infer(&ready, INFER_ROWS_MAX).map_err(failure)?;
+            let mut parts = [(ready, inferred)];
+            self.fill_empty_columns(&mut parts)?;
+            let [(ready, mut inferred)] = parts;
             restore_types(&file.name, &mut inferred, &written);
             inferred.apply_types(&self.options.types_text()).map_err(failure)?;
             (vec![ready], inferred)
         } else {
             self.united(paths, files, &columns, &written)?
         };
+        let guesses: Vec<_> = parts.iter().map(|ready| (ready.part.name.as_str(), &ready.guesses)).collect();
+        inferred.warnings.splice(..0, title_warning(&guesses).map(|text| TableWarning { column: None, text }));
         self.remark_on_times(&parts, &mut inferred)?;
+        self.warn_of_merged_keys(&parts, &mut inferred)?;
         Ok((parts, inferred))
     }
 
@@ -63,6 +70,7 @@ impl PartReader<'_> {
         }
         let mut parts =
             self.look_at(&files, &columns[..columns.len() - usize::from(self.options.file_column.is_some())])?;
+        self.fill_empty_columns(&mut parts)?;
         for (ready, inferred) in &mut parts {
             restore_types(&ready.part.name, inferred, written);
         }

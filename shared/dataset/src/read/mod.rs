@@ -4,7 +4,9 @@ mod copying;
 mod dialect;
 mod find;
 mod frames;
+mod guesses;
 mod json;
+mod later_rows;
 mod local;
 mod local_windows;
 mod many;
@@ -13,6 +15,7 @@ mod part;
 mod probe;
 mod rejects;
 mod rewrite;
+mod roles;
 mod sheet;
 mod sheet_archive;
 
@@ -27,7 +30,7 @@ use crate::error::DatasetError;
 use crate::storage::SharedStorage;
 use part::{PartReader, ReadyPart};
 use quipu_calc::table::dataset::{DatasetIndex, given_type};
-use quipu_calc::table::{self, NOTES_MAX, TableWarning};
+use quipu_calc::table::{self, ColumnRole, NOTES_MAX, TableWarning};
 use quipu_node::config::Config;
 use quipu_spec::dataset::{Dataset, PartPlace, TablePart};
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableInput, TableSchema};
@@ -70,6 +73,12 @@ pub struct OpenDataset {
     pub is_spreadsheet: bool,
     /// The variables of string columns that look like numbers or dates, each with the way to read it so.
     hints: Vec<(String, String)>,
+    /// The headers of the columns whose numbers are stored as text.
+    stored_as_text: Vec<String>,
+    /// The explicit column types, as `NAME=TYPE,..`.
+    types: String,
+    /// The empty columns that may have values in later rows, and whose type matters to the job.
+    undecided: Vec<usize>,
     storage: SharedStorage,
     /// Keeps the temporary copies alive.
     _copies: Vec<TempPath>,
@@ -107,7 +116,8 @@ impl OpenDataset {
         let PartReader { options, storage, .. } = reader;
         let usage = &options.usage;
         let name = if let [one] = &ready[..] { one.part.name.clone() } else { format!("{} files", ready.len()) };
-        let (hints, schema) = (inferred.hints().to_vec(), inferred.schema);
+        let (order_doubts, stored_as_text) = (inferred.order_doubts().to_vec(), inferred.stored_as_text().to_vec());
+        let (mut hints, schema) = (inferred.hints().to_vec(), inferred.schema);
         for computed in &usage.computed {
             table::check_output_name(&schema, computed).map_err(|error| DatasetError::Table(error.in_part(&name)))?;
         }
@@ -119,19 +129,33 @@ impl OpenDataset {
         notes.extend(inferred.notes);
         let types = options.types_text();
         let words: BTreeSet<String> = usage.words.iter().map(|word| word.to_lowercase()).collect();
-        let is_used = |column: &&TableColumn| {
-            let names = [column.variable.as_str(), column.name.trim()];
-            usage.types_all || names.iter().any(|name| words.contains(&name.to_lowercase()))
-        };
+        let is_used = |column: &&TableColumn| usage.parses(column);
         let used: BTreeSet<&String> = schema.columns.iter().filter(is_used).map(|column| &column.name).collect();
         let applies = |warning: &TableWarning| warning.column.as_ref().is_none_or(|name| used.contains(name));
         let known = inferred.warnings.iter().map(|warning| warning.text.clone()).collect();
-        let (applying, others): (Vec<_>, Vec<_>) = inferred.warnings.into_iter().partition(applies);
+        let (mut applying, mut others): (Vec<_>, Vec<_>) = inferred.warnings.into_iter().partition(applies);
+        let sorted = schema.columns.iter().filter(|column| usage.has(ColumnRole::Sorted, column));
+        let sorted: Vec<&String> = sorted.map(|column| &column.name).collect();
+        for doubt in order_doubts.into_iter().filter(|doubt| doubt.column.iter().any(|name| sorted.contains(&name))) {
+            notes.retain(|note| *note != doubt.text);
+            others.retain(|other| *other != doubt);
+            if !applying.iter().any(|known| known.text.starts_with(&doubt.text)) {
+                applying.push(doubt);
+            }
+        }
         let texts = |warnings: Vec<TableWarning>| warnings.into_iter().take(NOTES_MAX).map(|warning| warning.text);
         let warnings: Vec<String> = texts(applying).collect();
         notes.extend(texts(others).chain(warnings.iter().cloned()));
         let mut empty = inferred.empty;
         empty.retain(|place| given_type(&types, &schema.columns[*place].name).is_none());
+        let needs_type = |place: &usize| {
+            let roles = [ColumnRole::Calculated, ColumnRole::Compared, ColumnRole::Sorted];
+            roles.into_iter().any(|role| usage.has(role, &schema.columns[*place]))
+        };
+        let has_unseen_rows = ready.iter().any(|ready| ready.may_have_later_values);
+        let undecided: Vec<usize> = empty.iter().copied().filter(|_| has_unseen_rows).filter(needs_type).collect();
+        let variables = undecided.iter().map(|place| &schema.columns[*place].variable);
+        hints.extend(variables.map(|variable| (variable.clone(), undecided_warning(variable))));
         let other_sheets = || ready.iter().find_map(|ready| ready.sheet.as_ref()?.choice.clone());
         let advice = ready.iter().find_map(|ready| ready.advice.clone());
         let advice = advice.or_else(|| other_sheets().filter(|_| !words.is_empty()));
@@ -152,6 +176,9 @@ impl OpenDataset {
             advice,
             is_spreadsheet,
             hints,
+            stored_as_text,
+            types,
+            undecided,
             storage,
             _copies: copies,
             unfinished,
@@ -172,6 +199,42 @@ impl OpenDataset {
             (columns[to].ty, columns[to].needs_offset) = (columns[from].ty, columns[from].needs_offset);
             columns[to].spelling = columns[from].spelling;
         }
+    }
+
+    /// Returns a warning for each column that had no value to infer its type from, and that a job with this `schema` of the
+    /// table calculates with or orders as text.
+    pub fn untyped_columns(&self, schema: &TableSchema) -> Vec<String> {
+        let columns = self.undecided.iter().filter_map(|place| schema.columns.get(*place));
+        columns
+            .filter(|column| column.ty == ColumnType::String)
+            .map(|column| undecided_warning(&column.variable))
+            .collect()
+    }
+
+    /// Returns whether the numbers of the column called `name` are stored as text.
+    pub fn stores_as_text(&self, name: &str) -> bool {
+        self.place_of(name).is_some_and(|place| self.stored_as_text.contains(&self.schema.columns[place].name))
+    }
+
+    /// Makes the key `column` of this lookup a string if it was inferred as numbers, and the key `on` of the job's `table` has
+    /// codes that are strings. Both are then compared as they are written.
+    pub fn match_codes(&mut self, column: &str, table: &Self, on: &str) {
+        let (Some(own), Some(theirs)) = (self.place_of(column), table.place_of(on)) else { return };
+        let (is_text, theirs) = (self.stores_as_text(column), &table.schema.columns[theirs]);
+        let has_codes = table.stores_as_text(on) || given_type(&table.types, &theirs.name).is_some();
+        let own = &mut self.schema.columns[own];
+        let is_inferred = !self.schema.format.is_columnar() && given_type(&self.types, &own.name).is_none();
+        // Ints match text by their values.
+        if theirs.ty == ColumnType::String && (has_codes || is_text) && own.ty == ColumnType::Float && is_inferred {
+            own.ty = ColumnType::String;
+            let about = format!("column {:?} ", own.variable);
+            self.warnings.retain(|warning| !warning.starts_with(&about));
+        }
+    }
+
+    fn place_of(&self, name: &str) -> Option<usize> {
+        let name = quipu_calc::syntax::unquoted(name).unwrap_or_else(|| name.to_owned());
+        table::column_of(&self.schema, &name).or_else(|| table::similar_column(&self.schema, &name))
     }
 
     /// Returns its files and objects, in the order of their rows.
@@ -233,6 +296,13 @@ impl OpenDataset {
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().map(|part| part.name.as_str())
     }
+}
+
+fn undecided_warning(name: &str) -> String {
+    format!(
+        "column {name:?} has no value in the rows that types are inferred from, and is read as text; --types {name}=float reads \
+         numbers, and {name}=string confirms the text"
+    )
 }
 
 #[cfg(test)]

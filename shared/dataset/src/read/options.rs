@@ -1,15 +1,14 @@
 //! Options for opening a table.
 
 use super::dialect::Dialect;
-use quipu_calc::calendar::parse_date;
+use super::roles::RoleFinder;
 use quipu_calc::formula::{Conjuncts, declare};
-use quipu_calc::table::{self, InferRules};
+use quipu_calc::table::columnar::same_name;
+use quipu_calc::table::{self, ColumnRole, ColumnRoles, InferRules};
 use quipu_node::config::LimitsConfig;
-use quipu_spec::job::{Aggregate, JobKind, JobSpec, RowFormat, Scalar, TableFormat};
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{Aggregate, JobKind, JobSpec, RowFormat, Scalar, TableColumn, TableFormat};
 use std::collections::BTreeSet;
-
-/// Functions outside `str::` whose first argument is text.
-const TEXT_FUNCTIONS: [&str; 8] = ["number", "date_parse", "timestamp_parse", "dec", "int", "float", "len", "is_null"];
 
 /// How to read a table. By default the format, compression, delimiter and column types are detected.
 #[derive(Clone, Default)]
@@ -49,6 +48,7 @@ impl ReadOptions {
             types: self.types_text(),
             is_sheet,
             calculated: self.usage.calculated.clone(),
+            roles: self.usage.roles.clone(),
         }
     }
 }
@@ -63,6 +63,8 @@ pub struct TableUse {
     /// Those of `words`, in lowercase, that are used as more than text or keys of groups; `None` if that is unknown.
     /// Numbers that are stored as text are read as numbers only in such columns.
     pub calculated: Option<BTreeSet<String>>,
+    /// What the job does with its columns, as far as that is known.
+    pub roles: ColumnRoles,
     /// Whether all nested JSON values become columns.
     pub reads_all: bool,
     /// Whether all columns are parsed as their types, including those that no formula names.
@@ -81,6 +83,11 @@ pub struct TableUse {
 impl TableUse {
     /// Returns the usage of a `map` job. The schema in `spec` is ignored.
     pub fn of(spec: &JobSpec, limits: &LimitsConfig) -> Self {
+        Self::of_partitioned(spec, &[], limits)
+    }
+
+    /// Returns the usage of a `map` job whose output is partitioned by these columns.
+    pub fn of_partitioned(spec: &JobSpec, partitions: &[String], limits: &LimitsConfig) -> Self {
         let condition = match &spec.kind {
             // Random draws depend on row numbers, which skipping files would change.
             JobKind::Map { condition: Some(text), .. } if spec.draws.is_none() => {
@@ -92,8 +99,32 @@ impl TableUse {
         declare(&mut bindings, &spec.symbols);
         let is_typed = !matches!(spec.format, RowFormat::Csv | RowFormat::Plain);
         let types_all = is_typed && spec.select.is_empty() && !spec.reduces();
-        let calculated = Some(calculated_words(spec));
-        Self { words: words_of(spec), calculated, types_all, condition, bindings, ..Self::default() }
+        let roles = RoleFinder::of_job(spec, partitions, &limits.formula);
+        let calculated = roles.iter().filter(|(_, own)| own.contains(&ColumnRole::Calculated));
+        let calculated = Some(calculated.map(|(name, _)| name.clone()).collect());
+        Self { words: words_of(spec), calculated, roles, types_all, condition, bindings, ..Self::default() }
+    }
+
+    /// Returns the usage of a table whose columns are all parsed, and read at least by these formulas and keys.
+    pub fn of_formulas<'f>(
+        formulas: impl Iterator<Item = &'f str>,
+        keys: impl Iterator<Item = &'f str>,
+        limits: &FormulaLimits,
+    ) -> Self {
+        let (formulas, keys): (Vec<_>, Vec<_>) = (formulas.collect(), keys.collect());
+        let words = formulas.iter().flat_map(|text| table::words(text)).chain(keys.iter().copied());
+        let roles = RoleFinder::of_formulas(&formulas, &keys, limits);
+        Self { words: words.map(str::to_owned).collect(), roles, types_all: true, ..Self::default() }
+    }
+
+    pub(super) fn has(&self, role: ColumnRole, column: &TableColumn) -> bool {
+        role.applies(&self.roles, column)
+    }
+
+    /// Returns whether the job may use the values of a column, and not only copy its text.
+    pub(super) fn parses(&self, column: &TableColumn) -> bool {
+        let is_named = |word: &String| same_name(word, &column.variable) || same_name(word, &column.name);
+        self.types_all || self.has(ColumnRole::Key, column) || self.words.iter().any(is_named)
     }
 
     /// Returns whether one of the words is this header or key, or leads into it, in any letter case.
@@ -107,32 +138,6 @@ impl TableUse {
             |word: String| word.strip_prefix(&header).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
         !header.is_empty() && self.words.iter().map(|word| plain(word)).any(leads_in)
     }
-}
-
-fn calculated_words(spec: &JobSpec) -> BTreeSet<String> {
-    let shown = spec.kind.formulas().next().filter(|_| !spec.reduces());
-    let reduced = spec.aggregates.iter().flat_map(Aggregate::formulas);
-    let mut calculated: BTreeSet<String> = reduced.map(|header| header.trim().to_lowercase()).collect();
-    for text in spec.formulas() {
-        let is_key_or_shown = spec.by.iter().map(String::as_str).chain(shown).any(|own| std::ptr::eq(own, text));
-        for word in table::words(text).filter(|word| !(is_key_or_shown && *word == text.trim())) {
-            let start = word.as_ptr().addr() - text.as_ptr().addr();
-            if !is_text_use(text[..start].trim_end(), text[start + word.len()..].trim_start()) {
-                calculated.insert(word.to_lowercase());
-            }
-        }
-    }
-    calculated
-}
-
-/// Returns whether a name between these parts of a formula is the argument of a text function, or is compared with a text.
-fn is_text_use(before: &str, after: &str) -> bool {
-    let call = before.strip_suffix('(').map(|call| call.rsplit(|c: char| !(c.is_alphanumeric() || "_:".contains(c))));
-    let takes_text = |function: &str| function.starts_with("str::") || TEXT_FUNCTIONS.contains(&function);
-    let is_argument = after.starts_with([',', ')']) && call.and_then(|mut call| call.next()).is_some_and(takes_text);
-    let compared = after.strip_prefix("==").or(after.strip_prefix("!="));
-    let literal = compared.and_then(|rest| rest.trim_start().strip_prefix('"'));
-    is_argument || literal.is_some_and(|text| text.as_bytes().get(.."2025-01-31".len()).and_then(parse_date).is_none())
 }
 
 /// Returns a superset of the names of the columns that a job reads or selects.

@@ -4,6 +4,7 @@
 use super::copying::{BackgroundCopy, BoundedCopy};
 use super::dialect::{BOM, FileFacts, HEAD_BYTES, TextEncoding};
 use super::find::{FileOrigin, FoundFile};
+use super::guesses::LayoutGuesses;
 use super::options::{ReadOptions, TableUse};
 use super::sheet::{SheetFacts, sheet_to_csv};
 use crate::cancel::Cancel;
@@ -13,7 +14,7 @@ use quipu_calc::table::columnar::{Source, is_arrow_stream};
 use quipu_calc::table::dataset::PartOpener;
 use quipu_calc::table::{
     INFER_ROWS_MAX, InferOptions, InferRules, Inferred, TableError, TableWarning, infer_columnar, infer_with,
-    read_sample, totals_warning,
+    quote_warning, read_sample, totals_warning,
 };
 use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::{PartPlace, TablePart};
@@ -64,10 +65,14 @@ pub(super) struct ReadyPart {
     pub(super) remarks: Vec<String>,
     /// Doubts about that conversion.
     warnings: Vec<String>,
+    /// Doubts about its header and delimiter.
+    pub(super) guesses: LayoutGuesses,
     /// What was found in it, if it is a spreadsheet.
     pub(super) sheet: Option<SheetFacts>,
     /// The option that its first lines seem to need.
     pub(super) advice: Option<String>,
+    /// Whether a column that the job needs is empty as far as the file was read, and the file goes on.
+    pub(super) may_have_later_values: bool,
     /// Keeps its temporary copy.
     pub(super) copy: Option<TempPath>,
     /// Set while that copy is being written.
@@ -197,8 +202,10 @@ impl<'a> PartReader<'a> {
                 options,
                 remarks: Vec::new(),
                 warnings: Vec::new(),
+                guesses: LayoutGuesses::default(),
                 sheet: None,
                 advice,
+                may_have_later_values: false,
                 copy: None,
                 background: None,
             })
@@ -206,7 +213,8 @@ impl<'a> PartReader<'a> {
         if let Some(place) = place.filter(|_| !is_workbook)
             && let Some(arrangement) = self.options.dialect.in_place(&head, &facts).map_err(data)?
         {
-            return ready(TablePart { name, place, values, rewritten: false }, &head, arrangement.delimiter());
+            let ready = ready(TablePart { name, place, values, rewritten: false }, &head, arrangement.delimiter())?;
+            return Ok(ReadyPart { guesses: arrangement.guesses(&head), ..ready });
         }
         if self.options.shared {
             return Err(DatasetError::InvalidOptions {
@@ -244,6 +252,7 @@ impl<'a> PartReader<'a> {
         Ok(ReadyPart {
             remarks: sheet.iter().flat_map(|sheet| sheet.notes.clone()).chain(made.notes).collect(),
             warnings: sheet.iter().flat_map(|sheet| sheet.warnings.clone()).chain(guessed).collect(),
+            guesses: made.guesses,
             sheet,
             copy: Some(copy),
             background,
@@ -296,7 +305,11 @@ impl<'a> PartReader<'a> {
         let merged = ready.sheet.iter().flat_map(|sheet| &sheet.merged_numbers);
         let is_used = |place: usize| inferred.schema.columns.get(place).is_some_and(|column| is_named(&column.name));
         let merged: Vec<_> = merged.filter(|(place, _)| is_used(**place)).map(|(_, warning)| warning).collect();
-        let of_file = ready.warnings.iter().chain(merged);
+        if ready.options.format == TableFormat::Csv && ready.sheet.is_none() && self.options.dialect.quote.is_none() {
+            let is_parsed = |place: usize| self.options.usage.parses(&inferred.schema.columns[place]);
+            inferred.warnings.extend(quote_warning(&inferred.schema, &head, &is_parsed));
+        }
+        let of_file = ready.warnings.iter().chain(&ready.guesses.warnings).chain(merged);
         inferred.warnings.extend(of_file.map(|text| TableWarning { column: None, text: text.clone() }));
         let TableUse { words, reads_all, .. } = &self.options.usage;
         if ready.options.format == TableFormat::Ndjson && (*reads_all || words.iter().any(|word| word.contains('.'))) {

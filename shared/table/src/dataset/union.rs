@@ -121,6 +121,7 @@ pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
     let about = format!("column {:?} ", column.variable);
     part.notes.retain(|note| !note.starts_with(&about));
     part.warnings.retain(|warning| warning.column.as_ref() != Some(&column.name));
+    part.sample.order_doubts.retain(|doubt| doubt.column.as_ref() != Some(&column.name));
     part.sample.declared.push(index);
 }
 

@@ -210,6 +210,50 @@ pub(super) struct Evidence {
     pub(super) trims: bool,
     /// Two cells that differ in their text only.
     pub(super) twins: Option<Box<str>>,
+    /// Cells that a float column reads, including codes such as `007` and JSON strings of digits.
+    pub(super) numerals: Numerals,
+    /// Whether a number has a decimal comma, and cannot be a list of two whole numbers as `1,2` can.
+    pub(super) proves_decimal_comma: bool,
+    /// Whether the file has rows after the sampled ones.
+    pub(super) is_partial: bool,
+    /// Whether whole numbers are read as floats, unless that rounds one.
+    pub(super) prefers_float: bool,
+}
+
+/// How the cells that consist of a number are written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Numerals {
+    pub(super) count: u64,
+    /// The least and the greatest number of bytes before the decimal point.
+    pub(super) widths: Option<(usize, usize)>,
+    /// Whether one has a minus sign or an exponent.
+    is_irregular: bool,
+    /// Whether one has a fraction that ends with a zero, which a float does not keep.
+    pub(super) has_trailing_zero: bool,
+}
+
+impl Numerals {
+    fn add(&mut self, text: &[u8]) {
+        let width = text.iter().position(|byte| *byte == b'.').unwrap_or(text.len());
+        self.merge(Self {
+            count: 1,
+            widths: Some((width, width)),
+            is_irregular: text.iter().any(|byte| matches!(byte, b'-' | b'e' | b'E')),
+            has_trailing_zero: width < text.len() && text.ends_with(b"0"),
+        });
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.count += other.count;
+        self.widths = self.widths.into_iter().chain(other.widths).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+        self.is_irregular |= other.is_irregular;
+        self.has_trailing_zero |= other.has_trailing_zero;
+    }
+
+    /// Returns whether their order as text is that of their values.
+    pub(super) fn sort_as_text(&self) -> bool {
+        !self.is_irregular && self.widths.is_none_or(|(least, greatest)| least == greatest)
+    }
 }
 
 /// What twins have in common.
@@ -269,7 +313,7 @@ impl Evidence {
             CellKind::Empty => return,
             CellKind::Boolean => return self.booleans += 1,
             CellKind::Text => self.add_text(cell, rules),
-            CellKind::Int | CellKind::Float => {}
+            CellKind::Int | CellKind::Float => self.numerals.add(trim(cell.text)),
         }
         let plain = NumberKind::of(kind, cell.text);
         let (point, other) = match rules.numbers {
@@ -289,7 +333,10 @@ impl Evidence {
         match (point, other) {
             (NumberKind::Text, NumberKind::Text) => {}
             (_, NumberKind::Text) => self.point.exclusive.offer(cell),
-            (NumberKind::Text, _) => self.other.exclusive.offer(cell),
+            (NumberKind::Text, _) => {
+                self.other.exclusive.offer(cell);
+                self.proves_decimal_comma |= !may_be_list(trim(cell.text));
+            }
             _ if point != other => {
                 self.ambiguous.offer(cell);
                 self.has_ambiguous_zero |= trim(cell.text).ends_with(b"0");
@@ -305,6 +352,9 @@ impl Evidence {
             matches!(text, [b'0' | b'+', rest @ ..] if !rest.is_empty() && rest.iter().all(u8::is_ascii_digit)),
         );
         self.convertible += u64::from(is_amount(text));
+        if text.last().is_some_and(u8::is_ascii_digit) && parse_float(text).is_some() {
+            self.numerals.add(text);
+        }
         let iso = MomentKind::of(text);
         let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
         let kind = iso.or(written.map(|moment| moment.kind));
@@ -350,6 +400,10 @@ impl Evidence {
         self.has_short_years |= later.has_short_years;
         self.has_offsets |= later.has_offsets;
         self.trims |= later.trims;
+        self.numerals.merge(later.numerals);
+        self.proves_decimal_comma |= later.proves_decimal_comma;
+        self.is_partial |= later.is_partial;
+        self.prefers_float |= later.prefers_float;
         self.twins = self.twins.take().or_else(|| later.twins.clone());
     }
 
@@ -361,6 +415,7 @@ impl Evidence {
         }
         match (floats, tally.ints) {
             (1.., _) => ColumnType::Float,
+            (0, 1..) if self.prefers_float && !tally.inexact.is_some() => ColumnType::Float,
             // Ids are never rounded unasked: one that does not fit fails its row, or, where none fits, all are text.
             (0, 1..) => ColumnType::Int,
             (0, 0) => ColumnType::String,
@@ -392,6 +447,11 @@ impl Evidence {
             None => parse_float(text).map(|float| TwinKey::FloatBits(float.to_bits())),
         }
     }
+}
+
+/// Returns whether a text is positive whole numbers with commas between them.
+fn may_be_list(text: &[u8]) -> bool {
+    text.split(|byte| *byte == b',').all(|part| parse_int(part).is_some_and(|number| number > 0))
 }
 
 /// Returns whether a text is a number with a currency sign, a percent sign or an accountant's minus.

@@ -5,7 +5,7 @@ use super::evidence::{DateTally, Evidence, First, NumberTally};
 use crate::cell::{MomentKind, is_null_word, null_hint, parse_float};
 use crate::names::given_type;
 use quipu_spec::job::{ColumnType, DateOrder, NumberFormat, TableColumn, TableFormat};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The functions whose result depends on a time zone.
 const CALENDAR_FUNCTIONS: [&str; 12] =
@@ -13,6 +13,39 @@ const CALENDAR_FUNCTIONS: [&str; 12] =
 /// The words with which the names of time zones begin.
 const ZONE_AREAS: [&str; 11] =
     ["utc", "etc", "africa", "america", "antarctica", "asia", "atlantic", "australia", "europe", "indian", "pacific"];
+
+/// Digits from which a code with a leading `+` or `0` is taken for a telephone number.
+const TELEPHONE_DIGITS_MIN: usize = 7;
+
+/// A way in which a job uses a column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ColumnRole {
+    /// A formula or an aggregate uses it as more than text.
+    Calculated,
+    /// A formula that reads it has a `/`, whose result depends on whether the operands are ints.
+    Divided,
+    /// Its least or greatest values are taken.
+    Compared,
+    /// The output is sorted by it.
+    Sorted,
+    /// Its values are counted or picked, as by `count` and `first`, so it matters which of them are null.
+    Picked,
+    /// Rows with equal values form a group, a window or a partition, or match in a lookup.
+    Key,
+    /// It is matched with numbers in a lookup.
+    Matched,
+}
+
+/// The roles of columns, by their lowercase names.
+pub type ColumnRoles = BTreeMap<String, BTreeSet<ColumnRole>>;
+
+impl ColumnRole {
+    /// Returns whether a column has this role, under its variable or its header.
+    pub fn applies(self, roles: &ColumnRoles, column: &TableColumn) -> bool {
+        let names = [column.variable.as_str(), column.name.trim()];
+        names.iter().any(|name| roles.get(&name.to_lowercase()).is_some_and(|own| own.contains(&self)))
+    }
+}
 
 /// What is known about a table of text besides its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +62,8 @@ pub struct InferRules {
     pub is_sheet: bool,
     /// The lowercase names that the job uses as more than text or keys of groups; `None` if that is unknown.
     pub calculated: Option<BTreeSet<String>>,
+    /// What else the job does with its columns.
+    pub roles: ColumnRoles,
 }
 
 impl InferRules {
@@ -51,6 +86,10 @@ pub(super) struct ColumnReading {
     pub(super) warning: Option<String>,
     /// The way to read a string column as the numbers or dates that it looks like.
     pub(super) hint: Option<String>,
+    /// The warning for a job that sorts by it.
+    pub(super) order_doubt: Option<String>,
+    /// Whether its cells are numbers that the file stores as text.
+    pub(super) is_stored_as_text: bool,
 }
 
 /// Reads the columns with these headers and variables, for a table like `table`.
@@ -69,6 +108,8 @@ pub(super) fn read_columns(
         order: unanimous(evidence.iter().filter_map(own_order)),
         has_rows: table.rows_seen > 0,
         is_one_column: evidence.len() == 1,
+        has_decimal_commas: delimiter == Some(b';')
+            || evidence.iter().any(|seen| has_only_numbers(seen) && seen.proves_decimal_comma),
     };
     names.into_iter().zip(evidence).map(|((name, variable), seen)| settled.read(name, variable, seen)).collect()
 }
@@ -118,14 +159,24 @@ struct Settled<'r> {
     order: Option<DateOrder>,
     has_rows: bool,
     is_one_column: bool,
+    /// Whether the delimiter or a cell shows that a comma between digits is no separator of a list.
+    has_decimal_commas: bool,
 }
 
 impl Settled<'_> {
     fn read(&self, name: String, variable: String, seen: &Evidence) -> ColumnReading {
         let given = given_type(&self.rules.types, &name);
         let column = TableColumn::new(name, variable, ColumnType::String);
-        let mut reading =
-            ColumnReading { column, moments: None, keeps_text: false, note: None, warning: None, hint: None };
+        let mut reading = ColumnReading {
+            column,
+            moments: None,
+            keeps_text: false,
+            note: None,
+            warning: None,
+            hint: None,
+            order_doubt: None,
+            is_stored_as_text: false,
+        };
         let (format, tally) = self.number_format(seen, given);
         reading.column.ty = seen.type_under(tally);
         let has_misfits = seen.in_either == seen.filled() && tally.numbers() < seen.filled();
@@ -145,7 +196,8 @@ impl Settled<'_> {
             }
         }
         if matches!(given.unwrap_or(reading.column.ty), ColumnType::Float | ColumnType::Decimal(_)) {
-            reading.warning = self.doubtful_point(seen, &reading.column).or(reading.warning);
+            reading.order_doubt = self.doubtful_point(seen, &reading.column);
+            reading.warning = reading.order_doubt.clone().or(reading.warning);
         }
         reading
     }
@@ -223,6 +275,7 @@ impl Settled<'_> {
                 "{note}, whose two-digit years are taken as 1969 to 2068; --date-order dmy, mdy or ymd sets their order"
             ));
         }
+        reading.order_doubt = doubts.first().cloned();
         if reading.moments == Some(MomentKind::Local) {
             let remedy = match seen.written.is_some() {
                 true => format!("timestamp_parse({name}, PATTERN, \"ZONE\")"),
@@ -250,9 +303,13 @@ impl Settled<'_> {
     fn explain_numbers(&self, seen: &Evidence, tally: &NumberTally, reading: &mut ColumnReading) {
         let (column, name) = (&reading.column, &reading.column.variable);
         let is_text = seen.twins.is_some() || (self.rules.is_sheet && seen.quoted == seen.filled());
-        if is_text && seen.is_numeric() && !self.rules.calculates(column).unwrap_or(seen.twins.is_none()) {
+        reading.is_stored_as_text = is_text && seen.is_numeric();
+        let is_compared = ColumnRole::Compared.applies(&self.rules.roles, column);
+        if reading.is_stored_as_text && !self.needs_numbers(seen, column) {
             reading.note =
                 Some(format!("column {name:?} has numbers that are stored as text, and keep their spelling"));
+            reading.order_doubt = text_order_doubt(name, seen);
+            reading.warning = reading.order_doubt.clone().filter(|_| is_compared);
             (reading.column.ty, reading.keeps_text) = (ColumnType::String, true);
             return;
         }
@@ -261,6 +318,13 @@ impl Settled<'_> {
             let example = tally.exclusive.get().or(seen.ambiguous.get());
             reading.note =
                 example.map(|cell| format!("column {name:?} has numbers such as {}, read with {what}", cell.shown()));
+            let may_be_lists = format == NumberFormat::COMMA && !self.has_decimal_commas && tally.floats > 0;
+            let is_meant = is_compared || self.rules.calculates(column).unwrap_or(true);
+            if let Some(note) = reading.note.take_if(|_| may_be_lists && !is_meant) {
+                reading.warning = Some(format!(
+                    "{note}, but they may be lists; --types {name}=string keeps their text, and {name}=float confirms the numbers"
+                ));
+            }
         }
         match (tally.inexact.get().map(|digits| digits.shown()), &seen.twins) {
             (Some(digits), _) if column.ty == ColumnType::Float => {
@@ -273,12 +337,21 @@ impl Settled<'_> {
                     "column {name:?} is int, and {digits} is outside 64 bits: such rows fail; --types {name}=string keeps them, {name}=float rounds"
                 ));
             }
-            (_, Some(twins)) if seen.is_numeric() => {
-                reading.warning = Some(format!(
-                    "column {name:?} is read as numbers, so its texts {twins} are equal; --types {name}=string keeps them apart"
-                ));
-            }
+            (_, Some(twins)) if seen.is_numeric() => reading.warning = Some(equal_texts_warning(name, twins)),
             _ => {}
+        }
+    }
+
+    /// Returns whether the job needs the values of numbers that are stored as text. Cells that differ only in their spelling
+    /// are codes, and stay text for everything but calculations.
+    fn needs_numbers(&self, seen: &Evidence, column: &TableColumn) -> bool {
+        let has = |role: ColumnRole| role.applies(&self.rules.roles, column);
+        // Where both orders agree, the extremes can keep their spelling.
+        let compares_text = seen.numerals.has_trailing_zero && seen.numerals.sort_as_text() && !seen.is_partial;
+        let prefers_numbers = has(ColumnRole::Matched) || (has(ColumnRole::Compared) && !compares_text);
+        match self.rules.calculates(column) {
+            Some(calculates) => calculates || (prefers_numbers && seen.twins.is_none()),
+            None => seen.twins.is_none(),
         }
     }
 
@@ -304,6 +377,8 @@ impl Settled<'_> {
             reading.warning =
                 Some(format!("column {name:?} has {twins}, which differ only in blanks; --trim removes them"));
         }
+        reading.order_doubt = text_order_doubt(name, seen);
+        let has_null_option = self.delimiter.is_some() || self.rules.is_sheet;
         if seen.nested > 0 {
             reading.note = Some(format!(
                 "column {name:?} holds objects or arrays, which a formula can read only as {name}.KEY or {name}.0"
@@ -312,25 +387,60 @@ impl Settled<'_> {
             reading.note = self.has_rows.then(|| {
                 format!("column {name:?} is empty so far, and a string or a float, as the formula takes it; --types {name}=int says otherwise")
             });
-        } else if let Some((reason, is_likely_wrong)) = why_string(name, seen, tally, dates) {
+        } else if let Some((reason, is_likely_wrong)) = why_string(name, seen, tally, dates, has_null_option) {
             let text = format!("column {name:?} is taken as string: {reason}");
             reading.hint = Some(text.clone());
-            match is_likely_wrong && self.rules.calculates(&reading.column).unwrap_or(true) {
+            if is_likely_wrong && seen.numerals.count < filled {
+                reading.order_doubt = Some(text.clone());
+            }
+            let has_null_word =
+                tally.first_text.get().into_iter().chain(dates.first_other.get()).any(|text| is_null_word(&text.cell));
+            let is_picked = has_null_word && ColumnRole::Picked.applies(&self.rules.roles, &reading.column);
+            match is_likely_wrong && (is_picked || self.rules.calculates(&reading.column).unwrap_or(true)) {
                 true => reading.warning = Some(text),
                 false => reading.note = Some(text),
             }
         } else if tally.numbers() > 0 || seen.booleans > 0 {
             reading.note = Some(format!("column {name:?} mixes types and is taken as string"));
         }
+        if reading.order_doubt.is_some() && ColumnRole::Compared.applies(&self.rules.roles, &reading.column) {
+            reading.note.take_if(|note| reading.hint.as_ref() == Some(note));
+            reading.warning = reading.warning.take().or_else(|| reading.order_doubt.clone());
+        }
     }
 }
 
+/// Returns the warning for a column of numbers with two `texts` of one value.
+pub(super) fn equal_texts_warning(name: &str, texts: &str) -> String {
+    format!(
+        "column {name:?} is read as numbers, so its texts {texts} are equal; --types {name}=string keeps them apart"
+    )
+}
+
+/// Returns a warning if a string column has only numbers, whose order as text is not that of their values.
+fn text_order_doubt(name: &str, seen: &Evidence) -> Option<String> {
+    let (numerals, filled) = (&seen.numerals, seen.filled());
+    let are_telephones =
+        seen.codes == filled && numerals.widths.is_some_and(|(least, _)| least >= TELEPHONE_DIGITS_MIN);
+    (numerals.count == filled && !numerals.sort_as_text() && !are_telephones).then(|| {
+        format!(
+            "column {name:?} has numbers, but is ordered as text, with 10 before 9; --types {name}=float orders it by value, and {name}=string confirms the text"
+        )
+    })
+}
+
 /// Returns why a column with numbers or dates is a string, with the remedy, and whether it is probably not meant as one.
-fn why_string(name: &str, seen: &Evidence, tally: &NumberTally, dates: &DateTally) -> Option<(String, bool)> {
+fn why_string(
+    name: &str,
+    seen: &Evidence,
+    tally: &NumberTally,
+    dates: &DateTally,
+    has_null_option: bool,
+) -> Option<(String, bool)> {
     let (numbers, filled) = (tally.numbers(), seen.filled());
     let misfit = |cell: &First, ty: &str| {
         let cell = cell.get()?;
-        let remedy = Some(null_hint(&cell.cell)).filter(|hint| !hint.is_empty());
+        let remedy = Some(null_hint(&cell.cell)).filter(|hint| has_null_option && !hint.is_empty());
         let remedy = remedy.unwrap_or_else(|| format!("; --types {name}={ty} --on-error null reads the others"));
         Some(cell.cited() + &remedy)
     };

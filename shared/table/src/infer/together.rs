@@ -12,10 +12,15 @@ type NamedParts<'p> = [(&'p str, &'p Inferred)];
 
 /// Returns what identifies each column across files: its header without case and blanks, and the number of equal ones
 /// before it.
-fn keys(columns: &[TableColumn]) -> impl Iterator<Item = (String, usize)> {
+pub(super) fn keys(columns: &[TableColumn]) -> impl Iterator<Item = (String, usize)> {
+    header_keys(columns.iter().map(|column| &column.name))
+}
+
+/// Like [`keys`], for headers.
+pub(super) fn header_keys<'h>(headers: impl Iterator<Item = &'h String>) -> impl Iterator<Item = (String, usize)> {
     let mut seen: HashMap<String, usize> = HashMap::new();
-    columns.iter().map(move |column| {
-        let name = column.name.trim().to_lowercase();
+    headers.map(move |header| {
+        let name = header.trim().to_lowercase();
         let before = *seen.entry(name.clone()).and_modify(|count| *count += 1).or_default();
         (name, before)
     })

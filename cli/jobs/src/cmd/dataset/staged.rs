@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 pub(crate) struct DatasetArgs {
     /// Partition rows into directories NAME=VALUE by these output columns
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
-    partition_by: Vec<String>,
+    pub(crate) partition_by: Vec<String>,
 
     /// Start new files after N rows; for Parquet, at the end of the row group [default: 1048576]
     #[arg(long, value_name = "N", value_parser = |text: &str| text.parse().ok().filter(|rows: &u64| *rows > 0).ok_or("give a number of at least 1"))]
@@ -67,7 +67,7 @@ pub(crate) struct DirectOutputArgs {
     compression: Option<String>,
 
     #[command(flatten)]
-    dataset: DatasetArgs,
+    pub(crate) dataset: DatasetArgs,
 }
 
 impl DirectOutputArgs {

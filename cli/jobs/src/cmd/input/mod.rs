@@ -95,7 +95,9 @@ impl InputTable {
 
     /// Prints only the warnings, for a table other than the job's input.
     pub(crate) fn warn(&self, session: &Session) {
-        self.warnings.iter().for_each(|warning| session.ui.warn(&format!("{}: {warning}", self.name)));
+        for warning in self.warnings.iter().chain(&self.untyped_columns(&self.schema)) {
+            session.ui.warn(&format!("{}: {warning}", self.name));
+        }
     }
 }
 

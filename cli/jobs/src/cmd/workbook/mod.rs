@@ -124,8 +124,7 @@ impl OpenBook {
         };
         let mut options = table.dialect.clone();
         options.extend((!table.types.is_empty()).then(|| format!("--types={}", table.types_text())));
-        let words = self.book.formulas().flat_map(quipu_calc::table::words).map(str::to_owned).collect();
-        let usage = TableUse { words, types_all: true, ..TableUse::default() };
+        let usage = TableUse::of_formulas(self.book.formulas(), self.book.keys(), &session.formula_limits);
         let opened = lookup::open_table(session, &options, &paths.map_err(Failure::usage)?, usage).await?;
         // A folder or a pattern may have links among its files.
         for name in opened.names().filter(|_| given.is_empty()) {

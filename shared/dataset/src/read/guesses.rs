@@ -1,0 +1,88 @@
+//! Warnings about the detected header and delimiter of a CSV file.
+
+use quipu_calc::table::{HeaderDoubt, TextLayout, is_identifier};
+
+/// Characters of a line that a warning shows.
+const SHOWN_CHARS_MAX: usize = 40;
+/// Names that a suggested `--names` spells out.
+const SHOWN_NAMES_MAX: usize = 10;
+
+/// What is in doubt about the layout of one file.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LayoutGuesses {
+    /// The number of lines above the header.
+    pub(super) lines_above: usize,
+    /// The first of them, if they were skipped as a title.
+    pub(super) title: Option<String>,
+    /// All other doubts.
+    pub(super) warnings: Vec<String>,
+}
+
+fn count_lines(text: &[u8]) -> usize {
+    let count = |end: u8| text.iter().filter(|byte| **byte == end).count();
+    count(b'\n').max(count(b'\r'))
+}
+
+fn first_line(text: &[u8]) -> String {
+    let mut lines = text.split(|byte| b"\r\n".contains(byte));
+    let line = lines.find(|line| !(line.trim_ascii().is_empty() || line.starts_with(b"sep=")));
+    String::from_utf8_lossy(line.unwrap_or_default()).into_owned()
+}
+
+fn shown(text: &[u8]) -> String {
+    let line = first_line(text);
+    let cut = if line.chars().count() > SHOWN_CHARS_MAX { "..." } else { "" };
+    format!("{:?}{cut}", line.chars().take(SHOWN_CHARS_MAX).collect::<String>())
+}
+
+impl LayoutGuesses {
+    /// `head` is the text in which `layout` was detected.
+    pub(super) fn new(layout: &TextLayout, head: &[u8]) -> Self {
+        let (above, table) = head.split_at(layout.start);
+        let blank = table.iter().take_while(|byte| b"\r\n".contains(byte)).count();
+        let lines_above = count_lines(&head[..layout.start + blank]);
+        let header = layout.header_doubt.and_then(|doubt| match doubt {
+            HeaderDoubt::BelowTitle => None,
+            HeaderDoubt::MayBeTitle(offset) => {
+                let lines = count_lines(&head[..offset]);
+                Some(format!(
+                    "{} is taken as the header, but may be a title; --skip-lines 0 confirms the header, and --skip-lines {lines} takes {} instead",
+                    shown(table),
+                    shown(&head[offset..])
+                ))
+            }
+            HeaderDoubt::LacksRowNames => {
+                let line = first_line(table);
+                let names: Vec<&str> = line.split(char::from(layout.delimiter)).map(|name| name.trim_matches(['"', ' '])).collect();
+                let is_short = names.len() <= SHOWN_NAMES_MAX && names.iter().all(|name| is_identifier(name));
+                let names = if is_short { names.join(",") } else { "NAME,..".to_owned() };
+                Some(format!(
+                    "each row has one field more than the header; if that is a row name, give --skip-lines {} --names row,{names}",
+                    lines_above + 1
+                ))
+            }
+            HeaderDoubt::MayBeData => Some(format!(
+                "{} is taken as the header, but looks like a row; --no-header reads it as one, and --skip-lines 0 confirms the header",
+                shown(table)
+            )),
+        });
+        let delimiter = layout.rival_delimiter.map(|rival| {
+            let (own, rival) = (char::from(layout.delimiter), char::from(rival));
+            format!("the columns are split at {own:?}, but {rival:?} fits too; --delimiter {own:?} confirms that, and --delimiter {rival:?} takes the other")
+        });
+        let title = (layout.header_doubt == Some(HeaderDoubt::BelowTitle)).then(|| shown(above));
+        Self { lines_above, title, warnings: header.into_iter().chain(delimiter).collect() }
+    }
+}
+
+/// Returns one warning for the titles of all files of a table, which come with their names.
+pub(super) fn title_warning(files: &[(&str, &LayoutGuesses)]) -> Option<String> {
+    let (name, title, lines) =
+        files.iter().find_map(|(name, own)| Some((name, own.title.as_ref()?, own.lines_above)))?;
+    let file = if files.len() > 1 { format!(" of {name}") } else { String::new() };
+    let remedy = match files.iter().find(|(_, other)| other.lines_above != lines) {
+        None => format!("--skip-lines {lines} confirms that, and --skip-lines 0 skips nothing"),
+        Some((other, _)) => format!("remove the title, because --skip-lines {lines} would also apply to {other}"),
+    };
+    Some(format!("line {}{file} is taken as the header, and {title} is skipped as a title; {remedy}", lines + 1))
+}

@@ -1,0 +1,93 @@
+//! Looks beyond the rows that types are inferred from, for the few columns that need it.
+
+use super::part::{PartReader, ReadyPart};
+use crate::error::DatasetError;
+use bytes::Bytes;
+use quipu_calc::table::dataset::{PartOpener, given_type};
+use quipu_calc::table::{ColumnRole, INFER_BYTES_MAX, Inferred, SpellingSearch, TableError};
+use quipu_spec::dataset::PartPlace;
+use quipu_spec::job::{ColumnType, TableColumn};
+use std::collections::HashSet;
+
+/// What an object counts for at least, because each takes a request.
+const OBJECT_BYTES_MIN: usize = 1 << 20;
+
+fn folded_name(column: &TableColumn) -> String {
+    column.name.trim().to_lowercase()
+}
+
+impl PartReader<'_> {
+    /// Reads the head of a file, and subtracts it from `bytes_left`. Returns it with whether it is the whole file.
+    fn long_head(&self, ready: &ReadyPart, bytes_left: &mut usize) -> Result<(Bytes, bool), DatasetError> {
+        let read = || -> Result<_, TableError> {
+            let source = self.storage.open(&ready.part, None)?.source()?;
+            let head = source.read_up_to(0, *bytes_left)?;
+            let is_whole = head.len() as u64 == source.len() && ready.background.is_none();
+            Ok((head, is_whole))
+        };
+        let (head, is_whole) = read().map_err(|error| DatasetError::Table(error.in_part(&ready.part.name)))?;
+        let least = if matches!(ready.part.place, PartPlace::Object(_)) { OBJECT_BYTES_MIN } else { 0 };
+        *bytes_left = bytes_left.saturating_sub(head.len().max(least));
+        Ok((head, is_whole))
+    }
+
+    /// Infers the types of the columns that the job needs and that are empty in the samples of all text files, from the
+    /// next [`INFER_BYTES_MAX`] of those files.
+    pub(super) fn fill_empty_columns(&self, parts: &mut [(ReadyPart, Inferred)]) -> Result<(), DatasetError> {
+        if parts.iter().all(|(_, part)| part.empty.is_empty() || part.schema.format.is_columnar()) {
+            return Ok(());
+        }
+        let mut filled = HashSet::new();
+        for (_, part) in &*parts {
+            let own =
+                part.schema.columns.iter().enumerate().filter(|(place, _)| part.empty.binary_search(place).is_err());
+            filled.extend(own.map(|(_, column)| folded_name(column)));
+        }
+        let (usage, types, mut bytes_left) = (&self.options.usage, self.options.types_text(), INFER_BYTES_MAX);
+        for (ready, part) in parts.iter_mut().filter(|(_, part)| !part.is_whole && !part.schema.format.is_columnar()) {
+            let is_needed = |place: &usize| {
+                let column = &part.schema.columns[*place];
+                let is_read = usage.parses(column) || usage.reads_all || usage.has(ColumnRole::Sorted, column);
+                is_read && !filled.contains(&folded_name(column)) && given_type(&types, &column.name).is_none()
+            };
+            let places: Vec<usize> = part.empty.iter().copied().filter(is_needed).collect();
+            if places.is_empty() {
+                continue;
+            }
+            let mut is_whole = false;
+            if bytes_left > 0 {
+                let head;
+                (head, is_whole) = self.long_head(ready, &mut bytes_left)?;
+                part.fill_empty(&places, &head, is_whole);
+            }
+            ready.may_have_later_values = !is_whole;
+        }
+        Ok(())
+    }
+
+    /// Warns about the float keys whose cells differ only in their spelling, within the first [`INFER_BYTES_MAX`] of a table of
+    /// text.
+    pub(super) fn warn_of_merged_keys(&self, parts: &[ReadyPart], table: &mut Inferred) -> Result<(), DatasetError> {
+        let (schema, types) = (&table.schema, self.options.types_text());
+        let is_float_key = |place: &usize| {
+            let column = &schema.columns[*place];
+            column.ty == ColumnType::Float
+                && !schema.format.is_columnar()
+                && self.options.usage.has(ColumnRole::Key, column)
+                && given_type(&types, &column.name).is_none()
+        };
+        let mut search = SpellingSearch::new(schema, (0..schema.columns.len()).filter(is_float_key).collect());
+        let mut bytes_left = INFER_BYTES_MAX;
+        for ready in parts {
+            if !search.is_open() || bytes_left == 0 {
+                break;
+            }
+            let (head, is_whole) = self.long_head(ready, &mut bytes_left)?;
+            search.search(&head, is_whole);
+        }
+        let mut warnings = search.finish();
+        warnings.retain(|warning| !table.warnings.contains(warning));
+        table.warnings.extend(warnings);
+        Ok(())
+    }
+}

@@ -1,0 +1,246 @@
+//! Finds what a job does with each name in its formulas. It reads their text, because the types of the columns depend on the
+//! result, and so nothing can be compiled yet.
+
+use quipu_calc::calendar::parse_date;
+use quipu_calc::formula::call_sites;
+use quipu_calc::reduce::{aggregate_name, split_list};
+use quipu_calc::syntax::unquoted;
+use quipu_calc::table::ColumnRole::{Calculated, Compared, Divided, Key, Matched, Picked, Sorted};
+use quipu_calc::table::{ColumnRole, ColumnRoles, similar_column, words};
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, Reduction};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Functions outside `str::` whose first argument is text.
+const TEXT_FUNCTIONS: [&str; 8] = ["number", "date_parse", "timestamp_parse", "dec", "int", "float", "len", "is_null"];
+
+type Roles = BTreeSet<ColumnRole>;
+
+/// What a function does with one of its arguments.
+#[derive(Clone, Copy)]
+struct ArgumentUse {
+    roles: &'static [ColumnRole],
+    /// Whether its result is a value of the argument, which therefore has the roles of the result too.
+    is_returned: bool,
+}
+
+impl ArgumentUse {
+    const CALCULATED: Self = Self { roles: &[Calculated], is_returned: false };
+    const COMPARED: Self = Self { roles: &[Compared], is_returned: true };
+    const COUNTED: Self = Self { roles: &[Picked], is_returned: false };
+    const DISTINCT: Self = Self { roles: &[Key, Picked], is_returned: false };
+    const KEY: Self = Self { roles: &[Key], is_returned: false };
+    const PICKED: Self = Self { roles: &[Picked], is_returned: true };
+
+    fn in_reduction(reduction: &Reduction) -> Self {
+        match reduction {
+            Reduction::Count => Self::COUNTED,
+            Reduction::Distinct => Self::DISTINCT,
+            Reduction::First | Reduction::Last => Self::PICKED,
+            Reduction::Min | Reduction::Max | Reduction::Top { .. } | Reduction::Bottom { .. } => Self::COMPARED,
+            _ => Self::CALCULATED,
+        }
+    }
+
+    /// Returns the use of the argument at `index` among `count`, or `None` unless the function is a total or a window
+    /// function that takes text or keys.
+    fn in_call(function: &str, index: usize, count: usize) -> Option<Self> {
+        let (value, first_key) = match (function, count) {
+            ("count", 1) => (Self::COUNTED, 1),
+            ("distinct", 1) => (Self::DISTINCT, 1),
+            ("first" | "last", 1) => (Self::PICKED, 1),
+            ("min" | "max", 1) | ("cummin" | "cummax", _) => (Self::COMPARED, 1),
+            ("cumsum", _) => (Self::CALCULATED, 1),
+            ("lag" | "lead", _) => (Self::PICKED, 2),
+            ("moving_min" | "moving_max", _) => (Self::COMPARED, 2),
+            ("moving_sum" | "moving_mean", _) => (Self::CALCULATED, 2),
+            _ => return None,
+        };
+        Some(match index {
+            0 => value,
+            _ if index < first_key => Self::CALCULATED,
+            _ => Self::KEY,
+        })
+    }
+
+    fn with_result(self, result: &Roles) -> Roles {
+        self.roles.iter().chain(result.iter().filter(|_| self.is_returned)).copied().collect()
+    }
+}
+
+pub(super) struct RoleFinder<'j> {
+    limits: &'j FormulaLimits,
+    /// The text of each named formula, and the roles of its value.
+    named: BTreeMap<String, (&'j str, Roles)>,
+    /// The named formulas that must be read again, because their values have new roles.
+    pending: BTreeSet<String>,
+    columns: ColumnRoles,
+}
+
+impl<'j> RoleFinder<'j> {
+    /// Returns the roles of the columns of a `map` job whose output is partitioned by `partitions`.
+    pub(super) fn of_job(spec: &'j JobSpec, partitions: &[String], limits: &'j FormulaLimits) -> ColumnRoles {
+        let JobKind::Map { formula, name, condition, .. } = &spec.kind else { return ColumnRoles::new() };
+        let computed: Vec<_> =
+            Some((name, formula)).filter(|_| !formula.is_empty()).into_iter().chain(&spec.set).collect();
+        let named = computed.iter().copied().chain(&spec.lets);
+        let named: BTreeMap<_, _> = named.map(|(name, text)| (bare(name), (text.as_str(), Roles::new()))).collect();
+        let mut finder = Self { limits, pending: named.keys().cloned().collect(), named, columns: ColumnRoles::new() };
+        let drawn = spec.draws.iter().flat_map(|draws| &draws.variables).filter_map(|draw| draw.formula.as_ref());
+        condition.iter().chain(drawn).for_each(|text| finder.read(text, "", &[Calculated].into()));
+        spec.by.iter().for_each(|text| finder.read(text, "", &[Key].into()));
+        for lookup in spec.lookups.values() {
+            let schema = &lookup.table.schema;
+            for key in &lookup.join.keys {
+                let column = similar_column(schema, &bare(&key.column)).map(|place| &schema.columns[place]);
+                let is_text = column.is_some_and(|column| column.ty == ColumnType::String);
+                finder.read(&key.on, "", &[Key].into_iter().chain((!is_text).then_some(Matched)).collect());
+            }
+            lookup.join.as_of.iter().for_each(|key| finder.read(&key.on, "", &[Calculated].into()));
+        }
+        let of_output =
+            spec.sort.iter().map(|key| (&key.column, Sorted)).chain(partitions.iter().map(|name| (name, Key)));
+        let of_output: Vec<(String, ColumnRole)> = of_output.map(|(name, role)| (bare(name), role)).collect();
+        let is_key = |name: &str| spec.by.iter().any(|key| bare(key).to_lowercase() == name.to_lowercase());
+        for (name, role) in of_output.iter().filter(|(name, _)| !spec.reduces() || is_key(name)) {
+            finder.record(name, "", &[*role].into());
+        }
+        let plain = spec.reductions.iter().cloned();
+        let plain = plain.map(|reduction| Aggregate { reduction, of: None, with: None, name: None });
+        for aggregate in plain.chain(spec.aggregates.iter().cloned()) {
+            let name = aggregate_name(&aggregate);
+            let mut result: Roles = of_output.iter().filter(|(own, _)| *own == name).map(|(_, role)| *role).collect();
+            let mut later = spec.results.iter().filter_map(|result| result.formula.as_ref());
+            result.extend(later.any(|text| calculates_with(text, &name)).then_some(Calculated));
+            let roles = ArgumentUse::in_reduction(&aggregate.reduction).with_result(&result);
+            aggregate.formulas().for_each(|text| finder.read(text, "", &roles));
+            if let (None, [(only, _)]) = (&aggregate.of, &computed[..]) {
+                finder.record(only, "", &roles);
+            }
+        }
+        // A formula over aggregates can also read the keys.
+        for text in spec.results.iter().filter_map(|result| result.formula.as_ref()) {
+            finder.read(text, "", &Roles::new());
+        }
+        while let Some(name) = finder.pending.pop_first() {
+            let (text, roles) = finder.named[&name].clone();
+            finder.read(text, &name, &roles);
+        }
+        if spec.symbols.division.is_some() {
+            finder.columns.values_mut().for_each(|roles| roles.retain(|role| *role != Divided));
+        }
+        finder.columns
+    }
+
+    /// Returns the roles that these formulas and keys give to the names in them.
+    pub(super) fn of_formulas(formulas: &[&str], keys: &[&str], limits: &'j FormulaLimits) -> ColumnRoles {
+        let mut finder = Self { limits, named: BTreeMap::new(), pending: BTreeSet::new(), columns: ColumnRoles::new() };
+        formulas.iter().for_each(|text| finder.read(text, "", &Roles::new()));
+        keys.iter().for_each(|text| finder.read(text, "", &[Key].into()));
+        finder.columns
+    }
+
+    /// Adds roles to a name that the formula called `reader` reads. In a formula that replaces a column, its own name is
+    /// that column.
+    fn record(&mut self, name: &str, reader: &str, roles: &Roles) {
+        let name = bare(name);
+        match self.named.get_mut(&name).filter(|_| name != reader) {
+            Some((_, own)) if own.is_superset(roles) => {}
+            Some((_, own)) => {
+                own.extend(roles);
+                self.pending.insert(name);
+            }
+            None => self.columns.entry(name.to_lowercase()).or_default().extend(roles),
+        }
+    }
+
+    /// Reads a formula whose value has these roles.
+    fn read(&mut self, text: &str, reader: &str, roles: &Roles) {
+        let text = text.trim();
+        // A header needs no backticks where it stands alone.
+        self.record(text, reader, roles);
+        let is_divided = text.contains('/') || roles.contains(&Divided);
+        let roles_at = |range: &Range<usize>| -> Roles {
+            let (before, after) =
+                (text[..range.start].trim_end_matches(['`', ' ']), text[range.end..].trim_start_matches(['`', ' ']));
+            match () {
+                () if before.is_empty() && after.is_empty() => roles.clone(),
+                () if is_text_use(before.trim_end(), after.trim_start()) => Roles::new(),
+                () => [Calculated].into_iter().chain(is_divided.then_some(Divided)).collect(),
+            }
+        };
+        let mut calls: Vec<Range<usize>> = Vec::new();
+        for site in call_sites(text, self.limits) {
+            if calls.last().is_some_and(|outer| site.range.start < outer.end) {
+                continue;
+            }
+            let list = text[site.range.clone()].split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
+            let arguments = list.and_then(|list| split_list(list).ok()).unwrap_or_default();
+            let use_of = |index| ArgumentUse::in_call(&site.name, index, arguments.len());
+            let Some(uses) = (0..arguments.len()).map(use_of).collect::<Option<Vec<_>>>() else { continue };
+            for (argument, own) in arguments.iter().zip(uses) {
+                self.read(argument, reader, &own.with_result(&roles_at(&site.range)));
+            }
+            calls.push(site.range);
+        }
+        for word in words(text) {
+            let start = word.as_ptr().addr() - text.as_ptr().addr();
+            if !calls.iter().any(|call| call.contains(&start)) {
+                self.record(word, reader, &roles_at(&(start..start + word.len())));
+            }
+        }
+    }
+}
+
+/// Returns a name without blanks and backticks around it.
+fn bare(name: &str) -> String {
+    unquoted(name.trim()).unwrap_or_else(|| name.to_owned()).trim().to_owned()
+}
+
+/// Returns whether a formula uses the result `name` as more than text.
+fn calculates_with(text: &str, name: &str) -> bool {
+    let is_word =
+        |at: usize| name.ends_with(')') || words(text).any(|word| std::ptr::eq(word, &text[at..at + name.len()]));
+    let mut uses = text.match_indices(name).map(|(at, _)| at).filter(|at| is_word(*at));
+    uses.any(|at| !is_text_use(text[..at].trim_end(), text[at + name.len()..].trim_start()))
+}
+
+/// Returns whether a name between these parts of a formula is the argument of a text function, or is compared with a text.
+fn is_text_use(before: &str, after: &str) -> bool {
+    let call = before.strip_suffix('(').map(|call| call.rsplit(|c: char| !(c.is_alphanumeric() || "_:".contains(c))));
+    let takes_text = |function: &str| function.starts_with("str::") || TEXT_FUNCTIONS.contains(&function);
+    let is_argument = after.starts_with([',', ')']) && call.and_then(|mut call| call.next()).is_some_and(takes_text);
+    let compared = after.strip_prefix("==").or(after.strip_prefix("!="));
+    let literal = compared.and_then(|rest| rest.trim_start().strip_prefix('"'));
+    is_argument || literal.is_some_and(|text| text.as_bytes().get(.."2025-01-31".len()).and_then(parse_date).is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn roles(formula: &str) -> Vec<ColumnRole> {
+        let all = RoleFinder::of_formulas(&[formula], &[], &FormulaLimits::default());
+        all.get("x").into_iter().flatten().copied().collect()
+    }
+
+    #[test]
+    fn roles_follow_the_enclosing_calls() {
+        for (formula, expected) in [
+            ("x", vec![]),
+            ("len(`X`) + 1", vec![]),
+            ("x + 1", vec![Calculated]),
+            ("x / 2", vec![Calculated, Divided]),
+            ("max(x)", vec![Compared]),
+            ("max(x, 1)", vec![Calculated]),
+            ("max(x) - 1", vec![Calculated, Compared]),
+            ("distinct(x) * 2", vec![Picked, Key]),
+            ("1 + cumsum(y, x)", vec![Key]),
+            ("round(moving_mean(y, 3, `x`), 2)", vec![Key]),
+            ("cummax(lag(x))", vec![Compared, Picked]),
+        ] {
+            assert_eq!(roles(formula), expected, "{formula}");
+        }
+    }
+}
