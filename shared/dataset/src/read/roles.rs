@@ -8,7 +8,7 @@ use quipu_calc::syntax::unquoted;
 use quipu_calc::table::ColumnRole::{Calculated, Compared, Divided, Key, Matched, Picked, Sorted};
 use quipu_calc::table::{ColumnRole, ColumnRoles, similar_column, words};
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, Reduction};
+use quipu_spec::job::{Aggregate, ColumnType, Draw, JobKind, JobSpec, Reduction};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -87,7 +87,7 @@ impl<'j> RoleFinder<'j> {
         let named = computed.iter().copied().chain(&spec.lets);
         let named: BTreeMap<_, _> = named.map(|(name, text)| (bare(name), (text.as_str(), Roles::new()))).collect();
         let mut finder = Self { limits, pending: named.keys().cloned().collect(), named, columns: ColumnRoles::new() };
-        let drawn = spec.draws.iter().flat_map(|draws| &draws.variables).filter_map(|draw| draw.formula.as_ref());
+        let drawn = spec.all_draws().flat_map(Draw::formulas);
         condition.iter().chain(drawn).for_each(|text| finder.read(text, "", &[Calculated].into()));
         spec.by.iter().for_each(|text| finder.read(text, "", &[Key].into()));
         for lookup in spec.lookups.values() {
