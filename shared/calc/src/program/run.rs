@@ -411,7 +411,9 @@ impl<'a> Shard<'a> {
             self.filter.map(|filter| FilterRun::new(filter, self.task.memory, self.task.control)).transpose()?;
         let is_grouped = self.reducers.as_mut().is_some_and(|reducers| reducers.groups().is_some());
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
-        while rows.next(&mut block)? {
+        // A shard that runs again with fewer rows keeps its text. Only a row group is completed beyond the range.
+        let end = if self.spec.format == RowFormat::Parquet { u64::MAX } else { self.task.range.end };
+        while rows.next(&mut block)? && block.first_row < end {
             let len = block.len as u64;
             let mut unreadable = if on_error == OnError::Null { take_cell_errors(&mut block) } else { Vec::new() };
             unreadable.retain(|error| end_row.is_none_or(|end| error.row < end));
