@@ -92,6 +92,7 @@ impl Failure {
                 Self::new(Exit::NotAllowed, format!("write {to}: {error}"))
             }
             io::ErrorKind::NotFound => Self::usage(format!("write {to}: its directory does not exist")),
+            io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory => Self::usage(format!("write {to}: {error}")),
             _ => Self::new(Exit::Internal, format!("write {to}: {error}")),
         }
     }

@@ -4,8 +4,8 @@ use crate::failure::{Exit, Failure};
 use crate::output::capture::Capture;
 use crate::output::encoder::Encoder;
 use crate::output::harmless::Harmless;
-use quipu_dataset::OutputFile;
 use quipu_dataset::encode::EncodeError;
+use quipu_dataset::{OutputFile, is_folder};
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,17 @@ impl Destination {
             let stdout = Harmless::only_if(io::stdout().is_terminal(), io::stdout());
             return Ok(Self::Stdout(BufWriter::with_capacity(BUFFER_BYTES, stdout)));
         };
+        Self::refuse_directory(path)?;
         Ok(Self::File(OutputFile::create(path)?))
+    }
+
+    /// Refuses a path that names a dataset, where only a file can be written.
+    pub(crate) fn refuse_directory(path: &Path) -> Result<(), Failure> {
+        if !is_folder(path) {
+            return Ok(());
+        }
+        Err(Failure::usage(format!("{} is a directory, but this output is one file", path.display()))
+            .hint("name a file; to make a dataset of it: quipu map FILE -o DIR/"))
     }
 
     pub(crate) fn is_stdout(&self) -> bool {

@@ -71,6 +71,7 @@ impl WorkbookArgs {
         if self.test {
             return trial::run_all(&open, &mut jobs).await;
         }
+        self.output.file().map_or(Ok(()), Destination::refuse_directory)?;
         open.open_tables(&session, &self.inputs).await?;
         let outputs = self.outputs(context, &open)?;
         let plan = open.plan(&session, Some(outputs.keys().cloned().collect()));
