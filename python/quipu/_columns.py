@@ -2,13 +2,13 @@
 
 from collections.abc import Iterable
 from datetime import date, datetime
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
 from ._errors import Error, InputError, warn
-from ._scalars import is_instance
+from ._scalars import is_instance, nanoseconds_warning
 
 # The family of pandas dtypes that results get. With "numpy", only ints and booleans that have nulls become nullable.
 Backend = Literal["numpy", "nullable", "arrow"]
@@ -64,16 +64,45 @@ def _of_objects(values: Iterable[object], **options: object) -> pa.Array | pa.Ch
     return array
 
 
-def check_meaning(name: str, column: pa.ChunkedArray) -> None:
-    """Refuses or warns about a column whose stored values mean something else to a formula."""
-    is_dictionary = pa.types.is_dictionary(column.type)
-    stored = column.type.value_type if is_dictionary else column.type
+class Caveat(NamedTuple):
+    """Why the stored values of a column mean something else to a formula."""
+
+    message: str
+    is_error: bool = False
+    # Whether a copy of the column loses its meaning too, in a format without types such as CSV.
+    applies_to_text: bool = True
+
+    def refuse_if_error(self) -> None:
+        if self.is_error:
+            raise InputError(self.message, "unreadable_column")
+
+
+def caveats_of(name: str, column_type: pa.DataType) -> list[Caveat]:
+    is_dictionary = pa.types.is_dictionary(column_type)
+    stored = column_type.value_type if is_dictionary else column_type
     if getattr(stored, "extension_name", "").startswith("pandas."):
-        raise InputError(f"{name} is a {stored.extension_name}; convert it, as with .astype(str)", "unreadable_column")
+        return [Caveat(f"{name} is a {stored.extension_name}; convert it, as with .astype(str)", is_error=True)]
+    caveats = []
     if pa.types.is_duration(stored):
-        warn(f"{name} is a duration, which formulas read as an int of its unit ({stored.unit})")
-    if is_dictionary and column.type.ordered:
-        warn(f"{name} is an ordered categorical, but is compared and sorted by its values")
+        problem = f"{name} is a duration, which is read as an int of its unit ({stored.unit})"
+        caveats.append(Caveat(f"{problem}; convert it, as with .dt.total_seconds()"))
+    if pa.types.is_time(stored):
+        problem = f"{name} is a time of day, which is read as an int of its unit ({stored.unit})"
+        caveats.append(Caveat(f"{problem}; convert it, as with .astype(str)"))
+    if is_dictionary and column_type.ordered:
+        problem = f"{name} is an ordered categorical, but is compared and sorted by its values"
+        remedy = "use .cat.codes for its order, or .cat.as_unordered() for its values"
+        caveats.append(Caveat(f"{problem}; {remedy}", applies_to_text=False))
+    return caveats
+
+
+def without_extension_dictionaries(table: pa.Table) -> pa.Table:
+    """Decodes categoricals of an extension type, such as periods. An output would have only the stored values."""
+    for index, field in enumerate(table.schema):
+        if pa.types.is_dictionary(field.type) and isinstance(field.type.value_type, pa.BaseExtensionType):
+            chunks = [chunk.dictionary.take(chunk.indices) for chunk in table.column(index).chunks]
+            table = table.set_column(index, field.name, pa.chunked_array(chunks, field.type.value_type))
+    return table
 
 
 def _check_timestamps(name: str, column: pa.ChunkedArray, formula: str) -> None:
@@ -81,11 +110,9 @@ def _check_timestamps(name: str, column: pa.ChunkedArray, formula: str) -> None:
     if not pa.types.is_timestamp(column.type):
         return
     if (zone := column.type.tz) not in (None, "UTC", "+00:00") and zone not in formula:
-        warn(
-            f'{name} has the time zone {zone}, but formulas use UTC; give the zone, as in month({name}, "{zone}")'
-        )
+        warn(f'{name} has the time zone {zone}, but formulas use UTC; give the zone, as in month({name}, "{zone}")')
     if column.type.unit == "ns" and (column.drop_null().to_numpy().view("i8") % 1000).any():
-        warn(f"{name} has nanoseconds, which formulas cut to microseconds")
+        warn(nanoseconds_warning(name))
 
 
 def aligned_series(columns: Iterable[object]) -> list[Any]:
@@ -139,7 +166,9 @@ class Columns:
             raise _unequal(shapes)
         self.series = aligned_series(self.given)
         for name, array in arrays.items():
-            check_meaning(name, array)
+            for caveat in caveats_of(name, array.type):
+                caveat.refuse_if_error()
+                warn(caveat.message)
             _check_timestamps(name, array, formula)
         self.shape = next(iter(shapes.values()))
         self.table = pa.table(arrays)

@@ -10,11 +10,13 @@ from typing import Any
 
 import pyarrow as pa
 
+from ._columns import caveats_of, without_extension_dictionaries
 from ._errors import Error, InputError, WaitTimeoutError, warn
 from ._frames import Frame, frame_of
 from ._native import RunningCommand, TablePath, get_threads
 from ._options import flags, text
 from ._results import Chart, Table, aggregates
+from ._scalars import built_in
 
 _POLL_MS = 20
 # An interrupted command gives a master three seconds to cancel its job.
@@ -50,19 +52,38 @@ def execute(
         raise InputError("cluster must be a URL, or come from quipu.connect")
     options = {"slots": get_threads() or None, **(cluster._options if cluster else {}), **options}
     variables = options.pop("var") if isinstance(options.get("var"), Mapping) else {}
+    # The command reports these, so that strict and quiet apply to them.
+    warnings: list[str] = []
+    caveats: list[tuple[str | None, str, str, bool, bool]] = []
+    variables = [(str(name), built_in(str(name), value, warnings.append)) for name, value in variables.items()]
+    partitions = [
+        name
+        for flag in flags({"partition_by": options.get("partition_by")})
+        for name in flag.partition("=")[2].split(",")
+    ]
     progress = _Progress(options.pop("progress", "never" if options.get("quiet") else "auto"))
     words = [] if first is None else [text("the formula" if command != "run" else "the workbook", first)]
     gives_values = command in ("map", "partial") and not {"output", "format"} & options.keys()
     with ExitStack() as files:
 
-        def path_of(data: pa.Table, in_place: bool = False) -> str:
-            return files.enter_context(closing(TablePath(data, in_place))).path
+        def path_of(data: pa.Table, lookup: str | None = None, in_place: bool = False) -> str:
+            for field in data.schema:
+                name = field.name if lookup is None else f"{lookup}.{field.name}"
+                for caveat in caveats_of(name, field.type):
+                    caveats.append((lookup, field.name, *caveat))
+                    # The name of a partition's directory is text, whatever the format of its files.
+                    if caveat.applies_to_text and name in partitions:
+                        caveat.refuse_if_error()
+                        warnings.append(caveat.message)
+            return files.enter_context(closing(TablePath(without_extension_dictionaries(data), in_place))).path
 
-        def file_of(own: object) -> str:
-            return text("a table", own) if isinstance(own, str | os.PathLike) else path_of(frame_of(own).to_arrow())
+        def file_of(own: object, lookup: str | None = None) -> str:
+            if isinstance(own, str | os.PathLike):
+                return text("a table", own)
+            return path_of(frame_of(own).to_arrow(), lookup)
 
         if isinstance(options.get("lookup"), Mapping):
-            options["lookup"] = {name: _lookup(name, own, file_of) for name, own in options["lookup"].items()}
+            options["lookup"] = {name: _lookup(str(name), own, file_of) for name, own in options["lookup"].items()}
         if "from_" in options:
             options["from_"] = file_of(options["from_"])
         arguments = [*flags(options), "--", *words]
@@ -83,11 +104,13 @@ def execute(
         try:
             running = RunningCommand(
                 [*command.split(), *arguments],
-                [(str(name), value) for name, value in variables.items()],
+                variables,
                 is_remote=cluster is not None,
                 token=cluster._token if cluster else None,
                 keeps_input=gives_values and frame is not None,
                 is_partition=is_partition,
+                warnings=warnings,
+                caveats=caveats,
             )
         except UnicodeError:
             raise InputError("an argument is not valid Unicode", "invalid_utf8") from None
@@ -112,14 +135,14 @@ def converted(output: tuple[Any, ...], frame: Frame | None, format_name: str | N
     return None
 
 
-def _lookup(name: str, given: object, file_of: Callable[[object], str]) -> str:
+def _lookup(name: str, given: object, file_of: Callable[[object, str], str]) -> str:
     match given:
         case str():
             return given
         case (table, str(keys)):
-            return f"{file_of(table)}:{keys}"
+            return f"{file_of(table, name.strip())}:{keys}"
         case (table, [*keys]):
-            return f"{file_of(table)}:{','.join(map(str, keys))}"
+            return f"{file_of(table, name.strip())}:{','.join(map(str, keys))}"
     raise InputError(f'the lookup {name} must be (table, keys), such as (rates, "currency")')
 
 

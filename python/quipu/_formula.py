@@ -30,6 +30,17 @@ class Formula(NativeFormula):
         columns = Columns({name: values[name] for name in names}, self.text)
         return columns.result(self._evaluate_table(values, columns.table), out)
 
+    def _evaluate_with_division(self, values: Mapping[str, object] | None, out: object, named: dict[str, Any]) -> Any:
+        return _with_division(self.text, self._options, named.pop("division"))(values, out=out, **named)
+
+
+@lru_cache(maxsize=256)
+def _with_division(text: str, options: str, division: str) -> Formula:
+    import json
+
+    policy, *others = json.loads(options)
+    return Formula(text, json.dumps([policy | {"division": division}, *others]))
+
 
 def compile(
     text: str,
@@ -90,13 +101,14 @@ def eval(text: str, values: Mapping[str, object] | None = None, /, *, out: objec
         text: The formula.
         values: Variables by name, for names that cannot be keywords.
         out: A NumPy array for the result. It may be one of the inputs.
-        named: Variables: scalars, lists, NumPy arrays, and pandas, polars or Arrow columns.
+        named: Variables: scalars, lists, NumPy arrays, and pandas, polars or Arrow columns. Unless the formula reads
+            a variable of that name, division="float" and division="int" are the option of `compile`.
 
     >>> import numpy as np
     >>> eval("sqrt(x * x + y * y)", x=np.array([3.0, 0.0]), y=4)
     array([5., 4.])
     """
     formula = _compile_cached(text) if isinstance(text, str) else compile(text)
-    if out is None and (values is None or not named):
+    if out is None and (not named or (values is None and "division" not in named)):
         return formula(named if values is None else values)
     return formula(values, out=out, **named)

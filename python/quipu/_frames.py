@@ -7,7 +7,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from ._columns import Backend, aligned_series, backend_of, check_meaning, to_arrow, to_pandas
+from ._columns import Backend, aligned_series, backend_of, caveats_of, to_arrow, to_pandas
 from ._errors import InputError
 from ._results import Table, pandas_frame
 from ._scalars import is_instance
@@ -39,7 +39,8 @@ class Frame:
         for index, name in enumerate(self.names):
             if re.search(" " + " ?".join(re.findall(r"[^\W_]", name.lower())) + " ", words):
                 columns[name] = self._column(index)
-                check_meaning(name, columns[name])
+                for caveat in caveats_of(name, columns[name].type):
+                    caveat.refuse_if_error()
             elif not re.fullmatch(r"[A-Za-z][\w ]{0,99}", name, re.ASCII):
                 # Formulas know this column by another name too.
                 try:
@@ -101,6 +102,11 @@ class PandasFrame(Frame):
         return kept.take(rows)
 
     def _insert(self, kept: Any, computed: list[tuple[int, str, pa.ChunkedArray]]) -> object:
+        import pandas as pd
+
+        # pandas miscounts when it inserts into the middle of a RangeIndex, which it infers for labels such as years.
+        if isinstance(kept.columns, pd.RangeIndex) and len(kept.columns):
+            kept.columns = pd.Index(kept.columns.to_numpy(), name=kept.columns.name)
         labels = dict(zip(self.names, self.data.columns, strict=True))
         for position, name, column in computed:
             kept.insert(position, labels.get(name, name), to_pandas(column, self.backend, kept.index))

@@ -40,6 +40,8 @@ def text(keyword: str, value: object) -> str:
             return json.dumps(value)
         case float() if keyword in ("n", "limit") and value.is_integer():
             return str(int(value))
+        case np.timedelta64() | np.datetime64():
+            pass
         case str() | int() | float() | np.number():
             return str(value)
         case os.PathLike():
@@ -66,4 +68,5 @@ def _entry(keyword: str, name: object, value: Any) -> str:
 def _literal(keyword: str, value: object) -> str:
     if isinstance(value, str):
         return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
-    return text(keyword, value.item() if isinstance(value, np.generic) else value)
+    # Depending on its unit, the item of a date or a duration is a bare int.
+    return text(keyword, value.item() if isinstance(value, np.generic) and value.dtype.kind not in "mM" else value)

@@ -7,6 +7,7 @@ use crate::scalar;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
+use quipu_cli_jobs::cmd::caveats::ColumnCaveat;
 use quipu_cli_jobs::cmd::host::{CommandHost, HostOptions};
 use quipu_cli_jobs::cmd::hosted::{self, HostedOutput};
 use quipu_cli_jobs::cmd::partitions;
@@ -20,6 +21,9 @@ use std::time::Duration;
 /// That of a main thread, on which the binary runs its commands.
 const STACK_BYTES: usize = 8 << 20;
 
+/// The fields of a [`ColumnCaveat`], in their order.
+type CaveatFields = (Option<String>, String, String, bool, bool);
+
 #[pyclass(frozen, module = "quipu._native")]
 pub(crate) struct RunningCommand {
     host: Arc<CommandHost>,
@@ -29,6 +33,7 @@ pub(crate) struct RunningCommand {
 #[pymethods]
 impl RunningCommand {
     #[new]
+    #[allow(clippy::too_many_arguments, reason = "Python passes them as keywords")]
     fn new(
         arguments: Vec<OsString>,
         variables: Vec<(String, Bound<'_, PyAny>)>,
@@ -36,13 +41,24 @@ impl RunningCommand {
         token: Option<String>,
         keeps_input: bool,
         is_partition: bool,
+        warnings: Vec<String>,
+        caveats: Vec<CaveatFields>,
     ) -> PyResult<Self> {
         let convert = |(name, value): (String, Bound<'_, PyAny>)| match scalar::from_python(&name, &value)? {
             Some(value) => Ok((name, value)),
             None => Err(invalid(Code::WrongVariableType, format!("var: {name} must be a single value or a tuple"))),
         };
         let variables = variables.into_iter().map(convert).collect::<PyResult<_>>()?;
-        let host = Arc::new(CommandHost::new(HostOptions { is_remote, token, variables, keeps_input, is_partition }));
+        let caveat = |(lookup, column, message, is_error, applies_to_text): CaveatFields| ColumnCaveat {
+            lookup,
+            column,
+            message,
+            is_error,
+            applies_to_text,
+        };
+        let caveats = caveats.into_iter().map(caveat).collect();
+        let options = HostOptions { is_remote, token, variables, keeps_input, is_partition, warnings, caveats };
+        let host = Arc::new(CommandHost::new(options));
         let (sender, outcome) = channel();
         let shared = Arc::clone(&host);
         let thread = std::thread::Builder::new().name("quipu".into()).stack_size(STACK_BYTES);

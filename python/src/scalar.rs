@@ -24,7 +24,8 @@ pub(crate) fn from_python(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Opti
     } else if value.is_none() {
         Scalar::Empty
     } else {
-        let json: Option<String> = ENCODE.import(value.py(), "quipu._scalars", "encode")?.call1((value,))?.extract()?;
+        let json: Option<String> =
+            ENCODE.import(value.py(), "quipu._scalars", "encode")?.call1((name, value))?.extract()?;
         let scalar = json.map(|json| serde_json::from_str(&json)).transpose();
         return scalar.map_err(|error| unfit(error.to_string().split(" at line ").next().unwrap_or_default()));
     }))

@@ -211,6 +211,39 @@ def test_int_division_warns_at_the_caller():
     assert quipu.compile("x / 2", division="float")(x=7) == 3.5
 
 
+@pytest.mark.filterwarnings("error")
+def test_division_is_a_keyword_of_each_call():
+    for _ in range(2):
+        assert quipu.eval("a / b", a=7, b=2, division="float") == 3.5
+        assert quipu.eval("a / b", {"a": 7}, b=2, division="int") == 3
+        assert quipu.eval("a / 2", a=np.array([7]), out=np.zeros(1), division="float").tolist() == [3.5]
+    whole = quipu.compile("half(a)", {"a": int}, define="half(v) = v / 2", division="int")
+    assert (whole(a=7), whole(a=7, division="float"), whole(a=7)) == (3, 3.5, 3)
+
+
+def test_division_can_be_a_variable():
+    assert quipu.eval('division + "s"', division="float") == "floats"
+    assert quipu.eval("a + 1", a=1, division="sales") == quipu.eval("a + 1", a=1, division=np.ones(2)) == 2
+    with pytest.warns(quipu.QuipuWarning, match="divides two ints"):
+        assert quipu.eval("a / 2", {"a": 7, "division": "float"}) == 3
+
+
+@pytest.mark.parametrize("kind", [np.array, list, pd.Series])
+@pytest.mark.parametrize("total", ["mean(x)", "sum(x)", "median(x)", "max(x)", "sum(x * a)"])
+def test_totals_of_columns_are_refused(kind, total):
+    with pytest.raises(quipu.FormulaError, match=r"aggregates a whole column.*quipu\.map"):
+        quipu.eval(f"x - {total}", x=kind([1.0, 2.0, 3.0]), a=2)
+
+
+def test_map_computes_a_total():
+    assert quipu.map({"x": np.array([1.0, 2, 3])}, "x - mean(x)")["result"].to_pylist() == [-1, 0, 1]
+
+
+def test_aggregates_within_a_row_are_not_totals():
+    x = np.array([1.0, 5.0])
+    assert quipu.eval("max(x, 2) + mean(x, 1) + float(sum(t))", x=x, t=(1, 2)).tolist() == [6, 11]
+
+
 @pytest.mark.parametrize(
     ("text", "options", "code"),
     [

@@ -95,6 +95,16 @@ def test_odd_names(kind):
     assert quipu.map(table, "`größe (m)` * `%`", where="`^a$` > 1").to_numpy().tolist() == [[2, 4, 6, 24]]
 
 
+@pytest.mark.parametrize("labels", [[2020, 2021, 2022], range(4), [30, 20, 10], [1, 2]])
+@pytest.mark.parametrize("where", [None, "true"])
+def test_columns_with_int_labels_are_replaced(labels, where):
+    frame = pd.DataFrame([range(1, len(labels) + 1)], columns=labels)
+    for label in labels:
+        expected = frame.copy()
+        expected[label] *= 2
+        pd.testing.assert_frame_equal(quipu.map(frame, set={label: f"`{label}` * 2"}, where=where), expected)
+
+
 def test_cache_sees_the_rows():
     assert [quipu.map({"x": [x]}, "x", reduce="sum", cache=True)["sum"] for x in (1, 2)] == [1, 2]
 

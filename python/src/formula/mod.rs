@@ -1,6 +1,7 @@
 //! The base class of `quipu.Formula`. Calls with scalars and plain NumPy arrays end here; for other columns, the subclass
 //! converts them to Arrow and calls back.
 
+mod totals;
 mod variant;
 
 use crate::arrays::{self, PlainArray};
@@ -16,11 +17,12 @@ use quipu_calc::engine::InputSlice;
 use quipu_calc::formula::{Definitions, Formula, Symbols, become_type, constant};
 use quipu_calc::program::{FormulaProgram, FormulaSurroundings};
 use quipu_calc::table::columnar::default_type;
-use quipu_calc::{ColumnType, Compiler, FormulaLimits, Scalar, SymbolPolicy, TierChoice, ValueRef};
+use quipu_calc::{ColumnType, Compiler, FormulaError, FormulaLimits, Scalar, SymbolPolicy, TierChoice, ValueRef};
 use quipu_cli_jobs::cmd::explain;
 use quipu_cli_jobs::failure::Exit;
 use quipu_spec::error::Code;
 use smallvec::SmallVec;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use variant::FormulaVariant;
 
@@ -33,6 +35,14 @@ struct Variable {
     declared: Option<ColumnType>,
 }
 
+/// A word of the text that the formula does not read. A variable of that name may deserve a warning, as `b` does in
+/// `a // b`, and `inf` in `inf * 2`.
+struct UnreadWord {
+    word: String,
+    key: Py<PyString>,
+    is_declared: bool,
+}
+
 /// The value of a variable in one call.
 enum Argument {
     /// None is given, and the name is a constant such as `pi`.
@@ -42,11 +52,13 @@ enum Argument {
     OtherColumn,
 }
 
-/// How a variant is compiled for a variable.
+/// How a variant is compiled for a variable. Those of the variables are followed by one for each unread word that is given.
 enum Binding {
     BuiltIn,
     Column(ColumnType),
     Constant(Scalar),
+    /// The index of the word.
+    Unread(usize),
 }
 
 impl PartialEq for Binding {
@@ -54,6 +66,7 @@ impl PartialEq for Binding {
         match (self, other) {
             (Self::BuiltIn, Self::BuiltIn) => true,
             (Self::Column(own), Self::Column(other)) => own == other,
+            (Self::Unread(own), Self::Unread(other)) => own == other,
             // Their texts also tell 0.0 from -0.0.
             (Self::Constant(own), Self::Constant(other)) => format!("{own:?}") == format!("{other:?}"),
             _ => false,
@@ -106,6 +119,9 @@ pub(crate) struct NativeFormula {
     limits: FormulaLimits,
     tolerates_errors: bool,
     variables: Vec<Variable>,
+    unread: Vec<UnreadWord>,
+    /// Whether it has a total when all its variables are columns.
+    may_have_total: bool,
     /// The newest first.
     variants: Mutex<Vec<(Vec<Binding>, Arc<FormulaVariant>)>>,
 }
@@ -131,8 +147,26 @@ impl NativeFormula {
             let (_, declared) = allowed.iter().find(|(own, _)| own == name)?;
             Some(Variable { name: name.clone(), key: PyString::new(py, name).unbind(), declared: *declared })
         };
-        let variables = formula.variables().iter().filter_map(variable).collect();
-        Ok(Self { text, policy, limits, tolerates_errors, variables, variants: Mutex::default() })
+        let variables: Vec<_> = formula.variables().iter().filter_map(variable).collect();
+        let declared: BTreeSet<&str> = allowed.iter().map(|(name, _)| name.as_str()).collect();
+        let unread = unread_words(&formula).into_iter().map(|word| UnreadWord {
+            word: word.into(),
+            key: PyString::new(py, word).unbind(),
+            is_declared: declared.contains(word),
+        });
+        let unread = unread.collect();
+        let names = variables.iter().map(|variable| variable.name.as_str());
+        let may_have_total = totals::find(&text, names, Vec::new(), &policy, &limits).is_some();
+        Ok(Self {
+            text,
+            policy,
+            limits,
+            tolerates_errors,
+            variables,
+            unread,
+            may_have_total,
+            variants: Mutex::default(),
+        })
     }
 
     /// The variables that a call must give, in the order of their first use.
@@ -180,14 +214,16 @@ impl NativeFormula {
         named: Option<Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (py, own) = (this.py(), this.get());
+        if named.as_ref().is_some_and(|named| own.sets_division(named)) {
+            return this.call_method1("_evaluate_with_division", (values, out, named));
+        }
         let values = merged(py, values, named)?;
         let arguments = own.arguments(&values)?;
-        if let Some(result) = own.evaluate_directly(py, &arguments, out.as_ref())? {
+        own.refuse_total(&arguments)?;
+        if let Some(result) = own.evaluate_directly(py, &values, &arguments, out.as_ref())? {
             return Ok(result);
         }
-        let is_column = |argument: &Argument| matches!(argument, Argument::Array(_) | Argument::OtherColumn);
-        let columns = own.variables.iter().zip(&arguments).filter(|(_, argument)| is_column(argument));
-        let columns: Vec<&str> = columns.map(|(variable, _)| variable.name.as_str()).collect();
+        let columns: Vec<&str> = own.columns(&arguments).collect();
         this.call_method1("_convert_and_evaluate", (values, columns, out))
     }
 
@@ -204,9 +240,10 @@ impl NativeFormula {
                 (Argument::Single(value), _) => Ok(Binding::Constant(value.clone())),
                 _ => Ok(Binding::BuiltIn),
             };
-            self.variant(py, self.variables.iter().zip(&arguments).map(binding).collect::<PyResult<_>>()?)
+            self.variant(values, self.variables.iter().zip(&arguments).map(binding).collect::<PyResult<_>>()?)
         };
         let variant = variant(ColumnType::Float).or_else(|error| variant(ColumnType::String).map_err(|_| error))?;
+        variant.warn(py)?;
         variant.evaluate_table(py, table, self.tolerates_errors)
     }
 }
@@ -228,7 +265,57 @@ fn merged<'py>(
     Ok(all)
 }
 
+/// Returns the words of a formula's text, comments included, that are none of its variables.
+fn unread_words(formula: &Formula) -> BTreeSet<&str> {
+    let dotted = formula.text().split(|own: char| !own.is_alphanumeric() && !matches!(own, '_' | '.'));
+    let mut words: BTreeSet<&str> = dotted.flat_map(|word| word.split('.').chain([word])).collect();
+    for name in formula.variables().iter().chain(formula.assigned()).map(String::as_str).chain([""]) {
+        words.remove(name);
+    }
+    words
+}
+
 impl NativeFormula {
+    /// Whether the keyword `division` is the option of that name. It is a variable if the formula reads it, and is ignored
+    /// like any unread variable if it has another value.
+    fn sets_division(&self, named: &Bound<'_, PyDict>) -> bool {
+        let Ok(Some(value)) = named.get_item(intern!(named.py(), "division")) else { return false };
+        let is_option = value.cast::<PyString>().is_ok_and(|text| matches!(text.to_str(), Ok("int" | "float")));
+        is_option && self.variables.iter().all(|variable| variable.name != "division")
+    }
+
+    /// The indexes of the unread words that name a variable of this call.
+    fn given_unread(&self, values: &Bound<'_, PyDict>) -> impl Iterator<Item = usize> {
+        let is_given = |own: &UnreadWord| own.is_declared || values.contains(&own.key).unwrap_or(false);
+        self.unread.iter().enumerate().filter(move |(_, own)| is_given(own)).map(|(index, _)| index)
+    }
+
+    /// The names of the variables that are columns in this call.
+    fn columns<'a>(&'a self, arguments: &'a [Argument]) -> impl Iterator<Item = &'a str> {
+        let is_column = |argument: &Argument| matches!(argument, Argument::Array(_) | Argument::OtherColumn);
+        let columns = self.variables.iter().zip(arguments).filter(move |(_, argument)| is_column(argument));
+        columns.map(|(variable, _)| variable.name.as_str())
+    }
+
+    /// The columns of a call may be one batch of many, as in a function of DuckDB, so their totals are not computed.
+    fn refuse_total(&self, arguments: &[Argument]) -> PyResult<()> {
+        if !self.may_have_total || self.columns(arguments).next().is_none() {
+            return Ok(());
+        }
+        let singles = self.variables.iter().zip(arguments).filter_map(|(variable, argument)| match argument {
+            Argument::Single(value) => Some((variable.name.clone(), value.clone())),
+            _ => None,
+        });
+        let total = totals::find(&self.text, self.columns(arguments), singles.collect(), &self.policy, &self.limits);
+        let Some(total) = total else { return Ok(()) };
+        let message = format!(
+            "{total:.80} aggregates a whole column, but eval and compile see one row at a time; use quipu.map, or pass the \
+             aggregate as a variable"
+        );
+        let error = FormulaError { code: Code::BadReduction, message, line: None, column: None, range: None };
+        Err(of_formula(&self.text, error, Exit::Data))
+    }
+
     fn program(&self) -> PyResult<FormulaProgram> {
         let types: Vec<_> = self.variables.iter().filter_map(|own| Some((own.name.clone(), own.declared?))).collect();
         let surroundings = FormulaSurroundings {
@@ -242,7 +329,8 @@ impl NativeFormula {
             .map_err(|mut refused| of_formula(&self.text, refused.errors.swap_remove(0), Exit::Data))
     }
 
-    /// Evaluates built-in scalars of types that a variant is compiled for. Returns `None` for other calls and for errors.
+    /// Evaluates built-in scalars of types that a variant is compiled for. Returns `None` for other calls, for warnings and for
+    /// errors.
     fn repeat_row(&self, values: &Bound<'_, PyDict>) -> Option<Scalar> {
         let mut given: SmallVec<[_; 8]> = SmallVec::new();
         for variable in &self.variables {
@@ -252,6 +340,9 @@ impl NativeFormula {
         for value in given.iter().flatten() {
             row.push(scalar::borrowed(value)?);
         }
+        if values.len() > row.len() && (self.given_unread(values).next().is_some() || self.sets_division(values)) {
+            return None;
+        }
         let fits = |bindings: &[Binding]| {
             let mut types = row.iter().map(|cell| cell.column_type());
             bindings.iter().zip(&given).all(|pair| match pair {
@@ -260,14 +351,17 @@ impl NativeFormula {
                 _ => false,
             })
         };
-        lock(&self.variants).iter().find(|(bindings, _)| fits(bindings))?.1.evaluate_row(&row).ok()
+        let variants = lock(&self.variants);
+        let (_, variant) = variants.iter().find(|(bindings, variant)| variant.notes.is_empty() && fits(bindings))?;
+        variant.evaluate_row(&row).ok()
     }
 
     fn arguments(&self, values: &Bound<'_, PyDict>) -> PyResult<Vec<Argument>> {
         self.variables.iter().map(|variable| variable.argument(values.get_item(&variable.key)?)).collect()
     }
 
-    fn variant(&self, py: Python<'_>, bindings: Vec<Binding>) -> PyResult<Arc<FormulaVariant>> {
+    fn variant(&self, values: &Bound<'_, PyDict>, mut bindings: Vec<Binding>) -> PyResult<Arc<FormulaVariant>> {
+        bindings.extend(self.given_unread(values).map(Binding::Unread));
         if let Some((_, known)) =
             lock(&self.variants).iter().find(|(own, known)| *own == bindings && !known.is_inherited())
         {
@@ -276,7 +370,7 @@ impl NativeFormula {
         let mut compiler = Compiler::new().policy(self.policy.clone()).limits(self.limits.clone());
         for (variable, binding) in self.variables.iter().zip(&bindings) {
             compiler = match binding {
-                Binding::BuiltIn => compiler,
+                Binding::BuiltIn | Binding::Unread(_) => compiler,
                 Binding::Column(ty) => compiler.column(&variable.name, *ty),
                 Binding::Constant(value) => compiler.constant(&variable.name, value.clone()),
             };
@@ -284,8 +378,15 @@ impl NativeFormula {
         let expression = compiler
             .compile(&self.text)
             .map_err(|errors| of_formula(&self.text, errors.errors()[0].clone(), Exit::Data))?;
-        expression.notes().iter().try_for_each(|note| warn(py, note))?;
-        let variant = Arc::new(FormulaVariant::new(expression));
+        let mut notes = expression.notes();
+        if bindings.len() > self.variables.len() {
+            // Unread variables have an effect on the warnings only.
+            let with_unread = self
+                .given_unread(values)
+                .fold(compiler, |compiler, index| compiler.constant(&self.unread[index].word, Scalar::Empty));
+            notes = with_unread.compile(&self.text).map_or(notes, |expression| expression.notes());
+        }
+        let variant = Arc::new(FormulaVariant::new(expression, notes));
         let mut variants = lock(&self.variants);
         variants.insert(0, (bindings, Arc::clone(&variant)));
         variants.truncate(VARIANTS_MAX);
@@ -296,11 +397,12 @@ impl NativeFormula {
     fn evaluate_directly<'py>(
         &self,
         py: Python<'py>,
+        values: &Bound<'py, PyDict>,
         arguments: &[Argument],
         out: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
-        if arguments.iter().any(|argument| matches!(argument, Argument::Array(_) | Argument::OtherColumn)) {
-            return self.evaluate_arrays(py, arguments, out);
+        if self.columns(arguments).next().is_some() {
+            return self.evaluate_arrays(py, values, arguments, out);
         }
         if out.is_some() {
             return Err(invalid(Code::BadField, "out= needs a formula that reads an array"));
@@ -311,7 +413,9 @@ impl NativeFormula {
             row.extend(scalar::as_cell(value));
             value.column_type().map_or_else(|| Binding::Constant(value.clone()), Binding::Column)
         });
-        let value = match self.variant(py, bindings.collect())?.evaluate_row(&row) {
+        let variant = self.variant(values, bindings.collect())?;
+        variant.warn(py)?;
+        let value = match variant.evaluate_row(&row) {
             Err(error) if self.tolerates_errors => warn(py, &error.to_string()).map(|()| Scalar::Empty)?,
             value => value.map_err(|error| of_formula(&self.text, error, Exit::Evaluation))?,
         };
@@ -321,6 +425,7 @@ impl NativeFormula {
     fn evaluate_arrays<'py>(
         &self,
         py: Python<'py>,
+        values: &Bound<'py, PyDict>,
         arguments: &[Argument],
         out: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
@@ -345,12 +450,16 @@ impl NativeFormula {
             bindings.push(binding);
             columns.extend(column);
         }
-        let variant = self.variant(py, bindings)?;
+        let variant = self.variant(values, bindings)?;
         let Some(ty) = variant.expression.plan().slice_type() else { return Ok(None) };
         let shape = arrays[0].shape();
         let result = out.cloned().map_or_else(|| arrays::empty(py, shape, ty), Ok)?;
         let mut target = PlainArray::of(&result);
         let Some(bytes) = target.as_mut().and_then(|target| target.as_output(ty, &arrays)) else { return Ok(None) };
-        Ok(variant.evaluate_slices(py, &columns, shape.iter().product(), bytes)?.then_some(result))
+        if !variant.evaluate_slices(py, &columns, shape.iter().product(), bytes)? {
+            return Ok(None);
+        }
+        // Not earlier, because a call that goes on through Arrow warns there.
+        variant.warn(py).map(|()| Some(result))
     }
 }

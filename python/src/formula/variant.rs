@@ -18,6 +18,8 @@ const ROW_MEMORY_NS: f64 = 0.5;
 
 pub(super) struct FormulaVariant {
     pub(super) expression: Expression,
+    /// The warnings that every call gives.
+    pub(super) notes: Vec<String>,
     process: u32,
     row_ns: f64,
     rows: Mutex<RowEvaluator>,
@@ -26,7 +28,7 @@ pub(super) struct FormulaVariant {
 }
 
 impl FormulaVariant {
-    pub(super) fn new(expression: Expression) -> Self {
+    pub(super) fn new(expression: Expression, notes: Vec<String>) -> Self {
         let row_ns = expression.plan().cost_ns() + ROW_MEMORY_NS;
         Self {
             rows: Mutex::new(expression.row_evaluator()),
@@ -34,7 +36,12 @@ impl FormulaVariant {
             process: std::process::id(),
             row_ns,
             expression,
+            notes,
         }
+    }
+
+    pub(super) fn warn(&self, py: Python<'_>) -> PyResult<()> {
+        self.notes.iter().try_for_each(|note| warn(py, note))
     }
 
     /// Whether it was compiled before a fork. A thread of the parent may then hold its locks for ever.

@@ -1,5 +1,6 @@
 //! What a command shares with a program that runs it in its own process, such as Python.
 
+use crate::cmd::caveats::ColumnCaveat;
 use crate::cmd::signals::Signals;
 use crate::failure::Failure;
 use quipu_api::service::{JobView, ServiceError};
@@ -25,6 +26,9 @@ pub struct HostOptions {
     pub keeps_input: bool,
     /// Whether the input is one partition of a table.
     pub is_partition: bool,
+    /// Warnings about the arguments, to which `--strict` and `--quiet` apply.
+    pub warnings: Vec<String>,
+    pub caveats: Vec<ColumnCaveat>,
 }
 
 /// How the output is assembled from the input and a result that begins with the computed columns.

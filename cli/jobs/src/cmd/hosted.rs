@@ -116,6 +116,7 @@ fn context_of(globals: &Globals, host: &Arc<CommandHost>) -> Result<Context, Fai
         ..Terminal::detect(globals)
     };
     loaded.warnings.iter().for_each(|warning| ui.alert(warning));
+    host.options.warnings.iter().for_each(|warning| ui.warn(warning));
     let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
     let context = Context { loaded, sources, ui, config_file: None, trace, signals: host.signals.clone() };
     if is_remote {

@@ -2,6 +2,7 @@
 
 mod args;
 pub mod argv;
+pub mod caveats;
 pub mod cluster;
 pub mod common;
 pub mod dataset;

@@ -5,7 +5,7 @@ use crate::cmd::dataset::{DatasetArgs, StagedOutput};
 use crate::cmd::limit::{self, LimitArgs};
 use crate::cmd::output_args::{Results, refuse_binary};
 use crate::cmd::runner::{self, Submission};
-use crate::cmd::{Context, Session, warnings};
+use crate::cmd::{Context, Session, caveats, warnings};
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::destination::Destination;
@@ -69,6 +69,10 @@ impl RowsPlan {
         self.format.rows()
     }
 
+    fn keeps_types(&self) -> bool {
+        matches!(self.format, Format::Arrow | Format::Parquet)
+    }
+
     fn encoder(&self, session: &Session, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
         // A spreadsheet and the values of a host program pass through Arrow, but are read without its metadata.
         let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
@@ -79,6 +83,7 @@ impl RowsPlan {
 
     /// Opens an output that is not staged, for a caller that commits it later.
     pub(crate) fn open(&self, session: &Session, spec: &JobSpec) -> Result<(Box<dyn Encoder>, Destination), Failure> {
+        caveats::review(session, spec, self.keeps_types())?;
         let (encoder, out) = (self.encoder(session, spec)?, self.output.open(self.format)?);
         session.signals.leftover(out.temporary());
         Ok((encoder, out))
@@ -95,6 +100,7 @@ impl RowsPlan {
         mut spec: JobSpec,
         job: &JobArgs,
     ) -> Result<JobView, Failure> {
+        caveats::review(session, &spec, self.keeps_types())?;
         let mut window = self.limit.apply(&mut spec)?;
         let is_direct = self.staged.as_ref().is_some_and(StagedOutput::is_direct);
         if is_direct && job.idempotency_key.is_some() {

@@ -1,7 +1,7 @@
 //! Warnings: reasons why a result may not be what the user means. They are printed once, travel with the job, and are errors
 //! under `--strict`.
 
-use crate::cmd::{Session, Terminal};
+use crate::cmd::{Session, Terminal, caveats};
 use crate::failure::{Exit, Failure};
 use quipu_calc::program::{JobProgram, lost_metadata};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -58,6 +58,7 @@ impl Terminal {
 
 /// Warns about the formulas of a job, and records all warnings so far in its spec.
 pub(crate) fn review(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
+    caveats::review(session, spec, spec.format.is_columnar())?;
     of_formulas(spec, &session.formula_limits, session.ui.is_strict())
         .iter()
         .for_each(|warning| session.ui.warn(warning));

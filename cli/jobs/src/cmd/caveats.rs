@@ -1,0 +1,94 @@
+//! Columns of a host program's tables whose meaning a job does not know, such as months that pandas stores as ints. The
+//! host describes them, and only the compiled job tells whether they matter.
+
+use crate::cmd::Session;
+use crate::failure::Failure;
+use quipu_api::service::{Code, ErrorKind, ServiceError};
+use quipu_calc::program::{JobProgram, sort_column};
+use quipu_calc::render::OutputCell;
+use quipu_dataset::words_of;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{JobKind, JobSpec, RowFormat};
+use std::collections::BTreeSet;
+
+/// What to report if a job computes with a column, or groups, joins or sorts by it.
+#[derive(Clone, Debug)]
+pub struct ColumnCaveat {
+    /// The lookup that has the column, or `None` for the job's own table.
+    pub lookup: Option<String>,
+    /// The column's header.
+    pub column: String,
+    pub message: String,
+    /// Whether the job is refused. Otherwise the message is a warning.
+    pub is_error: bool,
+    /// Whether it also applies if the column is copied to an output without Arrow's types, such as CSV.
+    pub applies_to_text: bool,
+}
+
+/// Reports the caveats that apply to a job. `keeps_types` says whether its output has Arrow's types.
+pub(super) fn review(session: &Session, spec: &JobSpec, keeps_types: bool) -> Result<(), Failure> {
+    let caveats = session.ui.host.as_ref().map_or(&[][..], |host| &host.options.caveats);
+    if caveats.is_empty() {
+        return Ok(());
+    }
+    let used = UsedColumns::new(spec, &session.formula_limits).unwrap_or_default();
+    let applies = |caveat: &&ColumnCaveat| match &caveat.lookup {
+        Some(lookup) => reads_lookup_column(spec, lookup, &caveat.column),
+        None => {
+            used.read.contains(&caveat.column)
+                || (caveat.applies_to_text && !keeps_types && used.copied.contains(&caveat.column))
+        }
+    };
+    for caveat in caveats.iter().filter(applies) {
+        if caveat.is_error {
+            let error = ServiceError::new(Code::UnreadableColumn, caveat.message.clone());
+            return Err(error.of_kind(ErrorKind::Usage).into());
+        }
+        session.ui.warn(&caveat.message);
+    }
+    Ok(())
+}
+
+/// The headers of the columns that a job uses of its own table.
+#[derive(Default)]
+struct UsedColumns {
+    read: BTreeSet<String>,
+    copied: BTreeSet<String>,
+}
+
+impl UsedColumns {
+    /// Returns `None` for a job without a table, and for one that will be refused.
+    fn new(spec: &JobSpec, limits: &FormulaLimits) -> Option<Self> {
+        let JobKind::Map { schema, .. } = &spec.kind else { return None };
+        let unsorted = JobSpec { sort: Vec::new(), ..spec.clone() };
+        let program = JobProgram::compile(&unsorted, limits, TierChoice::Auto).ok()?;
+        let header = |index: &usize| schema.columns.get(*index).map(|column| column.name.clone());
+        let programs = program.window_passes().iter().map(|pass| &pass.arguments).chain([&program]);
+        let mut read: BTreeSet<_> = programs.flat_map(JobProgram::source_columns).filter_map(header).collect();
+        if spec.reduces() {
+            return Some(Self { read, copied: BTreeSet::new() });
+        }
+        let input = |cell: &OutputCell| if let OutputCell::Input(index) = cell { header(index) } else { None };
+        let inputs: Vec<Option<String>> = program.layout().cells().iter().map(input).collect();
+        let mut computed = program.layout().names().iter().map(String::as_str);
+        let names: Vec<&str> = inputs.iter().filter_map(|input| input.as_deref().or_else(|| computed.next())).collect();
+        read.extend(spec.sort.iter().filter_map(|key| inputs[sort_column(key, &names).ok()?].clone()));
+        let has_only_results = spec.format == RowFormat::Plain && spec.select.is_empty();
+        Some(Self { read, copied: inputs.into_iter().flatten().filter(|_| !has_only_results).collect() })
+    }
+}
+
+/// Whether the column is a key of the lookup, or the job names it.
+fn reads_lookup_column(spec: &JobSpec, name: &str, header: &str) -> bool {
+    let Some(lookup) = spec.lookups.get(name) else { return false };
+    let columns = &lookup.table.schema.columns;
+    let Some(column) = columns.iter().find(|column| column.name == header) else { return false };
+    // Names match in any letter case, and with or without blanks and underscores.
+    let folded = |text: &str| text.to_lowercase().replace([' ', '_', '`'], "");
+    let keys = lookup.join.compared().map(|key| &key.column).chain(&lookup.join.to);
+    let keys: BTreeSet<String> = keys.map(|key| folded(key)).collect();
+    let words: BTreeSet<String> = words_of(spec).iter().map(|word| folded(word)).collect();
+    let is_named = |own: &str| keys.contains(&folded(own)) || words.contains(&folded(&format!("{name}.{own}")));
+    let is_only_value = columns.len() == keys.len() + 1;
+    is_named(&column.name) || is_named(&column.variable) || (is_only_value && words.contains(&folded(name)))
+}
