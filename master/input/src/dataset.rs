@@ -7,14 +7,16 @@ use quipu_api::service::ServiceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
 use quipu_calc::table::{TableError, TableFile};
 use quipu_node::files::SharedFolders;
-use quipu_node::objects::ObjectStores;
-use quipu_spec::dataset::{ByteRanges, PartPlace, TablePart};
+use quipu_node::objects::{ObjectError, ObjectStores};
+use quipu_spec::dataset::{ByteRanges, Dataset, PartPlace, TablePart};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 /// A shorter table is indexed by the master in less time than a stage takes.
 const WORKERS_BYTES_MIN: u64 = 4 << 20;
+/// The objects that are checked while a client waits, with one request each.
+const OBJECTS_CHECKED_MAX: usize = 100;
 
 /// [`TableIndex`] documents the methods that it shares.
 #[derive(Debug)]
@@ -149,6 +151,24 @@ fn build_dataset(index: &DatasetIndex, mut report: impl FnMut(IndexProgress)) ->
         ROW_COUNTS.insert(identity, parts.into());
     }
     built.map_err(|error| ServiceError::new(table_code(&error), error.to_string()))
+}
+
+/// Returns the URL of an object that was replaced or removed, among the first ones of a dataset. A job fails when it reads
+/// such an object, so this only finds the failure earlier. Blocks.
+pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option<&'a str> {
+    let objects = dataset.parts.iter().filter_map(|part| match &part.place {
+        PartPlace::Object(object) => Some(object),
+        PartPlace::Shared { .. } | PartPlace::Uploaded { .. } => None,
+    });
+    for object in objects.take(OBJECTS_CHECKED_MAX) {
+        match stores.head(&object.url) {
+            // Some stores list tags without their quotes.
+            Ok(current) if current.etag.trim_matches('"') == object.etag.trim_matches('"') => {}
+            Ok(_) | Err(ObjectError::NotFound) => return Some(&object.url),
+            Err(_) => return None,
+        }
+    }
+    None
 }
 
 /// Opens the parts of a job that is admitted.

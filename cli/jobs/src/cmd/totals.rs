@@ -4,6 +4,7 @@ use crate::cmd::args::JobArgs;
 use crate::cmd::runner::{self, Submission};
 use crate::cmd::{Context, Session, warnings};
 use crate::failure::Failure;
+use quipu_api::driver::{pin_files_of, pin_local_files};
 use quipu_api::service::ServiceError;
 use quipu_calc::formula::add_needed;
 use quipu_calc::totals::{TotalsPass, has_earlier_pass};
@@ -26,10 +27,13 @@ pub(crate) async fn bind(
     while let Some(pass) = TotalsPass::next(spec, limits).map_err(ServiceError::from)? {
         // Only this job has the formulas within the totals.
         warnings::review(session, &mut pass.job.clone())?;
+        pin_local_files(spec);
         let submission =
             Submission { spec: pass.job.clone(), key: uuid::Uuid::new_v4().to_string(), no_wait: args.no_wait };
         let mut output = Vec::new();
-        runner::warn_of_estimates(session, &runner::collect(session, submission, &mut output).await?);
+        let job = runner::collect(session, submission, &mut output).await?;
+        runner::warn_of_estimates(session, &job);
+        pin_files_of(&*session.service, job.id, spec).await?;
         pass.bind(spec, &output, limits).map_err(ServiceError::from)?;
     }
     Ok(())

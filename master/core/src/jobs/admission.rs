@@ -303,7 +303,7 @@ impl Admission {
     }
 
     /// Refuses parts that the namespace may not have nodes open.
-    fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
+    pub(super) fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
         let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_urls.clone());
         let urls = own.map_or_else(|| self.stores.inputs.clone(), SharedUrls::Below);
         dataset.parts.iter().try_for_each(|part| match &part.place {

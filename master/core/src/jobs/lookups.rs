@@ -3,12 +3,13 @@
 use crate::errors::{no_uploads, unknown_upload};
 use crate::jobs::opening::JobOpener;
 use quipu_api::service::{Code, ServiceError};
+use quipu_calc::lookup::describe_table;
 use quipu_master_input::table_index::shared_file_error;
 use quipu_node::files::SharedFolders;
 use quipu_spec::job::JobSpec;
 use quipu_spec::lookup::LookupTable;
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
@@ -59,6 +60,20 @@ impl LookupFiles {
             }
         }
         Ok(files)
+    }
+
+    /// Returns the path of a shared table that does not have the digest that the job names. Blocks on the disk.
+    pub(super) fn changed<'a>(opener: &JobOpener, spec: &'a JobSpec) -> Result<Option<&'a str>, ServiceError> {
+        for table in spec.lookups.values().map(|lookup| &lookup.table) {
+            let Some(path) = &table.path else { continue };
+            let folder = opener.admission.get().folder_of(&spec.queue.namespace, path)?;
+            let file = LookupFile { path: path.into(), folder, bytes: table.bytes }.open()?;
+            let current = describe_table(table.schema.clone(), file.take(table.bytes.saturating_add(1)));
+            if current.is_ok_and(|current| current.digest != table.digest) {
+                return Ok(Some(path));
+            }
+        }
+        Ok(None)
     }
 
     /// At most `len` bytes of one of the tables; none behind the last.

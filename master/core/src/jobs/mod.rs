@@ -12,4 +12,5 @@ pub mod opening;
 pub mod recheck;
 pub mod results;
 pub mod spill;
+mod totals;
 pub mod view;

@@ -7,6 +7,7 @@ use crate::jobs::index::Opener;
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::{Recheck, SignBytes};
 use crate::jobs::results::{DiskResults, RECORD_BYTES_MAX, ResultLog};
+use crate::jobs::totals::stale_total;
 use crate::schedules::ScheduledUploads;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -15,6 +16,7 @@ use quipu_calc::budget::Charge;
 use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::reduce::{JobReducers, ReduceError};
 use quipu_calc::table::dataset::DatasetIndex;
+use quipu_calc::totals::bound_total;
 use quipu_master_input::dataset::{AdmittedParts, RowIndex};
 use quipu_master_input::table_index::{TableIndex, TablePlace};
 use quipu_master_input::uploads::Uploads;
@@ -299,7 +301,7 @@ impl JobOpener {
         origin: JobOrigin,
     ) -> Result<(Command, AdmittedJob), ServiceError> {
         let admission = self.admission.get();
-        self.note_version(&mut request.spec)?;
+        self.note_version(&mut request.spec, origin)?;
         // An output from a cache would verify nothing.
         request.spec.queue.cache &= !matches!(origin, JobOrigin::Recheck { .. });
         let (worker_commits, is_retry) = (request.spec.worker_commits(), matches!(origin, JobOrigin::Retry(_)));
@@ -400,12 +402,19 @@ impl JobOpener {
     }
 
     /// Notes which versions of files a job is for, if others may write to them. Blocks on their disk.
-    fn note_version(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
+    fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
+        let total = bound_total(spec).filter(|_| matches!(origin, JobOrigin::Client | JobOrigin::Retry(_)));
+        let total = total.map(str::to_owned);
         let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
         self.admission.get().check_files(input)?;
         for (path, version) in input.shared_files_mut() {
-            // What a client or an earlier run has seen does not count.
-            *version = Some(self.shared_place(&spec.queue.namespace, path)?.open()?.version());
+            let current = self.shared_place(&spec.queue.namespace, path)?.open()?.version();
+            // The version that a client or an earlier run has seen matters only if a total was computed from it.
+            if let (Some(total), Some(seen)) = (&total, version.replace(current))
+                && seen != current
+            {
+                return Err(stale_total(total, path));
+            }
         }
         Ok(())
     }

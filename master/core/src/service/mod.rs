@@ -529,7 +529,11 @@ impl JobService for MasterService {
             return self.verify(again.job, again.permille, idempotency_key).await;
         }
         let _memory = self.charge_spec(job)?;
-        let mut spec = self.on_blocking_thread(move |service| service.spec(job)).await?;
+        let checked = move |service: &Self| {
+            let spec = service.spec(job)?;
+            service.opener.check_totals(&spec).map(|()| spec)
+        };
+        let mut spec = self.on_blocking_thread(checked).await?;
         spec.queue.not_before_ms = None;
         if let (Some(sink), Some(commit)) = (&mut spec.sink, &mut spec.commit) {
             // A job that ended during its commit may be in the dataset. With the same run, its retry adds no row twice.

@@ -1,20 +1,54 @@
 //! Runs the jobs that compute the totals in a job's formulas, such as `sum(qty)` in `qty / sum(qty)`.
+//!
+//! The job names the versions of the shared files that its totals have read, and the master refuses it if one has changed.
 
 use super::collect_results;
-use crate::service::{JobService, ServiceError, SubmitRequest};
+use crate::service::{Code, JobService, ServiceError, SubmitRequest};
+use quipu_calc::table::TableFile;
 use quipu_calc::totals::TotalsPass;
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::JobSpec;
+use quipu_spec::ids::JobId;
+use quipu_spec::job::{JobKind, JobSpec};
+use std::fs::File;
+use std::path::Path;
 
 /// Returns `spec` with its totals bound, once the jobs that compute them have ended.
 pub async fn bind_totals(service: &dyn JobService, mut spec: JobSpec) -> Result<JobSpec, ServiceError> {
     // The cluster applies its own limits to each job.
     let limits = FormulaLimits::CEILING;
     while let Some(pass) = TotalsPass::next(&spec, &limits)? {
+        pin_local_files(&mut spec);
         let request = SubmitRequest { spec: pass.job.clone(), traceparent: None, idempotency_key: None, token: None };
         let job = service.submit(request).await?.id;
         let output = collect_results(service, job, |_| Ok::<_, ServiceError>(())).await?;
+        pin_files_of(service, job, &mut spec).await?;
         pass.bind(&mut spec, &output, &limits)?;
     }
     Ok(spec)
+}
+
+/// Gives each shared file without a version the one that this process sees. Call it before the job of a total, because an
+/// embedded master cannot tell afterwards what that job has read.
+pub fn pin_local_files(spec: &mut JobSpec) {
+    let JobKind::Map { input, .. } = &mut spec.kind else { return };
+    for (path, version) in input.shared_files_mut() {
+        if version.is_none() && Path::new(path).is_file() {
+            let file = File::open(path).ok().and_then(|file| TableFile::new(String::new(), file, None).ok());
+            *version = file.map(|file| file.version());
+        }
+    }
+}
+
+/// Gives the shared files of `spec` the versions that the job of a total has read, if the master has kept its spec.
+pub async fn pin_files_of(service: &dyn JobService, total: JobId, spec: &mut JobSpec) -> Result<(), ServiceError> {
+    let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
+    if input.shared_files_mut().is_empty() {
+        return Ok(());
+    }
+    match service.job_detail(total).await.map(|detail| detail.spec.kind) {
+        Ok(JobKind::Map { input: pinned, .. }) => *input = pinned,
+        Err(error) if !matches!(error.known_code(), Some(Code::UnknownJob | Code::BadSpec)) => return Err(error),
+        _ => {}
+    }
+    Ok(())
 }

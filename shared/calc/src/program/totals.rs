@@ -113,7 +113,7 @@ pub fn unbound_call(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
 
 /// Returns the text of a total that is bound in `spec`.
 pub fn bound_total(spec: &JobSpec) -> Option<&str> {
-    spec.bindings.iter().map(|(name, _)| name.as_str()).find(|name| name.ends_with(')'))
+    spec.bindings.iter().map(|(name, _)| name.as_str()).find(|name| name.ends_with(')') && aggregate_of(name).is_some())
 }
 
 fn condition_of(spec: &JobSpec) -> Option<&str> {

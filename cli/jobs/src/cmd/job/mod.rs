@@ -74,7 +74,8 @@ pub enum JobCommand {
     /// Resubmit ended jobs as new jobs, and print their IDs
     ///
     /// Ranges, last and all select failed and cancelled jobs, unless --state is given. A job with dependencies waits
-    /// for their latest retries, and is rejected if one of them did not succeed.
+    /// for their latest retries, and is rejected if one of them did not succeed. So is a job whose total, such as
+    /// sum(x) in x / sum(x), was computed from a file that has changed.
     Retry(RetryArgs),
     /// Recompute shards of a finished job, and compare the results
     ///
