@@ -6,6 +6,7 @@ QUIPU_TEST_SEED selects other formulas.
 import json
 import os
 import random
+import re
 import subprocess
 import urllib.request
 import warnings
@@ -43,16 +44,22 @@ def generate(number):
     return "\n + ".join(f"({term}\n)" for term in terms), values, kinds - {None}
 
 
+def normalised(messages):
+    """Removes what depends on the front end: the spelling of options, the result's name, and "column" or "variable"."""
+    literal = re.compile(r"^(\w+) .*is a literal.* write (`\1`)$")
+    messages = (in_python_terms(message).removeprefix("result: ") for message in messages)
+    return sorted(literal.sub(r"\1 is a literal: write \2", message) for message in messages)
+
+
 def warnings_of(call):
     with warnings.catch_warnings(record=True, action="always") as given:
         call()
-    return sorted(str(warning.message).removeprefix("result: ") for warning in given)
+    return normalised(str(warning.message) for warning in given)
 
 
 def of_command(*arguments):
     lines = subprocess.run(["quipu", *arguments], capture_output=True, text=True, check=True).stderr.splitlines()
-    given = [line.removeprefix("warning: ") for line in lines if line.startswith("warning: ")]
-    return sorted(in_python_terms(line).removeprefix("result: ") for line in given)
+    return normalised(line.removeprefix("warning: ") for line in lines if line.startswith("warning: "))
 
 
 @pytest.fixture(scope="module")
@@ -64,7 +71,7 @@ def of_http(cluster):
     def notes(**body):
         request = urllib.request.Request(f"{cluster.url}/v1/eval", json.dumps(body).encode(), headers)
         with opener.open(request, timeout=60) as response:
-            return sorted(map(in_python_terms, json.load(response).get("notes", [])))
+            return normalised(json.load(response).get("notes", []))
 
     return notes
 
@@ -75,6 +82,7 @@ def test_front_ends_give_the_same_warnings(number, tmp_path, of_http):
     columns = {name: [value, value] for name, value in values.items()}
     table = pd.DataFrame(columns)
     table.to_csv(tmp_path / "table.csv", index=False)
+    (tmp_path / "other.csv").write_text("other\n1\n")
     flags = [f"--var={name}={value}" for name, value in values.items()]
     compiled = quipu.compile(text)
     routes = {
@@ -87,6 +95,7 @@ def test_front_ends_give_the_same_warnings(number, tmp_path, of_http):
         "map of var": lambda: warnings_of(lambda: quipu.map({"other": [1]}, text, var=values)),
         "command eval": lambda: of_command("eval", text, *flags),
         "command map": lambda: of_command("map", text, tmp_path / "table.csv"),
+        "command map of var": lambda: of_command("map", text, tmp_path / "other.csv", *flags),
         "HTTP variables": lambda: of_http(formula=text, variables=values),
         "HTTP columns": lambda: of_http(formula=text, columns=columns),
     }
