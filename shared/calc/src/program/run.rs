@@ -415,7 +415,14 @@ impl<'a> Shard<'a> {
         let end = if self.spec.format == RowFormat::Parquet { u64::MAX } else { self.task.range.end };
         while rows.next(&mut block)? && block.first_row < end {
             let len = block.len as u64;
-            let mut unreadable = if on_error == OnError::Null { take_cell_errors(&mut block) } else { Vec::new() };
+            let mut unreadable = match on_error {
+                // The bad rows of a sample are those of single draws, which are null.
+                OnError::Null if matches!(self.spec.kind, JobKind::Sample { .. }) => {
+                    std::mem::take(&mut block.bad_rows)
+                }
+                OnError::Null => take_cell_errors(&mut block),
+                OnError::Fail | OnError::Skip => Vec::new(),
+            };
             unreadable.retain(|error| end_row.is_none_or(|end| error.row < end));
             let mut own = BlockRows { offsets: None, is_tested: false, end_row };
             if let Some(filter) = filter.as_mut().filter(|_| end_row.is_none_or(|end| block.first_row + len <= end)) {
