@@ -355,7 +355,7 @@ fn formula_parameter_gives_the_draws_of_its_value() {
         for (row, draw) in draws.into_iter().enumerate() {
             match (draw, literal[0].get(row)) {
                 (Scalar::Float(a), Scalar::Float(b)) => {
-                    assert!((a - b).abs() < 1e-8 * b.abs().max(1.0), "{text}: {a} {b}")
+                    assert!((a - b).abs() < 1e-8 * b.abs().max(1.0), "{text}: {a} {b}");
                 }
                 (a, b) => assert_eq!(a, b, "{text}"),
             }
