@@ -2,7 +2,7 @@
 //!
 //! Seeded draws are reproducible across releases, so the order of the floating-point operations here is fixed.
 
-use super::parameters::{DrawNumber, bounds, check};
+use super::parameters::{DrawNumber, bounds, check, only_value};
 use super::quantile::{Bounds, DIFFERENCE_MIN, Quantile};
 use super::sample::{Law, SPACING_53, fraction};
 use quipu_kernel::math::{DistributionFamily, DistributionFunction, Function1, Function2, higher, lower};
@@ -67,6 +67,11 @@ impl Inversion {
         is_truncated: bool,
     ) -> Result<Self, String> {
         let ty = check(&distribution)?;
+        if let Some(value) = only_value(&distribution) {
+            bounds(&distribution, limits, ty)?;
+            let distribution = Distribution::Normal(value, 0.0);
+            return Ok(Self { distribution, method: Method::Untruncated, cache: OnceLock::new() });
+        }
         let is_extreme = match distribution {
             Distribution::Integer(lo, hi) => lo.abs_diff(hi) >= SPAN_MAX,
             Distribution::Triangular(lo, _, hi) | Distribution::Pert(lo, _, hi) => !WIDTHS.contains(&(hi - lo)),

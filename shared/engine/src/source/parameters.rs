@@ -173,6 +173,16 @@ pub(super) fn bounds(
     Ok((kept != support).then_some((kept, support)))
 }
 
+/// Returns the only value of a distribution over an interval of width 0.
+#[inline(always)]
+pub(super) fn only_value(distribution: &Distribution) -> Option<f64> {
+    use Distribution::{Pert, Triangular, Uniform};
+    match *distribution {
+        Uniform(lo, hi) | Triangular(lo, _, hi) | Pert(lo, _, hi) if lo == hi => Some(lo),
+        _ => None,
+    }
+}
+
 /// Returns the least and greatest value of a distribution, or `None` if it cannot be truncated.
 fn support(distribution: &Distribution) -> Option<Bounds> {
     let (lo, hi) = match *distribution {
@@ -213,8 +223,8 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
     };
     match distribution {
         Distribution::Uniform(a, b) => {
-            if !(a.is_finite() && b.is_finite() && a < b) {
-                return Err(format!("uniform({a},{b}) is empty; the lower bound must be below the upper one"));
+            if !(a.is_finite() && b.is_finite() && a <= b) {
+                return Err(format!("uniform({a},{b}) is empty; write the lower bound first"));
             }
             if !(b - a).is_finite() {
                 return Err(format!("the width of uniform({a},{b}) overflows a float"));
@@ -257,7 +267,7 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
             within_range(mean + 9.0 * sd < SAFE_LOG_MAX)
         }
         Distribution::Triangular(lo, mode, hi) | Distribution::Pert(lo, mode, hi) => {
-            let is_valid = lo <= mode && mode <= hi && lo < hi && (hi - lo).is_finite();
+            let is_valid = lo <= mode && mode <= hi && (hi - lo).is_finite();
             refuse(!is_valid, "write the least, the likeliest and the greatest value in this order")?;
             Ok(ColumnType::Float)
         }

@@ -17,7 +17,7 @@
 
 use super::correlation::{Mixture, words_of_scores};
 use super::error::SourceError;
-use super::parameters::{DrawNumber, bounds, check};
+use super::parameters::{DrawNumber, bounds, check, only_value};
 use super::philox::Stream;
 use super::quantile::{Bounds, Quantile, Tail, Truncation};
 use super::spread::Spread;
@@ -101,7 +101,10 @@ impl Law {
             Distribution::Dependent(_) => Ok((Self::Integer { lo: 0, span: 0 }, ColumnType::Int)),
             distribution => {
                 let kept = bounds(distribution, [draw.lo, draw.hi], ty)?;
-                Ok((Self::from_parts(distribution, ty, kept, Quantile::new)?, ty))
+                match only_value(distribution) {
+                    Some(mean) => Ok((Self::Normal { mean, sd: 0.0 }, ty)),
+                    None => Ok((Self::from_parts(distribution, ty, kept, Quantile::new)?, ty)),
+                }
             }
         }
     }

@@ -372,8 +372,7 @@ fn draws_are_read() {
         Distribution::Choice(vec![Scalar::Float(1.0), Scalar::Float(2.5)])
     );
     let refused = [
-        ("u=uniform(1,0)", "uniform(1,0) is empty; the lower bound must be below the upper one"),
-        ("u=uniform(1,1)", "uniform(1,1) is empty; the lower bound must be below the upper one"),
+        ("u=uniform(1,0)", "uniform(1,0) is empty; write the lower bound first"),
         ("u=uniform(-1e308,1e308)", "the width of uniform("),
         ("u=uniform(0)", "uniform takes a lower and an upper bound, as in uniform(0,1)"),
         ("u=uniform(0,inf)", "\"inf\" is not a finite number"),
@@ -388,7 +387,7 @@ fn draws_are_read() {
         ("x=lognormal(0,-1)", "lognormal(0, -1): the standard deviation of the logarithm must be 0 or more"),
         ("x=lognormal(0,100)", "lognormal(0, 100): its greatest values overflow a float"),
         ("x=triangular(0,5,4)", "triangular(0, 5, 4): write the least, the likeliest and the greatest value"),
-        ("x=pert(1,1,1)", "pert(1, 1, 1): write the least"),
+        ("x=pert(1,2,1)", "pert(1, 2, 1): write the least"),
         ("x=beta(0,1)", "beta(0, 1): shapes must be from 0.05 to 1e9"),
         ("x=gamma(1,0)", "gamma(1, 0): the scale must be above 0"),
         ("x=weibull(0.001,1)", "weibull(0.001, 1): its greatest values overflow a float"),
