@@ -10,7 +10,7 @@ use crate::row_number::ROW_NUMBER;
 use crate::windows::WindowFunction;
 use quipu_formula::{Formula, call_sites, constant, viewed_column};
 use quipu_reduce::split_list;
-use quipu_spec::job::{ColumnType, JobKind, SortKey};
+use quipu_spec::job::{ColumnType, JobKind, Reduction, SortKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most parts of a condition, aggregates and sort keys that are examined. Each may read every formula of the job.
@@ -231,10 +231,14 @@ impl<'a> Scopes<'a> {
         let arguments = spec.aggregates.iter().flat_map(|aggregate| aggregate.formulas()).map(String::as_str);
         let texts: Vec<&str> = arguments.chain(computed.map(|(name, _)| *name)).take(PARTS_MAX).collect();
         let reads = self.reads(texts.iter().flat_map(|text| self.variables(text)), |text| !is_call(text));
+        let unsummed = spec.aggregates.iter().filter(|aggregate| aggregate.reduction != Reduction::Sum);
+        let unsummed = unsummed.flat_map(|aggregate| aggregate.formulas()).take(PARTS_MAX);
+        let unsummed = self.reads(unsummed.flat_map(|text| self.variables(text)), |text| !is_call(text));
         // `sum(x / sum(x))` is the share of each group in the whole.
         let is_share = |total: &str| {
             let is_divisor = |text: &str| text.match_indices(total).all(|(at, _)| text[..at].trim_end().ends_with('/'));
             (total.starts_with("sum") || total.starts_with("count"))
+                && !unsummed.totals.contains(total)
                 && texts.iter().copied().chain(self.named.values().map(|(text, _)| *text)).all(is_divisor)
         };
         if let Some(total) = reads.totals.iter().find(|total| !is_share(total)) {
