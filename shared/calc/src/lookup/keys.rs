@@ -46,6 +46,8 @@ pub(crate) struct LookupKeyType {
     pub(crate) ty: ColumnType,
     /// Whether the file stores it as 32-bit floats.
     pub(crate) is_float32: bool,
+    /// Whether the user has declared it a string, so that `007` is not the key 7.
+    pub(crate) is_declared_text: bool,
 }
 
 /// Returns whether several values of a lookup's column stand for one key of type `given`, as `01234` and `1234` do for an int.

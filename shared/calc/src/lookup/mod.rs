@@ -225,6 +225,8 @@ pub(crate) fn of_lookup(name: &str, error: &CompileError) -> CompileError {
 /// Rewrites the input options that a message names as those for the table of the lookup `name`.
 pub fn with_lookup_options(name: &str, message: &str) -> String {
     let message = message.replace("--types ", &format!("--lookup-types {name}."));
+    // `--on-error` does not apply to the rows of a lookup.
+    let message = message.replace("--on-error null reads the others", "--null TEXT,.. reads the others");
     let message = message.replace("--no-header", &format!("--lookup-option {name}.no-header"));
     ["skip-lines", "skip-footer", "delimiter", "quote", "names"].iter().fold(message, |message, option| {
         message.replace(&format!("--{option} "), &format!("--lookup-option {name}.{option}="))

@@ -18,7 +18,7 @@ use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, ERRORS_KEPT_MAX, RowError, RowState, Values};
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, OnError};
+use quipu_spec::job::{ColumnType, OnError, TableColumn};
 use quipu_spec::lookup::{JobLookup, LookupJoin, OnMissing};
 use quipu_table::is_identifier;
 use std::collections::hash_map::Entry;
@@ -149,7 +149,8 @@ impl Supplies {
         for (key, column) in join.compared().zip(&columns.compared) {
             let own = format!("{name}.{}", table.schema.columns[*column].variable);
             let is_float32 = job.definitions.name_table().column(&own).is_some_and(|own| own.is_float32);
-            wanted.push(LookupKeyType { ty: table.schema.columns[*column].ty, is_float32 });
+            let TableColumn { ty, is_declared, .. } = table.schema.columns[*column];
+            wanted.push(LookupKeyType { ty, is_float32, is_declared_text: is_declared && ty == ColumnType::String });
             let mut read = if is_float32 { job.argument(&key.on) } else { job.key(&key.on) };
             if !is_known(&read) {
                 let name = format!("key {}", own_name(&read));
@@ -193,7 +194,10 @@ impl Supplied {
         let keys = compared.iter().zip(wanted).take(join.keys.len());
         Some((
             *lookup,
-            keys.map(|(place, wanted)| Some(read[*place].1).filter(|given| has_aliases(*given, wanted.ty))).collect(),
+            keys.map(|(place, wanted)| {
+                Some(read[*place].1).filter(|given| has_aliases(*given, wanted.ty) && !wanted.is_declared_text)
+            })
+            .collect(),
         ))
     }
 
