@@ -11,7 +11,7 @@ from .tables import DECLARED, TYPES, delimiter_of, file_bytes, separators_of, ta
 
 FORMULAS = ["{price} * {qty}", "{price} + 1.5", "coalesce({price}, 0.5) * 2", 'if({g} == "a", {price}, 0.0)']
 # These read other rows, so a condition changes their values.
-ACROSS_ROWS = ["{price} - max({price})", "1.0 * cumsum({qty})", "coalesce(lag({price}, 1, {g}), 0.0)"]
+ACROSS_ROWS = ["{price} - sum({price})", "1.0 * cumsum({qty})", "coalesce(lag({price}, 1, {g}), 0.0)"]
 TERMS = {
     "--var": "k",
     "--draw": "z",
@@ -150,7 +150,9 @@ def selected_of(job: Job) -> list[str]:
     if "--select" not in job:
         return [*inputs, *sorted(computed_of(job))]
     # A note may have a line break, which plain output cannot tell from the end of a row.
-    others = job.random("--select").sample([name for name in inputs if name not in ("id", "g", "note")], 2)
+    # Beside a reduction, a selected column is read like one in a formula, which cannot be nested.
+    unfit = ("id", "g", "note", *(["geo"] if "--reduce" in job else []))
+    others = job.random("--select").sample([name for name in inputs if name not in unfit], 2)
     return [*computed_of(job), *others, "g", *(["id"] if "id" in inputs else [])]
 
 
@@ -234,7 +236,7 @@ def command_of(job: Job) -> Command:
                 command.args.extend(["--over", "point=1,2"] if job.command == "sample" else [])
             case "--null-as":
                 for name in null_values_of(job):
-                    add(option, f"{variable_of(headers[name])}={NULL_VALUES[name][0]}")
+                    add(option, f"{headers[name]}={NULL_VALUES[name][0]}")
             case "--input-format":
                 add(option, job.input)
             case "--delimiter":

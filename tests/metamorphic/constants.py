@@ -27,7 +27,7 @@ DRAWS = {
     "normal(1,K)": ([0.5, 2], [-1]),
     "normal(K,1)": ([-3, 0.25], []),
     "lognormal(0,K)": ([0.25], [-1]),
-    "uniform(0,K)": ([0.25, 4], [-1]),
+    "uniform(0,K)": ([0.25, 4, 0], [-1]),
     "exponential(K)": ([0.25, 3], [-2]),
     "weibull(K,1)": ([2], [-1]),
     "gamma(2,K)": ([0.5], [-1]),
@@ -110,7 +110,7 @@ def parameter_forms(trial: Trial, seed: str) -> None:
         # Six standard errors of the difference of two independent samples.
         error = 6 * math.sqrt(2 / DRAWN_ROWS)
         require(abs(result["mean"] - first["mean"]) <= error * first["sd"], f"{result} in place of {first}")
-        require(abs((result["r"] or 0) - first["r"]) <= error, f"{result} in place of {first}")
+        require(abs((result["r"] or 0) - (first["r"] or 0)) <= error, f"{result} in place of {first}")
 
 
 # Each with its number of cases for one seed.

@@ -46,6 +46,12 @@ pub(crate) fn add_columns(table: &mut NameTable, prefix: &str, schema: &TableSch
     }
 }
 
+/// Whether a table stores the column `variable` as 32-bit floats.
+pub(crate) fn is_float32(schema: &TableSchema, variable: &str) -> bool {
+    let stored = arrow_schema(schema).ok().flatten().zip(column_of(schema, variable));
+    stored.is_some_and(|(stored, index)| *stored.field(index).data_type() == arrow_schema::DataType::Float32)
+}
+
 /// Returns the formulas of a job that others can read, with their names.
 pub(crate) fn named_formulas(spec: &JobSpec) -> impl Iterator<Item = (&str, &str)> {
     let own = match &spec.kind {

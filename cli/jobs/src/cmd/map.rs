@@ -65,7 +65,7 @@ pub struct MapJob {
     condition: Option<String>,
 
     /// Replace the empty cells of a column with a value, such as price=0; repeatable
-    #[arg(long, value_name = "NAME=VALUE", value_parser = parse::binding)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse::null_value)]
     null_as: Vec<(String, Scalar)>,
 
     /// Add a random variable to each row, as in `quipu sample`; parameters can refer to columns; repeatable
@@ -229,11 +229,14 @@ impl MapJob {
             return Err(Failure::usage(format!("{name} is a column of the table and given with -v too"))
                 .hint("remove one of them; --null-as gives its empty cells a value"));
         }
-        if let Some((name, _)) = self.null_as.iter().find(|(name, _)| !is_column(name)) {
-            return Err(Failure::usage(format!("--null-as: the table has no column {name}")));
+        for (name, value) in &self.null_as {
+            let columns = || table.schema.columns.iter();
+            let column =
+                columns().find(|own| own.variable == *name).or_else(|| columns().find(|own| own.name == *name));
+            let column = column.ok_or_else(|| Failure::usage(format!("--null-as: the table has no column {name}")))?;
+            // Bound to a column, a value stands for its nulls.
+            spec.bindings.push((column.variable.clone(), value.clone()));
         }
-        // Bound to a column, a value stands for its nulls.
-        spec.bindings.extend(self.null_as.iter().cloned());
         spec.copy_chunks = format == RowFormat::Parquet && table.schema.format == TableFormat::Parquet;
         fit_empty_columns(&mut spec, &table.empty, &tables, &session.formula_limits);
         if let JobKind::Map { schema, .. } = &spec.kind {

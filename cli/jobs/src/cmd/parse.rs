@@ -34,6 +34,13 @@ pub(crate) fn binding(text: &str) -> Result<(String, Scalar), String> {
     Ok((name, value))
 }
 
+/// `column=value`, where the column may be a header.
+pub(crate) fn null_value(text: &str) -> Result<(String, Scalar), String> {
+    let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as price=0")?;
+    let value = quipu_calc::formula::parse_literal(value.trim()).map_err(|error| error.to_string())?;
+    Ok((quipu_calc::syntax::unquoted(name.trim()).unwrap_or_else(|| name.trim().to_owned()), value))
+}
+
 /// `name=formula`.
 pub(crate) fn named_formula(text: &str) -> Result<(String, String), String> {
     let (name, formula) = text.split_once('=').ok_or("write it as NAME=FORMULA, such as 'total=price * qty'")?;

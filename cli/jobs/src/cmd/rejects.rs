@@ -68,8 +68,8 @@ impl RejectArgs {
             let lookups =
                 spec.lookups.values().zip(lookups).map(|(own, table)| lookup::load(session, table, &own.join));
             let lookups = lookups.collect::<Result<Vec<_>, _>>()?;
-            // Rejected rows are in input order, and a job without a sink cannot sort rows.
-            let spec = JobSpec { sort: Vec::new(), ..spec };
+            // The cells of sort keys can fail their rows too. Rejected rows are in input order.
+            let spec = JobSpec { sort: Vec::new(), ..spec.of_shards().into_owned() };
             let write = move || {
                 let first_failed = job.row_errors.first().map(|error| error.row);
                 table.write_rejects(&spec, &lookups, &limits, first_failed, job.rows_failed, &mut out)?;

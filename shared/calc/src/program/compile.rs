@@ -10,7 +10,7 @@ use super::totals::{bind_windows, may_have_windows};
 use super::windows::WindowPass;
 use crate::error::CompileError;
 use crate::estimates::as_computed;
-use crate::names::{name_table, text_views};
+use crate::names::{self, name_table, text_views};
 use crate::row_number::reads_row_number;
 use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
 use quipu_engine::{FormulaFacts, Plan};
@@ -816,6 +816,12 @@ fn lean(spec: &JobSpec) -> JobSpec {
         for (name, value) in &mut bindings {
             if let Some(column) = schema.columns.iter().find(|column| column.variable == *name) {
                 become_type(value, column.ty);
+                if let Scalar::Float(float) = value
+                    && names::is_float32(schema, &column.variable)
+                {
+                    // It stands for a cell, so it equals the literal that it prints as.
+                    *float = f64::from(*float as f32);
+                }
             }
         }
     }

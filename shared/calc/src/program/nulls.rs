@@ -46,10 +46,11 @@ impl JobProgram {
         let replaced = |column: usize| {
             let own = &schema.columns[column];
             let is_checked = spec.on_error != OnError::Fail && own.is_declared && own.ty != ColumnType::String;
-            let value = self.null_value(&own.variable).cloned().or(is_checked.then_some(Scalar::Empty))?;
+            let value = self.null_value(&own.variable).filter(|_| writes_inputs).cloned();
+            let value = value.or(is_checked.then_some(Scalar::Empty))?;
             Some(NullValue { column, ty: own.ty, value })
         };
-        self.layout.inputs().filter(|_| writes_inputs && !spec.reduces()).filter_map(replaced).collect()
+        self.layout.inputs().filter(|_| !spec.reduces()).filter_map(replaced).collect()
     }
 
     /// Refuses a value for nulls that the stored type of its column cannot hold.

@@ -238,7 +238,8 @@ impl PartReader<'_> {
                 let value =
                     column.value(text.as_deref()).map_err(|error| DatasetError::Table(error.in_part(&file.name)))?;
                 let is_null = || {
-                    is_below(file, &column.0.name) && !self.options.usage.replaced_nulls.contains(&column.0.variable)
+                    let is_replaced = |name: &String| self.options.usage.replaced_nulls.contains(name);
+                    is_below(file, &column.0.name) && !is_replaced(&column.0.variable) && !is_replaced(&column.0.name)
                 };
                 if value != Scalar::Empty || is_null() {
                     known.push((column.0.variable.clone(), value));
