@@ -67,6 +67,8 @@ def check_job(tested: Product, job: Job, shrinks: bool) -> list[Verdict]:
     if job.input in ("json", "ndjson") or job.options & {"--no-header", "--names"}:
         # Without a row, the file would have no columns.
         job = job.given("least rows", "1")
+    if "--partition-by" in job:
+        job = job.given("has no float key", "")
     if job.output == "plain":
         # It would have all columns, and cannot tell a line break in one from the end of a row.
         job = job.given("has formula", "")

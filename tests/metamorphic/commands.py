@@ -126,7 +126,9 @@ def computed_of(job: Job) -> dict[str, str]:
 
 
 def key_of(job: Job) -> str:
-    return job.value("--by") or job.random("--by").choice(["g", "g", "qty", *(["price", "code"] * has_table(job))])
+    keys = ["g", "g", "qty", *(["price", "code"] if has_table(job) else [])]
+    key = job.random("--by").choice(keys)
+    return "g" if key == "price" and job.value("has no float key") is not None else key
 
 
 def aggregates_of(job: Job) -> dict[str, str]:
