@@ -11,6 +11,7 @@
 
 mod cancel;
 pub mod encode;
+mod encode_error;
 mod error;
 mod folder;
 mod output_file;

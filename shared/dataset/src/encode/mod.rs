@@ -10,7 +10,6 @@ mod batches;
 mod chain;
 mod convert;
 mod delimited;
-mod error;
 mod external_sort;
 mod fields;
 mod outcomes;
@@ -24,6 +23,7 @@ mod types;
 mod window;
 mod xlsx;
 
+pub use crate::encode_error::EncodeError;
 pub use crate::write::encode::{
     ByLine, Encoder, LineEncoder, Verbatim, arrow, compressed_arrow, compressed_text, json_array, parquet,
 };
@@ -31,7 +31,6 @@ pub use batches::decode_arrow;
 pub use chain::chain;
 pub use convert::convert;
 pub use delimited::delimited;
-pub use error::EncodeError;
 pub use outcomes::{EvalItem, FailedFormula, OutcomeEncoder, OutcomeFormat};
 pub use quipu_calc::render::delimited::{FormulaCells, csv_delimiter};
 pub use reductions::{ReductionFormat, reductions, reductions_as_xlsx};

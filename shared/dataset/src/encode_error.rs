@@ -62,6 +62,6 @@ impl From<EncodeError> for io::Error {
     }
 }
 
-pub(super) fn unconvertible(error: impl ToString) -> io::Error {
+pub(crate) fn unconvertible(error: impl ToString) -> io::Error {
     EncodeError::Conversion(error.to_string()).into()
 }
