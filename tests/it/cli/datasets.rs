@@ -170,11 +170,11 @@ fn ranges_of_parquet_may_have_no_end_at_all() {
 }
 
 #[test]
-fn a_late_end_of_a_range_needs_an_offset_as_the_starts_do() {
+fn a_late_range_end_without_an_offset_is_reported() {
     let files = Files::of(&[("t.csv", "x\n2024-02-01T00:00:00Z\n")]);
     let open: String = (0..10_100).map(|key| format!("{key},2024-01-01T00:00:00+01:00,,7\n")).collect();
     files.write("l.csv", format!("k,lo,hi,v\n{open}-1,2024-01-01T00:00:00+01:00,2025-01-01T00:00:00,8\n"));
-    says(files.run("map l t.csv --let k=0 --lookup l=l.csv:k,lo..hi=x").fails(65), &["offset"]);
+    says(files.run("map l t.csv --let k=0 --lookup l=l.csv:k,lo..hi=x --strict").fails(65), &["without an offset"]);
 }
 
 #[test]

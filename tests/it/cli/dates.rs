@@ -77,7 +77,7 @@ fn formulas_that_were_written_for_texts_work() {
     let files = Files::of(&[("a.csv", TABLE)]);
     assert_eq!(files.run("map 'date(day) - date(timestamp(at))' a.csv -O plain").ok().lines().next(), Some("0"));
     assert_eq!(files.run("map 'str::left(day, 4)' a.csv -O plain").ok(), "2024\n\n9999\n");
-    files.run("map 'coalesce(day, \"never\")' a.csv -o a.parquet").ok();
+    files.run("map 'coalesce(day, \"never\")' a.csv -o a.parquet").warns("result is output as text");
     assert_eq!(files.run("map result a.parquet --as r -O plain").ok(), "2024-02-28\nnever\n9999-12-30\n");
 }
 

@@ -62,7 +62,8 @@ fn workers_index_a_shared_file() {
     let note = |id: usize| format!("\"{}\n{id},1.5,\"\"x\"\"\"", "a".repeat(id % 500));
     let rows: String = (0..20_000).map(|id| format!("{id},{}.1,{}\r\n", id % 977, note(id))).collect();
     fs::write(&path, format!("id,price,note\r\n{rows}")).expect("written");
-    for job in ["--reduce sum(price),max(id),count(*)", "--select id --where id%4096<2"] {
+    // The notes look like rows on purpose, which gets a warning.
+    for job in ["--reduce sum(price),max(id),count(*) -q", "--select id --where id%4096<2 -q"] {
         let (line, before) = (format!("map {} --shared {job}", path.display()), bytes_read(&cluster.master));
         assert_eq!(cluster.output(&words(&line)), run(&words(&line)).ok());
         assert!(bytes_read(&cluster.master) - before < rows.len() / 8, "the master has read the table");

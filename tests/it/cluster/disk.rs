@@ -138,6 +138,8 @@ fn a_job_that_is_held_goes_on_when_there_is_room_or_fails_by_name() {
     cluster.output(&["job", "wait", job.trim()]);
     let expected = quipu().args(sweep).output().expect("runs").stdout;
     assert!(cluster.run(&["job", "result", job.trim()]).stdout == expected, "the bits of a disk with room");
+    // The next job fills the disk, which takes long on a slow machine unless little is free.
+    disk.remount("size=160m");
     cluster.restart_master_with(|command| {
         let mut command = on(&disk, FREE_MIN)(command);
         command.env("QUIPU_LIMITS__DISK_WAIT_MS", "1500");
