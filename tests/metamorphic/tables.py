@@ -149,6 +149,10 @@ def columnar_bytes(job: Job, table: Table) -> bytes:
     return out.getvalue()
 
 
+def encoded(job: Job, text: str) -> bytes:
+    return text.encode("cp1252" if "--encoding" in job else "utf-8")
+
+
 def csv_cell(job: Job, name: str, value: object) -> str:
     if value is None:
         return "NA" if "--null" in job else ""
@@ -182,7 +186,7 @@ def csv_bytes(job: Job, headers: dict[str, str], rows: list[Row]) -> bytes:
             out.write(f"# checked, row {number}{line_end}")
     if "--skip-footer" in job:
         writer.writerow(["Total", *[""] * (len(headers) - 2), len(rows)])
-    return out.getvalue().encode("cp1252" if "--encoding" in job else "utf-8")
+    return encoded(job, out.getvalue())
 
 
 def json_bytes(job: Job, headers: dict[str, str], rows: list[Row]) -> bytes:
@@ -197,9 +201,9 @@ def json_bytes(job: Job, headers: dict[str, str], rows: list[Row]) -> bytes:
     members = ((member(*cell) for cell in row.items() if cell[1] is not None or not omits_nulls) for row in rows)
     objects = ["{" + ",".join(row) + "}" for row in members]
     if job.input == "ndjson":
-        return "".join(f"{line}\n" for line in objects).encode()
+        return encoded(job, "".join(f"{line}\n" for line in objects))
     array = "[" + ",\n".join(objects) + "]"
-    return (f'{{"other":[{{"a":1}}],"rows":{array}}}' if "--json-key" in job else array).encode()
+    return encoded(job, f'{{"other":[{{"a":1}}],"rows":{array}}}' if "--json-key" in job else array)
 
 
 def xlsx_bytes(job: Job, headers: dict[str, str], rows: list[Row]) -> bytes:

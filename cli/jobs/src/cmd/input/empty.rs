@@ -35,9 +35,10 @@ pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &[
     }
     let (words, mut other) = (words_of(spec), spec.clone());
     let is_word = |name: &str| words.iter().any(|word| word.eq_ignore_ascii_case(name));
+    let has_null_value = |name: &str| spec.bindings.iter().any(|(own, _)| own == name);
     let mut used = columns.clone();
     used.retain(|column| match (&column.0, column_mut(&mut other, column)) {
-        (None, Some(own)) => is_word(&own.variable),
+        (None, Some(own)) => is_word(&own.variable) || has_null_value(&own.variable),
         (Some(name), Some(own)) => {
             let join = &spec.lookups[name].join;
             let mut keys = join.compared().map(|key| &key.column).chain(&join.to);
