@@ -11,7 +11,7 @@ from .tables import DECLARED, TYPES, delimiter_of, file_bytes, separators_of, ta
 
 FORMULAS = ["{price} * {qty}", "{price} + 1.5", "coalesce({price}, 0.5) * 2", 'if({g} == "a", {price}, 0.0)']
 # These read other rows, so a condition changes their values.
-ACROSS_ROWS = ["{price} - sum({price})", "1.0 * cumsum({qty})", "coalesce(lag({price}, 1, {g}), 0.0)"]
+ACROSS_ROWS = ["{price} - max({price})", "1.0 * cumsum({qty})", "coalesce(lag({price}, 1, {g}), 0.0)"]
 TERMS = {
     "--var": "k",
     "--draw": "z",

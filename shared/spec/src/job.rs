@@ -119,6 +119,9 @@ pub struct JobSpec {
     /// With the format `arrow`: each row is rendered as text, and comes with the columns that a client sorts it by.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyed_text: Option<KeyedText>,
+    /// The types of the totals among `bindings` that are null, such as the maximum of no rows.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub null_types: BTreeMap<String, ColumnType>,
     /// What the client has warned about, such as a guess about a file; at most 50 texts of 2,000 bytes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -354,6 +357,7 @@ impl JobSpec {
             copy_chunks: false,
             copied_group_rows: None,
             keyed_text: None,
+            null_types: BTreeMap::new(),
             warnings: Vec::new(),
         }
     }

@@ -169,8 +169,8 @@ impl JobProgram {
         let lean = Arc::new(lean(spec));
         let definitions = definitions.with_names(name_table(&lean));
         let mut job = Self {
-            given: Arc::clone(&lean),
-            spec: lean,
+            spec: without_typed_nulls(&lean),
+            given: lean,
             windows: Vec::new(),
             limits: limits.clone(),
             definitions,
@@ -295,7 +295,11 @@ impl JobProgram {
         let is_one = spec.set.is_empty() && spec.lets.is_empty() && spec.select.is_empty();
         let needs_no_formula = spec.reduces() || self.source.is_none();
         let is_plain = spec.aggregates.is_empty() && spec.by.is_empty() && !(text.is_empty() && needs_no_formula);
-        let is_plain = is_plain && spec.lookups.is_empty() && spec.draws.is_none() && !reads_row_number(&spec);
+        let is_plain = is_plain
+            && spec.null_types.is_empty()
+            && spec.lookups.is_empty()
+            && spec.draws.is_none()
+            && !reads_row_number(&spec);
         if !(is_one && is_plain) || spec.reductions.iter().any(|reduction| reduction.takes_two()) {
             return self.take_sheet((name, text), condition, tier);
         }
@@ -796,6 +800,16 @@ impl FormulaProgram {
     }
 }
 
+/// A null constant has no type, so formulas read one that needs a type as a [supplied](super::supplied) column.
+fn without_typed_nulls(spec: &Arc<JobSpec>) -> Arc<JobSpec> {
+    let mut spec = Arc::clone(spec);
+    if !spec.null_types.is_empty() {
+        let JobSpec { bindings, null_types, .. } = Arc::make_mut(&mut spec);
+        bindings.retain(|(name, value)| *value != Scalar::Empty || !null_types.contains_key(name));
+    }
+    spec
+}
+
 /// A spec without the formulas of an `eval`, and without options of the queue but the namespace and the cache; its
 /// variables of their declared types.
 fn lean(spec: &JobSpec) -> JobSpec {
@@ -859,6 +873,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         copy_chunks: spec.copy_chunks,
         copied_group_rows: None,
         keyed_text: spec.keyed_text.clone(),
+        null_types: spec.null_types.clone(),
         warnings: Vec::new(),
     }
 }

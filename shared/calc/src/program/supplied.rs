@@ -15,10 +15,11 @@ use crate::lookup::{
 use crate::row_number::{ROW_NUMBER, has_window_values, reads_row_number};
 use quipu_engine::source::{ROWS_MAX, RowSource, SampleSource};
 use quipu_kernel::memory::RunMemory;
+use quipu_reduce::column_of_values;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, ERRORS_KEPT_MAX, RowError, RowState, Values};
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, OnError, TableColumn};
+use quipu_spec::job::{ColumnType, OnError, Scalar, TableColumn};
 use quipu_spec::lookup::{JobLookup, LookupJoin, OnMissing};
 use quipu_table::is_identifier;
 use std::collections::hash_map::Entry;
@@ -58,6 +59,8 @@ enum Supplier {
         compiled: OnceLock<Arc<DependentDraw>>,
     },
     RowNumber,
+    /// A total that is null.
+    Null,
 }
 
 /// What lookups and draws add to a sheet.
@@ -85,6 +88,9 @@ impl Supplies {
         let is_taken = |name: &str| is_known(name) || spec.bindings.iter().any(|(bound, _)| bound == name);
         let mut supplies = Self::default();
         supplies.add_draws(job)?;
+        for (name, ty) in &spec.null_types {
+            supplies.add(name.clone(), Vec::new(), *ty, Supplier::Null);
+        }
         if reads_row_number(spec) {
             supplies.add(ROW_NUMBER.into(), Vec::new(), ColumnType::Int, Supplier::RowNumber);
         }
@@ -298,6 +304,11 @@ impl SupplyRun {
                 fail_rows(&ambiguous, read, Code::DuplicateKey, reason, on_error, out);
             }
             Supplier::Cell { lookup, column } => self.indexes[*lookup].gather(*column, read, out),
+            Supplier::Null => {
+                let valid = out.states.iter_mut().filter(|state| **state == RowState::Valid);
+                valid.for_each(|state| *state = RowState::Null);
+                (out.column, _) = column_of_values(supplied.ty, &mut std::iter::repeat_n(Scalar::Empty, read.len));
+            }
             Supplier::RowNumber => {
                 // A row that cannot be read has a number too.
                 out.states

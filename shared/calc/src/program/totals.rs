@@ -90,7 +90,9 @@ impl TotalsPass {
         let document: serde_json::Value = serde_json::from_slice(output)
             .map_err(|error| CompileError::Spec { code: Code::BadPartial, message: format!("read totals: {error}") })?;
         for (name, ty) in JobProgram::compile(&self.job, limits, TierChoice::Auto)?.result_shape().aggregates() {
-            spec.bindings.push((name.clone(), scalar_of_json(&document["result"][name], *ty)));
+            let value = &document["result"][name];
+            spec.bindings.push((name.clone(), scalar_of_json(value, *ty)));
+            spec.null_types.extend(ty.filter(|_| value.is_null()).map(|ty| (name.clone(), ty)));
             spec.symbols.vars_only.iter_mut().for_each(|allowed| allowed.push((name.clone(), None)));
         }
         Ok(())
@@ -370,6 +372,7 @@ impl<'a> Finder<'a> {
             set: kept.map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect(),
             aggregates: totals,
             bindings: spec.bindings.clone(),
+            null_types: spec.null_types.clone(),
             symbols: spec.symbols.clone(),
             lookups: spec.lookups.clone(),
             over: spec.over.clone(),
