@@ -31,6 +31,10 @@ pub(super) trait BatchSink: Send {
     fn begin(&mut self, types: &SchemaRef, out: &mut dyn Write) -> io::Result<()>;
     fn batch(&mut self, batch: &RecordBatch, out: &mut dyn Write) -> io::Result<()>;
     fn end(&mut self, out: &mut dyn Write) -> io::Result<()>;
+    /// Whether it needs no more rows, so that the result may end anywhere.
+    fn is_full(&self) -> bool {
+        false
+    }
 }
 
 /// Returns an encoder that passes results in Arrow to `sink`.
@@ -95,6 +99,9 @@ impl Encoder for ArrowMessages {
     }
 
     fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        if self.has_begun && self.sink.is_full() {
+            return self.sink.end(out);
+        }
         // This also ends a schema that no batch follows.
         self.push(&END_OF_STREAM, out)?;
         self.decoder.finish().map_err(damaged)?;

@@ -137,4 +137,8 @@ impl BatchSink for FirstRows {
         }
         self.sink.end(out)
     }
+
+    fn is_full(&self) -> bool {
+        self.full.is_set()
+    }
 }
