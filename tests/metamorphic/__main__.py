@@ -61,9 +61,6 @@ def shrunk(trial: Trial, check: Property, job: Job) -> Job:
 def check_job(tested: Product, job: Job, shrinks: bool) -> list[Verdict]:
     trial, checks = Trial(tested), [*PROPERTIES, strict] if "--strict" in job else PROPERTIES
     job = job.without("--strict")
-    if job.input in ("csv", "xlsx") and len(job.options & {"--null-as", "--reduce", "--set", "--file", "--where"}) > 1:
-        # Types are searched for at most four columns that have no value.
-        job = job.given("least rows", "1")
     if {"--direct", "--exact"} <= job.options:
         # Workers cannot merge exact quantiles.
         job = job.given("has no quantile", "")
