@@ -16,7 +16,7 @@ use super::scan::{self, FormulaToken, Kind, PlaceInFunction};
 use super::stack::with_levels;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Division, SymbolPolicy};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Bytes of all definitions that formulas see together.
@@ -256,9 +256,25 @@ impl Definitions {
         Some((&function.name, function.text.get(inside.start..inside.end)?))
     }
 
-    /// Returns the name, the text and the tokens of the formula of the definition at `index`.
-    pub(super) fn body(&self, index: usize) -> Option<(&str, &str, &[FormulaToken])> {
-        self.all.get(index).map(|function| (function.name.as_str(), function.text.as_str(), function.tokens.as_slice()))
+    /// Returns the name, the text and the tokens of each definition that `tokens` call, directly or through another one.
+    pub(super) fn bodies_called_by<'a>(
+        &'a self,
+        tokens: &'a [FormulaToken],
+    ) -> impl Iterator<Item = (&'a str, &'a str, &'a [FormulaToken])> {
+        let (mut called, mut unread) = (BTreeSet::new(), vec![tokens]);
+        while let Some(tokens) = unread.pop() {
+            for token in tokens.iter().filter(|token| token.kind == Kind::Function) {
+                if let Some(&index) = self.by_name.get(&token.name)
+                    && called.insert(index)
+                {
+                    unread.push(&self.all[index].tokens);
+                }
+            }
+        }
+        called.into_iter().map(|index| {
+            let Definition { name, text, tokens, .. } = &self.all[index];
+            (name.as_str(), text.as_str(), tokens.as_slice())
+        })
     }
 
     fn check_calls(&self, functions: &[CustomFunction]) -> Result<(), FormulaError> {

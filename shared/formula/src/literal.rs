@@ -2,6 +2,7 @@
 
 use super::error::{ErrorCode, FormulaError, echo};
 use super::evaluate::{Evaluator, into_scalar};
+use super::notation::has_floor_division;
 use super::parse::Formula;
 use super::scan::Kind;
 use super::value::Value;
@@ -21,6 +22,9 @@ pub fn parse_literal(text: &str) -> Result<Scalar, FormulaError> {
         return Ok(into_scalar(Value::Int(int)));
     }
     let formula = Formula::parse(text, &limits)?;
+    if has_floor_division(&formula) {
+        return Err(not_a_literal(text, &formula, None));
+    }
     let tokens = formula.tokens();
     let mut negated = false;
     let mut values = 0_usize;

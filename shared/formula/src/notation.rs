@@ -8,7 +8,6 @@ use super::functions::{self, Arguments};
 use super::lowering::Lowering;
 use super::parse::Formula;
 use super::scan::{FormulaToken, Kind};
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 /// The years for which three numbers are taken for a date.
@@ -19,8 +18,7 @@ pub(super) fn notes<'a>(
     formula: &'a Formula,
     is_variable: &'a dyn Fn(&str) -> bool,
 ) -> impl Iterator<Item = String> + 'a {
-    let called: BTreeSet<usize> = formula.tokens().iter().filter_map(|token| Some(token.inside?.function)).collect();
-    let bodies = called.into_iter().filter_map(|index| formula.definitions().body(index));
+    let bodies = formula.definitions().bodies_called_by(formula.given_tokens());
     let of_bodies = bodies.flat_map(|(name, text, tokens)| {
         // The parameters come before the first token of the body.
         let head = tokens.first().and_then(|first| text.get(..first.start)).unwrap_or_default();
@@ -29,6 +27,12 @@ pub(super) fn notes<'a>(
         notes.into_iter().map(move |note| format!("in the function {}: {note}", echo(name)))
     });
     Source { text: formula.text(), tokens: formula.given_tokens() }.notes(is_variable).into_iter().chain(of_bodies)
+}
+
+/// Returns whether a comment in the formula may be meant as a division.
+pub(super) fn has_floor_division(formula: &Formula) -> bool {
+    let source = Source { text: formula.text(), tokens: formula.given_tokens() };
+    (0..source.tokens.len()).any(|at| source.floor_division(at, &|_| true).is_some())
 }
 
 fn is_name_letter(letter: char) -> bool {
