@@ -268,7 +268,7 @@ impl DrawRun {
         (out.column, failures) = self.draw.sampler.draw(variates, &self.parameters, &out.states);
         for (row, problem) in failures {
             out.states[row] = failed;
-            out.errors.push(RowError::new(block.first_row + row as u64, Code::BadDraw, labelled(&problem)));
+            out.errors.push(RowError::new(block.first_row + row as u64, Code::ArgumentOutOfRange, labelled(&problem)));
         }
         out.errors.sort_by_key(|error| error.row);
         Ok(())
