@@ -1,5 +1,6 @@
 //! The schema of a table, guessed from its first records.
 
+mod clock_times;
 mod evidence;
 mod later_rows;
 mod reading;

@@ -1,11 +1,12 @@
-//! Columns of a host program's tables whose meaning a job does not know, such as months that pandas stores as ints. The
-//! host describes them, and only the compiled job tells whether they matter.
+//! Columns whose meaning a job does not know, such as months that pandas stores as ints. A file's schema or the host program
+//! describes them, and only the compiled job tells whether they matter.
 
 use crate::cmd::Session;
 use crate::failure::Failure;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_calc::program::{JobProgram, sort_column};
 use quipu_calc::render::OutputCell;
+use quipu_calc::table::columnar::period_columns;
 use quipu_dataset::words_of;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
@@ -27,7 +28,8 @@ pub struct ColumnCaveat {
 
 /// Reports the caveats that apply to a job. `keeps_types` says whether its output has Arrow's types.
 pub(super) fn review(session: &Session, spec: &JobSpec, keeps_types: bool) -> Result<(), Failure> {
-    let caveats = session.ui.host.as_ref().map_or(&[][..], |host| &host.options.caveats);
+    let mut caveats = session.ui.host.as_ref().map(|host| host.options.caveats.clone()).unwrap_or_default();
+    caveats.extend(of_schemas(spec));
     if caveats.is_empty() {
         return Ok(());
     }
@@ -47,6 +49,26 @@ pub(super) fn review(session: &Session, spec: &JobSpec, keeps_types: bool) -> Re
         session.ui.warn(&caveat.message);
     }
     Ok(())
+}
+
+/// Returns the caveats of the job's table and lookups that their schemas reveal.
+fn of_schemas(spec: &JobSpec) -> Vec<ColumnCaveat> {
+    let own = if let JobKind::Map { schema, .. } = &spec.kind { Some((None, schema)) } else { None };
+    let lookups = spec.lookups.iter().map(|(name, lookup)| (Some(name), &lookup.table.schema));
+    let mut caveats = Vec::new();
+    for (lookup, schema) in own.into_iter().chain(lookups) {
+        caveats.extend(period_columns(schema).into_iter().map(|column| ColumnCaveat {
+            lookup: lookup.cloned(),
+            message: format!(
+                "column {column:?} holds periods of pandas, which are read as ints that count from 1970; write the input \
+                 with .astype(str) or .dt.to_timestamp()"
+            ),
+            column,
+            is_error: false,
+            applies_to_text: true,
+        }));
+    }
+    caveats
 }
 
 /// The headers of the columns that a job uses of its own table.

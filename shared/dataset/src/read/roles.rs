@@ -28,6 +28,7 @@ struct ArgumentUse {
 impl ArgumentUse {
     const CALCULATED: Self = Self { roles: &[Calculated], is_returned: false };
     const COMPARED: Self = Self { roles: &[Compared], is_returned: true };
+    const CONVERTED: Self = Self { roles: &[Calculated], is_returned: true };
     const COUNTED: Self = Self { roles: &[Picked], is_returned: false };
     const DISTINCT: Self = Self { roles: &[Key, Picked], is_returned: false };
     const KEY: Self = Self { roles: &[Key], is_returned: false };
@@ -43,10 +44,11 @@ impl ArgumentUse {
         }
     }
 
-    /// Returns the use of the argument at `index` among `count`, or `None` unless the function is a total or a window
-    /// function that takes text or keys.
+    /// Returns the use of the argument at `index` among `count`, or `None` unless the function is `str`, or a
+    /// total or a window function that takes text or keys.
     fn in_call(function: &str, index: usize, count: usize) -> Option<Self> {
         let (value, first_key) = match (function, count) {
+            ("str", 1) => (Self::CONVERTED, 1),
             ("count", 1) => (Self::COUNTED, 1),
             ("distinct", 1) => (Self::DISTINCT, 1),
             ("first" | "last", 1) => (Self::PICKED, 1),

@@ -174,6 +174,13 @@ pub(crate) fn output_types(metadata: &Metadata, fields: Vec<FieldRef>, unchanged
     types.with_metadata(known.into_metadata())
 }
 
+/// Returns the names of the columns that hold periods of pandas, which are stored as ints that count from 1970.
+pub fn period_columns(schema: &TableSchema) -> Vec<String> {
+    let Ok(Some(types)) = arrow_schema(schema) else { return Vec::new() };
+    let periods = types.fields().iter().filter(|field| field.extension_type_name() == Some("pandas.period"));
+    periods.map(|field| field.name().clone()).collect()
+}
+
 /// Returns whether polars wrote this column as a `Categorical` or an `Enum`.
 fn is_polars_categorical(field: &Field) -> bool {
     field.metadata().keys().any(|key| key.starts_with("_PL_CATEGORICAL") || key.starts_with("_PL_ENUM"))

@@ -38,7 +38,7 @@ pub(crate) use file::infer_file;
 pub use file::{ColumnarFile, Decode, RowsRequest, infer_columnar};
 pub use in_memory::MemoryTable;
 pub use ipc_file::is_arrow_stream;
-pub use metadata::{drop_row_metadata, output_losses};
+pub use metadata::{drop_row_metadata, output_losses, period_columns};
 pub(crate) use metadata::{output_types, united_types, with_categoricals};
 pub use packed::{Packing, ShardColumns, unpack};
 pub(crate) use projection::project_parquet;

@@ -1,6 +1,7 @@
 //! What the sampled cells of one column look like, under each spelling that the column may have.
 
 use super::InferRules;
+use super::clock_times::ClockTimes;
 use crate::cell::{
     CellKind, EXACT_INT_MAX, MomentKind, classify, is_long_int, is_null_word, parse_float, parse_int, trim,
 };
@@ -212,6 +213,8 @@ pub(super) struct Evidence {
     pub(super) twins: Option<Box<str>>,
     /// Cells that a float column reads, including codes such as `007` and JSON strings of digits.
     pub(super) numerals: Numerals,
+    /// Cells such as `9:05`.
+    pub(super) clock_times: ClockTimes,
     /// Whether a number has a decimal comma, and cannot be a list of two whole numbers as `1,2` can.
     pub(super) proves_decimal_comma: bool,
     /// Whether the file has rows after the sampled ones.
@@ -355,6 +358,7 @@ impl Evidence {
         if text.last().is_some_and(u8::is_ascii_digit) && parse_float(text).is_some() {
             self.numerals.add(text);
         }
+        self.clock_times.add(text);
         let iso = MomentKind::of(text);
         let written = if iso.is_none() { WrittenMoment::parse(text) } else { None };
         let kind = iso.or(written.map(|moment| moment.kind));
@@ -401,6 +405,7 @@ impl Evidence {
         self.has_offsets |= later.has_offsets;
         self.trims |= later.trims;
         self.numerals.merge(later.numerals);
+        self.clock_times.merge(later.clock_times);
         self.proves_decimal_comma |= later.proves_decimal_comma;
         self.is_partial |= later.is_partial;
         self.prefers_float |= later.prefers_float;

@@ -377,7 +377,7 @@ impl Settled<'_> {
             reading.warning =
                 Some(format!("column {name:?} has {twins}, which differ only in blanks; --trim removes them"));
         }
-        reading.order_doubt = text_order_doubt(name, seen);
+        reading.order_doubt = text_order_doubt(name, seen).or_else(|| seen.clock_times.order_doubt(name, filled));
         let has_null_option = self.delimiter.is_some() || self.rules.is_sheet;
         if seen.nested > 0 {
             reading.note = Some(format!(

@@ -201,6 +201,8 @@ def metadata() -> None:
             f"metadata/dtypes/{name}.parquet"
         )
     pl.DataFrame({"e": pl.Series(["lo"], dtype=pl.Enum(["lo", "hi"]))}).write_parquet("metadata/polars.parquet")
+    months = pd.period_range("2025-01", periods=2, freq="M")
+    pd.DataFrame({"month": months, "n": [1, 2]}).to_parquet("metadata/periods.parquet")
 
     column = {"encoding": "WKB", "geometry_types": ["Point"], "crs": None, "bbox": [1, 2, 1, 2]}
     geo = {"version": "1.1.0", "primary_column": "g", "columns": {"g": column}}
