@@ -9,7 +9,7 @@ use quipu_api::detail::{
 };
 use quipu_api::service::{JobService as _, JobState, JobView, ServiceError};
 use quipu_calc::estimates::estimate_warnings;
-use quipu_calc::program::JobProgram;
+use quipu_calc::program::{JobProgram, lost_metadata};
 use quipu_master_store::ledger::StoredKind;
 use quipu_master_store::reads::Reads;
 use quipu_spec::BLOCK_ROWS;
@@ -24,9 +24,11 @@ const NODE_ATTEMPTS_MAX: usize = 50;
 impl MasterService {
     /// Compiles a job. Returns its program, unless that is no longer accepted, and its client's warnings with its own.
     pub(super) fn review(&self, spec: &JobSpec) -> (Option<JobProgram>, Vec<String>) {
-        let program = JobProgram::compile(spec, &self.opener.admission.get().limits.formula, TierChoice::Auto).ok();
+        let limits = &self.opener.admission.get().limits.formula;
+        let program = JobProgram::compile(spec, limits, TierChoice::Auto).ok();
+        let own = program.iter().flat_map(JobProgram::notes).chain(lost_metadata(spec, spec.cell_format(), limits));
         let mut warnings = spec.warnings.clone();
-        warnings.extend(program.iter().flat_map(JobProgram::notes).filter(|warning| !spec.warnings.contains(warning)));
+        warnings.extend(own.filter(|warning| !spec.warnings.contains(warning)));
         (program, warnings)
     }
 
