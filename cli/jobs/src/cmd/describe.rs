@@ -88,7 +88,7 @@ impl DescribeArgs {
         let description = Description { spreadsheet: table.is_spreadsheet, ..description };
         let mut out = self.output.open_for_text(&context.ui, format, HEADER_TYPES)?;
         description.write(format, &mut out).map_err(|error| out.failure(&error))?;
-        out.commit()
+        out.commit_if(|| context.ui.check_strict())
     }
 }
 

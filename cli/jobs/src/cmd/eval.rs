@@ -3,7 +3,7 @@
 use crate::cmd::args::{FormulaArgs, JobArgs, OutputArgs};
 use crate::cmd::formulas::FormulaReader;
 use crate::cmd::runner::{self, Submission};
-use crate::cmd::{Context, Session, argv, warnings};
+use crate::cmd::{Context, Session, Terminal, argv, warnings};
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
@@ -100,7 +100,7 @@ impl EvalArgs {
             writer.inner_mut().expect(formulas.iter().cloned().map(Item::Formula).collect());
             let written = writer.push(&program.evaluate_formulas(formulas), &mut out);
             written.and_then(|()| writer.finish(&mut out)).map_err(|error| out.failure(&error))?;
-            end(writer, out)
+            end(writer, out, &context.ui)
         };
         Some(print())
     }
@@ -159,15 +159,15 @@ impl EvalArgs {
             };
             driver::evaluate(&*session.service, spec, &mut output).await?;
         }
-        end(writer, out)
+        end(writer, out, &context.ui)
     }
 }
 
 /// Ends the output, and fails if a formula did.
-fn end(writer: ByLine<EvalWriter>, mut out: Destination) -> Result<(), Failure> {
+fn end(writer: ByLine<EvalWriter>, mut out: Destination, ui: &Terminal) -> Result<(), Failure> {
     let mut writer = writer.into_inner();
     writer.end(&mut out).map_err(|error| out.failure(&error))?;
-    out.commit()?;
+    out.commit_if(|| ui.check_strict())?;
     writer.verdict()
 }
 

@@ -80,7 +80,8 @@ pub(crate) async fn run(
         return Err(runner::interrupted());
     }
     replayed.map_err(|error| out.failure(&error))?;
-    Ok(job)
+    // The encoder may have warned.
+    session.ui.check_strict().map(|()| job)
 }
 
 /// A temporary file that fails after Ctrl-C, which ends a long merge or copy.

@@ -79,6 +79,19 @@ impl Destination {
         }
     }
 
+    /// Commits the output, unless `check` fails once all of it is encoded. An encoder may warn as late as that.
+    pub fn commit_if(self, check: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
+        let out = self.finish_encoding()?;
+        check()?;
+        out.commit()
+    }
+
+    fn finish_encoding(self) -> Result<Self, Failure> {
+        let Self::Encoded(mut encoder, mut out) = self else { return Ok(self) };
+        encoder.finish(&mut out).map_err(|error| out.failure(&error))?;
+        out.finish_encoding()
+    }
+
     /// Completes the output; a file is synced and gets its final name in one step.
     pub fn commit(mut self) -> Result<(), Failure> {
         match self {
@@ -88,10 +101,7 @@ impl Destination {
                 capture.commit(bytes);
                 Ok(())
             }
-            Self::Encoded(mut encoder, mut out) => {
-                encoder.finish(&mut out).map_err(|error| out.failure(&error))?;
-                out.commit()
-            }
+            Self::Encoded(..) => self.finish_encoding()?.commit(),
         }
     }
 }

@@ -39,7 +39,7 @@ impl ResultArgs {
         session.signals.leftover(out.temporary());
         let progress = session.ui.progress(out.is_stdout());
         let job = runner::follow(session, id, encoder.as_mut(), &mut out, progress, OnInterrupt::Leave).await?;
-        out.commit()?;
+        out.commit_if(|| session.ui.check_strict())?;
         runner::verdict(session, &job)
     }
 

@@ -80,7 +80,7 @@ impl WorkbookArgs {
         let run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
         let mut writer = ResultWriter { jobs, outputs, passes: plan.passes.len() };
         let written = run.run(&plan.passes, &mut writer).await?;
-        written.into_iter().try_for_each(|(_, out)| out.commit())
+        written.into_iter().try_for_each(|(_, out)| out.commit_if(|| session.ui.check_strict()))
     }
 
     /// Returns the destination and format of each requested result, by its name.
