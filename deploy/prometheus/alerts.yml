@@ -1,4 +1,5 @@
 # Alerts for Quipu. Severity `page` needs action immediately, and `ticket` within a day.
+# They need recording.yml. Aggregations use `without`, so that an alert keeps the target labels by which it is routed.
 groups:
   - name: quipu
     rules:
@@ -9,6 +10,14 @@ groups:
         annotations:
           summary: "Master {{ $labels.instance }} is unreachable"
           description: "No jobs are accepted or scheduled. Check its process and its log. If it is running, check the token and CA that Prometheus uses."
+
+      - alert: QuipuMastersAbsent
+        expr: absent(up{job="quipu"})
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "Prometheus has no master to scrape"
+          description: "Service discovery finds no master, so no other alert can fire. On Kubernetes, check whether the masters' pods are Pending, and whether Prometheus selects the ServiceMonitor."
 
       - alert: QuipuStoreStopped
         expr: quipu_store_stopped == 1
@@ -25,8 +34,9 @@ groups:
           summary: "The disk of {{ $labels.instance }} is almost full"
           description: "{{ $value | humanize1024 }}B are free. Below limits.disk_free_min_bytes, jobs wait for disk space; below half of it, new jobs are rejected. Delete ended jobs (quipu job forget), lower limits.retention_ms, or free disk space."
 
+      # Workers connect only to the leader. Delayed and paused jobs are pending, but need no worker.
       - alert: QuipuNoWorkers
-        expr: sum by (job, instance) (quipu_nodes{role="worker", state="up"}) == 0 and on (job, instance) quipu_jobs_pending > 0
+        expr: sum without (role, state) (quipu_nodes{role="worker", state="up"}) == 0 and quipu_jobs_pending > 0 unless (quipu:follower or quipu_workers_wanted == 0)
         for: 2m
         labels: {severity: page}
         annotations:
@@ -95,22 +105,23 @@ groups:
           description: "{{ $value | humanize }} jobs are pending. At limits.jobs_pending_max, clients are told to retry later."
 
       - alert: QuipuJobsStuck
-        expr: sum by (job, instance) (quipu_jobs{state="running"}) > 0 and on (job, instance) increase(quipu_shards_completed_total[15m]) == 0
+        expr: increase(quipu_shards_completed_total[15m]) == 0 and on (job, instance) quipu_jobs{state="running"} > 0
         for: 15m
         labels: {severity: ticket}
         annotations:
           summary: "Jobs are running on {{ $labels.instance }}, but no shard completes"
           description: "Run quipu job explain to see what a job is waiting for. Very slow formulas also trigger this alert."
 
+      # A former leader keeps exporting the last count that it saw.
       - alert: QuipuScheduleFails
-        expr: quipu_schedule_failures_in_a_row > 0
+        expr: quipu_schedule_failures_in_a_row > 0 unless on (job, instance) quipu:follower
         labels: {severity: ticket}
         annotations:
           summary: "Schedule {{ $labels.schedule }} of {{ $labels.instance }} has failed"
           description: "{{ $value | humanize }} consecutive runs failed or were rejected. Run quipu schedule show {{ $labels.schedule }} for the reason, and quipu job retry to repeat the last run."
 
       - alert: QuipuScheduleMissed
-        expr: increase(quipu_schedule_runs_total{outcome="missed"}[1h]) > 0
+        expr: quipu_schedule_runs_total{outcome="missed"} > ignoring (instance, pod) group_left () quipu:schedule_missed:hour_ago
         labels: {severity: ticket}
         annotations:
           summary: "Schedule {{ $labels.schedule }} of {{ $labels.instance }} missed runs"
@@ -133,7 +144,7 @@ groups:
           description: "See quipu_http_requests_total by route. The master's log has the reason for each failure."
 
       - alert: QuipuGossipRejected
-        expr: sum by (job, instance, reason) (rate(quipu_gossip_rejected_total{reason=~"unknown_key|forged|stale"}[5m])) > 0.2
+        expr: rate(quipu_gossip_rejected_total{reason=~"unknown_key|forged|stale"}[5m]) > 0.2
         for: 10m
         labels: {severity: ticket}
         annotations:

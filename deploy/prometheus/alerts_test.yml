@@ -1,6 +1,6 @@
 # promtool test rules: each alert fires when it should, and not before.
 rule_files: [alerts.yml, recording.yml]
-evaluation_interval: 15s
+evaluation_interval: 30s
 
 tests:
   - name: a master that does not answer
@@ -16,6 +16,20 @@ tests:
             exp_annotations:
               summary: "Master m is unreachable"
               description: "No jobs are accepted or scheduled. Check its process and its log. If it is running, check the token and CA that Prometheus uses."
+
+  - name: all targets vanish
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quipu", instance="m"}', values: "1x5 stale"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: QuipuMastersAbsent, exp_alerts: []}
+      - eval_time: 12m
+        alertname: QuipuMastersAbsent
+        exp_alerts:
+          - exp_labels: {severity: page, job: quipu}
+            exp_annotations:
+              summary: "Prometheus has no master to scrape"
+              description: "Service discovery finds no master, so no other alert can fire. On Kubernetes, check whether the masters' pods are Pending, and whether Prometheus selects the ServiceMonitor."
 
   - name: a job log that has failed
     interval: 15s
@@ -46,13 +60,19 @@ tests:
               summary: "The disk of m is almost full"
               description: "64MiB are free. Below limits.disk_free_min_bytes, jobs wait for disk space; below half of it, new jobs are rejected. Delete ended jobs (quipu job forget), lower limits.retention_ms, or free disk space."
 
-  - name: jobs without workers, and workers without jobs
+  - name: no workers at a busy leader, an idle leader and a follower
     interval: 15s
     input_series:
       - {series: 'quipu_nodes{job="quipu", instance="busy", role="worker", state="up"}', values: "2x4 0x20"}
       - {series: 'quipu_jobs_pending{job="quipu", instance="busy"}', values: "3x24"}
       - {series: 'quipu_nodes{job="quipu", instance="idle", role="worker", state="up"}', values: "0x24"}
       - {series: 'quipu_jobs_pending{job="quipu", instance="idle"}', values: "0x24"}
+      - {series: 'quipu_workers_wanted{job="quipu", instance="busy"}', values: "1x24"}
+      - {series: 'quipu_workers_wanted{job="quipu", instance="idle"}', values: "0x24"}
+      - {series: 'quipu_nodes{job="quipu", instance="follower", role="worker", state="up"}', values: "0x24"}
+      - {series: 'quipu_jobs_pending{job="quipu", instance="follower"}', values: "3x24"}
+      - {series: 'quipu_leader_term{job="quipu", instance="follower"}', values: "1x24"}
+      - {series: 'quipu_leader_term{job="quipu", instance="busy"}', values: "1x24"}
     alert_rule_test:
       - {eval_time: 2m, alertname: QuipuNoWorkers, exp_alerts: []}
       - eval_time: 4m
@@ -193,6 +213,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'quipu_schedule_failures_in_a_row{job="quipu", instance="m", namespace="default", schedule="3"}', values: "0x9 2x9 0x20"}
+      - {series: 'quipu_schedule_failures_in_a_row{job="quipu", instance="former", namespace="default", schedule="3"}', values: "1x40"}
+      - {series: 'quipu_leader_term{job="quipu", instance="former"}', values: "2x40"}
       - {series: 'quipu_schedule_runs_total{job="quipu", instance="m", namespace="default", schedule="3", outcome="missed"}', values: "0x40"}
       - {series: 'quipu_schedule_runs_total{job="quipu", instance="m", namespace="default", schedule="4", outcome="missed"}', values: "5x20 6x20"}
       - {series: 'quipu_schedule_runs_total{job="quipu", instance="m", namespace="default", schedule="4", outcome="overlapped"}', values: "0+1x40"}
@@ -214,6 +236,23 @@ tests:
             exp_annotations:
               summary: "Schedule 4 of m missed runs"
               description: "The runs were due while no master was running or the schedule was paused, and were skipped. Submit the job manually if needed. With --missed run, the schedule catches up on missed runs."
+
+  - name: runs missed in an outage of two hours, after which another master leads
+    interval: 1m
+    input_series:
+      - {series: 'quipu_schedule_runs_total{job="quipu", instance="old", schedule="4", outcome="missed"}', values: "5x9 stale"}
+      - {series: 'quipu_schedule_runs_total{job="quipu", instance="new", schedule="4", outcome="missed"}', values: "_x130 7x70"}
+      - {series: 'quipu_schedule_runs_total{job="quipu", instance="old", schedule="5", outcome="missed"}', values: "5x9 stale"}
+      - {series: 'quipu_schedule_runs_total{job="quipu", instance="new", schedule="5", outcome="missed"}', values: "_x130 5x70"}
+    alert_rule_test:
+      - eval_time: 135m
+        alertname: QuipuScheduleMissed
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: quipu, instance: new, schedule: "4", outcome: missed}
+            exp_annotations:
+              summary: "Schedule 4 of new missed runs"
+              description: "The runs were due while no master was running or the schedule was paused, and were skipped. Submit the job manually if needed. With --missed run, the schedule catches up on missed runs."
+      - {eval_time: 195m, alertname: QuipuScheduleMissed, exp_alerts: []}
 
   - name: a slow disk
     interval: 1m
