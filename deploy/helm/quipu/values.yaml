@@ -15,6 +15,22 @@ config: ""
 
 clusterDomain: cluster.local
 
+# IPv4 or IPv6: the family of the pods' addresses, or on a dual-stack cluster the primary one.
+ipFamily: IPv4
+
+# The service account of all pods, for example for a cloud identity that gives access to object stores.
+serviceAccount:
+  create: false
+  # Defaults to the release's name with `create`, and to the namespace's default account without.
+  name: ""
+  annotations: {}
+
+# Fields that replace or add to those of the pods' securityContext. runAsUser, runAsGroup and fsGroup default to 65532.
+# Before you change runAsUser of a running cluster, see docs/KUBERNETES.md.
+podSecurityContext: {}
+# Omits those three defaults, for platforms that assign the ids, such as OpenShift.
+platformAssignsIds: false
+
 masters:
   # Three tolerate one failure, and five tolerate two. Run `quipu master remove` before you lower it.
   replicas: 3
@@ -22,10 +38,17 @@ masters:
   bootstrapArgs: null
   # Further names by which clients reach the masters.
   hostNames: []
-  # A kubernetes.io/tls Secret with a certificate that browsers accept. `helm test` needs it to have `ca.crt`, and to be
-  # valid for RELEASE.NAMESPACE.svc.
+  # A kubernetes.io/tls Secret with a certificate that browsers accept.
   tlsSecret: ""
+  # A DNS name in that certificate, for the ServiceMonitor and for commands in the masters' pods. Defaults to
+  # RELEASE.NAMESPACE.svc, which `helm test` and KEDA always need.
+  tlsName: ""
+  # Its CA. Defaults to /tls/ca.crt, which is the Secret's key `ca.crt`. Public CAs are in /etc/ssl/certs/ca-certificates.crt.
+  tlsCaFile: ""
+  # Allows an upgrade that interrupts the quorum because a master is down.
+  ignoreQuorum: false
   storage:
+    # To change it later, see "Full disk" in docs/KUBERNETES.md.
     size: 20Gi
     className: null
   # Without a CPU request, a busy node causes elections.
@@ -40,6 +63,10 @@ masters:
   volumeMounts: []
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  podLabels: {}
+  podAnnotations: {}
 
 workers:
   # Ignored with autoscaling.
@@ -58,6 +85,10 @@ workers:
   volumeMounts: []
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  podLabels: {}
+  podAnnotations: {}
 
 service:
   type: ClusterIP
@@ -87,7 +118,8 @@ autoscaling:
     # Skips the verification of the masters' certificate. The alternative is to give KEDA the cluster's CA.
     unsafeSsl: false
 
-# A Secret with the keys `token` (of the role `read`) and `ca.pem`, for the ServiceMonitor and KEDA.
+# A Secret with the keys `token` (of the role `read`) and `ca.pem`, for the ServiceMonitor and KEDA. The token must not
+# end in a newline; docs/KUBERNETES.md has the commands.
 readerSecret: ""
 
 # Both need the Prometheus Operator.

@@ -1,4 +1,63 @@
-{{- $pod := dict "root" . "component" "master" "values" .Values.masters -}}
+{{- define "quipu.masterSpec" -}}
+{{- $root := .root }}
+{{- $masters := .values }}
+{{- $any := include "quipu.anyAddress" $root }}
+{{- include "quipu.pod" . }}
+{{- if $masters.tlsSecret }}
+# Commands in the pod reach this master under a name that its certificate has.
+hostAliases:
+  - {ip: 127.0.0.1, hostnames: [{{ include "quipu.tlsName" $root | quote }}]}
+{{- end }}
+containers:
+  - {{- include "quipu.container" . | nindent 4 }}
+    args:
+      - master
+      {{- if kindIs "slice" $masters.bootstrapArgs }}
+      {{- range $masters.bootstrapArgs }}
+      - {{ quote . }}
+      {{- end }}
+      {{- else }}
+      - --expect={{ $masters.replicas }}
+      {{- end }}
+      - --node-id=$(POD)
+      # The root of a volume belongs to another user, so its mode can't be restricted.
+      - --data-dir=/data/quipu
+      - --http={{ $any }}
+      - --rpc={{ $any }}
+      - --gossip={{ $any }}
+      - --peers={{ $any }}
+      - --advertise=$(POD_IP)
+      - --seed={{ include "quipu.seed" $root }}
+      {{- $name := include "quipu.name" $root }}
+      {{- $hosts := list "localhost" }}
+      {{- range $service := list $name (printf "%s-masters" $name) (printf "$(POD).%s-masters" $name) }}
+      {{- $qualified := printf "%s.%s" $service $root.Release.Namespace }}
+      {{- $hosts = concat $hosts (list $service $qualified (printf "%s.svc" $qualified) (printf "%s.svc.%s" $qualified $root.Values.clusterDomain)) }}
+      {{- end }}
+      {{- range append (concat $hosts $masters.hostNames) (include "quipu.tlsName" $root) | uniq }}
+      - {{ printf "--host-name=%s" . | quote }}
+      {{- end }}
+      {{- if $masters.tlsSecret }}
+      - --http-cert=/tls/tls.crt
+      - --http-key=/tls/tls.key
+      {{- end }}
+    ports:
+      - {name: gossip, containerPort: 7400, protocol: UDP}
+      - {name: rpc, containerPort: 7401}
+      - {name: https, containerPort: 7402}
+      - {name: peers, containerPort: 7403}
+{{- end }}
+
+{{- $pod := dict "root" . "component" "master" "values" .Values.masters }}
+{{- $spec := include "quipu.masterSpec" $pod }}
+{{- $labels := include "quipu.podLabels" $pod }}
+{{- $annotations := merge (dict "checksum/config" (sha256sum .Values.config)) (.Values.masters.podAnnotations | default dict) }}
+{{- $checksum := list $spec $labels $annotations | toJson | sha256sum }}
+{{- $live := include "quipu.live" (dict "root" . "api" "apps/v1" "kind" "StatefulSet" "name" (printf "%s-master" (include "quipu.name" .))) | fromJson }}
+{{- include "quipu.checkStorage" (dict "root" . "statefulSet" $live) }}
+{{- if not .Values.masters.ignoreQuorum }}
+{{- include "quipu.checkQuorum" (dict "root" . "statefulSet" $live "checksum" $checksum) }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -14,47 +73,10 @@ spec:
       app.kubernetes.io/component: master
   template:
     metadata:
-      labels: {{- include "quipu.selector" . | nindent 8 }}
-        app.kubernetes.io/component: master
-      annotations:
-        checksum/config: {{ sha256sum .Values.config }}
+      labels: {{- $labels | nindent 8 }}
+      annotations: {{- set $annotations "checksum/pod" $checksum | toYaml | nindent 8 }}
     spec:
-      {{- include "quipu.pod" $pod | nindent 6 }}
-      containers:
-        - {{- include "quipu.container" $pod | nindent 10 }}
-          args:
-            - master
-            {{- if kindIs "slice" .Values.masters.bootstrapArgs }}
-            {{- range .Values.masters.bootstrapArgs }}
-            - {{ quote . }}
-            {{- end }}
-            {{- else }}
-            - --expect={{ .Values.masters.replicas }}
-            {{- end }}
-            - --node-id=$(POD)
-            # The root of a volume belongs to another user, so its mode can't be restricted.
-            - --data-dir=/data/quipu
-            - --http=0.0.0.0
-            - --rpc=0.0.0.0
-            - --gossip=0.0.0.0
-            - --peers=0.0.0.0
-            - --advertise=$(POD_IP)
-            - --seed={{ include "quipu.seed" . }}
-            {{- $name := include "quipu.name" . }}
-            {{- $host := include "quipu.host" . }}
-            {{- $own := list "localhost" $name (printf "%s.%s" $name .Release.Namespace) $host (printf "%s.%s" $host .Values.clusterDomain) }}
-            {{- range concat $own .Values.masters.hostNames }}
-            - {{ printf "--host-name=%s" . | quote }}
-            {{- end }}
-            {{- if .Values.masters.tlsSecret }}
-            - --http-cert=/tls/tls.crt
-            - --http-key=/tls/tls.key
-            {{- end }}
-          ports:
-            - {name: gossip, containerPort: 7400, protocol: UDP}
-            - {name: rpc, containerPort: 7401}
-            - {name: https, containerPort: 7402}
-            - {name: peers, containerPort: 7403}
+      {{- $spec | nindent 6 }}
   volumeClaimTemplates:
     - metadata:
         name: data

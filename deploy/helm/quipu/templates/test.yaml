@@ -1,13 +1,14 @@
-{{- $pod := dict "root" . "component" "test" "values" (pick .Values.workers "nodeSelector" "tolerations") -}}
+{{- /* The pod runs where workers may, but their affinity to other pods could leave it no node. */}}
+{{- $values := pick .Values.workers "nodeSelector" "tolerations" "priorityClassName" "podLabels" }}
+{{- $_ := set $values "affinity" (pick (.Values.workers.affinity | default dict) "nodeAffinity") }}
+{{- $pod := dict "root" . "component" "test" "values" $values }}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 apiVersion: v1
 kind: Pod
 metadata:
   name: {{ include "quipu.name" . }}-test
-  labels: {{- include "quipu.labels" . | nindent 4 }}
-    app.kubernetes.io/component: test
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  labels: {{- merge (include "quipu.labels" . | fromYaml) (include "quipu.podLabels" $pod | fromYaml) | toYaml | nindent 4 }}
+  annotations: {{- merge $hook (.Values.workers.podAnnotations | default dict) | toYaml | nindent 4 }}
 spec:
   restartPolicy: Never
   {{- include "quipu.pod" $pod | nindent 2 }}
@@ -18,6 +19,3 @@ spec:
         - x * x
         - --over=x=0:1000
         - --reduce=sum
-        {{- if .Values.masters.tlsSecret }}
-        - --ca-file=/tls/ca.crt
-        {{- end }}

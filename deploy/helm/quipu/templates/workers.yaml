@@ -13,10 +13,9 @@ spec:
       app.kubernetes.io/component: worker
   template:
     metadata:
-      labels: {{- include "quipu.selector" . | nindent 8 }}
-        app.kubernetes.io/component: worker
+      labels: {{- include "quipu.podLabels" $pod | nindent 8 }}
       annotations:
-        checksum/config: {{ sha256sum .Values.config }}
+        {{- merge (dict "checksum/config" (sha256sum .Values.config)) (.Values.workers.podAnnotations | default dict) | toYaml | nindent 8 }}
     spec:
       {{- include "quipu.pod" $pod | nindent 6 }}
       terminationGracePeriodSeconds: {{ .Values.workers.terminationGracePeriodSeconds }}
@@ -26,7 +25,7 @@ spec:
             - worker
             - --node-id=$(POD)
             - --slots={{ .Values.workers.slots }}
-            - --gossip=0.0.0.0:7400
+            - --gossip={{ include "quipu.anyAddress" . }}:7400
             - --advertise=$(POD_IP)
             - --seed={{ include "quipu.seed" . }}
           ports:
