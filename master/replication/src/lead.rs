@@ -4,6 +4,9 @@ use super::directory::Directory;
 use super::members::Members;
 use crate::raft::{MemberId, Types};
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::rt::RecvError;
+use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant, RaftMetrics, ServerState};
 use quipu_master_core::leadership::{Lead, Leadership, ReplicaState};
 use quipu_net::membership::{GossipHandle, Membership};
@@ -85,9 +88,9 @@ pub async fn follow(
     gossip: GossipHandle,
     (lead, replica): (watch::Sender<Lead>, watch::Sender<ReplicaState>),
 ) -> String {
-    let (metrics, mut votes) = (members.raft().metrics(), members.raft().server_metrics());
+    let (metrics, mut roles) = (members.raft().metrics(), members.raft().server_metrics());
     let store = &members.repair.replicas.local.store;
-    let mut announced = None;
+    let (mut role, mut announced) = (role_of(&roles.borrow_watched()), None);
     loop {
         let (mut view, stopped) = {
             let metrics = metrics.borrow_watched();
@@ -129,13 +132,28 @@ pub async fn follow(
             return stopped;
         }
         tokio::select! {
-            changed = votes.changed() => if changed.is_err() {
+            changed = role_changed(&mut roles, &mut role) => if changed.is_err() {
                 let stopped = metrics.borrow_watched().running_state.clone();
                 return stopped.map_or_else(|why| why.to_string(), |()| "the log has ended".into());
             },
             () = sleep(if now == Lead::Unknown { ELECTION_PERIOD } else { PERIOD }) => {}
         }
     }
+}
+
+/// Returns the vote, role, leader and members, without the time of the last heartbeat.
+fn role_of(now: &RaftServerMetrics<Types>) -> RaftServerMetrics<Types> {
+    RaftServerMetrics { last_leader_contact: None, ..now.clone() }
+}
+
+/// Waits until the role differs from `role`, and updates it. A follower's metrics also change with every entry.
+async fn role_changed(
+    roles: &mut WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    role: &mut RaftServerMetrics<Types>,
+) -> Result<(), RecvError> {
+    let changed = roles.wait_until(|now| role_of(now) != *role).await?;
+    *role = role_of(&changed);
+    Ok(())
 }
 
 /// For a master outside the preferred zone: transfers leadership to a healthy voter inside it.

@@ -5,7 +5,7 @@ use super::directory::{Directory, entry, read_entry};
 use super::monitor::Monitor;
 use super::network::{LogCall, LogPeer};
 use super::repair::Repair;
-use crate::raft::{LogMember, MemberId, Raft};
+use crate::raft::{LogMember, MemberChange, MemberId, Raft};
 use async_trait::async_trait;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -114,6 +114,8 @@ impl MasterGroup for Members {
     }
 }
 
+/// Raft refuses a change while another one is in progress, and until a new leader has committed an entry. Clients and
+/// joining masters retry.
 fn refused(error: impl Display) -> ChangeError {
     ChangeError::Refused(error.to_string())
 }
@@ -255,8 +257,7 @@ impl Members {
             self.wait_for(new, name).await?;
         }
         let _one = self.changing.lock().await;
-        let voters = self.raft().voter_ids().filter(|voter| Some(*voter) != replaced).chain([new]).collect();
-        self.raft().change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await.map_err(refused)?;
+        self.raft().change_membership(promotion(new, replaced), false).await.map_err(refused)?;
         tracing::info!(node_id = name, "the master has caught up, and votes");
         Ok(())
     }
@@ -400,6 +401,13 @@ impl Members {
     }
 }
 
+/// Makes a learner a voter. Adding a learner keeps a joint membership that an earlier leader has left, so the change
+/// applies to its newer voters: those that it was removing stay removed.
+fn promotion(new: MemberId, replaced: Option<MemberId>) -> MemberChange {
+    let replaced = replaced.into_iter().collect();
+    ChangeMembers::Batch(vec![ChangeMembers::AddVoterIds(BTreeSet::from([new])), ChangeMembers::RemoveVoters(replaced)])
+}
+
 fn find<'a>(masters: &'a [ListedMaster], name: &str) -> Result<&'a ListedMaster, ChangeError> {
     let is_meant = |master: &&ListedMaster| master.name == name || format!("{:016x}", master.member) == name;
     // A master that has joined anew under its old name is there twice, and the one that has stayed behind is meant.
@@ -415,5 +423,31 @@ impl Candidate {
     /// Whether it has become what it wants to be.
     pub fn is_taken_in(&self, log: &LogMember) -> bool {
         votes(log) || self.standby && log.members().membership().get_node(&self.member).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::MemberConfig;
+    use openraft::membership::RaftMembershipEdit;
+
+    fn promoted(voters: &[[MemberId; 3]], new: MemberId, replaced: Option<MemberId>) -> MemberConfig {
+        let before = MemberConfig::new_with_defaults(voters.iter().copied().map(BTreeSet::from).collect(), [new]);
+        promotion(new, replaced).apply(&before, false).expect("a valid change")
+    }
+
+    fn only(voters: &[MemberId]) -> MemberConfig {
+        MemberConfig::new_with_defaults(vec![voters.iter().copied().collect()], [])
+    }
+
+    #[test]
+    fn promotion_removes_the_replaced_master() {
+        assert_eq!(promoted(&[[1, 2, 3]], 4, Some(3)), only(&[1, 2, 4]));
+    }
+
+    #[test]
+    fn promotion_completes_an_interrupted_replacement() {
+        assert_eq!(promoted(&[[1, 2, 3], [1, 2, 4]], 5, None), only(&[1, 2, 4, 5]));
     }
 }

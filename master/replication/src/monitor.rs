@@ -36,6 +36,8 @@ pub(crate) struct Monitor {
 struct OwnState {
     fitness: Fitness,
     leads: Option<u64>,
+    /// Whether Raft was last told to start elections. Telling it wakes its task.
+    elects: Option<bool>,
     candidates: BTreeSet<MemberId>,
     /// Why it has not joined.
     obstacle: Option<String>,
@@ -96,7 +98,10 @@ impl Members {
         own.leads = leads;
         own.fitness.observe(&now);
         log.vitals.set_verified_start(own.fitness.verified_start_ms());
-        self.raft().runtime_config().elect(own.fitness.may_vote(now.uptime));
+        let elects = own.fitness.may_vote(now.uptime);
+        if own.elects.replace(elects) != Some(elects) {
+            self.raft().runtime_config().elect(elects);
+        }
         own.fitness
     }
 

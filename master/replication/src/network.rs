@@ -4,7 +4,8 @@
 use super::directory::{Directory, read_entry};
 use crate::raft::snapshot::{Outgoing, SnapshotData};
 use crate::raft::vitals::Vitals;
-use crate::raft::{LeaderId, LogMember, MemberId, Types, Vote};
+use crate::raft::wire::{AppendReply, VoteMessage};
+use crate::raft::{LeaderId, LogMember, MemberConfig, MemberId, Types, Vote};
 use axum::body::{Body, to_bytes};
 use bytes::Bytes;
 use futures_util::stream;
@@ -14,8 +15,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::storage::Snapshot;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
@@ -264,13 +265,14 @@ impl RaftNetworkV2<Types> for LogPeer {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         // Without heartbeats, the other masters elect a leader whose disk works.
         if self.vitals.is_disk_hung() {
             return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("this master's disk hangs"))));
         }
         let patience = if request.entries.is_empty() { option.hard_ttl() } else { APPEND_PATIENCE };
-        self.tell(LogCall::Append, &request, patience).await
+        let reply: AppendReply = self.tell(LogCall::Append, &request, patience).await?;
+        reply.into_result(&request).map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
     async fn vote(
@@ -278,7 +280,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.tell(LogCall::Vote, &request, option.soft_ttl()).await
+        self.tell(LogCall::Vote, &VoteMessage::new(request), option.soft_ttl()).await
     }
 
     async fn pre_vote(
@@ -286,7 +288,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.tell(LogCall::PreVote, &request, option.soft_ttl()).await
+        self.tell(LogCall::PreVote, &VoteMessage::new(request), option.soft_ttl()).await
     }
 
     async fn transfer_leader(
@@ -301,7 +303,7 @@ impl RaftNetworkV2<Types> for LogPeer {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<LeaderId, MemberId, BasicNode, SnapshotData>,
+        snapshot: Snapshot<LeaderId, MemberConfig, SnapshotData>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {

@@ -3,7 +3,8 @@
 
 use super::members::{Candidate, Members};
 use super::network::{LogCall, MESSAGE_BYTES_MAX, WINDOW_BYTES};
-use crate::raft::{LeaderId, MemberId, Types, Vote};
+use crate::raft::wire::{AppendReply, VoteMessage};
+use crate::raft::{LeaderId, MemberConfig, MemberId, Types, Vote};
 use axum::body::{Body, to_bytes};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
@@ -12,8 +13,8 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use openraft::BasicNode;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::storage::{Snapshot, SnapshotMeta};
 use quipu_net::link::PeerChannel;
 use quipu_net::tasks;
@@ -180,8 +181,8 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, R
         LogCall::Vote | LogCall::PreVote if !members.fitness().may_vote(members.log().vitals.uptime()) => {
             Err(failed("this master's data directory may be an old copy, so it does not vote yet"))
         }
-        LogCall::Vote => reply(raft.vote(read(body).await?).await),
-        LogCall::PreVote => reply(raft.pre_vote(read(body).await?).await),
+        LogCall::Vote => reply(raft.vote(read_vote(members, body).await?).await),
+        LogCall::PreVote => reply(raft.pre_vote(read_vote(members, body).await?).await),
         LogCall::TransferLeader => reply(raft.handle_transfer_leader(read(body).await?).await),
         LogCall::Join => {
             let candidate: Candidate = read(body).await?;
@@ -199,11 +200,17 @@ async fn append(members: &Members, request: AppendEntriesRequest<Types>) -> Resu
     if !request.entries.is_empty() && !members.repair.replicas.local.ledger.disk().has_log_room() {
         return Err(failed("the disk of its data directory is full"));
     }
-    let answer = members.raft().append_entries(request).await;
-    if answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
+    let answer = members.raft().append_entries(request).await.map(AppendReply::new);
+    if answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendReply::HigherVote(_))) {
         members.heard_leader();
     }
     reply(answer)
+}
+
+async fn read_vote(members: &Members, body: Body) -> Result<VoteRequest<Types>, Refused> {
+    let message: VoteMessage = read(body).await?;
+    let own = members.raft().metrics().borrow_watched().vote;
+    Ok(message.into_request(own))
 }
 
 fn failed(error: impl Display) -> Refused {
@@ -234,12 +241,12 @@ fn reply<T: Serialize>(answer: Result<T, impl Display>) -> Result<Body, Refused>
     postcard::to_stdvec(&answer.map_err(failed)?).map(Body::from).map_err(failed)
 }
 
-type ReceivedState = Snapshot<LeaderId, MemberId, BasicNode, crate::raft::snapshot::SnapshotData>;
+type ReceivedState = Snapshot<LeaderId, MemberConfig, crate::raft::snapshot::SnapshotData>;
 
 /// Writes the state that another master sends beside this one's, while it comes.
 async fn receive(members: &Members, body: Body) -> Result<(Vote, ReceivedState), Refused> {
     let ((vote, meta), state) =
-        read_head::<(Vote, SnapshotMeta<LeaderId, MemberId, BasicNode>)>(body).await.map_err(malformed)?;
+        read_head::<(Vote, SnapshotMeta<LeaderId, MemberConfig>)>(body).await.map_err(malformed)?;
     let member = members.log().clone();
     let snapshot =
         Arriving::feed(state, move |state| member.receive(state)).await.map_err(failed)?.map_err(malformed)?;

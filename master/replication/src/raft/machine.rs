@@ -2,10 +2,10 @@
 
 use super::log::{put, read};
 use super::snapshot::{Outgoing, SnapshotData, receive};
-use super::{Answer, Entry, LeaderId, LogId, LogTypes, MemberId, Members, Payload};
+use super::{Answer, Entry, LeaderId, LogId, LogTypes, MemberConfig, MemberId, Members, Payload};
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot, SnapshotMeta};
-use openraft::{BasicNode, OptionalSend, RaftSnapshotBuilder, StoredMembership};
+use openraft::{OptionalSend, RaftSnapshotBuilder, StoredMembership};
 use quipu_master_store::StoreError;
 use quipu_master_store::apply::{Applied, Changes, apply};
 use quipu_master_store::command::LogEntry;
@@ -209,7 +209,7 @@ pub struct StateView {
     applied: AppliedRecord,
 }
 
-type StateSnapshot = Snapshot<LeaderId, MemberId, BasicNode, SnapshotData>;
+type StateSnapshot = Snapshot<LeaderId, MemberConfig, SnapshotData>;
 
 impl StateView {
     fn snapshot(&self) -> StateSnapshot {
@@ -261,7 +261,7 @@ impl<C: LogTypes> RaftStateMachine<C> for Machine {
 
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<LeaderId, MemberId, BasicNode>,
+        meta: &SnapshotMeta<LeaderId, MemberConfig>,
         snapshot: SnapshotData,
     ) -> io::Result<()> {
         let applied = AppliedRecord { last: meta.last_log_id, members: meta.last_membership.clone() };

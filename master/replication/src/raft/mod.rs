@@ -9,7 +9,7 @@
 //!
 //! [`log`] stores entries and votes, [`machine`] is the state machine, [`snapshot`] streams the state to masters that
 //! lag, and [`replicated`] proposes commands. Log and state share one database, so a power failure never leaves a state
-//! without its entries. The caller supplies the network.
+//! without its entries. The caller supplies the network, and [`wire`] has the formats of its messages.
 //!
 //! A log starts on one master, with that master's state ([`LogMember::found`]). All others start from a snapshot.
 
@@ -20,6 +20,7 @@ pub mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod vitals;
+pub mod wire;
 
 use bytes::Bytes;
 use log::{LogStore, SyncThread};
@@ -27,7 +28,7 @@ use machine::Machine;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::impls::leader_id_adv;
 use openraft::network::NetSnapshot;
-use openraft::{BasicNode, Config, EntryPayload, RaftNetworkFactory, RaftTypeConfig, SnapshotPolicy};
+use openraft::{BasicNode, ChangeMembers, Config, EntryPayload, RaftNetworkFactory, RaftTypeConfig, SnapshotPolicy};
 use quipu_master_store::command::CommandOutcome;
 use quipu_master_store::disk::GENERATION_KEY;
 use quipu_master_store::files::HighWater;
@@ -61,9 +62,11 @@ pub type MemberId = u64;
 pub type LeaderId = leader_id_adv::LeaderId<u64, MemberId>;
 pub type LogId = openraft::LogId<LeaderId>;
 pub type Vote = openraft::Vote<LeaderId>;
-pub type Payload = EntryPayload<Proposal, MemberId, BasicNode>;
+pub type MemberConfig = openraft::Membership<MemberId, BasicNode>;
+pub type MemberChange = ChangeMembers<MemberId, BasicNode>;
+pub type Payload = EntryPayload<Proposal, MemberConfig>;
 pub type Entry = openraft::Entry<LeaderId, Payload>;
-pub type Members = openraft::StoredMembership<LeaderId, MemberId, BasicNode>;
+pub type Members = openraft::StoredMembership<LeaderId, MemberConfig>;
 
 /// A [`LogEntry`](quipu_master_store::command::LogEntry) in its form for other masters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,6 +96,8 @@ pub trait LogTypes:
         Term = u64,
         LeaderId = LeaderId,
         Vote = Vote,
+        Membership = MemberConfig,
+        MembershipEdit = MemberChange,
         Payload = Payload,
         Entry = Entry,
     >
@@ -118,7 +123,7 @@ fn config(election_ms: u64) -> Result<Arc<Config>, StoreError> {
         election_timeout_max: election_ms * 55 / 100,
         // A master that was away does not disturb the one that leads.
         enable_pre_vote: Some(true),
-        // One that was started again asks before it leads again.
+        // A restarted leader would campaign at once, before its fitness is known: its directory may be an old copy.
         enable_leader_restore: Some(false),
         // A master that was started from an older copy of its directory is brought up to date.
         allow_log_reversion: Some(true),

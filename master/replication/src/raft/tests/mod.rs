@@ -5,6 +5,7 @@ mod masters;
 mod network;
 mod sim;
 mod suite;
+mod wire;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

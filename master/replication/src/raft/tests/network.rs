@@ -4,12 +4,14 @@
 use super::Chance;
 use crate::raft::machine::Machine;
 use crate::raft::snapshot::{Outgoing, SnapshotData, receive};
-use crate::raft::{LeaderId, LogTypes, MemberId, Vote};
+use crate::raft::wire::{AppendReply, VoteMessage};
+use crate::raft::{LeaderId, LogTypes, MemberConfig, MemberId, Vote};
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::storage::Snapshot;
 use openraft::type_config::TypeConfigExt;
@@ -89,6 +91,12 @@ pub struct Network<C: LogTypes> {
 
 fn lost<C: LogTypes>(problem: &str) -> Unreachable<C> {
     Unreachable::new(&io::Error::other(problem.to_owned()))
+}
+
+/// Returns a request as `raft` gets it from the wire.
+fn received<C: LogTypes>(raft: &Raft<C>, request: VoteRequest<C>) -> VoteRequest<C> {
+    let own = raft.metrics().borrow_watched().vote;
+    VoteMessage::new(request).into_request(own)
 }
 
 impl<C: LogTypes> Network<C> {
@@ -182,19 +190,29 @@ impl<C: LogTypes> RaftNetworkV2<C> for Network<C> {
         &mut self,
         request: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        self.ask(option, |raft| async move { raft.append_entries(request).await.map_err(|error| error.to_string()) })
-            .await
+    ) -> Result<AppendResult<C>, RPCError<C>> {
+        self.ask(option, |raft| async move {
+            let result = raft.append_entries(request.clone()).await.map_err(|error| error.to_string())?;
+            AppendReply::new(result).into_result(&request).map_err(|error| error.to_string())
+        })
+        .await
     }
 
     async fn vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
         self.check_voter()?;
-        self.ask(option, |raft| async move { raft.vote(request).await.map_err(|error| error.to_string()) }).await
+        self.ask(
+            option,
+            |raft| async move { raft.vote(received(&raft, request)).await.map_err(|error| error.to_string()) },
+        )
+        .await
     }
 
     async fn pre_vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
         self.check_voter()?;
-        self.ask(option, |raft| async move { raft.pre_vote(request).await.map_err(|error| error.to_string()) }).await
+        self.ask(option, |raft| async move {
+            raft.pre_vote(received(&raft, request)).await.map_err(|error| error.to_string())
+        })
+        .await
     }
 
     async fn transfer_leader(
@@ -212,7 +230,7 @@ impl<C: LogTypes> RaftNetworkV2<C> for Network<C> {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<LeaderId, MemberId, BasicNode, SnapshotData>,
+        snapshot: Snapshot<LeaderId, MemberConfig, SnapshotData>,
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {

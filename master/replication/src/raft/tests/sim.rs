@@ -8,6 +8,7 @@
 
 mod clients;
 mod disk;
+mod runtime;
 mod volumes;
 
 use super::super::log::LogStore;
@@ -20,7 +21,6 @@ use disk::{Broken, Disk, Fault, Handle, SimSyncs, States};
 use openraft::async_runtime::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, Config, SnapshotPolicy};
-use openraft_rt_sim::SimRuntime;
 use quipu_api::service::JobState;
 use quipu_master_store::apply::{Changes, apply};
 use quipu_master_store::command::LogEntry;
@@ -28,6 +28,7 @@ use quipu_master_store::kv::{Kv, LogKv};
 use quipu_master_store::record::{JobRecord, META_KEY, Meta, Table, decode};
 use quipu_master_store::testing::{new_job, submit};
 use quipu_spec::ids::JobId;
+use runtime::{SimRuntime, simulate};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
@@ -305,7 +306,7 @@ async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
 }
 
 fn outcome(seed: u64, fault: Option<Fault>) -> Result<u64, String> {
-    let ran = catch_unwind(AssertUnwindSafe(|| SimRuntime::with_seed(seed).block_on(run(seed, fault))));
+    let ran = catch_unwind(AssertUnwindSafe(|| simulate(seed, run(seed, fault))));
     ran.unwrap_or_else(|_| Err("a panic".into()))
 }
 
@@ -385,7 +386,7 @@ async fn accepted(world: &World, number: u64) -> Result<MemberId, String> {
 #[test]
 fn sim_a_broken_disk_stops_its_master_alone() {
     for (seed, broken) in [(1, Broken::State), (2, Broken::All)] {
-        let ran = SimRuntime::with_seed(seed).block_on(async {
+        let ran = simulate(seed, async {
             let world = World::new(seed, None);
             world.begin().await?;
             let leader = accepted(&world, 0).await?;

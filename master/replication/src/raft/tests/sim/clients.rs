@@ -2,11 +2,11 @@
 
 use super::super::Chance;
 use super::super::network::Rafts;
+use super::runtime::SimRuntime;
 use super::{SimTypes, pause, records, seconds, states};
 use crate::raft::Proposal;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::type_config::alias::JoinHandleOf;
-use openraft_rt_sim::{SimInstant, SimRuntime};
 use quipu_api::service::JobState;
 use quipu_master_store::command::{Command, CommandOutcome, LogEntry};
 use quipu_master_store::kv::Kv;
@@ -17,6 +17,7 @@ use quipu_spec::job::DependencyEnd;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::time::Instant;
 
 const SUBMITTERS: u64 = 4;
 /// The clocks of masters differ by so much.
@@ -40,6 +41,7 @@ struct Client {
     chance: Chance,
     said: Arc<Mutex<Said>>,
     is_over: Arc<Mutex<bool>>,
+    begun: Instant,
 }
 
 pub struct Clients {
@@ -49,8 +51,13 @@ pub struct Clients {
 
 impl Clients {
     pub fn start(rafts: &Rafts<SimTypes>, chance: &Chance) -> Self {
-        let client =
-            Client { rafts: rafts.clone(), chance: chance.clone(), said: Arc::default(), is_over: Arc::default() };
+        let client = Client {
+            rafts: rafts.clone(),
+            chance: chance.clone(),
+            said: Arc::default(),
+            is_over: Arc::default(),
+            begun: Instant::now(),
+        };
         let mut tasks: Vec<_> =
             (0..SUBMITTERS).map(|number| SimRuntime::spawn(client.clone().submit_jobs(number))).collect();
         tasks.push(SimRuntime::spawn(client.clone().lead()));
@@ -85,7 +92,7 @@ impl Client {
             pause(&self.chance, Duration::from_millis(40)).await;
             return None;
         };
-        let now = <SimInstant as openraft::Instant>::now().elapsed_since_start();
+        let now = self.begun.elapsed();
         let mut commands = vec![command];
         let mut outcome = None;
         // What follows from an entry is proposed by whoever proposed that one.

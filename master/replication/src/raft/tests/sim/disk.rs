@@ -1,13 +1,13 @@
 //! A simulated disk: tables over one journal. A power failure keeps what was synced, and some of the later writes.
 
 use super::super::Chance;
+use super::runtime::SimRuntime;
 use super::{SimTypes, pause};
 use crate::raft::log::Syncs;
 use crate::raft::machine::{APPLIED_KEY, AppliedRecord};
 use bytes::Bytes;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::storage::IOFlushed;
-use openraft_rt_sim::SimRuntime;
 use quipu_master_store::StoreError;
 use quipu_master_store::frames::Frame;
 use quipu_master_store::kv::{Each, FrameOrder, Kv, LogKv, Received, View, Writes};

@@ -2,6 +2,7 @@
 
 use super::clients::Clients;
 use super::disk::Disk;
+use super::runtime::{SimRuntime, simulate};
 use super::{World, from_env, pause, seconds, settle};
 use crate::fitness::{Fitness, Observation};
 use crate::health::{HealthTable, MasterHealth, PeerHealth, ReplicaReport};
@@ -9,7 +10,6 @@ use crate::raft::MemberId;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, Instant};
-use openraft_rt_sim::SimRuntime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
@@ -164,8 +164,7 @@ fn outcome(seed: u64, obeys_fitness: bool) -> Result<u64, String> {
         let problem = cluster.world.states.lock().expect("alone").problem.take();
         problem.map_or(settled, Err)
     };
-    catch_unwind(AssertUnwindSafe(|| SimRuntime::with_seed(seed).block_on(run)))
-        .unwrap_or_else(|_| Err("a panic".into()))
+    catch_unwind(AssertUnwindSafe(|| simulate(seed, run))).unwrap_or_else(|_| Err("a panic".into()))
 }
 
 #[test]
