@@ -3,6 +3,7 @@
 
 #![allow(clippy::print_stderr, reason = "tests say what they measured or skipped")]
 
+mod delay;
 mod history;
 mod job;
 mod masters;

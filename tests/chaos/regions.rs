@@ -1,6 +1,7 @@
 //! Three regions with round trips of 80, 130 and 150 ms, configured as docs/REGIONS.md advises. Each has one master.
 
 use crate::alone;
+use crate::delay::DelayedNetwork;
 use crate::support::hosts::Hosts;
 use crate::support::masters::{Ensemble, MASTERS, Site, name};
 use crate::support::{Node, START_PATIENCE, quipu, wait_for};
@@ -70,10 +71,7 @@ fn a_region_is_lost_and_the_job_ends_with_the_same_bits() {
     wait_for_preferred_leader(&ensemble);
     let near_s = timed(&ensemble, &expected);
 
-    let mut delay = Command::new("python3");
-    delay.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/chaos/delay.py")).args(DELAYS_MS);
-    let delay = Node::launch(delay, ensemble.folder.path().join("delay"));
-    wait_for("the delay", START_PATIENCE, || delay.logged().contains("ready").then_some(()));
+    let _delay = DelayedNetwork::start(&DELAYS_MS, ensemble.folder.path());
     let (mut leader, spec) = (ensemble.client_of([2]), br#"{"kind":{"eval":{"formulas":["1"]}}}"#);
     let begun = Instant::now();
     assert_eq!(

@@ -53,6 +53,15 @@ fn three_masters_lose_nothing_and_are_linearizable() {
 }
 
 #[test]
+#[ignore = "needs root, and takes minutes: scripts/chaos-masters"]
+fn lossy_network_between_masters_loses_nothing() {
+    on_hosts("history::lossy_network_between_masters_loses_nothing", several::HOSTS, 18, |part, hosts| {
+        let clients = number("QUIPU_CHAOS_CLIENTS", plan::LANES as u64) as usize;
+        several::faults_on_lossy_network(part, hosts.expect("network namespaces"), clients);
+    });
+}
+
+#[test]
 #[ignore = "needs two builds: scripts/rolling-upgrade"]
 fn rolling_upgrade_and_downgrade_lose_nothing() {
     let old = env::var_os(arena::OTHER_BUILD).expect("the old build");

@@ -170,6 +170,16 @@ pub struct Round {
     pub chores: Vec<(Duration, Chore)>,
 }
 
+impl Round {
+    /// Keeps the jobs of the first `lanes` clients, and makes all but one of them small.
+    pub fn lightened(mut self, lanes: usize) -> Self {
+        self.lanes.truncate(lanes);
+        let jobs = self.lanes.iter_mut().flatten().flat_map(|submission| &mut submission.jobs);
+        jobs.filter(|job| job.size != Size::Small).skip(1).for_each(|job| job.size = Size::Small);
+        self
+    }
+}
+
 pub fn round(seed: u64, number: u64) -> Round {
     let lanes = (0..LANES as u64).map(|lane| submissions(seed, number, lane)).collect();
     let is_quiet = number % SEASON >= SEASON - QUIET;

@@ -4,8 +4,9 @@
 use super::catalogue::Catalogue;
 use super::clients::{Clients, wait_until};
 use super::events::Recorder;
-use super::plan::{self, Dice};
+use super::plan::{self, Dice, LANES, Round};
 use super::run::{END_PATIENCE, OPEN_MAX, Part, SHOWN_MAX, Stop, expect, judge, settle, while_submitting};
+use crate::delay::DelayedNetwork;
 use crate::support::clock::Clock;
 use crate::support::disk::SmallDisk;
 use crate::support::hosts::Hosts;
@@ -21,6 +22,8 @@ const WORKERS: usize = 4;
 pub const HOSTS: usize = MASTERS + WORKERS;
 /// More than all results of a run.
 const DISK: &str = "2g";
+/// Round trips of 15 to 36 ms between the masters, with reordering and loss, as arguments of `delay.py`.
+const LOSSY_NETWORK: [&str; 7] = ["5", "10", "20", "--jitter-ms", "3", "--loss-percent", "1"];
 /// Errors that the faults of disks and clocks explain.
 const REASONS: [&str; 5] = ["No space left", "Read-only", "StorageFull", "earlier write failed", "clock is off"];
 
@@ -156,16 +159,7 @@ impl Victims {
                 let_pass(lasts_ms);
                 clock.jump(-seconds);
             }
-            MasterFault::Replace => {
-                self.ensemble.kill(one);
-                std::fs::remove_dir_all(self.ensemble.data(one)).expect("removed");
-                // Until then the old one could be taken for the new one, which has the same name.
-                self.ensemble.wait_for_masters("its absence", |masters| (!masters.get(one)?.up).then_some(()));
-                self.ensemble.start_with(one, &["--join", "--replace", &name(one)]);
-                self.ensemble.wait_for_masters("its vote", |masters| {
-                    (masters.len() == MASTERS && masters.iter().all(|master| master.up)).then_some(())
-                });
-            }
+            MasterFault::Replace => replace(&mut self.ensemble, one),
             MasterFault::Restart => self.ensemble.stop(one),
             MasterFault::LostVolume => {
                 self.ensemble.kill(one);
@@ -267,7 +261,7 @@ impl Victims {
     }
 
     /// Plays the rounds, with `meanwhile` in each, and judges them.
-    fn play(mut self, part: &Part, mut meanwhile: impl FnMut(&mut Self, u64)) {
+    fn play(mut self, part: &Part, adapt: impl Fn(Round) -> Round, mut meanwhile: impl FnMut(&mut Self, u64)) {
         let (begun, recorder, mut expected) = (Instant::now(), Recorder::default(), BTreeMap::new());
         let mut catalogue = Catalogue::make(self.ensemble.folder.path());
         self.ensemble.start_all(WORKERS);
@@ -282,7 +276,7 @@ impl Victims {
                 scope.spawn(move || clients.observe(client, master));
             }
             for number in part.first..part.first + part.rounds {
-                let round = plan::round(part.seed, number);
+                let round = adapt(plan::round(part.seed, number));
                 expect(&round, &catalogue, &mut expected);
                 while_submitting(&round, clients, |_| meanwhile(&mut self, number));
                 wait_for("open jobs to become fewer", END_PATIENCE, || (clients.open().len() < OPEN_MAX).then_some(()));
@@ -314,6 +308,24 @@ impl Victims {
 }
 
 pub fn faults(part: &Part, hosts: Option<Hosts>) {
+    inject_faults(part, hosts, |round| round);
+}
+
+/// The same with delay and loss between the masters. TCP then carries less than 1 MB/s, and a replaced master copies
+/// every result, so only one job of a round may have a large one.
+pub fn faults_on_lossy_network(part: &Part, hosts: Hosts, clients: usize) {
+    assert!((1..=LANES).contains(&clients), "there are 1 to {LANES} clients");
+    let (directory, seed) = (tempfile::tempdir().expect("a directory"), part.seed.to_string());
+    let network = DelayedNetwork::start(&[&LOSSY_NETWORK[..], &["--seed", &seed]].concat(), directory.path());
+    let injected = inject_faults(part, Some(hosts), |round| round.lightened(clients));
+    assert_eq!(injected, part.rounds, "faults were skipped");
+    let packets = network.stop();
+    assert!(packets.dropped > 0, "the loss was not in effect: {packets:?}");
+    eprintln!("network: {} packets delayed, {} dropped", packets.forwarded, packets.dropped);
+}
+
+/// Returns the number of faults, which is less than that of rounds if this machine cannot inject some.
+fn inject_faults(part: &Part, hosts: Option<Hosts>, adapt: impl Fn(Round) -> Round) -> u64 {
     let mut victims = Victims::new(hosts);
     victims.ensemble.expects = true;
     for master in 0..MASTERS {
@@ -322,7 +334,7 @@ pub fn faults(part: &Part, hosts: Option<Hosts>) {
         victims.ensemble.clocks.insert(master, Clock::true_one(&home));
     }
     let mut done = BTreeMap::<MasterFault, u64>::new();
-    victims.play(part, |victims, round| {
+    victims.play(part, adapt, |victims, round| {
         let (fault, mut dice) = (fault_of(part.seed, round), Dice::new(part.seed, round, 201));
         let_pass(dice.below(1_500));
         match victims.suffer(fault, &mut dice) {
@@ -334,18 +346,19 @@ pub fn faults(part: &Part, hosts: Option<Hosts>) {
         victims.ensemble.start_all(WORKERS);
     });
     eprintln!("{done:?}");
+    done.values().sum()
 }
 
 /// Begins with `old` everywhere, gives one node after the other the build under test, and then `old` again. Half of the workers
 /// go before the masters, so that whoever leads has some of its own version. Each mixture stays for `rounds`, in which the
-/// masters lead in turn.
+/// masters lead in turn. While their builds differ, each build also sends a snapshot to the other.
 pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
     let up: [&[usize]; 5] = [&[MASTERS, MASTERS + 1], &[0], &[1], &[2], &[MASTERS + 2, MASTERS + 3]];
     let steps: Vec<&[usize]> = up.into_iter().chain(up.into_iter().rev()).collect();
     let mut victims = Victims { has_two_builds: true, ..Victims::new(None) };
     victims.ensemble.builds = (0..HOSTS).map(|host| (host, old.clone())).collect();
     let part = Part { seed, first: 0, rounds: rounds * steps.len() as u64, without: Default::default() };
-    victims.play(&part, |Victims { ensemble, .. }, round| {
+    victims.play(&part, std::convert::identity, |Victims { ensemble, .. }, round| {
         for &host in steps[(round / rounds) as usize].iter().filter(|_| round.is_multiple_of(rounds)) {
             if ensemble.builds.remove(&host).is_none() {
                 ensemble.builds.insert(host, old.clone());
@@ -358,6 +371,23 @@ pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
             ensemble.output(&["master", "transfer", &name(master)]);
             let_pass(1_000);
         }
+        if ensemble.builds.contains_key(&0) != ensemble.builds.contains_key(&2) {
+            let (leader, replaced) = if ensemble.builds.contains_key(&1) { (2, 0) } else { (0, 2) };
+            ensemble.output(&["master", "transfer", &name(leader)]);
+            replace(ensemble, replaced);
+        }
+    });
+}
+
+/// Replaces a master with an empty one, which receives a snapshot from the leader.
+fn replace(ensemble: &mut Ensemble, master: usize) {
+    ensemble.kill(master);
+    std::fs::remove_dir_all(ensemble.data(master)).expect("removed");
+    // Until then the old one could be taken for the new one, which has the same name.
+    ensemble.wait_for_masters("its absence", |masters| (!masters.get(master)?.up).then_some(()));
+    ensemble.start_with(master, &["--join", "--replace", &name(master)]);
+    ensemble.wait_for_masters("its vote", |masters| {
+        (masters.len() == MASTERS && masters.iter().all(|view| view.up)).then_some(())
     });
 }
 

@@ -1,0 +1,38 @@
+//! Delay and loss between the first hosts of a test, by `delay.py`. The test must run in their router's namespace.
+
+use crate::support::{Node, START_PATIENCE, wait_for};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use std::path::Path;
+use std::process::Command;
+
+/// While this exists, the hosts reach each other through it.
+pub struct DelayedNetwork(Node);
+
+#[derive(Debug)]
+pub struct PacketCounts {
+    pub forwarded: u64,
+    pub dropped: u64,
+}
+
+impl DelayedNetwork {
+    /// `args` are those of `delay.py`. Its log goes to `directory`.
+    pub fn start(args: &[&str], directory: &Path) -> Self {
+        let mut command = Command::new("python3");
+        command.args(["-c", include_str!("delay.py")]).args(args);
+        let mut node = Node::launch(command, directory.join("delay"));
+        wait_for("the delay", START_PATIENCE, || {
+            assert_eq!(node.last_words(), None);
+            node.logged().contains("ready").then_some(())
+        });
+        Self(node)
+    }
+
+    pub fn stop(mut self) -> PacketCounts {
+        self.0.signal(Signal::SIGTERM);
+        assert!(self.0.wait(START_PATIENCE).success(), "{}", self.0.logged());
+        let counts: Value = serde_json::from_str(self.0.logged().lines().last().expect("a line")).expect("JSON");
+        let count = |name: &str| counts[name].as_u64().expect("a count");
+        PacketCounts { forwarded: count("forwarded"), dropped: count("dropped") }
+    }
+}
