@@ -19,7 +19,8 @@ const PART: u64 = if cfg!(debug_assertions) { 200 } else { 1 };
 /// Takes a core about 10 ns a row.
 const HEAVY: &str =
     "math::sin(x) * math::exp(-x * x / 50.0) + if(x > 3.0 && x < 4.0, math::sqrt(x), x / (x * x + 1.0))";
-const MANY: &str = "count,sum,mean,min,max,argmin,argmax,variance,histogram(-10,10,20),quantile(0.9)";
+/// The default of a quantile differs between releases, which a rolling upgrade mixes.
+const MANY: &str = "count,sum,mean,min,max,argmin,argmax,variance,histogram(-10,10,20),quantile(0.9,exact)";
 
 pub struct Known {
     /// As it is sent, without name and queue.
