@@ -124,7 +124,10 @@ def where(trial: Trial, job: Job) -> None:
     job = job.without("--limit")
     negated = job.given("--where", f"!coalesce({chosen(job, '--where')}, false)")
     parts = Counter(cells(trial.rows(job))) + Counter(cells(trial.rows(negated)))
-    require(parts == Counter(cells(trial.rows(job.without("--where")))), "the two subsets are not all rows")
+    # `skip` drops a row with an unreadable cell only if the job reads it, so all three jobs must read the same columns.
+    always = f"coalesce({chosen(job, '--where')}, false) || true"
+    whole = job.given("--where", always) if skips(job) else job.without("--where")
+    require(parts == Counter(cells(trial.rows(whole))), "the two subsets are not all rows")
 
 
 def another_column(trial: Trial, job: Job) -> None:
