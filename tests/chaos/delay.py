@@ -27,7 +27,7 @@ HOST_BYTE = 18
 
 
 def open_device(hosts: int) -> int:
-    """Routes the packets between so many hosts through a new TUN device, and returns its descriptor."""
+    """Routes the packets between the test hosts through a new TUN device, and returns its descriptor."""
     device = os.open("/dev/net/tun", os.O_RDWR)
     fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH", DEVICE.encode(), IFF_TUN | IFF_NO_PI))
     for name in ["all", DEVICE]:
