@@ -1,0 +1,1 @@
+"""History test of datasets: concurrent writers under faults. See docs/TESTING.md."""
