@@ -18,6 +18,9 @@ from .plan import ROWS_PER_JOB, Job, Route, Series
 INPUT = "in/rows.parquet"
 # The smallest shard of a job that writes Parquet.
 SHARD_ROWS = 122_880
+# The two errors after which a client's rows can be in the dataset.
+UNDECIDED = "the rows may be committed"
+UNPUBLISHED = "the rows are committed"
 MODES = {
     Kind.CREATE: [],
     Kind.APPEND: ["--append"],
@@ -94,8 +97,9 @@ class Client:
         return self.end_s == math.inf
 
     def may_have_left_files(self) -> bool:
-        """Returns whether the process that would commit or abort this job has died."""
-        return self.process.returncode < 0 and not self.job.route.workers_write
+        """Returns whether the process that would commit or abort this job has died, or has given up halfway."""
+        is_cut_short = self.process.returncode < 0 or any(text in self.stderr() for text in (UNDECIDED, UNPUBLISHED))
+        return is_cut_short and not self.job.route.workers_write
 
     def stderr(self) -> str:
         return self._log.read_text().strip()
@@ -116,9 +120,11 @@ class Client:
         has_succeeded = "succeeded" in self.states(jobs)
         if self.job.route.workers_write:
             outcome = Outcome.SUCCEEDED if has_succeeded else Outcome.FAILED
+        elif UNPUBLISHED in self.stderr():
+            outcome = Outcome.SUCCEEDED
         else:
             # The client commits, so the master knows only whether it got its rows.
-            is_undecided = code < 0 or "may be committed" in self.stderr()
+            is_undecided = code < 0 or UNDECIDED in self.stderr()
             has_rows = has_succeeded or self.job.route.is_embedded
             outcome = Outcome.UNKNOWN if is_undecided and has_rows else Outcome.FAILED
         return Event(write, outcome, self.start_s)

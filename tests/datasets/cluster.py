@@ -18,6 +18,7 @@ GOSSIP, RPC, HTTP, PEERS = range(4)
 PROXY_PORT = 9000
 REQUEST_TIMEOUT_S = 5
 FINAL_STATES = ("succeeded", "failed", "cancelled")
+# The election timeout keeps its default: with a shorter one, masters that are short of CPU never keep a leader.
 CONFIG = """
 [cluster]
 secret_file = "secret"
@@ -28,9 +29,6 @@ output_urls = ["s3://lake"]
 
 [gossip]
 seeds = {seeds}
-
-[master]
-election_ms = 400
 
 [limits]
 object_retry_ms = 500

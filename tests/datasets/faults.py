@@ -15,7 +15,7 @@ Repair = Callable[[], object]
 
 # The longest that a wave waits for jobs that a fault holds up. A worker stays stopped until its leases have expired.
 HOLD_S = {Fault.STOP_WORKER: 4.5, Fault.STOP_CLIENT: 1.0, Fault.FULL_DISK: 1.5}
-DEFAULT_HOLD_S = 2.5
+DEFAULT_HOLD_S = 3.0
 CANCEL_HEAD_START_S = 0.1
 
 

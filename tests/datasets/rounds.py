@@ -139,7 +139,7 @@ class Player:
         return can_conflict or client.job.has_bad_row or client.is_victim or fault == Fault.FULL_DISK
 
     def _check_space(self, played: Played) -> None:
-        """Only the files of a killed client that wrote them itself need `quipu dataset clean`."""
+        """Only the files of a client that could not finish its own commit or abort need `quipu dataset clean`."""
         if any(client.may_have_left_files() for client in played.clients):
             quipu(self._box, "dataset", "clean", self._location, "--older-than=1ms", "--without-manifest")
             self._check_rows(played)
