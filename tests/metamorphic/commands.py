@@ -79,7 +79,7 @@ CHOICES = {
 SWITCHES = {
     "--no-partitions", "--no-header", "--pad", "--trim", "--shared", "--verbose", "--pipelined", "--exact",
     "--strict-exit", "--cache", "--no-wait", "--escape-formulas", "--overwrite", "--append", "--direct",
-    "--unsafe-commit", "--quiet", "--strict",
+    "--unsafe-commit", "--overwrite-partitions", "--quiet", "--strict",
 }  # fmt: skip
 GENERATED = {
     "sweep": [["--over", 'g="a","b","x,y"'], ["--over", "qty=-1:7"], ["--over", "price=0.25,10.5"]],

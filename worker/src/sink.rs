@@ -2,6 +2,8 @@
 //!
 //! Files are cut at fixed row numbers, and rows are bit-identical on any worker, so every attempt writes the same files.
 //! File names include part of the content digest, so an attempt with a different result overwrites nothing.
+//!
+//! The list has the final paths of the files. If a worker commits the job, they are staged under hidden names until then.
 
 use crate::task::{AttemptFailure, JobSink, ShardTask, output_without_rows};
 use bytes::{Buf, Bytes};
@@ -9,7 +11,7 @@ use quipu_calc::memory::RunMemory;
 use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_calc::table::columnar::Codec;
 use quipu_dataset::split::{self, Splitter, file_name, types_of};
-use quipu_dataset::{PRIVATE_FOLDER, SharedStorage};
+use quipu_dataset::{SharedStorage, private_path, staged_path};
 use quipu_node::files::SharedFileError;
 use quipu_node::objects::{ObjectError, ObjectStores, is_url};
 use quipu_node::shared_output::StagedFile;
@@ -77,7 +79,7 @@ pub(crate) fn write_rows(
     estimates: ResultEstimates,
     memory: &RunMemory,
 ) -> Result<Bytes, AttemptFailure> {
-    let (spec, JobSink { dataset: sink, only_compares }) = (&files.task.job.spec, files.sink);
+    let (spec, JobSink { dataset: sink, only_compares, .. }) = (&files.task.job.spec, files.sink);
     let bad_rows = |error: io::Error| final_failure(Code::BadField, error.to_string());
     let is_decoded = spec.format == RowFormat::Parquet && !sink.partition_by.is_empty();
     let bytes = if is_decoded { split::decoded_bytes(&rows).map_err(bad_rows)? } else { 0 };
@@ -105,7 +107,9 @@ pub(crate) fn write_rows(
         let place = format!("{position:016x}-{:04}-{}", written.files.len(), &blake3[..DIGEST_DIGITS]);
         let path = format!("{folders}{}", file_name(&sink.run, &place, spec.format));
         if !only_compares {
-            failure = files.put(&path, bytes).err();
+            // A client that commits the job itself looks for the final paths.
+            let stored = if spec.worker_commits() { staged_path(&path) } else { path.clone() };
+            failure = files.put(&stored, bytes).err();
         }
         written.files.push(DatasetFile { path, rows, bytes: bytes.len() as u64, blake3 });
         if failure.is_some() { Err(io::ErrorKind::Other.into()) } else { Ok(()) }
@@ -116,14 +120,9 @@ pub(crate) fn write_rows(
     Ok(line.into())
 }
 
-/// Returns the path of a temporary file of a run, relative to its dataset. The commit removes it.
-fn temporary_path(sink: &JobSink, name: &str) -> String {
-    format!("{PRIVATE_FOLDER}quipu-{}-{name}", sink.dataset.run)
-}
-
 /// Returns the path of a sorted run that no worker holds.
 pub(crate) fn run_path(sink: &JobSink, run: &StageRun) -> String {
-    temporary_path(sink, &format!("{:016x}-{:016x}.groups", run.first_row, run.checksum))
+    private_path(&sink.dataset.run, &format!("{:016x}-{:016x}.groups", run.first_row, run.checksum))
 }
 
 /// Writes the files of one attempt. The disk stores a file while the next one is computed.
@@ -132,17 +131,19 @@ pub(crate) struct ShardWriter<'a> {
     sink: &'a JobSink,
     storage: &'a SharedStorage,
     staged: Vec<StagedFile<'a>>,
+    has_written: bool,
 }
 
 impl<'a> ShardWriter<'a> {
     pub(crate) fn new(task: &'a ShardTask, sink: &'a JobSink, storage: &'a SharedStorage) -> Self {
-        Self { task, sink, storage, staged: Vec::new() }
+        Self { task, sink, storage, staged: Vec::new(), has_written: false }
     }
 
     /// Writes a file by its path in the dataset. It may not appear before [`Self::sync`].
     pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
         let Self { sink, storage, .. } = *self;
         self.check_cancelled()?;
+        self.has_written = true;
         let whole = format!("{}{path}", sink.dataset.folder);
         if is_url(&whole) {
             return put_object(&storage.stores, &whole, bytes);
@@ -152,7 +153,8 @@ impl<'a> ShardWriter<'a> {
         }
         // The previous file is usually on the disk by now, so this one can reuse its pages.
         self.staged.last().into_iter().for_each(StagedFile::release_pages);
-        let temporary = format!("{}{}", sink.dataset.folder, temporary_path(sink, &format!("{}.tmp", Uuid::new_v4())));
+        let temporary =
+            format!("{}{}", sink.dataset.folder, private_path(&sink.dataset.run, &format!("{}.tmp", Uuid::new_v4())));
         let staged = storage.output_folders.stage(whole.as_ref(), temporary.as_ref(), bytes);
         self.staged.push(staged.map_err(|error| write_failure(sink, error))?);
         Ok(())
@@ -166,6 +168,18 @@ impl<'a> ShardWriter<'a> {
 
     fn check_cancelled(&self) -> Result<(), RunError> {
         if self.task.control.is_cancelled() { Err(RunError::Cancelled) } else { Ok(()) }
+    }
+}
+
+impl Drop for ShardWriter<'_> {
+    fn drop(&mut self) {
+        self.staged.clear();
+        let (JobSink { dataset, watch, .. }, is_cancelled) = (self.sink, self.task.control.is_cancelled());
+        if self.has_written
+            && let Err(error) = watch.discard_late_files(dataset, self.storage, is_cancelled)
+        {
+            tracing::debug!(%error, "cannot tell whether the run has ended; a later writer removes its files");
+        }
     }
 }
 

@@ -21,6 +21,7 @@ pub struct JobSink {
     pub dataset: DatasetSink,
     /// Set where a job is verified afterwards: its dataset may have been replaced since.
     pub only_compares: bool,
+    pub watch: quipu_dataset::RunWatch,
 }
 
 #[derive(Debug)]

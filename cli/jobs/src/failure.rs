@@ -157,6 +157,7 @@ fn object_exit(error: &ObjectError) -> Exit {
         | ObjectError::NoCredentials(_) => Exit::NotAllowed,
         ObjectError::Changed => Exit::Data,
         ObjectError::NoRanges
+        | ObjectError::NoConditions
         | ObjectError::WrongRegion(_)
         | ObjectError::UnreadableKey(_)
         | ObjectError::Unavailable(_) => Exit::Unavailable,

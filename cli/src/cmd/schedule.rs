@@ -308,7 +308,11 @@ fn show(format: Format, view: &ScheduleView, out: &mut dyn Write) -> io::Result<
                 ("overlap", overlap.to_owned()),
             ];
             let output = view.spec.job.sink.as_ref().zip(view.spec.job.commit).map(|(sink, commit)| {
-                let mode = if commit.mode == CommitMode::Append { "append" } else { "overwrite" };
+                let mode = match commit.mode {
+                    CommitMode::Append => "append",
+                    CommitMode::OverwritePartitions => "overwrite partitions",
+                    CommitMode::Create | CommitMode::Overwrite => "overwrite",
+                };
                 ("output", format!("{} ({mode})", sink.folder))
             });
             for (name, value) in lines.into_iter().chain(output).chain(failed).chain(refused) {

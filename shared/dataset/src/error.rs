@@ -78,7 +78,7 @@ pub enum DatasetError {
         /// The directory of the dataset.
         root: String,
     },
-    /// The new dataset is committed, but a file of the replaced one could not be removed.
+    /// The run is committed, but one of its files could not be published, or a replaced one could not be removed.
     #[error(transparent)]
     Cleanup(Box<DatasetError>),
     /// [`Cancel::cancel`](crate::Cancel::cancel) was called.
@@ -91,9 +91,9 @@ impl DatasetError {
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             Self::InvalidOptions { hint, .. } | Self::InvalidData { hint, .. } | Self::NotFound { hint, .. } => *hint,
-            Self::Cleanup(_) => {
-                Some("the new dataset is committed; `quipu dataset clean` removes the files of the old one")
-            }
+            Self::Cleanup(_) => Some(
+                "the rows are committed, so do not repeat the run; `quipu dataset clean` publishes them and removes old files",
+            ),
             _ => None,
         }
     }

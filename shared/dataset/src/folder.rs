@@ -1,89 +1,64 @@
-//! A dataset's directory, local or in an object store, and its manifest. Everything here blocks.
+//! A dataset's directory, local or in an object store. Everything here blocks.
 //!
-//! Each run writes files under unique names. They become visible when the manifest lists them, and the manifest is
-//! replaced by an atomic compare-and-swap.
+//! A run stages its files under names that no reader selects. A compare-and-swap of the manifest commits it. The removal of
+//! replaced files and the publication of new ones follow, and any process can complete them.
+
+mod abort;
+mod committed;
+pub(crate) mod layout;
+mod listing;
+mod manifest;
+mod publish;
+
+pub(crate) use abort::marked_runs;
+pub use committed::DatasetVersion;
+pub(crate) use committed::{CommittedFiles, WrittenTypes};
+pub(crate) use listing::{Selection, StoredFile};
+pub(crate) use manifest::{DatasetRun, Manifest};
 
 use crate::error::DatasetError;
-use crate::output_file::OutputFile;
+use crate::storage::SharedStorage;
+use layout::{LOCK, MANIFEST, PRIVATE_FOLDER, abort_marker, absolute, is_run_path, private_path};
 use quipu_node::config::LimitsConfig;
-use quipu_node::files::SharedFolders;
+use quipu_node::files::{SharedFileError, SharedFolders, revalidate};
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectVersion, is_url};
-use quipu_spec::dataset::{DatasetFile, run_id};
-use quipu_spec::job::{ColumnType, RowFormat};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use quipu_spec::dataset::{DatasetSink, run_id};
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read, Write};
-use std::path::Path;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use uuid::Uuid;
 
-/// The subdirectory of a dataset that holds its manifest and the temporary files of runs. Readers skip it by its name.
-pub const PRIVATE_FOLDER: &str = "_quipu/";
-const MANIFEST: &str = "_quipu/manifest.json";
 /// Enough for a million files.
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
 /// A worker reads the manifests of its tenants, and has less memory for them.
 const WORKER_MANIFEST_BYTES_MAX: u64 = 16 << 20;
-const LOCK: &str = "_quipu/lock";
-/// A worker never blocks on a lock, which a tenant could hold for ever.
-const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The most attempts to replace the manifest against concurrent runs. With their pauses they take about 45 s.
+pub(crate) const COMMIT_TRIES_MAX: u32 = 100;
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Reads of a manifest that another machine may replace meanwhile, which NFS reports as a stale handle.
+const READ_TRIES_MAX: usize = 5;
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Manifest {
-    pub(crate) format: RowFormat,
-    pub(crate) partition_by: Vec<String>,
-    pub(crate) runs: Vec<DatasetRun>,
-    /// The ids of the latest runs that were overwritten, so that a repeated commit cannot add one again.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) replaced: Vec<String>,
+/// A manifest as it was read. It is the default one if there is none.
+#[derive(Default)]
+pub(crate) struct SeenManifest {
+    pub(crate) manifest: Manifest,
+    /// Set if it exists in an object store.
+    version: Option<ObjectVersion>,
 }
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct DatasetRun {
-    pub(crate) id: String,
-    /// The version of Quipu that wrote the run.
-    pub(crate) quipu: String,
-    pub(crate) formulas: Vec<String>,
-    /// The Arrow type of each column, for Parquet files.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) types: BTreeMap<String, String>,
-    /// The type that formulas see in each output column, partitions included. Paths and text do not keep it.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) columns: BTreeMap<String, String>,
-    pub(crate) files: Vec<DatasetFile>,
-}
-
-impl Manifest {
-    /// Returns whether a run was committed, even if it was overwritten since.
-    pub(crate) fn has_committed(&self, id: &str) -> bool {
-        self.runs.iter().map(|run| &run.id).chain(&self.replaced).any(|known| known == id)
-    }
-
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
-        self.runs.iter().flat_map(|run| &run.files).map(|file| file.path.as_str())
-    }
-}
-
-/// A manifest as it was read, with its object version if it is in a store.
-pub(crate) type SeenManifest = Option<(Manifest, Option<ObjectVersion>)>;
 
 pub(crate) fn new_run_id() -> String {
     run_id(jiff::Timestamp::now().as_millisecond().unsigned_abs(), Uuid::new_v4().as_u128())
 }
 
-/// Returns the directories that may be the root of this file's dataset, innermost first, each with a trailing slash.
-/// Empty if the file was not written by a run.
-pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
-    fn folder_of(path: &str) -> (&str, &str) {
-        path.split_at(path.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1))
+/// Sleeps before another attempt: exponentially longer with each failed one, and with jitter.
+pub(crate) fn back_off(failed: u32) {
+    if failed > 0 {
+        let longest = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(failed)).min(BACKOFF_MAX);
+        std::thread::sleep(longest * u32::from(Uuid::new_v4().as_bytes()[0]) / 255);
     }
-    let (folder, name) = folder_of(path);
-    let run = name.strip_prefix("quipu-").and_then(|rest| rest.split_once('-'));
-    let first = run.filter(|(run, _)| Uuid::try_parse(run).is_ok()).map(|_| folder);
-    let is_inner = |(_, name): &(&str, &str)| name.contains('=') || *name == PRIVATE_FOLDER;
-    std::iter::successors(first, |inner| Some(folder_of(inner)).filter(is_inner).map(|of| of.0)).collect()
 }
 
 /// A local directory or object store prefix that holds a dataset. Its methods block.
@@ -92,8 +67,10 @@ pub struct DatasetFolder {
     /// A path or URL with a trailing slash, or empty.
     pub root: String,
     pub(crate) stores: Arc<ObjectStores>,
-    /// Set on a worker: the directories to which local paths are confined.
-    pub(crate) confinement: Option<SharedFolders>,
+    /// The directories to which local paths are confined.
+    pub(crate) folders: SharedFolders,
+    /// Whether the manifest in an object store is written without a condition.
+    pub(crate) is_unconditional: bool,
 }
 
 impl DatasetFolder {
@@ -110,76 +87,107 @@ impl DatasetFolder {
     }
 
     pub(crate) fn of_user(root: &str, stores: &Arc<ObjectStores>) -> Self {
-        Self { root: root.to_owned(), stores: Arc::clone(stores), confinement: None }
+        Self { root: root.to_owned(), stores: Arc::clone(stores), folders: SharedFolders::Any, is_unconditional: false }
+    }
+
+    /// Refers to the dataset of a job, if this worker may write to its URL. Local paths are checked at each access.
+    pub(crate) fn of_worker(sink: &DatasetSink, storage: &SharedStorage) -> Result<Self, DatasetError> {
+        if is_url(&sink.folder) {
+            let allowed = storage.stores.outputs.check(&sink.folder, "cluster.output_urls of a worker");
+            allowed.map_err(|error| DatasetError::object(&sink.folder, error))?;
+        }
+        Ok(Self { folders: storage.output_folders.clone(), ..Self::of_user(&sink.folder, &storage.stores) })
     }
 
     /// Returns whether a run was ever committed here.
     pub fn has_manifest(&self) -> Result<bool, DatasetError> {
-        Ok(self.manifest()?.is_some())
+        Ok(self.manifest()?.manifest.has_dataset())
     }
 
-    /// Returns the files of runs that no manifest lists and that are at least `older_than` old. Each begins with `root`.
-    pub fn abandoned_files(
-        &self,
-        older_than: Duration,
-    ) -> Result<impl Iterator<Item = Result<String, DatasetError>>, DatasetError> {
-        // Manifests are read after the listing, so they include every run that was committed by then.
-        let files = self.files_of_runs()?;
-        let mut committed = CommittedFiles::new(&self.stores);
-        let old = files.into_iter().filter(move |(_, written)| written.elapsed().is_ok_and(|age| age >= older_than));
-        Ok(old.filter_map(move |(path, _)| match committed.has(&path) {
-            Ok(Some(true)) => None,
-            Ok(_) => Some(Ok(path)),
-            Err(error) => Some(Err(error)),
-        }))
+    /// Returns whether this process is a node that acts for a tenant.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.folders != SharedFolders::Any
     }
 
     pub(crate) fn at(&self, path: &str) -> String {
         format!("{}{path}", self.root)
     }
 
-    pub(crate) fn put(&self, path: &str, bytes: &[u8]) -> Result<(), DatasetError> {
-        let whole = self.at(path);
-        let failure = |error| DatasetError::write(&whole, error);
-        if is_url(&whole) {
-            return self.stores.stage(&whole, bytes).and_then(|staged| Ok(staged.finish()?)).map_err(failure);
-        }
-        if let Some(allowed) = &self.confinement {
-            let temporary = self.at(&format!("{PRIVATE_FOLDER}quipu-{}-new.tmp", new_run_id()));
-            return allowed.write(whole.as_ref(), temporary.as_ref(), bytes).map_err(|error| failure(error.into()));
-        }
-        Path::new(&whole).parent().map_or(Ok(()), make_folders).map_err(failure)?;
-        let mut out = OutputFile::create(Path::new(&whole))?;
-        out.write_all(bytes).map_err(failure)?;
-        out.commit()
+    fn local_path(&self, path: &str) -> io::Result<PathBuf> {
+        std::path::absolute(Path::new(".").join(self.at(path)))
     }
 
-    /// Removes a file by its path relative to `root`. Ignores paths that no run would write, because a manifest is
-    /// untrusted.
+    /// Runs an operation on the absolute path of a local file.
+    fn on_disk<T>(
+        &self,
+        path: &str,
+        operation: impl FnOnce(&SharedFolders, &Path) -> Result<T, SharedFileError>,
+    ) -> io::Result<T> {
+        Ok(operation(&self.folders, &self.local_path(path)?)?)
+    }
+
+    /// Creates the local `_quipu/`, and returns its device.
+    fn prepare_private_directory(&self) -> Result<u64, DatasetError> {
+        let device = self.on_disk(MANIFEST, |folders, path| folders.prepare_directory_of(path));
+        device.map_err(|error| DatasetError::write(&self.at(PRIVATE_FOLDER), error))
+    }
+
+    /// Writes a file of a run, which appears complete or not at all.
+    pub(crate) fn put(&self, path: &str, bytes: &[u8], run: &str) -> Result<(), DatasetError> {
+        let whole = self.at(path);
+        let written = if is_url(&whole) {
+            self.stores.stage(&whole, bytes).and_then(|staged| Ok(staged.finish()?))
+        } else {
+            let temporary = self.local_path(&private_path(run, &format!("{}.tmp", Uuid::new_v4())));
+            temporary.and_then(|temporary| self.on_disk(path, |folders, path| folders.write(path, &temporary, bytes)))
+        };
+        written.map_err(|error| DatasetError::write(&whole, error))
+    }
+
+    /// Creates an empty file.
+    pub(crate) fn mark(&self, path: &str) -> Result<(), DatasetError> {
+        if is_url(&self.root) {
+            return self.put(path, &[], "");
+        }
+        let marker = self.on_disk(path, |folders, path| folders.open_lock(path));
+        marker.map(drop).map_err(|error| DatasetError::write(&self.at(path), error))
+    }
+
+    /// Returns whether a run has an abort marker.
+    pub(crate) fn is_marked_aborted(&self, run: &str) -> Result<bool, DatasetError> {
+        let marker = abort_marker(run);
+        let whole = self.at(&marker);
+        if !is_url(&whole) {
+            return Ok(self.read_local(&marker).map_err(|error| DatasetError::read(&whole, error))?.is_some());
+        }
+        match self.stores.head(&whole) {
+            Err(ObjectError::NotFound) => Ok(false),
+            found => found.map(|_| true).map_err(|error| DatasetError::object(&whole, error)),
+        }
+    }
+
+    /// Removes a file by its path relative to `root`. Ignores a missing file, and paths that no run would write, because a
+    /// manifest is untrusted.
     pub fn remove(&self, path: &str) -> Result<(), DatasetError> {
         let whole = self.at(path);
-        if !dataset_folders(path).contains(&"") {
+        if !is_run_path(path) {
             return Ok(());
         }
         if is_url(&whole) {
             return self.stores.delete(&whole).map_err(|error| DatasetError::object(&whole, error));
         }
-        let removed = match &self.confinement {
-            Some(allowed) => allowed.remove(whole.as_ref()).map_err(io::Error::from),
-            None => fs::remove_file(&whole),
-        };
-        match removed {
+        match self.on_disk(path, |folders, path| folders.remove(path)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DatasetError::write(&whole, error)),
             _ => Ok(()),
         }
     }
 
     fn manifest_bytes_max(&self) -> u64 {
-        if self.confinement.is_some() { WORKER_MANIFEST_BYTES_MAX } else { MANIFEST_BYTES_MAX }
+        if self.is_confined() { WORKER_MANIFEST_BYTES_MAX } else { MANIFEST_BYTES_MAX }
     }
 
     fn check_manifest_size(&self, bytes: &[u8]) -> Result<(), DatasetError> {
-        if self.confinement.is_none() || bytes.len() as u64 <= WORKER_MANIFEST_BYTES_MAX {
+        if !self.is_confined() || bytes.len() as u64 <= WORKER_MANIFEST_BYTES_MAX {
             return Ok(());
         }
         Err(DatasetError::InvalidData {
@@ -188,38 +196,48 @@ impl DatasetFolder {
         })
     }
 
-    fn read_local_manifest(&self, path: &str) -> io::Result<Vec<u8>> {
-        let Some(allowed) = &self.confinement else { return fs::read(path) };
-        let mut bytes = Vec::new();
-        allowed.open_output(path.as_ref())?.take(WORKER_MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-        Ok(bytes)
+    /// Reads the current version of a small local file, bypassing the caches of a network file system.
+    fn read_local(&self, path: &str) -> io::Result<Option<Vec<u8>>> {
+        let path = self.local_path(path)?;
+        self.folders.folder_of(&path)?;
+        let read = || {
+            revalidate(&path);
+            if !self.is_confined() {
+                return fs::read(&path);
+            }
+            let mut bytes = Vec::new();
+            self.folders.open_output(&path)?.take(WORKER_MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+            Ok(bytes)
+        };
+        let is_stale = |error: &io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;
+        let mut tries = std::iter::repeat_with(read).take(READ_TRIES_MAX - 1);
+        match tries.find(|bytes| !bytes.as_ref().is_err_and(is_stale)).unwrap_or_else(read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => bytes.map(Some),
+        }
     }
 
-    /// Locks a local manifest. Returns `None` if a worker has to try again.
-    fn lock(&self) -> io::Result<Option<File>> {
-        let Some(allowed) = &self.confinement else {
-            make_folders(Path::new(&self.at(PRIVATE_FOLDER)))?;
-            let lock = File::create(self.at(LOCK))?;
-            return lock.lock().map(|()| Some(lock));
-        };
-        let lock = allowed.open_lock(self.at(LOCK).as_ref())?;
-        match lock.try_lock() {
-            Ok(()) => return Ok(Some(lock)),
-            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
-            Err(TryLockError::Error(error)) => return Err(error),
+    /// Locks a local manifest. Returns `None` if a worker has to try again: it never blocks, because a tenant could hold the
+    /// lock for ever.
+    fn lock(&self) -> Result<Option<File>, DatasetError> {
+        let failure = |error| DatasetError::write(&self.at(LOCK), error);
+        let lock = self.on_disk(LOCK, |folders, path| folders.open_lock(path)).map_err(failure)?;
+        match if self.is_confined() { lock.try_lock() } else { lock.lock().map_err(TryLockError::Error) } {
+            Ok(()) => Ok(Some(lock)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(failure(error)),
         }
-        Ok(None)
     }
 
     pub(crate) fn manifest(&self) -> Result<SeenManifest, DatasetError> {
         let whole = self.at(MANIFEST);
         let (bytes, version) = match is_url(&whole).then(|| self.stores.get(&whole, self.manifest_bytes_max())) {
-            Some(Err(ObjectError::NotFound)) => return Ok(None),
+            Some(Err(ObjectError::NotFound)) => return Ok(SeenManifest::default()),
             Some(Err(error)) => return Err(DatasetError::object(&whole, error)),
             Some(Ok((bytes, version))) => (bytes, Some(version)),
-            None => match self.read_local_manifest(&whole) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-                read => (read.map_err(|error| DatasetError::read(&whole, error))?, None),
+            None => match self.read_local(MANIFEST).map_err(|error| DatasetError::read(&whole, error))? {
+                Some(bytes) => (bytes, None),
+                None => return Ok(SeenManifest::default()),
             },
         };
         self.check_manifest_size(&bytes)?;
@@ -227,141 +245,74 @@ impl DatasetFolder {
             message: format!("{whole} is not a manifest: {error}"),
             hint: Some("restore it from a backup, or write the dataset again in an empty directory"),
         };
-        Ok(Some((serde_json::from_slice(&bytes).map_err(damaged)?, version)))
+        Ok(SeenManifest { manifest: serde_json::from_slice(&bytes).map_err(damaged)?, version })
     }
 
-    /// Replaces the manifest if it still equals `seen`. Returns whether it did.
-    pub(crate) fn replace_manifest(&self, seen: &SeenManifest, new: &Manifest) -> Result<bool, DatasetError> {
+    /// Replaces the manifest for a run, if it still equals `seen`. Returns whether it did.
+    pub(crate) fn replace_manifest(
+        &self,
+        seen: &SeenManifest,
+        new: &Manifest,
+        run: &str,
+    ) -> Result<bool, DatasetError> {
         let whole = self.at(MANIFEST);
-        let failure = |error: io::Error| DatasetError::write(&whole, error);
-        let bytes = serde_json::to_vec_pretty(new).map_err(|error| failure(error.into()))?;
+        let bytes = serde_json::to_vec_pretty(new).map_err(|error| DatasetError::write(&whole, error.into()))?;
         self.check_manifest_size(&bytes)?;
-        let (old, version) = seen.clone().unzip();
+        if is_url(&whole) && self.is_unconditional {
+            return self.put(MANIFEST, &bytes, run).map(|()| true);
+        }
         if is_url(&whole) {
-            return match self.stores.put_if(&whole, bytes, version.flatten()) {
+            return match self.stores.put_if(&whole, bytes, seen.version.clone()) {
                 Err(ObjectError::Changed) => Ok(false),
                 written => written.map(|()| true).map_err(|error| DatasetError::object(&whole, error)),
             };
         }
-        let Some(_lock) = self.lock().map_err(failure)? else { return Ok(false) };
-        if self.manifest()?.map(|(now, _)| now) == old { self.put(MANIFEST, &bytes).map(|()| true) } else { Ok(false) }
+        let Some(_lock) = self.lock()? else { return Ok(false) };
+        if self.manifest()?.manifest != seen.manifest {
+            return Ok(false);
+        }
+        if self.is_marked_aborted(run)? {
+            return Err(self.aborted(run));
+        }
+        self.put(MANIFEST, &bytes, run).map(|()| true)
     }
 
-    /// Refuses a store that ignores conditional writes, in which two runs could both appear to commit.
+    /// Returns the error of a run that was aborted.
+    pub(crate) fn aborted(&self, run: &str) -> DatasetError {
+        DatasetError::InvalidData {
+            message: format!("the run {run} in {} was aborted", self.root),
+            hint: Some("nothing was committed; its job has ended, or `quipu dataset clean` took it for abandoned"),
+        }
+    }
+
+    /// Refuses a store without working conditional writes, in which two runs could both appear to commit.
     pub(crate) fn probe(&self, run: &str) -> Result<(), DatasetError> {
-        let keeps = || self.stores.keeps_conditions(&self.at(&format!("_quipu/probe-{run}")));
-        if !is_url(&self.root) || keeps().map_err(|error| DatasetError::object(&self.root, error))? {
+        let keeps = || self.stores.keeps_conditions(&self.at(&private_path(run, &format!("probe-{}", Uuid::new_v4()))));
+        let needs_conditions = is_url(&self.root) && !self.is_unconditional;
+        if !needs_conditions || keeps().map_err(|error| DatasetError::object(&self.root, error))? {
             return Ok(());
         }
         Err(DatasetError::InvalidData {
-            message: format!("the object storage of {} ignores conditional writes", self.root),
+            message: format!("the object storage of {} rejects or ignores conditional writes", self.root),
             hint: Some("one of two concurrent runs could be lost; if there is only one, give --unsafe-commit"),
         })
     }
 
-    /// Returns the files that runs wrote below the root, with their modification times.
-    pub(crate) fn files_of_runs(&self) -> Result<Vec<(String, SystemTime)>, DatasetError> {
-        let all: Vec<(String, SystemTime)> = if is_url(&self.root) {
-            let listed = self.stores.list(&self.root, usize::MAX, |url| !dataset_folders(url).is_empty());
-            let listed = listed.map_err(|error| DatasetError::object(&self.root, error))?.into_iter();
-            let time = |ms: i64| SystemTime::UNIX_EPOCH + Duration::from_millis(ms.max(0).unsigned_abs());
-            listed.map(|listed| (listed.object.url, time(listed.modified_ms))).collect()
-        } else {
-            let dated = |entry: walkdir::Result<walkdir::DirEntry>| -> io::Result<_> {
-                let entry = entry?;
-                Ok((entry.path().display().to_string(), entry.metadata()?.modified()?))
-            };
-            // Workers rename their temporary files meanwhile.
-            let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound && Path::new(&self.root).exists();
-            let entries = walkdir::WalkDir::new(&self.root).into_iter().map(dated);
-            let entries = entries.filter(|entry| !entry.as_ref().is_err_and(is_gone)).collect::<io::Result<_>>();
-            entries.map_err(|error| DatasetError::read(&self.root, error))?
+    /// Returns the directories above this one in which this process may look for a dataset, innermost first, each with the
+    /// path from there to here.
+    pub(crate) fn ancestors(&self) -> Vec<(Self, String)> {
+        let mut root = absolute(&self.root);
+        if !is_url(&root) && !self.is_confined() {
+            let path = Path::new(&root);
+            let real = path.ancestors().find_map(|up| Some(up.canonicalize().ok()?.join(path.strip_prefix(up).ok()?)));
+            root = real.map_or(root.clone(), |real| absolute(&format!("{}/", real.display())));
+        }
+        let is_allowed = |above: &&str| match is_url(&root) {
+            true => self.stores.outputs.check(above, "").is_ok(),
+            false => self.folders.folder_of(Path::new(above)).is_ok(),
         };
-        let own = all.into_iter().filter(|(path, _)| dataset_folders(path).contains(&self.root.as_str()));
-        Ok(own.collect())
-    }
-}
-
-/// Creates a directory and its ancestors durably.
-fn make_folders(folder: &Path) -> io::Result<()> {
-    let folder = std::path::absolute(folder)?;
-    let missing = folder.ancestors().take_while(|folder| !folder.exists()).count();
-    fs::create_dir_all(&folder)?;
-    folder.ancestors().skip(1).take(missing).try_for_each(|above| File::open(above)?.sync_all())
-}
-
-fn absolute(path: &str) -> String {
-    let whole = std::path::absolute(path).ok().filter(|_| !is_url(path));
-    whole.map_or_else(|| path.to_owned(), |whole| whole.display().to_string())
-}
-
-/// Returns the id of the run that wrote a file, by its name.
-pub(crate) fn run_of(path: &str) -> Option<&str> {
-    Some(path.rsplit('/').next()?.strip_prefix("quipu-")?.split_once('-')?.0)
-}
-
-/// The types with which runs wrote their columns.
-#[derive(Default)]
-pub(crate) struct WrittenTypes {
-    by_run: BTreeMap<String, BTreeMap<String, String>>,
-}
-
-impl WrittenTypes {
-    /// Reads the manifests of the datasets that these files belong to, each once.
-    pub(crate) fn of<'p>(
-        paths: impl Iterator<Item = &'p str>,
-        stores: &Arc<ObjectStores>,
-    ) -> Result<Self, DatasetError> {
-        let (mut types, mut roots) = (Self::default(), std::collections::HashSet::new());
-        for path in paths {
-            let Some(run) = run_of(path) else { continue };
-            for root in dataset_folders(&absolute(path)).into_iter().rev() {
-                if types.by_run.contains_key(run) || !roots.insert(root.to_owned()) {
-                    continue;
-                }
-                let seen = DatasetFolder::of_user(root, stores).manifest()?;
-                types.by_run.extend(seen.into_iter().flat_map(|(all, _)| all.runs).map(|run| (run.id, run.columns)));
-            }
-        }
-        Ok(types)
-    }
-
-    /// Returns the type of a column of a file, if the file's run has recorded it.
-    pub(crate) fn get(&self, path: &str, column: &str) -> Option<ColumnType> {
-        ColumnType::named(self.by_run.get(run_of(path)?)?.get(column)?)
-    }
-}
-
-/// Looks up whether files are committed, reading each manifest once.
-pub(crate) struct CommittedFiles {
-    stores: Arc<ObjectStores>,
-    by_folder: std::collections::HashMap<String, Option<std::collections::BTreeSet<String>>>,
-}
-
-impl CommittedFiles {
-    pub(crate) fn new(stores: &Arc<ObjectStores>) -> Self {
-        Self { stores: Arc::clone(stores), by_folder: Default::default() }
-    }
-
-    /// Returns the relative paths in a directory's manifest, or `None` without a manifest.
-    pub(crate) fn of(&mut self, root: &str) -> Result<Option<&std::collections::BTreeSet<String>>, DatasetError> {
-        if !self.by_folder.contains_key(root) {
-            let seen = DatasetFolder::of_user(root, &self.stores).manifest()?;
-            self.by_folder
-                .insert(root.to_owned(), seen.map(|(manifest, _)| manifest.paths().map(Into::into).collect()));
-        }
-        Ok(self.by_folder[root].as_ref())
-    }
-
-    /// Returns whether a manifest lists the file, or `None` without a manifest.
-    pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, DatasetError> {
-        let (path, mut found) = (absolute(path), None);
-        for root in dataset_folders(&path).into_iter().rev() {
-            found = self.of(root)?.map(|paths| paths.contains(&path[root.len()..])).or(found);
-            if found == Some(true) {
-                break;
-            }
-        }
-        Ok(found)
+        let above = root.trim_end_matches('/').rmatch_indices('/').map(|(slash, _)| &root[..=slash]);
+        let folder = |above: &str| (Self { root: above.to_owned(), ..self.clone() }, root[above.len()..].to_owned());
+        above.take_while(is_allowed).map(folder).collect()
     }
 }

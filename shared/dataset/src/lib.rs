@@ -23,7 +23,8 @@ mod write;
 
 pub use cancel::Cancel;
 pub use error::DatasetError;
-pub use folder::{DatasetFolder, PRIVATE_FOLDER};
+pub use folder::layout::{PRIVATE_FOLDER, private_path, staged_path};
+pub use folder::{DatasetFolder, DatasetVersion};
 pub use output_file::OutputFile;
 pub use quipu_calc::table::columnar::Codec;
 pub use quipu_node::config::{Config, LimitsConfig};
@@ -33,4 +34,4 @@ pub use read::{
 };
 pub use storage::SharedStorage;
 pub use temporary::temporary_table;
-pub use write::{DatasetWriter, OutputTarget, PendingCommit, WorkerRun, WriteOptions, is_folder, split};
+pub use write::{DatasetWriter, OutputTarget, PendingCommit, RunWatch, WorkerRun, WriteOptions, is_folder, split};

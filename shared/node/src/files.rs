@@ -5,6 +5,7 @@
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
+use nix::sys::stat::Mode;
 use std::fs::File;
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -82,6 +83,21 @@ impl SharedFolders {
     }
 }
 
+/// Makes a network file system look up an absolute path on its server again. Its client may otherwise report for a minute that
+/// a file is missing which another machine has created, or open one that was replaced. Changes nothing.
+pub fn revalidate(path: &Path) {
+    let Some(parent) = path.parent() else { return };
+    // NFS checks the attributes of a directory when it is opened, and drops its cached entries if it has changed.
+    let open_parent =
+        || nix::fcntl::open(parent, OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty());
+    if matches!(open_parent(), Err(Errno::ENOENT | Errno::ESTALE)) {
+        revalidate(parent);
+        let _ = open_parent();
+    }
+    // FUSE bypasses its cache for a name that is about to be created. A hard link to a directory always fails after that.
+    let _ = std::fs::hard_link("/", path.components().as_path());
+}
+
 /// Opens a file for reading, if it is below a folder with all links on the way.
 pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
     let name = || path.display().to_string();
@@ -92,7 +108,12 @@ pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
     let top = File::open(folder).map_err(|error| SharedFileError::Io { path: folder.display().to_string(), error })?;
     // A pipe that nobody writes to must not hold the thread.
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
-    let file = match open_beneath(&top, within, flags, true) {
+    let mut opened = open_beneath(&top, within, flags, true);
+    if matches!(opened, Err(Errno::ENOENT | Errno::ESTALE)) {
+        revalidate(path);
+        opened = open_beneath(&top, within, flags, true);
+    }
+    let file = match opened {
         Ok(file) => file,
         Err(Errno::EXDEV | Errno::ELOOP) => {
             return Err(SharedFileError::Link { path: name(), folder: folder.display().to_string() });
@@ -176,6 +197,13 @@ mod tests {
             assert!(none.open(folder, &file).is_err_and(|error| error.is_refusal()));
         }
         assert_eq!(text(SharedFolders::Any.open(None, &file)).unwrap(), "a");
+    }
+
+    #[test]
+    fn revalidation_creates_nothing() {
+        let place = tempfile::tempdir().unwrap();
+        revalidate(&place.path().join("a/b/c"));
+        assert_eq!(fs::read_dir(&place).unwrap().count(), 0);
     }
 
     #[test]

@@ -31,6 +31,9 @@ pub enum ObjectError {
     Changed,
     #[error("the server does not support range requests")]
     NoRanges,
+    /// The store rejects conditional writes, or the user has disabled them.
+    #[error("the store does not support conditional writes")]
+    NoConditions,
     #[error("unexpected response from object storage: {0}")]
     Unavailable(String),
 }

@@ -5,23 +5,26 @@
 
 use crate::files::{SharedFileError, SharedFolders};
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, openat, renameat};
+use nix::fcntl::{AtFlags, OFlag, openat, renameat};
 use nix::sys::stat::{Mode, mkdirat};
-use nix::unistd::{UnlinkatFlags, unlinkat};
+use nix::unistd::{AccessFlags, UnlinkatFlags, faccessat, unlinkat};
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// The permission bits that a file takes from its directory.
 const FILE_BITS: u32 = 0o664;
+/// The bits of a directory that a group shares: set-group-id, and write access for the group.
+const SHARED_BITS: u32 = 0o2020;
+const GROUP_BITS: u32 = 0o070;
 
 /// The directory below which paths are resolved.
 struct OutputRoot<'a> {
     path: &'a Path,
     directory: File,
     /// Whether it is a node that writes for a tenant. The node's umask would hide the files from that tenant, so they
-    /// take the permissions of their directory.
+    /// take the permissions of their directory. A user's own files take only the group's, in a directory that a group shares.
     is_confined: bool,
 }
 
@@ -45,10 +48,7 @@ impl StagedFile<'_> {
         // Step by step, so that the files share the commits of the file system's journal.
         let steps: [fn(&Self, OutputRoot<'_>) -> io::Result<()>; 3] = [
             |own, _| own.file.sync_all().map(|()| own.release_pages()),
-            |own, root| {
-                let ((staging, temporary), (directory, name)) = (root.entry(&own.temporary)?, root.entry(&own.path)?);
-                Ok(renameat(&staging, temporary, &directory, name)?)
-            },
+            |own, root| root.rename(&own.temporary, &own.path),
             |own, root| root.entry(&own.path)?.0.sync_all(),
         ];
         for step in steps {
@@ -69,11 +69,20 @@ impl SharedFolders {
     /// Durably writes a file, which appears complete or not at all, and creates missing directories. Both paths are
     /// absolute, and `temporary` is a unique name on the same file system.
     pub fn write(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<(), SharedFileError> {
-        StagedFile::commit_all(&[self.stage(path, temporary, bytes)?])
+        let staged = self.write_temporary(path, temporary, bytes)?;
+        self.in_root(path, |root| {
+            staged.file.sync_all()?;
+            root.rename(temporary, path)?;
+            root.entry(path)?.0.sync_all()
+        })
     }
 
     /// The first half of [`Self::write`]. The system writes the file to its disk in the background.
     pub fn stage(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<StagedFile<'_>, SharedFileError> {
+        self.write_temporary(path, temporary, bytes).inspect(StagedFile::release_pages)
+    }
+
+    fn write_temporary(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<StagedFile<'_>, SharedFileError> {
         self.in_root(path, |root| {
             let (directory, _) = root.parent_of(root.within(path)?)?;
             let (staging, name) = root.parent_of(root.within(temporary)?)?;
@@ -81,9 +90,27 @@ impl SharedFolders {
             let mut staged = StagedFile { folders: self, file, path: path.into(), temporary: temporary.into() };
             root.inherit(&staged.file, &directory, FILE_BITS)?;
             staged.file.write_all(bytes)?;
-            staged.release_pages();
             Ok(staged)
         })
+    }
+
+    /// Creates the directory of a file if it is missing, and checks that this process may write there. Returns its device.
+    pub fn prepare_directory_of(&self, path: &Path) -> Result<u64, SharedFileError> {
+        self.in_root(path, |root| {
+            let (directory, _) = root.parent_of(root.within(path)?)?;
+            faccessat(&directory, ".", AccessFlags::W_OK | AccessFlags::X_OK, AtFlags::empty())?;
+            Ok(directory.metadata()?.dev())
+        })
+    }
+
+    /// Renames a file, and creates missing directories. It is durable after [`Self::sync_directory_of`] the new path.
+    pub fn rename(&self, from: &Path, to: &Path) -> Result<(), SharedFileError> {
+        self.in_root(to, |root| root.parent_of(root.within(to)?).and_then(|_| root.rename(from, to)))
+    }
+
+    /// Makes the entries in the directory of a file durable.
+    pub fn sync_directory_of(&self, path: &Path) -> Result<(), SharedFileError> {
+        self.in_root(path, |root| root.entry(path)?.0.sync_all())
     }
 
     /// Opens a file of an output for reading.
@@ -94,7 +121,7 @@ impl SharedFolders {
         })
     }
 
-    /// Opens or creates a file that serves only as a lock.
+    /// Opens or creates an empty file, which serves as a lock or a marker.
     pub fn open_lock(&self, path: &Path) -> Result<File, SharedFileError> {
         self.in_root(path, |root| {
             let (directory, name) = root.parent_of(root.within(path)?)?;
@@ -157,6 +184,11 @@ impl OutputRoot<'_> {
         Ok((self.open(parent)?, name))
     }
 
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let ((source, old_name), (target, new_name)) = (self.entry(from)?, self.entry(to)?);
+        Ok(renameat(&source, old_name, &target, new_name)?)
+    }
+
     /// Opens or creates the directory of a relative path, and returns it with the last component.
     fn parent_of<'p>(&self, path: &'p Path) -> io::Result<(File, &'p Path)> {
         let (parent, name) = split(path)?;
@@ -190,10 +222,16 @@ impl OutputRoot<'_> {
     }
 
     fn inherit(&self, file: &File, directory: &File, bits: u32) -> io::Result<()> {
-        if !self.is_confined {
-            return Ok(());
+        let around = directory.metadata()?.mode();
+        if self.is_confined {
+            return file.set_permissions(Permissions::from_mode(around & bits));
         }
-        file.set_permissions(Permissions::from_mode(directory.metadata()?.permissions().mode() & bits))
+        if around & SHARED_BITS == SHARED_BITS {
+            // Some file systems have one mode for all files, and refuse to change it.
+            let _ =
+                file.set_permissions(Permissions::from_mode(file.metadata()?.mode() | (around & bits & GROUP_BITS)));
+        }
+        Ok(())
     }
 }
 
@@ -212,6 +250,17 @@ mod tests {
         assert_eq!((mode(&file), mode(&root.path().join("a/b"))), (0o660, 0o770));
         assert_eq!(fs::read(&file).unwrap(), b"x");
         assert_eq!(fs::read_dir(root.path().join("a/_staging")).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_user_shares_files_with_the_group_of_a_shared_directory() {
+        let root = tempfile::tempdir().unwrap();
+        fs::set_permissions(&root, Permissions::from_mode(0o2770)).unwrap();
+        let at = |path| root.path().join(path);
+        SharedFolders::Any.write(&at("a/file"), &at("a/1"), b"x").unwrap();
+        SharedFolders::Any.open_lock(&at("a/lock")).unwrap();
+        let group_bits = ["a", "a/file", "a/lock"].map(|path| fs::metadata(at(path)).unwrap().mode() & 0o2070);
+        assert_eq!(group_bits, [0o2070, 0o060, 0o060]);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! A table in many files: a dataset, its parts, and how workers write one.
 
-use crate::job::FileVersion;
+use crate::job::{FileVersion, JobKind, JobSpec, TableInput};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 /// The value of a partition in its folder's name where it is null, as Hive writes it.
@@ -78,7 +78,8 @@ pub struct PinnedObject {
 
 /// A shared directory, or one in object storage, into which workers write a job's rows or groups, in separate files for
 /// each shard. The job's result is then one line of JSON per shard that names its files. They are committed once they are
-/// in the directory's manifest. A worker adds them if the job has a `commit`, and the client otherwise.
+/// in the directory's manifest. If the job has a `commit`, a worker adds them, and they are hidden until then. Otherwise they
+/// are visible at once, and the client adds them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -130,6 +131,65 @@ pub enum CommitMode {
     Append,
     /// It is replaced.
     Overwrite,
+    /// The partitions to which the job writes rows are replaced, and the others stay.
+    #[serde(rename = "overwrite_partitions")]
+    OverwritePartitions,
+}
+
+impl CommitMode {
+    /// Returns whether the commit can remove rows.
+    pub fn replaces_rows(self) -> bool {
+        matches!(self, Self::Overwrite | Self::OverwritePartitions)
+    }
+}
+
+/// What a job has read of the dataset that it overwrites. Its commit is refused if that has changed since.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct DatasetRead {
+    /// Ids of runs in the manifest. It is a conflict if one was overwritten, or if a run after all of them has added rows.
+    pub runs: BTreeSet<String>,
+    /// Directories such as `day=1/`. If there are any, added rows conflict only in these and in those that the job replaces.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub partitions: BTreeSet<String>,
+}
+
+impl DatasetRead {
+    /// Returns what a job reads of the dataset in `folder`, judging by the paths and URLs in its spec.
+    pub fn of_job(spec: &JobSpec, folder: &str) -> Option<Self> {
+        let mut paths = Vec::from_iter(spec.lookups.values().filter_map(|lookup| lookup.table.path.as_ref()));
+        match &spec.kind {
+            JobKind::Map { input: TableInput::Shared { path, .. }, .. } => paths.push(path),
+            JobKind::Map { input: TableInput::Dataset(dataset), .. } => {
+                paths.extend(dataset.parts.iter().filter_map(|part| match &part.place {
+                    PartPlace::Shared { path, .. } => Some(path),
+                    PartPlace::Object(object) => Some(&object.url),
+                    PartPlace::Uploaded { .. } => None,
+                }));
+            }
+            _ => {}
+        }
+        let mut read = Self::default();
+        for path in paths.into_iter().filter_map(|path| path.strip_prefix(folder)) {
+            if let Some(run) = run_of(path) {
+                read.runs.insert(run.to_owned());
+                read.partitions.insert(directory_of(path).to_owned());
+            }
+        }
+        (!read.runs.is_empty()).then_some(read)
+    }
+}
+
+/// Returns the directory of a path or URL with its trailing slash, or an empty string for a bare name.
+pub fn directory_of(path: &str) -> &str {
+    &path[..path.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1)]
+}
+
+/// Returns the id of the run that wrote a file, whose name is then `quipu-RUN-..`.
+pub fn run_of(path: &str) -> Option<&str> {
+    let (run, _) = path.rsplit('/').next()?.strip_prefix("quipu-")?.split_once('-')?;
+    (run.len() == 32 && run.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(run)
 }
 
 /// Formats the id of a run. Ids sort by time, so the rows of later runs are read later.

@@ -281,7 +281,7 @@ codes! {
         UploadTooLarge, "upload_too_large", TooLarge, "The upload exceeds `limits.upload_bytes_max`.", "Split the table, or raise the limit.";
         UploadSource, "upload_source", Invalid, "The file to upload could not be read.", "Check the file.";
         UnreadableTable, "unreadable_table", Invalid, "The table could not be read.", "Check the file.";
-        CommitRefused, "commit_refused", Invalid, "A worker cannot add the job's files to the output dataset.", "Give `--append` or `--overwrite`, or write to another directory.";
+        CommitRefused, "commit_refused", Invalid, "A worker cannot add the job's files to the output dataset, or another commit has changed the dataset that the job read and overwrites.", "Give `--append` or `--overwrite`, or write to another directory. After a conflict, submit the job again.";
         TableChanged, "table_changed", Conflict, "A shared table or object changed after submission.", "Resubmit. Write new versions under another name, then rename them.";
     }
     "Synchronous evaluation" {

@@ -15,7 +15,7 @@ pub use table::*;
 
 use crate::access::Namespace;
 use crate::calendar;
-use crate::dataset::{Dataset, DatasetCommit, DatasetSink, PartPlace};
+use crate::dataset::{Dataset, DatasetCommit, DatasetRead, DatasetSink, PartPlace};
 use crate::decimal::Decimal;
 use crate::ids::JobId;
 use crate::lookup::JobLookup;
@@ -97,6 +97,9 @@ pub struct JobSpec {
     /// Has a worker commit the files of `sink` before the job succeeds. Without it, such a job cannot be retried or scheduled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<DatasetCommit>,
+    /// What the job has read of the dataset that its `commit` overwrites. By default, the job's files that are in that dataset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output_read: Option<DatasetRead>,
     /// The results of a job with `aggregates`, in order; empty for one result per aggregate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<ResultFormula>,
@@ -350,6 +353,7 @@ impl JobSpec {
             by: Vec::new(),
             sink: None,
             commit: None,
+            output_read: None,
             results: Vec::new(),
             sort: Vec::new(),
             limit: None,
@@ -375,6 +379,12 @@ impl JobSpec {
     /// Whether a worker commits the files that workers have written.
     pub fn worker_commits(&self) -> bool {
         self.commit.is_some_and(|commit| !commit.by_client)
+    }
+
+    /// Returns `output_read` or its default, if the job overwrites a dataset.
+    pub fn overwritten_read(&self) -> Option<DatasetRead> {
+        self.commit.filter(|commit| commit.mode.replaces_rows())?;
+        self.output_read.clone().or_else(|| DatasetRead::of_job(self, &self.sink.as_ref()?.folder))
     }
 
     /// Whether its rows are reduced.

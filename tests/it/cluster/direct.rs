@@ -264,6 +264,26 @@ fn values(dataset: &Path) -> String {
 }
 
 #[test]
+fn a_submitted_rewrite_conflicts_with_an_append() {
+    let root = tempfile::tempdir().expect("a directory");
+    let (cluster, out) = (cluster_in(root.path()), root.path().join("out/a"));
+    let to = format!("-o {}/", out.display());
+    run(&words(&format!("sweep 1 --over x=1,2 --as v -O csv {to}"))).ok();
+    let lookup = format!("sweep old --over x=1,2 --as v --lookup old={}:x", out.display());
+    for job in [lookup, format!("map {} --set v=2*v", out.display())] {
+        let before = values(&out);
+        cluster.output(&words("queue pause"));
+        cluster.output(&words(&format!("submit {job} --direct --overwrite {to}")));
+        run(&words(&format!("sweep 100 --over x=3:4 --as v -O csv --append {to}"))).ok();
+        cluster.output(&words("queue resume"));
+        assert!(refusal(&cluster, "job wait last", 65).contains("conflict"), "{job}");
+        assert_eq!(values(&out), format!("{before}100 "));
+    }
+    cluster.output(&words(&format!("submit map {} --set v=2*v --direct --overwrite --wait {to}", out.display())));
+    assert_eq!(values(&out), "2 2 200 200 ");
+}
+
+#[test]
 fn schedules_and_retries_commit_each_run_once() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, table, out) = (cluster_in(root.path()), root.path().join("in/t.csv"), root.path().join("out/a"));

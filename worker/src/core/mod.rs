@@ -319,7 +319,7 @@ impl WorkerCore {
             }
             WorkerCommand::WriteFiles { job, sink, only_compares } => {
                 if let Some(job) = self.jobs.get(&job) {
-                    job.sink.get_or_init(|| JobSink { dataset: *sink, only_compares });
+                    job.sink.get_or_init(|| JobSink { dataset: *sink, only_compares, watch: Default::default() });
                 }
             }
             WorkerCommand::CloseJob { job } => self.close_job(job, effects),

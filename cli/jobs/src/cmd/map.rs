@@ -121,6 +121,7 @@ impl MapArgs {
         if let Some(host) = &context.ui.host {
             host.adapt(&mut spec, has_limit, &session.formula_limits)?;
         }
+        let plan = plan.reading(&tables);
         self.rejects.run((context, &session), plan, (spec, &tables[0], &tables[1..]), &self.job.common.job).await
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::cmd::args::{JobArgs, OutputArgs, RowJobArgs};
 use crate::cmd::dataset::{DatasetArgs, StagedOutput};
+use crate::cmd::input::InputTable;
 use crate::cmd::limit::{self, LimitArgs};
 use crate::cmd::output_args::{Results, refuse_binary};
 use crate::cmd::runner::{self, Submission};
@@ -64,6 +65,12 @@ impl RowsPlan {
         Ok(Self { staged: StagedOutput::of(self.output.file(), args, rows, &context.config().limits)?, ..self })
     }
 
+    /// Notes the tables that the job reads.
+    pub(crate) fn reading(mut self, tables: &[InputTable]) -> Self {
+        self.staged.iter_mut().for_each(|staged| staged.note_read(tables));
+        self
+    }
+
     /// The format in which the job renders its rows.
     pub(crate) fn rows(&self) -> RowFormat {
         self.format.rows()
@@ -124,7 +131,9 @@ impl RowsPlan {
             encoder = Box::new(Verbatim);
         }
         let (mut out, staging) = match staged {
-            Some(staged) => staged.start(&mut spec, output.codec()).await.map(|(out, staging)| (out, Some(staging)))?,
+            Some(staged) => {
+                staged.start(&session.ui, &mut spec, output.codec()).await.map(|(out, staging)| (out, Some(staging)))?
+            }
             None => (output.open(format)?, None),
         };
         session.signals.leftover(out.temporary());

@@ -186,8 +186,8 @@ impl SubmitCommand {
                 args.answer.check()?;
                 let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
                 let session = Session::open(context).await?;
-                let (spec, _tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
-                submit_one(&session, with_output(spec), &args.job.common.job, &args.queue, &args.answer).await
+                let (spec, tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
+                submit_one(&session, with_output(spec, &tables), &args.job.common.job, &args.queue, &args.answer).await
             }
             Self::Sample(args) => {
                 args.job.common.check()?;
@@ -195,8 +195,8 @@ impl SubmitCommand {
                 args.answer.check()?;
                 let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
                 let session = Session::open(context).await?;
-                let (spec, _tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
-                submit_one(&session, with_output(spec), &args.job.common.job, &args.queue, &args.answer).await
+                let (spec, tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
+                submit_one(&session, with_output(spec, &tables), &args.job.common.job, &args.queue, &args.answer).await
             }
             Self::Map(mut args) => {
                 args.job.settle_arguments(context)?;
@@ -207,9 +207,9 @@ impl SubmitCommand {
                 args.answer.check()?;
                 let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
                 let session = Session::open(context).await?;
-                let (spec, _table) =
+                let (spec, tables) =
                     args.job.spec(context, &session, args.rows_as.into(), JobStart::AfterColumns).await?;
-                submit_one(&session, with_output(spec), &args.job.common.job, &args.queue, &args.answer).await
+                submit_one(&session, with_output(spec, &tables), &args.job.common.job, &args.queue, &args.answer).await
             }
         }
     }

@@ -72,8 +72,8 @@ impl SweepArgs {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
         let session = Session::open(context).await?;
-        let (spec, _tables) = self.job.spec(context, &session, plan.rows()).await?;
-        plan.run(&session, spec, &self.job.common.job).await
+        let (spec, tables) = self.job.spec(context, &session, plan.rows()).await?;
+        plan.reading(&tables).run(&session, spec, &self.job.common.job).await
     }
 }
 

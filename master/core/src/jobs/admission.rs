@@ -21,7 +21,7 @@ use quipu_node::objects::{ObjectStores, SharedUrls, is_url};
 use quipu_scheduler::{JobPlan, Verification};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
-use quipu_spec::dataset::{Dataset, DatasetSink, FILE_ROWS, PartPlace};
+use quipu_spec::dataset::{CommitMode, Dataset, DatasetSink, FILE_ROWS, PartPlace};
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
     FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SymbolPolicy, TableInput,
@@ -339,6 +339,10 @@ impl Admission {
             format!(
                 "has partitions by at most {PARTITION_COLUMNS_MAX} columns, with names of at most {NAME_BYTES_MAX} bytes"
             )
+        } else if sink.partition_by.is_empty()
+            && spec.commit.is_some_and(|own| own.mode == CommitMode::OverwritePartitions)
+        {
+            "needs partition_by to overwrite partitions".into()
         } else if sink.compression.as_deref().is_some_and(|name| Codec::named(name).is_none()) {
             format!("is compressed with one of {}", Codec::NAMES.map(|(name, _)| name).join(", "))
         } else {

@@ -866,6 +866,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         by: spec.by.clone(),
         sink: None,
         commit: spec.commit,
+        output_read: spec.overwritten_read(),
         results: spec.results.clone(),
         sort: spec.sort.clone(),
         limit: spec.limit,

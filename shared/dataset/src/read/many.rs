@@ -1,10 +1,12 @@
 //! Combines files into one table: turns partitions into columns, prunes files, and unifies their schemas.
 
-use super::find::{FileOrigin, FoundFile, find, too_many_files};
+use super::find::{FoundTable, find, too_many_files};
 use super::guesses::title_warning;
 use super::part::{PartReader, ReadyPart, format_of_extension};
+use super::pattern::{FileOrigin, FoundFile};
 use crate::error::DatasetError;
-use crate::folder::{WrittenTypes, dataset_folders};
+use crate::folder::layout::dataset_folders;
+use crate::folder::{DatasetVersion, WrittenTypes};
 use quipu_calc::table::columnar::{StoredTime, has_whole_microseconds, same_name};
 use quipu_calc::table::dataset::{
     OPENED_AT_ONCE, PartOpener, PathColumn, UnionOptions, declare_type, given_type, in_parallel, respell_keys,
@@ -31,10 +33,13 @@ const COPIED_AT_ONCE: usize = 1 << 20;
 type Valued = (FoundFile, Vec<Option<String>>);
 
 impl PartReader<'_> {
-    /// Returns the parts of the table and its schema.
-    pub(super) fn table(&self, paths: &[PathBuf]) -> Result<(Vec<ReadyPart>, Inferred), DatasetError> {
-        let (files, is_one) = find(paths, &self.storage.stores, self.options.limits.table_files_max)?;
-        let written = WrittenTypes::of(files.iter().filter(|_| !is_one).map(|file| &*file.name), &self.storage.stores)?;
+    /// Returns the parts of the table, its schema, and the versions of the datasets in it.
+    pub(super) fn table(
+        &self,
+        paths: &[PathBuf],
+    ) -> Result<(Vec<ReadyPart>, Inferred, Vec<DatasetVersion>), DatasetError> {
+        let FoundTable { files, is_one, versions, types: written, warnings } =
+            find(paths, &self.storage.stores, self.options.limits.table_files_max)?;
         let (columns, files) = self.path_columns(files, !(is_one || self.options.no_partitions), &written);
         let (parts, mut inferred) = if let ([(file, _)], []) = (&files[..], &columns[..]) {
             let failure = |error: TableError| DatasetError::Table(error.in_part(&file.name));
@@ -50,10 +55,11 @@ impl PartReader<'_> {
             self.united(paths, files, &columns, &written)?
         };
         let guesses: Vec<_> = parts.iter().map(|ready| (ready.part.name.as_str(), &ready.guesses)).collect();
-        inferred.warnings.splice(..0, title_warning(&guesses).map(|text| TableWarning { column: None, text }));
+        let warnings = warnings.into_iter().chain(title_warning(&guesses));
+        inferred.warnings.splice(..0, warnings.map(|text| TableWarning { column: None, text }));
         self.remark_on_times(&parts, &mut inferred)?;
         self.warn_of_merged_keys(&parts, &mut inferred)?;
-        Ok((parts, inferred))
+        Ok((parts, inferred, versions))
     }
 
     fn united(

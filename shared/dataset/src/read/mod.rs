@@ -12,12 +12,14 @@ mod local_windows;
 mod many;
 mod options;
 mod part;
+mod pattern;
 mod probe;
 mod rejects;
 mod rewrite;
 mod roles;
 mod sheet;
 mod sheet_archive;
+mod snapshot;
 
 pub use dialect::{Dialect, Quote, TextEncoding};
 pub use find::names_files;
@@ -27,6 +29,7 @@ pub use part::format_of_extension;
 
 use crate::cancel::Cancel;
 use crate::error::DatasetError;
+use crate::folder::DatasetVersion;
 use crate::storage::SharedStorage;
 use part::{PartReader, ReadyPart};
 use quipu_calc::table::dataset::{DatasetIndex, given_type};
@@ -79,6 +82,7 @@ pub struct OpenDataset {
     types: String,
     /// The empty columns that may have values in later rows, and whose type matters to the job.
     undecided: Vec<usize>,
+    versions: Vec<DatasetVersion>,
     storage: SharedStorage,
     /// Keeps the temporary copies alive.
     _copies: Vec<TempPath>,
@@ -112,7 +116,7 @@ impl UnfinishedCopy {
 
 impl OpenDataset {
     fn read(paths: &[PathBuf], reader: PartReader<'_>) -> Result<Self, DatasetError> {
-        let (mut ready, inferred) = reader.table(paths)?;
+        let (mut ready, inferred, versions) = reader.table(paths)?;
         let PartReader { options, storage, .. } = reader;
         let usage = &options.usage;
         let name = if let [one] = &ready[..] { one.part.name.clone() } else { format!("{} files", ready.len()) };
@@ -179,6 +183,7 @@ impl OpenDataset {
             stored_as_text,
             types,
             undecided,
+            versions,
             storage,
             _copies: copies,
             unfinished,
@@ -235,6 +240,11 @@ impl OpenDataset {
     fn place_of(&self, name: &str) -> Option<usize> {
         let name = quipu_calc::syntax::unquoted(name).unwrap_or_else(|| name.to_owned());
         table::column_of(&self.schema, &name).or_else(|| table::similar_column(&self.schema, &name))
+    }
+
+    /// Returns the versions of the datasets that its files belong to.
+    pub fn versions(&self) -> &[DatasetVersion] {
+        &self.versions
     }
 
     /// Returns its files and objects, in the order of their rows.

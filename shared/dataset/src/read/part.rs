@@ -3,9 +3,9 @@
 
 use super::copying::{BackgroundCopy, BoundedCopy};
 use super::dialect::{BOM, FileFacts, HEAD_BYTES, TextEncoding};
-use super::find::{FileOrigin, FoundFile};
 use super::guesses::LayoutGuesses;
 use super::options::{ReadOptions, TableUse};
+use super::pattern::{FileOrigin, FoundFile};
 use super::sheet::{SheetFacts, sheet_to_csv};
 use crate::cancel::Cancel;
 use crate::error::DatasetError;

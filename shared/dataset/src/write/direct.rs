@@ -2,23 +2,28 @@
 
 use super::{DatasetWriter, OutputTarget, PendingCommit, WriteOptions, empty_results};
 use crate::error::DatasetError;
-use crate::folder::{dataset_folders, run_of};
+use crate::folder::layout::is_final_path;
+use crate::folder::{DatasetFolder, Manifest};
 use crate::storage::SharedStorage;
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::{Codec, ColumnarFile, Source};
-use quipu_node::objects::is_url;
-use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles};
+use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles, run_of};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufReader, Read};
-use std::path::Path;
 use std::sync::Arc;
 
 impl WriteOptions {
     /// Tells workers where to write. `client_run` is the id of the run if the client commits it.
-    fn set_sink(&self, spec: &mut JobSpec, folder: &str, codec: Option<Codec>, client_run: Option<&str>) {
+    fn set_sink(
+        &self,
+        spec: &mut JobSpec,
+        folder: &str,
+        mode: CommitMode,
+        codec: Option<Codec>,
+        client_run: Option<&str>,
+    ) {
         let codec = Codec::NAMES.into_iter().find(|(_, known)| Some(*known) == codec);
         spec.sink = Some(DatasetSink {
             folder: folder.to_owned(),
@@ -27,11 +32,6 @@ impl WriteOptions {
             file_rows: self.file_rows,
             compression: codec.map(|(name, _)| name.to_owned()),
         });
-        let mode = match (self.overwrite, self.append) {
-            (true, _) => CommitMode::Overwrite,
-            (false, true) => CommitMode::Append,
-            (false, false) => CommitMode::Create,
-        };
         spec.commit = Some(DatasetCommit { mode, unsafe_commit: self.unsafe_commit, by_client: client_run.is_some() });
     }
 }
@@ -47,7 +47,8 @@ fn copied_group_rows(spec: &JobSpec, limits: &FormulaLimits) -> Option<u64> {
 impl OutputTarget {
     /// Has workers write and commit the results of `spec`. This process needs no access to the directory.
     pub fn delegate(&self, spec: &mut JobSpec, codec: Option<Codec>) {
-        self.options.set_sink(spec, &self.location, codec, None);
+        self.options.set_sink(spec, &self.location, self.mode, codec, None);
+        spec.output_read = self.overwritten_read().or(spec.output_read.take());
         spec.copied_group_rows = copied_group_rows(spec, &self.limits);
     }
 }
@@ -56,22 +57,22 @@ impl DatasetWriter {
     /// Tells workers where to write, if they write the files.
     pub fn set_sink(&self, spec: &mut JobSpec) {
         if self.options.direct {
-            self.options.set_sink(spec, &self.folder.root, Some(self.splitter.codec), Some(&self.run.id));
+            self.options.set_sink(spec, &self.folder.root, self.mode, Some(self.splitter.codec), Some(&self.run.id));
+            spec.output_read = self.read.clone().filter(|_| self.mode.replaces_rows());
             spec.copied_group_rows = copied_group_rows(spec, &self.limits);
         }
     }
 
     /// Returns whether a relative path belongs to this run.
     fn is_own(&self, path: &str) -> bool {
-        dataset_folders(path).contains(&"") && run_of(path) == Some(&self.run.id)
+        is_final_path(path) && run_of(path) == Some(&self.run.id)
     }
 
     /// Records the files that workers have written, for the client to commit.
     pub(super) fn collect(mut self, file_list: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         self.read_file_list(file_list)?;
         Ok(PendingCommit::new(move || {
-            // Other programs would read the rows of superseded attempts twice.
-            self.verify_files()?.iter().try_for_each(|path| self.folder.remove(path))?;
+            self.write_empty_file()?;
             self.commit()
         }))
     }
@@ -91,40 +92,24 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Checks that the listed files exist. Returns the run's other files: temporary ones and those of superseded attempts.
-    fn verify_files(&mut self) -> Result<BTreeSet<String>, DatasetError> {
+    /// Writes a file without rows if the run has no other, which gives the dataset its columns.
+    fn write_empty_file(&mut self) -> Result<(), DatasetError> {
         if self.run.files.is_empty() {
-            // A file without rows gives the dataset its columns.
             let no_header =
                 |error: &dyn std::fmt::Display| DatasetError::data(format!("no worker had a row, and here: {error}"));
             let mut spec = self.spec.clone();
-            self.options.set_sink(&mut spec, &self.folder.root, Some(self.splitter.codec), Some(&self.run.id));
+            self.options.set_sink(
+                &mut spec,
+                &self.folder.root,
+                self.mode,
+                Some(self.splitter.codec),
+                Some(&self.run.id),
+            );
             let program =
                 JobProgram::compile(&spec, &self.limits, TierChoice::Auto).map_err(|error| no_header(&error))?;
             self.write_files(&empty_results(&program).map_err(|error| no_header(&error))?[..])?;
         }
-        // Other machines may see another directory under the same path.
-        let mut found = BTreeSet::from_iter(self.found_files()?);
-        match self.run.files.iter().find(|file| !found.remove(&file.path)) {
-            None => Ok(found),
-            Some(missing) => Err(DatasetError::InvalidData {
-                message: format!("a worker wrote {}, which is not there", self.folder.at(&missing.path)),
-                hint: Some("nothing was committed; --direct needs a directory that this machine and all workers share"),
-            }),
-        }
-    }
-
-    /// Returns the paths of all files of this run, including those of superseded attempts.
-    pub(super) fn found_files(&self) -> Result<Vec<String>, DatasetError> {
-        self.files_of(|run| run == self.run.id)
-    }
-
-    fn files_of(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, DatasetError> {
-        if !is_url(&self.folder.root) && !Path::new(&self.folder.root).exists() {
-            return Ok(Vec::new());
-        }
-        let found = self.folder.files_of_runs()?.into_iter().map(|(url, _)| url[self.folder.root.len()..].to_owned());
-        Ok(found.filter(|path| run_of(path).is_some_and(&is_wanted)).collect())
+        Ok(())
     }
 }
 
@@ -143,59 +128,68 @@ impl WorkerRun {
         storage: &SharedStorage,
         limits: &FormulaLimits,
     ) -> Result<Self, DatasetError> {
-        if is_url(&sink.folder) {
-            let allowed = storage.stores.outputs.check(&sink.folder, "cluster.output_urls of a worker");
-            allowed.map_err(|error| DatasetError::object(&sink.folder, error))?;
-        }
+        let folder = DatasetFolder::of_worker(sink, storage)?;
         let DatasetCommit { mode, unsafe_commit, .. } = spec.commit.unwrap_or_default();
-        let options = WriteOptions {
-            partition_by: sink.partition_by.clone(),
-            file_rows: None,
-            overwrite: mode == CommitMode::Overwrite,
-            append: mode == CommitMode::Append,
-            direct: true,
-            unsafe_commit,
-        };
+        let partition_by = sink.partition_by.clone();
+        let options = WriteOptions { partition_by, direct: true, unsafe_commit, ..WriteOptions::default() };
         let (location, stores) = (sink.folder.clone(), Arc::clone(&storage.stores));
-        let target = OutputTarget { location, options, stores, limits: limits.clone() };
+        let target = OutputTarget { location, options, mode, read: None, stores, limits: limits.clone() };
         let codec = sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy);
         let mut writer = DatasetWriter::new(target, JobSpec { sort: Vec::new(), ..spec.clone() }, codec);
-        writer.folder.confinement = Some(storage.output_folders.clone());
+        writer.folder.folders = folder.folders;
+        writer.is_on_worker = true;
         writer.run.id.clone_from(&sink.run);
         Ok(Self(writer))
     }
 
-    /// Fails if the existing dataset does not allow the run.
+    /// Fails if the run is aborted, or the directory does not allow it.
     pub fn check(&self) -> Result<(), DatasetError> {
-        self.0.check()
+        let DatasetWriter { folder, run, .. } = &self.0;
+        if folder.is_marked_aborted(&run.id)? && !self.is_committed()? {
+            return Err(folder.aborted(&run.id));
+        }
+        self.0.check().map(drop)
     }
 
     /// Returns whether an attempt has committed the run.
     pub fn is_committed(&self) -> Result<bool, DatasetError> {
-        Ok(self.0.is_in(&self.0.folder.manifest()?))
+        Ok(self.0.is_in(&self.0.folder.manifest()?.manifest))
     }
 
-    /// Commits the files in `file_list`, which has one [`ShardFiles`] per line. Returns the run's files in the dataset.
+    /// Commits and publishes the files in `file_list`, which has one [`ShardFiles`] per line. Returns the run's files in the
+    /// dataset.
     pub fn commit(mut self, mut file_list: &[u8]) -> Result<ShardFiles, DatasetError> {
         self.check()?;
-        if !self.is_committed()? {
+        if self.is_committed()? {
+            self.0.publish(&Manifest::default())?;
+        } else {
             self.0.read_file_list(&mut file_list)?;
-            self.0.verify_files()?;
-            self.0.commit()?;
+            self.0.write_empty_file()?;
+            // If the run was aborted meanwhile, this attempt may have written its last files.
+            self.0.commit().inspect_err(|_| drop(self.0.folder.reclaim()))?;
         }
-        // Until now, a new leader may have needed the temporary files.
-        self.clean().map_err(|error| DatasetError::Cleanup(Box::new(error)))
+        self.committed_files()
     }
 
-    /// Removes the files of this run and of overwritten runs that the manifest does not list.
-    fn clean(&self) -> Result<ShardFiles, DatasetError> {
+    /// Ends the run of a job that has failed or was cancelled. No attempt can commit it afterwards, and its files are removed.
+    /// If it is already committed, completes its publication instead, and returns its files in the dataset.
+    ///
+    /// # Errors
+    /// [`DatasetError::Cleanup`] if the run is committed. After any other error, the call may be repeated.
+    pub fn abort(self) -> Result<Option<ShardFiles>, DatasetError> {
         let DatasetWriter { folder, run, .. } = &self.0;
-        let Some((manifest, _)) = folder.manifest()? else { return Ok(ShardFiles::default()) };
-        let (listed, ended) = (BTreeSet::from_iter(manifest.paths()), manifest.replaced.iter().chain([&run.id]));
-        let ended = BTreeSet::from_iter(ended.map(String::as_str));
-        let found = self.0.files_of(|id| ended.contains(id))?;
-        found.iter().filter(|path| !listed.contains(path.as_str())).try_for_each(|path| folder.remove(path))?;
-        let own = manifest.runs.into_iter().find(|known| known.id == run.id);
+        let runs = std::slice::from_ref(&run.id);
+        if folder.fence(runs)?.has_committed(&run.id) {
+            self.0.publish(&Manifest::default())?;
+            return self.committed_files().map(Some);
+        }
+        let mut failures = folder.reconcile(runs, &[])?.into_iter();
+        failures.find(|(path, _)| run_of(path) == Some(&run.id)).map_or(Ok(None), |(_, error)| Err(error))
+    }
+
+    fn committed_files(&self) -> Result<ShardFiles, DatasetError> {
+        let seen = self.0.folder.manifest().map_err(|error| DatasetError::Cleanup(Box::new(error)))?;
+        let own = seen.manifest.runs.into_iter().find(|known| known.id == self.0.run.id);
         Ok(own
             .map(|run| ShardFiles { files: run.files, types: run.types, ..ShardFiles::default() })
             .unwrap_or_default())
@@ -209,6 +203,7 @@ mod tests {
     use quipu_node::files::SharedFolders;
     use serde_json::json;
     use std::fs;
+    use std::path::Path;
 
     fn file_of(run: u8) -> String {
         format!("quipu-{run:032x}-0.csv")
@@ -236,7 +231,7 @@ mod tests {
 
     fn committed(root: &Path) -> Vec<String> {
         let folder = crate::DatasetFolder::new(root.to_str().unwrap(), &LimitsConfig::default()).unwrap();
-        let mut paths = Vec::from_iter(folder.manifest().unwrap().unwrap().0.paths().map(str::to_owned));
+        let mut paths = Vec::from_iter(folder.manifest().unwrap().manifest.paths().map(str::to_owned));
         assert!(paths.iter().all(|path| root.join(path).exists()));
         paths.sort();
         paths

@@ -2,35 +2,33 @@
 //!
 //! If workers write the files themselves, the job's results are the list of those files.
 
+mod commit;
 mod direct;
 pub(crate) mod encode;
+mod late;
+mod overlap;
 pub mod split;
 
 pub use direct::WorkerRun;
+pub use late::RunWatch;
 
 use crate::error::DatasetError;
-use crate::folder::{DatasetFolder, DatasetRun, Manifest, PRIVATE_FOLDER, SeenManifest, new_run_id};
+use crate::folder::layout::{PRIVATE_FOLDER, absolute, staged_path};
+use crate::folder::{DatasetFolder, DatasetRun, DatasetVersion, Selection, new_run_id};
 use quipu_calc::ReduceError;
 use quipu_calc::program::JobProgram;
-use quipu_calc::table::columnar::{Codec, same_name};
-use quipu_calc::table::dataset::may_append;
+use quipu_calc::table::columnar::Codec;
 use quipu_node::config::LimitsConfig;
-use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
-use quipu_spec::dataset::{DatasetFile, FILE_ROWS};
+use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
+use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, FILE_ROWS};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobSpec, RowFormat};
 use split::{Splitter, column_types, file_name, read_header, types_of};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
-
-/// The most attempts to commit against concurrent runs.
-const COMMIT_TRIES_MAX: usize = 100;
-/// The most writes of the manifest that may end without an answer.
-const UNANSWERED_WRITES_MAX: usize = 3;
-/// The most overwritten runs that a manifest remembers.
-const REPLACED_RUNS_MAX: usize = 1_000;
 
 /// How rows are written to a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,6 +88,9 @@ impl PendingCommit {
 pub struct OutputTarget {
     location: String,
     options: WriteOptions,
+    mode: CommitMode,
+    /// The oldest version of this dataset that the job has read.
+    read: Option<DatasetVersion>,
     stores: Arc<ObjectStores>,
     limits: FormulaLimits,
 }
@@ -117,7 +118,36 @@ impl OutputTarget {
             return Err(DatasetError::options("--file-rows is at least 1"));
         }
         let stores = Arc::new(ObjectStores::of_user(limits));
-        Ok(Self { location: location.to_owned(), options, stores, limits: limits.formula.clone() })
+        let mode = match (options.overwrite, options.append) {
+            (true, _) => CommitMode::Overwrite,
+            (false, true) => CommitMode::Append,
+            (false, false) => CommitMode::Create,
+        };
+        Ok(Self { location: location.to_owned(), options, mode, read: None, stores, limits: limits.formula.clone() })
+    }
+
+    /// Makes the run replace only the partitions to which it writes rows.
+    ///
+    /// # Errors
+    /// If the options have no partition columns, or ask to overwrite or append.
+    pub fn overwrite_partitions(self) -> Result<Self, DatasetError> {
+        if self.options.partition_by.is_empty() || self.mode != CommitMode::Create {
+            let message = "--overwrite-partitions needs --partition-by, and excludes --overwrite and --append";
+            return Err(DatasetError::options(message));
+        }
+        Ok(Self { mode: CommitMode::OverwritePartitions, ..self })
+    }
+
+    /// Notes the [versions](crate::OpenDataset::versions) of a table that the job reads. If one is of this dataset, an overwrite
+    /// fails after any other commit.
+    pub fn note_read(&mut self, versions: &[DatasetVersion]) {
+        let own = versions.iter().filter(|version| version.is_of(&self.location));
+        self.read = own.chain(&self.read).min_by_key(|version| version.read_at).cloned();
+    }
+
+    /// Returns the version that the job has read, if it overwrites the dataset.
+    fn overwritten_read(&self) -> Option<DatasetRead> {
+        self.read.as_ref().filter(|_| self.mode.replaces_rows()).map(DatasetVersion::as_read)
     }
 
     /// Returns the path or URL.
@@ -148,8 +178,8 @@ impl OutputTarget {
         if !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
             return Err(DatasetError::options("a directory takes rows as parquet, csv or ndjson"));
         }
-        let writer = DatasetWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
-        writer.check()?;
+        let mut writer = DatasetWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
+        writer.warnings = writer.check()?;
         Ok(writer)
     }
 }
@@ -158,19 +188,30 @@ impl OutputTarget {
 pub struct DatasetWriter {
     folder: DatasetFolder,
     options: WriteOptions,
+    mode: CommitMode,
+    /// What the job has read of this dataset.
+    read: Option<DatasetRead>,
     spec: JobSpec,
     limits: FormulaLimits,
     splitter: Splitter,
     run: DatasetRun,
+    warnings: Vec<String>,
+    /// The lock that tells other processes that the run lives.
+    owner: Option<File>,
     /// Whether a manifest may list its files, in which case they must stay.
     may_count: bool,
+    /// Whether other attempts may commit the same files.
+    is_on_worker: bool,
     has_workers_writing: bool,
     /// Whether it is a local directory that did not exist before the run.
     is_new_directory: bool,
 }
 
 impl DatasetWriter {
-    fn new(OutputTarget { location, options, stores, limits }: OutputTarget, spec: JobSpec, codec: Codec) -> Self {
+    fn new(target: OutputTarget, spec: JobSpec, codec: Codec) -> Self {
+        let read = target.overwritten_read().or_else(|| spec.output_read.clone());
+        let read = read.or_else(|| DatasetRead::of_job(&spec, &absolute(&target.location)));
+        let OutputTarget { location, options, mode, stores, limits, .. } = target;
         let (partition_by, file_rows) = (options.partition_by.clone(), options.file_rows.unwrap_or(FILE_ROWS));
         let splitter =
             Splitter { format: spec.format, delimiter: spec.output_delimiter(), partition_by, file_rows, codec };
@@ -185,63 +226,36 @@ impl DatasetWriter {
         };
         Self {
             is_new_directory: !is_url(&location) && !Path::new(&location).exists(),
-            folder: DatasetFolder::of_user(&location, &stores),
+            folder: DatasetFolder {
+                is_unconditional: options.unsafe_commit,
+                ..DatasetFolder::of_user(&location, &stores)
+            },
             options,
+            mode,
+            read,
             spec,
             limits,
             splitter,
             run,
+            warnings: Vec::new(),
+            owner: None,
             may_count: false,
+            is_on_worker: false,
             has_workers_writing: false,
         }
     }
 
-    fn check(&self) -> Result<(), DatasetError> {
-        let seen = self.folder.manifest()?;
-        if self.is_in(&seen) {
-            return Ok(());
-        }
-        self.manifest_after(&seen)?;
-        if self.options.unsafe_commit { Ok(()) } else { self.folder.probe(&new_run_id()) }
+    /// Returns warnings about other rows in or around the directory, which readers would get with those of the run.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
-    fn is_in(&self, seen: &SeenManifest) -> bool {
-        seen.as_ref().is_some_and(|(manifest, _)| manifest.has_committed(&self.run.id))
-    }
-
-    /// Returns the manifest with this run added.
-    fn manifest_after(&self, seen: &SeenManifest) -> Result<Manifest, DatasetError> {
-        let (format, partition_by) = (self.splitter.format, self.splitter.partition_by.clone());
-        let refuse = |what: &str, hint| DatasetError::InvalidData {
-            message: format!("{} holds a dataset {what}", self.folder.root),
-            hint: Some(hint),
-        };
-        let mut runs = match seen.as_ref().filter(|_| !self.options.overwrite) {
-            None => Vec::new(),
-            Some(_) if !self.options.append => return Err(refuse("already", "give --overwrite or --append")),
-            Some((old, _)) if (old.format, &old.partition_by) == (format, &partition_by) => old.runs.clone(),
-            Some((old, _)) => {
-                let own = format!("as {:?} with the partitions {:?}", old.format, old.partition_by);
-                return Err(refuse(&own, "--append needs the same format and --partition-by"));
-            }
-        };
-        let of_runs: BTreeSet<_> = runs.iter().flat_map(|run| &run.types).collect();
-        for (name, old) in of_runs {
-            let respelled = || self.run.types.iter().find(|(own, _)| same_name(own, name)).map(|(_, new)| new);
-            if let Some(new) = self.run.types.get(name).or_else(respelled).filter(|new| !are_read_together(old, new)) {
-                let hint =
-                    "nothing was appended; --types, or a conversion in the formula, gives the column the same type";
-                return Err(refuse(&format!("whose column {name:?} is {old}, and not {new}"), hint));
-            }
+    /// Ties the run to this value. If its process is killed, the next writer on this machine removes the run's files. Blocks.
+    pub fn claim(&mut self) -> Result<(), DatasetError> {
+        if self.owner.is_none() && !self.is_on_worker {
+            self.owner = self.folder.claim(&self.run.id)?;
         }
-        runs.push(self.run.clone());
-        let mut replaced = Vec::new();
-        if let Some((old, _)) = seen {
-            replaced.clone_from(&old.replaced);
-            replaced.extend(old.runs.iter().filter(|_| self.options.overwrite).map(|run| run.id.clone()));
-            replaced.drain(..replaced.len().saturating_sub(REPLACED_RUNS_MAX));
-        }
-        Ok(Manifest { format, partition_by, runs, replaced })
+        Ok(())
     }
 
     /// Reads the job's results to their end, and writes the files or records those that workers wrote. Blocks.
@@ -257,6 +271,7 @@ impl DatasetWriter {
         } else {
             self.run.columns = self.planned_types();
         }
+        self.claim()?;
         self.write_files(Read::chain(&header[..], results))?;
         Ok(PendingCommit::new(move || self.commit()))
     }
@@ -279,7 +294,7 @@ impl DatasetWriter {
             if self.splitter.format == RowFormat::Parquet && self.run.files.is_empty() {
                 self.run.types = types_of(bytes)?;
             }
-            failure = self.folder.put(&path, bytes).err();
+            failure = self.folder.put(&staged_path(&path), bytes, &self.run.id).err();
             self.run.files.push(DatasetFile {
                 path,
                 rows,
@@ -290,75 +305,24 @@ impl DatasetWriter {
         });
         split.map_err(|error| failure.unwrap_or_else(|| DatasetError::data(error.to_string())))
     }
-
-    fn commit(&mut self) -> Result<(), DatasetError> {
-        // The manifest that the last write was to replace, and the errors of writes that may have succeeded.
-        let (mut replaced, mut errors) = (None, Vec::new());
-        for _ in 0..COMMIT_TRIES_MAX {
-            let seen = self.folder.manifest().map_err(|error| self.in_doubt(error))?;
-            // A write may succeed although its response is lost, or conflict with its own retry.
-            if self.is_in(&seen) {
-                return self.remove_replaced(&replaced);
-            }
-            let is_unanswered =
-                |error: &_| matches!(error, DatasetError::Object { error: ObjectError::Unavailable(_), .. });
-            let is_last = errors.len() == UNANSWERED_WRITES_MAX;
-            if let Some(error) = errors.pop_if(|error| is_last || !is_unanswered(error)) {
-                return Err(self.in_doubt(error));
-            }
-            self.may_count = false;
-            let new = self.manifest_after(&seen)?;
-            self.may_count = true;
-            // Writing again is safe: of two writes on the same condition, at most one succeeds.
-            match self.folder.replace_manifest(&seen, &new) {
-                Ok(true) => return self.remove_replaced(&seen),
-                Ok(false) => {}
-                Err(error) => errors.push(error),
-            }
-            replaced = seen;
-        }
-        Err(DatasetError::Contended { root: self.folder.root.clone() })
-    }
-
-    /// Adds to the error of an unreachable store that a write of the manifest may have succeeded.
-    fn in_doubt(&self, error: DatasetError) -> DatasetError {
-        match error {
-            DatasetError::Object { url, error: ObjectError::Unavailable(reason) } if self.may_count => {
-                let id = &self.run.id;
-                let reason =
-                    format!("{reason}; the rows may be committed: repeat the run only if the manifest lacks {id}");
-                DatasetError::Object { url, error: ObjectError::Unavailable(reason) }
-            }
-            error => error,
-        }
-    }
-
-    /// Removes the files of the dataset that `--overwrite` has replaced.
-    fn remove_replaced(&self, replaced: &SeenManifest) -> Result<(), DatasetError> {
-        let mut paths = replaced.iter().filter(|_| self.options.overwrite).flat_map(|(old, _)| old.paths());
-        paths.try_for_each(|path| self.folder.remove(path)).map_err(|error| DatasetError::Cleanup(Box::new(error)))
-    }
-}
-
-/// Returns whether a column of the Arrow type `other` may be appended to one of the type `one`.
-fn are_read_together(one: &str, other: &str) -> bool {
-    one == other || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| may_append(&one, &other))
 }
 
 impl Drop for DatasetWriter {
     fn drop(&mut self) {
-        // On a worker, another attempt may commit the same files.
-        if self.may_count || self.folder.confinement.is_some() {
+        let has_files = self.has_workers_writing || self.owner.is_some() || !self.run.files.is_empty();
+        if self.may_count || self.is_on_worker || !has_files {
             return;
         }
-        // `quipu dataset clean` removes whatever is left.
-        if self.has_workers_writing {
-            // A worker may rename a temporary file between its listing and its removal.
-            for _ in 0..2 {
-                let _ = self.found_files().unwrap_or_default().iter().try_for_each(|path| self.folder.remove(path));
-            }
-        } else {
-            let _ = self.run.files.iter().try_for_each(|file| self.folder.remove(&file.path));
+        // A worker may rename a temporary file between its listing and its removal.
+        let selections: &[Selection] = match self.has_workers_writing {
+            true => &[Selection::Private, Selection::Private, Selection::Published],
+            false => &[Selection::Private],
+        };
+        // The next writer or `quipu dataset clean` removes whatever is left.
+        for selection in selections {
+            let files = self.folder.list(*selection).unwrap_or_default();
+            let own = files.iter().filter(|file| file.run() == Some(&self.run.id));
+            self.folder.remove_all(&Vec::from_iter(own.map(|file| file.path.as_str())));
         }
         if self.is_new_directory && self.has_workers_writing {
             let _ = [PRIVATE_FOLDER, ""].into_iter().try_for_each(|path| std::fs::remove_dir(self.folder.at(path)));

@@ -90,6 +90,7 @@ impl From<object_store::Error> for ObjectError {
             (E::NotFound { .. }, _) => Self::NotFound,
             (E::Precondition { .. } | E::AlreadyExists { .. }, _) => Self::Changed,
             (E::NotSupported { .. }, _) => Self::NoRanges,
+            (E::NotImplemented { .. }, _) => Self::NoConditions,
             (_, Some((_, reason))) => reason,
             (E::PermissionDenied { .. } | E::Unauthenticated { .. }, None) => of_response("403 Forbidden", ""),
             (_, None) => {

@@ -3,7 +3,7 @@
 use super::list::UnreadableKeys;
 use super::reason::{METADATA_PATHS, word_of};
 use super::web::GuardedWeb;
-use super::{REQUEST_TIMEOUT, xml};
+use super::{ObjectError, REQUEST_TIMEOUT, xml};
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use object_store::client::{
@@ -26,6 +26,8 @@ const BODY_BYTES_MAX: usize = 64 << 20;
 const METADATA_ATTEMPTS: usize = 3;
 /// Codes of a `400 Bad Request` that AWS's own clients retry.
 const TRANSIENT_CODES: [&str; 4] = ["RequestTimeout", "RequestTimeoutException", "PriorRequestNotComplete", "SlowDown"];
+/// The headers that make a write conditional.
+const CONDITION_HEADERS: [&str; 3] = ["if-match", "if-none-match", "x-goog-if-generation-match"];
 
 /// A request extension that marks the read of an object.
 #[derive(Clone, Debug)]
@@ -89,7 +91,13 @@ impl HttpService for Transport {
             }
             None => {}
         }
+        let is_conditional_write = request.method() == Method::PUT
+            && CONDITION_HEADERS.iter().any(|name| request.headers().contains_key(*name));
         let (mut head, mut body) = self.send(request).await?.into_parts();
+        if is_conditional_write && head.status == StatusCode::NOT_IMPLEMENTED {
+            // Unlike a server error, this kind is not retried.
+            return Err(HttpError::new(HttpErrorKind::Unknown, ObjectError::NoConditions));
+        }
         drop_unreadable_headers(&mut head.headers);
         let region = head.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
         if head.status == StatusCode::MOVED_PERMANENTLY && !head.headers.contains_key(header::LOCATION) {

@@ -66,23 +66,55 @@ impl ObjectStores {
         self.ask(url, |store, key| async move { Ok(store.put_opts(&key, bytes.into(), mode.into()).await.map(drop)?) })
     }
 
+    /// Deletes an object. It is no error if the object is missing, which only some stores report.
     pub fn delete(&self, url: &str) -> Result<(), ObjectError> {
-        self.ask(url, |store, key| async move { Ok(store.delete(&key).await?) })
+        match self.ask(url, |store, key| async move { Ok(store.delete(&key).await?) }) {
+            Err(ObjectError::NotFound) => Ok(()),
+            deleted => deleted,
+        }
     }
 
-    /// Whether the store keeps to both conditions of [`Self::put_if`], tried at a URL that nobody else uses.
+    /// Moves an object of `bytes` bytes within its bucket, by a copy inside the store. The source is deleted if that is allowed.
+    pub fn rename(&self, from: &str, to: &str, bytes: u64) -> Result<(), ObjectError> {
+        let target = ObjectUrl::parse(to)?.key;
+        self.ask(from, |store, key| async move { Ok(store.copy(&key, &target).await?) })?;
+        // A store may answer before the copy is complete, or take the request for the upload of an empty object.
+        if self.head(to)?.bytes != bytes {
+            let (content, _) = self.get(from, bytes)?;
+            self.ask(to, |store, key| async move { Ok(store.put(&key, content.into()).await.map(drop)?) })?;
+        }
+        let _ = self.delete(from);
+        Ok(())
+    }
+
+    /// Returns whether the store accepts the writes of [`Self::put_if`] whose condition holds, and refuses the others. `url`
+    /// must be unused.
     pub fn keeps_conditions(&self, url: &str) -> Result<bool, ObjectError> {
-        let refuses = |byte: u8, version| match self.put_if(url, vec![byte], version) {
-            Err(ObjectError::Changed) => Ok(true),
-            written => written.map(|()| false),
+        let kept = self.try_conditions(url);
+        // A user who may not delete can still append to a dataset.
+        if !matches!(kept, Err(ObjectError::Unavailable(_))) {
+            let _ = self.delete(url);
+        }
+        match kept {
+            Err(ObjectError::NoConditions) => Ok(false),
+            kept => kept,
+        }
+    }
+
+    fn try_conditions(&self, url: &str) -> Result<bool, ObjectError> {
+        let is_accepted = |byte: u8, version| match self.put_if(url, vec![byte], version) {
+            // A write whose response is lost conflicts with its own retry.
+            Err(ObjectError::Changed) => match self.get(url, 1) {
+                Err(ObjectError::NotFound) => Ok(false),
+                read => Ok(read?.0 == [byte]),
+            },
+            written => written.map(|()| true),
         };
-        refuses(0, None)?;
+        if !is_accepted(0, None)? {
+            return Ok(false);
+        }
         let (_, first) = self.get(url, 1)?;
-        refuses(1, Some(first.clone()))?;
-        let keeps = refuses(2, None)? && refuses(3, Some(first))?;
-        // Who may not delete may still write a dataset.
-        let _ = self.delete(url);
-        Ok(keeps)
+        Ok(is_accepted(1, Some(first.clone()))? && !is_accepted(2, None)? && !is_accepted(3, Some(first))?)
     }
 }
 

@@ -1,8 +1,17 @@
-"""Runs a shell command against an S3 mock on loopback that loses the first writes of a manifest.
+"""Runs a shell command against an S3 mock on loopback that has a fault COUNT times.
 
-lossy_store.py response|request COUNT COMMAND
+lossy_store.py FAULT COUNT COMMAND
 
-With `response`, COUNT writes are stored and the connection is reset; with `request`, they are dropped.
+response      a write of the manifest is stored, and the connection is reset
+request       a write of the manifest is dropped
+unsupported   a conditional write gets 501
+mismatch      a write with If-Match gets 412
+denied        a copy gets 403
+empty         a copy is taken for the upload of an empty object
+slow-commit   the command in $MEANWHILE runs before a write of the manifest arrives
+slow-copy     that command runs after a copy has read its source
+
+The file $KEYS lists the objects.
 """
 
 import os
@@ -10,18 +19,31 @@ import socket
 import struct
 import subprocess
 import sys
+import tempfile
 import threading
 from hashlib import sha256
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from urllib.parse import parse_qs, unquote, urlsplit
 
-LOST, COUNT, COMMAND = sys.argv[1:]
+FAULT, COUNT, COMMAND = sys.argv[1:]
 objects: dict[str, bytes] = {}
-losses = iter(range(int(COUNT)))
+faults = iter(range(int(COUNT)))
+environment = dict(os.environ)
+listing = threading.Lock()
+
+
+def strikes(*names: str) -> bool:
+    return FAULT in names and next(faults, None) is not None
+
+
+def shell(command: str) -> int:
+    return subprocess.run(["bash", "-ec", command], env=environment, check=False).returncode
 
 
 def etag(key: str) -> str | None:
-    return f'"{sha256(objects[key]).hexdigest()}"' if key in objects else None
+    body = objects.get(key)
+    return None if body is None else f'"{sha256(body).hexdigest()}"'
 
 
 class Store(BaseHTTPRequestHandler):
@@ -35,6 +57,8 @@ class Store(BaseHTTPRequestHandler):
         return self.rfile.read(int(self.headers.get("Content-Length", 0)))
 
     def answer(self, status: int, body: bytes = b"", content_range: str | None = None) -> None:
+        with listing:
+            Path(environment["KEYS"]).write_text("".join(f"{key}\n" for key in sorted(objects)))
         self.send_response(status)
         headers = {"Content-Length": str(len(body)), "ETag": etag(self.key()), "Content-Range": content_range}
         for name, value in (headers | {"Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}).items():
@@ -45,10 +69,18 @@ class Store(BaseHTTPRequestHandler):
 
     def do_PUT(self) -> None:
         key, body = self.key(), self.body()
+        if "x-amz-copy-source" in self.headers and not strikes("empty"):
+            return self.copy()
+        if ("If-None-Match" in self.headers or "If-Match" in self.headers) and strikes("unsupported"):
+            return self.answer(501)
+        if "If-Match" in self.headers and strikes("mismatch"):
+            return self.answer(412)
+        if key.endswith("manifest.json") and strikes("slow-commit"):
+            shell(environment["MEANWHILE"])
         if ("If-None-Match" in self.headers and key in objects) or self.headers.get("If-Match", etag(key)) != etag(key):
             return self.answer(412)
-        is_lost = key.endswith("manifest.json") and next(losses, None) is not None
-        if not is_lost or LOST == "response":
+        is_lost = key.endswith("manifest.json") and strikes("response", "request")
+        if not is_lost or FAULT == "response":
             objects[key] = body
         if not is_lost:
             return self.answer(200)
@@ -57,13 +89,28 @@ class Store(BaseHTTPRequestHandler):
         self.connection.close()
         return None
 
+    def copy(self) -> None:
+        source = objects.get(unquote(self.headers["x-amz-copy-source"]).removeprefix("lake/"))
+        if source is None:
+            return self.answer(404)
+        if strikes("denied"):
+            return self.answer(403)
+        if strikes("slow-copy"):
+            shell(environment["MEANWHILE"])
+        objects[self.key()] = source
+        return self.answer(200, b"<CopyObjectResult/>")
+
+    def do_DELETE(self) -> None:
+        """Reports a missing object, as Google does."""
+        self.answer(404 if objects.pop(self.key(), None) is None else 204)
+
     def do_GET(self) -> None:
         key, query = self.key(), parse_qs(urlsplit(self.path).query)
         if "list-type" in query:
             entries = "".join(
-                f"<Contents><Key>{name}</Key><Size>{len(objects[name])}</Size><ETag>{etag(name)}</ETag>"
+                f'<Contents><Key>{name}</Key><Size>{len(body)}</Size><ETag>"{sha256(body).hexdigest()}"</ETag>'
                 "<LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
-                for name in sorted(objects)
+                for name, body in sorted(objects.items())
                 if name.startswith(query["prefix"][0])
             )
             self.answer(200, f"<ListBucketResult>{entries}</ListBucketResult>".encode())
@@ -90,5 +137,6 @@ if __name__ == "__main__":
     threading.Thread(target=server.serve_forever, daemon=True).start()
     settings = {"ENDPOINT": f"http://127.0.0.1:{server.server_port}", "ALLOW_HTTP": "true", "REGION": "us-east-1"}
     settings |= {"ACCESS_KEY_ID": "dummy", "SECRET_ACCESS_KEY": "dummy"}
-    environment = os.environ | {f"AWS_{name}": value for name, value in settings.items()}
-    sys.exit(subprocess.run(["bash", "-ec", COMMAND], env=environment, check=False).returncode)
+    with tempfile.NamedTemporaryFile() as keys:
+        environment |= {f"AWS_{name}": value for name, value in settings.items()} | {"KEYS": keys.name}
+        sys.exit(shell(COMMAND))

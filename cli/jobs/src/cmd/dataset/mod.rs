@@ -17,7 +17,7 @@ use std::time::Duration;
 pub enum DatasetCommand {
     /// Remove the files left by unfinished runs, and print their names
     ///
-    /// Only files that Quipu has written and that no manifest names are removed.
+    /// Only files that Quipu has written and that no manifest names are removed. An interrupted commit is completed.
     #[command(after_long_help = "\
 Examples:
   quipu dataset clean s3://lake/revenue/ --dry-run
@@ -30,7 +30,7 @@ pub struct CleanArgs {
     /// The dataset: a path or a URL
     folder: String,
 
-    /// Keep files newer than this; must be longer than any run in progress
+    /// Keep unfinished runs that have written a file within this time; the others are aborted
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse::duration)]
     older_than: Duration,
 
@@ -56,11 +56,11 @@ impl DatasetCommand {
             .hint("to remove the files of all runs, give --without-manifest"));
         }
         let mut out = Destination::open(None)?;
-        for path in folder.abandoned_files(older_than)? {
-            let path = path?;
-            if !dry_run {
-                folder.remove(&path[folder.root.len()..])?;
-            }
+        let paths = match dry_run {
+            true => folder.abandoned_files(older_than)?.collect::<Result<_, _>>()?,
+            false => folder.clean(older_than)?,
+        };
+        for path in paths {
             writeln!(out, "{path}").map_err(|error| out.failure(&error))?;
         }
         out.commit()

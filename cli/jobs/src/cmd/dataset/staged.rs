@@ -1,6 +1,8 @@
 //! Output to an object store or a directory. Results go through a pipe to a thread that stages them, and are committed only
 //! if the job succeeds.
 
+use crate::cmd::Terminal;
+use crate::cmd::input::InputTable;
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
@@ -30,6 +32,10 @@ pub(crate) struct DatasetArgs {
     #[arg(long, conflicts_with = "append")]
     overwrite: bool,
 
+    /// Replace only the partitions to which the job writes rows
+    #[arg(long, requires = "partition_by", conflicts_with_all = ["overwrite", "append"])]
+    overwrite_partitions: bool,
+
     /// Append to an existing dataset
     #[arg(long)]
     append: bool,
@@ -42,15 +48,17 @@ pub(crate) struct DatasetArgs {
     #[arg(long)]
     direct: bool,
 
-    /// Allow object storage that ignores conditional writes, where one of two concurrent runs can be lost
+    /// Commit without conditional writes, for object storage that lacks them; one of two concurrent runs can be lost
     #[arg(long)]
     unsafe_commit: bool,
 }
 
-impl From<DatasetArgs> for WriteOptions {
-    fn from(args: DatasetArgs) -> Self {
-        let DatasetArgs { partition_by, file_rows, overwrite, append, direct, unsafe_commit } = args;
-        Self { partition_by, file_rows, overwrite, append, direct, unsafe_commit }
+impl DatasetArgs {
+    fn target(self, location: &str, limits: &LimitsConfig) -> Result<OutputTarget, DatasetError> {
+        let Self { partition_by, file_rows, overwrite, overwrite_partitions, append, direct, unsafe_commit } = self;
+        let options = WriteOptions { partition_by, file_rows, overwrite, append, direct, unsafe_commit };
+        let target = OutputTarget::new(location, options, limits)?;
+        if overwrite_partitions { target.overwrite_partitions() } else { Ok(target) }
     }
 }
 
@@ -71,21 +79,19 @@ pub(crate) struct DirectOutputArgs {
 }
 
 impl DirectOutputArgs {
-    /// Checks the options, and returns a function that sets them in a job.
+    /// Checks the options, and returns a function that sets them in a job that reads the given tables.
     pub(crate) fn check(
         &self,
         format: RowFormat,
         limits: &LimitsConfig,
-    ) -> Result<impl FnOnce(JobSpec) -> JobSpec + use<>, Failure> {
+    ) -> Result<impl FnOnce(JobSpec, &[InputTable]) -> JobSpec + use<>, Failure> {
         if self.compression.is_some() && format != RowFormat::Parquet {
             return Err(
                 Failure::usage("--compression of a directory applies only to Parquet").hint("add --rows-as parquet")
             );
         }
         let target = match self.output.as_deref().filter(|path| is_folder(path)).and_then(Path::to_str) {
-            Some(location) if self.dataset.direct => {
-                Some(OutputTarget::new(location, self.dataset.clone().into(), limits)?)
-            }
+            Some(location) if self.dataset.direct => Some(self.dataset.clone().target(location, limits)?),
             _ if self.output.is_none() && self.dataset == DatasetArgs::default() => None,
             _ => {
                 return Err(Failure::usage(
@@ -95,8 +101,9 @@ impl DirectOutputArgs {
             }
         };
         let codec = self.compression.as_deref().and_then(Codec::named);
-        Ok(move |mut spec| {
-            if let Some(target) = target {
+        Ok(move |mut spec, tables: &[InputTable]| {
+            if let Some(mut target) = target {
+                tables.iter().for_each(|table| target.note_read(table.versions()));
                 target.delegate(&mut spec, codec);
             }
             spec
@@ -127,7 +134,8 @@ impl StagedOutput {
         let is_folder = is_folder(target.as_ref());
         if !is_folder && args != DatasetArgs::default() {
             return Err(Failure::usage(
-                "--partition-by, --file-rows, --overwrite, --append, --direct and --unsafe-commit are for a directory",
+                "--partition-by, --file-rows, --overwrite, --overwrite-partitions, --append, --direct and --unsafe-commit \
+                 are for a directory",
             )
             .hint("end the path with a slash: -o DIR/"));
         }
@@ -144,7 +152,12 @@ impl StagedOutput {
         if !is_folder && !is_url(target) {
             return Ok(None);
         }
-        Ok(Some(Self(OutputTarget::new(target, args.into(), limits)?)))
+        Ok(Some(Self(args.target(target, limits)?)))
+    }
+
+    /// Notes the tables that the job reads, so that it overwrites no other version of them.
+    pub(crate) fn note_read(&mut self, tables: &[InputTable]) {
+        tables.iter().for_each(|table| self.0.note_read(table.versions()));
     }
 
     /// Returns whether it takes results as the service renders them, rather than encoded as one file.
@@ -158,7 +171,12 @@ impl StagedOutput {
     }
 
     /// Checks that the output may be written, and starts its thread. Sets `spec.sink` if workers write the files.
-    pub async fn start(self, spec: &mut JobSpec, codec: Option<Codec>) -> Result<(Destination, Staging), Failure> {
+    pub async fn start(
+        self,
+        ui: &Terminal,
+        spec: &mut JobSpec,
+        codec: Option<Codec>,
+    ) -> Result<(Destination, Staging), Failure> {
         let location = self.0.location();
         let (mut results, pipe) = io::pipe().map_err(|error| Failure::write(&error, &location))?;
         let out = Destination::File(OutputFile::from_pipe(pipe, location.into()));
@@ -167,6 +185,7 @@ impl StagedOutput {
         }
         let job = spec.clone();
         let writer = ended(spawn_blocking(move || self.0.begin_run(job, codec))).await?;
+        writer.warnings().iter().for_each(|warning| ui.warn(warning));
         writer.set_sink(spec);
         Ok((out, Staging(spawn_blocking(move || writer.stage(&mut results)))))
     }

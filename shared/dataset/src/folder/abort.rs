@@ -1,0 +1,185 @@
+//! Aborts runs, and reclaims the files of runs whose processes have failed or died.
+//!
+//! An abort first fences its run, and only then removes files. The fence is an empty marker, which fits on a full disk. On a
+//! file system, a commit looks for the marker under the manifest's lock. In an object store, a commit writes a marker of its
+//! own before it looks; an abort that finds this one changes the manifest, so that the commit's conditional write fails.
+
+use super::layout::{MANIFEST, abort_marker, commit_marker, private_path};
+use super::publish::{FileFailures, Leftovers};
+use super::{COMMIT_TRIES_MAX, CommittedFiles, DatasetFolder, Manifest, Selection, StoredFile, back_off};
+use crate::error::DatasetError;
+use quipu_node::objects::is_url;
+use quipu_spec::dataset::run_of;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+/// A writer aborts a run that has written nothing for this long. It exceeds the usual pause of a job.
+const IDLE_RUN_AGE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// Identifies the running kernel.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// Returns the runs whose abort markers are among these files.
+pub(crate) fn marked_runs(private: &[StoredFile]) -> Vec<String> {
+    private.iter().filter_map(|file| file.run().filter(|run| file.path == abort_marker(run))).map(Into::into).collect()
+}
+
+/// Groups the files of the runs that the manifest does not know.
+fn open_runs<'f>(files: &'f [StoredFile], leftovers: &Leftovers<'_>) -> BTreeMap<&'f str, Vec<&'f StoredFile>> {
+    let mut runs = BTreeMap::<_, Vec<_>>::new();
+    for file in files {
+        if let Some(run) = file.run().filter(|run| !leftovers.is_recorded(run)) {
+            runs.entry(run).or_default().push(file);
+        }
+    }
+    runs
+}
+
+fn first_error(failures: FileFailures) -> Result<(), DatasetError> {
+    failures.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
+}
+
+/// What [`DatasetFolder::clean`] removes.
+#[derive(Default)]
+struct AbandonedFiles {
+    /// Relative paths.
+    paths: Vec<String>,
+    /// Runs with private files, which a commit may still be adding.
+    staged_runs: Vec<String>,
+    /// Runs that have only files under their final names.
+    other_runs: Vec<String>,
+}
+
+impl DatasetFolder {
+    /// Returns the files that no manifest lists: those of runs that have ended, and of runs that have written nothing for
+    /// `older_than`. Each begins with `root`.
+    pub fn abandoned_files(
+        &self,
+        older_than: Duration,
+    ) -> Result<impl Iterator<Item = Result<String, DatasetError>>, DatasetError> {
+        Ok(self.find_abandoned(older_than)?.paths.into_iter().map(|path| Ok(self.at(&path))))
+    }
+
+    /// Completes interrupted commits, and removes the [`abandoned_files`](Self::abandoned_files), which it returns. Their runs
+    /// can no longer be committed.
+    pub fn clean(&self, older_than: Duration) -> Result<Vec<String>, DatasetError> {
+        let AbandonedFiles { paths, mut staged_runs, other_runs } = self.find_abandoned(older_than)?;
+        let manifest = self.fence(&staged_runs)?;
+        let is_kept = |path: &String| {
+            let run = run_of(path);
+            staged_runs.iter().any(|id| Some(id.as_str()) == run && manifest.has_committed(id))
+        };
+        let removed = paths.iter().filter(|path| !is_kept(path)).map(|path| self.at(path)).collect();
+        staged_runs.extend(other_runs);
+        first_error(self.reconcile(&staged_runs, &[])?).map(|()| removed)
+    }
+
+    fn find_abandoned(&self, older_than: Duration) -> Result<AbandonedFiles, DatasetError> {
+        let mut files = self.list(Selection::Private)?;
+        let private_files = files.len();
+        files.extend(self.list(Selection::Published)?);
+        // Manifests are read after the listing, so they include every run that was committed by then.
+        let manifest = self.manifest()?.manifest;
+        let mut others = CommittedFiles::new(&self.stores);
+        let mut found = AbandonedFiles::default();
+        for (run, own) in open_runs(&files, &Leftovers::new(&manifest, &[])) {
+            let is_old = own.iter().all(|file| file.modified.elapsed().is_ok_and(|age| age >= older_than));
+            if !is_old && !self.is_dead(run, &own) {
+                continue;
+            }
+            if files[..private_files].iter().any(|file| file.run() == Some(run)) {
+                found.staged_runs.push(run.to_owned());
+            } else if !others.has_any(own.iter().map(|file| self.at(&file.path)))? {
+                // It belongs to no dataset above or below this one.
+                found.other_runs.push(run.to_owned());
+            }
+        }
+        let runs = [&found.staged_runs[..], &found.other_runs].concat();
+        let leftovers = Leftovers::new(&manifest, &runs);
+        found.paths = files.into_iter().map(|file| file.path).filter(|path| leftovers.contains(path)).collect();
+        found.paths.sort();
+        Ok(found)
+    }
+
+    /// Makes sure that these runs are never committed, unless they already are. Returns a manifest that tells which.
+    pub(crate) fn fence(&self, runs: &[String]) -> Result<Manifest, DatasetError> {
+        let manifest = self.manifest()?.manifest;
+        let ended = manifest.ended_runs();
+        let open: Vec<String> = runs.iter().filter(|run| !ended.contains(run.as_str())).cloned().collect();
+        if open.is_empty() {
+            return Ok(manifest);
+        }
+        open.iter().try_for_each(|run| self.mark(&abort_marker(run)))?;
+        let is_store = is_url(&self.root);
+        let private = if is_store { self.list(Selection::Private)? } else { Vec::new() };
+        let is_committing = private.iter().any(|file| open.iter().any(|run| file.path == commit_marker(run)));
+        for tries in 0..COMMIT_TRIES_MAX {
+            back_off(tries);
+            if !is_store {
+                let Some(_lock) = self.lock()? else { continue };
+                return Ok(self.manifest()?.manifest);
+            }
+            let seen = self.manifest()?;
+            let mut new = seen.manifest.clone();
+            new.abort(&open);
+            if !is_committing || new == seen.manifest || self.replace_manifest(&seen, &new, &open[0])? {
+                return Ok(new);
+            }
+        }
+        Err(DatasetError::Contended { root: self.root.clone() })
+    }
+
+    /// Removes the private files of runs that have ended or died, which would take the space of a new run.
+    pub(crate) fn reclaim(&self) -> Result<(), DatasetError> {
+        let manifest = self.manifest()?.manifest;
+        let (private, leftovers) = (self.list(Selection::Private)?, Leftovers::new(&manifest, &[]));
+        // The storage's clock may differ from this machine's.
+        let now = private.iter().map(|file| file.modified).max();
+        let is_idle = |file: &&StoredFile| {
+            now.and_then(|now| now.duration_since(file.modified).ok()).is_some_and(|age| age >= IDLE_RUN_AGE)
+        };
+        let mut dead = Vec::new();
+        for (run, own) in open_runs(&private, &leftovers) {
+            let has_files = own.iter().any(|file| file.path != abort_marker(run));
+            if has_files && (own.iter().all(is_idle) || self.is_dead(run, &own)) {
+                dead.push(run.to_owned());
+            }
+        }
+        if dead.is_empty() && !private.iter().any(|file| leftovers.contains(&file.path)) {
+            return Ok(());
+        }
+        self.fence(&dead)?;
+        first_error(self.reconcile(&dead, &[])?)
+    }
+
+    /// Returns whether a run has an abort marker, or its process has exited.
+    fn is_dead(&self, run: &str, files: &[&StoredFile]) -> bool {
+        if files.iter().any(|file| file.path == abort_marker(run)) {
+            return true;
+        }
+        // The owner takes its lock before it writes a second file.
+        let Some(path) = self.owner_path(run).filter(|_| files.len() > 1) else { return false };
+        self.on_disk(&path, |folders, path| folders.open_output(path)).is_ok_and(|file| file.try_lock_shared().is_ok())
+    }
+
+    /// Takes a lock by which other processes of this machine know that a run lives. Returns `None` where that is impossible.
+    pub(crate) fn claim(&self, run: &str) -> Result<Option<File>, DatasetError> {
+        if is_url(&self.root) {
+            return Ok(None);
+        }
+        self.prepare_private_directory()?;
+        let Some(path) = self.owner_path(run) else { return Ok(None) };
+        let file = self.on_disk(&path, |folders, path| folders.open_lock(path));
+        let file = file.map_err(|error| DatasetError::write(&self.at(&path), error))?;
+        Ok(file.lock().is_ok().then_some(file))
+    }
+
+    /// The name differs between machines and mounts, because a network file system may not share its locks among them.
+    fn owner_path(&self, run: &str) -> Option<String> {
+        let manifest = self.local_path(MANIFEST).ok().filter(|_| !is_url(&self.root))?;
+        let device = fs::metadata(manifest.parent()?).ok()?.dev();
+        let mount = blake3::hash(format!("{device} {}", fs::read_to_string(BOOT_ID).unwrap_or_default()).as_bytes());
+        Some(private_path(run, &format!("owner-{}", &mount.to_hex()[..16])))
+    }
+}

@@ -1,0 +1,126 @@
+//! What readers look up in manifests.
+
+use super::layout::{absolute, dataset_folders};
+use super::{DatasetFolder, Manifest};
+use crate::error::DatasetError;
+use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
+use quipu_spec::dataset::{DatasetRead, run_of};
+use quipu_spec::job::ColumnType;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The state in which a reader has found a dataset.
+#[derive(Clone, Debug)]
+pub struct DatasetVersion {
+    root: String,
+    /// The run that was committed last.
+    last_run: String,
+    pub(crate) read_at: Instant,
+}
+
+impl DatasetVersion {
+    /// Returns whether this is the dataset at a path or URL, however that is spelled.
+    pub(crate) fn is_of(&self, root: &str) -> bool {
+        if is_url(root) {
+            return ObjectUrl::parse(root).is_ok_and(|url| ObjectUrl::parse(&self.root).is_ok_and(|own| own == url));
+        }
+        let identity = |root: &str| std::fs::metadata(root).ok().map(|directory| (directory.dev(), directory.ino()));
+        identity(root).is_some_and(|other| identity(&self.root) == Some(other))
+    }
+
+    pub(crate) fn as_read(&self) -> DatasetRead {
+        DatasetRead { runs: [self.last_run.clone()].into(), partitions: BTreeSet::new() }
+    }
+}
+
+/// The types with which runs wrote their columns.
+#[derive(Default)]
+pub(crate) struct WrittenTypes {
+    by_run: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+impl WrittenTypes {
+    /// Returns the type of a column of a file, if the file's run has recorded it.
+    pub(crate) fn get(&self, path: &str, column: &str) -> Option<ColumnType> {
+        ColumnType::named(self.by_run.get(run_of(path)?)?.get(column)?)
+    }
+}
+
+struct KnownDataset {
+    manifest: Manifest,
+    paths: BTreeSet<String>,
+    read_at: Instant,
+}
+
+/// Looks up whether files are committed. It reads each manifest once, so its answers are of one version of each dataset.
+pub(crate) struct CommittedFiles {
+    stores: Arc<ObjectStores>,
+    by_folder: HashMap<String, Option<KnownDataset>>,
+    /// The datasets in which files were found.
+    used: HashSet<String>,
+}
+
+impl CommittedFiles {
+    pub(crate) fn new(stores: &Arc<ObjectStores>) -> Self {
+        Self { stores: Arc::clone(stores), by_folder: HashMap::new(), used: HashSet::new() }
+    }
+
+    /// Returns the relative paths in the manifest of an absolute directory, or `None` without a dataset.
+    pub(crate) fn of(&mut self, root: &str) -> Result<Option<&BTreeSet<String>>, DatasetError> {
+        if !self.by_folder.contains_key(root) {
+            let manifest = DatasetFolder::of_user(root, &self.stores).manifest()?.manifest;
+            let known = manifest.has_dataset().then(|| KnownDataset {
+                paths: manifest.paths().map(Into::into).collect(),
+                manifest,
+                read_at: Instant::now(),
+            });
+            self.by_folder.insert(root.to_owned(), known);
+        }
+        Ok(self.by_folder[root].as_ref().map(|known| &known.paths))
+    }
+
+    /// Returns whether a manifest lists the file, or `None` without a dataset.
+    pub(crate) fn has(&mut self, path: &str) -> Result<Option<bool>, DatasetError> {
+        let (path, mut found) = (absolute(path), None);
+        for root in dataset_folders(&path).into_iter().rev() {
+            found = self.of(root)?.map(|paths| paths.contains(&path[root.len()..])).or(found);
+            if found == Some(true) {
+                if !self.used.contains(root) {
+                    self.used.insert(root.to_owned());
+                }
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn has_any(&mut self, paths: impl Iterator<Item = String>) -> Result<bool, DatasetError> {
+        for path in paths {
+            if self.has(&path)? == Some(true) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn used(&self) -> impl Iterator<Item = (&String, &KnownDataset)> {
+        self.used.iter().filter_map(|root| Some((root, self.by_folder.get(root)?.as_ref()?)))
+    }
+
+    /// Returns the versions of the datasets in which [`Self::has`] has found files.
+    pub(crate) fn versions(&self) -> Vec<DatasetVersion> {
+        let version = |(root, known): (&String, &KnownDataset)| {
+            let last_run = known.manifest.runs.last()?.id.clone();
+            Some(DatasetVersion { root: root.clone(), last_run, read_at: known.read_at })
+        };
+        self.used().filter_map(version).collect()
+    }
+
+    /// Returns the types of the columns in those datasets.
+    pub(crate) fn types(&self) -> WrittenTypes {
+        let runs = self.used().flat_map(|(_, known)| &known.manifest.runs);
+        WrittenTypes { by_run: runs.map(|run| (run.id.clone(), run.columns.clone())).collect() }
+    }
+}

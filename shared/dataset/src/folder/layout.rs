@@ -1,0 +1,104 @@
+//! The names of the files in a dataset's directory.
+//!
+//! A run writes only `_quipu/quipu-RUN-..`, without the extension of a table. Its files get their final names after its commit.
+
+use percent_encoding::percent_decode_str;
+use quipu_node::objects::is_url;
+use quipu_spec::dataset::{NO_VALUE, directory_of, run_of};
+
+/// The subdirectory of a dataset that holds its manifest and the uncommitted files of runs. Readers skip it by its name.
+pub const PRIVATE_FOLDER: &str = "_quipu/";
+pub(crate) const MANIFEST: &str = "_quipu/manifest.json";
+pub(super) const LOCK: &str = "_quipu/lock";
+
+/// Returns the path of a run's private file, relative to its dataset. The file is removed once the run has ended.
+pub fn private_path(run: &str, name: &str) -> String {
+    format!("{PRIVATE_FOLDER}quipu-{run}-{name}")
+}
+
+/// Returns where a file waits for the commit of its run. Both paths are relative to the dataset.
+pub fn staged_path(path: &str) -> String {
+    // The files of a run have different names, whatever their partitions.
+    let name = &path[directory_of(path).len()..];
+    format!("{PRIVATE_FOLDER}{}.staged", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
+}
+
+/// An empty file that forbids the commit of a run, until the manifest does.
+pub(crate) fn abort_marker(run: &str) -> String {
+    private_path(run, "aborted")
+}
+
+/// An empty object that says that a write of the manifest may be under way.
+pub(crate) fn commit_marker(run: &str) -> String {
+    private_path(run, "committing")
+}
+
+/// Returns the directories that may be the root of this file's dataset, innermost first, each with a trailing slash.
+/// Empty if the file was not written by a run.
+pub(crate) fn dataset_folders(path: &str) -> Vec<&str> {
+    run_of(path).map_or_else(Vec::new, |_| enclosing_folders(directory_of(path)))
+}
+
+/// Returns a directory and those above it of which it may be a partition, innermost first.
+pub(crate) fn enclosing_folders(folder: &str) -> Vec<&str> {
+    fn outer(inner: &str) -> Option<&str> {
+        let (outer, name) = inner.split_at(directory_of(inner).len());
+        (name.contains('=') || name == PRIVATE_FOLDER).then_some(outer)
+    }
+    std::iter::successors(Some(folder), |inner| outer(inner)).collect()
+}
+
+/// Returns whether a run could have written a path, which is relative to its dataset. Manifests and workers are untrusted.
+pub(crate) fn is_run_path(path: &str) -> bool {
+    dataset_folders(path).contains(&"")
+}
+
+/// Returns whether a relative path can be the final one of a run's file.
+pub(crate) fn is_final_path(path: &str) -> bool {
+    is_run_path(path) && !path.split_inclusive('/').any(|name| name == PRIVATE_FOLDER)
+}
+
+/// Returns whether readers skip a file or directory of this name.
+pub(crate) fn is_hidden(name: &str) -> bool {
+    name.starts_with('.') || (name.starts_with('_') && !name.contains('='))
+}
+
+/// Returns a value that is equal for the directories of one partition. Releases differ in the characters that they escape.
+pub(crate) fn partition_key(directory: &str) -> Vec<(Vec<u8>, bool)> {
+    let decoded = |name: &str| {
+        let is_null = name.split_once('=').is_some_and(|(_, value)| value == NO_VALUE);
+        (percent_decode_str(name).collect(), is_null)
+    };
+    directory.split_terminator('/').map(decoded).collect()
+}
+
+/// Returns a URL unchanged, and a path as an absolute one.
+pub(crate) fn absolute(path: &str) -> String {
+    let whole = std::path::absolute(if path.is_empty() { "./" } else { path }).ok().filter(|_| !is_url(path));
+    let Some(whole) = whole.map(|whole| whole.display().to_string()) else { return path.to_owned() };
+    if path.is_empty() || path.ends_with('/') { format!("{}/", whole.trim_end_matches('/')) } else { whole }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn staged_name_has_no_table_extension() {
+        assert_eq!(staged_path("x=1.5/quipu-7-0.parquet"), "_quipu/quipu-7-0.staged");
+    }
+
+    #[test]
+    fn paths_outside_the_dataset_belong_to_no_run() {
+        let name = format!("quipu-{:032}-0.csv", 7);
+        let accepted =
+            ["", "k=1/", "../", "/", "/k=1/", "k=1/../", "other/"].map(|at| is_run_path(&format!("{at}{name}")));
+        assert_eq!(accepted, [true, true, false, false, false, false, false]);
+    }
+
+    #[test]
+    fn escapes_do_not_change_a_partition() {
+        assert_eq!(partition_key("city=Z%C3%BCrich/"), partition_key("city=Zürich/"));
+        assert_ne!(partition_key("k=%5F_HIVE_DEFAULT_PARTITION__/"), partition_key("k=__HIVE_DEFAULT_PARTITION__/"));
+    }
+}

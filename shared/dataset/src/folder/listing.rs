@@ -1,0 +1,110 @@
+//! Lists the files of a dataset's directory.
+
+use super::DatasetFolder;
+use super::layout::{MANIFEST, PRIVATE_FOLDER, is_final_path, is_hidden};
+use crate::error::DatasetError;
+use quipu_node::files::revalidate;
+use quipu_node::objects::{ObjectError, is_url};
+use quipu_spec::dataset::{PinnedObject, directory_of, run_of};
+use std::io::{self, ErrorKind};
+use std::time::{Duration, SystemTime};
+use walkdir::{DirEntry, WalkDir};
+
+/// The most files that are examined for tables of other programs. The directory may be the root of a large tree.
+const VISIBLE_FILES_MAX: usize = 200_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Selection {
+    /// The files in `_quipu/`.
+    Private,
+    /// The files of runs under their final names.
+    Published,
+    /// All files that a reader finds, and the manifests of datasets in subdirectories. Unreadable ones are left out.
+    Visible,
+}
+
+impl Selection {
+    /// Returns whether a relative path is selected.
+    fn takes(self, path: &str) -> bool {
+        match self {
+            Self::Private => directory_of(path) == PRIVATE_FOLDER,
+            Self::Published => is_final_path(path),
+            Self::Visible => !path.strip_suffix(MANIFEST).unwrap_or(path).split('/').any(is_hidden),
+        }
+    }
+
+    fn enters(self, entry: &DirEntry) -> bool {
+        let name = entry.file_name().to_string_lossy();
+        match self {
+            _ if entry.depth() == 0 || !entry.file_type().is_dir() => true,
+            Self::Private => false,
+            Self::Published => name.contains('='),
+            Self::Visible => !is_hidden(&name) || (entry.depth() > 1 && name == PRIVATE_FOLDER.trim_end_matches('/')),
+        }
+    }
+}
+
+pub(crate) struct StoredFile {
+    /// Relative to the dataset.
+    pub(crate) path: String,
+    pub(crate) bytes: u64,
+    /// By the storage's clock.
+    pub(crate) modified: SystemTime,
+    /// Its version, if it is in an object store.
+    pub(crate) object: Option<PinnedObject>,
+}
+
+impl StoredFile {
+    pub(crate) fn run(&self) -> Option<&str> {
+        run_of(&self.path)
+    }
+}
+
+impl DatasetFolder {
+    /// Lists files in any order. A missing directory has none.
+    pub(crate) fn list(&self, selection: Selection) -> Result<Vec<StoredFile>, DatasetError> {
+        let start = self.at(if selection == Selection::Private { PRIVATE_FOLDER } else { "" });
+        let count_max = if selection == Selection::Visible { VISIBLE_FILES_MAX } else { usize::MAX };
+        if !is_url(&start) {
+            return self.walk(selection, count_max).map_err(|error| DatasetError::read(&start, error));
+        }
+        let root = self.root.clone();
+        let is_wanted = move |url: &str| url.strip_prefix(&root).is_some_and(|path| selection.takes(path));
+        let listed = match self.stores.list(&start, count_max, is_wanted) {
+            Err(ObjectError::UnreadableKey(_)) if selection == Selection::Visible => Vec::new(),
+            listed => listed.map_err(|error| DatasetError::object(&start, error))?,
+        };
+        let files = listed.into_iter().map(|listed| StoredFile {
+            path: listed.object.url[self.root.len()..].to_owned(),
+            bytes: listed.object.bytes,
+            modified: SystemTime::UNIX_EPOCH + Duration::from_millis(listed.modified_ms.max(0).unsigned_abs()),
+            object: Some(listed.object),
+        });
+        Ok(files.collect())
+    }
+
+    fn walk(&self, selection: Selection, count_max: usize) -> io::Result<Vec<StoredFile>> {
+        let root = self.local_path("")?;
+        let start = if selection == Selection::Private { root.join(PRIVATE_FOLDER) } else { root.clone() };
+        revalidate(&start);
+        let describe = |entry: walkdir::Result<DirEntry>| -> io::Result<Option<StoredFile>> {
+            let entry = entry?;
+            let path = entry.path().strip_prefix(&root).map_err(io::Error::other)?.to_string_lossy().into_owned();
+            if entry.depth() == 0 || entry.file_type().is_dir() || !selection.takes(&path) {
+                return Ok(None);
+            }
+            let metadata = entry.metadata()?;
+            Ok(Some(StoredFile { path, bytes: metadata.len(), modified: metadata.modified()?, object: None }))
+        };
+        // Other processes rename and remove files meanwhile.
+        let is_gone =
+            |error: &io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle);
+        let is_ignored = |error: &io::Error| selection == Selection::Visible || is_gone(error);
+        let files = WalkDir::new(start).into_iter().filter_entry(|entry| selection.enters(entry)).map(describe);
+        files
+            .filter(|file| !file.as_ref().is_err_and(is_ignored))
+            .filter_map(Result::transpose)
+            .take(count_max)
+            .collect()
+    }
+}

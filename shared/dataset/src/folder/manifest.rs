@@ -1,0 +1,119 @@
+//! The manifest of a dataset, as data.
+
+use super::layout::partition_key;
+use quipu_spec::dataset::{DatasetFile, DatasetRead, directory_of};
+use quipu_spec::job::RowFormat;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, HashSet};
+
+/// The most overwritten runs, and the most aborted ones, that a manifest remembers after their files are gone.
+const ENDED_RUNS_MAX: usize = 1_000;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(crate) format: RowFormat,
+    pub(crate) partition_by: Vec<String>,
+    /// In the order of their commits. Empty if the manifest was written only to abort a run.
+    pub(crate) runs: Vec<DatasetRun>,
+    /// The ids of the latest runs that were overwritten, so that a repeated commit cannot add one again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replaced: Vec<String>,
+    /// The ids of the latest runs that were aborted, so that a late attempt cannot commit one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) aborted: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct DatasetRun {
+    pub(crate) id: String,
+    /// The version of Quipu that wrote the run.
+    pub(crate) quipu: String,
+    pub(crate) formulas: Vec<String>,
+    /// The Arrow type of each column, for Parquet files.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) types: BTreeMap<String, String>,
+    /// The type that formulas see in each output column, partitions included. Paths and text do not keep it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) columns: BTreeMap<String, String>,
+    /// Those of its files that have not been replaced.
+    pub(crate) files: Vec<DatasetFile>,
+}
+
+/// The manifest of a directory without a dataset.
+impl Default for Manifest {
+    fn default() -> Self {
+        let (partition_by, runs, replaced, aborted) = Default::default();
+        Self { format: RowFormat::default(), partition_by, runs, replaced, aborted }
+    }
+}
+
+impl Manifest {
+    /// Returns whether any run was committed.
+    pub(crate) fn has_dataset(&self) -> bool {
+        !self.runs.is_empty()
+    }
+
+    /// Returns whether a run was committed, even if it was overwritten since.
+    pub(crate) fn has_committed(&self, id: &str) -> bool {
+        self.runs.iter().map(|run| &run.id).chain(&self.replaced).any(|known| known == id)
+    }
+
+    pub(crate) fn has_aborted(&self, id: &str) -> bool {
+        self.aborted.iter().any(|known| known == id)
+    }
+
+    /// Returns the runs that can add no more files. A file of theirs that is not listed now never will be.
+    pub(crate) fn ended_runs(&self) -> HashSet<&str> {
+        self.runs.iter().map(|run| &run.id).chain(&self.replaced).chain(&self.aborted).map(String::as_str).collect()
+    }
+
+    pub(crate) fn files(&self) -> impl Iterator<Item = &DatasetFile> {
+        self.runs.iter().flat_map(|run| &run.files)
+    }
+
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.files().map(|file| file.path.as_str())
+    }
+
+    /// Replaces all runs.
+    pub(crate) fn remove_runs(&mut self) {
+        self.replaced.extend(self.runs.drain(..).map(|run| run.id));
+    }
+
+    /// Removes files, and the runs that lose their last one.
+    pub(crate) fn remove_files(&mut self, is_removed: impl Fn(&DatasetFile) -> bool) {
+        let loses_all = |run: &mut DatasetRun| {
+            let had_files = !run.files.is_empty();
+            run.files.retain(|file| !is_removed(file));
+            had_files && run.files.is_empty()
+        };
+        self.replaced.extend(self.runs.extract_if(.., loses_all).map(|run| run.id));
+    }
+
+    /// Records as aborted those of the runs that have not ended.
+    pub(crate) fn abort(&mut self, runs: &[String]) {
+        let ended = self.ended_runs();
+        let new: Vec<String> = runs.iter().filter(|id| !ended.contains(id.as_str())).cloned().collect();
+        self.aborted.drain(..self.aborted.len().saturating_sub(ENDED_RUNS_MAX));
+        self.aborted.extend(new);
+    }
+
+    /// Forgets the oldest overwritten runs, except those that still have files to remove.
+    pub(crate) fn forget_replaced(&mut self, has_files: impl Fn(&str) -> bool) {
+        let excess = self.replaced.len().saturating_sub(ENDED_RUNS_MAX);
+        self.replaced.extract_if(..excess, |id| !has_files(id)).for_each(drop);
+    }
+
+    /// Returns whether a commit has changed what a job has read. `is_replaced` tells the files that the job would remove.
+    pub(crate) fn has_changed(&self, read: &DatasetRead, is_replaced: impl Fn(&DatasetFile) -> bool) -> bool {
+        let is_read = |run: &DatasetRun| read.runs.contains(&run.id);
+        if self.runs.iter().filter(|run| is_read(run)).count() < read.runs.len() {
+            return true;
+        }
+        let partitions: HashSet<_> = read.partitions.iter().map(|directory| partition_key(directory)).collect();
+        let is_in_read_partition =
+            |file: &DatasetFile| partitions.is_empty() || partitions.contains(&partition_key(directory_of(&file.path)));
+        let mut added = self.runs.iter().rev().take_while(|run| !is_read(run)).flat_map(|run| &run.files);
+        added.any(|file| file.rows > 0 && (is_in_read_partition(file) || is_replaced(file)))
+    }
+}

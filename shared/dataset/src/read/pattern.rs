@@ -1,0 +1,164 @@
+//! Lists the files that a directory or glob pattern selects, locally or in an object store, and parses partitions from paths.
+
+use crate::error::DatasetError;
+use crate::folder::layout::PRIVATE_FOLDER;
+use globset::{GlobBuilder, GlobMatcher};
+use percent_encoding::percent_decode_str;
+use quipu_node::objects::{ListScope, ObjectError, ObjectStores};
+use quipu_spec::dataset::{NO_VALUE, PinnedObject};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use walkdir::{DirEntry, WalkDir};
+
+pub(super) const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
+
+#[derive(Clone, Debug)]
+pub(super) struct FoundFile {
+    /// As the user would write it.
+    pub(super) name: String,
+    pub(super) origin: FileOrigin,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum FileOrigin {
+    Stdin,
+    Path(PathBuf),
+    Object(PinnedObject),
+}
+
+impl FoundFile {
+    pub(super) fn at(path: PathBuf) -> Self {
+        Self { name: path.display().to_string(), origin: FileOrigin::Path(path) }
+    }
+
+    pub(super) fn of(object: PinnedObject) -> Self {
+        Self { name: object.url.clone(), origin: FileOrigin::Object(object) }
+    }
+
+    /// Returns the `key=value` directories in its path.
+    pub(super) fn partitions(&self) -> Vec<(String, Option<String>)> {
+        let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
+        let folders = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
+        let pairs = folders.filter_map(|folder| folder.split_once('=')).filter(|(key, _)| !key.is_empty());
+        pairs.map(|(key, value)| (decoded(key), (![NO_VALUE, ""].contains(&value)).then(|| decoded(value)))).collect()
+    }
+
+    /// Returns whether its path has a partition directory with this key.
+    pub(super) fn is_below(&self, key: &str) -> bool {
+        self.partitions().iter().any(|(own, _)| own == key)
+    }
+}
+
+/// What a pattern has found.
+#[derive(Default)]
+pub(super) struct Listing {
+    pub(super) files: Vec<FoundFile>,
+    /// The directories with a `_quipu/`, relative to the pattern's. During an overwrite, they may have no other file.
+    pub(super) datasets: BTreeSet<String>,
+}
+
+/// Returns the directory whose `_quipu/` a relative path is, or is in.
+fn dataset_of(below: &str) -> Option<String> {
+    let names = || below.split('/');
+    let depth = names().position(|name| name == PRIVATE_FOLDER.trim_end_matches('/'))?;
+    Some(names().take(depth).flat_map(|name| [name, "/"]).collect())
+}
+
+/// Selects files below a directory.
+#[derive(Clone)]
+pub(super) struct FilePattern {
+    /// With a trailing slash, or empty.
+    pub(super) folder: String,
+    /// The pattern relative to the directory; `None` selects all files.
+    glob: Option<GlobMatcher>,
+}
+
+impl FilePattern {
+    pub(super) fn folder(text: &str) -> Self {
+        Self { folder: format!("{}/", text.trim_end_matches('/')), glob: None }
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, DatasetError> {
+        let Some(wildcard) = text.find(WILDCARDS) else { return Ok(Self::folder(text)) };
+        let (folder, rest) = text.split_at(text[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
+        let glob = GlobBuilder::new(rest.trim_end_matches('/')).literal_separator(true).build();
+        let glob =
+            glob.map_err(|error| DatasetError::options(format!("{text} is not a valid pattern: {}", error.kind())))?;
+        Ok(Self { folder: folder.to_owned(), glob: Some(glob.compile_matcher()) })
+    }
+
+    /// Returns whether it selects all files of its directory.
+    pub(super) fn is_folder(&self) -> bool {
+        self.glob.is_none()
+    }
+
+    /// Returns whether a name is hidden (a marker, checksum or unfinished file) and the pattern does not ask for it.
+    fn hides(&self, name: &str) -> bool {
+        let asks =
+            |sign| self.glob.iter().flat_map(|glob| glob.glob().glob().split('/')).any(|of| of.starts_with(sign));
+        (name.starts_with('.') && !asks('.')) || (name.starts_with('_') && !name.contains('=') && !asks('_'))
+    }
+
+    /// Returns whether a relative path or one of its ancestors matches.
+    pub(super) fn takes(&self, below: &str) -> bool {
+        let mut around = Path::new(below).ancestors().filter(|path| !path.as_os_str().is_empty());
+        !below.split('/').any(|name| self.hides(name))
+            && self.glob.as_ref().is_none_or(|glob| around.any(|path| glob.is_match(path)))
+    }
+
+    /// Returns whether an entry at `depth` matches or may contain a match.
+    fn leads_on(&self, below: &str, depth: usize) -> bool {
+        let glob = self.glob.as_ref().map_or("**", |glob| glob.glob().glob());
+        let is_on_the_way = glob.contains("**") || depth < glob.split('/').count();
+        (is_on_the_way && !below.split('/').any(|name| self.hides(name))) || self.takes(below)
+    }
+
+    pub(super) fn walk(&self, count_max: usize) -> Result<Listing, DatasetError> {
+        let root = Path::new(if self.folder.is_empty() { "." } else { &self.folder });
+        let below = |path: &Path| path.strip_prefix(root).unwrap_or(path).to_owned();
+        let leads_on = |path: &Path, depth| depth == 0 || self.leads_on(&below(path).to_string_lossy(), depth);
+        let entries = WalkDir::new(root).follow_links(true).into_iter();
+        let (mut found, mut datasets) = (Vec::new(), BTreeSet::new());
+        let enters = |entry: &DirEntry| {
+            if entry.file_type().is_dir() {
+                datasets.extend(dataset_of(&below(entry.path()).to_string_lossy()));
+            }
+            leads_on(entry.path(), entry.depth())
+        };
+        for entry in entries.filter_entry(enters) {
+            match entry {
+                _ if found.len() == count_max => break,
+                Ok(entry) if entry.file_type().is_file() && self.takes(&below(entry.path()).to_string_lossy()) => {
+                    found.push(FoundFile::at(Path::new(&self.folder).join(below(entry.path()))));
+                }
+                Err(error) if error.path().is_none_or(|path| leads_on(path, error.depth())) => {
+                    return Err(DatasetError::not_found(format!("list {}: {error}", root.display())));
+                }
+                _ => {}
+            }
+        }
+        Ok(Listing { files: found, datasets })
+    }
+
+    pub(super) fn list(&self, stores: &ObjectStores, count_max: usize) -> Result<Listing, ObjectError> {
+        let (pattern, datasets) = (self.clone(), Arc::new(Mutex::new(BTreeSet::new())));
+        let seen = Arc::clone(&datasets);
+        let is_wanted = move |url: &str| {
+            let Some(below) = url.strip_prefix(&pattern.folder) else { return false };
+            seen.lock().unwrap_or_else(PoisonError::into_inner).extend(dataset_of(below));
+            pattern.takes(below)
+        };
+        let scope = self.glob.as_ref().map_or_else(ListScope::default, |glob| {
+            let glob = glob.glob().glob();
+            let stem = glob.split(|c| c == '\\' || WILDCARDS.contains(&c)).next().unwrap_or_default().to_owned();
+            ListScope { stem, is_shallow: !glob.contains('/') && !glob.contains("**") }
+        });
+        let listed = stores.list_within(&self.folder, &scope, count_max, Box::new(is_wanted))?;
+        let listed = listed.into_iter().map(|listed| listed.object);
+        // Some programs write empty objects in the place of directories.
+        let files = listed.filter(|object| object.bytes > 0).map(FoundFile::of).collect();
+        let datasets = std::mem::take(&mut *datasets.lock().unwrap_or_else(PoisonError::into_inner));
+        Ok(Listing { files, datasets })
+    }
+}

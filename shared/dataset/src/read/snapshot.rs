@@ -1,0 +1,131 @@
+//! Makes a listing agree with one version of each dataset in it. A listing is not atomic, and a commit may be under way or
+//! interrupted, so the manifest decides which files are read.
+
+use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing};
+use crate::error::DatasetError;
+use crate::folder::layout::{absolute, dataset_folders, enclosing_folders, is_final_path, staged_path};
+use crate::folder::{CommittedFiles, DatasetFolder, Selection, StoredFile};
+use quipu_node::objects::{ObjectError, ObjectStores};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+/// Selects the committed files of listings.
+pub(super) struct Snapshot<'s> {
+    stores: &'s Arc<ObjectStores>,
+    pub(super) manifests: CommittedFiles,
+    pub(super) warnings: Vec<String>,
+}
+
+fn is_inaccessible(error: &DatasetError) -> bool {
+    match error {
+        DatasetError::Object { error, .. } => matches!(error, ObjectError::Denied(_)),
+        DatasetError::Read { error, .. } => {
+            matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotADirectory)
+        }
+        DatasetError::InvalidOptions { .. } => true,
+        _ => false,
+    }
+}
+
+pub(super) fn unfinished(name: &str) -> DatasetError {
+    DatasetError::InvalidData {
+        message: format!("{name} belongs to a dataset without a manifest: its run has not ended, or failed"),
+        hint: Some("wait for it, or name the files one by one; `quipu dataset clean --without-manifest` removes them"),
+    }
+}
+
+impl<'s> Snapshot<'s> {
+    pub(super) fn new(stores: &'s Arc<ObjectStores>) -> Self {
+        Self { stores, manifests: CommittedFiles::new(stores), warnings: Vec::new() }
+    }
+
+    /// Drops the files that no manifest lists, and adds the listed ones that the pattern selects. Returns `None` if a commit has
+    /// replaced some of those meanwhile.
+    pub(super) fn select(
+        &mut self,
+        pattern: &FilePattern,
+        listing: Listing,
+    ) -> Result<Option<Vec<FoundFile>>, DatasetError> {
+        let (base, mut kept) = (absolute(&pattern.folder), Vec::new());
+        let mut roots = BTreeSet::from_iter(listing.datasets.iter().map(|below| format!("{base}{below}")));
+        roots.extend(enclosing_folders(&base).into_iter().map(str::to_owned));
+        for file in listing.files {
+            if dataset_folders(&file.name).is_empty()
+                || self.manifests.has(&file.name)?.ok_or_else(|| unfinished(&file.name))?
+            {
+                kept.push(file);
+            }
+        }
+        let found: HashSet<&str> = kept.iter().filter_map(|file| file.name.strip_prefix(&pattern.folder)).collect();
+        let mut located = Vec::new();
+        for root in roots {
+            let listed = match self.manifests.of(&root) {
+                // No file of a run was found there, or its manifest would be known.
+                Err(error) if is_inaccessible(&error) => None,
+                listed => listed?,
+            };
+            let missing = listed.into_iter().flatten().filter_map(|path| {
+                let whole = format!("{root}{path}");
+                let below = whole.strip_prefix(&base).filter(|below| !found.contains(below) && pattern.takes(below))?;
+                is_final_path(path).then(|| (path.clone(), format!("{}{below}", pattern.folder)))
+            });
+            let missing = Vec::from_iter(missing);
+            let Some(files) = self.locate(&root, missing, pattern.is_folder() && root == base)? else {
+                return Ok(None);
+            };
+            located.extend(files);
+        }
+        for file in &located {
+            self.manifests.has(&file.name)?;
+        }
+        kept.extend(located);
+        Ok(Some(kept))
+    }
+
+    /// Finds committed files, given by relative path and by name, and publishes them if they are staged.
+    fn locate(
+        &mut self,
+        root: &str,
+        missing: Vec<(String, String)>,
+        needs_all: bool,
+    ) -> Result<Option<Vec<FoundFile>>, DatasetError> {
+        if missing.is_empty() {
+            return Ok(Some(Vec::new()));
+        }
+        let folder = DatasetFolder::of_user(root, self.stores);
+        let list = |selection| {
+            let by_path = |file: StoredFile| (file.path.clone(), file);
+            folder.list(selection).map(|files| files.into_iter().map(by_path).collect::<HashMap<_, _>>())
+        };
+        let mut private = list(Selection::Private)?;
+        if missing.iter().any(|(path, _)| private.contains_key(&staged_path(path))) {
+            // A user who may not write reads the staged files in place.
+            let _ = folder.reconcile(&[], &[]);
+            private = list(Selection::Private)?;
+        }
+        // A file moves from staged to published to removed, so this order cannot miss it.
+        let mut published = list(Selection::Published)?;
+        let latest = folder.manifest()?.manifest;
+        let listed: HashSet<&str> = latest.paths().collect();
+        if missing.iter().any(|(path, _)| !listed.contains(path.as_str())) {
+            return Ok(None);
+        }
+        let (mut files, mut lost) = (Vec::new(), Vec::new());
+        for (path, name) in missing {
+            match published.remove(&path).or_else(|| private.remove(&staged_path(&path))) {
+                Some(StoredFile { object: Some(object), .. }) => {
+                    files.push(FoundFile { name, origin: FileOrigin::Object(object) });
+                }
+                Some(file) => files.push(FoundFile { name, origin: FileOrigin::Path(folder.at(&file.path).into()) }),
+                None => lost.push(name),
+            }
+        }
+        match lost.first().map(|name| format!("{name} is in the manifest, and is missing")) {
+            Some(message) if needs_all => return Err(DatasetError::not_found(message)),
+            Some(message) if lost.len() > 1 => self.warnings.push(format!("{message}, as are {} more", lost.len() - 1)),
+            message => self.warnings.extend(message),
+        }
+        Ok(Some(files))
+    }
+}

@@ -1,0 +1,237 @@
+//! Commits a run: decides the next manifest, swaps it in, and publishes the run's files.
+
+use super::DatasetWriter;
+use crate::error::DatasetError;
+use crate::folder::layout::{PRIVATE_FOLDER, commit_marker, partition_key, staged_path};
+use crate::folder::{COMMIT_TRIES_MAX, Manifest, Selection, StoredFile, back_off, marked_runs};
+use quipu_calc::table::columnar::same_name;
+use quipu_calc::table::dataset::may_append;
+use quipu_node::objects::{ObjectError, is_url};
+use quipu_spec::dataset::{CommitMode, DatasetFile, directory_of, run_of};
+use std::collections::{BTreeSet, HashSet};
+
+/// The most writes of the manifest that may end without an answer.
+const UNANSWERED_WRITES_MAX: usize = 3;
+
+/// The files in the directory before a commit.
+struct Inventory {
+    private: Vec<StoredFile>,
+    /// Listed only if the commit needs them.
+    published: Vec<StoredFile>,
+}
+
+impl DatasetWriter {
+    /// Fails if the directory does not allow the run. Returns warnings.
+    pub(super) fn check(&self) -> Result<Vec<String>, DatasetError> {
+        let manifest = self.folder.manifest()?.manifest;
+        if self.is_in(&manifest) {
+            return Ok(Vec::new());
+        }
+        self.manifest_after(&manifest)?;
+        let warnings = self.check_overlap(&manifest)?;
+        // Another attempt that commits the run removes the object of the probe.
+        if let Err(error) = self.folder.probe(&self.run.id)
+            && (matches!(error, DatasetError::Object { error: ObjectError::Unavailable(_), .. })
+                || !self.is_in(&self.folder.manifest()?.manifest))
+        {
+            return Err(error);
+        }
+        // The run does not depend on it, and `quipu dataset clean` reports its errors.
+        let _ = self.folder.reclaim();
+        Ok(warnings)
+    }
+
+    /// Returns whether the run is already committed.
+    pub(super) fn is_in(&self, manifest: &Manifest) -> bool {
+        manifest.has_committed(&self.run.id)
+    }
+
+    /// Returns a test of whether the commit replaces the rows in a file, by its relative path.
+    pub(super) fn replaces(&self) -> impl Fn(&str) -> bool + use<> {
+        let written = self.run.files.iter().filter(|file| file.rows > 0);
+        let partitions: HashSet<_> = written.map(|file| partition_key(directory_of(&file.path))).collect();
+        let (mode, depth) = (self.mode, self.splitter.partition_by.len());
+        move |path: &str| match mode {
+            CommitMode::Create | CommitMode::Append => false,
+            CommitMode::Overwrite => true,
+            CommitMode::OverwritePartitions => {
+                partition_key(directory_of(path)).get(..depth).is_some_and(|key| partitions.contains(key))
+            }
+        }
+    }
+
+    /// Returns the manifest with this run added.
+    fn manifest_after(&self, old: &Manifest) -> Result<Manifest, DatasetError> {
+        let (format, partition_by) = (self.splitter.format, self.splitter.partition_by.clone());
+        if old.has_aborted(&self.run.id) {
+            return Err(self.folder.aborted(&self.run.id));
+        }
+        let replaces = self.replaces();
+        let read = self.read.as_ref().filter(|_| self.mode.replaces_rows());
+        if read.is_some_and(|read| old.has_changed(read, |file| replaces(&file.path))) {
+            return Err(DatasetError::InvalidData {
+                message: format!("conflict: another commit has changed {} since this job read it", self.folder.root),
+                hint: Some("nothing was overwritten; run the command again, so that it reads the current rows"),
+            });
+        }
+        let is_alike = (old.format, &old.partition_by) == (format, &partition_by);
+        let mut new = Manifest { format, partition_by, ..old.clone() };
+        match self.mode {
+            _ if !old.has_dataset() => {}
+            CommitMode::Create => return Err(self.refusal("already", "give --overwrite or --append")),
+            CommitMode::Overwrite => new.remove_runs(),
+            CommitMode::Append | CommitMode::OverwritePartitions if !is_alike => {
+                let hint = match self.mode {
+                    CommitMode::Append => "--append needs the same format and --partition-by",
+                    _ => "--overwrite-partitions needs the same format and --partition-by",
+                };
+                return Err(
+                    self.refusal(&format!("as {:?} with the partitions {:?}", old.format, old.partition_by), hint)
+                );
+            }
+            CommitMode::Append | CommitMode::OverwritePartitions => new.remove_files(|file| replaces(&file.path)),
+        }
+        self.check_types(&new)?;
+        let mut run = self.run.clone();
+        if !new.partition_by.is_empty() {
+            // A file without rows is in no partition, and other readers fail on it beside files that are.
+            if run.files.iter().any(|file| file.rows > 0) {
+                new.remove_files(|file| file.rows == 0);
+            } else if new.files().next().is_some() {
+                run.files.clear();
+            }
+        }
+        new.runs.push(run);
+        Ok(new)
+    }
+
+    fn refusal(&self, what: &str, hint: &'static str) -> DatasetError {
+        DatasetError::InvalidData { message: format!("{} holds a dataset {what}", self.folder.root), hint: Some(hint) }
+    }
+
+    /// Refuses a run whose columns cannot be read together with those of the runs that stay.
+    fn check_types(&self, kept: &Manifest) -> Result<(), DatasetError> {
+        let of_runs: BTreeSet<_> = kept.runs.iter().flat_map(|run| &run.types).collect();
+        for (name, old) in of_runs {
+            let respelled = || self.run.types.iter().find(|(own, _)| same_name(own, name)).map(|(_, new)| new);
+            if let Some(new) = self.run.types.get(name).or_else(respelled).filter(|new| !are_read_together(old, new)) {
+                let hint =
+                    "nothing was appended; --types, or a conversion in the formula, gives the column the same type";
+                return Err(self.refusal(&format!("whose column {name:?} is {old}, and not {new}"), hint));
+            }
+        }
+        Ok(())
+    }
+
+    /// Announces the commit to a concurrent abort, and then lists the files.
+    fn take_inventory(&self) -> Result<Inventory, DatasetError> {
+        if is_url(&self.folder.root) && !self.folder.is_unconditional {
+            self.folder.mark(&commit_marker(&self.run.id))?;
+        }
+        let mut inventory = Inventory { private: self.folder.list(Selection::Private)?, published: Vec::new() };
+        if self.mode.replaces_rows() || self.staged_files(&inventory).len() < self.run.files.len() {
+            inventory.published = self.folder.list(Selection::Published)?;
+        }
+        Ok(inventory)
+    }
+
+    fn staged_files(&self, inventory: &Inventory) -> Vec<&DatasetFile> {
+        let private: HashSet<&str> = inventory.private.iter().map(|file| file.path.as_str()).collect();
+        self.run.files.iter().filter(|file| private.contains(staged_path(&file.path).as_str())).collect()
+    }
+
+    /// Checks that the run is not aborted, and that all its files exist and can be published.
+    fn prepare(&self, inventory: &Inventory, manifest: &Manifest) -> Result<(), DatasetError> {
+        if marked_runs(&inventory.private).contains(&self.run.id) {
+            return Err(self.folder.aborted(&self.run.id));
+        }
+        // Workers of earlier releases, and those of a job that its client commits, write files under their final names.
+        let staged = self.staged_files(inventory);
+        let published = inventory.published.iter().map(|file| file.path.as_str());
+        let found: HashSet<&str> = staged.iter().map(|file| file.path.as_str()).chain(published).collect();
+        // Other machines may see another directory under the same path.
+        if let Some(missing) = self.run.files.iter().find(|file| !found.contains(file.path.as_str())) {
+            let writer = if self.options.direct { "a worker" } else { "this command" };
+            return Err(DatasetError::InvalidData {
+                message: format!("{writer} wrote {}, which is not there", self.folder.at(&missing.path)),
+                hint: Some("nothing was committed; --direct needs a directory that this machine and all workers share"),
+            });
+        }
+        if self.mode.replaces_rows() {
+            // Only now are the replaced partitions known.
+            self.check_overlap(manifest)?;
+        }
+        self.folder.prepare_publication(&staged)
+    }
+
+    pub(super) fn commit(&mut self) -> Result<(), DatasetError> {
+        // It precedes the manifest, which then explains the files that another attempt has published.
+        let inventory = self.take_inventory()?;
+        // The manifest that the last write was to replace, and the errors of writes that may have succeeded.
+        let (mut replaced, mut errors) = (Manifest::default(), Vec::new());
+        for tries in 0..COMMIT_TRIES_MAX {
+            back_off(tries);
+            let seen = self.folder.manifest().map_err(|error| self.in_doubt(error))?;
+            // A write may succeed although its response is lost, or conflict with its own retry.
+            if self.is_in(&seen.manifest) {
+                self.may_count = true;
+                return self.publish(&replaced);
+            }
+            let is_unanswered =
+                |error: &_| matches!(error, DatasetError::Object { error: ObjectError::Unavailable(_), .. });
+            self.may_count = errors.iter().any(is_unanswered);
+            let is_last = errors.len() == UNANSWERED_WRITES_MAX;
+            if let Some(error) = errors.pop_if(|error| is_last || !is_unanswered(error)) {
+                return Err(self.in_doubt(error));
+            }
+            let mut new = self.manifest_after(&seen.manifest)?;
+            if tries == 0 {
+                self.prepare(&inventory, &seen.manifest)?;
+            }
+            new.abort(&marked_runs(&inventory.private));
+            if self.mode.replaces_rows() {
+                let stored = inventory.private.iter().chain(&inventory.published).filter_map(StoredFile::run);
+                let stored: HashSet<&str> = stored.chain(seen.manifest.paths().filter_map(run_of)).collect();
+                new.forget_replaced(|run| stored.contains(run));
+            }
+            self.may_count = true;
+            // Writing again is safe: of two writes on the same condition, at most one succeeds.
+            match self.folder.replace_manifest(&seen, &new, &self.run.id) {
+                Ok(true) => return self.publish(&seen.manifest),
+                Ok(false) => {}
+                Err(error) => errors.push(error),
+            }
+            replaced = seen.manifest;
+        }
+        Err(DatasetError::Contended { root: self.folder.root.clone() })
+    }
+
+    /// Adds to the error of an unreachable store that a write of the manifest may have succeeded.
+    fn in_doubt(&self, error: DatasetError) -> DatasetError {
+        match error {
+            DatasetError::Object { url, error: ObjectError::Unavailable(reason) } if self.may_count => {
+                let id = &self.run.id;
+                let reason =
+                    format!("{reason}; the rows may be committed: repeat the run only if the manifest lacks {id}");
+                DatasetError::Object { url, error: ObjectError::Unavailable(reason) }
+            }
+            error => error,
+        }
+    }
+
+    /// Completes the commit of the run, which has replaced the manifest `replaced`.
+    pub(super) fn publish(&self, replaced: &Manifest) -> Result<(), DatasetError> {
+        let cleanup = |error| DatasetError::Cleanup(Box::new(error));
+        let failures = self.folder.reconcile(&[], &Vec::from_iter(replaced.paths())).map_err(cleanup)?;
+        // Private files change no result, and an append is not at fault for the files of other runs.
+        let matters = |path: &str| {
+            !path.starts_with(PRIVATE_FOLDER) && (self.mode.replaces_rows() || run_of(path) == Some(&self.run.id))
+        };
+        failures.into_iter().find(|(path, _)| matters(path)).map_or(Ok(()), |(_, error)| Err(cleanup(error)))
+    }
+}
+
+/// Returns whether a column of the Arrow type `other` may be appended to one of the type `one`.
+fn are_read_together(one: &str, other: &str) -> bool {
+    one == other || one.parse().ok().zip(other.parse().ok()).is_some_and(|(one, other)| may_append(&one, &other))
+}

@@ -1,0 +1,48 @@
+//! Removes the files that a worker writes after their run has ended, as when it was paused or cut off.
+
+use crate::error::DatasetError;
+use crate::folder::DatasetFolder;
+use crate::storage::SharedStorage;
+use quipu_node::objects::is_url;
+use quipu_spec::dataset::DatasetSink;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// A worker reads the manifest at most this often for the attempts of one job that seem to be wanted.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Tells a worker that a run has ended, without the master.
+#[derive(Debug, Default)]
+pub struct RunWatch {
+    /// When the run was last known to be open.
+    open_at: Mutex<Option<Instant>>,
+}
+
+impl RunWatch {
+    /// Removes the uncommitted files of the run if it has ended. To be called after an attempt has written files: an abort or a
+    /// commit that this call misses finds them itself. Blocks.
+    pub fn discard_late_files(
+        &self,
+        sink: &DatasetSink,
+        storage: &SharedStorage,
+        is_cancelled: bool,
+    ) -> Result<(), DatasetError> {
+        let open_at = || self.open_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let (folder, now) = (DatasetFolder::of_worker(sink, storage)?, Instant::now());
+        let is_due = is_cancelled || open_at().is_none_or(|at| now >= at + CHECK_INTERVAL);
+        if !is_due && is_url(&folder.root) {
+            return Ok(());
+        }
+        // A commit moves the marker into the manifest, so this order misses neither.
+        if folder.is_marked_aborted(&sink.run)? {
+            return folder.reclaim();
+        }
+        if is_due {
+            if folder.manifest()?.manifest.ended_runs().contains(sink.run.as_str()) {
+                return folder.reconcile(&[], &[]).map(drop);
+            }
+            *open_at() = Some(now);
+        }
+        Ok(())
+    }
+}

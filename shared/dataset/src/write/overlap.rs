@@ -1,0 +1,127 @@
+//! Finds rows that readers would mix with those of a run: of a dataset above or below its directory, or of another program.
+
+use super::DatasetWriter;
+use crate::error::DatasetError;
+use crate::folder::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
+use crate::folder::{Manifest, Selection, StoredFile};
+use crate::read::format_of_extension;
+use quipu_spec::dataset::{CommitMode, directory_of};
+
+/// How bad an overlap is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Severity {
+    /// It may be intended.
+    Warning,
+    /// It is probably a mistake. A worker refuses it, because it cannot warn the user.
+    Suspect,
+    /// Rows that the run is to replace would stay.
+    Error,
+}
+
+struct Overlap {
+    severity: Severity,
+    message: String,
+    hint: &'static str,
+}
+
+/// Returns whether a file name looks like that of a table. Hive gives its files no extension.
+fn is_table(name: &str) -> bool {
+    let is_known = |extension| format_of_extension(extension).is_some() || ["xlsx", "ods"].contains(&extension);
+    match name.contains('.') {
+        true => name.to_lowercase().split('.').skip(1).any(is_known),
+        false => name.starts_with("part-") || name.starts_with(|first: char| first.is_ascii_digit()),
+    }
+}
+
+impl DatasetWriter {
+    /// Fails if readers would get wrong rows after the commit. Returns warnings about lesser overlaps.
+    pub(super) fn check_overlap(&self, manifest: &Manifest) -> Result<Vec<String>, DatasetError> {
+        let is_worker = self.folder.is_confined();
+        let mut overlaps = Vec::from_iter(self.enclosing_dataset(manifest));
+        // Other files give an append only warnings.
+        if !(is_worker && self.mode == CommitMode::Append) {
+            overlaps.extend(self.other_files()?);
+        }
+        let refused = if is_worker { Severity::Suspect } else { Severity::Error };
+        match overlaps.iter().find(|overlap| overlap.severity >= refused) {
+            Some(overlap) => {
+                Err(DatasetError::InvalidData { message: overlap.message.clone(), hint: Some(overlap.hint) })
+            }
+            None => Ok(overlaps.into_iter().map(|overlap| format!("{}; {}", overlap.message, overlap.hint)).collect()),
+        }
+    }
+
+    fn enclosing_dataset(&self, own: &Manifest) -> Option<Overlap> {
+        let mut visible = self.folder.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden));
+        // The user may have no access to the directories above.
+        let (outer, path, manifest) = visible.find_map(|(outer, path)| {
+            let manifest = outer.manifest().ok()?.manifest;
+            manifest.has_dataset().then_some((outer, path, manifest))
+        })?;
+        let (root, key) = (&self.folder.root, partition_key(&path));
+        let has_rows_here = manifest.paths().any(|file| partition_key(directory_of(file)).starts_with(&key));
+        let is_partition = path.split('/').next().is_some_and(|name| name.contains('='));
+        if has_rows_here || (is_partition && !own.has_dataset()) {
+            return Some(Overlap {
+                severity: Severity::Error,
+                message: format!("{root} is a partition of the dataset in {}", outer.root),
+                hint: "write to that dataset, with --partition-by and either --overwrite-partitions or --append",
+            });
+        }
+        Some(Overlap {
+            severity: if own.has_dataset() { Severity::Warning } else { Severity::Suspect },
+            message: format!("{root} is inside the dataset in {}, whose readers would get its rows too", outer.root),
+            hint: "write to a directory outside that dataset",
+        })
+    }
+
+    /// Returns the worst overlap with tables below the directory that its manifest does not know.
+    fn other_files(&self) -> Result<Option<Overlap>, DatasetError> {
+        let files = self.folder.list(Selection::Visible)?;
+        if files.is_empty() {
+            return Ok(None);
+        }
+        // It is read after the listing, so it has the runs of all published files.
+        let manifest = self.folder.manifest()?.manifest;
+        let mut known = manifest.ended_runs();
+        known.insert(&self.run.id);
+        let nested = files.iter().filter_map(|file| file.path.strip_suffix(MANIFEST)).filter(|root| !root.is_empty());
+        let (nested, replaces) = (Vec::from_iter(nested), self.replaces());
+        let own_extension = format!("{:?}", self.splitter.format).to_lowercase();
+        let classify = |file: &StoredFile| {
+            let name = &file.path[directory_of(&file.path).len()..];
+            let is_known = is_final_path(&file.path) && file.run().is_some_and(|run| known.contains(run));
+            if is_known || file.bytes == 0 || file.path.ends_with(MANIFEST) || !is_table(name) {
+                return None;
+            }
+            let has_own_format = name.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case(&own_extension));
+            let severity = match self.mode {
+                _ if has_own_format && replaces(&file.path) => Severity::Error,
+                CommitMode::Create if has_own_format => Severity::Suspect,
+                _ => Severity::Warning,
+            };
+            let (root, whole) = (&self.folder.root, self.folder.at(&file.path));
+            Some(match nested.iter().find(|inner| file.path.starts_with(**inner)) {
+                Some(inner) => Overlap {
+                    severity,
+                    message: format!("{root}{inner} is another dataset, whose rows would be read with those in {root}"),
+                    hint: "move or remove it, or write to another directory",
+                },
+                None if is_final_path(&file.path) => Overlap {
+                    severity: Severity::Warning,
+                    message: format!("{whole} is of a run that was not committed, and other programs read its rows"),
+                    hint: "`quipu dataset clean` removes it",
+                },
+                None => Overlap {
+                    severity,
+                    message: format!(
+                        "{whole} is not part of the dataset: it is never replaced, and is read with the new rows"
+                    ),
+                    hint: "move or remove such files, or write to another directory",
+                },
+            })
+        };
+        let found = files.iter().filter_map(classify);
+        Ok(found.min_by(|one, other| other.severity.cmp(&one.severity).then_with(|| one.message.cmp(&other.message))))
+    }
+}
