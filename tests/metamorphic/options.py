@@ -107,7 +107,9 @@ OPTIONS = {
     "--partition-by": DATASET,
     "--file-rows": DATASET,
     "--overwrite": replace(DATASET, excludes=["--append"]),
-    "--overwrite-partitions": replace(DATASET, needs=["--output", "--partition-by"], excludes=["--overwrite", "--append"]),
+    "--overwrite-partitions": replace(
+        DATASET, needs=["--output", "--partition-by"], excludes=["--overwrite", "--append"]
+    ),
     "--append": DATASET,
     "--direct": replace(DATASET, needs=["--output", "--cluster"]),
     "--unsafe-commit": DATASET,
