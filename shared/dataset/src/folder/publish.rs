@@ -73,8 +73,9 @@ impl DatasetFolder {
         failures.extend(self.remove_all(&Vec::from_iter(copies.iter().map(String::as_str))));
         failures.extend(self.publish_all(&pending));
 
-        // A copy is not atomic: it can end after an overwrite has removed its source and looked for its target.
-        if is_url(&self.root) && !pending.is_empty() {
+        // An overwrite may have missed these files: a copy can end after its source is removed, and a late
+        // attempt can stage a file again.
+        if !pending.is_empty() {
             let latest = self.manifest()?.manifest;
             let listed: HashSet<&str> = latest.paths().collect();
             let paths = pending.iter().map(|file| file.path.as_str());
