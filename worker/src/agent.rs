@@ -7,7 +7,8 @@ use crate::core::{CoreEffect, CoreEvent, Retirement, WorkerCore, WorkerIdentity}
 use crate::exchange::RunExchange;
 use crate::message::{AgentMessage, ExecutorMessage, SendToMaster};
 use quipu_net::host::measure_load;
-use quipu_net::wire::{SPARE_SLOTS, WorkerCommand};
+use quipu_net::wire::{SPARE_SLOTS, WorkerCommand, WorkerEvent};
+use quipu_node::probe::{ProbedStorage, Prober};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,6 +26,9 @@ pub struct AgentArgs {
     pub embedded: bool,
     pub retirement: Retirement,
     pub exchange: Arc<RunExchange>,
+    pub storage: ProbedStorage,
+    /// Outlives a restart of the agent, with the marks that are still to be removed.
+    pub prober: Prober,
     /// Room for the files of lookups.
     pub lookup_bytes_max: u64,
     /// Set to true when the worker has drained and left.
@@ -36,6 +40,8 @@ pub struct Agent;
 pub struct AgentState {
     core: WorkerCore,
     exchange: Arc<RunExchange>,
+    storage: ProbedStorage,
+    prober: Prober,
     executors: Vec<Option<ActorRef<ExecutorMessage>>>,
     master: Option<SendToMaster>,
     left: watch::Sender<bool>,
@@ -83,6 +89,8 @@ impl Actor for Agent {
         Ok(AgentState {
             core: WorkerCore::new(args.identity, args.retirement, args.embedded, args.lookup_bytes_max),
             exchange: args.exchange,
+            storage: args.storage,
+            prober: args.prober,
             executors,
             master: None,
             left: args.left,
@@ -111,13 +119,24 @@ impl Actor for Agent {
                 state.exchange.obey(command);
                 return Ok(());
             }
+            AgentMessage::Core(CoreEvent::Commanded(WorkerCommand::ProbeStorage { probe, request })) => {
+                if let Some(master) = state.master.clone() {
+                    let answer = move |answer| master(WorkerEvent::StorageProbed { probe, answer });
+                    state.prober.start(&state.storage, probe, request, answer);
+                }
+                return Ok(());
+            }
             AgentMessage::Core(event) => event,
         };
         match event {
             CoreEvent::Commanded(WorkerCommand::Welcome { store, .. }) => {
                 state.exchange.welcomed(store, state.master.clone());
             }
-            CoreEvent::Disconnected => state.exchange.disconnected(),
+            CoreEvent::Connected => state.prober.clean_all(&state.storage),
+            CoreEvent::Disconnected => {
+                state.exchange.disconnected();
+                state.prober.clean_all(&state.storage);
+            }
             CoreEvent::ProgressDue if state.exchange.tick() => {
                 state.core.step(Instant::now(), CoreEvent::RunsNeeded, &mut state.effects);
             }

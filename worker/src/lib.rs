@@ -18,6 +18,7 @@ mod referral;
 mod search;
 mod sink;
 mod stages;
+mod storage;
 pub mod task;
 pub mod tree;
 mod windows;

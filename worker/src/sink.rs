@@ -87,6 +87,7 @@ pub(crate) fn write_rows(
         reason: format!("the files of a shard need more memory than a worker has: {over}; write CSV with fewer --file-rows, or leave out --direct"),
         code: over.is_final().then_some(Code::WorkerMemory),
         lost: None,
+        fault: None,
     })?;
     let splitter = Splitter {
         format: spec.format,

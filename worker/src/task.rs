@@ -12,6 +12,7 @@ use quipu_spec::evaluation::{EvalTier, TierChoice};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec, TableSchema};
 use quipu_spec::stage::{KeyRange, Stage};
+use quipu_spec::storage::{Mount, StorageFault};
 use quipu_spec::trace::{TraceParent, trace_id_of};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -120,6 +121,8 @@ pub struct ShardTask {
     pub lookups: Vec<Arc<LoadedLookup>>,
     /// The span of the lease, where it is exported.
     pub trace: Option<TraceParent>,
+    /// The mount on which it may write its job's output.
+    pub mount: Option<Box<Mount>>,
     pub control: Arc<RunControl>,
 }
 
@@ -145,15 +148,21 @@ pub struct AttemptFailure {
     pub code: Option<Code>,
     /// Set if this run must be computed again first.
     pub lost: Option<Box<RunSource>>,
+    /// Set if this worker's shared storage is the cause.
+    pub fault: Option<Box<StorageFault>>,
 }
 
 impl AttemptFailure {
     pub fn new(reason: String, code: Option<Code>) -> Self {
-        Self { reason, code, lost: None }
+        Self { reason, code, lost: None, fault: None }
     }
 
     pub(crate) fn lost(source: &RunSource) -> Self {
-        Self { reason: "a run that it reads is lost".into(), code: None, lost: Some(Box::new(*source)) }
+        Self { lost: Some(Box::new(*source)), ..Self::new("a run that it reads is lost".into(), None) }
+    }
+
+    pub(crate) fn storage(fault: StorageFault) -> Self {
+        Self { fault: Some(Box::new(fault)), ..Self::new("its shared storage cannot be used".into(), None) }
     }
 }
 

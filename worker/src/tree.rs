@@ -72,6 +72,8 @@ impl WorkerTree {
             embedded: args.embedded,
             retirement: args.retirement,
             exchange: Arc::clone(&args.exchange),
+            storage: crate::storage::probed(&args.storage),
+            prober: Default::default(),
             lookup_bytes_max: match args.embedded {
                 true => FormulaLimits::CEILING.lookup_bytes_max,
                 false => args.memory_bytes_max / LOOKUPS_PART,
@@ -229,6 +231,7 @@ mod tests {
                 runs: Default::default(),
                 deadline_ms: None,
                 trace: None,
+                mount: None,
             });
         };
         run(1);

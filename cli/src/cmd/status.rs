@@ -6,7 +6,7 @@ use crate::output::Format;
 use crate::output::harmless::write_json_line;
 use crate::output::progress::rate;
 use clap::Args;
-use quipu_api::detail::{JobTally, PausedView, StateCounts};
+use quipu_api::detail::{JobTally, PausedView, StateCounts, StorageFaultView};
 use quipu_api::service::{NodeState, NodeView};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{NodeId, Role};
@@ -60,6 +60,8 @@ struct Status {
     stored_bytes: u64,
     /// Warnings for an operator.
     warnings: Vec<String>,
+    /// Shared paths that workers cannot use. Each is also a warning.
+    storage_faults: Vec<StorageFaultView>,
 }
 
 impl StatusArgs {
@@ -73,6 +75,8 @@ impl StatusArgs {
         let view = session.service.cluster().await?;
         let storage = view.storage;
         status.warnings = view.warnings;
+        status.warnings.extend(view.storage_faults.iter().map(ToString::to_string));
+        status.storage_faults = view.storage_faults;
         status.jobs_held = storage.jobs_held;
         status.disk_free_bytes = storage.disk_free_bytes;
         status.stored_bytes = storage.result_bytes + storage.upload_bytes;

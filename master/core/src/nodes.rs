@@ -5,6 +5,7 @@
 
 use crate::leadership::{Lead, Leadership};
 use crate::rivals::Rival;
+use quipu_api::detail::{NODES_TOLD_MAX, StorageFaultView};
 use quipu_api::service::{BreakerState, Code, NodeState, NodeView, ServiceError};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::host::HostLoad;
@@ -19,6 +20,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 const RATE_WEIGHT: f64 = 0.2;
 /// Nodes that are kept for people to look at; those that went first are removed first.
 const NODES_MAX: usize = 10_000;
+const STORAGE_NOTE: &str = "it cannot use some shared storage, and gets only other shards; see `quipu status`";
 
 #[derive(Clone, Debug)]
 pub struct GossipNode {
@@ -37,6 +39,7 @@ pub struct NodeTable {
     /// How long a node is kept that has gone.
     gone_ms: u64,
     rivals: Mutex<Vec<Rival>>,
+    storage_faults: Mutex<Vec<StorageFaultView>>,
     /// Who this master is, and who leads.
     led: OnceLock<(NodeId, Leadership)>,
 }
@@ -59,6 +62,7 @@ impl NodeTable {
             nodes: Mutex::default(),
             gone_ms,
             rivals: Mutex::default(),
+            storage_faults: Mutex::default(),
             shard_us: AtomicU64::new(0),
             led: OnceLock::new(),
         }
@@ -96,10 +100,14 @@ impl NodeTable {
     fn all_at(&self, now_ms: u64) -> Vec<NodeView> {
         let (leader, mut nodes) = (self.leader(), self.lock());
         nodes.retain(|_, node| !node.state.is_gone() || now_ms.saturating_sub(node.since_ms) < self.gone_ms);
+        let faults = self.storage_faults();
         let shown = |node: &NodeView| {
+            // Every token may list nodes, so the note does not name the path.
+            let has_fault = faults.iter().any(|fault| fault.node_id == node.id);
+            let note = node.note.clone().or_else(|| has_fault.then(|| STORAGE_NOTE.to_owned()));
             // Nobody counts on the speed of a worker that does nothing.
             let rows_per_s = if node.leased > 0 { node.rows_per_s } else { 0.0 };
-            NodeView { rows_per_s, leader: leader.as_ref() == Some(&node.id), ..node.clone() }
+            NodeView { rows_per_s, note, leader: leader.as_ref() == Some(&node.id), ..node.clone() }
         };
         nodes.values().map(shown).collect()
     }
@@ -130,6 +138,19 @@ impl NodeTable {
 
     pub fn set_rivals(&self, rivals: Vec<Rival>) {
         *self.rivals.lock().unwrap_or_else(PoisonError::into_inner) = rivals;
+    }
+
+    pub fn storage_faults(&self) -> Vec<StorageFaultView> {
+        self.storage_faults.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn set_storage_faults(&self, mut faults: Vec<StorageFaultView>) {
+        faults.truncate(NODES_TOLD_MAX);
+        let mut shown = self.storage_faults.lock().unwrap_or_else(PoisonError::into_inner);
+        for StorageFaultView { node_id, path, problem } in faults.iter().filter(|fault| !shown.contains(fault)) {
+            tracing::warn!(%node_id, path, problem, "worker cannot use shared storage, and gets no shards that need it");
+        }
+        *shown = faults;
     }
 
     pub fn is_connected(&self, id: &NodeId) -> bool {
@@ -280,6 +301,7 @@ impl NodeTable {
     /// The links of all workers have ended with their dispatcher. Those that live are welcomed by the next one, which may be
     /// another master's; the others must not be listed as up when this master leads again.
     pub fn unlink_all(&self) {
+        self.set_storage_faults(Vec::new());
         let is_linked =
             |node: &&NodeView| node.role == Role::Worker && matches!(node.state, NodeState::Up | NodeState::Draining);
         let linked: Vec<NodeId> = self.lock().values().filter(is_linked).map(|node| node.id.clone()).collect();

@@ -264,18 +264,26 @@ impl Groups {
 
     // Turns.
 
-    /// The next job of each group with something to lease, in the order in which groups are served.
-    pub fn next_ready(&self) -> impl Iterator<Item = JobId> {
-        self.next_of(&self.ready)
+    /// The next job of each group with something to lease, in the order in which groups are served. A job that
+    /// `may_be_overtaken` is followed by the next one of its group.
+    pub fn next_ready(&self, may_be_overtaken: impl Fn(JobId) -> bool + Copy) -> impl Iterator<Item = JobId> {
+        self.next_of(&self.ready, may_be_overtaken)
     }
 
     /// The same of groups that have nothing running.
-    pub fn next_unserved(&self) -> impl Iterator<Item = JobId> {
-        self.next_of(&self.unserved)
+    pub fn next_unserved(&self, may_be_overtaken: impl Fn(JobId) -> bool + Copy) -> impl Iterator<Item = JobId> {
+        self.next_of(&self.unserved, may_be_overtaken)
     }
 
-    fn next_of(&self, groups: &BTreeSet<(u64, GroupKey)>) -> impl Iterator<Item = JobId> {
-        groups.iter().filter_map(|(_, key)| self.groups.get(key)?.ready.first().map(|&(_, job)| job))
+    fn next_of(
+        &self,
+        groups: &BTreeSet<(u64, GroupKey)>,
+        may_be_overtaken: impl Fn(JobId) -> bool + Copy,
+    ) -> impl Iterator<Item = JobId> {
+        groups.iter().filter_map(|(_, key)| self.groups.get(key)).flat_map(move |group| {
+            let mut jobs = group.ready.iter().map(|&(_, job)| job);
+            std::iter::successors(jobs.next(), move |&job| jobs.next().filter(|_| may_be_overtaken(job)))
+        })
     }
 
     /// The work that is served before a job of this priority that has something to lease.

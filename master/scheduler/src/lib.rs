@@ -37,10 +37,12 @@ mod groups;
 mod jobs;
 pub mod merging;
 mod placement;
+mod pool;
 mod queries;
 mod rate;
 #[cfg(test)]
 mod sim;
+pub mod storage;
 pub mod table;
 #[cfg(test)]
 mod tests;
@@ -61,8 +63,10 @@ use attempts::{Attempt, AttemptEnd, Attempts};
 use context::{SchedulerContext, TimerKey};
 use groups::{AttemptCost, GroupKey, Groups};
 use jobs::{Job, Jobs, Shard, ShardState};
+use pool::WorkerPool;
 use quipu_spec::ids::{AttemptId, Epoch, JobId, WorkerId};
 use quipu_spec::scheduling::{HeldShard, Lease};
+use std::collections::{BTreeMap, BTreeSet};
 use workers::{NodeKey, Worker, Workers};
 
 /// Decides which worker executes which rows, and when a job has ended. Each part owns one concern and keeps its own
@@ -75,6 +79,8 @@ pub struct Scheduler {
     workers: Workers,
     attempts: Attempts,
     groups: Groups,
+    /// The workers that may run each restricted job.
+    admitted: BTreeMap<JobId, BTreeSet<WorkerId>>,
 }
 
 impl Scheduler {
@@ -87,6 +93,7 @@ impl Scheduler {
             workers: Workers::default(),
             attempts: Attempts::default(),
             groups: Groups::default(),
+            admitted: BTreeMap::new(),
         }
     }
 
@@ -130,6 +137,16 @@ impl Scheduler {
                 self.settle(job);
             }
             SchedulerEvent::JobCancelled { job } => self.end_job(job, JobOutcome::Cancelled),
+            SchedulerEvent::JobRestricted { job } => drop(self.admitted.insert(job, BTreeSet::new())),
+            SchedulerEvent::WorkersAdmitted { job, added, removed } => {
+                if let Some(admitted) = self.admitted.get_mut(&job) {
+                    admitted.extend(added);
+                    for worker in removed {
+                        admitted.remove(&worker);
+                    }
+                }
+            }
+            SchedulerEvent::JobUnrestricted { job } => drop(self.admitted.remove(&job)),
             SchedulerEvent::WorkerJoined { worker, facts, held } => {
                 self.lose_worker(worker);
                 self.workers.join(worker, facts, &mut self.context);
@@ -469,15 +486,25 @@ impl Scheduler {
         }
     }
 
-    /// Nodes that get nothing new of a group for now: so many of its attempts have failed there that it is first to be
-    /// seen whether others can do what they could not. Where there are no others, no node is avoided.
-    fn avoided(&self, group: GroupKey) -> Vec<NodeKey> {
-        let mut avoided = self.groups.failed_on(group, self.context.config.settings.breaker_failures);
-        let is_other = |worker: &Worker| !avoided.contains(&worker.node) && self.workers.is_eligible(worker);
-        if !avoided.is_empty() && !self.workers.iter().any(|(_, worker)| is_other(worker)) {
-            avoided.clear();
-        }
-        avoided
+    fn admitted_to(&self, job: JobId) -> Option<&BTreeSet<WorkerId>> {
+        self.admitted.get(&job).or_else(|| self.admitted.get(&job.owner()))
+    }
+
+    /// The workers that may run a job.
+    fn pool(&self, job: JobId) -> WorkerPool<'_> {
+        WorkerPool::new(&self.workers, self.admitted_to(job))
+    }
+
+    /// The same without the nodes that the job's group avoids for now: so many of its attempts have failed there that
+    /// other nodes must first show whether they can do better.
+    fn pool_for_new_work(&self, job: JobId, state: &Job) -> WorkerPool<'_> {
+        self.pool(job).avoiding(&self.groups.failed_on(state.group, self.context.config.settings.breaker_failures))
+    }
+
+    /// The workers that may get the next shard of a job.
+    fn pool_for_next_shard(&self, job: JobId, state: &Job) -> WorkerPool<'_> {
+        let failures = state.next_queued().map_or(&[][..], |shard| &shard.failures);
+        self.pool_for_new_work(job, state).retrying(&Vec::from_iter(failures.iter().map(|(node, _)| *node)))
     }
 
     /// The job that is served next, and the worker that gets its shard.
@@ -486,15 +513,15 @@ impl Scheduler {
             return None;
         }
         let policy = self.context.config.settings.placement;
-        // The first one, but for groups that avoid everybody who is free.
-        let (job, worker) = self.groups.next_ready().find_map(|job| {
+        // A restricted job that no free worker may run does not hold up the jobs behind it.
+        self.groups.next_ready(|job| self.admitted_to(job).is_some()).find_map(|job| {
             let state = self.jobs.get(job)?;
-            let avoided = self.avoided(state.group);
-            Some((job, placement::place(policy, state, &self.workers, &self.attempts, &avoided)?))
-        })?;
-        // With several jobs all of them prefetch, or those that do would take every slot.
-        let waits_for_slot = self.jobs.len() == 1 && !self.jobs.get(job)?.plan.prefetches;
-        (!waits_for_slot || self.workers.has_idle_slot()).then_some((job, worker))
+            let pool = self.pool_for_next_shard(job, state);
+            let worker = placement::place(policy, state, &self.workers, &self.attempts, &pool)?;
+            // With several jobs all of them prefetch, or those that do would take every slot.
+            let waits_for_slot = self.jobs.len() == 1 && !state.plan.prefetches;
+            (!waits_for_slot || pool.free().any(|(_, worker)| worker.has_idle_slot())).then_some((job, worker))
+        })
     }
 
     /// Leases a shard outside quarantine to a worker with room; false if there is no such shard or worker.
@@ -515,9 +542,9 @@ impl Scheduler {
         if !self.workers.is_only_spare_left() {
             return None;
         }
-        self.groups.next_unserved().find_map(|job| {
-            let avoided = self.avoided(self.jobs.get(job)?.group);
-            Some((job, self.workers.with_spare_credit(&avoided)?))
+        self.groups.next_unserved(|job| self.admitted_to(job).is_some()).find_map(|job| {
+            let pool = self.pool_for_next_shard(job, self.jobs.get(job)?);
+            Some((job, self.workers.with_spare_credit(|id, worker| pool.contains(id, worker))?))
         })
     }
 
@@ -542,7 +569,9 @@ impl Scheduler {
         {
             let made_by = shard.results.iter().map(|result| result.node);
             let elsewhere: Vec<_> = shard.failed_on.iter().copied().chain(made_by).collect();
-            let Some(worker) = self.workers.for_quarantined(&elsewhere, &self.groups.failed_on(state.group, 1)) else {
+            let failures = Vec::from_iter(shard.failures.iter().map(|(node, _)| *node));
+            let pool = self.pool(job).preferring_other_than(&failures);
+            let Some(worker) = pool.for_quarantined(&elsewhere, &self.groups.failed_on(state.group, 1)) else {
                 // Wait for a worker on which this shard has not failed: only its result can show whether the shard or a
                 // worker is at fault.
                 break;
@@ -570,10 +599,10 @@ impl Scheduler {
             let Some(shard) = state.shard_at(first_row) else { continue };
             let ShardState::Leased { attempt, .. } = shard.state else { continue };
             let Some(running_on) = self.attempts.get(attempt).map(|attempt| attempt.worker) else { continue };
-            let avoided = self.avoided(state.group);
+            let pool = self.pool_for_new_work(job, state);
             let may_be = |id: WorkerId, worker: &Worker| {
                 id != running_on
-                    && !avoided.contains(&worker.node)
+                    && pool.contains(id, worker)
                     && shard.results.iter().all(|result| result.node != worker.node)
             };
             let may_lease = !state.plan.is_paused && !self.groups.waits(state.group);

@@ -234,6 +234,20 @@ pub enum SchedulerEvent {
     JobCancelled {
         job: JobId,
     },
+    /// From now on, the job gets leases only on workers that are admitted to it, and none is yet. That holds for its
+    /// stages too, unless they are restricted themselves. It may come before the job.
+    JobRestricted {
+        job: JobId,
+    },
+    /// The workers of a restricted job have changed. Running attempts continue.
+    WorkersAdmitted {
+        job: JobId,
+        added: Vec<WorkerId>,
+        removed: Vec<WorkerId>,
+    },
+    JobUnrestricted {
+        job: JobId,
+    },
     /// A worker said hello and was welcomed.
     WorkerJoined {
         worker: WorkerId,
@@ -320,6 +334,9 @@ impl SchedulerEvent {
             | Self::WindowMoved { .. }
             | Self::JobChanged { .. }
             | Self::JobCancelled { .. }
+            | Self::JobRestricted { .. }
+            | Self::WorkersAdmitted { .. }
+            | Self::JobUnrestricted { .. }
             | Self::GroupChanged { .. }
             | Self::ConfigChanged { .. }
             | Self::TimerFired => None,

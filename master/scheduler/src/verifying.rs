@@ -39,9 +39,7 @@ impl Scheduler {
         let (rows, results) = (shard.rows, shard.results.clone());
         // A node confirms its own result only where no other can.
         let is_for_others = results.first().is_some_and(|first| first.node == node)
-            && self.workers.iter().any(|(_, other)| {
-                other.node != node && !shard.failed_on.contains(&other.node) && self.workers.is_eligible(other)
-            });
+            && self.pool(lease.job).has_eligible_where(|other| other != node && !shard.failed_on.contains(&other));
         let is_same = |other: &ShardResult| other.digest == digest;
         match results[..] {
             [] => self.await_result(lease.job, first_row, result),
@@ -102,19 +100,19 @@ impl Scheduler {
             let Some(state) = self.jobs.get(job).filter(|state| self.groups.may_lead(state.group)) else { continue };
             let Some(shard) = state.shard_at(first_row) else { continue };
             let is_other = |node: NodeKey| shard.results.iter().all(|result| result.node != node);
-            let other = self.workers.free().find(|(_, worker)| is_other(worker.node)).map(|(id, _)| id);
+            let pool = self.pool(job);
+            let other = pool.free().find(|(_, worker)| is_other(worker.node)).map(|(id, _)| id);
+            let any = pool.free().next().map(|(id, _)| id);
             let worker = match (other, &shard.results[..]) {
                 (Some(worker), _) => worker,
-                _ if self.workers.iter().any(|(_, other)| is_other(other.node) && self.workers.is_eligible(other)) => {
-                    continue;
-                }
+                _ if pool.has_eligible_where(is_other) => continue,
                 (None, [first, second, ..]) => {
                     let (rows, workers) = (shard.rows, (first.worker, second.worker));
                     self.end_job(job, JobOutcome::Disputed { first_row, rows, workers, wrong: None });
                     continue;
                 }
-                (None, _) => match self.workers.free().next() {
-                    Some((worker, _)) => worker,
+                (None, _) => match any {
+                    Some(worker) => worker,
                     None => continue,
                 },
             };

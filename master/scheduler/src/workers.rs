@@ -2,7 +2,7 @@
 //! never leave work waiting:
 //!
 //! - A worker under pressure gets nothing only while another is healthy: present, with a closed breaker and no
-//!   pressure.
+//!   pressure. [`super::pool`] applies this to the workers that can take a given shard.
 //! - If every present worker is quarantined, the one that was quarantined first is probed immediately.
 
 use super::attempts::Attempt;
@@ -129,6 +129,10 @@ impl Worker {
         (self.has_room() || has_spare()).then(|| (!self.has_room(), self.load_permille()))
     }
 
+    pub fn has_idle_slot(&self) -> bool {
+        self.load_permille() < LOAD_FULL_PERMILLE
+    }
+
     /// Leases for each thousand slots: below 1,000 a slot is idle.
     pub fn load_permille(&self) -> u64 {
         self.held.len() as u64 * 1_000 / u64::from(self.facts.slots)
@@ -243,8 +247,8 @@ impl Workers {
     }
 
     /// The worker that gets a lease beyond its credits, where nobody is free.
-    pub fn with_spare_credit(&self, avoided: &[NodeKey]) -> Option<WorkerId> {
-        let is_fit = |id: &WorkerId| self.get(*id).is_some_and(|worker| !avoided.contains(&worker.node));
+    pub fn with_spare_credit(&self, may_be: impl Fn(WorkerId, &Worker) -> bool) -> Option<WorkerId> {
+        let is_fit = |id: &WorkerId| self.get(*id).is_some_and(|worker| may_be(*id, worker));
         self.free.iter().map(|&(_, id)| id).find(is_fit)
     }
 
@@ -266,16 +270,25 @@ impl Workers {
 
     /// Whether a worker may get work, its load aside.
     pub fn is_willing(&self, worker: &Worker) -> bool {
+        self.takes_leases(worker) && !self.is_spared(worker)
+    }
+
+    /// The same, its host's pressure aside too.
+    pub fn takes_leases(&self, worker: &Worker) -> bool {
         worker.is_present()
             && worker.exclusive.is_none()
             && worker.backoff_until.is_none()
             && self.breaker(worker).lets_through()
-            && (!worker.strained || self.strain_ignored)
     }
 
-    /// Whether a worker will get work sooner or later.
-    pub fn is_eligible(&self, worker: &Worker) -> bool {
-        worker.is_present() && !self.breaker(worker).is_open() && (!worker.strained || self.strain_ignored)
+    /// Whether a worker can get work sooner or later, its host's pressure aside.
+    pub fn is_available(&self, worker: &Worker) -> bool {
+        worker.is_present() && !self.breaker(worker).is_open()
+    }
+
+    /// Whether a worker gets no work that a healthy one can do, because its host is under pressure.
+    pub fn is_spared(&self, worker: &Worker) -> bool {
+        worker.strained && !self.strain_ignored
     }
 
     pub fn is_strain_ignored(&self) -> bool {
@@ -476,24 +489,8 @@ impl Workers {
         }
     }
 
-    /// Chooses the worker for a quarantined shard that has failed on the nodes `failed_on`; it gets the shard once it is
-    /// idle. Order of preference: a node where the shard has not failed, a worker without recent failures, an idle or
-    /// already reserved worker. Other open shards have failed on the `suspects`.
-    /// Returns `None` if the best choice must not be given work now.
-    pub fn for_quarantined(&self, failed_on: &[NodeKey], suspects: &[NodeKey]) -> Option<WorkerId> {
-        let failures = |worker: &Worker| failed_on.iter().filter(|node| **node == worker.node).count();
-        let has_failed = |worker: &Worker| {
-            failures(worker) > 0 || self.breaker(worker).failures > 0 || suspects.contains(&worker.node)
-        };
-        let rank = |(&id, worker): (&WorkerId, &Worker)| {
-            let is_reserved = self.reserved == Some(id);
-            let load = worker.load_permille();
-            (failures(worker), has_failed(worker), !self.breaker(worker).is_closed(), load != 0, !is_reserved, load, id)
-        };
-        let willing = self.table.iter().filter(|(_, worker)| self.is_willing(worker));
-        let (failed, is_suspect, .., worker) = willing.map(rank).min()?;
-        let is_better = |other: &Worker| (failures(other) > 0, has_failed(other)) < (failed > 0, is_suspect);
-        (!self.table.values().any(|other| self.is_eligible(other) && is_better(other))).then_some(worker)
+    pub fn reserved(&self) -> Option<WorkerId> {
+        self.reserved
     }
 
     // Breakers.
@@ -653,8 +650,8 @@ impl Workers {
         self.table.get_mut(&id)
     }
 
-    pub fn reserved(&self) -> Option<WorkerId> {
-        self.reserved
+    pub fn is_eligible(&self, worker: &Worker) -> bool {
+        self.is_available(worker) && !self.is_spared(worker)
     }
 
     pub fn timers(&self) -> BTreeSet<(Millis, TimerKey)> {

@@ -182,7 +182,9 @@ pub(crate) async fn seen(
     // The number of other namespaces' jobs is hidden too.
     let JobTally { total, paused, .. } = service.count_jobs(Some(namespace)).await?;
     let (jobs_running, jobs_pending) = (total.running, total.pending());
-    Ok(ClusterView { jobs_running, jobs_pending, jobs, paused, storage: StorageView::default(), ..view.clone() })
+    // So are the paths that they use.
+    let (storage, storage_faults) = (StorageView::default(), Vec::new());
+    Ok(ClusterView { jobs_running, jobs_pending, jobs, paused, storage, storage_faults, ..view.clone() })
 }
 
 /// Memory of hosts and room on the disk in large steps: it changes all the time, and an idle cluster should be still.

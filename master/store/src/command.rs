@@ -1,8 +1,8 @@
 //! Commands: the only way to change the store.
 
 use super::record::{
-    ErrorRecord, FunctionRecord, JobFacts, JoinTokenRecord, OutputRecord, PlaceRecord, RecheckRecord, SessionId,
-    TokenRecord, form,
+    ErrorRecord, FunctionRecord, JobFacts, JoinTokenRecord, MountRecord, OutputRecord, PlaceRecord, RecheckRecord,
+    SessionId, TokenRecord, form,
 };
 use bytes::Bytes;
 use quipu_api::service::{JobState, ScheduleChange};
@@ -127,6 +127,8 @@ pub enum Command {
         shards: Vec<u64>,
     },
     AddPiece(Box<CheckpointPiece>),
+    /// Replace the list of the mounts on which workers have written datasets.
+    RecordMounts(Vec<MountRecord>),
 }
 
 /// A range of keys of a checkpoint: see [`StoredRuns`](super::progress::StoredRuns).

@@ -1,9 +1,9 @@
 //! Reads of committed state, which wait for no writer.
 
 use super::record::{
-    FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, META_KEY, Meta, NoticeRecord, OutputRecord,
-    PAUSED_QUEUE_KEY, PlaceRecord, Progress, ResultHead, ScheduleRecord, SessionId, ShardRecord, Table, TokenRecord,
-    decode, job_key, last_number, pair_key,
+    FunctionRecord, JobRecord, JoinTokenRecord, JoinedRecord, META_KEY, MOUNTS_KEY, Meta, MountRecord, NoticeRecord,
+    OutputRecord, PAUSED_QUEUE_KEY, PlaceRecord, Progress, ResultHead, ScheduleRecord, SessionId, ShardRecord, Table,
+    TokenRecord, decode, job_key, last_number, pair_key,
 };
 use super::shard_key::ShardKey;
 use super::{Opened, Store, StoreError};
@@ -121,6 +121,11 @@ pub trait Reads {
             Ok(true)
         })?;
         Ok((namespaces, is_all))
+    }
+
+    /// The mounts on which workers have written datasets, oldest first.
+    fn mounts(&self) -> Result<Vec<MountRecord>, StoreError> {
+        Ok(read(self.kv(), Table::Pauses, MOUNTS_KEY)?.unwrap_or_default())
     }
 
     /// The URL that is to be told of a job's end.

@@ -11,6 +11,7 @@ use quipu_spec::access::{AccessRole, Namespace};
 use quipu_spec::block::RowError;
 use quipu_spec::ids::{JobId, NodeId, ScheduleId, ShardId, TokenId};
 use quipu_spec::job::{Dependency, ResultEstimates, ResultFormat};
+use quipu_spec::storage::{Mount, UsedMount};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
 
@@ -43,7 +44,7 @@ pub enum Table {
     JoinTokens,
     /// [`JoinedRecord`] by the worker's node id.
     JoinedWorkers,
-    /// An empty value by the name of a paused namespace, or under [`PAUSED_QUEUE_KEY`].
+    /// An empty value by the name of a paused namespace, or under [`PAUSED_QUEUE_KEY`]. Also [`MOUNTS_KEY`].
     Pauses,
     /// [`NoticeRecord`] by job, until its webhook was delivered.
     Notices,
@@ -98,6 +99,31 @@ pub const META_KEY: &[u8] = b"meta";
 
 /// The key of [`Table::Pauses`] under which the whole queue is paused; no namespace can have this name.
 pub const PAUSED_QUEUE_KEY: &[u8] = b"*";
+
+/// The key of [`Table::Pauses`] that holds all [`MountRecord`]s. Older masters skip this key, which names no namespace,
+/// but would refuse a snapshot or a backup with another table.
+pub const MOUNTS_KEY: &[u8] = b"*mounts";
+
+/// The stored form of [`UsedMount`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MountRecord {
+    pub folder: String,
+    pub point: String,
+    pub source: String,
+    pub is_network: bool,
+}
+
+impl From<UsedMount> for MountRecord {
+    fn from(UsedMount { folder, mount: Mount { point, source, is_network } }: UsedMount) -> Self {
+        Self { folder, point, source, is_network }
+    }
+}
+
+impl From<MountRecord> for UsedMount {
+    fn from(MountRecord { folder, point, source, is_network }: MountRecord) -> Self {
+        Self { folder, mount: Mount { point, source, is_network } }
+    }
+}
 
 pub fn job_key(job: JobId) -> [u8; 8] {
     job.0.to_be_bytes()

@@ -12,7 +12,7 @@ const ENTRY_VERSION: u8 = 1;
 
 /// The level that this version can apply. Entries that need more are refused, so that no master goes on with another state. The next
 /// level comes with the next kind of command, and only entries with such a one need it.
-pub const FEATURE_LEVEL: u32 = 4;
+pub const FEATURE_LEVEL: u32 = 5;
 /// The first one that leaves large partials of groups to the dispatcher.
 pub(super) const RUNS_LEVEL: u32 = 3;
 /// The first one that keeps long results of groups in pieces.
@@ -25,6 +25,7 @@ pub fn level_of(command: &Command) -> u32 {
         Command::Complete(done) if matches!(done.output, OutputRecord::Run(_)) => RUNS_LEVEL,
         Command::AddPiece(_) => RUNS_LEVEL,
         Command::Conclude(end) if matches!(end.result, Some(ResultHead::Pieces(_))) => PIECES_LEVEL,
+        Command::RecordMounts(_) => 5,
         _ => 1,
     }
 }

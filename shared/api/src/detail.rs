@@ -203,6 +203,26 @@ pub struct ClusterView {
     /// Warnings for an operator, in sentences without a final stop.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Shared paths that workers cannot use. Absent for a token that is scoped to a namespace.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub storage_faults: Vec<StorageFaultView>,
+}
+
+/// A shared input or output that a worker cannot use. The worker gets no shards that need it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StorageFaultView {
+    /// The worker.
+    pub node_id: NodeId,
+    /// The path or URL.
+    pub path: String,
+    /// What is wrong, for people.
+    pub problem: String,
+}
+
+impl std::fmt::Display for StorageFaultView {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "worker {} cannot use {}: {}", self.node_id, self.path, self.problem)
+    }
 }
 
 /// Namespaces in a [`JobTally`].

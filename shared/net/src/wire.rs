@@ -18,6 +18,7 @@ use quipu_spec::ids::{Epoch, Generation, JobId, NodeId};
 use quipu_spec::job::{FileVersion, JobSpec};
 pub use quipu_spec::scheduling::{CREDITS_PER_SLOT, HeldShard, Lease, SPARE_SLOTS};
 use quipu_spec::stage::KeyRange;
+use quipu_spec::storage::{Mount, ProbeAnswer, ProbeId, ProbeRequest, StorageFault};
 use quipu_spec::trace::TraceParent;
 use ractor::BytesConvertable;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -149,6 +150,8 @@ pub enum WorkerCommand {
         deadline_ms: Option<u64>,
         /// The span of the lease, where it is exported.
         trace: Option<TraceParent>,
+        /// The mount on which this worker was found to share the job's output. The attempt counts only on that one.
+        mount: Option<Box<Mount>>,
     },
     /// Stop an attempt: another one won, or the lease has ended.
     CancelAttempt {
@@ -195,6 +198,11 @@ pub enum WorkerCommand {
         address: std::net::SocketAddr,
     },
     Exchange(ExchangeCommand),
+    /// Probe shared storage, and answer with [`WorkerEvent::StorageProbed`].
+    ProbeStorage {
+        probe: ProbeId,
+        request: ProbeRequest,
+    },
 }
 
 /// A spec travels as JSON, as it is stored: it omits the options that are not set, which postcard cannot represent.
@@ -302,6 +310,15 @@ pub enum WorkerEvent {
         source: RunSource,
     },
     Exchange(ExchangeEvent),
+    StorageProbed {
+        probe: ProbeId,
+        answer: ProbeAnswer,
+    },
+    /// The attempt has ended because this worker cannot use the job's shared storage. Another worker may.
+    StorageFailed {
+        lease: Lease,
+        fault: StorageFault,
+    },
 }
 
 impl WorkerEvent {
@@ -316,10 +333,15 @@ impl WorkerEvent {
             | Self::InputWanted { lease, .. }
             | Self::LookupWanted { lease, .. }
             | Self::RunLost { lease, .. }
+            | Self::StorageFailed { lease, .. }
             | Self::Exchange(ExchangeEvent::RunWanted { lease, .. })
             | Self::OutputDelivered { lease, .. } => std::slice::from_ref(lease),
             Self::DrainStarted { returned } => returned,
-            Self::Joined(_) | Self::HostReported(_) | Self::LeaderWanted | Self::Exchange(_) => &[],
+            Self::Joined(_)
+            | Self::HostReported(_)
+            | Self::LeaderWanted
+            | Self::Exchange(_)
+            | Self::StorageProbed { .. } => &[],
         }
     }
 }

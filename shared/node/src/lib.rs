@@ -1,5 +1,5 @@
 //! The common parts of all processes: [`config`], [`telemetry`], [`live`] settings, [`private`] directories,
-//! shared [`files`], and stores of [`objects`].
+//! shared [`files`], stores of [`objects`], and a [`probe`] of both.
 //!
 //! Belongs here: the configuration of a process, its logs and traces. Does not belong here: what any component does
 //! with its settings.
@@ -11,5 +11,6 @@ mod object_error;
 mod object_url;
 pub mod objects;
 pub mod private;
+pub mod probe;
 pub mod shared_output;
 pub mod telemetry;

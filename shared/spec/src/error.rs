@@ -248,6 +248,7 @@ codes! {
         JobMemory, "job_memory", TooLarge, "The job exceeds its namespace's share of `limits.job_memory_bytes_max`.", "Run fewer such jobs, write fewer row groups, or raise the limit.";
         WorkerMemory, "worker_memory", TooLarge, "A shard needs more than `worker.memory_bytes_max`.", "Write smaller pages, select fewer columns, or raise the limit.";
         PoisonShard, "poison_shard", Internal, "Every attempt at a shard crashed.", "Check the logs of the reported workers.";
+        StorageUnavailable, "storage_unavailable", Internal, "No worker has the job's shared input or output, or workers see different storage under its path.", "Repair the mounts of the reported workers; see `quipu status`.";
         ResultsDiffer, "results_differ", Internal, "Two workers computed different results for a shard.", "Remove the reported worker, and resubmit the job.";
         NotVerifiable, "not_verifiable", Conflict, "The job has no result to verify.", "Verify a job that succeeded on a cluster.";
         BadVerify, "bad_verify", Usage, "The fraction to verify is out of range.", "Use 0 to 1.";
@@ -408,7 +409,10 @@ impl Code {
 
     /// Whether a job that failed with it may be tried again: the trouble is not its own, and may pass.
     pub fn is_passing(self) -> bool {
-        matches!(self, Self::PoisonShard | Self::SpoolWrite | Self::SpoolRead | Self::DiskFull)
+        matches!(
+            self,
+            Self::PoisonShard | Self::StorageUnavailable | Self::SpoolWrite | Self::SpoolRead | Self::DiskFull
+        )
     }
 }
 

@@ -726,6 +726,13 @@ pub struct FileVersion {
     pub modified_us: i64,
 }
 
+impl FileVersion {
+    /// Returns the version of a file with this size and modification time, as `stat` reports them.
+    pub fn from_stat(bytes: u64, seconds: i64, nanoseconds: i64) -> Self {
+        Self { bytes, modified_us: seconds.saturating_mul(1_000_000).saturating_add(nanoseconds / 1_000) }
+    }
+}
+
 /// Where a table's bytes are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

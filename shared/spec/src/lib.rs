@@ -66,6 +66,7 @@ pub mod job;
 pub mod lookup;
 pub mod scheduling;
 pub mod stage;
+pub mod storage;
 pub mod trace;
 
 /// Rows of a block: the unit of evaluation, of reduction and of cancellation. Shard boundaries are multiples of it.

@@ -102,8 +102,7 @@ impl TableFile {
 
 fn version_of(file: &File) -> io::Result<FileVersion> {
     let facts = file.metadata()?;
-    let modified_us = facts.mtime().saturating_mul(1_000_000).saturating_add(facts.mtime_nsec() / 1_000);
-    Ok(FileVersion { bytes: facts.len(), modified_us })
+    Ok(FileVersion::from_stat(facts.len(), facts.mtime(), facts.mtime_nsec()))
 }
 
 #[cfg(test)]

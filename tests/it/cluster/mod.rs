@@ -8,6 +8,7 @@ mod exchange;
 mod handbook;
 mod http;
 mod logs;
+mod mounts;
 mod reductions;
 mod restart;
 mod shared;

@@ -222,7 +222,9 @@ impl WorkerCore {
             CoreEvent::ExecutorReady(slot) => {
                 let before = std::mem::replace(&mut self.slots[slot], SlotState::Idle);
                 if let SlotState::Running(RunningAttempt { lease, .. }) = before {
-                    let reason = format!("the executor of slot {slot} died");
+                    let reason = format!(
+                        "the executor of slot {slot} died; if a row is the cause, find it with a smaller input"
+                    );
                     self.send(WorkerEvent::ShardFailed { lease, reason, code: None }, effects);
                 }
             }
@@ -335,7 +337,7 @@ impl WorkerCore {
                 self.send(WorkerEvent::ShardAccepted(lease), effects);
                 self.send(WorkerEvent::ShardFailed { lease, reason, code: None }, effects);
             }
-            WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace } => {
+            WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace, mount } => {
                 let deadline = deadline_ms.map(|ms| now + Duration::from_millis(ms));
                 if let Some(Err(reason)) = self.jobs.get(&lease.job).map(|job| self.lookups.check(&job.spec)) {
                     self.send(WorkerEvent::ShardAccepted(lease), effects);
@@ -344,7 +346,7 @@ impl WorkerCore {
                 }
                 match self.accept(lease, first_row, rows, input, deadline) {
                     Ok((task, transfer)) => {
-                        self.queue.push_back(Queued { task: ShardTask { runs, trace, ..task }, transfer });
+                        self.queue.push_back(Queued { task: ShardTask { runs, trace, mount, ..task }, transfer });
                         self.send(WorkerEvent::ShardAccepted(lease), effects);
                         self.pull(lease, effects);
                     }
@@ -369,7 +371,7 @@ impl WorkerCore {
             WorkerCommand::DrainWorker if self.draining => self.drain_is_known = true,
             WorkerCommand::DrainWorker => self.drain(effects),
             // The node and the agent handle these.
-            WorkerCommand::DialLeader { .. } | WorkerCommand::Exchange(_) => {}
+            WorkerCommand::DialLeader { .. } | WorkerCommand::Exchange(_) | WorkerCommand::ProbeStorage { .. } => {}
         }
     }
 
@@ -478,7 +480,18 @@ impl WorkerCore {
         let control = RunControl::new(deadline).of_namespace(job.spec.queue.namespace.clone());
         let (control, runs) = (Arc::new(control.with_all_errors(keeps_errors)), RunSources::default());
         Ok((
-            ShardTask { lease, job, first_row, rows, input, runs, lookups: Vec::new(), trace: None, control },
+            ShardTask {
+                lease,
+                job,
+                first_row,
+                rows,
+                input,
+                runs,
+                lookups: Vec::new(),
+                trace: None,
+                mount: None,
+                control,
+            },
             transfer,
         ))
     }
@@ -602,6 +615,9 @@ impl WorkerCore {
             }
             Err(AttemptFailure { lost: Some(source), .. }) => {
                 self.send(WorkerEvent::RunLost { lease, source: *source }, effects);
+            }
+            Err(AttemptFailure { fault: Some(fault), .. }) => {
+                self.send(WorkerEvent::StorageFailed { lease, fault: *fault }, effects);
             }
             Err(AttemptFailure { reason, code, .. }) => {
                 let code = code.map(Into::into);

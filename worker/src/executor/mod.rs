@@ -91,7 +91,7 @@ impl ThreadLocalActor for Executor {
         }
         let mut traced = TraceSpan::within("execute shard", SpanKind::Server, task.trace);
         let start = Instant::now();
-        let result = execute(&task, state);
+        let result = crate::storage::guarded(&task, &state.storage, || execute(&task, state));
         describe(&mut traced, &task, &result);
         drop(traced);
         let elapsed = start.elapsed();

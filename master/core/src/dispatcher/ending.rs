@@ -85,10 +85,10 @@ impl Ending {
             }
             JobOutcome::Poisoned { shard, first_row, rows, attempts } => {
                 let last_row = first_row + rows - 1;
-                let reason = last_failure.map(|reason| format!(": {reason}")).unwrap_or_default();
+                let reason = last_failure
+                    .unwrap_or("its workers were lost; if a row is the cause, find it with a smaller input");
                 let message = format!(
-                    "shard {shard} (rows {first_row} to {last_row}) of job {job} failed {attempts} times{reason}; \
-                     if a row is the cause, find the row with a smaller input"
+                    "shard {shard} (rows {first_row} to {last_row}) of job {job} failed {attempts} times: {reason}"
                 );
                 Self::without_result(ServiceError::new(Code::PoisonShard, message))
             }

@@ -15,6 +15,7 @@ use quipu_master_stages::holders::RunHolders;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::{FileRange, Lease, RunSources, ShardInput, WorkerCommand};
 use quipu_scheduler::RowRange;
+use quipu_scheduler::storage::StorageChecks;
 use quipu_spec::ids::{JobId, NodeId, WorkerId};
 use quipu_spec::job::JobKind;
 use quipu_spec::stage::{Stage, WindowStep};
@@ -31,6 +32,7 @@ pub(super) struct Leasing<'a> {
     pub holders: &'a mut RunHolders,
     pub peers: &'a mut Peers,
     pub spans: &'a mut JobSpans,
+    pub storage: &'a StorageChecks,
     pub transfers: &'a Transfers,
 }
 
@@ -78,7 +80,9 @@ impl Leasing<'_> {
         let trace = span.as_ref().and_then(|span| span.context());
         self.offer_input(entry, worker, lease, range);
         self.offer_lookups(entry, worker, lease);
-        self.peers.send(worker, WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace });
+        let mount = self.storage.mount_of(lease.job, worker).cloned().map(Box::new);
+        self.peers
+            .send(worker, WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace, mount });
         let phase = AttemptPhase::Offered { since: Instant::now() };
         let now_ms = unix_ms();
         self.ctx.attempts().begin(NewAttempt {

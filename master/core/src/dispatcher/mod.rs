@@ -13,6 +13,7 @@
 //!            |                              |-- serving     opens queued jobs
 //!            |                              |-- merging     compacts groups in the background
 //!            |                              |-- stages      indexing and merging by workers
+//!            |                              |-- storage     which workers share a job's inputs and output
 //!            |                              `-- chores      time-driven work
 //!            `-- bytes ----> transfers      inputs and outputs, which never wait for the actor
 //! ```
@@ -220,6 +221,9 @@ pub(crate) enum DispatcherMessage {
     Delivered(Box<Delivered>),
     /// Time to look whether jobs that are held have room.
     LookForRoom,
+    /// This master has answered a probe of shared storage.
+    StorageProbed(Box<quipu_scheduler::storage::StorageEvent>),
+    StorageTick,
     TimerFired,
     /// Handle nothing until the other end is dropped.
     #[cfg(test)]
@@ -300,6 +304,8 @@ impl Actor for Dispatcher {
             DispatcherMessage::PullProgressed(worker, lease) => state.pull_progressed(worker, lease),
             DispatcherMessage::Delivered(delivered) => state.delivered(*delivered),
             DispatcherMessage::LookForRoom => state.look_for_room(),
+            DispatcherMessage::StorageProbed(answered) => state.step_storage(*answered),
+            DispatcherMessage::StorageTick => state.storage_tick(),
             DispatcherMessage::TimerFired => state.step(SchedulerEvent::TimerFired),
             #[cfg(test)]
             DispatcherMessage::Hold(gate) => drop(gate.await),

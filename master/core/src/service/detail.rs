@@ -86,7 +86,8 @@ impl MasterService {
         let (jobs, jobs_running) = running(self.jobs.active().into_iter().map(|entry| entry.view()));
         let jobs_pending = self.jobs.index(|index| index.pending_count()) as u64;
         let (paused, storage, warnings) = (self.paused(None), self.storage(), self.warnings());
-        ClusterView { nodes, nodes_total, jobs, jobs_running, jobs_pending, paused, storage, warnings }
+        let storage_faults = self.nodes.storage_faults();
+        ClusterView { nodes, nodes_total, jobs, jobs_running, jobs_pending, paused, storage, warnings, storage_faults }
     }
 
     fn paused(&self, wanted: Option<&Namespace>) -> PausedView {

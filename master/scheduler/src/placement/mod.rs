@@ -1,7 +1,7 @@
 //! Chooses the worker for a shard. Each policy is a pure function of the candidates, in a file of its own.
 //!
-//! The candidates are the eligible workers with free capacity, least loaded first, except those that the job's group
-//! avoids; if the job's data has a zone, the nearest of these. Every policy chooses one of them, so a shard never waits while a candidate exists.
+//! The candidates are the workers of the shard's [`WorkerPool`] with free capacity, least loaded first; if the job's data
+//! has a zone, the nearest of these. Every policy chooses one of them, so a shard never waits while a candidate exists.
 
 mod consistent_hash;
 mod least_loaded;
@@ -13,6 +13,7 @@ mod zone_spread;
 
 use super::attempts::Attempts;
 use super::jobs::Job;
+use super::pool::WorkerPool;
 use super::workers::{NodeKey, Worker, Workers};
 use super::zones::shared_levels;
 use quipu_spec::ids::{AttemptId, WorkerId};
@@ -52,22 +53,21 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// Chooses the worker for the next shard of this job, on none of the avoided nodes; `None` if no other worker has room.
+/// Chooses the worker for the next shard of this job; `None` if no worker of the pool has a free credit.
 pub(super) fn place(
     policy: PlacementPolicy,
     job: &Job,
     workers: &Workers,
     attempts: &Attempts,
-    avoided: &[NodeKey],
+    pool: &WorkerPool<'_>,
 ) -> Option<WorkerId> {
-    let may_be = |node: NodeKey| !avoided.contains(&node);
+    let among_all = || choose(policy, job, workers, attempts, pool, |_| true);
     let failed_on = job.next_queued().map_or(&[][..], |shard| &shard.failed_on);
     if failed_on.is_empty() {
-        return choose(policy, job, workers, attempts, may_be);
+        return among_all();
     }
     // A shard that failed on a node goes to another one, which shows whether the node or the shard is at fault.
-    let elsewhere = |node: NodeKey| may_be(node) && !failed_on.contains(&node);
-    choose(policy, job, workers, attempts, elsewhere).or_else(|| choose(policy, job, workers, attempts, may_be))
+    choose(policy, job, workers, attempts, pool, |node| !failed_on.contains(&node)).or_else(among_all)
 }
 
 fn choose(
@@ -75,9 +75,10 @@ fn choose(
     job: &Job,
     workers: &Workers,
     attempts: &Attempts,
+    pool: &WorkerPool<'_>,
     may_be: impl Fn(NodeKey) -> bool,
 ) -> Option<WorkerId> {
-    let allowed = || workers.free().filter(|(_, worker)| may_be(worker.node));
+    let allowed = || pool.free().filter(|(_, worker)| may_be(worker.node));
     let levels = |worker: &Worker| job.plan.data_zone.as_ref().map(|zone| shared_levels(zone, &worker.facts.zone));
     let nearest = job.plan.data_zone.as_ref().and_then(|_| allowed().filter_map(|(_, worker)| levels(worker)).max());
     let candidates = allowed().filter(|(_, worker)| levels(worker) == nearest);

@@ -5,6 +5,7 @@ use crate::breaker::Circuit;
 use crate::workers::Worker;
 use crate::{Effect, Scheduler};
 use quipu_spec::ids::{NodeId, WorkerId};
+use quipu_spec::scheduling::Lease;
 use std::collections::BTreeMap;
 
 /// A group never gets more than its rate, one bucket and one shard, in any period.
@@ -66,7 +67,7 @@ pub fn somebody_may_always_work(_: &Ledger, core: &Scheduler) -> bool {
     present.peek().is_none() || present.any(|(_, worker)| !core.workers.breaker(worker).is_open())
 }
 
-/// A worker that exceeds a pressure limit gets nothing, unless all do.
+/// A worker that exceeds a pressure limit gets nothing, unless all do or the shard has failed before.
 pub fn worker_under_pressure_gets_nothing_while_another_is_fit(ledger: &Ledger, core: &Scheduler) -> bool {
     let strained = |id: &WorkerId| {
         ledger.workers.get(id).is_some_and(|seen| {
@@ -79,5 +80,6 @@ pub fn worker_under_pressure_gets_nothing_while_another_is_fit(ledger: &Ledger, 
     let is_fit = |(id, worker): (WorkerId, &Worker)| {
         !worker.draining && !worker.suspect && is_closed(core, id) && !strained(&id)
     };
-    !ledger.granted.iter().any(|(id, _)| strained(id)) || !core.workers.iter().any(is_fit)
+    let is_retry = |lease: &Lease| ledger.jobs[&lease.job].failures.contains_key(&lease.shard);
+    !ledger.granted.iter().any(|(id, lease)| strained(id) && !is_retry(lease)) || !core.workers.iter().any(is_fit)
 }

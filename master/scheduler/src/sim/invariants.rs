@@ -13,7 +13,7 @@ use crate::context::TimerKey;
 use crate::jobs::{Job, Jobs, ShardState};
 use crate::workers::{Worker, Workers};
 use crate::{Effect, JobOutcome, Scheduler};
-use quipu_spec::ids::{NodeId, WorkerId};
+use quipu_spec::ids::{JobId, NodeId, WorkerId};
 use quipu_spec::scheduling::{HeldShard, Lease, SPARE_SLOTS};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -454,7 +454,8 @@ fn shards_pause_within_bounds(ledger: &Ledger, core: &Scheduler) -> bool {
 }
 
 /// No free worker stands beside a job with something to lease, but where so many attempts of its group failed on it that
-/// another one is to show whose fault that is. None is reserved in vain.
+/// another one is to show whose fault that is, or the job's next shard has failed on it and waits for another worker. None
+/// is reserved in vain.
 fn nothing_leasable_waits_for_a_free_worker(ledger: &Ledger, core: &Scheduler) -> bool {
     let failures = |group: &str, node: &NodeId| {
         let jobs = ledger.jobs.values().filter(|job| job.outcome.is_none() && &*job.plan.group == group);
@@ -464,10 +465,15 @@ fn nothing_leasable_waits_for_a_free_worker(ledger: &Ledger, core: &Scheduler) -
         let is_other = |(_, seen): (WorkerId, &Worker)| seen.facts.node != *node && core.workers.is_eligible(seen);
         failures(group, node) >= ledger.config.settings.breaker_failures as usize && core.workers.iter().any(is_other)
     };
-    core.groups
-        .next_ready()
-        .filter_map(|job| ledger.jobs.get(&job))
-        .all(|job| core.workers.free().all(|(_, worker)| is_avoided(&job.plan.group, &worker.facts.node)))
+    let awaits_other = |id: JobId, node: &NodeId| {
+        let shard = core.jobs.get(id).and_then(Job::next_queued);
+        let Some(failed_on) = shard.and_then(|shard| ledger.jobs[&id].failures.get(&shard.id)) else { return false };
+        let is_other =
+            |(_, seen): (WorkerId, &Worker)| !failed_on.contains(&seen.facts.node) && core.workers.is_available(seen);
+        failed_on.contains(node) && core.workers.iter().any(is_other)
+    };
+    let may_idle = |id: JobId, node: &NodeId| is_avoided(&ledger.jobs[&id].plan.group, node) || awaits_other(id, node);
+    core.groups.next_ready(|_| false).all(|id| core.workers.free().all(|(_, worker)| may_idle(id, &worker.facts.node)))
         && (core.workers.reserved().is_none() || core.groups.next_quarantined().is_some())
 }
 

@@ -378,6 +378,9 @@ impl Ledger {
             }
             SchedulerEvent::TimerFired => self.armed_at = None,
             SchedulerEvent::JobRecovered { .. } | SchedulerEvent::JobCancelled { .. } => {}
+            SchedulerEvent::JobRestricted { .. }
+            | SchedulerEvent::WorkersAdmitted { .. }
+            | SchedulerEvent::JobUnrestricted { .. } => unreachable!("the simulator of storage sends these"),
         }
     }
 

@@ -4,7 +4,7 @@
 //! and tests liveness: every job ends within a bounded time, and a job submitted then has the expected outcome.
 //! `QUIPU_SIM_SEEDS` sets the number of seeds, `QUIPU_SIM_FIRST` the first of them, and `QUIPU_SIM_SEED` replays one.
 
-mod chance;
+pub(crate) mod chance;
 mod fairness;
 mod invariants;
 mod ledger;

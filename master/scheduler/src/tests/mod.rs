@@ -10,6 +10,7 @@ mod pausing;
 mod pressure;
 mod priorities;
 mod quotas;
+mod restricting;
 mod shares;
 mod verifying;
 
@@ -37,7 +38,7 @@ struct Sent {
     speculative: bool,
 }
 
-fn plan(rows: u64) -> JobPlan {
+pub(crate) fn plan(rows: u64) -> JobPlan {
     JobPlan {
         granule: 10,
         rows_known: rows,

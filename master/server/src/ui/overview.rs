@@ -20,6 +20,8 @@ const SLOTS_DRAWN_MAX: u32 = 32;
 const LARGE_CARDS_MAX: usize = 24;
 /// Nodes that have gone and are shown; the others are counted.
 const GONE_SHOWN_MAX: usize = 12;
+/// Storage faults that get a banner each.
+const FAULTS_SHOWN_MAX: usize = 10;
 
 pub(super) async fn page(State(ui): UiState, Extension(caller): Who, headers: HeaderMap) -> Response {
     let frame = Frame {
@@ -103,7 +105,12 @@ impl Totals {
 }
 
 fn warnings(view: &ClusterView) -> Markup {
-    html! { @for warning in &view.warnings { p.banner { (warning) "." } } }
+    let more = view.storage_faults.len().saturating_sub(FAULTS_SHOWN_MAX);
+    html! {
+        @for warning in &view.warnings { p.banner { (warning) "." } }
+        @for fault in view.storage_faults.iter().take(FAULTS_SHOWN_MAX) { p.banner { (fault) "." } }
+        @if more > 0 { p.banner { (format::counted(more as u64, "more storage fault")) "; see " code { "quipu status" } "." } }
+    }
 }
 
 /// A text that a screen reader announces at each change; so it contains nothing that changes all the time.

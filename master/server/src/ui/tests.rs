@@ -87,6 +87,11 @@ fn cluster() -> ClusterView {
             ..StorageView::default()
         },
         warnings: vec![format!("two masters: {HOSTILE}")],
+        storage_faults: vec![quipu_api::detail::StorageFaultView {
+            node_id: "worker-1".to_owned().try_into().expect("a node id"),
+            path: HOSTILE.into(),
+            problem: HOSTILE.into(),
+        }],
     }
 }
 

@@ -138,6 +138,7 @@ impl Applier<'_> {
             Command::RemoveFunction { namespace, name } => functions::remove_function(self, namespace, name),
             Command::RunAgain { job, epoch, shards } => shards::run_again(self, job, epoch, &shards),
             Command::AddPiece(piece) => checkpoints::add_piece(self, *piece),
+            Command::RecordMounts(mounts) => Ok(workers::record_mounts(self, &mounts)),
         }
     }
 

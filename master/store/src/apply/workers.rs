@@ -1,9 +1,9 @@
-//! Commands on join tokens, and on the workers that use one in place of the cluster secret.
+//! Commands on join tokens, on the workers that use one in place of the cluster secret, and on the mounts of workers.
 
 use super::Applier;
 use crate::StoreError;
 use crate::command::{CommandOutcome, JoinCommand};
-use crate::record::{JoinTokenRecord, JoinedRecord, Table, encode};
+use crate::record::{JoinTokenRecord, JoinedRecord, MOUNTS_KEY, MountRecord, Table, encode};
 use quipu_spec::ids::{NodeId, TokenId};
 
 /// Adds a join token, and drops the expired ones.
@@ -70,4 +70,9 @@ pub(super) fn revoke_worker(applier: &mut Applier<'_>, node_id: NodeId) -> Resul
     applier.draft.remove(Table::JoinTokens, &record.token.0.to_be_bytes());
     applier.changes.expelled.push(node_id);
     Ok(CommandOutcome::Done)
+}
+
+pub(super) fn record_mounts(applier: &mut Applier<'_>, mounts: &[MountRecord]) -> CommandOutcome {
+    applier.draft.put(Table::Pauses, MOUNTS_KEY, encode(&mounts));
+    CommandOutcome::Done
 }

@@ -340,6 +340,12 @@ fn commands() -> Vec<Command> {
             is_last: true,
             partial: Bytes::from_static(b"p"),
         })),
+        Command::RecordMounts(vec![crate::record::MountRecord {
+            folder: "f".into(),
+            point: "p".into(),
+            source: "s".into(),
+            is_network: true,
+        }]),
     ]
 }
 

@@ -14,6 +14,7 @@ use quipu_spec::job::{
 };
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
 use quipu_spec::stage::{Stage, StageRun, WindowStep};
+use quipu_spec::storage::{PinnedInput, ProbeFindings, ProbeMark, StorageContent, StorageProblem};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
@@ -224,6 +225,7 @@ fn commands() -> Vec<WorkerCommand> {
         runs: std::mem::take(&mut runs),
         deadline_ms: Some(5),
         trace: Some(TraceParent { trace_id: 1, parent_id: 2, flags: 1 }),
+        mount: Some(Box::new(mount())),
     }));
     commands.extend([
         WorkerCommand::CancelAttempt { lease: LEASE },
@@ -254,7 +256,24 @@ fn commands() -> Vec<WorkerCommand> {
         WorkerCommand::Exchange(ExchangeCommand::DeliverRun { request: 1, answer: RunAnswer::Found("run".into()) }),
         WorkerCommand::Exchange(ExchangeCommand::DropRuns { jobs: vec![JobId(300)] }),
     ]);
+    let requests = [
+        ProbeRequest::Read(vec![input()]),
+        ProbeRequest::Mark { folder: "f".into(), number: 300 },
+        ProbeRequest::Look { folder: "f".into(), marks: vec![MARK], own: Some(MARK) },
+        ProbeRequest::Clean { orphans: vec![300], is_accepted: true },
+    ];
+    commands.extend(requests.map(|request| WorkerCommand::ProbeStorage { probe: ProbeId(1), request }));
     commands
+}
+
+const MARK: ProbeMark = ProbeMark { levels_up: 1, number: 300 };
+
+fn mount() -> Mount {
+    Mount { point: "/".into(), source: "s".into(), is_network: true }
+}
+
+fn input() -> PinnedInput {
+    PinnedInput::File { path: "/t".into(), version: None }
 }
 
 fn events() -> Vec<WorkerEvent> {
@@ -285,6 +304,9 @@ fn events() -> Vec<WorkerEvent> {
         },
     };
     let rows = Payload::Inline(Bytes::from_static(b"rows"));
+    let probed = |answer| WorkerEvent::StorageProbed { probe: ProbeId(1), answer };
+    let findings =
+        ProbeFindings { seen: vec![MARK], mount: mount(), content: StorageContent::Dataset, is_accepted: true };
     vec![
         WorkerEvent::Joined(hello.clone()),
         WorkerEvent::ShardAccepted(LEASE),
@@ -306,6 +328,10 @@ fn events() -> Vec<WorkerEvent> {
         WorkerEvent::Exchange(ExchangeEvent::RunWanted { lease: LEASE, request: 1, holder: hello.node_id, part: PART }),
         WorkerEvent::Exchange(ExchangeEvent::RunRead { request: 1, bytes: Some("run".into()) }),
         WorkerEvent::Exchange(ExchangeEvent::RunsHeld { jobs: vec![JobId(300)] }),
+        probed(ProbeAnswer::Read(Some((input(), StorageProblem::OtherVersion)))),
+        probed(ProbeAnswer::Mark(Ok((1, mount())))),
+        probed(ProbeAnswer::Look(Ok(findings))),
+        WorkerEvent::StorageFailed { lease: LEASE, fault: StorageFault::Output(StorageProblem::Remounted) },
     ]
 }
 

@@ -5,6 +5,7 @@
 
 mod aws;
 mod configured;
+mod endpoint;
 mod list;
 mod read;
 mod reason;
@@ -15,6 +16,7 @@ mod xml;
 
 pub use crate::object_error::ObjectError;
 pub use crate::object_url::{ObjectUrl, SharedUrls, is_url};
+pub(crate) use endpoint::bucket_mount;
 pub use list::{ListScope, ListedObject};
 pub use write::{ObjectVersion, StagedObject};
 

@@ -50,6 +50,15 @@ impl ObjectStores {
         Arc::new(OpenObject { stores: Arc::clone(self), object: Arc::new(object.clone()), failure: Mutex::default() })
     }
 
+    /// Fails unless the store has this version of an object. It reads one byte, past the cache.
+    pub(crate) fn check_version(self: &Arc<Self>, object: &PinnedObject) -> Result<(), ObjectError> {
+        if object.bytes == 0 {
+            return self.head(&object.url).map(drop);
+        }
+        let open = OpenObject { stores: Arc::clone(self), object: Arc::new(object.clone()), failure: Mutex::default() };
+        open.fetch(0..1).map(drop)
+    }
+
     /// The bytes of an object, one after the other.
     pub fn download(&self, url: &str) -> Result<impl Read + use<>, ObjectError> {
         let options = read_options(&ObjectUrl::parse(url)?);

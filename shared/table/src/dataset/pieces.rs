@@ -95,6 +95,11 @@ impl Pieces {
         Ok(Self { pieces: pieces.into_iter().map(with_bytes).collect::<Result<_, _>>()?, opener })
     }
 
+    /// Returns where the parts of the pieces are.
+    pub fn part_places(&self) -> impl Iterator<Item = &PartPlace> {
+        self.pieces.iter().map(|(piece, _)| &piece.part.place)
+    }
+
     /// Finds the exact ends of the pieces. An index that workers have built has only nearby offsets.
     ///
     /// # Errors

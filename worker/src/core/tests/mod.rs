@@ -79,6 +79,7 @@ impl Bench {
             deadline_ms: None,
             runs: Default::default(),
             trace: None,
+            mount: None,
         });
     }
 
@@ -139,6 +140,7 @@ fn lease_of_another_epoch_is_refused() {
         deadline_ms: None,
         runs: Default::default(),
         trace: None,
+        mount: None,
     });
     assert!(matches!(&bench.sent()[..], [WorkerEvent::ShardRejected { lease, .. }] if *lease == stale));
     assert!(bench.executed.is_empty());
@@ -436,6 +438,7 @@ fn a_namespace_with_nothing_running_does_not_wait_for_a_long_shard_of_another() 
             deadline_ms: None,
             runs: Default::default(),
             trace: None,
+            mount: None,
         });
     };
     bench.lease(0, ShardInput::Generated);

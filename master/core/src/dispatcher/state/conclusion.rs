@@ -12,6 +12,7 @@ use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::ledger::RECORD_COPIES;
 use quipu_master_store::record::ResultHead;
 use quipu_master_store::sequencer::unix_ms;
+use quipu_scheduler::storage::StorageEvent;
 use quipu_scheduler::{JobOutcome, SchedulerEvent};
 use quipu_spec::ids::JobId;
 
@@ -68,6 +69,7 @@ impl DispatcherState {
         }
         self.show_progress(job);
         if matches!(outcome, JobOutcome::Succeeded) && entry.admitted.ends_with_stage() {
+            self.step_storage(StorageEvent::InputsRead { job });
             reducing::prepare_stage(&self.ctx, &entry);
             self.phases.begin_reducing(job);
             return self.stop_attempts(job);
@@ -167,6 +169,7 @@ impl DispatcherState {
     pub fn job_concluded(&mut self, job: JobId, outcome: Result<CommandOutcome, StoreError>) {
         let Some(PendingEnd { ending, is_cancelled, permit, .. }) = self.phases.end_concluding(job) else { return };
         drop(permit);
+        self.step_storage(StorageEvent::JobEnded { job });
         match outcome {
             Ok(CommandOutcome::Done) => {}
             Ok(CommandOutcome::Stale) => {

@@ -137,6 +137,7 @@ impl DispatcherState {
             holders: &mut self.holders,
             peers: &mut self.peers,
             spans: &mut self.spans,
+            storage: &self.storage.checks,
             transfers: &self.transfers,
         }
     }
@@ -153,7 +154,7 @@ impl DispatcherState {
         }
         self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
         if self.core.wants(&lease) {
-            self.phases.attempt_failed(job, reason);
+            self.phases.attempt_failed(job, self.on_worker(worker, reason));
         }
         self.step(SchedulerEvent::ShardFailed { worker, lease });
     }

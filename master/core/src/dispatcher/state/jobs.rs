@@ -10,6 +10,7 @@ use quipu_api::service::{Code, ServiceError};
 use quipu_master_input::table_index::IndexProgress;
 use quipu_master_store::ledger::StorageRoom;
 use quipu_scheduler::SchedulerEvent;
+use quipu_scheduler::storage::StorageEvent;
 use quipu_spec::ids::JobId;
 use quipu_spec::stage::Stage;
 use quipu_spec::trace::trace_id_of;
@@ -49,6 +50,7 @@ impl DispatcherState {
     /// Sends a job's priority and pause to the scheduler. A throttled job counts as paused.
     pub(super) fn sync_priority_and_pause(&mut self, entry: &JobEntry) {
         let (priority, is_paused) = self.priority_and_pause(entry);
+        self.step_storage(StorageEvent::JobPaused { job: entry.id, is_paused });
         for stage in self.stages_of(entry.id) {
             let (job, is_paused) = (stage.id(entry.id), is_paused || self.is_waiting(entry.id, stage));
             self.step(SchedulerEvent::JobChanged { job, priority, is_paused });
@@ -110,6 +112,8 @@ impl DispatcherState {
         let verified_permille = self.verified_permille(entry);
         let terms = self.priority_and_pause(entry);
         entry.show_terms(terms.0, terms.1);
+        self.require_storage(entry.id, &entry.admitted.spec, entry.recheck.is_none());
+        self.step_storage(StorageEvent::JobPaused { job: entry.id, is_paused: terms.1 });
         if serving::needs_reindex(entry) {
             self.phases.set_reindexing(entry.id, true);
         }
@@ -166,6 +170,11 @@ impl DispatcherState {
 
     pub fn explain(&self, job: JobId) -> Vec<String> {
         let own = if self.is_waiting(job, Stage::Rows) { Vec::new() } else { self.core.explain(job) };
-        self.explain_hold(job).into_iter().chain(self.explain_stages(job)).chain(own).collect()
+        self.explain_hold(job)
+            .into_iter()
+            .chain(self.storage.checks.explain(job))
+            .chain(self.explain_stages(job))
+            .chain(own)
+            .collect()
     }
 }

@@ -9,6 +9,7 @@ mod holding;
 mod jobs;
 mod reductions;
 mod stages;
+mod storage;
 mod views;
 mod workers;
 
@@ -52,6 +53,7 @@ pub(crate) struct DispatcherState {
     /// Of the served jobs that have had a stage.
     stages: BTreeMap<JobId, StageGraph>,
     holders: RunHolders,
+    storage: storage::CheckedStorage,
     chores: Chores,
     spans: JobSpans,
     /// Whether a [`super::DispatcherMessage::LookForRoom`] is pending.
@@ -62,6 +64,7 @@ impl DispatcherState {
     pub(super) fn new(ctx: Context, transfers: Arc<Transfers>) -> Self {
         Self {
             core: Core::new(ctx.epoch, &ctx.args.tunables.get()),
+            storage: storage::CheckedStorage::new(&ctx),
             ctx,
             peers: Peers::default(),
             transfers,

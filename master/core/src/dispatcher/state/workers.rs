@@ -9,6 +9,7 @@ use quipu_api::service::{Code, CodeText, ErrorKind, NodeState, ServiceError};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::trust::node_name;
 use quipu_net::wire::{Hello, WorkerCommand, WorkerEvent};
+use quipu_scheduler::storage::{ProbedNode, StorageEvent};
 use quipu_scheduler::{SchedulerEvent, WorkerFacts};
 use quipu_spec::ids::{NodeId, Role, WorkerId};
 use quipu_spec::stage::Stage;
@@ -60,6 +61,8 @@ impl DispatcherState {
                 self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
                 // The answer frees the credit; the job ends before its shard could run again.
                 if self.core.wants(&lease) {
+                    let is_denied = code == Code::UrlNotAllowed.as_str();
+                    let reason = if is_denied { self.on_worker(worker, reason) } else { reason };
                     self.fail_job(lease.job, told_by_worker(code, reason));
                 }
                 self.step(SchedulerEvent::ShardRejected { worker, lease });
@@ -68,6 +71,10 @@ impl DispatcherState {
                 self.attempt_failed(worker, lease, reason);
             }
             WorkerEvent::RunLost { lease, source } => self.run_lost(worker, lease, &source),
+            WorkerEvent::StorageFailed { lease, fault } => self.storage_failed(worker, lease, fault),
+            WorkerEvent::StorageProbed { probe, answer } => {
+                self.step_storage(StorageEvent::Answered { from: ProbedNode::Worker(worker), probe, answer });
+            }
             WorkerEvent::Exchange(event) => self.exchange_event(worker, event),
             // Only followers answer it.
             WorkerEvent::LeaderWanted => {}
@@ -158,13 +165,14 @@ impl DispatcherState {
         // Under another leader, a unit of the merge stage stands for another key range.
         held.retain(|held| held.lease.epoch == epoch || Stage::of(held.lease.job) != Some(Stage::Merge));
         let facts = WorkerFacts {
-            node: hello.node_id,
+            node: hello.node_id.clone(),
             slots: hello.slots,
             credits: hello.credits,
             zone: hello.zone,
             weight: hello.weight,
         };
         self.step(SchedulerEvent::WorkerJoined { worker, facts, held });
+        self.step_storage(StorageEvent::WorkerJoined { worker, node: hello.node_id });
     }
 
     /// Returns true if another process is connected under this node id.
@@ -254,6 +262,7 @@ impl DispatcherState {
         self.transfers.end_worker(worker);
         self.holders.leave(worker).into_iter().for_each(|answer| self.send_exchange(answer));
         self.step(SchedulerEvent::WorkerLost { worker });
+        self.step_storage(StorageEvent::WorkerLost { worker });
     }
 
     pub fn drain(&mut self, node: &NodeId) -> Result<(), ServiceError> {
@@ -267,6 +276,11 @@ impl DispatcherState {
                 Err(ServiceError::new(Code::UnknownNode, message))
             }
         }
+    }
+
+    /// Adds the worker's name to the reason of a failure, unless it is this process.
+    pub(super) fn on_worker(&self, worker: WorkerId, reason: String) -> String {
+        if self.ctx.args.shared_files { reason } else { format!("on worker {}: {reason}", self.name_of(worker)) }
     }
 
     /// Returns a worker's node id, for messages.

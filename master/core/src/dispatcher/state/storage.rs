@@ -1,0 +1,134 @@
+//! Steps the [`StorageChecks`], which admit workers to jobs with shared inputs or an output, and executes their effects.
+
+use super::DispatcherState;
+use crate::dispatcher::{Context, DispatcherMessage};
+use quipu_api::detail::{AttemptOutcome, StorageFaultView};
+use quipu_api::service::ServiceError;
+use quipu_master_store::command::Command;
+use quipu_master_store::reads::Reads;
+use quipu_net::wire::{Lease, WorkerCommand};
+use quipu_node::files::SharedFolders;
+use quipu_node::probe::{ProbedStorage, Prober};
+use quipu_scheduler::SchedulerEvent;
+use quipu_scheduler::storage::{ProbedNode, StorageChecks, StorageEffect, StorageEvent, TICK_MS};
+use quipu_spec::ids::{JobId, WorkerId};
+use quipu_spec::job::JobSpec;
+use quipu_spec::storage::{StorageFault, StorageNeeds, normalized_folder};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) struct CheckedStorage {
+    pub checks: StorageChecks,
+    /// Answers the probes of the master itself.
+    prober: Prober,
+    /// Whether a [`DispatcherMessage::StorageTick`] is pending.
+    is_tick_armed: bool,
+}
+
+impl CheckedStorage {
+    pub fn new(ctx: &Context) -> Self {
+        let used = ctx.store().mounts().inspect_err(|error| tracing::error!(%error, "read the recorded mounts"));
+        let used = used.unwrap_or_default().into_iter().map(Into::into).collect();
+        let roots = match &ctx.args.opener.admission.get().output_folders {
+            SharedFolders::Below(roots) => {
+                roots.iter().map(|root| normalized_folder(&root.to_string_lossy())).collect()
+            }
+            SharedFolders::Any => Vec::new(),
+        };
+        Self {
+            checks: StorageChecks::new(rand::random(), used, roots),
+            prober: Prober::default(),
+            is_tick_armed: false,
+        }
+    }
+}
+
+impl DispatcherState {
+    /// Restricts a job, or one stage, to the workers that share its storage. Call it before the scheduler gets `id`.
+    pub(super) fn require_storage(&mut self, id: JobId, spec: &JobSpec, writes: bool) {
+        // An embedded worker is this process.
+        if !self.ctx.args.shared_files {
+            let mut needs = StorageNeeds::from_spec(spec);
+            needs.output.take_if(|_| !writes);
+            self.step_storage(StorageEvent::JobStarted { job: id, needs });
+        }
+    }
+
+    pub fn storage_tick(&mut self) {
+        self.storage.is_tick_armed = false;
+        self.step_storage(StorageEvent::Tick);
+    }
+
+    pub fn step_storage(&mut self, event: StorageEvent) {
+        for effect in self.storage.checks.step(self.core.now(), event) {
+            self.execute_for_storage(effect);
+        }
+        if !self.storage.checks.is_idle() && !std::mem::replace(&mut self.storage.is_tick_armed, true) {
+            self.ctx.myself.send_after(Duration::from_millis(TICK_MS), || DispatcherMessage::StorageTick);
+        }
+    }
+
+    /// Handles an attempt that its worker's storage has ended. That is not the shard's fault, and does not count against it.
+    pub(super) fn storage_failed(&mut self, worker: WorkerId, lease: Lease, fault: StorageFault) {
+        let reason = match &fault {
+            StorageFault::Input(input, problem) => format!("it cannot use {:.300}: {problem}", input.path()),
+            StorageFault::Output(problem) => format!("it cannot use the output: {problem}"),
+        };
+        if !self.storage.checks.is_checked(lease.job) {
+            return self.attempt_failed(worker, lease, reason);
+        }
+        self.attempt_ended(&lease, AttemptOutcome::Returned, Some(&reason));
+        if self.core.wants(&lease) {
+            self.step_storage(StorageEvent::AttemptFailed { worker, job: lease.job, fault });
+        }
+        self.step(SchedulerEvent::ShardRejected { worker, lease });
+    }
+
+    fn execute_for_storage(&mut self, effect: StorageEffect) {
+        match effect {
+            StorageEffect::Probe { to: ProbedNode::Worker(worker), probe, request } => {
+                self.peers.send(worker, WorkerCommand::ProbeStorage { probe, request });
+            }
+            StorageEffect::Probe { to: from @ ProbedNode::Master, probe, request } => {
+                let dispatcher = self.ctx.myself.clone();
+                self.storage.prober.start(&self.own_storage(), probe, request, move |answer| {
+                    let answered = Box::new(StorageEvent::Answered { from, probe, answer });
+                    // A dispatcher that is gone is started again, and asks again.
+                    let _ = dispatcher.cast(DispatcherMessage::StorageProbed(answered));
+                });
+            }
+            StorageEffect::Schedule(event) => self.step(event),
+            StorageEffect::FailJob { job, code, message } => {
+                if self.core.job_counts(job).is_some() || !self.stages_of(job).is_empty() {
+                    self.fail_job(job, ServiceError::new(code, message));
+                }
+            }
+            StorageEffect::RecordMounts(used) => {
+                let command = Command::RecordMounts(used.into_iter().map(Into::into).collect());
+                // It fails only beside an older master, or with all other commands. The next dataset records it again.
+                self.ctx.store().propose(vec![command], Box::new(drop));
+            }
+            StorageEffect::ShowFaults => {
+                let faults = self.storage.checks.faults().into_iter().map(|(node, path, problem)| StorageFaultView {
+                    node_id: node.clone(),
+                    path: format!("{path:.1000}"),
+                    problem: problem.to_string(),
+                });
+                self.ctx.args.nodes.set_storage_faults(faults.collect());
+            }
+        }
+    }
+
+    /// The directories and stores of all namespaces, as this master reaches them.
+    fn own_storage(&self) -> ProbedStorage {
+        let admission = self.ctx.args.opener.admission.get();
+        let (mut inputs, mut outputs) = (admission.folders.clone(), admission.output_folders.clone());
+        if let (SharedFolders::Below(inputs), SharedFolders::Below(outputs)) = (&mut inputs, &mut outputs) {
+            for quota in admission.namespaces.values() {
+                inputs.extend(quota.shared_paths.iter().flatten().cloned());
+                outputs.extend(quota.output_paths.iter().flatten().cloned());
+            }
+        }
+        ProbedStorage { inputs, outputs, stores: Arc::clone(&admission.stores), checks_urls: false }
+    }
+}

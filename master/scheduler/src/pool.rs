@@ -1,0 +1,126 @@
+//! The workers among which a job's next shard is placed.
+//!
+//! A worker under host pressure is normally spared while any healthy worker exists. Within a pool, only the pool's own
+//! workers count: a healthy worker that lacks the job's storage, or has just failed the shard, spares no other.
+
+use super::workers::{NodeKey, Worker, Workers};
+use quipu_spec::ids::WorkerId;
+use std::collections::BTreeSet;
+
+#[derive(Clone)]
+pub(super) struct WorkerPool<'a> {
+    workers: &'a Workers,
+    /// `None` if every worker may run the job.
+    admitted: Option<&'a BTreeSet<WorkerId>>,
+    excluded: Vec<NodeKey>,
+    /// Whether its workers under pressure are used, because it has no other.
+    ignores_strain: bool,
+}
+
+impl<'a> WorkerPool<'a> {
+    pub fn new(workers: &'a Workers, admitted: Option<&'a BTreeSet<WorkerId>>) -> Self {
+        let mut pool = Self { workers, admitted, excluded: Vec::new(), ignores_strain: false };
+        pool.ignores_strain = admitted.is_some() && !pool.has_eligible();
+        pool
+    }
+
+    /// Leaves out nodes, unless no eligible worker would remain.
+    pub fn avoiding(self, nodes: &[NodeKey]) -> Self {
+        let smaller = self.without(nodes);
+        if nodes.is_empty() || smaller.has_eligible() { smaller } else { self }
+    }
+
+    /// Leaves out the nodes on which a shard has failed, if any other worker will take it, however busy that one is.
+    pub fn retrying(self, failed_on: &[NodeKey]) -> Self {
+        if failed_on.is_empty() {
+            return self;
+        }
+        let mut smaller = self.without(failed_on);
+        smaller.ignores_strain |= !smaller.has_eligible();
+        let will_take =
+            |(id, worker): (WorkerId, &Worker)| smaller.is_eligible(id, worker) && worker.backoff_until.is_none();
+        if smaller.members().any(will_take) { smaller } else { self }
+    }
+
+    /// Uses its workers under pressure too, if a shard has failed on all others.
+    pub fn preferring_other_than(mut self, failed_on: &[NodeKey]) -> Self {
+        if !self.without(failed_on).has_eligible() {
+            self.ignores_strain |= Self { ignores_strain: true, ..self.without(failed_on) }.has_eligible();
+        }
+        self
+    }
+
+    fn without(&self, nodes: &[NodeKey]) -> Self {
+        Self { excluded: [&self.excluded[..], nodes].concat(), ..*self }
+    }
+
+    pub fn contains(&self, id: WorkerId, worker: &Worker) -> bool {
+        self.admitted.is_none_or(|admitted| admitted.contains(&id)) && !self.excluded.contains(&worker.node)
+    }
+
+    pub fn members(&self) -> impl Iterator<Item = (WorkerId, &'a Worker)> {
+        let workers = self.workers;
+        let all = self.admitted.is_none().then(|| workers.iter()).into_iter().flatten();
+        let admitted = self.admitted.into_iter().flatten().filter_map(move |&id| Some((id, workers.get(id)?)));
+        all.chain(admitted).filter(|(_, worker)| !self.excluded.contains(&worker.node))
+    }
+
+    fn has_eligible(&self) -> bool {
+        self.has_eligible_where(|_| true)
+    }
+
+    pub fn has_eligible_where(&self, is_wanted: impl Fn(NodeKey) -> bool) -> bool {
+        self.members().any(|(id, worker)| is_wanted(worker.node) && self.is_eligible(id, worker))
+    }
+
+    /// Whether a worker will get work of this pool sooner or later.
+    pub fn is_eligible(&self, id: WorkerId, worker: &Worker) -> bool {
+        self.contains(id, worker) && self.workers.is_available(worker) && self.tolerates(worker)
+    }
+
+    /// Whether a member may get work now, its load aside.
+    pub fn is_willing(&self, worker: &Worker) -> bool {
+        self.workers.takes_leases(worker) && self.tolerates(worker)
+    }
+
+    fn tolerates(&self, worker: &Worker) -> bool {
+        self.ignores_strain || !self.workers.is_spared(worker)
+    }
+
+    /// The workers with a free credit, least loaded first.
+    pub fn free(&self) -> impl Iterator<Item = (WorkerId, &'a Worker)> {
+        let mut spared = Vec::new();
+        if self.ignores_strain {
+            spared.extend(self.members().filter(|&(id, worker)| {
+                self.workers.is_spared(worker)
+                    && self.is_willing(worker)
+                    && worker.has_room()
+                    && self.workers.reserved() != Some(id)
+            }));
+            spared.sort_by_key(|(_, worker)| worker.load_permille());
+        }
+        let is_empty = self.admitted.is_some_and(BTreeSet::is_empty);
+        let free = self.workers.free().take_while(move |_| !is_empty);
+        free.filter(|&(id, worker)| self.contains(id, worker)).chain(spared)
+    }
+
+    /// Chooses the worker for a quarantined shard that has failed on the nodes `failed_on`; it gets the shard once it is
+    /// idle. Order of preference: a node where the shard has not failed, a worker without recent failures, an idle or
+    /// already reserved worker. Other open shards have failed on the `suspects`.
+    /// Returns `None` if the best choice must not be given work now.
+    pub fn for_quarantined(&self, failed_on: &[NodeKey], suspects: &[NodeKey]) -> Option<WorkerId> {
+        let breaker = |worker: &Worker| self.workers.breaker(worker);
+        let failures = |worker: &Worker| failed_on.iter().filter(|node| **node == worker.node).count();
+        let has_failed =
+            |worker: &Worker| failures(worker) > 0 || breaker(worker).failures > 0 || suspects.contains(&worker.node);
+        let rank = |(id, worker): (WorkerId, &Worker)| {
+            let is_reserved = self.workers.reserved() == Some(id);
+            let load = worker.load_permille();
+            (failures(worker), has_failed(worker), !breaker(worker).is_closed(), load != 0, !is_reserved, load, id)
+        };
+        let willing = self.members().filter(|(_, worker)| self.is_willing(worker));
+        let (failed, is_suspect, .., worker) = willing.map(rank).min()?;
+        let is_better = |other: &Worker| (failures(other) > 0, has_failed(other)) < (failed > 0, is_suspect);
+        (!self.members().any(|(id, other)| self.is_eligible(id, other) && is_better(other))).then_some(worker)
+    }
+}

@@ -1,0 +1,145 @@
+//! The mounts on which workers have written datasets. The job log keeps them, so a worker that has lost its mount is
+//! recognized even if it is the only one connected.
+
+use quipu_spec::storage::{Mount, UsedMount};
+
+/// The list is one record of the job log.
+const USED_MAX: usize = 64;
+/// The mounts that are recorded for one dataset. Nodes may mount the same storage in different ways.
+const MOUNTS_PER_DATASET_MAX: usize = 4;
+
+/// How a mount compares with those that earlier jobs wrote to, from worst to best.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Standing {
+    /// They were at this mount point, which is now a directory of the file system above it.
+    Unmounted(String),
+    /// Something else is mounted in their place.
+    Replaced,
+    /// No job has written here.
+    Unknown,
+    Known,
+}
+
+/// Oldest first.
+#[derive(Clone, Debug)]
+pub(super) struct MountHistory(Vec<UsedMount>);
+
+/// Whether a record and a mount describe the same place: each of the two mounts would hold both datasets.
+fn overlaps(used: &UsedMount, folder: &str, mount: &Mount) -> bool {
+    folder.starts_with(&used.mount.point) && used.folder.starts_with(&mount.point)
+}
+
+impl MountHistory {
+    pub fn new(used: Vec<UsedMount>) -> Self {
+        Self(used)
+    }
+
+    pub fn standing(&self, folder: &str, mount: &Mount) -> Standing {
+        let overlapping = || self.0.iter().filter(|used| overlaps(used, folder, mount));
+        let Some(deepest) = overlapping().map(|used| &used.mount.point).max_by_key(|point| point.len()) else {
+            return Standing::Unknown;
+        };
+        // Datasets beside the deepest mount say nothing about those on it.
+        let mounts = || overlapping().filter(|used| used.folder.starts_with(deepest)).map(|used| &used.mount);
+        if mounts().any(|used| used == mount) {
+            Standing::Known
+        } else if mounts().all(|used| used.point.len() > mount.point.len()) {
+            Standing::Unmounted(deepest.clone())
+        } else {
+            Standing::Replaced
+        }
+    }
+
+    /// Notes that a dataset is written on these mounts of one storage. Returns the list if it has changed.
+    pub fn record(&mut self, folder: &str, mounts: Vec<&Mount>) -> Option<Vec<UsedMount>> {
+        let before = self.0.clone();
+        if !mounts.iter().any(|mount| self.standing(folder, mount) == Standing::Known) {
+            // The storage is new, so what it replaces is no longer right. Datasets beside it stay where they are.
+            let overlapping = |used: &UsedMount| mounts.iter().any(|mount| overlaps(used, folder, mount));
+            let points = before.iter().filter(|used| overlapping(used)).map(|used| &used.mount.point);
+            if let Some(deepest) = points.max_by_key(|point| point.len()) {
+                self.0.retain(|used| !(overlapping(used) && used.folder.starts_with(deepest)));
+            }
+        }
+        for mount in mounts {
+            let used = UsedMount { folder: folder.to_owned(), mount: mount.clone() };
+            let of_folder = self.0.iter().filter(|known| known.folder == folder).count();
+            if of_folder < MOUNTS_PER_DATASET_MAX && !self.0.contains(&used) {
+                self.0.push(used);
+            }
+        }
+        while self.0.len() > USED_MAX {
+            let is_repeated = |at: &usize| self.0[at + 1..].iter().any(|later| later.mount == self.0[*at].mount);
+            let oldest = (0..self.0.len()).find(is_repeated).unwrap_or(0);
+            self.0.remove(oldest);
+        }
+        (self.0 != before).then(|| self.0.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mount(point: &str, source: &str) -> Mount {
+        Mount { point: point.into(), source: source.into(), is_network: false }
+    }
+
+    fn history(used: &[(&str, &str, &str)]) -> MountHistory {
+        let mut history = MountHistory::new(Vec::new());
+        for (folder, point, source) in used {
+            history.record(folder, vec![&mount(point, source)]);
+        }
+        history
+    }
+
+    #[test]
+    fn a_mount_is_known_for_all_datasets_on_it() {
+        let history = history(&[("/out/a/", "/out/", "nfs")]);
+        assert_eq!(history.standing("/out/b/", &mount("/out/", "nfs")), Standing::Known);
+        assert_eq!(history.standing("/out/b/", &mount("/out/", "copy")), Standing::Replaced);
+        assert_eq!(history.standing("/other/b/", &mount("/", "disk")), Standing::Unknown);
+    }
+
+    #[test]
+    fn a_dataset_beside_a_mount_does_not_excuse_its_loss() {
+        let history = history(&[("/srv/local/", "/", "disk"), ("/srv/out/a/", "/srv/out/", "nfs")]);
+        assert_eq!(history.standing("/srv/out/b/", &mount("/", "disk")), Standing::Unmounted("/srv/out/".into()));
+        assert_eq!(history.standing("/srv/b/", &mount("/", "disk")), Standing::Known);
+    }
+
+    #[test]
+    fn a_new_mount_is_suspect_only_if_it_hides_a_dataset() {
+        let history = history(&[("/srv/a/x/", "/", "disk")]);
+        assert_eq!(history.standing("/srv/a/y/", &mount("/srv/a/", "tmpfs")), Standing::Replaced);
+        assert_eq!(history.standing("/srv/b/y/", &mount("/srv/b/", "tmpfs")), Standing::Unknown);
+    }
+
+    #[test]
+    fn new_storage_replaces_the_old() {
+        let history = history(&[("/out/a/", "/out/", "old"), ("/out/b/", "/out/", "new")]);
+        assert_eq!(history.standing("/out/a/", &mount("/out/", "old")), Standing::Replaced);
+    }
+
+    #[test]
+    fn a_file_server_and_its_clients_are_both_known() {
+        let (mut history, mounts) = (history(&[]), [mount("/", "disk"), mount("/out/", "nfs")]);
+        history.record("/out/a/", mounts.iter().collect());
+        assert_eq!(mounts.map(|mount| history.standing("/out/b/", &mount)), [Standing::Known, Standing::Known]);
+    }
+
+    #[test]
+    fn a_repeated_job_records_nothing() {
+        assert_eq!(history(&[("/out/a/", "/out/", "nfs")]).record("/out/a/", vec![&mount("/out/", "nfs")]), None);
+    }
+
+    #[test]
+    fn many_datasets_do_not_displace_a_rarely_used_mount() {
+        let mut history = history(&[("/rare/a/", "/rare/", "one")]);
+        for number in 0..2 * USED_MAX {
+            history.record(&format!("/out/{number}/"), vec![&mount("/out/", "other")]);
+        }
+        assert_eq!(history.0.len(), USED_MAX);
+        assert_eq!(history.standing("/rare/a/", &mount("/rare/", "one")), Standing::Known);
+    }
+}

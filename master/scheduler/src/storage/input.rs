@@ -1,0 +1,133 @@
+//! Checks that a worker has a job's inputs in the versions that the master saw at submission.
+//!
+//! A worker cannot tell a changed input from a stale copy. The master can: if it still finds the pinned version, the
+//! worker is at fault. Otherwise the job fails, and no worker is blamed.
+
+use super::context::{ANSWER_TIMEOUT_MS, CheckId, Finding, ProbeContext, ProbedNode, Verdicts};
+use crate::types::Millis;
+use quipu_spec::error::Code;
+use quipu_spec::ids::WorkerId;
+use quipu_spec::storage::{PinnedInput, ProbeRequest, StorageProblem};
+use std::collections::BTreeMap;
+
+/// The inputs that are checked beside the sample, because a shard could not read them.
+const SUSPECTS_MAX: usize = 16;
+
+#[derive(Clone, Debug)]
+pub(super) struct InputCheck {
+    id: CheckId,
+    sample: Vec<PinnedInput>,
+    /// The inputs that some worker could not read, latest first.
+    suspects: Vec<PinnedInput>,
+    /// The nodes that owe an answer, and when they were asked.
+    asked: BTreeMap<ProbedNode, Millis>,
+    /// Set once the master has found that the input itself has changed.
+    error: Option<(Code, String)>,
+    pub verdicts: Verdicts,
+}
+
+/// Whether the problem may be one of the input, and not of the worker.
+fn may_be_change(problem: &StorageProblem) -> bool {
+    matches!(problem, StorageProblem::Missing | StorageProblem::OtherVersion)
+}
+
+impl InputCheck {
+    pub fn start(id: CheckId, sample: Vec<PinnedInput>, context: &mut ProbeContext) -> Self {
+        let (suspects, asked, error, verdicts) = Default::default();
+        let mut check = Self { id, sample, suspects, asked, error, verdicts };
+        for worker in Vec::from_iter(context.workers.keys().copied()) {
+            check.ask(worker, context);
+        }
+        check
+    }
+
+    pub fn path(&self) -> &str {
+        self.sample.first().map_or("", PinnedInput::path)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.asked.is_empty() && self.verdicts.faults.is_empty()
+    }
+
+    pub fn take_error(&mut self) -> Option<(Code, String)> {
+        self.error.take()
+    }
+
+    pub fn ask(&mut self, worker: WorkerId, context: &mut ProbeContext) {
+        let others = self.sample.iter().filter(|input| !self.suspects.contains(input));
+        let inputs = self.suspects.iter().chain(others).cloned().collect();
+        self.send(ProbedNode::Worker(worker), inputs, context);
+    }
+
+    fn send(&mut self, to: ProbedNode, inputs: Vec<PinnedInput>, context: &mut ProbeContext) {
+        self.asked.entry(to).or_insert(context.now);
+        context.send(to, context.probe_id(self.id, 0), ProbeRequest::Read(inputs));
+    }
+
+    pub fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
+        self.asked.remove(&ProbedNode::Worker(worker));
+        self.verdicts.forget(worker, context);
+    }
+
+    /// Takes an answer, or the fault of an attempt. A late answer does no harm, because each shard checks what it reads.
+    pub fn answered(
+        &mut self,
+        from: ProbedNode,
+        fault: Option<(PinnedInput, StorageProblem)>,
+        context: &mut ProbeContext,
+    ) {
+        self.asked.remove(&from);
+        let ProbedNode::Worker(worker) = from else { return self.master_answered(fault, context) };
+        let Some((input, problem)) = fault else { return self.verdicts.pass(worker, None, context) };
+        let mut finding = Finding::new(input.path(), problem);
+        let asks_master = may_be_change(&finding.problem);
+        finding.is_shown = !asks_master || self.verdicts.faults.get(&worker) == Some(&finding);
+        self.verdicts.fail(worker, finding, context);
+        self.suspects.retain(|known| *known != input);
+        self.suspects.insert(0, input);
+        self.suspects.truncate(SUSPECTS_MAX);
+        if asks_master && !self.asked.contains_key(&ProbedNode::Master) {
+            self.send(ProbedNode::Master, self.suspects.clone(), context);
+        }
+    }
+
+    fn master_answered(&mut self, fault: Option<(PinnedInput, StorageProblem)>, context: &mut ProbeContext) {
+        let Some((input, problem)) = fault.filter(|(_, problem)| may_be_change(problem)) else {
+            for finding in self.verdicts.faults.values_mut() {
+                context.have_faults_changed |= !std::mem::replace(&mut finding.is_shown, true);
+            }
+            return;
+        };
+        let path = input.path();
+        let changed = |what| format!("{path:.300}: {what} after the job was submitted");
+        self.error = match (&input, problem) {
+            (_, StorageProblem::OtherVersion) => Some((Code::TableChanged, changed("the file was written to"))),
+            (PinnedInput::Object(_), _) => Some((Code::TableChanged, changed("the object was deleted"))),
+            // The master may have lost its own mount.
+            _ if self.verdicts.faults.len() < context.workers.len() => None,
+            _ => self.verdicts.faults.keys().next().map(|worker| {
+                let worker = context.name(ProbedNode::Worker(*worker));
+                let message = format!(
+                    "neither {worker} nor the master finds {path:.300}: it was removed, or its file system is not mounted"
+                );
+                (Code::StorageUnavailable, message)
+            }),
+        };
+    }
+
+    pub fn tick(&mut self, context: &mut ProbeContext) {
+        let now = context.now;
+        let overdue = self.asked.iter().filter(|(_, at)| **at + ANSWER_TIMEOUT_MS <= now).map(|(node, _)| *node);
+        for node in Vec::from_iter(overdue) {
+            self.asked.remove(&node);
+            if let ProbedNode::Worker(worker) = node {
+                self.verdicts.fail(worker, Finding::silent(self.path()), context);
+            }
+        }
+        if self.verdicts.take_retry(context) {
+            for worker in Vec::from_iter(self.verdicts.faults.keys().copied()) {
+                self.ask(worker, context);
+            }
+        }
+    }
+}

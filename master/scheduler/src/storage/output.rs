@@ -1,0 +1,310 @@
+//! Checks that workers reach one and the same storage under the path of a dataset, in rounds.
+//!
+//! ```text
+//!   Mark: each worker creates a file --> Look: each looks for these --> Witness: so does the master --> Clean
+//!                                                    '------- all agree, on a recorded mount -----------^
+//! ```
+//! The names are new in each round, so neither a copy of the directory nor a cache of failed lookups can mislead it.
+
+use super::context::{ANSWER_TIMEOUT_MS, CheckId, Finding, ProbeContext, ProbedNode, StorageEffect, Verdicts};
+use super::views::{Choice, SharedView, Views, is_bucket};
+use crate::types::Millis;
+use quipu_spec::ids::WorkerId;
+use quipu_spec::storage::{Mount, ProbeAnswer, ProbeFindings, ProbeId, ProbeMark, ProbeRequest, StorageProblem};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The longest time that a phase waits, also if no node has answered.
+const PHASE_MAX_MS: Millis = 4 * ANSWER_TIMEOUT_MS;
+/// How long a master that has not answered about a bucket delays no other job.
+const BUCKETS_UNREACHABLE_MS: Millis = 60_000;
+/// The age of a round after which a bucket is probed again before the job's last stages.
+const BUCKET_PROOF_MS: Millis = 1_000;
+/// A survey of a configured directory probes this dataset in it, which does not exist.
+const SURVEY_DATASET: &str = "_quipu-survey/";
+/// Longer descriptions of a mount are not from a correct worker, and must not reach the job log.
+const MOUNT_BYTES_MAX: usize = 8_192;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RoundPhase {
+    Mark,
+    Look,
+    Witness,
+}
+
+#[derive(Clone, Debug)]
+struct Round {
+    probe: ProbeId,
+    phase: RoundPhase,
+    /// The workers that were connected at its start.
+    workers: Vec<WorkerId>,
+    /// The nodes that owe an answer in this phase.
+    pending: BTreeSet<ProbedNode>,
+    /// Whether a node has succeeded in this phase.
+    has_success: bool,
+    deadline: Millis,
+    marks: BTreeMap<WorkerId, ProbeMark>,
+    /// The mount of each mark.
+    mounts: BTreeMap<ProbedNode, Mount>,
+    reports: BTreeMap<ProbedNode, ProbeFindings>,
+    faults: BTreeMap<WorkerId, Finding>,
+}
+
+impl Round {
+    fn begin(&mut self, phase: RoundPhase, nodes: Vec<ProbedNode>, folder: &str, context: &mut ProbeContext) {
+        // Deepest first: a node that lacks a mount may still share the directories above it.
+        let mut marks = Vec::from_iter(self.marks.values().copied());
+        marks.sort();
+        for &node in &nodes {
+            let (folder, marks) = (folder.to_owned(), marks.clone());
+            let request = match (phase, node) {
+                (RoundPhase::Mark, ProbedNode::Worker(worker)) => ProbeRequest::Mark { folder, number: worker.0 },
+                (_, ProbedNode::Worker(worker)) => {
+                    ProbeRequest::Look { folder, marks, own: self.marks.get(&worker).copied() }
+                }
+                (_, ProbedNode::Master) => ProbeRequest::Look { folder, marks, own: None },
+            };
+            context.send(node, self.probe, request);
+        }
+        let wait_ms = if phase == RoundPhase::Witness { ANSWER_TIMEOUT_MS } else { PHASE_MAX_MS };
+        (self.phase, self.has_success, self.deadline) = (phase, false, context.now + wait_ms);
+        self.pending = BTreeSet::from_iter(nodes);
+    }
+
+    fn is_phase_over(&self, context: &ProbeContext) -> bool {
+        let is_silent = |node: &ProbedNode| matches!(node, ProbedNode::Worker(id) if context.silent.contains(id));
+        self.pending.is_empty()
+            || self.deadline <= context.now
+            || (self.has_success && self.pending.iter().all(is_silent))
+    }
+
+    /// Returns the number of workers whose storage is unknown.
+    fn unknown(&self) -> usize {
+        let is_unknown = |(worker, finding): &(&WorkerId, &Finding)| {
+            !self.reports.contains_key(&ProbedNode::Worker(**worker))
+                && matches!(
+                    finding.problem,
+                    StorageProblem::Unresponsive | StorageProblem::Io(_) | StorageProblem::Remounted
+                )
+        };
+        self.faults.iter().filter(is_unknown).count()
+    }
+
+    fn clean(self, is_accepted: bool, context: &mut ProbeContext) {
+        let (connected, lost): (Vec<_>, Vec<_>) = self.workers.iter().partition(|id| context.workers.contains_key(*id));
+        for &worker in connected {
+            let orphans = lost.iter().map(|worker: &&WorkerId| worker.0).collect();
+            context.send(ProbedNode::Worker(worker), self.probe, ProbeRequest::Clean { orphans, is_accepted });
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct OutputCheck {
+    id: CheckId,
+    /// The dataset that is probed.
+    folder: String,
+    /// The path that messages name: the dataset, or the directory of a survey.
+    pub path: String,
+    pub has_job: bool,
+    rounds: u64,
+    last_started_at: Millis,
+    round: Option<Round>,
+    /// Whether a worker has joined during the round.
+    is_outdated: bool,
+    pub verdicts: Verdicts,
+}
+
+impl OutputCheck {
+    pub fn start(id: CheckId, folder: String, context: &mut ProbeContext) -> Self {
+        Self::new(id, folder.clone(), folder, true, context)
+    }
+
+    /// Checks a configured directory without a job. Perhaps only mounts below it are shared, so it reports faults only
+    /// if something shows that the directory itself is.
+    pub fn survey(id: CheckId, root: String, context: &mut ProbeContext) -> Self {
+        Self::new(id, format!("{root}{SURVEY_DATASET}"), root, false, context)
+    }
+
+    fn new(id: CheckId, folder: String, path: String, has_job: bool, context: &mut ProbeContext) -> Self {
+        let verdicts = Verdicts::default();
+        let mut check = Self {
+            id,
+            folder,
+            path,
+            has_job,
+            rounds: 0,
+            last_started_at: 0,
+            round: None,
+            is_outdated: false,
+            verdicts,
+        };
+        check.repeat(context);
+        check
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.round.is_none() && self.verdicts.retry_at.is_none()
+    }
+
+    /// Starts a round now, or after the current one.
+    pub fn repeat(&mut self, context: &mut ProbeContext) {
+        self.is_outdated = self.round.is_some();
+        if self.is_outdated || context.workers.is_empty() {
+            return;
+        }
+        self.rounds += 1;
+        self.last_started_at = context.now;
+        self.verdicts.retry_at = None;
+        let workers = Vec::from_iter(context.workers.keys().copied());
+        let nodes = workers.iter().copied().map(ProbedNode::Worker).collect();
+        let (probe, phase) = (context.probe_id(self.id, self.rounds), RoundPhase::Mark);
+        let (pending, has_success, deadline, marks, mounts, reports, faults) = Default::default();
+        let round = Round { probe, phase, workers, pending, has_success, deadline, marks, mounts, reports, faults };
+        self.round.insert(round).begin(phase, nodes, &self.folder, context);
+    }
+
+    /// Demands a new proof for a bucket. A shard cannot tell whether an endpoint still leads to the same store.
+    pub fn renew(&mut self, context: &mut ProbeContext) {
+        if is_bucket(&self.folder) && self.last_started_at + BUCKET_PROOF_MS <= context.now {
+            for worker in Vec::from_iter(self.verdicts.passed.keys().copied()) {
+                self.verdicts.forget(worker, context);
+            }
+            self.abandon_round(context);
+            self.repeat(context);
+        }
+    }
+
+    pub fn abandon_round(&mut self, context: &mut ProbeContext) {
+        if let Some(round) = self.round.take() {
+            round.clean(false, context);
+        }
+    }
+
+    pub fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
+        self.verdicts.forget(worker, context);
+        // The other workers may need its report to be found in one view.
+        if self.round.as_ref().is_some_and(|round| round.workers.contains(&worker)) {
+            self.abandon_round(context);
+            self.repeat(context);
+        }
+    }
+
+    pub fn attempt_failed(&mut self, worker: WorkerId, problem: StorageProblem, context: &mut ProbeContext) {
+        self.verdicts.fail(worker, Finding::new(&self.path, problem), context);
+    }
+
+    pub fn answered(&mut self, from: ProbedNode, probe: ProbeId, answer: ProbeAnswer, context: &mut ProbeContext) {
+        let Some(round) = self.round.as_mut().filter(|round| round.probe == probe) else { return };
+        let is_of_phase = matches!(answer, ProbeAnswer::Mark(_)) == (round.phase == RoundPhase::Mark);
+        if !is_of_phase || !round.pending.remove(&from) {
+            return;
+        }
+        let outcome = match (answer, from) {
+            (ProbeAnswer::Mark(marked), ProbedNode::Worker(worker)) => marked.map(|(levels_up, mount)| {
+                round.mounts.insert(from, mount);
+                round.marks.insert(worker, ProbeMark { levels_up, number: worker.0 });
+            }),
+            (ProbeAnswer::Look(Err(problem)), _) => Err(problem),
+            (ProbeAnswer::Look(Ok(found)), _)
+                if found.mount.point.len() + found.mount.source.len() <= MOUNT_BYTES_MAX =>
+            {
+                if round.mounts.get(&from).is_some_and(|marked| *marked != found.mount || found.seen.is_empty()) {
+                    Err(StorageProblem::Remounted)
+                } else {
+                    round.reports.insert(from, found);
+                    Ok(())
+                }
+            }
+            _ => Err(StorageProblem::Io("its answer to a probe is invalid".into())),
+        };
+        match (outcome, from) {
+            (Ok(()), _) if !std::mem::replace(&mut round.has_success, true) => {
+                // A worker that is always slower than the others gets more time in later rounds.
+                round.deadline = round.deadline.min(context.now + (ANSWER_TIMEOUT_MS << self.verdicts.retries.min(2)));
+            }
+            (Err(problem), ProbedNode::Worker(worker)) => {
+                round.faults.entry(worker).or_insert_with(|| Finding::new(&self.path, problem));
+            }
+            _ => {}
+        }
+        self.advance(context);
+    }
+
+    pub fn tick(&mut self, context: &mut ProbeContext) {
+        if self.round.is_some() {
+            self.advance(context);
+        } else if self.verdicts.take_retry(context) {
+            self.repeat(context);
+        }
+    }
+
+    fn advance(&mut self, context: &mut ProbeContext) {
+        let Some(mut round) = self.round.take_if(|round| round.is_phase_over(context)) else { return };
+        let late = std::mem::take(&mut round.pending);
+        for node in &late {
+            if let ProbedNode::Worker(worker) = *node {
+                context.silent.insert(worker);
+                round.faults.entry(worker).or_insert_with(|| Finding::silent(&self.path));
+            } else if is_bucket(&self.folder) {
+                context.buckets_unreachable_until = context.now + BUCKETS_UNREACHABLE_MS;
+            }
+        }
+        let views = Views::new(&self.folder, &round.marks, &round.reports, round.unknown(), &context.history);
+        match round.phase {
+            _ if round.marks.is_empty() => return self.conclude(round, &views, context),
+            RoundPhase::Mark => {
+                // A worker that cannot write may still know where the dataset is.
+                let nodes = round.workers.iter().copied().map(ProbedNode::Worker).filter(|node| !late.contains(node));
+                round.begin(RoundPhase::Look, nodes.collect(), &self.folder, context);
+            }
+            RoundPhase::Look if views.need_witness(context) => {
+                round.begin(RoundPhase::Witness, vec![ProbedNode::Master], &self.folder, context);
+            }
+            RoundPhase::Look | RoundPhase::Witness => return self.conclude(round, &views, context),
+        }
+        self.round = Some(round);
+    }
+
+    fn conclude(&mut self, round: Round, views: &Views, context: &mut ProbeContext) {
+        let choice = views.choose(context);
+        let chosen = if let Choice::Chosen(view) = choice { Some(view) } else { None };
+        let is_quiet = self.path != self.folder && !chosen.is_some_and(SharedView::has_evidence);
+        self.verdicts.retry_at = None;
+        for &worker in &round.workers {
+            let node = ProbedNode::Worker(worker);
+            let finding = round.faults.get(&worker).cloned();
+            match finding.or_else(|| Some(Finding::new(&self.path, views.problem(node, choice, context)?))) {
+                _ if is_quiet => self.verdicts.forget(worker, context),
+                Some(mut finding) => {
+                    finding.is_shown = !matches!(finding.problem, StorageProblem::Link(_) | StorageProblem::BadPath(_))
+                        || chosen.is_some();
+                    self.verdicts.fail(worker, finding, context);
+                }
+                None if chosen.is_some() => {
+                    self.verdicts.pass(worker, round.reports.get(&node).map(|found| found.mount.clone()), context);
+                }
+                None => {
+                    self.verdicts.forget(worker, context);
+                    self.verdicts.retry_later(context);
+                }
+            }
+        }
+        if self.verdicts.retry_at.is_none() {
+            self.verdicts.retries = 0;
+        }
+        let used = chosen.filter(|view| view.has_writer && (self.has_job || view.is_certain()));
+        if let Some(view) = used {
+            // No node has seen a mark of a worker that cannot write, so its mount is not proven.
+            let proven =
+                view.nodes.iter().filter(|node| **node == ProbedNode::Master || round.mounts.contains_key(node));
+            let mounts = proven.filter_map(|node| round.reports.get(node)).map(|found| &found.mount);
+            if let Some(list) = context.history.record(&self.folder, mounts.collect()) {
+                context.effects.push(StorageEffect::RecordMounts(list));
+            }
+        }
+        round.clean(used.is_some_and(|view| view.is_accepted), context);
+        if self.is_outdated {
+            self.repeat(context);
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! One situation each, on the model of [`world`]. [`sim`] checks random histories.
+
+mod sim;
+mod world;
+
+use super::{ProbedNode, StorageEvent};
+use quipu_spec::error::Code;
+use quipu_spec::ids::JobId;
+use quipu_spec::storage::{StorageContent, StorageNeeds, StorageProblem};
+use world::{BUCKET, FOLDER, INPUT, SHARED, Site, World};
+
+/// The disk of a master that does not mount the output.
+const MASTERS: u64 = 9;
+
+fn cluster(master: Site, workers: &[Site]) -> World {
+    let mut world = World::new(1, master);
+    for site in workers {
+        world.join(site.clone());
+    }
+    world
+}
+
+fn without_master(workers: &[Site]) -> World {
+    cluster(Site::unmounted(MASTERS), workers)
+}
+
+/// A restarted master without the mount, whose job log has a write to the shared disk.
+fn with_history(workers: &[Site]) -> World {
+    let mut world = without_master(&[Site::on(SHARED)]);
+    assert_eq!(write(&mut world), Ok(vec![SHARED]));
+    world.restart();
+    for site in workers {
+        world.join(site.clone());
+    }
+    world
+}
+
+/// Returns the disks on which a job has written, or its error.
+fn result(world: &mut World, job: JobId) -> Result<Vec<u64>, (Code, String)> {
+    let run = world.finish(job);
+    run.end.clone().unwrap().map(|()| run.written.iter().copied().collect())
+}
+
+fn write(world: &mut World) -> Result<Vec<u64>, (Code, String)> {
+    let job = world.submit(false, true);
+    result(world, job)
+}
+
+fn read(world: &mut World) -> Result<Vec<u64>, (Code, String)> {
+    let job = world.submit(true, false);
+    result(world, job)
+}
+
+#[track_caller]
+fn assert_refused(world: &mut World, text: &str) {
+    let (code, message) = write(world).unwrap_err();
+    assert_eq!(code, Code::StorageUnavailable);
+    assert!(message.contains(text), "{message}");
+    assert!(world.runs.values().last().unwrap().leased_to.is_empty());
+}
+
+fn blamed(world: &World) -> Vec<String> {
+    world.blamed().into_iter().collect()
+}
+
+fn leased_to(world: &World) -> Vec<u64> {
+    world.runs.values().last().unwrap().leased_to.iter().map(|worker| worker.0).collect()
+}
+
+fn lacking_input(problem: StorageProblem) -> Site {
+    Site { read_problem: Some(problem), ..Site::on(SHARED) }
+}
+
+#[test]
+fn two_workers_outvote_one_that_joined_first() {
+    let mut world = without_master(&[Site::on(1), Site::on(SHARED), Site::on(SHARED)]);
+    assert_eq!(write(&mut world), Ok(vec![SHARED]));
+    assert_eq!(leased_to(&world), [2, 3]);
+    assert_eq!(blamed(&world), ["w1"]);
+}
+
+#[test]
+fn the_master_breaks_a_tie() {
+    assert_eq!(write(&mut cluster(Site::on(SHARED), &[Site::on(1), Site::on(SHARED)])), Ok(vec![SHARED]));
+}
+
+#[test]
+fn an_existing_dataset_breaks_a_tie() {
+    let mut world = without_master(&[Site::on(1), Site::on(SHARED)]);
+    world.disk(SHARED).content = StorageContent::Dataset;
+    assert_eq!(write(&mut world), Ok(vec![SHARED]));
+}
+
+#[test]
+fn the_recorded_mount_beats_a_copy() {
+    let mut world = with_history(&[Site::on(1), Site::on(SHARED)]);
+    world.disk(1).content = StorageContent::Dataset;
+    assert_eq!(write(&mut world), Ok(vec![SHARED]));
+}
+
+#[test]
+fn a_network_mount_beats_a_host_with_several_nodes() {
+    let workers = [Site::unmounted(MASTERS), Site { is_network: true, ..Site::on(SHARED) }];
+    assert_eq!(write(&mut without_master(&workers)), Ok(vec![SHARED]));
+}
+
+#[test]
+fn a_tie_fails_the_job_and_names_both() {
+    let mut world = without_master(&[Site::on(1), Site::on(SHARED)]);
+    assert_refused(&mut world, &format!("worker w1 cannot use {FOLDER}: it sees other storage there than worker w2"));
+    assert_eq!(blamed(&world), ["w1", "w2"]);
+}
+
+#[test]
+fn a_majority_against_the_recorded_mount_fails_the_job() {
+    assert_refused(&mut with_history(&[Site::on(SHARED), Site::on(1), Site::on(1)]), "other storage");
+}
+
+#[test]
+fn an_overlay_is_private_although_it_shows_the_shared_files() {
+    let overlay = Site { is_overlay: true, ..Site::on(1) };
+    for workers in [[overlay.clone(), Site::on(SHARED)], [Site::on(SHARED), overlay]] {
+        assert_eq!(write(&mut cluster(Site::on(SHARED), &workers)), Ok(vec![SHARED]));
+    }
+}
+
+#[test]
+fn a_lone_worker_without_the_recorded_mount_is_refused() {
+    assert_refused(&mut with_history(&[Site::unmounted(1)]), "/out/ is not mounted");
+    assert_refused(&mut with_history(&[Site::on(1)]), "not the storage that earlier jobs wrote to");
+}
+
+#[test]
+fn a_host_that_lost_its_mount_does_not_confirm_itself() {
+    assert_refused(&mut with_history(&[Site::unmounted(MASTERS), Site::unmounted(MASTERS)]), "is not mounted");
+}
+
+#[test]
+fn a_lone_worker_without_the_masters_dataset_is_refused() {
+    let mut world = cluster(Site::on(SHARED), &[Site::on(1)]);
+    world.disk(SHARED).content = StorageContent::Dataset;
+    assert_refused(&mut world, "than the master");
+}
+
+#[test]
+fn a_read_only_worker_still_knows_the_shared_storage() {
+    let mut world = without_master(&[Site::on(1), Site::on(SHARED).read_only()]);
+    world.disk(SHARED).content = StorageContent::Dataset;
+    assert_refused(&mut world, "read-only");
+}
+
+#[test]
+fn a_stopped_worker_is_not_outvoted_by_one() {
+    let stopped = Site { stopped_until: 60_000, ..Site::on(SHARED) };
+    assert_refused(&mut without_master(&[Site::on(1), stopped]), "does not respond");
+}
+
+#[test]
+fn a_stopped_worker_delays_only_one_job() {
+    let mut world = with_history(&[Site::on(SHARED), Site { stopped_until: 60_000, ..Site::on(SHARED) }]);
+    write(&mut world).unwrap();
+    let began = world.now;
+    write(&mut world).unwrap();
+    assert!(world.now - began < 1_000);
+}
+
+#[test]
+fn a_job_waits_while_all_workers_are_stopped() {
+    let mut world = with_history(&[Site { stopped_until: 60_000, ..Site::on(SHARED) }]);
+    let job = world.submit(true, true);
+    assert_eq!(result(&mut world, job), Ok(vec![SHARED]));
+}
+
+#[test]
+fn a_job_waits_for_a_healthy_worker_that_joins_later() {
+    let mut world = with_history(&[Site::unmounted(1)]);
+    let job = world.submit(false, true);
+    world.pass(8_000);
+    world.join(Site::on(SHARED));
+    assert_eq!(result(&mut world, job), Ok(vec![SHARED]));
+}
+
+#[test]
+fn the_first_write_of_a_lone_worker_waits_for_others_to_join() {
+    let mut world = without_master(&[Site::on(1)]);
+    let job = world.submit(false, true);
+    world.pass(2_000);
+    world.join(Site::on(SHARED));
+    world.join(Site::on(SHARED));
+    assert_eq!(result(&mut world, job), Ok(vec![SHARED]));
+}
+
+#[test]
+fn a_paused_job_waits_without_a_limit() {
+    let mut world = with_history(&[Site::unmounted(1)]);
+    let job = world.submit(false, true);
+    world.step(StorageEvent::JobPaused { job, is_paused: true });
+    world.pass(60_000);
+    assert_eq!(world.runs[&job].end, None);
+}
+
+#[test]
+fn an_emptied_directory_is_used_by_a_lone_worker() {
+    let mut world = with_history(&[Site::on(SHARED)]);
+    world.disk(SHARED).content = StorageContent::Nothing;
+    assert_eq!(write(&mut world), Ok(vec![SHARED]));
+}
+
+#[test]
+fn new_storage_is_used_once_two_nodes_share_it() {
+    assert_eq!(write(&mut with_history(&[Site::on(1), Site::on(1)])), Ok(vec![1]));
+}
+
+#[test]
+fn an_operator_accepts_new_storage_once() {
+    let mut world = with_history(&[Site::unmounted(1)]);
+    world.disk(1).is_accepted = true;
+    assert_eq!(write(&mut world), Ok(vec![1]));
+    assert!(!world.disk(1).is_accepted);
+    assert_eq!(write(&mut world), Ok(vec![1]));
+}
+
+#[test]
+fn the_master_is_not_asked_while_workers_agree_on_a_recorded_mount() {
+    let mut world = with_history(&[Site::on(SHARED), Site::on(SHARED)]);
+    world.master_probes = 0;
+    let job = world.submit(true, true);
+    result(&mut world, job).unwrap();
+    assert_eq!(world.master_probes, 0);
+}
+
+#[test]
+fn a_mount_that_vanishes_in_mid_job_gets_no_rows() {
+    let mut world = with_history(&[Site::on(SHARED), Site::on(SHARED)]);
+    let job = world.submit(false, true);
+    while world.runs[&job].written.is_empty() {
+        world.pass(1);
+    }
+    world.set(world.workers()[0], Site::unmounted(1));
+    assert_eq!(result(&mut world, job), Ok(vec![SHARED]));
+    assert_eq!(blamed(&world), ["w2"]);
+}
+
+#[test]
+fn a_repaired_worker_leaves_the_status_without_a_job() {
+    let mut world = with_history(&[Site::unmounted(1), Site::on(SHARED)]);
+    write(&mut world).unwrap();
+    world.pass(60_000);
+    assert_eq!(blamed(&world), ["w2"]);
+    world.set(world.workers()[0], Site::on(SHARED));
+    world.pass(5_000);
+    assert!(world.checks.is_idle());
+}
+
+#[test]
+fn a_worker_without_the_mount_runs_other_jobs() {
+    let mut world = with_history(&[Site::unmounted(1)]);
+    world.submit(false, true);
+    assert_eq!(read(&mut world), Ok(Vec::new()));
+}
+
+#[test]
+fn a_survey_names_a_broken_worker_before_any_job() {
+    let mut world = cluster(Site::on(SHARED), &[]);
+    world.roots = vec!["/out/".into()];
+    world.restart();
+    world.join(Site::on(1));
+    world.join(Site::on(SHARED));
+    world.pass(2_000);
+    assert_eq!(
+        Vec::from_iter(world.checks.faults().iter().map(|(node, path, _)| format!("{node} {path}"))),
+        ["w1 /out/"]
+    );
+}
+
+#[test]
+fn a_survey_ignores_a_directory_that_no_nodes_share() {
+    let mut world = without_master(&[]);
+    world.roots = vec!["/out/".into()];
+    world.restart();
+    world.join(Site::unmounted(1));
+    world.join(Site::unmounted(2));
+    world.pass(5_000);
+    assert!(world.checks.is_idle());
+}
+
+#[test]
+fn an_output_that_all_workers_refuse_is_not_allowed() {
+    let (code, _) = write(&mut without_master(&[Site::on(SHARED).read_only()])).unwrap_err();
+    assert_eq!(code, Code::UrlNotAllowed);
+}
+
+#[test]
+fn a_stale_input_is_the_workers_fault() {
+    let mut world = without_master(&[lacking_input(StorageProblem::OtherVersion), Site::on(SHARED)]);
+    read(&mut world).unwrap();
+    assert_eq!(leased_to(&world), [2]);
+    assert_eq!(blamed(&world), ["w1"]);
+}
+
+#[test]
+fn a_stale_input_on_every_worker_is_no_change() {
+    let (code, message) = read(&mut without_master(&[lacking_input(StorageProblem::OtherVersion)])).unwrap_err();
+    assert_eq!(code, Code::StorageUnavailable);
+    assert!(message.contains(&format!("worker w1 cannot use {INPUT}")), "{message}");
+}
+
+#[test]
+fn an_input_that_the_master_sees_changed_blames_no_worker() {
+    let changed = lacking_input(StorageProblem::OtherVersion);
+    let mut world = cluster(changed.clone(), &[changed]);
+    assert_eq!(read(&mut world).unwrap_err().0, Code::TableChanged);
+    assert!(world.blamed().is_empty());
+}
+
+#[test]
+fn a_master_that_lost_its_mount_does_not_stop_workers_that_have_it() {
+    let mut world = without_master(&[lacking_input(StorageProblem::Missing), Site::on(SHARED)]);
+    world.sites.insert(ProbedNode::Master, lacking_input(StorageProblem::Missing));
+    assert_eq!(read(&mut world), Ok(Vec::new()));
+}
+
+#[test]
+fn stages_after_the_rows_need_no_input() {
+    let mut world = with_history(&[lacking_input(StorageProblem::Missing)]);
+    let job = world.submit(true, true);
+    world.step(StorageEvent::InputsRead { job });
+    world.pass(300);
+    assert_eq!(leased_to(&world), [2]);
+}
+
+fn in_bucket(master: Site, stores: &[u64]) -> World {
+    let mut world = cluster(master, &Vec::from_iter(stores.iter().map(|disk| Site::in_store(*disk))));
+    world.folder = BUCKET;
+    world
+}
+
+#[test]
+fn a_lone_worker_is_refused_if_its_endpoint_leads_to_another_store() {
+    let mut world = in_bucket(Site::in_store(SHARED), &[SHARED]);
+    write(&mut world).unwrap();
+    world.set(world.workers()[0], Site::in_store(1));
+    assert_refused(&mut world, "than the master");
+}
+
+#[test]
+fn a_master_that_cannot_reach_a_bucket_delays_only_one_job() {
+    let mut world = in_bucket(Site { stopped_until: 600_000, ..Site::in_store(SHARED) }, &[SHARED]);
+    write(&mut world).unwrap();
+    write(&mut world).unwrap();
+    assert_eq!(world.master_probes, 1);
+}
+
+#[test]
+fn a_bucket_is_probed_again_before_the_commit_of_a_long_job() {
+    let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
+    let job = JobId(7);
+    let needs = StorageNeeds { inputs: Vec::new(), output: Some(BUCKET.into()) };
+    world.step(StorageEvent::JobStarted { job, needs });
+    world.pass(5_000);
+    let worker = world.workers()[0];
+    world.set(worker, Site::in_store(1));
+    world.step(StorageEvent::InputsRead { job });
+    assert_eq!(world.checks.mount_of(job, worker), None);
+    world.pass(500);
+    assert_eq!(blamed(&world), ["w1"]);
+}

@@ -1,0 +1,181 @@
+//! Groups nodes into views, which share one storage, and chooses the view that may write a dataset.
+//!
+//! Each kind of evidence can be wrong: the recorded mount may have been retired, and two workers on one host lose their
+//! mount together. So the best evidence decides only if no larger group of nodes contradicts it.
+
+use super::context::{ProbeContext, ProbedNode};
+use super::history::{MountHistory, Standing};
+use crate::types::Millis;
+use quipu_spec::ids::WorkerId;
+use quipu_spec::storage::{ProbeFindings, ProbeMark, StorageContent, StorageProblem};
+use std::collections::BTreeMap;
+
+/// How long a worker must have been connected before it writes to an unknown mount that no other node shares. Other
+/// workers may be about to join.
+const SETTLE_MS: Millis = 3_000;
+/// The nodes that a message names.
+const NAMED_MAX: usize = 3;
+
+/// Nodes that see the same storage, and the best evidence that any of them has.
+#[derive(Clone, Debug)]
+pub(super) struct SharedView {
+    pub nodes: Vec<ProbedNode>,
+    /// Whether one of them could create its mark.
+    pub has_writer: bool,
+    pub is_accepted: bool,
+    is_network: bool,
+    standing: Standing,
+    content: StorageContent,
+}
+
+impl SharedView {
+    fn new(node: ProbedNode, has_writer: bool, found: &ProbeFindings, standing: Standing) -> Self {
+        let ProbeFindings { mount, content, is_accepted, .. } = found;
+        let (is_accepted, is_network, content) = (*is_accepted, mount.is_network, *content);
+        Self { nodes: vec![node], has_writer, is_accepted, is_network, standing, content }
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.nodes.extend(other.nodes);
+        self.has_writer |= other.has_writer;
+        self.is_accepted |= other.is_accepted;
+        self.is_network |= other.is_network;
+        self.standing = other.standing.max(self.standing.clone());
+        self.content = self.content.max(other.content);
+    }
+
+    /// The evidence that this is the shared storage, strongest first.
+    fn rank(&self) -> (bool, bool, bool, StorageContent) {
+        (self.is_accepted, self.is_network, self.is_known(), self.content)
+    }
+
+    fn is_known(&self) -> bool {
+        self.standing == Standing::Known
+    }
+
+    /// Whether it is more than one node with an empty directory.
+    pub fn has_evidence(&self) -> bool {
+        self.nodes.len() > 1 || self.rank() > Default::default()
+    }
+
+    /// Whether it cannot be the empty mount point of one host.
+    pub fn is_certain(&self) -> bool {
+        self.nodes.len() > 1 && self.rank() > Default::default()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Choice<'a> {
+    Chosen(&'a SharedView),
+    /// A lone worker has only just joined.
+    TooEarly,
+    Undecided,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Views {
+    views: Vec<SharedView>,
+    /// Workers that may see any storage, because they have not answered.
+    unknown: usize,
+    is_bucket: bool,
+}
+
+impl Views {
+    pub fn new(
+        folder: &str,
+        marks: &BTreeMap<WorkerId, ProbeMark>,
+        reports: &BTreeMap<ProbedNode, ProbeFindings>,
+        unknown: usize,
+        history: &MountHistory,
+    ) -> Self {
+        let mut by_first = BTreeMap::<ProbedNode, SharedView>::new();
+        for (&node, found) in reports {
+            let own = if let ProbedNode::Worker(worker) = node { marks.get(&worker) } else { None };
+            let first = found.seen.first().map(|mark| ProbedNode::Worker(WorkerId(mark.number)));
+            // Sight must be mutual: a worker on an overlay sees the others' files, and keeps its own to itself.
+            let is_seen_by = |first: &ProbedNode| {
+                own.is_none_or(|own| reports.get(first).is_some_and(|report| report.seen.binary_search(own).is_ok()))
+            };
+            let view = SharedView::new(node, own.is_some(), found, history.standing(folder, &found.mount));
+            let key = first.filter(is_seen_by).unwrap_or(node);
+            match by_first.get_mut(&key) {
+                Some(known) => known.merge(view),
+                None => drop(by_first.insert(key, view)),
+            }
+        }
+        let mut views = Vec::from_iter(by_first.into_values());
+        // A node that cannot write need not have the mount, and may have old files under its path.
+        let is_shared = views.iter().any(|view| view.nodes.len() > 1);
+        views.retain(|view| {
+            let has_datasets = view.content > StorageContent::Nothing;
+            view.has_writer || view.is_accepted || view.is_network || view.is_known() || (has_datasets && !is_shared)
+        });
+        Self { views, unknown, is_bucket: is_bucket(folder) }
+    }
+
+    /// Whether to ask the master: not if several workers agree on a recorded mount, or on a bucket, for which the master
+    /// may have no credentials. A lone worker is never taken at its word, because two stores may have one endpoint name.
+    pub fn need_witness(&self, context: &ProbeContext) -> bool {
+        let is_settled =
+            matches!(&self.views[..], [only] if only.nodes.len() > 1 && (only.is_known() || self.is_bucket));
+        !is_settled && (!self.is_bucket || context.buckets_unreachable_until <= context.now)
+    }
+
+    pub fn choose(&self, context: &ProbeContext) -> Choice<'_> {
+        let order = |view: &SharedView| (view.rank(), view.nodes.len());
+        let Some(best) = self.views.iter().max_by_key(|view| order(view)) else { return Choice::Undecided };
+        let size = best.nodes.len();
+        let is_rival = |other: &SharedView| match other.rank() == best.rank() {
+            true => other.nodes.len() + self.unknown >= size,
+            false => other.nodes.len() > size && !best.is_accepted && other.is_network == best.is_network,
+        };
+        if self.views.iter().filter(|other| other.nodes != best.nodes).any(is_rival) {
+            return Choice::Undecided;
+        }
+        if best.is_accepted || best.is_known() {
+            return Choice::Chosen(best);
+        }
+        let is_confirmed = match best.standing {
+            Standing::Unmounted(_) => false,
+            Standing::Replaced => size > self.unknown.max(1),
+            _ => size > self.unknown || best.content > StorageContent::Nothing,
+        };
+        let has_just_joined =
+            |worker| context.workers.get(worker).is_some_and(|at| context.now < at.joined_at + SETTLE_MS);
+        match &best.nodes[..] {
+            _ if !is_confirmed => Choice::Undecided,
+            [ProbedNode::Worker(worker)] if self.views.len() == 1 && has_just_joined(worker) => Choice::TooEarly,
+            _ => Choice::Chosen(best),
+        }
+    }
+
+    /// Returns why a node that has answered may not write.
+    pub fn problem(&self, node: ProbedNode, choice: Choice<'_>, context: &ProbeContext) -> Option<StorageProblem> {
+        let (own, others): (Vec<_>, Vec<_>) = self.views.iter().partition(|view| view.nodes.contains(&node));
+        let others = match choice {
+            Choice::Chosen(view) if view.nodes.contains(&node) => return None,
+            Choice::TooEarly => return None,
+            Choice::Chosen(view) => view.nodes.clone(),
+            Choice::Undecided => others.iter().flat_map(|view| view.nodes.iter().copied()).collect(),
+        };
+        Some(match own.first().map(|view| &view.standing) {
+            Some(Standing::Unmounted(point)) => StorageProblem::Unmounted(point.clone()),
+            _ if !others.is_empty() => StorageProblem::Separate(names(&others, context)),
+            Some(Standing::Replaced) => StorageProblem::Replaced,
+            _ => StorageProblem::Unconfirmed,
+        })
+    }
+}
+
+pub(super) fn is_bucket(folder: &str) -> bool {
+    !folder.starts_with('/')
+}
+
+fn names(nodes: &[ProbedNode], context: &ProbeContext) -> String {
+    let mut names = Vec::from_iter(nodes.iter().take(NAMED_MAX).map(|node| context.name(*node)));
+    if nodes.len() > NAMED_MAX {
+        names.push(format!("{} more", nodes.len() - NAMED_MAX));
+    }
+    let last = names.pop().unwrap_or_default();
+    if names.is_empty() { last } else { format!("{} and {last}", names.join(", ")) }
+}

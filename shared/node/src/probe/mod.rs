@@ -1,0 +1,209 @@
+//! Answers a master's [probes](quipu_spec::storage) of shared storage. The master decides what the answers mean.
+
+mod directory;
+mod mounts;
+mod prober;
+#[cfg(test)]
+mod tests;
+
+pub use prober::Prober;
+
+use crate::files::{SharedFileError, SharedFolders};
+use crate::objects::{ListScope, ObjectError, ObjectStores, ObjectUrl, bucket_mount, is_url};
+use directory::OutputDirectory;
+use quipu_spec::job::FileVersion;
+use quipu_spec::storage::{
+    ACCEPT_FILE, Mount, PinnedInput, ProbeFindings, ProbeId, ProbeMark, StorageContent, StorageProblem,
+};
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The subdirectory of a dataset in which marks are created, if it exists.
+const PRIVATE_DIRECTORY: &str = "_quipu/";
+const MANIFEST: &str = "_quipu/manifest.json";
+
+/// Returns the start of the names of a round's marks. Readers skip names that begin with a dot.
+fn mark_prefix(probe: ProbeId) -> String {
+    format!(".quipu-probe-{:016x}-", probe.0)
+}
+
+fn mark_name(probe: ProbeId, number: u64) -> String {
+    format!("{}{number}", mark_prefix(probe))
+}
+
+/// The storage that a node may probe. Its methods block.
+#[derive(Clone, Debug)]
+pub struct ProbedStorage {
+    pub inputs: SharedFolders,
+    pub outputs: SharedFolders,
+    pub stores: Arc<ObjectStores>,
+    /// False on a master, which has checked the job's URLs against those of its namespace.
+    pub checks_urls: bool,
+}
+
+impl ProbedStorage {
+    /// Returns the first input that cannot be read in its version.
+    pub fn read(&self, inputs: Vec<PinnedInput>) -> Option<(PinnedInput, StorageProblem)> {
+        inputs.into_iter().find_map(|input| self.open(&input).err().map(|problem| (input, problem)))
+    }
+
+    fn open(&self, input: &PinnedInput) -> Result<(), StorageProblem> {
+        match input {
+            PinnedInput::File { path, version } => {
+                let file = self.inputs.open(None, Path::new(path));
+                let file = file.map_err(|error| file_problem(error, "cluster.shared_paths"))?;
+                let facts = file.metadata().map_err(io_problem)?;
+                let found = FileVersion::from_stat(facts.len(), facts.mtime(), facts.mtime_nsec());
+                if version.is_none_or(|version| version == found) { Ok(()) } else { Err(StorageProblem::OtherVersion) }
+            }
+            PinnedInput::Object(object) => {
+                if self.checks_urls {
+                    self.stores.inputs.check(&object.url, "cluster.shared_urls").map_err(object_problem)?;
+                }
+                self.stores.check_version(object).map_err(object_problem)
+            }
+        }
+    }
+
+    /// Returns the mount that holds a dataset, or will.
+    pub fn mount(&self, folder: &str) -> Result<Mount, StorageProblem> {
+        match is_url(folder) {
+            true => bucket_mount(folder).map_err(object_problem),
+            false => OutputDirectory::open(&self.outputs, folder)?.mount(),
+        }
+    }
+
+    /// Fails if this node cannot create a file in a dataset.
+    pub fn check_writable(&self, folder: &str) -> Result<(), StorageProblem> {
+        let (probe, number) = (ProbeId(rand::random()), 0);
+        let (levels_up, _) = self.mark(folder, probe, number)?;
+        self.unmark(folder, probe, ProbeMark { levels_up, number });
+        Ok(())
+    }
+
+    /// Creates a mark, and returns its `levels_up` and its mount.
+    fn mark(&self, folder: &str, probe: ProbeId, number: u64) -> Result<(u32, Mount), StorageProblem> {
+        let name = mark_name(probe, number);
+        if !is_url(folder) {
+            return OutputDirectory::create_mark(&self.outputs, folder, &name);
+        }
+        self.stores.outputs.check(folder, "cluster.output_urls").map_err(object_problem)?;
+        let staged = self.stores.stage(&format!("{folder}{PRIVATE_DIRECTORY}{name}"), io::empty());
+        let staged = staged.map_err(|error| error.downcast().map_or_else(io_problem, object_problem))?;
+        staged.finish().map_err(object_problem)?;
+        Ok((0, self.mount(folder)?))
+    }
+
+    /// Removes a mark. One that stays is empty and hidden, so errors are ignored.
+    fn unmark(&self, folder: &str, probe: ProbeId, mark: ProbeMark) {
+        let name = mark_name(probe, mark.number);
+        if is_url(folder) {
+            let _ = self.stores.delete(&format!("{folder}{PRIVATE_DIRECTORY}{name}"));
+        } else if let Some(path) = directory::mark_path(folder, mark.levels_up, &name) {
+            let _ = self.outputs.remove(&path);
+        }
+    }
+
+    fn remove_accept_file(&self, folder: &str) {
+        // Several workers remove it.
+        let path = format!("{folder}{ACCEPT_FILE}");
+        if is_url(folder) { drop(self.stores.delete(&path)) } else { drop(self.outputs.remove(path.as_ref())) }
+    }
+
+    fn look(
+        &self,
+        folder: &str,
+        probe: ProbeId,
+        marks: &[ProbeMark],
+        own: Option<ProbeMark>,
+    ) -> Result<ProbeFindings, StorageProblem> {
+        if is_url(folder) {
+            return self.look_in_bucket(folder, probe, marks, own).map_err(object_problem);
+        }
+        let directory = OutputDirectory::open(&self.outputs, folder)?;
+        let mount = directory.mount()?;
+        let seen = seen(marks, own, |mark| directory.has_mark(mark.levels_up, &mark_name(probe, mark.number)));
+        let (content, is_accepted) = (directory.content(), directory.has(ACCEPT_FILE));
+        // The findings must all be of the mount that they name.
+        if self.mount(folder)? != mount {
+            return Err(StorageProblem::Remounted);
+        }
+        Ok(ProbeFindings { seen, mount, content, is_accepted })
+    }
+
+    fn look_in_bucket(
+        &self,
+        folder: &str,
+        probe: ProbeId,
+        marks: &[ProbeMark],
+        own: Option<ProbeMark>,
+    ) -> Result<ProbeFindings, ObjectError> {
+        if self.checks_urls {
+            self.stores.outputs.check(folder, "cluster.output_urls")?;
+        }
+        let exists = |path: &str| match self.stores.head(&format!("{folder}{path}")) {
+            Err(ObjectError::NotFound) => Ok(false),
+            found => found.map(|_| true),
+        };
+        let scope = ListScope { stem: mark_prefix(probe), is_shallow: true };
+        let private = format!("{folder}{PRIVATE_DIRECTORY}");
+        let listed = self.stores.list_within(&private, &scope, usize::MAX, Box::new(|_| true))?;
+        let names = BTreeSet::from_iter(listed.iter().filter_map(|at| at.object.url.rsplit('/').next()));
+        Ok(ProbeFindings {
+            seen: seen(marks, own, |mark| names.contains(mark_name(probe, mark.number).as_str())),
+            mount: bucket_mount(folder)?,
+            content: if exists(MANIFEST)? { StorageContent::Dataset } else { StorageContent::Nothing },
+            is_accepted: exists(ACCEPT_FILE)?,
+        })
+    }
+
+    /// Returns the configured directory or the bucket of a path.
+    fn root_of(&self, path: &str) -> String {
+        if is_url(path) {
+            return ObjectUrl::parse(path).map(|url| url.root).unwrap_or_default();
+        }
+        let root = [&self.outputs, &self.inputs].into_iter().find_map(|all| all.folder_of(Path::new(path)).ok()?);
+        root.map(|root| root.display().to_string()).unwrap_or_default()
+    }
+}
+
+/// Returns the first mark that exists. If that is the node's own, it returns all that exist.
+fn seen(marks: &[ProbeMark], own: Option<ProbeMark>, exists: impl Fn(&ProbeMark) -> bool) -> Vec<ProbeMark> {
+    let mut found = marks.iter().copied().filter(exists);
+    match found.next() {
+        first if first == own => first.into_iter().chain(found).collect(),
+        first => Vec::from_iter(first),
+    }
+}
+
+fn io_problem(error: io::Error) -> StorageProblem {
+    match error.kind() {
+        ErrorKind::NotFound => StorageProblem::Missing,
+        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => StorageProblem::Denied(error.to_string()),
+        ErrorKind::InvalidFilename | ErrorKind::NotADirectory => StorageProblem::BadPath(error.to_string()),
+        _ => StorageProblem::Io(error.to_string()),
+    }
+}
+
+fn file_problem(error: SharedFileError, key: &str) -> StorageProblem {
+    match error {
+        SharedFileError::Off { .. } | SharedFileError::Outside { .. } => StorageProblem::NotConfigured(key.to_owned()),
+        SharedFileError::Link { .. } | SharedFileError::OutputLink { .. } => StorageProblem::Link(error.to_string()),
+        SharedFileError::NoFile { .. } => StorageProblem::Io(error.to_string()),
+        SharedFileError::Io { error, .. } => io_problem(error),
+    }
+}
+
+fn object_problem(error: ObjectError) -> StorageProblem {
+    match error {
+        ObjectError::NotAllowed { key, .. } => StorageProblem::NotConfigured(key.to_owned()),
+        ObjectError::NotFound => StorageProblem::Missing,
+        ObjectError::Changed => StorageProblem::OtherVersion,
+        ObjectError::BadUrl(_) => StorageProblem::BadPath(error.to_string()),
+        ObjectError::Unavailable(_) => StorageProblem::Io(error.to_string()),
+        _ => StorageProblem::Denied(error.to_string()),
+    }
+}

@@ -1,0 +1,107 @@
+//! Identifies the mount that holds an open directory, from `/proc/self/mountinfo`.
+
+use quipu_spec::storage::Mount;
+use std::ffi::c_ulong;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+/// The types of file systems that several machines mount. Their source is the same on each.
+const NETWORK_TYPES: [&str; 16] = [
+    "nfs",
+    "nfs4",
+    "cifs",
+    "smb3",
+    "ceph",
+    "lustre",
+    "gpfs",
+    "beegfs",
+    "wekafs",
+    "fuse.ceph-fuse",
+    "fuse.glusterfs",
+    "fuse.juicefs",
+    "fuse.sshfs",
+    "fuse.s3fs",
+    "fuse.gcsfuse",
+    "fuse.rclone",
+];
+
+/// One line of the mount table.
+#[derive(Debug, PartialEq)]
+struct MountLine<'a> {
+    /// The directory of the file system that is mounted.
+    root: &'a str,
+    point: &'a str,
+    kind: &'a str,
+    device: &'a str,
+}
+
+fn find_line<'a>(table: &'a str, id: &str) -> Option<MountLine<'a>> {
+    let line = table.lines().find(|line| line.split(' ').next() == Some(id))?;
+    let (head, tail) = line.split_once(" - ")?;
+    let (mut head, mut tail) = (head.split(' ').skip(3), tail.split(' '));
+    Some(MountLine { root: head.next()?, point: head.next()?, kind: tail.next()?, device: tail.next()? })
+}
+
+/// Returns the mount of `directory`, which was opened by `path`.
+pub(super) fn mount_of(directory: &File, path: &Path) -> io::Result<Mount> {
+    let file_system = nix::sys::statvfs::fstatvfs(directory)?.filesystem_id();
+    let described = || {
+        let descriptor = directory.as_raw_fd();
+        let facts = fs::read_to_string(format!("/proc/self/fdinfo/{descriptor}")).ok()?;
+        let id = facts.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
+        let table = fs::read("/proc/self/mountinfo").ok()?;
+        let resolved = fs::read_link(format!("/proc/self/fd/{descriptor}")).ok()?;
+        Some(describe(&find_line(&String::from_utf8_lossy(&table), id)?, file_system, path, &resolved))
+    };
+    let unlisted = || Mount { point: "/".into(), source: format!("{file_system:x}"), is_network: false };
+    Ok(described().unwrap_or_else(unlisted))
+}
+
+/// `resolved` is `path` without symbolic links, which a configured directory may have.
+fn describe(line: &MountLine<'_>, file_system: c_ulong, path: &Path, resolved: &Path) -> Mount {
+    let MountLine { root, point, kind, device } = *line;
+    let levels = resolved.components().count().saturating_sub(Path::new(point).components().count());
+    let point = path.ancestors().nth(levels).unwrap_or(Path::new("/")).display().to_string();
+    let is_network = NETWORK_TYPES.contains(&kind);
+    // The name of a local device can change with a reboot, and every tmpfs has the same one.
+    let source = match is_network || file_system == 0 {
+        true => format!("{kind} {device} {root}"),
+        false => format!("{kind} {file_system:x} {root}"),
+    };
+    Mount { point: format!("{}/", point.trim_end_matches('/')), source, is_network }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TABLE: &str = "\
+22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw
+220 22 0:52 / /mnt/results rw,relatime shared:7 master:2 - nfs4 filer:/export rw,vers=4.2
+221 22 8:1 /copy /mnt/bound rw - ext4 /dev/sda1 rw
+";
+
+    fn mount(id: &str, path: &str, resolved: &str) -> (String, String, bool) {
+        let mount = describe(&find_line(TABLE, id).unwrap(), 0xabc, path.as_ref(), resolved.as_ref());
+        (mount.point, mount.source, mount.is_network)
+    }
+
+    #[test]
+    fn a_network_mount_is_named_by_its_server() {
+        let expected = ("/mnt/results/".into(), "nfs4 filer:/export /".into(), true);
+        assert_eq!(mount("220", "/mnt/results/a/b", "/mnt/results/a/b"), expected);
+    }
+
+    #[test]
+    fn a_bind_mount_differs_from_its_file_system() {
+        assert_eq!(mount("22", "/mnt/a", "/mnt/a"), ("/".into(), "ext4 abc /".into(), false));
+        assert_eq!(mount("221", "/mnt/bound", "/mnt/bound"), ("/mnt/bound/".into(), "ext4 abc /copy".into(), false));
+    }
+
+    #[test]
+    fn the_mount_point_is_a_prefix_of_the_configured_path() {
+        assert_eq!(mount("220", "/out/a", "/mnt/results/a").0, "/out/");
+    }
+}

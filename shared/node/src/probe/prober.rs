@@ -1,0 +1,131 @@
+//! Runs each probe on a thread of its own, because a call on a stale mount may never return.
+
+use super::ProbedStorage;
+use quipu_spec::storage::{Mount, ProbeAnswer, ProbeId, ProbeMark, ProbeRequest, StorageProblem};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Once a probe has run this long, further ones of its directory or bucket fail without a thread.
+const STUCK_AFTER: Duration = Duration::from_secs(8);
+
+/// Answers probes, and removes their marks.
+#[derive(Clone, Debug, Default)]
+pub struct Prober(Arc<Mutex<ProberState>>);
+
+#[derive(Debug, Default)]
+struct ProberState {
+    /// The start of each running probe, by its configured directory or bucket and a serial number.
+    running: BTreeMap<(String, u64), Instant>,
+    started: u64,
+    /// The rounds that have not ended.
+    rounds: BTreeMap<ProbeId, Round>,
+}
+
+#[derive(Debug)]
+struct Round {
+    folder: String,
+    /// `None` while it is being created.
+    mark: Option<ProbeMark>,
+}
+
+impl Prober {
+    fn lock(&self) -> MutexGuard<'_, ProberState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts a probe. `answer` is called on any thread, and never for [`ProbeRequest::Clean`].
+    pub fn start(
+        &self,
+        storage: &ProbedStorage,
+        probe: ProbeId,
+        request: ProbeRequest,
+        answer: impl FnOnce(ProbeAnswer) + Send + 'static,
+    ) {
+        match request {
+            ProbeRequest::Read(inputs) => {
+                let Some(first) = inputs.first().cloned() else { return answer(ProbeAnswer::Read(None)) };
+                self.spawn(storage, &storage.root_of(first.path()), move |storage| {
+                    answer(ProbeAnswer::Read(storage.map_or_else(|stuck| Some((first, stuck)), |at| at.read(inputs))));
+                });
+            }
+            ProbeRequest::Mark { folder, number } => {
+                self.lock().rounds.insert(probe, Round { folder: folder.clone(), mark: None });
+                let prober = self.clone();
+                self.spawn(storage, &storage.root_of(&folder), move |storage| {
+                    answer(ProbeAnswer::Mark(storage.and_then(|storage| prober.mark(storage, &folder, probe, number))));
+                });
+            }
+            ProbeRequest::Look { folder, marks, own } => {
+                self.spawn(storage, &storage.root_of(&folder), move |storage| {
+                    answer(ProbeAnswer::Look(storage.and_then(|storage| storage.look(&folder, probe, &marks, own))));
+                });
+            }
+            ProbeRequest::Clean { orphans, is_accepted } => self.clean(storage, probe, orphans, is_accepted),
+        }
+    }
+
+    /// Ends all rounds, because their master is gone.
+    pub fn clean_all(&self, storage: &ProbedStorage) {
+        let probes = Vec::from_iter(self.lock().rounds.keys().copied());
+        for probe in probes {
+            self.clean(storage, probe, Vec::new(), false);
+        }
+    }
+
+    fn mark(
+        &self,
+        storage: &ProbedStorage,
+        folder: &str,
+        probe: ProbeId,
+        number: u64,
+    ) -> Result<(u32, Mount), StorageProblem> {
+        let (levels_up, mount) = storage.mark(folder, probe, number)?;
+        let mark = ProbeMark { levels_up, number };
+        let is_open = self.lock().rounds.get_mut(&probe).map(|round| round.mark = Some(mark)).is_some();
+        if !is_open {
+            storage.unmark(folder, probe, mark);
+        }
+        Ok((levels_up, mount))
+    }
+
+    fn clean(&self, storage: &ProbedStorage, probe: ProbeId, orphans: Vec<u64>, is_accepted: bool) {
+        let Some(Round { folder, mark: Some(own) }) = self.lock().rounds.remove(&probe) else { return };
+        self.spawn(storage, &storage.root_of(&folder), move |storage| {
+            let Ok(storage) = storage else { return };
+            for number in orphans.into_iter().chain([own.number]) {
+                storage.unmark(&folder, probe, ProbeMark { number, ..own });
+            }
+            if is_accepted {
+                storage.remove_accept_file(&folder);
+            }
+        });
+    }
+
+    /// Runs `work` on a new thread. If an earlier probe of `root` is stuck, it runs here and gets an error.
+    fn spawn(
+        &self,
+        storage: &ProbedStorage,
+        root: &str,
+        work: impl FnOnce(Result<&ProbedStorage, StorageProblem>) + Send + 'static,
+    ) {
+        let mut state = self.lock();
+        let oldest = state.running.range((root.to_owned(), 0)..=(root.to_owned(), u64::MAX)).next();
+        if oldest.is_some_and(|(_, since)| since.elapsed() >= STUCK_AFTER) {
+            drop(state);
+            return work(Err(StorageProblem::Unresponsive));
+        }
+        state.started += 1;
+        let key = (root.to_owned(), state.started);
+        let (prober, storage, own_key) = (self.clone(), storage.clone(), key.clone());
+        let spawned = std::thread::Builder::new().name("probe".into()).spawn(move || {
+            work(Ok(&storage));
+            prober.lock().running.remove(&own_key);
+        });
+        match spawned {
+            Ok(_) => drop(state.running.insert(key, Instant::now())),
+            // The master asks again.
+            Err(error) => tracing::warn!(%error, "start a thread for a probe of shared storage"),
+        }
+    }
+}

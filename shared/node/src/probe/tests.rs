@@ -1,0 +1,93 @@
+use super::*;
+use std::fs;
+
+const PROBE: ProbeId = ProbeId(7);
+
+fn storage(root: &Path) -> ProbedStorage {
+    let folders = SharedFolders::Below(vec![root.into()]);
+    ProbedStorage { inputs: folders.clone(), outputs: folders, stores: Arc::default(), checks_urls: true }
+}
+
+fn folder(root: &Path, path: &str) -> String {
+    format!("{}/{path}/", root.display())
+}
+
+fn commit(root: &Path, dataset: &str) {
+    fs::create_dir_all(root.join(dataset).join(PRIVATE_DIRECTORY)).unwrap();
+    fs::write(root.join(dataset).join(MANIFEST), "{}").unwrap();
+}
+
+#[test]
+fn a_probe_leaves_nothing_behind() {
+    let root = tempfile::tempdir().unwrap();
+    storage(root.path()).check_writable(&folder(root.path(), "a/b")).unwrap();
+    assert_eq!(fs::read_dir(&root).unwrap().count(), 0);
+}
+
+#[test]
+fn the_mark_of_an_existing_dataset_is_in_its_private_directory() {
+    let root = tempfile::tempdir().unwrap();
+    commit(root.path(), "a");
+    let levels_up = |path| storage(root.path()).mark(&folder(root.path(), path), PROBE, 1).unwrap().0;
+    assert_eq!([levels_up("a"), levels_up("b/c")], [0, 3]);
+}
+
+#[test]
+fn only_the_owner_of_the_first_mark_looks_for_all() {
+    let root = tempfile::tempdir().unwrap();
+    let (storage, folder) = (storage(root.path()), folder(root.path(), "a"));
+    let marks = [1, 2, 3].map(|number| ProbeMark { levels_up: 2, number });
+    for number in [2, 3] {
+        storage.mark(&folder, PROBE, number).unwrap();
+    }
+    let seen = |own| storage.look(&folder, PROBE, &marks, own).unwrap().seen;
+    assert_eq!(seen(Some(marks[1])), marks[1..]);
+    assert_eq!(seen(Some(marks[2])), [marks[1]]);
+    assert_eq!(seen(None), [marks[1]]);
+}
+
+#[test]
+fn datasets_are_found_at_the_path_or_beside_it() {
+    let root = tempfile::tempdir().unwrap();
+    let content = |path| storage(root.path()).look(&folder(root.path(), path), PROBE, &[], None).unwrap().content;
+    assert_eq!(content("a"), StorageContent::Nothing);
+    commit(root.path(), "a");
+    assert_eq!(content("a"), StorageContent::Dataset);
+    assert_eq!([content("b"), content("b/c")], [StorageContent::Neighbours; 2]);
+}
+
+#[test]
+fn the_mount_stays_the_same_when_the_dataset_is_created() {
+    let root = tempfile::tempdir().unwrap();
+    let mount = || storage(root.path()).mount(&folder(root.path(), "a/b")).unwrap();
+    let before = mount();
+    commit(root.path(), "a/b");
+    assert_eq!(mount(), before);
+}
+
+#[test]
+fn unusable_outputs_are_told_apart() {
+    let root = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(".", root.path().join("link")).unwrap();
+    fs::write(root.path().join("file"), "").unwrap();
+    let problem = |allowed: &str, path| {
+        storage(&root.path().join(allowed)).check_writable(&folder(root.path(), path)).unwrap_err()
+    };
+    assert!(matches!(problem("", "link/a"), StorageProblem::Link(_)));
+    assert!(matches!(problem("", "file/a"), StorageProblem::BadPath(_)));
+    assert!(matches!(problem("gone", "other"), StorageProblem::NotConfigured(_)));
+    assert_eq!(problem("gone", "gone/a"), StorageProblem::Missing);
+}
+
+#[test]
+fn an_input_is_read_only_in_its_version() {
+    let root = tempfile::tempdir().unwrap();
+    fs::write(root.path().join("a"), "x").unwrap();
+    let problem = |name: &str, version| {
+        let path = root.path().join(name).display().to_string();
+        storage(root.path()).read(vec![PinnedInput::File { path, version }]).map(|(_, problem)| problem)
+    };
+    assert_eq!(problem("a", None), None);
+    assert_eq!(problem("a", Some(FileVersion { bytes: 1, modified_us: 1 })), Some(StorageProblem::OtherVersion));
+    assert_eq!(problem("b", None), Some(StorageProblem::Missing));
+}

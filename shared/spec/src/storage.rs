@@ -1,0 +1,259 @@
+//! Probes of shared storage: the questions that a master asks before it leases shards that read shared inputs or write a
+//! dataset, and the answers of the nodes.
+
+use crate::dataset::{PartPlace, PinnedObject};
+use crate::job::{FileVersion, JobKind, JobSpec, TableInput};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The files of a dataset that each worker opens before its first shard. A shard checks the others as it reads them.
+const FILES_SAMPLED_MAX: usize = 16;
+/// The same for objects, each of which takes a request.
+const OBJECTS_SAMPLED_MAX: usize = 1;
+
+/// The file, relative to a dataset, with which an operator confirms that its storage is the right one.
+pub const ACCEPT_FILE: &str = "_quipu/accept-storage";
+
+/// The shared storage that workers must reach to run a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StorageNeeds {
+    /// A sample of the files and objects that it reads in place.
+    pub inputs: Vec<PinnedInput>,
+    /// The directory or URL of the dataset that it writes, with a trailing slash.
+    pub output: Option<String>,
+}
+
+impl StorageNeeds {
+    /// Returns the needs of a job.
+    pub fn from_spec(spec: &JobSpec) -> Self {
+        let inputs = match &spec.kind {
+            JobKind::Map { input: TableInput::Shared { path, version }, .. } => {
+                vec![PinnedInput::File { path: path.clone(), version: *version }]
+            }
+            JobKind::Map { input: TableInput::Dataset(dataset), .. } => {
+                let places = || dataset.parts.iter().map(|part| &part.place);
+                let files = Vec::from_iter(places().filter(|place| matches!(place, PartPlace::Shared { .. })));
+                let objects = places().filter(|place| matches!(place, PartPlace::Object(_)));
+                // From the last file, because a stale copy usually lacks the newest ones.
+                let files = files.iter().rev().step_by(files.len().div_ceil(FILES_SAMPLED_MAX).max(1)).copied();
+                files.chain(objects.rev().take(OBJECTS_SAMPLED_MAX)).filter_map(PinnedInput::from_place).collect()
+            }
+            _ => Vec::new(),
+        };
+        Self { inputs, output: spec.sink.as_ref().map(|sink| normalized_folder(&sink.folder)) }
+    }
+}
+
+/// Removes empty and `.` components from the path of a directory, so that prefixes can be compared as text.
+pub fn normalized_folder(folder: &str) -> String {
+    if !folder.starts_with('/') {
+        return folder.to_owned();
+    }
+    let names = folder.split('/').filter(|name| !matches!(*name, "" | "."));
+    names.fold("/".to_owned(), |path, name| path + name + "/")
+}
+
+/// One version of a file or object that workers read in place.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PinnedInput {
+    /// A file in a shared directory.
+    File {
+        /// Its absolute path.
+        path: String,
+        /// The version that the master saw at submission.
+        version: Option<FileVersion>,
+    },
+    /// An object.
+    Object(PinnedObject),
+}
+
+impl PinnedInput {
+    /// Returns `None` for an uploaded part.
+    pub fn from_place(place: &PartPlace) -> Option<Self> {
+        match place {
+            PartPlace::Shared { path, version } => Some(Self::File { path: path.clone(), version: *version }),
+            PartPlace::Object(object) => Some(Self::Object(object.clone())),
+            PartPlace::Uploaded { .. } => None,
+        }
+    }
+
+    /// Its path or URL.
+    pub fn path(&self) -> &str {
+        match self {
+            Self::File { path, .. } => path,
+            Self::Object(object) => &object.url,
+        }
+    }
+}
+
+/// The file system or object store that a node reaches under a path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    /// The prefix of the path at which it is mounted, or the URL of the bucket, with a trailing slash.
+    pub point: String,
+    /// Identifies what is mounted: the server and export, the file system and its directory, or the endpoint. It does not
+    /// depend on any file, so a copy has another source and an emptied directory the same one.
+    pub source: String,
+    /// Whether it is of a kind that several machines share.
+    pub is_network: bool,
+}
+
+/// A mount on which workers were allowed to write a dataset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UsedMount {
+    /// The directory or URL of the dataset.
+    pub folder: String,
+    /// The mount.
+    pub mount: Mount,
+}
+
+/// Identifies one round of probes among those of all masters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProbeId(pub u64);
+
+/// An empty file that one worker creates for one round, so that other nodes can look for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProbeMark {
+    /// How many levels above the dataset's `_quipu/` it is. A probe creates no directory.
+    pub levels_up: u32,
+    /// The number of the worker's connection.
+    pub number: u64,
+}
+
+/// A question about storage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProbeRequest {
+    /// Open these inputs, and compare their versions.
+    Read(Vec<PinnedInput>),
+    /// Create a [`ProbeMark`].
+    Mark {
+        /// The dataset.
+        folder: String,
+        /// The number of the mark.
+        number: u64,
+    },
+    /// Look for marks in this order. Stop at the first that exists, unless it is the node's own.
+    Look {
+        /// The dataset.
+        folder: String,
+        /// The marks of the round.
+        marks: Vec<ProbeMark>,
+        /// The node's own mark.
+        own: Option<ProbeMark>,
+    },
+    /// The round is over: remove the node's own mark. It has no answer.
+    Clean {
+        /// The numbers of lost workers, whose marks may be in the same directory.
+        orphans: Vec<u64>,
+        /// Whether to remove the [`ACCEPT_FILE`] too.
+        is_accepted: bool,
+    },
+}
+
+/// The answer to the [`ProbeRequest`] of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProbeAnswer {
+    /// The first input that cannot be read in its version, if any.
+    Read(Option<(PinnedInput, StorageProblem)>),
+    /// The `levels_up` of the mark, and the mount that it is on.
+    Mark(Result<(u32, Mount), StorageProblem>),
+    /// What the node has found.
+    Look(Result<ProbeFindings, StorageProblem>),
+}
+
+/// What one node finds at the path of a dataset.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProbeFindings {
+    /// The marks that it has found, in the order of the request.
+    pub seen: Vec<ProbeMark>,
+    /// The mount that holds the dataset, or will.
+    pub mount: Mount,
+    /// The datasets that are there.
+    pub content: StorageContent,
+    /// Whether the [`ACCEPT_FILE`] exists.
+    pub is_accepted: bool,
+}
+
+/// The datasets at a path. A mount point without its mount has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum StorageContent {
+    /// None was found.
+    #[default]
+    Nothing,
+    /// Only the directory above has other datasets.
+    Neighbours,
+    /// The dataset exists.
+    Dataset,
+}
+
+/// The storage that ended an attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageFault {
+    /// An input cannot be read in its version.
+    Input(PinnedInput, StorageProblem),
+    /// The dataset cannot be written, or is on another mount than the lease names.
+    Output(StorageProblem),
+}
+
+/// Why a worker cannot use a path. The text follows "worker W cannot use PATH: ".
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageProblem {
+    /// The node's configuration does not allow the path. With the key that would.
+    NotConfigured(String),
+    /// The file, the object or the configured directory does not exist.
+    Missing,
+    /// The input has another size, time or entity tag.
+    OtherVersion,
+    /// Access is denied, or the file system is read-only.
+    Denied(String),
+    /// The path leads through a symbolic link that is not allowed.
+    Link(String),
+    /// The path cannot be that of a dataset.
+    BadPath(String),
+    /// Any other error of the storage.
+    Io(String),
+    /// A probe has not ended.
+    Unresponsive,
+    /// The mount has changed since the probe.
+    Remounted,
+    /// The worker does not share the storage of these nodes.
+    Separate(String),
+    /// The mount that earlier jobs wrote to is not there. With its mount point.
+    Unmounted(String),
+    /// The mount differs from the one that earlier jobs wrote to, and only one node sees it.
+    Replaced,
+    /// Only this worker has answered, and nothing shows that its storage is the shared one.
+    Unconfirmed,
+}
+
+impl fmt::Display for StorageProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotConfigured(key) => write!(f, "it is not in {key:.40} of that worker"),
+            Self::Missing => f.write_str("it does not exist there; check the mount"),
+            Self::OtherVersion => f.write_str("it has another version there than at the master; check the mount"),
+            Self::Denied(reason) | Self::Link(reason) | Self::BadPath(reason) | Self::Io(reason) => {
+                write!(f, "{reason:.400}")
+            }
+            Self::Unresponsive => f.write_str("the worker or its storage does not respond"),
+            Self::Remounted => f.write_str("its mount changed while a shard was running"),
+            Self::Separate(nodes) => write!(f, "it sees other storage there than {nodes:.200}; check the mount"),
+            Self::Unmounted(point) => write!(f, "{point:.200} is not mounted, as it was for earlier jobs"),
+            Self::Replaced => {
+                f.write_str("it is not the storage that earlier jobs wrote to, and no second node confirms it")
+            }
+            Self::Unconfirmed => f.write_str("no second node confirms that its storage is the shared one"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_directories_have_one_spelling() {
+        assert_eq!(normalized_folder("//srv/./results//a/"), "/srv/results/a/");
+        assert_eq!(normalized_folder("s3://lake/a/"), "s3://lake/a/");
+    }
+}
