@@ -97,7 +97,7 @@ OPTIONS = {
     "--name": NEUTRAL,
     "--label": NEUTRAL,
     "--priority": NEUTRAL,
-    "--idempotency-key": replace(NEUTRAL, excludes=["--direct"]),
+    "--idempotency-key": NEUTRAL,
     "--cache": NEUTRAL,
     "--no-wait": NEUTRAL,
     "--output": replace(NEUTRAL, targets=["file", "directory"]),

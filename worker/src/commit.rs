@@ -1,6 +1,7 @@
-//! The commit stage: adds the files of a job that no client follows to their dataset.
+//! The commit and abort stages: add the files of a job to their dataset, or remove them.
 
 use crate::task::{AttemptFailure, OpenJob, output_without_rows};
+use bytes::Bytes;
 use quipu_calc::estimates::estimates_of_files;
 use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_dataset::{DatasetError, SharedStorage, WorkerRun};
@@ -33,6 +34,14 @@ pub(crate) fn commit(
     output_of(&ShardFiles { estimates: estimates_of_files(file_list), ..committed }, 1)
 }
 
+/// Fences the run and removes its files. If the run is committed, the output lists them instead of being empty.
+pub(crate) fn abort(job: &OpenJob, storage: &SharedStorage) -> Result<ProgramOutput, AttemptFailure> {
+    match run_of(job, storage)?.abort()? {
+        Some(committed) => output_of(&committed, 1),
+        None => Ok(output_without_rows(Bytes::new())),
+    }
+}
+
 /// Handles a failed merge. A new leader repeats the merge stage even if the commit has already removed its inputs.
 pub(crate) fn unless_committed(
     failure: AttemptFailure,
@@ -53,7 +62,8 @@ fn output_of(files: &ShardFiles, lines: usize) -> Result<ProgramOutput, AttemptF
 fn final_code(error: &DatasetError) -> Option<Code> {
     match error {
         DatasetError::Cleanup(error) => final_code(error),
-        DatasetError::Object { error: ObjectError::Unavailable(_), .. } => None,
+        DatasetError::Object { error: ObjectError::Unavailable(_), .. } | DatasetError::Contended { .. } => None,
+        DatasetError::InvalidOptions { .. } => Some(Code::BadField),
         DatasetError::Object { .. } => Some(Code::UrlNotAllowed),
         DatasetError::Read { error, .. } | DatasetError::Write { error, .. } => match error.kind() {
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => Some(Code::UrlNotAllowed),

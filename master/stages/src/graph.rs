@@ -5,7 +5,7 @@
 //!  (large shared text)      (for each level of windows)                       (groups, sorted rows)
 //! ```
 //! The job's shards are durable. A stage is not: its outputs depend only on the input or on those shards, so a new leader
-//! runs it again and gets the same ones. The commit is idempotent.
+//! runs it again and gets the same ones. The commit is idempotent; [`crate::outputs`] says when it may begin.
 //!
 //! A loss is found when a shard reads the run. The stage that made it then repeats the lost shards, and all later stages
 //! wait. Those shards may find further losses.
@@ -14,11 +14,14 @@ use crate::merge::{MergeStage, PlannedMerge};
 use crate::runs::{HeldRun, HeldRuns};
 use bytes::Bytes;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
+use quipu_calc::estimates::estimate_warnings;
 use quipu_master_input::assembly::IndexAssembly;
+use quipu_master_store::progress::Progress;
 use quipu_net::wire::{RunHolder, RunSource, RunSources};
 use quipu_scheduler::{CutShard, Done, JobOutcome, JobPlan, RowRange};
 use quipu_spec::block::RowError;
 use quipu_spec::ids::NodeId;
+use quipu_spec::job::ResultEstimates;
 use quipu_spec::stage::WindowStep::{Arguments, Scan};
 use quipu_spec::stage::{KeyRange, Stage};
 use std::collections::{BTreeMap, BTreeSet};
@@ -331,7 +334,7 @@ impl StageGraph {
             self.has_runs(stage).then_some(())
         };
         match stage {
-            Stage::Index | Stage::Commit => {}
+            Stage::Index | Stage::Commit | Stage::Abort => {}
             Stage::Merge => {
                 let read = BTreeSet::from_iter(ranges.iter().flat_map(|range| &range.runs));
                 add(Stage::Rows, &|held| read.contains(&held.units.first_row))?;
@@ -371,10 +374,29 @@ fn activity(stage: Stage) -> &'static str {
         Stage::Rows => "computing shards",
         Stage::Merge => "merging sorted runs",
         Stage::Commit => "committing the files",
+        Stage::Abort => "removing the files",
     }
 }
 
 /// The message of a job that a row has failed.
 pub fn failed_row_message(error: &RowError) -> String {
     format!("{error}; use --on-error null or skip to continue past such rows")
+}
+
+/// Fails a job with a strict commit for what would otherwise be warnings: its failed rows, and results that are estimates.
+pub fn check_strict(progress: &Progress, estimates: &ResultEstimates) -> Result<(), ServiceError> {
+    let mut warnings = estimate_warnings(estimates);
+    if let Some(first) = progress.errors.first() {
+        warnings.push(format!(
+            "{} of {} rows failed; first: {first} ({})",
+            progress.failed,
+            progress.rows(),
+            first.code
+        ));
+    }
+    if warnings.is_empty() {
+        return Ok(());
+    }
+    let message = format!("{}; nothing was committed, because --strict makes warnings errors", warnings.join("; "));
+    Err(ServiceError::new(Code::CommitRefused, message))
 }

@@ -1,11 +1,13 @@
 //! What becomes of the outputs of a job's shards: the [`graph`] of its stages, which workers hold their runs ([`holders`]),
-//! and how they are merged, by workers ([`merge`]) or by the master ([`partials`]).
+//! how they are merged, by workers ([`merge`]) or by the master ([`partials`]), and whether their files are committed or
+//! removed ([`outputs`]).
 //!
 //! These are state machines. Clocks, sockets, files and threads belong to the dispatcher in `quipu-master-core`.
 
 pub mod graph;
 pub mod holders;
 pub mod merge;
+pub mod outputs;
 pub mod partials;
 mod runs;
 #[cfg(test)]

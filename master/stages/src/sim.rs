@@ -1,11 +1,14 @@
 //! A seeded simulation of the stage graph with the real scheduler. The job has nested window functions, a sort and a
-//! commit, and meanwhile workers die, lose their runs, and the leader changes.
+//! commit, and meanwhile workers die, lose their runs, and the leader changes. The job may be cancelled at any step,
+//! and workers may execute leases long after they have lost them.
 
 use crate::graph::{FinalStage, LOSSES_MAX, StageGraph, StageOutput, WindowPlan};
 use crate::merge::MergeInput;
+use crate::outputs::{AbortOutcome, DirectOutputs, HeldEnd, OutputEffect};
 use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::reduce::{row_file, write_entry};
+use quipu_master_store::record::OutputState;
 use quipu_net::wire::{Lease, RunSource, RunSources};
 use quipu_scheduler::{
     Done, Effect, JobOutcome, JobPlan, RowRange, Scheduler, SchedulerConfig, SchedulerEvent, WorkerFacts,
@@ -64,11 +67,33 @@ struct SimAttempt {
     units: RowRange,
     ranges: Vec<KeyRange>,
     sources: RunSources,
+    file_list: Bytes,
+}
+
+enum SimRecord {
+    Output(Option<OutputState>),
+    End(Result<Bytes, ServiceError>),
+}
+
+/// The job's run in the output's storage.
+#[derive(Clone, Debug, PartialEq)]
+enum SimRun {
+    Uncommitted,
+    Committed(Bytes),
+    Aborted,
 }
 
 struct SimLeader {
     scheduler: Scheduler,
     graph: StageGraph,
+    outputs: DirectOutputs,
+    /// Proposed to the job log, and lost with this leader.
+    proposals: VecDeque<SimRecord>,
+    /// Whether the job's end is held back or being recorded.
+    is_ending: bool,
+    /// The error with which it ends.
+    error: Option<ServiceError>,
+    abort_output: Bytes,
     events: VecDeque<SchedulerEvent>,
     attempts: Vec<SimAttempt>,
 }
@@ -79,7 +104,8 @@ impl SimLeader {
         (config.settings.attempts_max, config.settings.lease_ttl_ms) = (100, 1 << 40);
         let windows = vec![WindowPlan { arguments: plan(), partitions: PARTITIONS }; LEVELS.into()];
         let (scheduler, graph) = (Scheduler::new(Epoch(epoch), config), StageGraph::new(plan(), windows, true));
-        Self { scheduler, graph, events: VecDeque::new(), attempts: Vec::new() }
+        let (outputs, proposals, is_ending, error, abort_output, events, attempts) = Default::default();
+        Self { scheduler, graph, outputs, proposals, is_ending, error, abort_output, events, attempts }
     }
 }
 
@@ -95,9 +121,19 @@ struct SimCluster {
     failing_ranges: &'static [u64],
     keeps_runs: bool,
     recovered: BTreeSet<Stage>,
+    run: SimRun,
+    /// What the job log has of the job.
+    output_state: Option<OutputState>,
+    end: Option<Result<Bytes, ServiceError>>,
+    /// The commits of paused workers, which happen when these wake up.
+    late_commits: Vec<Bytes>,
+    /// The job is cancelled some steps after this stage has begun.
+    cancelled_in: Option<Stage>,
 }
 
-type SimResult = Result<Option<Bytes>, ServiceError>;
+fn cancelled() -> ServiceError {
+    ServiceError::new(Code::Cancelled, "cancelled")
+}
 
 impl SimCluster {
     fn new(seed: u64) -> Self {
@@ -114,39 +150,146 @@ impl SimCluster {
             failing_ranges: &[],
             keeps_runs: true,
             recovered,
+            run: SimRun::Uncommitted,
+            output_state: None,
+            end: None,
+            late_commits: Vec::new(),
+            cancelled_in: None,
         }
     }
 
+    /// Runs until the job has ended and its files are committed or removed. Checks that its end tells the truth.
     fn run(&mut self, mut faults: u32) -> Result<Bytes, ServiceError> {
         self.elect();
         for _ in 0..100_000 {
-            if let Some(result) = self.settle()? {
-                return Ok(result);
+            self.settle();
+            if let Some(end) = self.end.clone().filter(|_| self.output_state.is_none()) {
+                while !self.late_commits.is_empty() {
+                    self.wake();
+                }
+                assert_eq!(self.run, end.clone().map_or(SimRun::Aborted, SimRun::Committed));
+                return end;
             }
             self.now += 10;
-            if faults > 0 && self.chance.random_bool(0.06) {
+            let is_eventful = self.cancelled_in.is_some() && (self.leader.is_ending || self.is_in(Stage::Commit));
+            let may_fail = is_eventful || self.cancelled_in != Some(Stage::Commit);
+            if faults > 0 && may_fail && self.chance.random_bool(if is_eventful { 0.3 } else { 0.06 }) {
                 faults -= 1;
                 self.fault();
+            } else if self.cancelled_in.is_some_and(|stage| self.is_in(stage)) && self.chance.random_bool(0.3) {
+                self.stop(cancelled());
+            } else if !self.late_commits.is_empty() && self.chance.random_bool(0.2) {
+                self.wake();
+            } else if let Some(record) = self.leader.proposals.pop_front() {
+                self.record(record);
             } else if !self.leader.attempts.is_empty() {
                 let attempt = self.leader.attempts.swap_remove(self.chance.random_range(..self.leader.attempts.len()));
-                self.execute(&attempt)?;
+                if let Err(error) = self.execute(&attempt) {
+                    self.stop(error);
+                }
             }
+            self.leader.outputs.tick(self.now);
             self.leader.events.push_back(SchedulerEvent::TimerFired);
         }
         panic!("the job is stuck in {:?}", self.leader.graph.active());
     }
 
+    fn is_in(&self, stage: Stage) -> bool {
+        self.leader.graph.is_active(stage)
+    }
+
     fn elect(&mut self) {
+        self.pause(|_| true);
         self.leader = SimLeader::new(self.now);
-        let done = Done { ranges: self.job_log.iter().map(|(rows, _)| *rows).collect(), ..Done::default() };
-        self.leader.graph.begin_windows();
-        self.follow();
-        self.leader.events.push_back(SchedulerEvent::JobRecovered {
-            job: JOB,
-            plan: JobPlan { is_paused: true, ..plan() },
-            done,
-        });
+        let has_ended = self.end.is_some();
+        let held = self.output_state.clone().and_then(|state| self.leader.outputs.recover(JOB, state, has_ended));
+        self.leader.is_ending = has_ended || held.is_some();
+        self.leader.error = held.map(Into::into);
+        if !self.leader.is_ending {
+            let done = Done { ranges: self.job_log.iter().map(|(rows, _)| *rows).collect(), ..Done::default() };
+            self.leader.graph.begin_windows();
+            self.follow();
+            let plan = JobPlan { is_paused: true, ..plan() };
+            self.leader.events.push_back(SchedulerEvent::JobRecovered { job: JOB, plan, done });
+        }
         self.workers.clone().into_iter().for_each(|worker| self.join(worker));
+    }
+
+    /// Takes attempts away from the leader. Their commits still happen later.
+    fn pause(&mut self, is_paused: impl Fn(&SimAttempt) -> bool) {
+        let paused = self.leader.attempts.extract_if(.., |attempt| is_paused(attempt));
+        let commits = paused.filter(|attempt| attempt.lease.job == Stage::Commit.id(JOB));
+        self.late_commits.extend(commits.map(|attempt| attempt.file_list));
+    }
+
+    fn wake(&mut self) {
+        if let Some(file_list) = self.late_commits.pop() {
+            self.commit(file_list);
+        }
+    }
+
+    /// Returns false if the run is fenced.
+    fn commit(&mut self, file_list: Bytes) -> bool {
+        if self.run == SimRun::Uncommitted {
+            self.run = SimRun::Committed(file_list);
+        }
+        self.run != SimRun::Aborted
+    }
+
+    /// Ends the job with an error, as the dispatcher does.
+    fn stop(&mut self, error: ServiceError) {
+        if std::mem::replace(&mut self.leader.is_ending, true) {
+            return;
+        }
+        self.stop_stages();
+        self.leader.events.push_back(SchedulerEvent::JobCancelled { job: JOB });
+        self.pause(|attempt| attempt.lease.job == Stage::Commit.id(JOB));
+        let ends_at = self.now + self.chance.random_range(0..50);
+        assert!(self.leader.outputs.abort(JOB, error.clone().into(), ends_at), "a shard was leased");
+        self.leader.error = Some(error);
+        // The leases of paused workers expire.
+        for worker in self.workers.clone() {
+            self.leader.events.push_back(SchedulerEvent::WorkerLost { worker });
+        }
+        self.leader.attempts.clear();
+        self.workers.iter_mut().for_each(|worker| worker.0 += 1 << 32);
+        self.workers.clone().into_iter().for_each(|worker| self.join(worker));
+    }
+
+    fn stop_stages(&mut self) {
+        for stage in self.leader.graph.active() {
+            self.leader.graph.stop(stage);
+            self.leader.events.push_back(SchedulerEvent::JobCancelled { job: stage.id(JOB) });
+        }
+    }
+
+    fn record(&mut self, record: SimRecord) {
+        match record {
+            SimRecord::Output(state) => {
+                state.iter().for_each(|state| self.leader.outputs.recorded(JOB, state, self.now));
+                self.output_state = state;
+            }
+            SimRecord::End(end) => {
+                self.output_state.take_if(|_| end.is_ok());
+                assert_eq!(self.end.replace(end), None, "a job ends once");
+            }
+        }
+    }
+
+    fn follow_outputs(&mut self) {
+        while let Some(effect) = self.leader.outputs.next_effect() {
+            let SimLeader { proposals, events, error, .. } = &mut self.leader;
+            match effect {
+                OutputEffect::Record(_, state) => proposals.push_back(SimRecord::Output(state)),
+                OutputEffect::AllowCommit(_) => self.follow(),
+                OutputEffect::StartAbort(_) => {
+                    let plan = JobPlan { rows_known: 1, ..plan() };
+                    events.push_back(SchedulerEvent::JobSubmitted { job: Stage::Abort.id(JOB), plan });
+                }
+                OutputEffect::End(_, HeldEnd::Committed(files)) => proposals.push_back(SimRecord::End(Ok(files))),
+                OutputEffect::End(..) => proposals.push_back(SimRecord::End(Err(error.clone().unwrap()))),
+            }
+        }
     }
 
     fn join(&mut self, worker: WorkerId) {
@@ -162,7 +305,7 @@ impl SimCluster {
         }
         self.stored.retain(|(holder, ..), _| *holder != Some(node(worker)));
         if kind > 1 {
-            self.leader.attempts.retain(|attempt| attempt.worker != worker);
+            self.pause(|attempt| attempt.worker == worker);
             self.leader.events.push_back(SchedulerEvent::WorkerLost { worker });
             self.workers[victim] = WorkerId(self.now);
             self.join(WorkerId(self.now));
@@ -170,34 +313,42 @@ impl SimCluster {
     }
 
     fn follow(&mut self) {
-        let SimLeader { graph, events, .. } = &mut self.leader;
-        for (job, stage) in graph.active().into_iter().map(|stage| (stage.id(JOB), stage)).chain([(JOB, Stage::Rows)]) {
-            events.push_back(SchedulerEvent::JobChanged { job, priority: 0, is_paused: graph.is_waiting(stage) });
+        let SimLeader { graph, outputs, events, .. } = &mut self.leader;
+        if graph.is_active(Stage::Commit) {
+            outputs.begin_commit(JOB);
         }
-        for start in graph.take_starts() {
-            let plan = JobPlan { is_paused: graph.is_waiting(start.stage), ..start.plan };
+        let starts = graph.take_starts();
+        let is_waiting = |stage| graph.is_waiting(stage) || (stage == Stage::Commit && !outputs.may_commit(JOB));
+        for (job, stage) in graph.active().into_iter().map(|stage| (stage.id(JOB), stage)).chain([(JOB, Stage::Rows)]) {
+            events.push_back(SchedulerEvent::JobChanged { job, priority: 0, is_paused: is_waiting(stage) });
+        }
+        for start in starts {
+            let plan = JobPlan { is_paused: is_waiting(start.stage), ..start.plan };
             events.push_back(SchedulerEvent::JobRecovered { job: start.stage.id(JOB), plan, done: start.done });
         }
     }
 
-    fn settle(&mut self) -> SimResult {
+    fn settle(&mut self) {
+        self.follow_outputs();
         while let Some(event) = self.leader.events.pop_front() {
             let mut effects = Vec::new();
             self.leader.scheduler.step(self.now, event, &mut effects);
             for effect in effects {
-                if let Some(result) = self.apply(effect)? {
-                    return Ok(Some(result));
+                if let Err(error) = self.apply(effect) {
+                    self.stop(error);
                 }
+                self.follow_outputs();
             }
         }
-        Ok(None)
     }
 
-    fn apply(&mut self, effect: Effect) -> SimResult {
-        let SimLeader { graph, events, attempts, .. } = &mut self.leader;
+    fn apply(&mut self, effect: Effect) -> Result<(), ServiceError> {
+        let SimLeader { graph, outputs, proposals, is_ending, abort_output, events, attempts, .. } = &mut self.leader;
+        let abort = Stage::Abort.id(JOB);
         match effect {
             Effect::LeaseShard { worker, lease, .. }
-                if Stage::of(lease.job).is_some_and(|stage| !graph.is_active(stage)) =>
+                if lease.job != abort
+                    && (*is_ending || Stage::of(lease.job).is_some_and(|stage| !graph.is_active(stage))) =>
             {
                 events.push_back(SchedulerEvent::ShardRejected { worker, lease });
             }
@@ -206,35 +357,54 @@ impl SimCluster {
                 let ranges =
                     if stage == Stage::Merge { graph.key_ranges(units, &node(worker)).unwrap() } else { Vec::new() };
                 let sources = graph.sources(stage, units, &ranges).expect("its inputs are computed");
-                attempts.push(SimAttempt { worker, lease, units, ranges, sources });
+                if stage != Stage::Abort {
+                    outputs.leased(lease.job);
+                }
+                attempts.push(SimAttempt {
+                    worker,
+                    lease,
+                    units,
+                    ranges,
+                    sources,
+                    file_list: graph.file_list().clone(),
+                });
             }
             Effect::RecordCompletion { job, lease, first_row, rows, .. } => {
                 let (units, output) = (RowRange { first_row, rows }, self.outputs.remove(&lease).unwrap());
                 match Stage::of(job) {
+                    Some(Stage::Abort) => *abort_output = output.bytes,
                     Some(stage) => graph.add_output(stage, units, output)?,
                     None => self.job_log.push((units, output)),
                 }
             }
+            Effect::EndJob { job, .. } if job == abort => {
+                // An abort may also fail after it has taken effect.
+                let has_failed = self.chance.random_bool(0.2);
+                let outcome =
+                    if has_failed { AbortOutcome::Failed } else { AbortOutcome::Answered(abort_output.clone()) };
+                outputs.abort_ended(JOB, outcome, self.now);
+            }
+            Effect::EndJob { .. } if *is_ending => {}
             Effect::EndJob { job: JOB, .. } => {
-                for stage in graph.active() {
-                    graph.stop(stage);
-                    events.push_back(SchedulerEvent::JobCancelled { job: stage.id(JOB) });
-                }
+                self.stop_stages();
                 let mut input = MergeInput::new(u64::MAX);
                 self.job_log
                     .iter()
                     .try_for_each(|(rows, output)| input.add(*rows, &output.bytes, output.made_by.clone()))?;
-                graph.begin_final(FinalStage::Merge(Box::new(input.plan(Some(1)))));
+                self.leader.graph.begin_final(FinalStage::Merge(Box::new(input.plan(Some(1)))));
                 self.follow();
             }
             Effect::EndJob { job, outcome } if outcome != JobOutcome::Cancelled => {
-                let result = graph.end(Stage::of(job).unwrap(), outcome, "");
+                if let Some(file_list) = graph.end(Stage::of(job).unwrap(), outcome, "")? {
+                    *is_ending = true;
+                    outputs.succeeded(JOB);
+                    proposals.push_back(SimRecord::End(Ok(file_list)));
+                }
                 self.follow();
-                return result;
             }
             _ => {}
         }
-        Ok(None)
+        Ok(())
     }
 
     fn execute(&mut self, attempt: &SimAttempt) -> Result<(), ServiceError> {
@@ -273,7 +443,17 @@ impl SimCluster {
             Vec::from_iter(inputs.iter().filter(|(stage, _)| *stage == from).flat_map(|(_, units)| span(*units)))
         };
         match stage {
-            Stage::Commit => return StageOutput { bytes: self.leader.graph.file_list().clone(), ..Default::default() },
+            Stage::Commit => {
+                assert!(self.commit(attempt.file_list.clone()), "no commit is leased after an abort");
+                return StageOutput { bytes: attempt.file_list.clone(), ..Default::default() };
+            }
+            Stage::Abort => {
+                if let SimRun::Committed(files) = &self.run {
+                    return StageOutput { bytes: files.clone(), ..Default::default() };
+                }
+                self.run = SimRun::Aborted;
+                return StageOutput::default();
+            }
             Stage::Merge => return self.merge(&attempt.ranges, inputs),
             Stage::Window(level, Scan) => assert_eq!(read(Stage::Window(level, Arguments)), Vec::from_iter(0..ROWS)),
             _ => {
@@ -335,4 +515,20 @@ fn lowest_failing_range_is_reported() {
 fn job_fails_if_its_runs_are_always_lost() {
     let error = SimCluster { keeps_runs: false, ..SimCluster::new(1) }.run(0).unwrap_err();
     assert_eq!(error.known_code(), Some(Code::PoisonShard));
+}
+
+#[test]
+fn cancelled_job_is_aborted_after_any_faults() {
+    let ends = (0..60).map(|seed| SimCluster { cancelled_in: Some(Stage::Merge), ..SimCluster::new(seed) }.run(4));
+    let errors = Vec::from_iter(ends.filter_map(Result::err));
+    assert!(errors.iter().all(|error| *error == cancelled()), "{errors:?}");
+    assert!(errors.len() > 20, "{}", errors.len());
+}
+
+#[test]
+fn cancellation_that_races_the_commit_reports_the_winner() {
+    let ends = (0..300).map(|seed| SimCluster { cancelled_in: Some(Stage::Commit), ..SimCluster::new(seed) }.run(4));
+    let (succeeded, stopped): (Vec<_>, Vec<_>) = ends.partition(Result::is_ok);
+    assert!(stopped.iter().all(|end| *end == Err(cancelled())));
+    assert!(succeeded.len() > 30 && stopped.len() > 30, "{} and {}", succeeded.len(), stopped.len());
 }

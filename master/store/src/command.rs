@@ -1,8 +1,8 @@
 //! Commands: the only way to change the store.
 
 use super::record::{
-    ErrorRecord, FunctionRecord, JobFacts, JoinTokenRecord, MountRecord, OutputRecord, PlaceRecord, RecheckRecord,
-    SessionId, TokenRecord, form,
+    ErrorRecord, FunctionRecord, JobFacts, JoinTokenRecord, MountRecord, OutputRecord, OutputState, PlaceRecord,
+    RecheckRecord, SessionId, TokenRecord, form,
 };
 use bytes::Bytes;
 use quipu_api::service::{JobState, ScheduleChange};
@@ -129,6 +129,13 @@ pub enum Command {
     AddPiece(Box<CheckpointPiece>),
     /// Replace the list of the mounts on which workers have written datasets.
     RecordMounts(Vec<MountRecord>),
+    /// Set [`JobRecord::output`](super::record::JobRecord::output). That of an ended job can only be cleared.
+    SetOutput {
+        job: JobId,
+        /// The proposer's epoch; commands of earlier ones are refused.
+        epoch: Epoch,
+        state: Option<OutputState>,
+    },
 }
 
 /// A range of keys of a checkpoint: see [`StoredRuns`](super::progress::StoredRuns).

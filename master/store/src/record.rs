@@ -217,6 +217,20 @@ pub struct JobRecord {
     /// Its results that are estimates, if any.
     #[serde(deserialize_with = "default_at_end")]
     pub estimates: Option<ResultEstimates>,
+    /// Set while workers may have written files that are neither committed nor removed, also after the job's end.
+    #[serde(deserialize_with = "default_at_end")]
+    pub output: Option<OutputState>,
+}
+
+/// How far the files of a job that a worker commits have come.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum OutputState {
+    /// Workers may have written files. No commit was leased.
+    Staged,
+    /// A commit may have been leased.
+    Committing,
+    /// The job ends with `error`, unless the abort of its run finds that committed.
+    Aborting { error: ErrorRecord, may_be_committed: bool },
 }
 
 impl JobRecord {

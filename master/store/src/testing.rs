@@ -56,6 +56,7 @@ pub fn job_record(state: JobState) -> JobRecord {
         opened_by: None,
         owner: None,
         estimates: None,
+        output: None,
     }
 }
 

@@ -25,7 +25,7 @@ pub fn level_of(command: &Command) -> u32 {
         Command::Complete(done) if matches!(done.output, OutputRecord::Run(_)) => RUNS_LEVEL,
         Command::AddPiece(_) => RUNS_LEVEL,
         Command::Conclude(end) if matches!(end.result, Some(ResultHead::Pieces(_))) => PIECES_LEVEL,
-        Command::RecordMounts(_) => 5,
+        Command::RecordMounts(_) | Command::SetOutput { .. } => 5,
         _ => 1,
     }
 }

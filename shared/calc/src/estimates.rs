@@ -23,6 +23,12 @@ pub fn has_default_quantiles(spec: &JobSpec) -> bool {
     !spec.exact && reductions.any(|reduction| exact_form(reduction).is_some())
 }
 
+/// Whether a job has an aggregate whose result can be an estimate.
+pub fn may_estimate(spec: &JobSpec) -> bool {
+    let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|aggregate| &aggregate.reduction));
+    reductions.any(|reduction| reduction.as_quantile().is_some() || *reduction == Reduction::Distinct)
+}
+
 /// Sets [`JobSpec::exact_quantiles`] in a newly submitted job. A stored job keeps the meaning that it was stored with.
 pub fn apply_quantile_default(spec: &mut JobSpec) {
     // Invalid axes are reported when the job is compiled.

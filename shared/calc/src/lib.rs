@@ -21,6 +21,7 @@ pub mod program;
 pub mod render;
 pub mod result_list;
 mod row_number;
+pub mod run_ids;
 pub mod workbook;
 
 pub use expression::{

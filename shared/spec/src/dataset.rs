@@ -114,9 +114,12 @@ pub struct DatasetCommit {
     /// Accept an object store without conditional writes, in which one of two concurrent runs can be lost.
     #[serde(default)]
     pub unsafe_commit: bool,
-    /// The client commits this job. A worker commits only its retries.
+    /// The client commits after the job has succeeded, as earlier releases do. A worker commits only the job's retries.
     #[serde(default)]
     pub by_client: bool,
+    /// Fail the job instead of committing if a row has failed or a result is an estimate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict: bool,
 }
 
 /// What happens to an existing dataset.

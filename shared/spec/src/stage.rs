@@ -22,6 +22,8 @@ pub enum Stage {
     Merge,
     /// Adds the job's files to the manifest of their dataset. It has one unit.
     Commit,
+    /// Removes the files of a job that has failed or was cancelled, and fences its commit. It has one unit.
+    Abort,
 }
 
 /// The two stages of window functions.
@@ -41,6 +43,7 @@ impl Stage {
             Self::Rows => 2,
             Self::Merge => 3,
             Self::Commit => 4,
+            Self::Abort => 64,
             Self::Window(level, step) => 5 + 2 * u64::from(level) + step as u64,
         };
         JobId(job.0 | number << STAGE_SHIFT)
@@ -54,6 +57,7 @@ impl Stage {
             2 => Self::Rows,
             3 => Self::Merge,
             4 => Self::Commit,
+            64 => Self::Abort,
             number if number % 2 == 1 => Self::Window((number - 5) / 2, WindowStep::Arguments),
             number => Self::Window((number - 5) / 2, WindowStep::Scan),
         })
@@ -107,7 +111,7 @@ mod tests {
         let job = JobId((1 << 53) + 7);
         assert_eq!((Stage::of(job), job.owner()), (None, job));
         let windows = [Stage::Window(0, WindowStep::Arguments), Stage::Window(WINDOW_LEVELS_MAX, WindowStep::Scan)];
-        for stage in [Stage::Index, Stage::Rows, Stage::Merge, Stage::Commit].into_iter().chain(windows) {
+        for stage in [Stage::Index, Stage::Rows, Stage::Merge, Stage::Commit, Stage::Abort].into_iter().chain(windows) {
             assert_eq!((Stage::of(stage.id(job)), stage.id(job).owner()), (Some(stage), job));
         }
     }

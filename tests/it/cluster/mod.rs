@@ -1,6 +1,7 @@
 //! Clusters of real processes. These tests measure deadlines, so that nextest runs them one at a time.
 
 mod columns;
+mod commits;
 mod direct;
 mod disk;
 mod equality;

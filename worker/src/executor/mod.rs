@@ -117,6 +117,9 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
     if let Some(Stage::Window(level, WindowStep::Scan)) = stage {
         return windows::scan(reader, level);
     }
+    if stage == Some(Stage::Abort) {
+        return commit::abort(&task.job, storage);
+    }
     let input = match &task.input {
         TaskInput::Unindexed(range) => return Ok(stages::index_file(task, open(range, storage)?, range)?),
         TaskInput::Here(ProgramInput::Records(list)) if stage == Some(Stage::Index) => {

@@ -78,7 +78,8 @@ pub(crate) struct JobArgs {
     /// Submit at most once per key: the same command returns the same job, and a different one is rejected
     ///
     /// By default each command generates its own key, so a lost connection cannot create a duplicate job. If a command
-    /// creates several jobs, their keys get the suffixes -2, -3 and so on.
+    /// creates several jobs, their keys get the suffixes -2, -3 and so on. With -o DIR/, the dataset remembers the key,
+    /// and a repeated command adds nothing.
     #[arg(long, value_name = "KEY", value_parser = parse::idempotency_key)]
     pub(crate) idempotency_key: Option<String>,
 

@@ -14,6 +14,7 @@ use crate::output::encoder::{Encoder, Verbatim};
 use quipu_api::service::JobView;
 use quipu_calc::table::columnar::drop_row_metadata;
 use quipu_dataset::encode::csv_delimiter;
+use quipu_spec::access::Namespace;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 
 pub(crate) struct RowsPlan {
@@ -23,6 +24,7 @@ pub(crate) struct RowsPlan {
     has_rows: bool,
     staged: Option<StagedOutput>,
     limit: LimitArgs,
+    namespace: Namespace,
 }
 
 impl RowsPlan {
@@ -56,7 +58,8 @@ impl RowsPlan {
         if output.file().is_none() && context.ui.stdout_terminal {
             refuse_binary(format)?;
         }
-        Ok(Self { format, output, has_rows: !reduced, staged: None, limit: LimitArgs::default() })
+        let namespace = context.config().client.namespace.clone().unwrap_or_default();
+        Ok(Self { format, output, has_rows: !reduced, staged: None, limit: LimitArgs::default(), namespace })
     }
 
     /// Lets the output be a folder, or be in an object store.
@@ -110,16 +113,13 @@ impl RowsPlan {
         caveats::review(session, &spec, self.keeps_types())?;
         let mut window = self.limit.apply(&mut spec)?;
         let is_direct = self.staged.as_ref().is_some_and(StagedOutput::is_direct);
-        if is_direct && job.idempotency_key.is_some() {
-            return Err(Failure::usage("--direct takes an --idempotency-key only in `quipu submit`"));
-        }
         if let JobKind::Map { schema, .. } = &mut spec.kind
             && (window.is_some() || self.staged.as_ref().is_some_and(StagedOutput::takes_results))
         {
             drop_row_metadata(schema);
         }
         let mut encoder = self.encoder(session, &spec)?;
-        let Self { format, output, staged, .. } = self;
+        let Self { format, output, staged, namespace, .. } = self;
         let reduced = spec.reduces() && spec.by.is_empty();
         if staged.as_ref().is_some_and(StagedOutput::takes_results) {
             if output.codec().is_some() && format != Format::Parquet {
@@ -129,11 +129,15 @@ impl RowsPlan {
                 return Err(Failure::usage("--escape-formulas does not apply to a directory").hint("name a file"));
             }
             encoder = Box::new(Verbatim);
+            // The dataset remembers the key by its namespace.
+            spec.queue.namespace = namespace;
         }
+        let key = job.key(1);
         let (mut out, staging) = match staged {
-            Some(staged) => {
-                staged.start(&session.ui, &mut spec, output.codec()).await.map(|(out, staging)| (out, Some(staging)))?
-            }
+            Some(staged) => staged
+                .start(session, &mut spec, &key, output.codec())
+                .await
+                .map(|(out, staging)| (out, Some(staging)))?,
             None => (output.open(format)?, None),
         };
         session.signals.leftover(out.temporary());
@@ -144,7 +148,7 @@ impl RowsPlan {
             limit::run(session, (spec, window, job), encoder.as_mut(), &mut out).await
         } else {
             let progress = session.ui.progress(!reduced && out.is_stdout());
-            let submission = Submission { spec, key: job.key(1), no_wait: job.no_wait };
+            let submission = Submission { spec, key, no_wait: job.no_wait };
             runner::run(session, submission, encoder.as_mut(), &mut out, progress).await
         };
         let ran = ran.and_then(|job| out.commit().map(|()| job));

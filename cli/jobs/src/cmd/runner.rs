@@ -52,9 +52,24 @@ pub(crate) async fn run(
 ) -> Result<JobView, Failure> {
     warnings::review(session, &mut submission.spec)?;
     let mut patience = Patience::new(session, submission.no_wait);
-    let job = patience.submit(submission.request(session)).await?.id;
+    let worker_commits = submission.spec.worker_commits();
+    let request = submission.request(session);
+    let repeat = (worker_commits && !session.signals.has_arrived()).then(|| request.clone());
+    let job = match (patience.submit(request).await, repeat) {
+        // The master may have accepted the job, which would then commit. Its key finds it, so that it can be cancelled.
+        (Err(failure), Some(request)) if failure.exit == Exit::Interrupted => {
+            let repeated = tokio::time::timeout(CANCEL_TIMEOUT, session.service.submit(request)).await;
+            repeated.ok().and_then(Result::ok).ok_or(failure)?.id
+        }
+        (submitted, _) => submitted?.id,
+    };
     let mut encoder = Copying { copy: None, encoder: Some(encoder), bytes: 0 };
-    let view = follow(session, job, &mut encoder, out, progress, OnInterrupt::Cancel).await?;
+    let view = match follow(session, job, &mut encoder, out, progress, OnInterrupt::Cancel).await {
+        Err(failure) if worker_commits && failure.exit == Exit::Interrupted => {
+            unless_committed(session, job, failure).await?
+        }
+        followed => followed?,
+    };
     if session.remote && encoder.bytes >= DIRECT_HINT_BYTES_MIN {
         session.note(format_args!(
             "{} MB of results passed through the master; with -o DIR/ --direct, the workers write them in parallel",
@@ -65,6 +80,25 @@ pub(crate) async fn run(
     warn_of_failed_rows(session, &view);
     // Before the caller commits the output.
     session.ui.check_strict().map(|()| view)
+}
+
+/// Returns the view of an interrupted job if its commit came first, so that the exit code says whether the rows are there.
+async fn unless_committed(session: &Session, job: JobId, interrupted: Failure) -> Result<JobView, Failure> {
+    let Ok(Ok(view)) = tokio::time::timeout(CANCEL_TIMEOUT, session.service.job(job)).await else {
+        return Err(interrupted);
+    };
+    match view.state {
+        JobState::Succeeded => {
+            session.ui.alert(&format!("job {job} was not cancelled, because it had committed its rows"));
+            Ok(view)
+        }
+        state if state.is_final() => Err(interrupted),
+        _ => Err(Failure::new(
+            Exit::Interrupted,
+            format!("interrupted; job {job} has not ended, and may commit its rows"),
+        )
+        .hint(format!("for its outcome: quipu job wait {job}"))),
+    }
 }
 
 /// Runs a job, and appends its results to `output`.
@@ -204,7 +238,9 @@ async fn interrupt(session: &Session, job: JobId, on_interrupt: OnInterrupt) -> 
         return Err(RunTrouble::Job(interrupted()));
     }
     session.note(format_args!("cancelling job {job}; press Ctrl-C again to exit immediately"));
-    match tokio::time::timeout(INTERRUPT_TIMEOUT, session.service.cancel(job)).await {
+    // An embedded cluster must remove the job's files before the process ends.
+    let timeout = if session.remote { INTERRUPT_TIMEOUT } else { Duration::MAX };
+    match tokio::time::timeout(timeout, session.service.cancel(job)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(ServiceError { kind: ErrorKind::Unreachable, .. })) | Err(_) => {
             let message =

@@ -12,6 +12,7 @@ use quipu_master_input::dataset::RowIndex;
 use quipu_master_input::table_index::{PulledShard, TablePlace};
 use quipu_master_stages::graph::{StageGraph, bytes_of};
 use quipu_master_stages::holders::RunHolders;
+use quipu_master_stages::outputs::AbortStage;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::{FileRange, Lease, RunSources, ShardInput, WorkerCommand};
 use quipu_scheduler::RowRange;
@@ -97,6 +98,34 @@ impl Leasing<'_> {
             span,
         });
         Ok(())
+    }
+
+    /// Sends the shard of an abort stage, whose job may have ended.
+    pub fn lease_abort(&mut self, abort: AbortStage, worker: WorkerId, lease: Lease, speculative: bool) {
+        let Some(node) = self.peers.hello(worker).map(|hello| hello.node_id.clone()) else { return };
+        if self.peers.open_job(worker, lease.job) {
+            let (job, spec, limits) = (lease.job, abort.spec, self.ctx.args.formula_limits.clone());
+            self.peers.send(worker, WorkerCommand::OpenJob { job, spec, limits, traceparent: None });
+            self.peers
+                .send(worker, WorkerCommand::WriteFiles { job, sink: Box::new(abort.sink), only_compares: false });
+        }
+        let (first_row, rows, input, runs) = (0, 1, ShardInput::Generated, RunSources::default());
+        let mount = self.storage.mount_of(lease.job, worker).cloned().map(Box::new);
+        let command =
+            WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms: None, trace: None, mount };
+        self.peers.send(worker, command);
+        let (phase, now_ms, span) = (AttemptPhase::Offered { since: Instant::now() }, unix_ms(), None);
+        self.ctx.attempts().begin(NewAttempt {
+            lease,
+            worker,
+            node,
+            first_row,
+            rows,
+            speculative,
+            now_ms,
+            phase,
+            span,
+        });
     }
 
     /// Lets a worker continue an attempt of an older epoch.

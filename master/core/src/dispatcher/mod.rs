@@ -14,6 +14,7 @@
 //!            |                              |-- merging     compacts groups in the background
 //!            |                              |-- stages      indexing and merging by workers
 //!            |                              |-- storage     which workers share a job's inputs and output
+//!            |                              |-- outputs     commits and aborts of the files that workers write
 //!            |                              `-- chores      time-driven work
 //!            `-- bytes ----> transfers      inputs and outputs, which never wait for the actor
 //! ```
@@ -49,7 +50,9 @@ use chores::DueRead;
 use quipu_api::service::ServiceError;
 use quipu_master_input::assembly::IndexAssembly;
 use quipu_master_input::table_index::IndexProgress;
+use quipu_master_stages::outputs::AbortStage;
 use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::record::OutputState;
 use quipu_master_store::{Store, StoreError};
 use quipu_net::wire::{Lease, ShardOutput, WorkerEvent};
 use quipu_node::config::{NamespaceQuota, SchedulerSettings};
@@ -213,6 +216,10 @@ pub(crate) enum DispatcherMessage {
     IndexWanted(JobId, Box<IndexAssembly>),
     /// The input of the stage that follows a job's shards was read from their records.
     StagePrepared(JobId, Result<quipu_master_stages::graph::FinalStage, ServiceError>),
+    /// The store has decided about the state of a job's files.
+    OutputRecorded(JobId, Option<OutputState>, Result<CommandOutcome, StoreError>),
+    /// The spec of a job that is not served was read for its abort.
+    AbortPrepared(JobId, Box<Result<Option<AbortStage>, ServiceError>>),
     /// The reader of an embedded job has taken rows, or was dropped.
     ResultsTaken(JobId),
     /// Bytes of an output have arrived.
@@ -300,6 +307,8 @@ impl Actor for Dispatcher {
             DispatcherMessage::Indexed(job, found) => state.rows_indexed(job, found),
             DispatcherMessage::IndexWanted(job, assembly) => state.begin_index_stage(job, *assembly),
             DispatcherMessage::StagePrepared(job, stage) => state.begin_prepared_stage(job, stage),
+            DispatcherMessage::OutputRecorded(job, output, outcome) => state.output_recorded(job, output, outcome),
+            DispatcherMessage::AbortPrepared(job, stage) => state.begin_abort(job, *stage),
             DispatcherMessage::ResultsTaken(job) => state.move_window(job),
             DispatcherMessage::PullProgressed(worker, lease) => state.pull_progressed(worker, lease),
             DispatcherMessage::Delivered(delivered) => state.delivered(*delivered),

@@ -87,6 +87,10 @@ impl Peers {
         self.by_id.get(&worker)?.hello.as_ref()
     }
 
+    pub fn has_workers(&self) -> bool {
+        self.by_id.values().any(|peer| peer.hello.is_some())
+    }
+
     /// The welcomed connection of a node.
     pub fn of_node(&self, node: &NodeId) -> Option<WorkerId> {
         let is_node = |peer: &ConnectedWorker| peer.hello.as_ref().is_some_and(|hello| hello.node_id == *node);

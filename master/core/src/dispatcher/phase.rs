@@ -46,7 +46,7 @@ pub(super) enum JobPhase {
     Reducing,
     /// The job's results cannot be stored, for this reason. It has no attempts.
     Held(ServiceError),
-    /// The job's end, or its postponement for a retry, is being written to the store.
+    /// The job's end, or its postponement for a retry, is being written to the store, or waits for the abort of its run.
     Concluding(Box<PendingEnd>),
 }
 

@@ -3,7 +3,7 @@
 
 use crate::jobs::named_limits::NamedLimits;
 use quipu_api::service::JobState;
-use quipu_master_store::record::JobRecord;
+use quipu_master_store::record::{JobRecord, OutputState};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{JobId, ScheduleId, TokenId};
 use quipu_spec::job::Dependency;
@@ -191,6 +191,8 @@ pub struct Index {
     /// Jobs that are being submitted.
     arriving: usize,
     uploads: BTreeMap<JobId, Arc<str>>,
+    /// Jobs whose record has an [`OutputState`].
+    with_output: BTreeSet<JobId>,
     /// Jobs of schedules that have not ended.
     unfinished_runs: BTreeSet<(ScheduleId, JobId)>,
     /// How many jobs read an upload, by digest and place of their namespace.
@@ -215,6 +217,12 @@ impl Index {
 
     /// Applies a job's record; `None` if the job was removed.
     pub fn apply(&mut self, job: JobId, record: Option<&JobRecord>) {
+        let output = record.and_then(|record| record.output.as_ref());
+        match output {
+            Some(_) => self.with_output.insert(job),
+            None => self.with_output.remove(&job),
+        };
+        let is_aborting = matches!(output, Some(OutputState::Aborting { .. }));
         let before = self.jobs.remove(&job);
         if let Some(old) = before {
             self.remove_job(job, old);
@@ -269,7 +277,7 @@ impl Index {
             state: record.state,
             priority: record.fixed.priority,
             not_before_ms: record.not_before_ms.unwrap_or(0),
-            deadline_at_ms: record.fixed.deadline_at_ms,
+            deadline_at_ms: record.fixed.deadline_at_ms.filter(|_| !is_aborting),
             kept_until_ms: record.ended_at_ms.unwrap_or(0).saturating_add(retention_ms),
             spec_bytes: u32::try_from(record.fixed.spec_bytes).unwrap_or(u32::MAX),
             namespace: self.namespace_number(&record.fixed.namespace),
@@ -538,6 +546,11 @@ impl Index {
         self.named_limits.count(job, false);
         self.queue_held(job);
         true
+    }
+
+    /// The jobs that may have uncommitted files.
+    pub fn with_output(&self) -> Vec<JobId> {
+        self.with_output.iter().copied().collect()
     }
 
     pub fn is_active(&self, job: JobId) -> bool {

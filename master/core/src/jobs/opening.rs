@@ -15,6 +15,7 @@ use quipu_api::service::{Code, JobState, ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::reduce::{JobReducers, ReduceError};
+use quipu_calc::run_ids::{identity_of, identity_of_key, with_identity};
 use quipu_calc::table::dataset::DatasetIndex;
 use quipu_calc::totals::bound_total;
 use quipu_master_input::dataset::{AdmittedParts, RowIndex};
@@ -32,6 +33,7 @@ use quipu_master_store::record::{JobFacts, RecheckRecord};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::{Store, StoreError};
 use quipu_net::spec_json::SpecJson;
+use quipu_node::files::SharedFolders;
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
 use quipu_spec::dataset::run_id;
@@ -306,10 +308,20 @@ impl JobOpener {
         request.spec.queue.cache &= !matches!(origin, JobOrigin::Recheck { .. });
         let (worker_commits, is_retry) = (request.spec.worker_commits(), matches!(origin, JobOrigin::Retry(_)));
         if let Some(sink) = &mut request.spec.sink {
-            // Only a retry may keep a run: a copy of an earlier job's spec would count as committed, and add nothing.
-            if worker_commits && (sink.run.is_empty() || !is_retry) {
-                sink.run = run_id(unix_ms(), rand::random());
-            } else if !worker_commits && (is_retry || matches!(origin, JobOrigin::Schedule { .. })) {
+            if worker_commits {
+                // Only a retry may keep an identity: a copy of an earlier job's spec would add nothing.
+                let kept = (is_retry && !sink.run.is_empty()).then(|| identity_of(&sink.run).to_owned());
+                let of_key =
+                    request.idempotency_key.as_ref().map(|key| identity_of_key(&request.spec.queue.namespace, key));
+                // The process of an embedded cluster holds a lock under the id that it has chosen.
+                let is_claimed = admission.folders == SharedFolders::Any
+                    && !is_retry
+                    && of_key.as_deref() == Some(identity_of(&sink.run));
+                if !is_claimed {
+                    let run = run_id(unix_ms(), rand::random());
+                    sink.run = kept.or(of_key).map_or_else(|| run.clone(), |identity| with_identity(&run, &identity));
+                }
+            } else if is_retry || matches!(origin, JobOrigin::Schedule { .. }) {
                 return Err(repeated_sink());
             }
         }
@@ -320,7 +332,7 @@ impl JobOpener {
         let admitted = admission.admit_new(&mut request.spec)?;
         let spec = &request.spec;
         if admitted.ends_with_stage() && matches!(origin, JobOrigin::Recheck { .. }) {
-            let message = "output that workers merged or committed can't be verified afterwards; to verify a job \
+            let message = "output that workers merged can't be verified afterwards; to verify a job \
                            while it runs, submit it with --verify";
             return Err(ServiceError::new(Code::NotVerifiable, message));
         }

@@ -76,14 +76,16 @@ impl Recheck {
         let _alone = is_long.then(|| READING.lock().unwrap_or_else(PoisonError::into_inner));
         let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
-        let has_rows = matches!(head, ResultHead::Rows { .. });
+        let spec = opener.spec(job)?;
+        // The shards of a job with a sink list its files, and their records outlast the commit.
+        let has_rows = matches!(head, ResultHead::Rows { .. }) || spec.sink.is_some();
         let (result, result_bytes) = ResultLog::ended(place, head).map_err(store_error)?.digest()?;
         let document = (!has_rows).then(|| *result.as_bytes());
         let statement = Statement {
             job,
             submitted_at_ms: record.fixed.submitted_at_ms,
             ended_at_ms: record.ended_at_ms.unwrap_or_default(),
-            program: program_digest(opener.spec(job)?)?,
+            program: program_digest(spec)?,
             inputs: record.fixed.upload.iter().flat_map(|all| all.split(' ')).map(str::to_owned).collect(),
             result: result.to_hex().to_string(),
             result_bytes,

@@ -195,7 +195,7 @@ impl MasterService {
                 return Err(ServiceError::new(Code::Restarting, message).retry_after(1));
             }
             () = tokio::time::sleep(ENDED_WITHIN) => {
-                let message = "the jobs are being cancelled, but that is not yet durable; see `quipu job list`";
+                let message = "the jobs are being cancelled, but have not ended yet; `quipu job explain` says why";
                 return Err(self.store().failure().map_or_else(|| ServiceError::new(Code::StoreBusy, message), store_error));
             }
         }

@@ -514,6 +514,8 @@ impl JobService for MasterService {
         (spec.queue.not_before_ms, spec.queue.after, spec.queue.verify_permille) = (None, Vec::new(), 0);
         // Who wanted to hear of the job has heard, and may be on no allowed host any more.
         spec.queue.notify = None;
+        // Its shards only compare their files.
+        spec.commit = None;
         let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: None };
         let (service, origin) = (self.clone(), JobOrigin::Recheck { job, permille });
         to_its_end(async move { service.accept_one(request, origin).await }).await
@@ -536,7 +538,7 @@ impl JobService for MasterService {
         let mut spec = self.on_blocking_thread(checked).await?;
         spec.queue.not_before_ms = None;
         if let (Some(sink), Some(commit)) = (&mut spec.sink, &mut spec.commit) {
-            // A job that ended during its commit may be in the dataset. With the same run, its retry adds no row twice.
+            // All retries of a failed job keep the identity of its run, so that they add its rows once.
             if std::mem::take(&mut commit.by_client) || view.state == JobState::Succeeded {
                 sink.run.clear();
             }

@@ -4,8 +4,8 @@ use super::{Applier, dependencies, idempotency, shards};
 use crate::StoreError;
 use crate::command::{CommandOutcome, Conclusion, NewJob};
 use crate::record::{
-    ErrorRecord, JobRecord, KeyRecord, NoticeRecord, PAUSED_QUEUE_KEY, Progress, ResultHead, ShardRecord, Table,
-    VerifiedRecord, encode, job_key, pair_key,
+    ErrorRecord, JobRecord, KeyRecord, NoticeRecord, OutputState, PAUSED_QUEUE_KEY, Progress, ResultHead, ShardRecord,
+    Table, VerifiedRecord, encode, job_key, pair_key,
 };
 use bytes::Bytes;
 use quipu_api::service::JobState;
@@ -94,6 +94,7 @@ pub(super) fn submit(applier: &mut Applier<'_>, new: NewJob) -> Result<CommandOu
         opened_by: new.opened_by,
         owner: new.owner,
         estimates: None,
+        output: None,
         fixed: new.facts,
     };
     applier.put_job(job, record);
@@ -135,6 +136,7 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
         applier.draft.put(Table::Results, &key, encode(&result));
     }
     let succeeded = end.state == JobState::Succeeded;
+    record.output.take_if(|_| succeeded);
     if let Some(verified) = end.verified {
         let count = |record: &mut JobRecord| {
             let counts = record.verified.get_or_insert_default();
@@ -176,6 +178,24 @@ pub(super) fn postpone(
     record.not_before_ms = Some(not_before_ms);
     record.retries += 1;
     record.error = Some(error);
+    applier.put_job(job, record);
+    Ok(CommandOutcome::Done)
+}
+
+pub(super) fn set_output(
+    applier: &mut Applier<'_>,
+    job: JobId,
+    epoch: Epoch,
+    state: Option<OutputState>,
+) -> Result<CommandOutcome, StoreError> {
+    if epoch.0 != applier.meta.epoch {
+        return Ok(CommandOutcome::Stale);
+    }
+    let Some(mut record) = applier.job(job)? else { return Ok(CommandOutcome::Unknown) };
+    if record.output == state || (record.state.is_final() && state.is_some()) {
+        return Ok(CommandOutcome::Ignored);
+    }
+    record.output = state;
     applier.put_job(job, record);
     Ok(CommandOutcome::Done)
 }

@@ -139,6 +139,7 @@ impl Applier<'_> {
             Command::RunAgain { job, epoch, shards } => shards::run_again(self, job, epoch, &shards),
             Command::AddPiece(piece) => checkpoints::add_piece(self, *piece),
             Command::RecordMounts(mounts) => Ok(workers::record_mounts(self, &mounts)),
+            Command::SetOutput { job, epoch, state } => jobs::set_output(self, job, epoch, state),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, VerifiedCo
 use crate::keys::{KeyOwner, scoped_key};
 use crate::kv::{Draft, Kv, MemoryKv};
 use crate::reads::Reads;
-use crate::record::{JoinTokenRecord, Meta, RunHistory, Table, encode, job_key, pair_key};
+use crate::record::{JoinTokenRecord, Meta, OutputState, RunHistory, Table, encode, job_key, pair_key};
 use proptest::collection::vec;
 use proptest::prelude::{prop_assert_eq, proptest};
 use quipu_api::service::{Code, ScheduleChange, ServiceError};
@@ -66,6 +66,19 @@ fn a_notification_stands_until_it_is_dropped_or_its_job_is_forgotten() {
     assert_eq!(store.notice(JobId(1)).expect("read").as_deref(), Some("https://a.example"));
     decide(&store, vec![Command::DropNotice { job: JobId(1) }, Command::Forget { job: JobId(3) }]);
     assert_eq!(wanted(0), [4]);
+}
+
+#[test]
+fn output_state_outlasts_only_a_job_that_did_not_succeed() {
+    let (store, epoch) = memory();
+    let set = |job, state| Command::SetOutput { job: JobId(job), epoch, state };
+    let outputs = || [1, 2].map(|job| store.job(JobId(job)).expect("read").expect("there").output);
+    decide(&store, vec![submit(new_job(None)), submit(new_job(None))]);
+    decide(&store, vec![set(1, Some(OutputState::Committing)), set(2, Some(OutputState::Staged))]);
+    decide(&store, vec![conclude(1, epoch, JobState::Succeeded), conclude(2, epoch, JobState::Failed)]);
+    assert_eq!(outputs(), [None, Some(OutputState::Staged)]);
+    decide(&store, vec![set(1, Some(OutputState::Staged)), set(2, None)]);
+    assert_eq!(outputs(), [None, None]);
 }
 
 #[test]

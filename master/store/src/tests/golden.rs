@@ -7,8 +7,8 @@ use crate::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, Logout, Ne
 use crate::progress::{Checkpoint, StoredRuns};
 use crate::record::{
     ErrorRecord, FORMAT_VERSION, FunctionRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, Meta,
-    NoticeRecord, PlaceRecord, Progress, RecheckRecord, ResultPiece, RunEnd, RunHistory, ScheduleRecord, SessionId,
-    ShardRecord, Table, TokenRecord, VerifiedRecord, decode, encode,
+    NoticeRecord, OutputState, PlaceRecord, Progress, RecheckRecord, ResultPiece, RunEnd, RunHistory, ScheduleRecord,
+    SessionId, ShardRecord, Table, TokenRecord, VerifiedRecord, decode, encode,
 };
 use crate::shard_key::PieceId;
 use quipu_api::service::{Code, ErrorKind, ScheduleChange};
@@ -346,6 +346,11 @@ fn commands() -> Vec<Command> {
             source: "s".into(),
             is_network: true,
         }]),
+        Command::SetOutput {
+            job: JobId(1),
+            epoch: Epoch(2),
+            state: Some(OutputState::Aborting { error: error_record(ErrorKind::Busy), may_be_committed: true }),
+        },
     ]
 }
 

@@ -176,7 +176,7 @@ impl DatasetFolder {
     }
 
     /// The name differs between machines and mounts, because a network file system may not share its locks among them.
-    fn owner_path(&self, run: &str) -> Option<String> {
+    pub(crate) fn owner_path(&self, run: &str) -> Option<String> {
         let manifest = self.local_path(MANIFEST).ok().filter(|_| !is_url(&self.root))?;
         let device = fs::metadata(manifest.parent()?).ok()?.dev();
         let mount = blake3::hash(format!("{device} {}", fs::read_to_string(BOOT_ID).unwrap_or_default()).as_bytes());

@@ -1,6 +1,7 @@
 //! The manifest of a dataset, as data.
 
 use super::layout::partition_key;
+use quipu_calc::run_ids::identity_of;
 use quipu_spec::dataset::{DatasetFile, DatasetRead, directory_of};
 use quipu_spec::job::RowFormat;
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,9 @@ pub(crate) struct DatasetRun {
     /// The type that formulas see in each output column, partitions included. Paths and text do not keep it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) columns: BTreeMap<String, String>,
+    /// Digests of its job and input, which tell a repeat from another job with the same idempotency key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) fingerprint: BTreeMap<String, String>,
     /// Those of its files that have not been replaced.
     pub(crate) files: Vec<DatasetFile>,
 }
@@ -56,6 +60,16 @@ impl Manifest {
     /// Returns whether a run was committed, even if it was overwritten since.
     pub(crate) fn has_committed(&self, id: &str) -> bool {
         self.runs.iter().map(|run| &run.id).chain(&self.replaced).any(|known| known == id)
+    }
+
+    /// Returns the identities of the runs that were committed. No other run with one of them can be.
+    pub(crate) fn identities(&self) -> HashSet<&str> {
+        self.runs.iter().map(|run| &run.id).chain(&self.replaced).map(|id| identity_of(id)).collect()
+    }
+
+    /// Returns the current run that has the identity of this id.
+    pub(crate) fn run_like(&self, id: &str) -> Option<&DatasetRun> {
+        self.runs.iter().find(|run| identity_of(&run.id) == identity_of(id))
     }
 
     pub(crate) fn has_aborted(&self, id: &str) -> bool {

@@ -6,6 +6,7 @@
 use super::layout::{abort_marker, is_final_path, staged_path};
 use super::{DatasetFolder, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
+use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::dataset::in_parallel;
 use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
@@ -22,6 +23,8 @@ pub(crate) type FileFailures = Vec<(String, DatasetError)>;
 pub(super) struct Leftovers<'m> {
     /// The runs that the manifest knows.
     recorded: HashSet<&'m str>,
+    /// The identities of its committed runs, whose repeats count as recorded.
+    identities: HashSet<&'m str>,
     /// Aborted runs that it does not know yet.
     fenced: &'m [String],
     /// The listed files under their final and their staged paths.
@@ -31,11 +34,11 @@ pub(super) struct Leftovers<'m> {
 impl<'m> Leftovers<'m> {
     pub(super) fn new(manifest: &'m Manifest, fenced: &'m [String]) -> Self {
         let kept = manifest.paths().flat_map(|path| [path.to_owned(), staged_path(path)]).collect();
-        Self { recorded: manifest.ended_runs(), fenced, kept }
+        Self { recorded: manifest.ended_runs(), identities: manifest.identities(), fenced, kept }
     }
 
     pub(super) fn is_recorded(&self, run: &str) -> bool {
-        self.recorded.contains(run)
+        self.recorded.contains(run) || self.identities.contains(identity_of(run))
     }
 
     pub(super) fn contains(&self, path: &str) -> bool {

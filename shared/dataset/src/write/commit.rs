@@ -4,6 +4,7 @@ use super::DatasetWriter;
 use crate::error::DatasetError;
 use crate::folder::layout::{PRIVATE_FOLDER, commit_marker, partition_key, staged_path};
 use crate::folder::{COMMIT_TRIES_MAX, Manifest, Selection, StoredFile, back_off, marked_runs};
+use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::may_append;
 use quipu_node::objects::{ObjectError, is_url};
@@ -24,7 +25,7 @@ impl DatasetWriter {
     /// Fails if the directory does not allow the run. Returns warnings.
     pub(super) fn check(&self) -> Result<Vec<String>, DatasetError> {
         let manifest = self.folder.manifest()?.manifest;
-        if self.is_in(&manifest) {
+        if self.is_in(&manifest)? {
             return Ok(Vec::new());
         }
         self.manifest_after(&manifest)?;
@@ -32,18 +33,13 @@ impl DatasetWriter {
         // Another attempt that commits the run removes the object of the probe.
         if let Err(error) = self.folder.probe(&self.run.id)
             && (matches!(error, DatasetError::Object { error: ObjectError::Unavailable(_), .. })
-                || !self.is_in(&self.folder.manifest()?.manifest))
+                || !self.is_in(&self.folder.manifest()?.manifest)?)
         {
             return Err(error);
         }
         // The run does not depend on it, and `quipu dataset clean` reports its errors.
         let _ = self.folder.reclaim();
         Ok(warnings)
-    }
-
-    /// Returns whether the run is already committed.
-    pub(super) fn is_in(&self, manifest: &Manifest) -> bool {
-        manifest.has_committed(&self.run.id)
     }
 
     /// Returns a test of whether the commit replaces the rows in a file, by its relative path.
@@ -173,7 +169,7 @@ impl DatasetWriter {
             back_off(tries);
             let seen = self.folder.manifest().map_err(|error| self.in_doubt(error))?;
             // A write may succeed although its response is lost, or conflict with its own retry.
-            if self.is_in(&seen.manifest) {
+            if self.is_in(&seen.manifest)? {
                 self.may_count = true;
                 return self.publish(&replaced);
             }
@@ -224,9 +220,8 @@ impl DatasetWriter {
         let cleanup = |error| DatasetError::Cleanup(Box::new(error));
         let failures = self.folder.reconcile(&[], &Vec::from_iter(replaced.paths())).map_err(cleanup)?;
         // Private files change no result, and an append is not at fault for the files of other runs.
-        let matters = |path: &str| {
-            !path.starts_with(PRIVATE_FOLDER) && (self.mode.replaces_rows() || run_of(path) == Some(&self.run.id))
-        };
+        let is_own = |path: &str| run_of(path).map(identity_of) == Some(identity_of(&self.run.id));
+        let matters = |path: &str| !path.starts_with(PRIVATE_FOLDER) && (self.mode.replaces_rows() || is_own(path));
         failures.into_iter().find(|(path, _)| matters(path)).map_or(Ok(()), |(_, error)| Err(cleanup(error)))
     }
 }

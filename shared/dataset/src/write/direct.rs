@@ -1,6 +1,6 @@
-//! Commits the files that workers wrote, in the client or on a worker.
+//! Has workers write a job's files, and commits or aborts them on a worker.
 
-use super::{DatasetWriter, OutputTarget, PendingCommit, WriteOptions, empty_results};
+use super::{DatasetWriter, OutputTarget, WriteOptions, empty_results};
 use crate::error::DatasetError;
 use crate::folder::layout::is_final_path;
 use crate::folder::{DatasetFolder, Manifest};
@@ -15,24 +15,17 @@ use std::io::{BufReader, Read};
 use std::sync::Arc;
 
 impl WriteOptions {
-    /// Tells workers where to write. `client_run` is the id of the run if the client commits it.
-    fn set_sink(
-        &self,
-        spec: &mut JobSpec,
-        folder: &str,
-        mode: CommitMode,
-        codec: Option<Codec>,
-        client_run: Option<&str>,
-    ) {
+    /// Tells workers where to write and how to commit. Only an embedded cluster keeps `run` as the id of the run.
+    fn set_sink(&self, spec: &mut JobSpec, folder: &str, mode: CommitMode, codec: Option<Codec>, run: &str) {
         let codec = Codec::NAMES.into_iter().find(|(_, known)| Some(*known) == codec);
         spec.sink = Some(DatasetSink {
             folder: folder.to_owned(),
-            run: client_run.unwrap_or_default().to_owned(),
+            run: run.to_owned(),
             partition_by: self.partition_by.clone(),
             file_rows: self.file_rows,
             compression: codec.map(|(name, _)| name.to_owned()),
         });
-        spec.commit = Some(DatasetCommit { mode, unsafe_commit: self.unsafe_commit, by_client: client_run.is_some() });
+        spec.commit = Some(DatasetCommit { mode, unsafe_commit: self.unsafe_commit, ..DatasetCommit::default() });
     }
 }
 
@@ -47,17 +40,17 @@ fn copied_group_rows(spec: &JobSpec, limits: &FormulaLimits) -> Option<u64> {
 impl OutputTarget {
     /// Has workers write and commit the results of `spec`. This process needs no access to the directory.
     pub fn delegate(&self, spec: &mut JobSpec, codec: Option<Codec>) {
-        self.options.set_sink(spec, &self.location, self.mode, codec, None);
+        self.options.set_sink(spec, &self.location, self.mode, codec, "");
         spec.output_read = self.overwritten_read().or(spec.output_read.take());
         spec.copied_group_rows = copied_group_rows(spec, &self.limits);
     }
 }
 
 impl DatasetWriter {
-    /// Tells workers where to write, if they write the files.
+    /// Has workers write and commit the results of `spec`, if the options say so.
     pub fn set_sink(&self, spec: &mut JobSpec) {
         if self.options.direct {
-            self.options.set_sink(spec, &self.folder.root, self.mode, Some(self.splitter.codec), Some(&self.run.id));
+            self.options.set_sink(spec, &self.folder.root, self.mode, Some(self.splitter.codec), &self.run.id);
             spec.output_read = self.read.clone().filter(|_| self.mode.replaces_rows());
             spec.copied_group_rows = copied_group_rows(spec, &self.limits);
         }
@@ -68,17 +61,7 @@ impl DatasetWriter {
         is_final_path(path) && run_of(path) == Some(&self.run.id)
     }
 
-    /// Records the files that workers have written, for the client to commit.
-    pub(super) fn collect(mut self, file_list: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
-        self.read_file_list(file_list)?;
-        Ok(PendingCommit::new(move || {
-            self.write_empty_file()?;
-            self.commit()
-        }))
-    }
-
     fn read_file_list(&mut self, file_list: &mut dyn Read) -> Result<(), DatasetError> {
-        self.has_workers_writing = true;
         self.run.columns = self.planned_types();
         for shard in serde_json::Deserializer::from_reader(BufReader::new(file_list)).into_iter() {
             let ShardFiles { files, mut types, .. } =
@@ -98,13 +81,7 @@ impl DatasetWriter {
             let no_header =
                 |error: &dyn std::fmt::Display| DatasetError::data(format!("no worker had a row, and here: {error}"));
             let mut spec = self.spec.clone();
-            self.options.set_sink(
-                &mut spec,
-                &self.folder.root,
-                self.mode,
-                Some(self.splitter.codec),
-                Some(&self.run.id),
-            );
+            self.options.set_sink(&mut spec, &self.folder.root, self.mode, Some(self.splitter.codec), &self.run.id);
             let program =
                 JobProgram::compile(&spec, &self.limits, TierChoice::Auto).map_err(|error| no_header(&error))?;
             self.write_files(&empty_results(&program).map_err(|error| no_header(&error))?[..])?;
@@ -133,7 +110,7 @@ impl WorkerRun {
         let partition_by = sink.partition_by.clone();
         let options = WriteOptions { partition_by, direct: true, unsafe_commit, ..WriteOptions::default() };
         let (location, stores) = (sink.folder.clone(), Arc::clone(&storage.stores));
-        let target = OutputTarget { location, options, mode, read: None, stores, limits: limits.clone() };
+        let target = OutputTarget { location, options, mode, read: None, key: None, stores, limits: limits.clone() };
         let codec = sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy);
         let mut writer = DatasetWriter::new(target, JobSpec { sort: Vec::new(), ..spec.clone() }, codec);
         writer.folder.folders = folder.folders;
@@ -151,9 +128,9 @@ impl WorkerRun {
         self.0.check().map(drop)
     }
 
-    /// Returns whether an attempt has committed the run.
+    /// Returns whether an attempt has committed the run, or a run that it repeats.
     pub fn is_committed(&self) -> Result<bool, DatasetError> {
-        Ok(self.0.is_in(&self.0.folder.manifest()?.manifest))
+        self.0.is_in(&self.0.folder.manifest()?.manifest)
     }
 
     /// Commits and publishes the files in `file_list`, which has one [`ShardFiles`] per line. Returns the run's files in the
@@ -189,7 +166,7 @@ impl WorkerRun {
 
     fn committed_files(&self) -> Result<ShardFiles, DatasetError> {
         let seen = self.0.folder.manifest().map_err(|error| DatasetError::Cleanup(Box::new(error)))?;
-        let own = seen.manifest.runs.into_iter().find(|known| known.id == self.0.run.id);
+        let own = seen.manifest.run_like(&self.0.run.id).cloned();
         Ok(own
             .map(|run| ShardFiles { files: run.files, types: run.types, ..ShardFiles::default() })
             .unwrap_or_default())

@@ -1,12 +1,13 @@
 //! Writes results to an object store or as a directory of files, in two steps: stage, then commit once the job has succeeded.
 //!
-//! If workers write the files themselves, the job's results are the list of those files.
+//! If workers write the files themselves, one of them also commits, and the job's results are the list of those files.
 
 mod commit;
 mod direct;
 pub(crate) mod encode;
 mod late;
 mod overlap;
+mod repeat;
 pub mod split;
 
 pub use direct::WorkerRun;
@@ -14,9 +15,10 @@ pub use late::RunWatch;
 
 use crate::error::DatasetError;
 use crate::folder::layout::{PRIVATE_FOLDER, absolute, staged_path};
-use crate::folder::{DatasetFolder, DatasetRun, DatasetVersion, Selection, new_run_id};
+use crate::folder::{DatasetFolder, DatasetRun, DatasetVersion, Manifest, Selection, new_run_id};
 use quipu_calc::ReduceError;
 use quipu_calc::program::JobProgram;
+use quipu_calc::run_ids::{identity_of_key, with_identity};
 use quipu_calc::table::columnar::Codec;
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
@@ -91,6 +93,7 @@ pub struct OutputTarget {
     mode: CommitMode,
     /// The oldest version of this dataset that the job has read.
     read: Option<DatasetVersion>,
+    key: Option<String>,
     stores: Arc<ObjectStores>,
     limits: FormulaLimits,
 }
@@ -123,7 +126,15 @@ impl OutputTarget {
             (false, true) => CommitMode::Append,
             (false, false) => CommitMode::Create,
         };
-        Ok(Self { location: location.to_owned(), options, mode, read: None, stores, limits: limits.formula.clone() })
+        Ok(Self {
+            location: location.to_owned(),
+            options,
+            mode,
+            read: None,
+            key: None,
+            stores,
+            limits: limits.formula.clone(),
+        })
     }
 
     /// Makes the run replace only the partitions to which it writes rows.
@@ -136,6 +147,12 @@ impl OutputTarget {
             return Err(DatasetError::options(message));
         }
         Ok(Self { mode: CommitMode::OverwritePartitions, ..self })
+    }
+
+    /// Gives the run of [`Self::begin_run`] an idempotency key in its job's namespace. If the dataset has committed a run with
+    /// that key, this one adds nothing. If workers write the files, submit the job with the same key.
+    pub fn with_key(self, key: &str) -> Self {
+        Self { key: Some(key.to_owned()), ..self }
     }
 
     /// Notes the [versions](crate::OpenDataset::versions) of a table that the job reads. If one is of this dataset, an overwrite
@@ -178,8 +195,10 @@ impl OutputTarget {
         if !matches!(spec.format, RowFormat::Parquet | RowFormat::Csv | RowFormat::Ndjson) {
             return Err(DatasetError::options("a directory takes rows as parquet, csv or ndjson"));
         }
+        let has_key = self.key.is_some();
         let mut writer = DatasetWriter::new(self, spec, codec.unwrap_or(Codec::Snappy));
         writer.warnings = writer.check()?;
+        writer.is_repeat = has_key && writer.is_in(&writer.folder.manifest()?.manifest)?;
         Ok(writer)
     }
 }
@@ -202,7 +221,7 @@ pub struct DatasetWriter {
     may_count: bool,
     /// Whether other attempts may commit the same files.
     is_on_worker: bool,
-    has_workers_writing: bool,
+    is_repeat: bool,
     /// Whether it is a local directory that did not exist before the run.
     is_new_directory: bool,
 }
@@ -211,17 +230,19 @@ impl DatasetWriter {
     fn new(target: OutputTarget, spec: JobSpec, codec: Codec) -> Self {
         let read = target.overwritten_read().or_else(|| spec.output_read.clone());
         let read = read.or_else(|| DatasetRead::of_job(&spec, &absolute(&target.location)));
-        let OutputTarget { location, options, mode, stores, limits, .. } = target;
+        let OutputTarget { location, options, mode, key, stores, limits, .. } = target;
+        let identity = key.map(|key| identity_of_key(&spec.queue.namespace, &key));
         let (partition_by, file_rows) = (options.partition_by.clone(), options.file_rows.unwrap_or(FILE_ROWS));
         let splitter =
             Splitter { format: spec.format, delimiter: spec.output_delimiter(), partition_by, file_rows, codec };
         let formulas = spec.formulas().filter(|formula| !formula.is_empty()).map(str::to_owned).collect();
         let run = DatasetRun {
-            id: new_run_id(),
+            id: identity.map_or_else(new_run_id, |identity| with_identity(&new_run_id(), &identity)),
             quipu: env!("CARGO_PKG_VERSION").into(),
             formulas,
             types: BTreeMap::new(),
             columns: BTreeMap::new(),
+            fingerprint: repeat::fingerprint(&spec),
             files: Vec::new(),
         };
         Self {
@@ -241,7 +262,7 @@ impl DatasetWriter {
             owner: None,
             may_count: false,
             is_on_worker: false,
-            has_workers_writing: false,
+            is_repeat: false,
         }
     }
 
@@ -258,11 +279,22 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Reads the job's results to their end, and writes the files or records those that workers wrote. Blocks.
+    /// Reads the job's results to their end, and writes the files. If workers write them, the job has committed
+    /// when it succeeds, and what this returns has no effect. Blocks.
     pub fn stage(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
-        if self.options.direct {
-            return self.collect(results);
+        if !self.options.direct && !self.is_repeat {
+            let Err(error) = self.write_results(results) else { return Ok(PendingCommit::new(move || self.commit())) };
+            // The commit of a concurrent run with the same key removes the files that this one is writing.
+            if !self.folder.manifest().and_then(|seen| self.is_in(&seen.manifest)).unwrap_or(false) {
+                return Err(error);
+            }
         }
+        io::copy(results, &mut io::sink()).map_err(|error| DatasetError::data(error.to_string()))?;
+        // The run that this one repeats may have been killed before it had published its files.
+        Ok(PendingCommit::new(move || if self.options.direct { Ok(()) } else { self.publish(&Manifest::default()) }))
+    }
+
+    fn write_results(&mut self, results: &mut dyn Read) -> Result<(), DatasetError> {
         let (mut results, mut header) = (BufReader::new(results), Vec::new());
         if self.splitter.format == RowFormat::Parquet {
             let broken = |error: io::Error| DatasetError::data(error.to_string());
@@ -272,8 +304,7 @@ impl DatasetWriter {
             self.run.columns = self.planned_types();
         }
         self.claim()?;
-        self.write_files(Read::chain(&header[..], results))?;
-        Ok(PendingCommit::new(move || self.commit()))
+        self.write_files(Read::chain(&header[..], results))
     }
 
     /// Returns the types that the output would have as Parquet. Empty for groups as text, whose types readers
@@ -309,22 +340,18 @@ impl DatasetWriter {
 
 impl Drop for DatasetWriter {
     fn drop(&mut self) {
-        let has_files = self.has_workers_writing || self.owner.is_some() || !self.run.files.is_empty();
-        if self.may_count || self.is_on_worker || !has_files {
+        if self.may_count || self.is_on_worker || (self.owner.is_none() && self.run.files.is_empty()) {
             return;
         }
-        // A worker may rename a temporary file between its listing and its removal.
-        let selections: &[Selection] = match self.has_workers_writing {
-            true => &[Selection::Private, Selection::Private, Selection::Published],
-            false => &[Selection::Private],
-        };
-        // The next writer or `quipu dataset clean` removes whatever is left.
-        for selection in selections {
-            let files = self.folder.list(*selection).unwrap_or_default();
-            let own = files.iter().filter(|file| file.run() == Some(&self.run.id));
-            self.folder.remove_all(&Vec::from_iter(own.map(|file| file.path.as_str())));
-        }
-        if self.is_new_directory && self.has_workers_writing {
+        // The job commits or aborts the files of its workers. The next writer or `quipu dataset clean` removes what is left.
+        let owner = self.folder.owner_path(&self.run.id);
+        let files = self.folder.list(Selection::Private).unwrap_or_default();
+        let own = files.iter().filter(|file| match self.options.direct {
+            true => Some(&file.path) == owner.as_ref(),
+            false => file.run() == Some(&self.run.id),
+        });
+        self.folder.remove_all(&Vec::from_iter(own.map(|file| file.path.as_str())));
+        if self.is_new_directory && self.options.direct {
             let _ = [PRIVATE_FOLDER, ""].into_iter().try_for_each(|path| std::fs::remove_dir(self.folder.at(path)));
         }
     }

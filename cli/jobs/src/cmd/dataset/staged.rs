@@ -1,17 +1,18 @@
 //! Output to an object store or a directory. Results go through a pipe to a thread that stages them, and are committed only
 //! if the job succeeds.
 
-use crate::cmd::Terminal;
+use crate::cmd::Session;
 use crate::cmd::input::InputTable;
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
 use clap::Args;
+use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
 use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_folder};
 use quipu_node::config::LimitsConfig;
 use quipu_node::objects::is_url;
-use quipu_spec::job::{JobSpec, RowFormat};
+use quipu_spec::job::{JobSpec, OnError, RowFormat};
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -173,8 +174,9 @@ impl StagedOutput {
     /// Checks that the output may be written, and starts its thread. Sets `spec.sink` if workers write the files.
     pub async fn start(
         self,
-        ui: &Terminal,
+        session: &Session,
         spec: &mut JobSpec,
+        key: &str,
         codec: Option<Codec>,
     ) -> Result<(Destination, Staging), Failure> {
         let location = self.0.location();
@@ -183,10 +185,25 @@ impl StagedOutput {
         if !self.takes_results() {
             return Ok((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results)))));
         }
-        let job = spec.clone();
-        let writer = ended(spawn_blocking(move || self.0.begin_run(job, codec))).await?;
-        writer.warnings().iter().for_each(|warning| ui.warn(warning));
+        // The job of an embedded cluster dies with this process, whose lock tells other writers of that.
+        let claims = self.is_direct() && !session.remote;
+        let (job, target) = (spec.clone(), self.0.with_key(key));
+        let begin = move || {
+            let mut writer = target.begin_run(job, codec)?;
+            if claims && !writer.is_repeat() {
+                writer.claim()?;
+            }
+            Ok(writer)
+        };
+        let writer = ended(spawn_blocking(begin)).await?;
+        writer.warnings().iter().for_each(|warning| session.ui.warn(warning));
+        if writer.is_repeat() {
+            session.note(format_args!("note: the dataset has the rows of the key {key}, so nothing is added"));
+        }
         writer.set_sink(spec);
+        // Only where it can matter, because older masters reject the field.
+        let is_strict = session.ui.is_strict() && (spec.on_error != OnError::Fail || may_estimate(spec));
+        spec.commit.iter_mut().for_each(|commit| commit.strict = is_strict);
         Ok((out, Staging(spawn_blocking(move || writer.stage(&mut results)))))
     }
 }

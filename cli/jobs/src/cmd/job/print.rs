@@ -124,6 +124,9 @@ pub fn job(format: Format, job: &JobView, detail: Option<&JobDetail>, out: &mut 
         ("trace", job.traceparent.clone().unwrap_or_default()),
     ];
     lines.extend(output.map(|output| ("output", output)));
+    if detail.is_some_and(|detail| detail.spec.commit.as_ref().is_some_and(|commit| commit.by_client)) {
+        lines.push(("commit", "by the client, after the job has succeeded".into()));
+    }
     lines.extend(warnings.iter().map(|warning| ("warning", warning.clone())));
     lines.extend(job.error.iter().map(|error| ("error", format!("{} ({})", error.message, error.code))));
     lines.extend(job.row_errors.iter().map(|error| ("failed row", format!("{error} ({})", error.code))));

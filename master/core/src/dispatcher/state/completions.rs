@@ -19,6 +19,7 @@ use quipu_master_store::ledger::{RECORD_COPIES, StorageRoom};
 use quipu_master_store::record::OutputRecord;
 use quipu_net::wire::{Lease, Payload, WorkerCommand};
 use quipu_scheduler::{ResultDigest, SchedulerEvent};
+use quipu_spec::access::Namespace;
 use quipu_spec::ids::WorkerId;
 use quipu_spec::stage::Stage;
 use std::sync::Arc;
@@ -45,7 +46,13 @@ impl DispatcherState {
 
     /// Fetches and stores an output that the scheduler wants. The outcome returns as [`DispatcherMessage::Delivered`].
     fn deliver(&mut self, completed: Completed) {
-        let Completed { worker, lease, busy_us, mut output } = completed;
+        let Completed { worker, lease, busy_us, .. } = completed;
+        if let Some(abort) = self.aborts.get(&lease.job.owner()).filter(|_| Stage::of(lease.job) == Some(Stage::Abort))
+        {
+            let namespace = abort.spec.queue.namespace.clone();
+            return self.fetch(completed, OutputDestination::Record, &namespace);
+        }
+        let output = &completed.output;
         let Some(entry) = self.ctx.job(lease.job) else { return };
         let is_stage = lease.job != entry.id;
         if !is_stage && entry.recheck.as_ref().is_some_and(Recheck::compares_shards) {
@@ -56,7 +63,7 @@ impl DispatcherState {
             };
             let record = OutputRecord::Inline(Bytes::copy_from_slice(&digest));
             let stored = Ok(StoredOutput { rows: None, record });
-            return self.delivered(Delivered { worker, lease, busy_us, counts: output, stored });
+            return self.delivered(Delivered { worker, lease, busy_us, counts: completed.output, stored });
         }
         let len = match &output.payload {
             Payload::Inline(bytes) => bytes.len() as u64,
@@ -84,6 +91,11 @@ impl DispatcherState {
             (Some(_), false) if entry.admitted.plan.fail_fast => OutputDestination::Nowhere,
             (Some(_), _) => OutputDestination::Partial,
         };
+        self.fetch(completed, destination, &entry.admitted.spec.queue.namespace);
+    }
+
+    fn fetch(&mut self, completed: Completed, destination: OutputDestination, namespace: &Namespace) {
+        let Completed { worker, lease, busy_us, mut output } = completed;
         let payload = std::mem::replace(&mut output.payload, Payload::Inline(Bytes::new()));
         let delivered = move |stored| Delivered { worker, lease, busy_us, counts: output, stored };
         match payload {
@@ -101,7 +113,7 @@ impl DispatcherState {
                 let Some(peer) = self.peers.get(worker) else { return };
                 let renew_every = Duration::from_millis(self.core.lease_ttl_ms() / RENEWALS_PER_LEASE);
                 let from = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
-                let namespace = entry.admitted.spec.queue.namespace.clone();
+                let namespace = namespace.clone();
                 let memory = Arc::clone(self.ctx.args.opener.ledger.memory());
                 let request = PullRequest { from, namespace, len, digest, destination, renew_every, memory };
                 let (renewed, dispatcher) = (self.ctx.myself.clone(), self.ctx.myself.clone());

@@ -15,6 +15,7 @@ use quipu_master_store::sequencer::unix_ms;
 use quipu_scheduler::storage::StorageEvent;
 use quipu_scheduler::{JobOutcome, SchedulerEvent};
 use quipu_spec::ids::JobId;
+use quipu_spec::stage::Stage;
 
 impl DispatcherState {
     pub fn cancel(&mut self, job: JobId) {
@@ -86,6 +87,9 @@ impl DispatcherState {
 
     /// Ends a job for a reason that the scheduler does not know.
     pub(super) fn fail_job(&mut self, job: JobId, error: ServiceError) {
+        if Stage::of(job) == Some(Stage::Abort) {
+            return self.fail_abort(job.owner(), error);
+        }
         let job = job.owner();
         if let Some(entry) = self.ctx.job(job)
             && !self.phases.is_concluding(job)
@@ -131,12 +135,14 @@ impl DispatcherState {
     }
 
     fn conclude(&mut self, job: JobId, ending: Ending) {
-        let command = ending.command(&self.ctx, job);
-        self.record_end(job, ending, command);
+        if !self.abort_before(job, &ending) {
+            let command = ending.command(&self.ctx, job);
+            self.record_end(job, ending, command);
+        }
     }
 
     /// Proposes the command that records `ending`. Its outcome returns as [`DispatcherMessage::Concluded`].
-    fn record_end(&mut self, job: JobId, ending: Ending, command: Command) {
+    pub(super) fn record_end(&mut self, job: JobId, ending: Ending, command: Command) {
         self.flush_records();
         let commit = self.spans.conclude(job);
         self.phases.conclude(job, ending);

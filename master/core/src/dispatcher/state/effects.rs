@@ -63,6 +63,7 @@ impl DispatcherState {
                 self.lease(worker, lease, RowRange { first_row, rows }, speculative);
             }
             Effect::AdoptShard { worker, held, lease, first_row, rows } => {
+                self.note_lease(lease);
                 self.leasing().adopt(worker, held, lease, RowRange { first_row, rows });
             }
             Effect::CancelAttempt { worker, lease } => {
@@ -111,12 +112,19 @@ impl DispatcherState {
     }
 
     fn lease(&mut self, worker: WorkerId, lease: Lease, range: RowRange, speculative: bool) {
+        if Stage::of(lease.job) == Some(Stage::Abort) {
+            if let Some(abort) = self.aborts.get(&lease.job.owner()).cloned() {
+                self.leasing().lease_abort(abort, worker, lease, speculative);
+            }
+            return self.show_load(worker);
+        }
         let Some(entry) = self.ctx.job(lease.job) else { return };
         let is_stopped_stage = Stage::of(lease.job).is_some_and(|stage| !self.stages_of(entry.id).contains(&stage));
         if self.phases.is_concluding(entry.id) || is_stopped_stage {
             // The scheduler is about to be told, and cancels the lease.
             return;
         }
+        self.note_lease(lease);
         if let Err(error) = self.leasing().lease(&entry, worker, lease, range, speculative) {
             return self.fail_job(entry.id, error);
         }
@@ -153,8 +161,11 @@ impl DispatcherState {
             tracing::debug!(job_id = %job, shard_id = %shard, attempt = %attempt, worker_id = %worker, error = reason, "attempt died");
         }
         self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
-        if self.core.wants(&lease) {
-            self.phases.attempt_failed(job, self.on_worker(worker, reason));
+        let reason = self.on_worker(worker, reason);
+        if let Some(abort) = self.aborts.get_mut(&job).filter(|_| Stage::of(lease.job) == Some(Stage::Abort)) {
+            abort.last_failure = Some(reason);
+        } else if self.core.wants(&lease) {
+            self.phases.attempt_failed(job, reason);
         }
         self.step(SchedulerEvent::ShardFailed { worker, lease });
     }

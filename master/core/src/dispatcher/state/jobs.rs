@@ -93,6 +93,10 @@ impl DispatcherState {
     /// Submits a job to the scheduler, or holds it if its results do not fit on the disk. Returns the reserved space,
     /// which the caller keeps while it schedules other jobs.
     pub(super) fn schedule(&mut self, entry: &Arc<JobEntry>) -> Option<StorageRoom> {
+        if entry.admitted.spec.worker_commits() && entry.recorded().progress.shards > 0 {
+            self.outputs.resume(entry.id);
+            self.follow_outputs();
+        }
         let wanted = serving::bytes_wanted(entry).max(self.phases.bytes_wanted(entry.id));
         let room = entry.results.room(wanted);
         if let Err(error) = &room
@@ -169,6 +173,9 @@ impl DispatcherState {
     }
 
     pub fn explain(&self, job: JobId) -> Vec<String> {
+        if let Some(lines) = self.explain_abort(job) {
+            return lines;
+        }
         let own = if self.is_waiting(job, Stage::Rows) { Vec::new() } else { self.core.explain(job) };
         self.explain_hold(job)
             .into_iter()

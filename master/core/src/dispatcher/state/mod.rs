@@ -7,6 +7,7 @@ mod effects;
 mod exchange;
 mod holding;
 mod jobs;
+mod outputs;
 mod reductions;
 mod stages;
 mod storage;
@@ -28,6 +29,7 @@ use super::transfers::Transfers;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_master_stages::graph::StageGraph;
 use quipu_master_stages::holders::RunHolders;
+use quipu_master_stages::outputs::{AbortStage, DirectOutputs};
 use quipu_master_store::StoreError;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::tasks;
@@ -54,6 +56,9 @@ pub(crate) struct DispatcherState {
     stages: BTreeMap<JobId, StageGraph>,
     holders: RunHolders,
     storage: storage::CheckedStorage,
+    outputs: DirectOutputs,
+    /// The abort stages that the scheduler has, by their jobs.
+    aborts: BTreeMap<JobId, AbortStage>,
     chores: Chores,
     spans: JobSpans,
     /// Whether a [`super::DispatcherMessage::LookForRoom`] is pending.
@@ -74,6 +79,8 @@ impl DispatcherState {
             merging: Merging::default(),
             stages: BTreeMap::new(),
             holders: RunHolders::default(),
+            outputs: DirectOutputs::default(),
+            aborts: BTreeMap::new(),
             chores: Chores::default(),
             spans: JobSpans::default(),
             is_disk_check_armed: false,
@@ -88,6 +95,7 @@ impl DispatcherState {
         let served = jobs.active();
         let ids: BTreeSet<JobId> = served.iter().map(|entry| entry.id).collect();
         jobs.index(|index| index.keep_active(|job| ids.contains(&job)));
+        self.recover_outputs().await?;
         let opener = self.ctx.args.opener.clone();
         let read = move || -> Result<Vec<_>, StoreError> {
             served.into_iter().map(|entry| Ok((Found::read(&opener, &entry)?, entry))).collect()
@@ -102,7 +110,9 @@ impl DispatcherState {
                     entry.show_failed_rows();
                     self.phases.serve(entry.id);
                     self.spans.begin(&entry);
-                    self.schedule(&entry);
+                    if !self.phases.is_concluding(entry.id) {
+                        self.schedule(&entry);
+                    }
                 }
                 Found::Ended(record, result) => {
                     let (error, estimates) = (record.error.map(Into::into), record.estimates.unwrap_or_default());
@@ -134,6 +144,7 @@ impl DispatcherState {
 
     pub(super) fn begin_chores(&mut self) {
         self.end_overdue_reductions();
+        self.tick_outputs();
         self.chores.begin(&self.ctx);
     }
 

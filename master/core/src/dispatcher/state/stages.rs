@@ -10,7 +10,7 @@ use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::ServiceError;
 use quipu_calc::estimates::estimates_of_files;
 use quipu_master_input::assembly::IndexAssembly;
-use quipu_master_stages::graph::{FinalStage, StageGraph, StageOutput, StageStart, bytes_of};
+use quipu_master_stages::graph::{FinalStage, StageGraph, StageOutput, StageStart, bytes_of, check_strict};
 use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::Lease;
@@ -32,6 +32,7 @@ impl DispatcherState {
 
     pub(super) fn is_waiting(&self, job: JobId, stage: Stage) -> bool {
         self.stages.get(&job).is_some_and(|graph| graph.is_waiting(stage))
+            || (stage == Stage::Commit && !self.outputs.may_commit(job))
     }
 
     /// Has the workers index a job's table, unless the job was stopped meanwhile.
@@ -59,6 +60,11 @@ impl DispatcherState {
         self.sync_priority_and_pause(entry);
         let (priority, is_paused) = self.priority_and_pause(entry);
         for StageStart { stage, plan, done } in starts {
+            if stage == Stage::Commit
+                && let Err(error) = self.prepare_commit(entry)
+            {
+                return self.fail_job(entry.id, error);
+            }
             let mut plan = JobPlan { priority, is_paused: is_paused || self.is_waiting(entry.id, stage), ..plan };
             plan.verification.permille = if stage == Stage::Commit { 0 } else { self.verified_permille(entry) };
             // An earlier step may have failed the job.
@@ -66,6 +72,19 @@ impl DispatcherState {
                 self.step(SchedulerEvent::JobRecovered { job: stage.id(entry.id), plan, done });
             }
         }
+    }
+
+    fn prepare_commit(&mut self, entry: &JobEntry) -> Result<(), ServiceError> {
+        let (spec, Some(graph)) = (&entry.admitted.spec, self.stages.get(&entry.id)) else { return Ok(()) };
+        let estimates = estimates_of_files(if spec.reduces() { graph.file_list() } else { &[] });
+        if spec.commit.as_ref().is_some_and(|commit| commit.strict) {
+            check_strict(&entry.recorded().progress, &estimates)?;
+        }
+        // An abort that finds the run committed does not know them.
+        entry.update(|view| view.estimates = estimates);
+        self.outputs.begin_commit(entry.id);
+        self.follow_outputs();
+        Ok(())
     }
 
     /// Interrupts a stage. Returns false if it was not active.
@@ -78,7 +97,7 @@ impl DispatcherState {
         was_active
     }
 
-    fn close_stage(&mut self, id: JobId) {
+    pub(super) fn close_stage(&mut self, id: JobId) {
         self.ctx.attempts().forget(id);
         self.transfers.end_job(self.ctx.epoch, id);
         self.peers.close_job(id);
@@ -87,6 +106,12 @@ impl DispatcherState {
     /// Takes an output that the scheduler has accepted.
     pub(super) fn stage_shard_done(&mut self, stage: Stage, lease: Lease, units: RowRange, output: CompletedOutput) {
         let CompletedOutput { counts, stored, made_by } = output;
+        if let (Stage::Abort, Some(abort), OutputRecord::Inline(bytes)) =
+            (stage, self.aborts.get_mut(&lease.job.owner()), &stored.record)
+        {
+            abort.output = bytes.clone();
+            return self.ctx.attempts().ended(&lease, AttemptOutcome::Completed, unix_ms(), None);
+        }
         let (Some(entry), Some(graph), OutputRecord::Inline(bytes)) =
             (self.ctx.job(lease.job), self.stages.get_mut(&lease.job.owner()), stored.record)
         else {
@@ -122,6 +147,9 @@ impl DispatcherState {
 
     /// Handles the outcome with which the scheduler has ended a stage.
     pub(super) fn end_stage(&mut self, job: JobId, stage: Stage, outcome: JobOutcome) {
+        if stage == Stage::Abort {
+            return self.end_abort(job, &outcome);
+        }
         // Only `stop_stage` cancels a stage, which may have begun again since.
         if outcome == JobOutcome::Cancelled || !self.stages_of(job).contains(&stage) {
             return;

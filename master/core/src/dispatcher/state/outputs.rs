@@ -1,0 +1,223 @@
+//! Executes the effects of [`DirectOutputs`](quipu_master_stages::outputs::DirectOutputs): records the states of
+//! uncommitted files, and runs the stage that aborts a run. That stage may outlive its job's entry.
+
+use super::DispatcherState;
+use crate::dispatcher::DispatcherMessage;
+use crate::dispatcher::ending::Ending;
+use crate::dispatcher::phase::JobPhase;
+use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_master_stages::outputs::{ABORT_WAIT_MS, AbortOutcome, AbortStage, HeldEnd, OutputEffect};
+use quipu_master_store::StoreError;
+use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::{OutputState, ResultHead};
+use quipu_net::tasks;
+use quipu_net::wire::Lease;
+use quipu_scheduler::storage::StorageEvent;
+use quipu_scheduler::{JobOutcome, Millis, SchedulerEvent};
+use quipu_spec::ids::JobId;
+use quipu_spec::stage::Stage;
+use ractor::ActorProcessingErr;
+use std::sync::Arc;
+use std::time::Duration;
+
+impl DispatcherState {
+    /// Reads the states that earlier leaders have recorded. Call it before any job is scheduled.
+    pub(super) async fn recover_outputs(&mut self) -> Result<(), ActorProcessingErr> {
+        let (store, jobs) = (Arc::clone(self.ctx.store()), self.ctx.args.jobs.index(|index| index.with_output()));
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        let read =
+            move || -> Result<Vec<_>, StoreError> { jobs.into_iter().map(|job| Ok((job, store.job(job)?))).collect() };
+        for (job, record) in tasks::spawn_blocking(read).await?? {
+            if let Some(record) = record
+                && let Some(state) = record.output
+                && let Some(error) = self.outputs.recover(job, state, record.state.is_final())
+            {
+                self.phases.conclude(job, Ending::without_result(error.into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes that a worker has this lease, and so may write files.
+    pub(super) fn note_lease(&mut self, lease: Lease) {
+        let worker_commits = self.ctx.job(lease.job).is_some_and(|entry| entry.admitted.spec.worker_commits());
+        if worker_commits && Stage::of(lease.job) != Some(Stage::Abort) && !self.phases.is_concluding(lease.job.owner())
+        {
+            self.outputs.leased(lease.job);
+            self.follow_outputs();
+        }
+    }
+
+    /// Begins the abort of a job that has not succeeded. Returns true if its end is held back for that.
+    pub(super) fn abort_before(&mut self, job: JobId, ending: &Ending) -> bool {
+        let Some(error) = ending.error.clone() else {
+            self.outputs.succeeded(job);
+            return false;
+        };
+        let ends_at = match self.peers.has_workers() {
+            // An embedded cluster stops after its job, so it cannot leave an abort for later.
+            true if self.ctx.args.shared_files => Millis::MAX,
+            true => self.core.now() + ABORT_WAIT_MS,
+            false => self.core.now(),
+        };
+        if !self.outputs.abort(job, error.into(), ends_at) {
+            return false;
+        }
+        self.flush_records();
+        self.phases.conclude(job, ending.clone());
+        self.follow_outputs();
+        self.ctx.myself.send_after(Duration::from_millis(ABORT_WAIT_MS), || DispatcherMessage::Tick);
+        true
+    }
+
+    pub(super) fn tick_outputs(&mut self) {
+        self.outputs.tick(self.core.now());
+        self.follow_outputs();
+    }
+
+    pub(super) fn follow_outputs(&mut self) {
+        while let Some(effect) = self.outputs.next_effect() {
+            match effect {
+                OutputEffect::Record(job, state) => {
+                    let command = Command::SetOutput { job, epoch: self.ctx.epoch, state: state.clone() };
+                    self.ctx.propose(command, move |outcome| DispatcherMessage::OutputRecorded(job, state, outcome));
+                }
+                OutputEffect::AllowCommit(job) => {
+                    if let Some(entry) = self.ctx.job(job) {
+                        self.sync_priority_and_pause(&entry);
+                    }
+                }
+                OutputEffect::StartAbort(job) => self.prepare_abort(job),
+                OutputEffect::End(job, end) => self.release_end(job, end),
+            }
+        }
+    }
+
+    pub fn output_recorded(
+        &mut self,
+        job: JobId,
+        state: Option<OutputState>,
+        outcome: Result<CommandOutcome, StoreError>,
+    ) {
+        match outcome {
+            Ok(CommandOutcome::Stale) => return,
+            // Until all masters are upgraded, only this leader knows the state.
+            Ok(_) | Err(StoreError::OlderMaster { .. }) => {}
+            Err(error) => return self.ctx.not_recorded(job, "state of a job's files", &error),
+        }
+        if let Some(state) = state {
+            self.outputs.recorded(job, &state, self.core.now());
+            self.follow_outputs();
+        }
+    }
+
+    fn prepare_abort(&mut self, job: JobId) {
+        if let Some(entry) = self.ctx.job(job) {
+            return self.begin_abort(job, Ok(AbortStage::new(&entry.admitted.spec)));
+        }
+        let (opener, dispatcher) = (self.ctx.args.opener.clone(), self.ctx.myself.clone());
+        tasks::spawn_blocking(move || {
+            let stage = opener.spec(job).map(|spec| AbortStage::new(&spec));
+            // A dispatcher that is gone is restarted, and finds the abort in the job's record.
+            let _ = dispatcher.cast(DispatcherMessage::AbortPrepared(job, Box::new(stage)));
+        });
+    }
+
+    pub fn begin_abort(&mut self, job: JobId, stage: Result<Option<AbortStage>, ServiceError>) {
+        match stage {
+            Ok(Some(stage)) => {
+                let (plan, spec) = (stage.plan(), Arc::clone(&stage.spec));
+                self.aborts.insert(job, stage);
+                self.require_storage(Stage::Abort.id(job), &spec, true);
+                self.step(SchedulerEvent::JobSubmitted { job: Stage::Abort.id(job), plan });
+            }
+            Ok(None) => self.abort_ended(job, AbortOutcome::Answered(Default::default())),
+            Err(error) => self.abort_ended(job, AbortOutcome::Refused(error.message)),
+        }
+    }
+
+    /// Handles the outcome with which the scheduler has ended an abort stage.
+    pub(super) fn end_abort(&mut self, job: JobId, outcome: &JobOutcome) {
+        let Some(stage) = self.aborts.remove(&job) else { return };
+        self.close_abort(job);
+        let reason = stage.last_failure.unwrap_or_else(|| "its workers were lost".into());
+        let outcome = match outcome {
+            JobOutcome::Succeeded => AbortOutcome::Answered(stage.output),
+            _ => self.failed_abort(job, reason),
+        };
+        self.abort_ended(job, outcome);
+    }
+
+    /// Stops an abort stage for an error that every attempt would have.
+    pub(super) fn fail_abort(&mut self, job: JobId, error: ServiceError) {
+        if self.aborts.remove(&job).is_none() {
+            return;
+        }
+        self.step(SchedulerEvent::JobCancelled { job: Stage::Abort.id(job) });
+        self.close_abort(job);
+        let outcome = match error.known_code() {
+            Some(Code::UrlNotAllowed | Code::BadField | Code::CommitRefused) => AbortOutcome::Refused(error.message),
+            _ => self.failed_abort(job, error.message),
+        };
+        self.abort_ended(job, outcome);
+    }
+
+    fn close_abort(&mut self, job: JobId) {
+        self.close_stage(Stage::Abort.id(job));
+        self.step_storage(StorageEvent::JobEnded { job: Stage::Abort.id(job) });
+    }
+
+    fn failed_abort(&self, job: JobId, reason: String) -> AbortOutcome {
+        if self.ctx.args.shared_files {
+            return AbortOutcome::Refused(reason);
+        }
+        tracing::warn!(job_id = %job, error = reason, "the files of a stopped job were not removed; retrying");
+        AbortOutcome::Failed
+    }
+
+    fn abort_ended(&mut self, job: JobId, outcome: AbortOutcome) {
+        if let AbortOutcome::Refused(reason) = &outcome {
+            tracing::warn!(job_id = %job, error = reason, "the files of a stopped job cannot be removed; run `quipu dataset clean`");
+        }
+        self.outputs.abort_ended(job, outcome, self.core.now());
+        self.follow_outputs();
+    }
+
+    fn release_end(&mut self, job: JobId, end: HeldEnd) {
+        let Some(JobPhase::Concluding(pending)) = self.phases.get(job) else { return };
+        let mut ending = pending.ending.clone();
+        match (end, &mut ending.error) {
+            (HeldEnd::Committed(files), _) => {
+                let entry = self.ctx.job(job);
+                // The rows are in the dataset, so no quota may fail the job any more.
+                let _ = entry.as_ref().map(|entry| entry.results.charge_document(files.len() as u64));
+                let estimates = entry.map(|entry| entry.view().estimates).unwrap_or_default();
+                let result = Some(ResultHead::Document(files));
+                ending = Ending { state: JobState::Succeeded, error: None, result, only_row: None, estimates };
+            }
+            (HeldEnd::InDoubt(reason), Some(error)) => {
+                let cause = if error.message.contains(&reason) { String::new() } else { format!(": {reason}") };
+                error.message += &format!("; the rows may be committed{cause}");
+            }
+            _ => {}
+        }
+        let command = ending.command(&self.ctx, job);
+        self.record_end(job, ending, command);
+    }
+
+    pub(super) fn explain_abort(&self, job: JobId) -> Option<Vec<String>> {
+        let failure = self.aborts.get(&job).and_then(|stage| stage.last_failure.clone());
+        // The scheduler's first line counts rows.
+        let details = self.core.explain(Stage::Abort.id(job)).into_iter().skip(1);
+        Some(
+            std::iter::once(self.outputs.explain(job)?.to_owned())
+                .chain(failure)
+                .chain(self.storage.checks.explain(Stage::Abort.id(job)))
+                .chain(details)
+                .collect(),
+        )
+    }
+}

@@ -1,0 +1,341 @@
+//! The uncommitted files of jobs that workers commit: when a commit may begin, and when a job that has not succeeded may end.
+//!
+//! ```text
+//!  (none) --first lease--> Staged --begin_commit--> CommitRecording --> CommitAllowed --lease--> CommitLeased --> (none)
+//!                            |                            |                   |                       |
+//!                            +----------------------------+-------abort-------+-----------------------+--> Aborting --> (none)
+//! ```
+//! A job is reported as failed or cancelled only if it has not committed and never will. Before the first lease of its
+//! commit that is certain, so its end waits just briefly for the abort, which continues afterwards. From then on only the
+//! storage knows, and the end waits until a worker has either fenced the run or found it committed.
+//!
+//! The job log has an [`OutputState`] before a commit or an abort is leased, so a new leader continues from there.
+
+use bytes::Bytes;
+use quipu_master_store::record::{ErrorRecord, OutputState};
+use quipu_net::backoff::Backoff;
+use quipu_scheduler::{JobPlan, Millis, Verification};
+use quipu_spec::dataset::DatasetSink;
+use quipu_spec::ids::JobId;
+use quipu_spec::job::{JobKind, JobSpec, QueueOptions};
+use quipu_spec::stage::Stage;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the end of a job that cannot have committed waits for the removal of its files. An interrupted client waits
+/// 3 s for that end.
+pub const ABORT_WAIT_MS: Millis = 2_000;
+const ABORT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+
+/// What the caller must do, in this order.
+#[derive(Debug, PartialEq)]
+pub enum OutputEffect {
+    /// Write the state to the job log, then call [`DirectOutputs::recorded`].
+    Record(JobId, Option<OutputState>),
+    /// The job's commit stage may be leased.
+    AllowCommit(JobId),
+    /// Run [`Stage::Abort`], then call [`DirectOutputs::abort_ended`].
+    StartAbort(JobId),
+    /// Record the end that [`DirectOutputs::abort`] has held back.
+    End(JobId, HeldEnd),
+}
+
+/// What became of a job's end while it was held back.
+#[derive(Debug, PartialEq)]
+pub enum HeldEnd {
+    Unchanged,
+    /// The commit came first, so the job succeeds with this list of files.
+    Committed(Bytes),
+    /// No worker can tell whether the run is committed, for this reason.
+    InDoubt(String),
+}
+
+/// How an abort stage has ended.
+#[derive(Debug)]
+pub enum AbortOutcome {
+    /// The output of its shard: the run's files if it is committed, and otherwise empty.
+    Answered(Bytes),
+    /// It may succeed later.
+    Failed,
+    /// It cannot succeed, for this reason.
+    Refused(String),
+}
+
+enum OutputPhase {
+    Staged,
+    CommitRecording,
+    CommitAllowed,
+    CommitLeased,
+    Aborting(PendingAbort),
+}
+
+struct PendingAbort {
+    step: AbortStep,
+    /// `None` once the job has ended.
+    hold: Option<EndHold>,
+    failures: u32,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum AbortStep {
+    Recording,
+    Due(Millis),
+    Running,
+}
+
+/// How long a job's end is held back.
+#[derive(Clone, Copy, PartialEq)]
+enum EndHold {
+    Until(Millis),
+    UntilAnswered,
+}
+
+/// The jobs that may have uncommitted files. After each transition, the caller executes [`Self::next_effect`].
+#[derive(Default)]
+pub struct DirectOutputs {
+    jobs: BTreeMap<JobId, OutputPhase>,
+    effects: VecDeque<OutputEffect>,
+}
+
+impl DirectOutputs {
+    pub fn next_effect(&mut self) -> Option<OutputEffect> {
+        self.effects.pop_front()
+    }
+
+    pub fn may_commit(&self, job: JobId) -> bool {
+        matches!(self.jobs.get(&job), Some(OutputPhase::CommitAllowed | OutputPhase::CommitLeased))
+    }
+
+    /// Takes the state that an earlier leader has recorded. Returns the error of a job whose end is held back. Its abort
+    /// starts with the next [`Self::tick`].
+    pub fn recover(&mut self, job: JobId, state: OutputState, has_ended: bool) -> Option<ErrorRecord> {
+        let aborting = |hold| OutputPhase::Aborting(PendingAbort { step: AbortStep::Due(0), hold, failures: 0 });
+        let (phase, error) = match state {
+            _ if has_ended => (aborting(None), None),
+            OutputState::Staged => (OutputPhase::Staged, None),
+            OutputState::Committing => (OutputPhase::CommitLeased, None),
+            OutputState::Aborting { error, may_be_committed } => {
+                let hold = if may_be_committed { EndHold::UntilAnswered } else { EndHold::Until(0) };
+                (aborting(Some(hold)), Some(error))
+            }
+        };
+        self.jobs.insert(job, phase);
+        error
+    }
+
+    /// Takes a job that has recorded shards. If it has no state, an older master has served it and may have leased its commit.
+    pub fn resume(&mut self, job: JobId) {
+        if !self.jobs.contains_key(&job) {
+            self.enter(job, OutputPhase::CommitLeased, OutputState::Committing);
+        }
+    }
+
+    /// Notes that a worker has a shard of a job, or of one of its stages.
+    pub fn leased(&mut self, id: JobId) {
+        match self.jobs.get_mut(&id.owner()) {
+            None => self.enter(id.owner(), OutputPhase::Staged, OutputState::Staged),
+            Some(phase @ OutputPhase::CommitAllowed) if Stage::of(id) == Some(Stage::Commit) => {
+                *phase = OutputPhase::CommitLeased;
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Prepares a job's commit stage, which must not be leased before [`Self::may_commit`].
+    pub fn begin_commit(&mut self, job: JobId) {
+        if matches!(self.jobs.get(&job), None | Some(OutputPhase::Staged)) {
+            self.enter(job, OutputPhase::CommitRecording, OutputState::Committing);
+        }
+    }
+
+    pub fn succeeded(&mut self, job: JobId) {
+        self.jobs.remove(&job);
+    }
+
+    /// Begins the abort of a job that ends with `error`, and holds back that end until [`OutputEffect::End`]. If its
+    /// commit was not leased, that comes at `ends_at` at the latest. Returns false, and does nothing, if the job has no files.
+    pub fn abort(&mut self, job: JobId, error: ErrorRecord, ends_at: Millis) -> bool {
+        let hold = match self.jobs.get(&job) {
+            None | Some(OutputPhase::Aborting(_)) => return false,
+            Some(OutputPhase::CommitLeased) => EndHold::UntilAnswered,
+            Some(_) => EndHold::Until(ends_at),
+        };
+        let abort = PendingAbort { step: AbortStep::Recording, hold: Some(hold), failures: 0 };
+        let state = OutputState::Aborting { error, may_be_committed: hold == EndHold::UntilAnswered };
+        self.enter(job, OutputPhase::Aborting(abort), state);
+        true
+    }
+
+    pub fn recorded(&mut self, job: JobId, state: &OutputState, now: Millis) {
+        match (self.jobs.get_mut(&job), state) {
+            (Some(phase @ OutputPhase::CommitRecording), OutputState::Committing) => {
+                *phase = OutputPhase::CommitAllowed;
+                self.effects.push_back(OutputEffect::AllowCommit(job));
+            }
+            (Some(OutputPhase::Aborting(abort)), OutputState::Aborting { .. }) => {
+                abort.step = AbortStep::Due(now);
+                abort.advance(job, now, &mut self.effects);
+            }
+            _ => {}
+        }
+    }
+
+    /// Starts the aborts that are due, and releases the ends that have waited long enough.
+    pub fn tick(&mut self, now: Millis) {
+        for (job, phase) in &mut self.jobs {
+            if let OutputPhase::Aborting(abort) = phase {
+                abort.advance(*job, now, &mut self.effects);
+            }
+        }
+    }
+
+    pub fn abort_ended(&mut self, job: JobId, outcome: AbortOutcome, now: Millis) {
+        let Some(OutputPhase::Aborting(abort)) = self.jobs.get_mut(&job) else { return };
+        let end = match outcome {
+            AbortOutcome::Failed => {
+                abort.step = AbortStep::Due(now + ABORT_BACKOFF.delay(abort.failures).as_millis() as Millis);
+                abort.failures = abort.failures.saturating_add(1);
+                return;
+            }
+            AbortOutcome::Answered(files) if !files.is_empty() => HeldEnd::Committed(files),
+            AbortOutcome::Refused(reason) if abort.hold == Some(EndHold::UntilAnswered) => HeldEnd::InDoubt(reason),
+            AbortOutcome::Answered(_) | AbortOutcome::Refused(_) => HeldEnd::Unchanged,
+        };
+        self.effects.extend(abort.hold.map(|_| OutputEffect::End(job, end)));
+        // After the end: a leader that finds the job unfinished must also find its abort.
+        self.effects.push_back(OutputEffect::Record(job, None));
+        self.jobs.remove(&job);
+    }
+
+    /// Says why a job's end is held back, if it is.
+    pub fn explain(&self, job: JobId) -> Option<&'static str> {
+        let OutputPhase::Aborting(abort) = self.jobs.get(&job)? else { return None };
+        Some(match abort.hold? {
+            EndHold::Until(_) => "the job is ending, and a worker removes its files",
+            EndHold::UntilAnswered => {
+                "the job was stopped during its commit; it ends once a worker has checked whether the commit took effect"
+            }
+        })
+    }
+
+    fn enter(&mut self, job: JobId, phase: OutputPhase, state: OutputState) {
+        self.jobs.insert(job, phase);
+        self.effects.push_back(OutputEffect::Record(job, Some(state)));
+    }
+}
+
+impl PendingAbort {
+    fn advance(&mut self, job: JobId, now: Millis, effects: &mut VecDeque<OutputEffect>) {
+        if matches!(self.step, AbortStep::Due(at) if at <= now) {
+            self.step = AbortStep::Running;
+            effects.push_back(OutputEffect::StartAbort(job));
+        }
+        if self.step != AbortStep::Recording && matches!(self.hold, Some(EndHold::Until(at)) if at <= now) {
+            self.hold = None;
+            effects.push_back(OutputEffect::End(job, HeldEnd::Unchanged));
+        }
+    }
+}
+
+/// A running [`Stage::Abort`]. It needs nothing of its job's input, which may be gone.
+#[derive(Clone)]
+pub struct AbortStage {
+    /// What a worker needs of the job.
+    pub spec: Arc<JobSpec>,
+    pub sink: DatasetSink,
+    /// The output of its shard, once the scheduler has accepted one.
+    pub output: Bytes,
+    /// Why its last attempt failed.
+    pub last_failure: Option<String>,
+}
+
+impl AbortStage {
+    /// Returns `None` for a job without a sink.
+    pub fn new(job: &JobSpec) -> Option<Self> {
+        let spec = JobSpec {
+            format: job.format,
+            sink: job.sink.clone(),
+            commit: job.commit,
+            queue: QueueOptions { namespace: job.queue.namespace.clone(), ..QueueOptions::default() },
+            ..JobSpec::new(JobKind::Eval { formulas: Vec::new() })
+        };
+        Some(Self { sink: job.sink.clone()?, spec: Arc::new(spec), output: Bytes::new(), last_failure: None })
+    }
+
+    /// It precedes the jobs of its namespace, which may need the space.
+    pub fn plan(&self) -> JobPlan {
+        JobPlan {
+            granule: 1,
+            rows_known: 1,
+            rows_final: true,
+            initial_rows: 1,
+            shard_rows_max: 1,
+            time_factor: 1,
+            prefetches: false,
+            fail_fast: true,
+            deadline_at: None,
+            up_to_row: u64::MAX,
+            priority: i8::MAX,
+            is_paused: false,
+            affinity: 0,
+            data_zone: None,
+            group: self.spec.queue.namespace.as_str().into(),
+            verification: Verification::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_api::service::{Code, ServiceError};
+
+    const JOB: JobId = JobId(1);
+
+    /// Executes the effects with a job log that answers at once. Returns the others.
+    fn effects(outputs: &mut DirectOutputs) -> Vec<OutputEffect> {
+        let mut others = Vec::new();
+        while let Some(effect) = outputs.next_effect() {
+            match effect {
+                OutputEffect::Record(job, state) => state.iter().for_each(|state| outputs.recorded(job, state, 0)),
+                effect => others.push(effect),
+            }
+        }
+        others
+    }
+
+    fn cancel(outputs: &mut DirectOutputs, ends_at: Millis) -> Vec<OutputEffect> {
+        assert!(outputs.abort(JOB, ServiceError::new(Code::Cancelled, "").into(), ends_at));
+        effects(outputs)
+    }
+
+    #[test]
+    fn job_ends_without_workers_if_its_commit_was_not_leased() {
+        let mut outputs = DirectOutputs::default();
+        outputs.begin_commit(JOB);
+        effects(&mut outputs);
+        assert_eq!(
+            cancel(&mut outputs, 0),
+            [OutputEffect::StartAbort(JOB), OutputEffect::End(JOB, HeldEnd::Unchanged)]
+        );
+    }
+
+    #[test]
+    fn job_waits_only_briefly_for_the_removal_of_its_files() {
+        let mut outputs = DirectOutputs::default();
+        outputs.leased(JOB);
+        assert_eq!(cancel(&mut outputs, ABORT_WAIT_MS), [OutputEffect::StartAbort(JOB)]);
+        outputs.tick(ABORT_WAIT_MS);
+        assert_eq!(effects(&mut outputs), [OutputEffect::End(JOB, HeldEnd::Unchanged)]);
+    }
+
+    #[test]
+    fn job_of_an_older_master_may_have_committed() {
+        let mut outputs = DirectOutputs::default();
+        outputs.resume(JOB);
+        assert_eq!(cancel(&mut outputs, 0), [OutputEffect::StartAbort(JOB)]);
+        outputs.abort_ended(JOB, AbortOutcome::Refused("denied".into()), 0);
+        assert_eq!(effects(&mut outputs), [OutputEffect::End(JOB, HeldEnd::InDoubt("denied".into()))]);
+    }
+}

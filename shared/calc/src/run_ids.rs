@@ -1,0 +1,47 @@
+//! The identity in the id of a run, by which a dataset adds the rows of repeated jobs once.
+//!
+//! An id has 32 hexadecimal digits: 12 of the time, 4 random ones, and 16 of the identity. That is derived from an
+//! idempotency key, inherited by the retry of a failed job, or random. Runs with one identity have separate files, and a
+//! dataset commits at most one of them. Every release keeps the ids in a manifest, so none drops a key.
+
+use quipu_spec::access::Namespace;
+
+/// The digits that precede the identity.
+const UNIQUE_DIGITS: usize = 16;
+const IDENTITY_DIGITS: usize = 16;
+
+/// Returns the identity of a run.
+pub fn identity_of(run: &str) -> &str {
+    run.get(UNIQUE_DIGITS..).unwrap_or(run)
+}
+
+/// Returns the identity of the runs that have this idempotency key.
+pub fn identity_of_key(namespace: &Namespace, key: &str) -> String {
+    // A namespace has no space in its name.
+    blake3::hash(format!("{namespace} {key}").as_bytes()).to_hex()[..IDENTITY_DIGITS].to_owned()
+}
+
+/// Returns the id of a new run with its identity replaced.
+pub fn with_identity(run: &str, identity: &str) -> String {
+    format!("{run:.UNIQUE_DIGITS$}{identity}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_spec::dataset::run_id;
+
+    #[test]
+    fn runs_of_one_key_differ_and_share_their_identity() {
+        let identity = identity_of_key(&Namespace::default(), "k");
+        let [one, other] = [1, 2].map(|random| with_identity(&run_id(7, random << 112), &identity));
+        assert_ne!(one, other);
+        assert_eq!([identity_of(&one), identity_of(&other)], [identity.as_str(); 2]);
+        assert_eq!(one.len(), run_id(7, 0).len());
+    }
+
+    #[test]
+    fn namespaces_do_not_share_keys() {
+        assert_ne!(identity_of_key(&Namespace::default(), "k"), identity_of_key(&"b".parse().unwrap(), "k"));
+    }
+}

@@ -1,0 +1,83 @@
+//! Recognises a run that repeats a committed one: both have the same [identity](quipu_calc::run_ids), as runs with one
+//! idempotency key do. A repeat adds nothing.
+
+use super::DatasetWriter;
+use crate::error::DatasetError;
+use crate::folder::Manifest;
+use quipu_calc::run_ids::identity_of;
+use quipu_spec::dataset::{Dataset, PartPlace};
+use quipu_spec::job::{JobKind, JobSpec, TableInput};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Hexadecimal digits of each digest in a fingerprint.
+const DIGEST_DIGITS: usize = 16;
+
+/// Returns digests of what a job computes and of its input. They are the same in a client and on a worker, and one that
+/// cannot be compared between runs is left out.
+pub(super) fn fingerprint(spec: &JobSpec) -> BTreeMap<String, String> {
+    let (kind, input, columns) = match &spec.kind {
+        JobKind::Map { formula, condition, name, schema, input } => {
+            (json!([formula, condition, name]), input_of(input), &schema.columns[..])
+        }
+        kind => (json!(kind), None, &[][..]),
+    };
+    // A worker gets these variables converted to the type of their column or declaration.
+    let is_converted = |name: &String| {
+        columns.iter().any(|column| column.variable == *name)
+            || spec.symbols.vars_only.iter().flatten().any(|(declared, _)| declared == name)
+    };
+    let bindings = Vec::from_iter(spec.bindings.iter().filter(|(name, _)| !is_converted(name)));
+    let JobSpec { set, lets, select, over, draws, by, reductions, aggregates, results, .. } = spec;
+    let job = json!([kind, bindings, set, lets, select, over, draws, by, reductions, aggregates, results]);
+    let digest = |value: Value| blake3::hash(value.to_string().as_bytes()).to_hex()[..DIGEST_DIGITS].to_owned();
+    [("job", job)].into_iter().chain(input).map(|(name, value)| (name.to_owned(), digest(value))).collect()
+}
+
+fn input_of(input: &TableInput) -> Option<(&'static str, Value)> {
+    let paths: Vec<&String> = match input {
+        TableInput::Uploaded { digest } | TableInput::Dataset(Dataset { upload: Some(digest), .. }) => {
+            return Some(("upload", json!(digest)));
+        }
+        TableInput::Shared { path, .. } => vec![path],
+        TableInput::Dataset(Dataset { parts, .. }) => Vec::from_iter(parts.iter().map(|part| match &part.place {
+            PartPlace::Shared { path, .. } => path,
+            PartPlace::Object(object) => &object.url,
+            PartPlace::Uploaded { .. } => &part.name,
+        })),
+    };
+    // A temporary copy has a random name, and a worker is not told the parts of a dataset.
+    let temporary = std::env::temp_dir().join("quipu-").display().to_string();
+    let is_copy =
+        |path: &&String| path.starts_with(&temporary) && Path::new(path).parent() == Path::new(&temporary).parent();
+    (!paths.is_empty() && !paths.iter().any(is_copy)).then(|| ("paths", json!(paths)))
+}
+
+impl DatasetWriter {
+    /// Returns whether this run, or one that it repeats, is committed.
+    ///
+    /// # Errors
+    /// If the committed run is of another job.
+    pub(super) fn is_in(&self, manifest: &Manifest) -> Result<bool, DatasetError> {
+        let differs =
+            |(name, digest): (&String, &String)| self.run.fingerprint.get(name).is_some_and(|own| own != digest);
+        match manifest.run_like(&self.run.id) {
+            Some(run) if run.id != self.run.id && run.fingerprint.iter().any(differs) => {
+                Err(DatasetError::InvalidData {
+                    message: format!(
+                        "this idempotency key was used in {} for another job or other input",
+                        self.folder.root
+                    ),
+                    hint: Some("nothing was written; choose a new key"),
+                })
+            }
+            _ => Ok(manifest.identities().contains(identity_of(&self.run.id))),
+        }
+    }
+
+    /// Returns whether a run with the same idempotency key was committed before this one began.
+    pub fn is_repeat(&self) -> bool {
+        self.is_repeat
+    }
+}
