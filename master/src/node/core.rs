@@ -5,7 +5,7 @@ use super::error::MasterNodeError;
 use super::storage::{OpenReplica, StorageStage, reload_for_leader};
 use super::tuner::MasterTuner;
 use quipu_api::service::JobState;
-use quipu_master_core::access::audit::AuditLog;
+use quipu_master_access::audit::AuditLog;
 use quipu_master_core::access::workers::JoinedWorkers;
 use quipu_master_core::dispatcher::{DispatcherArgs, Tunables};
 use quipu_master_core::jobs::admission::Admission;

@@ -2,7 +2,7 @@
 
 use super::config::MasterNodeConfig;
 use super::error::MasterNodeError;
-use quipu_master_core::access::audit::AuditLog;
+use quipu_master_access::audit::AuditLog;
 use quipu_master_core::access::tokens::TokenTable;
 use quipu_master_core::jobs::entry::JobTable;
 use quipu_master_core::library::LibraryTable;

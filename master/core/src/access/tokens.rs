@@ -1,8 +1,8 @@
 //! API tokens. An operator creates a token and sees it once; the job log and the table in memory keep only its digest.
 
-use crate::access::rate::UnitRate;
 use crate::errors::store_error;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
+use quipu_master_access::rate::UnitRate;
 use quipu_master_store::Store;
 use quipu_master_store::apply::Changes;
 use quipu_master_store::command::{Command, CommandOutcome};

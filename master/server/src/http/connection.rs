@@ -21,7 +21,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quipu_api::service::Code;
-use quipu_master_core::access::pool::PermitUsage;
+use quipu_master_access::pool::PermitUsage;
 use quipu_net::link::PeerChannel;
 use std::convert::Infallible;
 use std::io;

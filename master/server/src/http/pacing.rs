@@ -7,7 +7,7 @@ use axum::response::Response;
 use governor::clock::{Clock, DefaultClock};
 use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
 use quipu_api::service::{Code, ErrorKind};
-use quipu_master_core::access::sessions::Credential;
+use quipu_master_access::sessions::Credential;
 use quipu_spec::access::Caller;
 use quipu_spec::ids::TokenId;
 use std::net::IpAddr;

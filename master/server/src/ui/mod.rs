@@ -41,7 +41,7 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use quipu_api::api::DOCS_PATH;
 use quipu_api::service::{Code, JobService, JobView, NodeView, ServiceError};
-use quipu_master_core::access::audit::AuditLog;
+use quipu_master_access::audit::AuditLog;
 use quipu_master_core::permits::NamespacePermits;
 use quipu_spec::access::Caller;
 use quipu_spec::ids::JobId;

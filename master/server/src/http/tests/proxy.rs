@@ -5,7 +5,7 @@
 use super::raw::{Answer, DEADLINE, TOKEN, parse, read_until, request, wait_until};
 use super::{Server, start};
 use quipu_api::service::JobState;
-use quipu_master_core::access::audit::AuditLog;
+use quipu_master_access::audit::AuditLog;
 use quipu_spec::ids::JobId;
 use quipu_test_master::{TestMaster, eval_spec, eval_spec_with_rows};
 use std::net::{self, SocketAddr, TcpListener};

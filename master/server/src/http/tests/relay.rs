@@ -5,7 +5,7 @@ use super::{HttpConfig, Server, start};
 use crate::http::grpc::proto::quipu_client::QuipuClient;
 use crate::http::grpc::proto::{Formulas, GetJobRequest, ResultsRequest, SubmitRequest, submit_request};
 use crate::http::{MasterPeers, PROTOCOL};
-use quipu_master_core::access::audit::AuditLog;
+use quipu_master_access::audit::AuditLog;
 use quipu_master_core::leadership::{Lead, Leader, Leadership};
 use quipu_master_store::Opened;
 use quipu_master_store::command::Command;
