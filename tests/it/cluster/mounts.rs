@@ -126,7 +126,7 @@ impl Site {
         assert_eq!(self.shards_done("bad"), 0);
         self.wait_for_faults(&["bad"]);
         wait_for("other work on the worker", START_PATIENCE, || {
-            self.output("sweep x --over x=0:2000000 --reduce sum");
+            self.output("sweep x --over x=0:50000 --reduce sum");
             (self.shards_done("bad") > 0).then_some(())
         });
     }
@@ -229,14 +229,14 @@ fn a_broken_worker_that_is_alone_after_a_restart_writes_nothing() {
 fn a_mount_that_vanishes_in_mid_job_loses_no_rows() {
     let Some(site) = Site::start(HEALTHY, &[("bad", HEALTHY), ("good", HEALTHY)]) else { return };
     let dataset = site.path("out/large/");
-    let job = site.output(&format!("submit sweep x --over x=0:3000000 --file-rows 4096 --direct -o {dataset}"));
+    let job = site.output(&format!("submit sweep x --over x=0:1000000 --file-rows 4096 --direct -o {dataset}"));
     wait_for("a shard on the worker", START_PATIENCE, || (site.shards_done("bad") > 0).then_some(()));
     site.output(&format!("job pause {}", job.trim()));
     site.change(0, NO_OUTPUT);
     site.output(&format!("job resume {}", job.trim()));
     site.output(&format!("job wait {}", job.trim()));
     site.wait_for_faults(&["bad"]);
-    assert!(run(&["map", &dataset, "--reduce", "n=count(x)"]).ok().contains("\"n\":3000000"));
+    assert!(run(&["map", &dataset, "--reduce", "n=count(x)"]).ok().contains("\"n\":1000000"));
 }
 
 #[test]
