@@ -135,7 +135,7 @@ impl ProbeContext {
 
 /// Why one worker has failed a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Finding {
+pub(super) struct CheckFailure {
     pub path: String,
     pub problem: StorageProblem,
     /// Whether the worker has not answered at all.
@@ -144,7 +144,7 @@ pub(super) struct Finding {
     pub is_shown: bool,
 }
 
-impl Finding {
+impl CheckFailure {
     pub fn new(path: &str, problem: StorageProblem) -> Self {
         Self { path: path.to_owned(), problem, is_silent: false, is_shown: true }
     }
@@ -159,7 +159,7 @@ impl Finding {
 pub(super) struct Verdicts {
     /// With the mount of the output.
     pub passed: BTreeMap<WorkerId, Option<Mount>>,
-    pub faults: BTreeMap<WorkerId, Finding>,
+    pub faults: BTreeMap<WorkerId, CheckFailure>,
     /// When the check is repeated.
     pub retry_at: Option<Millis>,
     /// Repetitions since all workers last passed.
@@ -176,7 +176,7 @@ impl Verdicts {
         self.passed.insert(worker, mount);
     }
 
-    pub fn fail(&mut self, worker: WorkerId, finding: Finding, context: &mut ProbeContext) {
+    pub fn fail(&mut self, worker: WorkerId, finding: CheckFailure, context: &mut ProbeContext) {
         if self.faults.get(&worker) != Some(&finding) {
             self.forget(worker, context);
             self.faults.insert(worker, finding);

@@ -3,7 +3,7 @@
 //! A worker cannot tell a changed input from a stale copy. The master can: if it still finds the pinned version, the
 //! worker is at fault. Otherwise the job fails, and no worker is blamed.
 
-use super::context::{ANSWER_TIMEOUT_MS, CheckId, Finding, ProbeContext, ProbedNode, Verdicts};
+use super::context::{ANSWER_TIMEOUT_MS, CheckFailure, CheckId, ProbeContext, ProbedNode, Verdicts};
 use crate::types::Millis;
 use quipu_spec::error::Code;
 use quipu_spec::ids::WorkerId;
@@ -79,7 +79,7 @@ impl InputCheck {
         self.asked.remove(&from);
         let ProbedNode::Worker(worker) = from else { return self.master_answered(fault, context) };
         let Some((input, problem)) = fault else { return self.verdicts.pass(worker, None, context) };
-        let mut finding = Finding::new(input.path(), problem);
+        let mut finding = CheckFailure::new(input.path(), problem);
         let asks_master = may_be_change(&finding.problem);
         finding.is_shown = !asks_master || self.verdicts.faults.get(&worker) == Some(&finding);
         self.verdicts.fail(worker, finding, context);
@@ -121,7 +121,7 @@ impl InputCheck {
         for node in Vec::from_iter(overdue) {
             self.asked.remove(&node);
             if let ProbedNode::Worker(worker) = node {
-                self.verdicts.fail(worker, Finding::silent(self.path()), context);
+                self.verdicts.fail(worker, CheckFailure::silent(self.path()), context);
             }
         }
         if self.verdicts.take_retry(context) {

@@ -19,7 +19,7 @@ mod views;
 pub use context::{ProbedNode, StorageEffect};
 
 use crate::types::{Millis, SchedulerEvent};
-use context::{CheckId, Finding, ProbeContext, Verdicts};
+use context::{CheckFailure, CheckId, ProbeContext, Verdicts};
 use input::InputCheck;
 use output::OutputCheck;
 use quipu_spec::error::Code;
@@ -360,7 +360,7 @@ impl StorageChecks {
     }
 
     /// Returns the first fault of each worker that a job cannot use.
-    fn faults_of(&self, state: &CheckedJob) -> BTreeMap<WorkerId, &Finding> {
+    fn faults_of(&self, state: &CheckedJob) -> BTreeMap<WorkerId, &CheckFailure> {
         let mut faults = BTreeMap::new();
         for (_, check) in state.checks().filter_map(|id| self.checks.get(&id)) {
             for (worker, finding) in &check.verdicts().faults {
@@ -387,7 +387,7 @@ impl StorageChecks {
     }
 
     /// Returns the code of a job that no worker can run, and whether its output path is invalid for any worker.
-    fn code_of(&self, state: &CheckedJob, faults: &BTreeMap<WorkerId, &Finding>) -> (Code, bool) {
+    fn code_of(&self, state: &CheckedJob, faults: &BTreeMap<WorkerId, &CheckFailure>) -> (Code, bool) {
         let output = state.output.and_then(|id| self.checks.get(&id)).map(|(_, check)| check.path());
         let all = |is: fn(&StorageProblem) -> bool| {
             faults.len() == self.context.workers.len()
@@ -404,12 +404,12 @@ impl StorageChecks {
         }
     }
 
-    fn error_message(&self, job: JobId, faults: &BTreeMap<WorkerId, &Finding>) -> String {
+    fn error_message(&self, job: JobId, faults: &BTreeMap<WorkerId, &CheckFailure>) -> String {
         use StorageProblem::{Replaced, Separate, Unconfirmed, Unmounted};
         let mut parts = self.describe(faults);
         let is_undecided =
-            |finding: &&&Finding| matches!(finding.problem, Separate(_) | Unmounted(_) | Replaced | Unconfirmed);
-        if let Some(Finding { path, .. }) = faults.values().find(is_undecided) {
+            |finding: &&&CheckFailure| matches!(finding.problem, Separate(_) | Unmounted(_) | Replaced | Unconfirmed);
+        if let Some(CheckFailure { path, .. }) = faults.values().find(is_undecided) {
             parts.push(format!(
                 "if the storage was changed on purpose, create {path:.300}{ACCEPT_FILE} on the right one"
             ));
@@ -417,8 +417,8 @@ impl StorageChecks {
         format!("no worker can run job {}: {}", job.owner(), parts.join("; "))
     }
 
-    fn describe(&self, faults: &BTreeMap<WorkerId, &Finding>) -> Vec<String> {
-        let mut named = Vec::from_iter(faults.iter().map(|(worker, Finding { path, problem, .. })| {
+    fn describe(&self, faults: &BTreeMap<WorkerId, &CheckFailure>) -> Vec<String> {
+        let mut named = Vec::from_iter(faults.iter().map(|(worker, CheckFailure { path, problem, .. })| {
             format!("{} cannot use {path:.300}: {problem}", self.context.name(ProbedNode::Worker(*worker)))
         }));
         named.sort();

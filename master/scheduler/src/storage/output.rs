@@ -6,8 +6,8 @@
 //! ```
 //! The names are new in each round, so neither a copy of the directory nor a cache of failed lookups can mislead it.
 
-use super::context::{ANSWER_TIMEOUT_MS, CheckId, Finding, ProbeContext, ProbedNode, StorageEffect, Verdicts};
-use super::views::{Choice, SharedView, Views, is_bucket};
+use super::context::{ANSWER_TIMEOUT_MS, CheckFailure, CheckId, ProbeContext, ProbedNode, StorageEffect, Verdicts};
+use super::views::{SharedView, ViewChoice, Views, is_bucket};
 use crate::types::Millis;
 use quipu_spec::ids::WorkerId;
 use quipu_spec::storage::{Mount, ProbeAnswer, ProbeFindings, ProbeId, ProbeMark, ProbeRequest, StorageProblem};
@@ -46,7 +46,7 @@ struct Round {
     /// The mount of each mark.
     mounts: BTreeMap<ProbedNode, Mount>,
     reports: BTreeMap<ProbedNode, ProbeFindings>,
-    faults: BTreeMap<WorkerId, Finding>,
+    faults: BTreeMap<WorkerId, CheckFailure>,
 }
 
 impl Round {
@@ -79,7 +79,7 @@ impl Round {
 
     /// Returns the number of workers whose storage is unknown.
     fn unknown(&self) -> usize {
-        let is_unknown = |(worker, finding): &(&WorkerId, &Finding)| {
+        let is_unknown = |(worker, finding): &(&WorkerId, &CheckFailure)| {
             !self.reports.contains_key(&ProbedNode::Worker(**worker))
                 && matches!(
                     finding.problem,
@@ -190,7 +190,7 @@ impl OutputCheck {
     }
 
     pub fn attempt_failed(&mut self, worker: WorkerId, problem: StorageProblem, context: &mut ProbeContext) {
-        self.verdicts.fail(worker, Finding::new(&self.path, problem), context);
+        self.verdicts.fail(worker, CheckFailure::new(&self.path, problem), context);
     }
 
     pub fn answered(&mut self, from: ProbedNode, probe: ProbeId, answer: ProbeAnswer, context: &mut ProbeContext) {
@@ -223,7 +223,7 @@ impl OutputCheck {
                 round.deadline = round.deadline.min(context.now + (ANSWER_TIMEOUT_MS << self.verdicts.retries.min(2)));
             }
             (Err(problem), ProbedNode::Worker(worker)) => {
-                round.faults.entry(worker).or_insert_with(|| Finding::new(&self.path, problem));
+                round.faults.entry(worker).or_insert_with(|| CheckFailure::new(&self.path, problem));
             }
             _ => {}
         }
@@ -244,7 +244,7 @@ impl OutputCheck {
         for node in &late {
             if let ProbedNode::Worker(worker) = *node {
                 context.silent.insert(worker);
-                round.faults.entry(worker).or_insert_with(|| Finding::silent(&self.path));
+                round.faults.entry(worker).or_insert_with(|| CheckFailure::silent(&self.path));
             } else if is_bucket(&self.folder) {
                 context.buckets_unreachable_until = context.now + BUCKETS_UNREACHABLE_MS;
             }
@@ -267,13 +267,13 @@ impl OutputCheck {
 
     fn conclude(&mut self, round: Round, views: &Views, context: &mut ProbeContext) {
         let choice = views.choose(context);
-        let chosen = if let Choice::Chosen(view) = choice { Some(view) } else { None };
+        let chosen = if let ViewChoice::Chosen(view) = choice { Some(view) } else { None };
         let is_quiet = self.path != self.folder && !chosen.is_some_and(SharedView::has_evidence);
         self.verdicts.retry_at = None;
         for &worker in &round.workers {
             let node = ProbedNode::Worker(worker);
             let finding = round.faults.get(&worker).cloned();
-            match finding.or_else(|| Some(Finding::new(&self.path, views.problem(node, choice, context)?))) {
+            match finding.or_else(|| Some(CheckFailure::new(&self.path, views.problem(node, choice, context)?))) {
                 _ if is_quiet => self.verdicts.forget(worker, context),
                 Some(mut finding) => {
                     finding.is_shown = !matches!(finding.problem, StorageProblem::Link(_) | StorageProblem::BadPath(_))

@@ -65,7 +65,7 @@ impl SharedView {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Choice<'a> {
+pub(super) enum ViewChoice<'a> {
     Chosen(&'a SharedView),
     /// A lone worker has only just joined.
     TooEarly,
@@ -121,19 +121,19 @@ impl Views {
         !is_settled && (!self.is_bucket || context.buckets_unreachable_until <= context.now)
     }
 
-    pub fn choose(&self, context: &ProbeContext) -> Choice<'_> {
+    pub fn choose(&self, context: &ProbeContext) -> ViewChoice<'_> {
         let order = |view: &SharedView| (view.rank(), view.nodes.len());
-        let Some(best) = self.views.iter().max_by_key(|view| order(view)) else { return Choice::Undecided };
+        let Some(best) = self.views.iter().max_by_key(|view| order(view)) else { return ViewChoice::Undecided };
         let size = best.nodes.len();
         let is_rival = |other: &SharedView| match other.rank() == best.rank() {
             true => other.nodes.len() + self.unknown >= size,
             false => other.nodes.len() > size && !best.is_accepted && other.is_network == best.is_network,
         };
         if self.views.iter().filter(|other| other.nodes != best.nodes).any(is_rival) {
-            return Choice::Undecided;
+            return ViewChoice::Undecided;
         }
         if best.is_accepted || best.is_known() {
-            return Choice::Chosen(best);
+            return ViewChoice::Chosen(best);
         }
         let is_confirmed = match best.standing {
             Standing::Unmounted(_) => false,
@@ -143,20 +143,20 @@ impl Views {
         let has_just_joined =
             |worker| context.workers.get(worker).is_some_and(|at| context.now < at.joined_at + SETTLE_MS);
         match &best.nodes[..] {
-            _ if !is_confirmed => Choice::Undecided,
-            [ProbedNode::Worker(worker)] if self.views.len() == 1 && has_just_joined(worker) => Choice::TooEarly,
-            _ => Choice::Chosen(best),
+            _ if !is_confirmed => ViewChoice::Undecided,
+            [ProbedNode::Worker(worker)] if self.views.len() == 1 && has_just_joined(worker) => ViewChoice::TooEarly,
+            _ => ViewChoice::Chosen(best),
         }
     }
 
     /// Returns why a node that has answered may not write.
-    pub fn problem(&self, node: ProbedNode, choice: Choice<'_>, context: &ProbeContext) -> Option<StorageProblem> {
+    pub fn problem(&self, node: ProbedNode, choice: ViewChoice<'_>, context: &ProbeContext) -> Option<StorageProblem> {
         let (own, others): (Vec<_>, Vec<_>) = self.views.iter().partition(|view| view.nodes.contains(&node));
         let others = match choice {
-            Choice::Chosen(view) if view.nodes.contains(&node) => return None,
-            Choice::TooEarly => return None,
-            Choice::Chosen(view) => view.nodes.clone(),
-            Choice::Undecided => others.iter().flat_map(|view| view.nodes.iter().copied()).collect(),
+            ViewChoice::Chosen(view) if view.nodes.contains(&node) => return None,
+            ViewChoice::TooEarly => return None,
+            ViewChoice::Chosen(view) => view.nodes.clone(),
+            ViewChoice::Undecided => others.iter().flat_map(|view| view.nodes.iter().copied()).collect(),
         };
         Some(match own.first().map(|view| &view.standing) {
             Some(Standing::Unmounted(point)) => StorageProblem::Unmounted(point.clone()),

@@ -1,7 +1,7 @@
 //! Expands inputs into files.
 
 use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing, WILDCARDS};
-use super::snapshot::{Snapshot, unfinished};
+use super::snapshot::{DatasetSnapshot, unfinished};
 use crate::error::DatasetError;
 use crate::folder::layout::{abort_marker, absolute};
 use crate::folder::{DatasetFolder, DatasetVersion, Selection, WrittenTypes, back_off};
@@ -106,7 +106,7 @@ pub(super) fn too_many_files(files_max: usize) -> DatasetError {
 }
 
 /// Returns the error of an input without files.
-fn no_files(input: &Path, snapshot: &mut Snapshot<'_>, stores: &Arc<ObjectStores>) -> DatasetError {
+fn no_files(input: &Path, snapshot: &mut DatasetSnapshot<'_>, stores: &Arc<ObjectStores>) -> DatasetError {
     let root = FilePattern::folder(&input.to_string_lossy()).folder;
     match snapshot.manifests.of(&absolute(&root)) {
         Ok(Some(paths)) if paths.is_empty() => {
@@ -160,7 +160,7 @@ fn try_find(
     }
     let is_one = matches!(listings[..], [InputFiles::Named(_)]);
     // Manifests are read after all listings, so they have the runs of all published files.
-    let (mut files, mut snapshot) = (Vec::new(), Snapshot::new(stores));
+    let (mut files, mut snapshot) = (Vec::new(), DatasetSnapshot::new(stores));
     for (input, found) in inputs.iter().zip(listings) {
         match found {
             InputFiles::Named(file) => {
@@ -181,7 +181,7 @@ fn try_find(
     files.dedup_by(|one, other| {
         is_exact(one) && one.name.trim_start_matches("./") == other.name.trim_start_matches("./")
     });
-    let Snapshot { manifests, warnings, .. } = snapshot;
+    let DatasetSnapshot { manifests, warnings, .. } = snapshot;
     let types = if is_one { WrittenTypes::default() } else { manifests.types() };
     Ok(Some(FoundTable { files, is_one, versions: manifests.versions(), types, warnings }))
 }

@@ -11,7 +11,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 /// Selects the committed files of listings.
-pub(super) struct Snapshot<'s> {
+pub(super) struct DatasetSnapshot<'s> {
     stores: &'s Arc<ObjectStores>,
     pub(super) manifests: CommittedFiles,
     pub(super) warnings: Vec<String>,
@@ -35,7 +35,7 @@ pub(super) fn unfinished(name: &str) -> DatasetError {
     }
 }
 
-impl<'s> Snapshot<'s> {
+impl<'s> DatasetSnapshot<'s> {
     pub(super) fn new(stores: &'s Arc<ObjectStores>) -> Self {
         Self { stores, manifests: CommittedFiles::new(stores), warnings: Vec::new() }
     }
