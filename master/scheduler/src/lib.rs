@@ -477,6 +477,12 @@ impl Scheduler {
             }
             self.lease_spare();
             self.speculate();
+            // A speculative attempt passes the turn on, perhaps from a retry that waits for another worker.
+            if self.lease_ready() {
+                self.lease_quarantined();
+                waiting = self.groups.next_quarantined();
+                continue;
+            }
             if self.groups.next_quarantined() == waiting {
                 break;
             }

@@ -50,7 +50,7 @@ fn a_stage_has_the_workers_of_its_job_unless_it_has_its_own() {
     restrict(&mut fixture, JOB, 2);
     restrict(&mut fixture, Stage::Commit.id(JOB), 1);
     for (stage, worker) in [(Stage::Merge, 2), (Stage::Commit, 1)] {
-        let effects = fixture.step(SchedulerEvent::JobSubmitted { job: stage.id(JOB), plan: plan(100) });
+        let effects = fixture.step(SchedulerEvent::JobSubmitted { job: stage.id(JOB), plan: plan(10) });
         assert_eq!(workers(&effects), [worker]);
     }
 }
@@ -75,7 +75,7 @@ fn an_excluded_worker_does_not_spare_one_under_pressure() {
 fn an_excluded_worker_gets_no_speculative_attempt() {
     let mut fixture = two_workers(1);
     restrict(&mut fixture, JOB, 2);
-    let sent = only(&fixture.submit(plan(100)));
+    let sent = only(&fixture.submit(plan(10)));
     fixture.accept(sent);
     assert!(leases(&fixture.timer(4_000)).is_empty());
 }
@@ -84,7 +84,7 @@ fn an_excluded_worker_gets_no_speculative_attempt() {
 fn an_excluded_worker_verifies_nothing() {
     let mut fixture = two_workers(1);
     restrict(&mut fixture, JOB, 2);
-    let first = only(&fixture.submit(JobPlan { verification: Verification { permille: 1_000, key: 0 }, ..plan(100) }));
+    let first = only(&fixture.submit(JobPlan { verification: Verification { permille: 1_000, key: 0 }, ..plan(10) }));
     let second = only(&fixture.complete(first));
     assert_eq!(second.worker, WorkerId(2));
     assert_eq!(outcome(&fixture.complete(second)), Some(JobOutcome::Succeeded));
@@ -94,7 +94,7 @@ fn an_excluded_worker_verifies_nothing() {
 fn an_excluded_worker_gets_no_retry() {
     let mut fixture = two_workers(1);
     restrict(&mut fixture, JOB, 2);
-    let mut sent = only(&fixture.submit(plan(100)));
+    let mut sent = only(&fixture.submit(plan(10)));
     // The second retry is one in quarantine.
     for _ in 0..2 {
         sent = only(&fixture.panic_and_wait(sent));
@@ -106,7 +106,7 @@ fn an_excluded_worker_gets_no_retry() {
 fn a_retry_prefers_a_worker_under_pressure() {
     let mut fixture = two_workers(1);
     press(&mut fixture, 2);
-    let sent = only(&fixture.submit(plan(100)));
+    let sent = only(&fixture.submit(plan(10)));
     assert_eq!(workers(&fixture.panic_and_wait(sent)), [2]);
 }
 
@@ -114,7 +114,7 @@ fn a_retry_prefers_a_worker_under_pressure() {
 fn a_retry_in_quarantine_prefers_a_worker_under_pressure() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 1);
-    let first = only(&fixture.submit(plan(100)));
+    let first = only(&fixture.submit(plan(10)));
     let second = only(&fixture.panic_and_wait(first));
     fixture.join(2, 1, 1);
     press(&mut fixture, 2);
@@ -124,7 +124,7 @@ fn a_retry_in_quarantine_prefers_a_worker_under_pressure() {
 #[test]
 fn a_retry_waits_for_a_worker_without_a_free_credit() {
     let mut fixture = two_workers(1);
-    let [failing, other] = leases(&fixture.submit(plan(200)))[..] else { panic!("not two leases") };
+    let [failing, other] = leases(&fixture.submit(plan(20)))[..] else { panic!("not two leases") };
     assert!(leases(&fixture.panic_and_wait(failing)).is_empty());
     assert_eq!(only(&fixture.complete(other)).worker, other.worker);
 }
@@ -132,7 +132,7 @@ fn a_retry_waits_for_a_worker_without_a_free_credit() {
 #[test]
 fn a_retry_returns_to_its_worker_once_no_other_is_left() {
     let mut fixture = two_workers(1);
-    let [failing, other] = leases(&fixture.submit(plan(200)))[..] else { panic!("not two leases") };
+    let [failing, other] = leases(&fixture.submit(plan(20)))[..] else { panic!("not two leases") };
     fixture.panic_and_wait(failing);
     assert_eq!(only(&fixture.lose(other.worker.0)).worker, failing.worker);
 }

@@ -31,6 +31,7 @@ use quipu_master_stages::graph::StageGraph;
 use quipu_master_stages::holders::RunHolders;
 use quipu_master_stages::outputs::{AbortStage, DirectOutputs};
 use quipu_master_store::StoreError;
+use quipu_master_store::reads::Reads;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::tasks;
 use quipu_spec::ids::JobId;
@@ -69,7 +70,7 @@ impl DispatcherState {
     pub(super) fn new(ctx: Context, transfers: Arc<Transfers>) -> Self {
         Self {
             core: Core::new(ctx.epoch, &ctx.args.tunables.get()),
-            storage: storage::CheckedStorage::new(&ctx),
+            storage: storage::CheckedStorage::new(&ctx, Vec::new()),
             ctx,
             peers: Peers::default(),
             transfers,
@@ -95,6 +96,9 @@ impl DispatcherState {
         let served = jobs.active();
         let ids: BTreeSet<JobId> = served.iter().map(|entry| entry.id).collect();
         jobs.index(|index| index.keep_active(|job| ids.contains(&job)));
+        let store = Arc::clone(self.ctx.store());
+        let mounts = tasks::spawn_blocking(move || store.mounts()).await??;
+        self.storage = storage::CheckedStorage::new(&self.ctx, mounts);
         self.recover_outputs().await?;
         let opener = self.ctx.args.opener.clone();
         let read = move || -> Result<Vec<_>, StoreError> {

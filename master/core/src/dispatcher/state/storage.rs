@@ -5,7 +5,7 @@ use crate::dispatcher::{Context, DispatcherMessage};
 use quipu_api::detail::{AttemptOutcome, StorageFaultView};
 use quipu_api::service::ServiceError;
 use quipu_master_store::command::Command;
-use quipu_master_store::reads::Reads;
+use quipu_master_store::record::MountRecord;
 use quipu_net::wire::{Lease, WorkerCommand};
 use quipu_node::files::SharedFolders;
 use quipu_node::probe::{ProbedStorage, Prober};
@@ -26,9 +26,8 @@ pub(super) struct CheckedStorage {
 }
 
 impl CheckedStorage {
-    pub fn new(ctx: &Context) -> Self {
-        let used = ctx.store().mounts().inspect_err(|error| tracing::error!(%error, "read the recorded mounts"));
-        let used = used.unwrap_or_default().into_iter().map(Into::into).collect();
+    pub fn new(ctx: &Context, recorded: Vec<MountRecord>) -> Self {
+        let used = recorded.into_iter().map(Into::into).collect();
         let roots = match &ctx.args.opener.admission.get().output_folders {
             SharedFolders::Below(roots) => {
                 roots.iter().map(|root| normalized_folder(&root.to_string_lossy())).collect()
