@@ -172,6 +172,17 @@ fn even_delimiter(text: &[u8]) -> Option<u8> {
     b";,|".iter().copied().find(is_even)
 }
 
+/// Returns the text with `"` as its quoting character, which the detection of a layout expects. Offsets are unchanged.
+fn with_standard_quotes(text: &[u8], quote: Option<Quote>) -> Vec<u8> {
+    let quote = quote.map_or(Some(b'"'), |Quote(quote)| quote);
+    let standard = |byte: &u8| match *byte {
+        byte if Some(byte) == quote => b'"',
+        b'"' => b'\'',
+        byte => byte,
+    };
+    text.iter().map(standard).collect()
+}
+
 impl Dialect {
     fn rewrites_cells(&self) -> bool {
         self.no_header
@@ -249,7 +260,8 @@ impl Dialect {
     fn layout(&self, head: &[u8], is_whole: bool, facts: &FileFacts<'_>) -> TextLayout {
         let is_comment = |line: &&[u8]| self.comment.is_some_and(|sign| line.first() == Some(&sign));
         let lines = head.split_inclusive(|byte| *byte == b'\n').filter(|line| !is_comment(line));
-        let text = lines.collect::<Vec<_>>().concat();
+        let uncommented = lines.collect::<Vec<_>>().concat();
+        let text = with_standard_quotes(&uncommented, self.quote);
         let is_named = |name: &str| facts.usage.names(name);
         // A file without tabs is one column, unless the job names a part of its header.
         let header = String::from_utf8_lossy(text.split(|byte| *byte == b'\n').next().unwrap_or_default());
@@ -263,7 +275,7 @@ impl Dialect {
         if is_tsv && facts.delimiter.is_none() && !text.contains(&b'\t') {
             layout.rival_delimiter = even_delimiter(&text);
         }
-        if head.get(..layout.start) != text.get(..layout.start) {
+        if head.get(..layout.start) != uncommented.get(..layout.start) {
             layout.start = 0;
         }
         let is_wanted = |width: usize| is_named(&format!("column_{}", width + 1));
@@ -483,6 +495,8 @@ mod tests {
             ("--skip-lines 1 --names x", "7\n1\n", "x\n1\n"),
             ("--comment #", "# one\na,b\n#two\n1,2\n", "a,b\n1,2\n"),
             ("--quote '", "a,b\n'1,5',2\n", "a,b\n\"1,5\",2\n"),
+            ("--quote ' --names a,b,c", "1,'x,y','u;v'\n2,z,'w;'\n", "a,b,c\n1,\"x,y\",u;v\n2,z,w;\n"),
+            ("--quote none", "a;b\n\"x;2\n\"y;3\n", "a;b\n\"\"\"x\";2\n\"\"\"y\";3\n"),
             ("--quote none", "a,b\n\"x,2\n", "a,b\n\"\"\"x\",2\n"),
             ("--pad", "a,b,c\n1\n2,3\n4,5,6\n", "a,b,c\n1,,\n2,3,\n4,5,6\n"),
             ("--null NA,-", "a,b\nNA,-\nNAN, NA \n", "a,b\n\"\",\nNAN,\n"),
