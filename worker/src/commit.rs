@@ -9,6 +9,7 @@ use quipu_node::objects::ObjectError;
 use quipu_spec::dataset::ShardFiles;
 use quipu_spec::error::Code;
 use std::io::ErrorKind;
+use std::sync::PoisonError;
 
 fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFailure> {
     let sink = job.sink.get().ok_or_else(|| RunError::Input("a commit came for a job without a sink".into()))?;
@@ -17,9 +18,14 @@ fn run_of(job: &OpenJob, storage: &SharedStorage) -> Result<WorkerRun, AttemptFa
 
 /// Fails a job before it writes files that could not be committed.
 pub(crate) fn check(job: &OpenJob, storage: &SharedStorage) -> Result<(), AttemptFailure> {
-    if job.spec.worker_commits() && job.sink_checked.get().is_none() {
+    if !job.spec.worker_commits() {
+        return Ok(());
+    }
+    // The other executors wait for the result, instead of sending the same requests.
+    let mut has_passed = job.sink_checked.lock().unwrap_or_else(PoisonError::into_inner);
+    if !*has_passed {
         run_of(job, storage)?.check()?;
-        job.sink_checked.get_or_init(|| ());
+        *has_passed = true;
     }
     Ok(())
 }
@@ -30,6 +36,7 @@ pub(crate) fn commit(
     file_list: &[u8],
     storage: &SharedStorage,
 ) -> Result<ProgramOutput, AttemptFailure> {
+    check(job, storage)?;
     let committed = run_of(job, storage)?.commit(file_list)?;
     output_of(&ShardFiles { estimates: estimates_of_files(file_list), ..committed }, 1)
 }

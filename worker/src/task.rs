@@ -38,8 +38,8 @@ pub struct OpenJob {
     start: OnceLock<Bytes>,
     /// Where its rows are written, if they do not go to the master; set before its first shard.
     pub sink: OnceLock<JobSink>,
-    /// Set once the dataset in the sink was found to allow the job's commit.
-    pub sink_checked: OnceLock<()>,
+    /// Whether the dataset in the sink was found to allow the job's commit.
+    pub sink_checked: Mutex<bool>,
     /// The indexes of runs by their checksums, with their total size. Every shard needs them again.
     pub run_indexes: Mutex<(HashMap<u64, Arc<RunIndex>>, usize)>,
     program: OnceLock<Result<JobProgram, CompileError>>,
@@ -61,7 +61,7 @@ impl OpenJob {
             tier,
             start: OnceLock::new(),
             sink: OnceLock::new(),
-            sink_checked: OnceLock::new(),
+            sink_checked: Mutex::new(false),
             run_indexes: Mutex::default(),
             program: OnceLock::new(),
             fingerprints: Fingerprints::default(),

@@ -3,7 +3,7 @@
 //! Any process may do so at any time, also with an outdated manifest, because two facts never revert: a run has ended, and a
 //! file of an ended run is not listed.
 
-use super::layout::{abort_marker, is_final_path, staged_path};
+use super::layout::{abort_marker, is_final_path, is_run_path, staged_path};
 use super::{DatasetFolder, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
 use quipu_calc::run_ids::identity_of;
@@ -13,8 +13,10 @@ use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 
-/// Concurrent copies or deletions in an object store.
+/// Concurrent copies in an object store.
 const REQUESTS_AT_ONCE: usize = 32;
+/// Concurrent copies that hold their file in memory.
+const UPLOADS_AT_ONCE: usize = 4;
 
 /// The files that could not be published or removed, by their relative paths.
 pub(crate) type FileFailures = Vec<(String, DatasetError)>;
@@ -74,7 +76,7 @@ impl DatasetFolder {
         // A late attempt has staged these again. Replacing the published files would fail the jobs that read them.
         let copies: Vec<String> = done.iter().map(|file| staged_path(&file.path)).collect();
         failures.extend(self.remove_all(&Vec::from_iter(copies.iter().map(String::as_str))));
-        failures.extend(self.publish_all(&pending));
+        failures.extend(self.publish_all(&pending)?);
 
         // An overwrite may have missed these files: a copy can end after its source is removed, and a late
         // attempt can stage a file again.
@@ -103,43 +105,72 @@ impl DatasetFolder {
         Ok(())
     }
 
-    fn threads(&self) -> usize {
-        if is_url(&self.root) { REQUESTS_AT_ONCE } else { 1 }
-    }
-
     pub(crate) fn remove_all(&self, paths: &[&str]) -> FileFailures {
-        let failed = in_parallel(paths, self.threads(), |path| Some(((*path).to_owned(), self.remove(path).err()?)));
-        failed.into_iter().flatten().collect()
+        if !is_url(&self.root) {
+            return paths.iter().filter_map(|path| Some(((*path).to_owned(), self.remove(path).err()?))).collect();
+        }
+        // A manifest is untrusted.
+        let paths = Vec::from_iter(paths.iter().copied().filter(|path| is_run_path(path)));
+        let urls = Vec::from_iter(paths.iter().map(|path| self.at(path)));
+        let failed = self.stores.delete_all(&urls).into_iter();
+        failed.map(|(index, error)| (paths[index].to_owned(), DatasetError::object(&urls[index], error))).collect()
     }
 
-    fn publish_all(&self, files: &[&DatasetFile]) -> FileFailures {
-        let failed = in_parallel(files, self.threads(), |file| Some((file.path.clone(), self.publish(file).err()?)));
-        let mut failures: FileFailures = failed.into_iter().flatten().collect();
-        if !is_url(&self.root) {
-            for (directory, path) in one_per_directory(files) {
-                let synced = self.on_disk(path, |folders, path| folders.sync_directory_of(path));
-                failures.extend(
-                    synced.err().map(|error| (path.to_owned(), DatasetError::write(&self.at(directory), error))),
-                );
+    /// Gives staged files their final names. If one is gone, another process has published or replaced it.
+    fn publish_all(&self, files: &[&DatasetFile]) -> Result<FileFailures, DatasetError> {
+        if is_url(&self.root) { self.publish_objects(files) } else { Ok(self.publish_files(files)) }
+    }
+
+    fn publish_files(&self, files: &[&DatasetFile]) -> FileFailures {
+        let mut failures = FileFailures::new();
+        for DatasetFile { path, .. } in files {
+            let from = self.local_path(&staged_path(path));
+            let renamed = from.and_then(|from| self.on_disk(path, |folders, to| folders.rename(&from, to)));
+            if let Err(error) = renamed
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                failures.push((path.clone(), DatasetError::write(&self.at(path), error)));
+            }
+        }
+        for (directory, path) in one_per_directory(files) {
+            if let Err(error) = self.on_disk(path, |folders, path| folders.sync_directory_of(path)) {
+                failures.push((path.to_owned(), DatasetError::write(&self.at(directory), error)));
             }
         }
         failures
     }
 
-    /// Gives a staged file its final name. If it is gone, another process has published or replaced it.
-    fn publish(&self, file: &DatasetFile) -> Result<(), DatasetError> {
-        let (staged, whole) = (staged_path(&file.path), self.at(&file.path));
-        if is_url(&whole) {
-            return match self.stores.rename(&self.at(&staged), &whole, file.bytes) {
-                Err(ObjectError::NotFound) => Ok(()),
-                renamed => renamed.map_err(|error| DatasetError::object(&whole, error)),
-            };
+    /// Takes one request for each file, and a listing and a batch of deletions for all.
+    fn publish_objects(&self, files: &[&DatasetFile]) -> Result<FileFailures, DatasetError> {
+        if files.is_empty() {
+            return Ok(FileFailures::new());
         }
-        let from = self.local_path(&staged);
-        match from.and_then(|from| self.on_disk(&file.path, |folders, to| folders.rename(&from, to))) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DatasetError::write(&whole, error)),
-            _ => Ok(()),
+        let urls = |file: &DatasetFile| (self.at(&staged_path(&file.path)), self.at(&file.path));
+        let mut copies = in_parallel(files, REQUESTS_AT_ONCE, |file| {
+            let (from, to) = urls(file);
+            self.stores.copy(&from, &to)
+        });
+        let published = self.list(Selection::Published)?;
+        let sizes: HashMap<&str, u64> = published.iter().map(|file| (file.path.as_str(), file.bytes)).collect();
+        let is_short = |index: &usize| sizes.get(files[*index].path.as_str()) != Some(&files[*index].bytes);
+        let short = Vec::from_iter((0..files.len()).filter(|index| copies[*index].is_ok()).filter(is_short));
+        let repeats = in_parallel(&short, UPLOADS_AT_ONCE, |index| {
+            let (from, to) = urls(files[*index]);
+            self.stores.copy_through_memory(&from, &to, files[*index].bytes)
+        });
+        short.into_iter().zip(repeats).for_each(|(index, repeat)| copies[index] = repeat);
+
+        let (mut copied, mut failures) = (Vec::new(), FileFailures::new());
+        for (DatasetFile { path, .. }, copy) in files.iter().zip(copies) {
+            match copy {
+                Ok(()) => copied.push(staged_path(path)),
+                Err(ObjectError::NotFound) => {}
+                Err(error) => failures.push((path.clone(), DatasetError::object(&self.at(path), error))),
+            }
         }
+        // A user who may not delete can still append.
+        self.remove_all(&Vec::from_iter(copied.iter().map(String::as_str)));
+        Ok(failures)
     }
 }
 

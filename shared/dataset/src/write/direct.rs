@@ -134,9 +134,8 @@ impl WorkerRun {
     }
 
     /// Commits and publishes the files in `file_list`, which has one [`ShardFiles`] per line. Returns the run's files in the
-    /// dataset.
+    /// dataset. The run must have passed [`Self::check`].
     pub fn commit(mut self, mut file_list: &[u8]) -> Result<ShardFiles, DatasetError> {
-        self.check()?;
         if self.is_committed()? {
             self.0.publish(&Manifest::default())?;
         } else {
@@ -197,6 +196,7 @@ mod tests {
         let spec: JobSpec = serde_json::from_value(spec).unwrap();
         let list = json!({ "files": [{ "path": file_of(run), "rows": 0, "bytes": 0, "blake3": "" }] }).to_string();
         let run = WorkerRun::new(&spec, spec.sink.as_ref().unwrap(), &storage, &limits.formula)?;
+        run.check()?;
         Ok(run.commit(list.as_bytes())?.files.len())
     }
 

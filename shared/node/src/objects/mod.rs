@@ -29,6 +29,7 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, GetOptions, ObjectMeta, ObjectStore, RetryConfig};
 use quipu_spec::dataset::PinnedObject;
 use std::collections::HashMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 use std::{fmt, io};
@@ -74,12 +75,19 @@ struct Client {
     lister: Option<Arc<dyn PaginatedListStore>>,
     /// Whether all parts of an upload but the last must have one size.
     needs_equal_parts: bool,
+    /// Whether the bucket has passed the test of conditional writes.
+    keeps_conditions: Arc<AtomicBool>,
 }
 
 impl Client {
     fn of_bucket<S: ObjectStore + PaginatedListStore>(store: S) -> Self {
         let store = Arc::new(store);
-        Self { lister: Some(Arc::clone(&store) as _), store, needs_equal_parts: false }
+        Self {
+            lister: Some(Arc::clone(&store) as _),
+            store,
+            needs_equal_parts: false,
+            keeps_conditions: Arc::default(),
+        }
     }
 }
 
@@ -162,7 +170,12 @@ impl ObjectStores {
                 let builder = HttpBuilder::new().with_client_options(ClientOptions::new().with_allow_http(true));
                 let store =
                     builder.with_url(root).with_retry(retry).with_http_connector(Connector { guard }).build()?;
-                Client { store: Arc::new(store), lister: None, needs_equal_parts: false }
+                Client {
+                    store: Arc::new(store),
+                    lister: None,
+                    needs_equal_parts: false,
+                    keeps_conditions: Arc::default(),
+                }
             }
         })
     }

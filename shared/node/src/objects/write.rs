@@ -1,9 +1,13 @@
 //! Writes objects: whole, in parts, and on a condition.
 
 use super::{ObjectError, ObjectStores, ObjectUrl, wait};
+use futures_util::{StreamExt, stream};
+use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStoreExt, PutMode, UpdateVersion};
+use std::collections::HashSet;
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const SMALL_PART_BYTES: u64 = 8 * 1024 * 1024;
 const LARGE_PART_BYTES: u64 = 80 * 1024 * 1024;
@@ -74,22 +78,52 @@ impl ObjectStores {
         }
     }
 
-    /// Moves an object of `bytes` bytes within its bucket, by a copy inside the store. The source is deleted if that is allowed.
-    pub fn rename(&self, from: &str, to: &str, bytes: u64) -> Result<(), ObjectError> {
+    /// Deletes objects of one bucket, in batches where the store has them. Returns those that may remain, by their index.
+    pub fn delete_all(&self, urls: &[String]) -> Vec<(usize, ObjectError)> {
+        let Some(first) = urls.first() else { return Vec::new() };
+        let keys: Vec<_> = urls.iter().map(|url| ObjectUrl::parse(url).map(|url| url.key)).collect();
+        let valid: Vec<_> = keys.iter().flatten().cloned().collect();
+        let answer = self.ask(first, |store, _| async move {
+            let (mut gone, mut failure) = (HashSet::new(), None);
+            let mut results = store.delete_stream(stream::iter(valid).map(Ok).boxed());
+            while let Some(result) = results.next().await {
+                match result.map_err(ObjectError::from) {
+                    Ok(key) => drop(gone.insert(key)),
+                    Err(ObjectError::NotFound) => {}
+                    Err(error) => failure = failure.or(Some(error)),
+                }
+            }
+            Ok((gone, failure))
+        });
+        let (gone, failure) = answer.unwrap_or_else(|error| (HashSet::new(), Some(error)));
+        let error_of = |key: Result<Path, ObjectError>| match key {
+            Ok(key) if gone.contains(&key) => None,
+            Ok(_) => failure.clone(),
+            Err(error) => Some(error),
+        };
+        keys.into_iter().enumerate().filter_map(|(index, key)| Some((index, error_of(key)?))).collect()
+    }
+
+    /// Copies an object within its bucket, inside the store. Some stores answer before the copy is complete, or take the
+    /// request for the upload of an empty object, so the caller must check the size.
+    pub fn copy(&self, from: &str, to: &str) -> Result<(), ObjectError> {
         let target = ObjectUrl::parse(to)?.key;
-        self.ask(from, |store, key| async move { Ok(store.copy(&key, &target).await?) })?;
-        // A store may answer before the copy is complete, or take the request for the upload of an empty object.
-        if self.head(to)?.bytes != bytes {
-            let (content, _) = self.get(from, bytes)?;
-            self.ask(to, |store, key| async move { Ok(store.put(&key, content.into()).await.map(drop)?) })?;
-        }
-        let _ = self.delete(from);
-        Ok(())
+        self.ask(from, |store, key| async move { Ok(store.copy(&key, &target).await?) })
+    }
+
+    /// Copies an object of `bytes` bytes by downloading and uploading it.
+    pub fn copy_through_memory(&self, from: &str, to: &str, bytes: u64) -> Result<(), ObjectError> {
+        let (content, _) = self.get(from, bytes)?;
+        self.ask(to, |store, key| async move { Ok(store.put(&key, content.into()).await.map(drop)?) })
     }
 
     /// Returns whether the store accepts the writes of [`Self::put_if`] whose condition holds, and refuses the others. `url`
-    /// must be unused.
+    /// must be unused. A bucket that has passed is not tested again.
     pub fn keeps_conditions(&self, url: &str) -> Result<bool, ObjectError> {
+        let has_passed = self.client(&ObjectUrl::parse(url)?)?.keeps_conditions;
+        if has_passed.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
         let kept = self.try_conditions(url);
         // A user who may not delete can still append to a dataset.
         if !matches!(kept, Err(ObjectError::Unavailable(_))) {
@@ -97,7 +131,7 @@ impl ObjectStores {
         }
         match kept {
             Err(ObjectError::NoConditions) => Ok(false),
-            kept => kept,
+            kept => kept.inspect(|kept| has_passed.store(*kept, Ordering::Relaxed)),
         }
     }
 

@@ -126,10 +126,12 @@ class Store(BaseHTTPRequestHandler):
         self.do_GET()
 
     def do_POST(self) -> None:
-        """Deletes one object, as a batch."""
-        key = self.body().decode().split("<Key>")[1].split("</Key>")[0]
-        objects.pop(key, None)
-        self.answer(200, f"<DeleteResult><Deleted><Key>{key}</Key></Deleted></DeleteResult>".encode())
+        """Deletes a batch of objects."""
+        keys = [part.split("</Key>")[0] for part in self.body().decode().split("<Key>")[1:]]
+        for key in keys:
+            objects.pop(key, None)
+        deleted = "".join(f"<Deleted><Key>{key}</Key></Deleted>" for key in keys)
+        self.answer(200, f"<DeleteResult>{deleted}</DeleteResult>".encode())
 
 
 if __name__ == "__main__":
