@@ -2,6 +2,7 @@
 
     pip install tpchgen-cli
     scripts/bench scale cpu [--masters 3]    CPU time of the masters beside that of the workers and of an embedded run
+    scripts/bench scale direct --baseline B  direct writes, beside those of the binary B; --url adds an object store
     scripts/bench scale speedup              2 and 16 workers with a tenth of a core each; needs root and cgroups
     scripts/bench scale groups               100 million groups: time and peak memory
     scripts/bench scale sort                 a sort of 100 million rows: time and peak memory
@@ -36,8 +37,10 @@ PORTS = iter(range(24_000, 32_000))
 IS_CGROUP_V1 = Path("/sys/fs/cgroup/cpu").is_dir()
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-parser.add_argument("suite", choices=["cpu", "speedup", "groups", "sort", "windows", "fleet"])
+parser.add_argument("suite", choices=["cpu", "direct", "speedup", "groups", "sort", "windows", "fleet"])
 parser.add_argument("--quipu", type=Path, default=ROOT / "target/dist/quipu")
+parser.add_argument("--baseline", type=Path, help="the binary that direct compares with")
+parser.add_argument("--url", help="a prefix in an object store, such as s3://lake/, to which direct writes too")
 parser.add_argument("--data", type=Path, default=ROOT / "target/bench-data", help="keeps the generated tables")
 parser.add_argument("--scale", type=int, default=1, help="the scale factor of TPC-H")
 parser.add_argument("--masters", type=int, choices=[1, 3], default=1)
@@ -56,10 +59,11 @@ class Cluster:
     masters: list[int]
     workers: list[int]
     options: list[str]
+    binary: Path
 
 
-def quipu(*words: str) -> str:
-    return subprocess.run([args.quipu, *words], check=True, stdout=subprocess.PIPE, text=True).stdout
+def quipu(*words: str, binary: Path = args.quipu) -> str:
+    return subprocess.run([binary, *words], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 def free_address() -> str:
@@ -93,7 +97,7 @@ def limit_to_a_tenth(pid: int, cleanup: ExitStack) -> None:
 
 
 @contextmanager
-def cluster(workers: int, is_limited: bool = False) -> Iterator[Cluster]:
+def cluster(workers: int, is_limited: bool = False, binary: Path = args.quipu) -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory(dir=DATA) as name, ExitStack() as groups, ExitStack() as nodes:
         folder = Path(name)
         (folder / "secret").touch(0o600)
@@ -101,10 +105,11 @@ def cluster(workers: int, is_limited: bool = False) -> Iterator[Cluster]:
         shared = ["--secret-file", str(folder / "secret")]
         tables = ",".join(str(path) for path in DATA.glob("tpch-*"))
         settings = {"QUIPU_CLUSTER__SHARED_PATHS": tables, "QUIPU_CLUSTER__OUTPUT_PATHS": str(OUT)}
+        settings |= {"QUIPU_CLUSTER__OUTPUT_URLS": args.url} if args.url else {}
         gossip, http = ([free_address() for _ in range(args.masters)] for _ in range(2))
 
         def start(*words: str) -> int:
-            command = [str(args.quipu), *words, *shared, *(f"--seed={seed}" for seed in gossip), "--log-level=error"]
+            command = [str(binary), *words, *shared, *(f"--seed={seed}" for seed in gossip), "--log-level=error"]
             node = nodes.enter_context(subprocess.Popen(command, env=os.environ | settings, stdout=subprocess.DEVNULL))
             nodes.callback(node.kill)
             return node.pid
@@ -124,7 +129,7 @@ def cluster(workers: int, is_limited: bool = False) -> Iterator[Cluster]:
         wait_for_workers(options, workers)
         for pid in pids if is_limited else []:
             limit_to_a_tenth(pid, groups)
-        yield Cluster(masters, pids, options)
+        yield Cluster(masters, pids, options, binary)
 
 
 def linked_workers(options: list[str]) -> int:
@@ -164,11 +169,11 @@ def run(job: list[str], on: Cluster | None, clocks: list[Callable[[], float]]) -
     options = ["--slots=2"] if on is None else on.options
     if on is not None and job[0] == "map" and not args.upload:
         options = [*options, "--shared"]
-    if on is not None and f"{OUT}/job/" in job and not args.download:
+    if on is not None and "-o" in job and not args.download:
         options = [*options, "--direct"]
     clocks = [time.perf_counter, *clocks]
     before = [clock() for clock in clocks]
-    quipu(*job, "-q", *options)
+    quipu(*job, "-q", *options, binary=on.binary if on else args.quipu)
     return [clock() - start for clock, start in zip(clocks, before, strict=True)]
 
 
@@ -204,6 +209,28 @@ def cpu() -> None:
             shares = " | ".join(f"{100 * seconds / workers:.1f} %" for seconds in [max(masters), sum(masters)])
             ratio = (client + workers + sum(masters)) / embedded
             print(f"| {name} | {workers:.2f} s | {shares} | {client:.2f} s | {embedded:.2f} s | {ratio:.2f} |")
+
+
+def direct() -> None:
+    table = table_jobs()["groups"][1]
+    jobs = {
+        "rows": ["map", "l_extendedprice * (1 - l_discount)", table, "-O", "parquet"],
+        "rows as CSV": ["map", "l_extendedprice * (1 - l_discount)", table, "-O", "csv"],
+        "partitions": ["map", table, "--where=true", "--partition-by=l_returnflag", "-O", "parquet"],
+        "groups": ["map", table, "--by", "l_orderkey", "--reduce", "sum(l_quantity)", "-O", "parquet"],
+    }
+    print("| job | output | baseline | this binary | median ratio |\n|---|---|---|---|---|")
+    with cluster(2, binary=args.baseline) as old, cluster(2) as new:
+        for root in [f"{OUT}/", *([args.url] if args.url else [])]:
+            for name, job in jobs.items():
+                # Each binary overwrites its own dataset in an object store. `run` empties the directory.
+                outputs = [f"{root}job/" if root != args.url else f"{root}{own}/" for own in ["old", "new"]]
+                sides = [([*job, "-o", out, "--overwrite"], own) for out, own in zip(outputs, [old, new], strict=True)]
+                _, *turns = [[run(words, own, [])[0] for words, own in sides] for _ in range(args.turns + 1)]
+                before, after = map(statistics.median, zip(*turns, strict=True))
+                ratio = statistics.median(second / first for first, second in turns)
+                kind = "object store" if root == args.url else "directory"
+                print(f"| {name} | {kind} | {before:.2f} s | {after:.2f} s | {ratio:.2f} |", flush=True)
 
 
 def speedup() -> None:
@@ -283,5 +310,5 @@ def fleet() -> None:
 
 os.environ["QUIPU_LIMITS__FORMULA__GROUPS_MAX"] = "100000000"
 OUT.mkdir(parents=True, exist_ok=True)
-{"cpu": cpu, "speedup": speedup, "groups": groups, "sort": sort, "windows": windows, "fleet": fleet}[args.suite]()
+{suite.__name__: suite for suite in [cpu, direct, speedup, groups, sort, windows, fleet]}[args.suite]()
 shutil.rmtree(OUT)
