@@ -153,7 +153,7 @@ impl RowsPlan {
         };
         let ran = ran.and_then(|job| out.commit().map(|()| job));
         match staging {
-            Some(staging) => staging.end(ran).await,
+            Some(staging) => staging.end(session, ran).await,
             None => ran,
         }
     }

@@ -63,6 +63,9 @@ pub(crate) async fn run(
         }
         (submitted, _) => submitted?.id,
     };
+    if worker_commits {
+        session.signals.await_outcome();
+    }
     let mut encoder = Copying { copy: None, encoder: Some(encoder), bytes: 0 };
     let view = match follow(session, job, &mut encoder, out, progress, OnInterrupt::Cancel).await {
         Err(failure) if worker_commits && failure.exit == Exit::Interrupted => {

@@ -61,7 +61,7 @@ impl StopRequests {
 #[derive(Clone, Default)]
 pub struct Signals {
     interrupted: watch::Sender<bool>,
-    /// Set once the command has seen the first signal, and so is cleaning up.
+    /// Set once the first signal must not drop the command: it is cleaning up, or may have committed its output.
     is_handled: Arc<AtomicBool>,
     pub cancel: Cancel,
 }
@@ -120,6 +120,12 @@ impl Signals {
         self.is_handled.store(true, Ordering::Relaxed);
     }
 
+    /// Lets the command run to its end after a first signal, because its output may be committed from now on, and its exit
+    /// code must say whether it is. [`Self::first`] still returns.
+    pub(crate) fn await_outcome(&self) {
+        self.is_handled.store(true, Ordering::Relaxed);
+    }
+
     /// Whether a signal has come, for work that does not await.
     pub(crate) fn has_arrived(&self) -> bool {
         *self.interrupted.borrow()
@@ -148,6 +154,18 @@ mod tests {
         let (interrupt, signals) = Signals::silent();
         interrupt.send_replace(true);
         assert_eq!(signals.supervise(std::future::pending()).await.unwrap_err().exit, Exit::Interrupted);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn signal_during_a_commit_keeps_the_outcome() {
+        let (interrupt, signals) = Signals::silent();
+        let command = async {
+            signals.await_outcome();
+            interrupt.send_replace(true);
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            Ok(())
+        };
+        assert!(signals.supervise(command).await.is_ok());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `quipu submit`: submits jobs without waiting for them.
 
 use crate::cmd::args::JobArgs;
-use crate::cmd::dataset::DirectOutputArgs;
+use crate::cmd::dataset::{DirectOutputArgs, apply_strict};
 use crate::cmd::eval::{Batch, EvalJob};
 use crate::cmd::map::{JobStart, MapJob};
 use crate::cmd::on_end::OnEnd;
@@ -271,12 +271,13 @@ async fn next_formulas(session: &Session, batch: &mut Batch) -> Result<Vec<Strin
 /// Submits a job or its schedule, and prints its number.
 async fn submit_one(
     session: &Session,
-    spec: JobSpec,
+    mut spec: JobSpec,
     args: &JobArgs,
     queue: &QueueArgs,
     answer: &AnswerArgs,
 ) -> Result<(), Failure> {
     warnings::of_lost_metadata(session, &spec, spec.format);
+    apply_strict(session, &mut spec);
     let spec = match queue.schedule(spec)? {
         Err(spec) => *spec,
         Ok(_) if session.ui.host.is_some() => return Err(Failure::usage("schedules are added with the command line")),

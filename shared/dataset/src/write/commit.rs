@@ -9,7 +9,7 @@ use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::dataset::may_append;
 use quipu_node::objects::{ObjectError, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetFile, directory_of, run_of};
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// The most writes of the manifest that may end without an answer.
 const UNANSWERED_WRITES_MAX: usize = 3;
@@ -29,7 +29,8 @@ impl DatasetWriter {
             return Ok(Vec::new());
         }
         self.manifest_after(&manifest)?;
-        let warnings = self.check_overlap(&manifest)?;
+        let mut warnings = self.check_overlap(&manifest)?;
+        warnings.extend(self.column_warning(&manifest));
         // Another attempt that commits the run removes the object of the probe.
         if let Err(error) = self.folder.probe(&self.run.id)
             && (matches!(error, DatasetError::Object { error: ObjectError::Unavailable(_), .. })
@@ -40,6 +41,31 @@ impl DatasetWriter {
         // The run does not depend on it, and `quipu dataset clean` reports its errors.
         let _ = self.folder.reclaim();
         Ok(warnings)
+    }
+
+    /// Warns if the run's columns or partition values differ from those of the latest run, beside which its rows will be.
+    fn column_warning(&self, manifest: &Manifest) -> Option<String> {
+        let keeps_rows = matches!(self.mode, CommitMode::Append | CommitMode::OverwritePartitions);
+        if !keeps_rows || self.is_on_worker {
+            return None;
+        }
+        let (root, old, new) = (&self.folder.root, &manifest.runs.last()?.columns, self.planned_types());
+        if old.is_empty() || new.is_empty() {
+            return None;
+        }
+        let is_in = |name: &str, columns: &BTreeMap<String, String>| columns.keys().any(|own| same_name(own, name));
+        if let Some(name) = old.keys().chain(new.keys()).find(|name| !is_in(name, old) || !is_in(name, &new)) {
+            return Some(format!(
+                "the column {name:?} is missing either from the new rows or from {root}; Quipu reads null there, but other \
+                 readers may fail; give both the same columns"
+            ));
+        }
+        let is_text = |columns: &BTreeMap<String, String>, name: &str| columns.get(name).map(|ty| ty == "string");
+        let name = self.splitter.partition_by.iter().find(|name| is_text(old, name) != is_text(&new, name))?;
+        Some(format!(
+            "the partition column {name:?} is text either in the new rows or in {root}, so one value may get two \
+             directories; --types gives both the same type"
+        ))
     }
 
     /// Returns a test of whether the commit replaces the rows in a file, by its relative path.
@@ -78,7 +104,9 @@ impl DatasetWriter {
             CommitMode::Overwrite => new.remove_runs(),
             CommitMode::Append | CommitMode::OverwritePartitions if !is_alike => {
                 let hint = match self.mode {
-                    CommitMode::Append => "--append needs the same format and --partition-by",
+                    CommitMode::Append => {
+                        "--append needs the same format (-O, or --rows-as of submit) and --partition-by"
+                    }
                     _ => "--overwrite-partitions needs the same format and --partition-by",
                 };
                 return Err(

@@ -124,30 +124,36 @@ impl ObjectStores {
         if has_passed.load(Ordering::Relaxed) {
             return Ok(true);
         }
-        let kept = self.try_conditions(url);
+        let kept = match self.is_accepted(url, 0, None) {
+            // Nothing was written, and a deletion would wait for the same timeout.
+            Err(error @ ObjectError::Unavailable(_)) => return Err(error),
+            Ok(true) => self.try_replacing(url),
+            refused => refused,
+        };
         // A user who may not delete can still append to a dataset.
-        if !matches!(kept, Err(ObjectError::Unavailable(_))) {
-            let _ = self.delete(url);
-        }
+        let _ = self.delete(url);
         match kept {
             Err(ObjectError::NoConditions) => Ok(false),
             kept => kept.inspect(|kept| has_passed.store(*kept, Ordering::Relaxed)),
         }
     }
 
-    fn try_conditions(&self, url: &str) -> Result<bool, ObjectError> {
-        let is_accepted = |byte: u8, version| match self.put_if(url, vec![byte], version) {
+    /// Returns whether a conditional write of one byte succeeds.
+    fn is_accepted(&self, url: &str, byte: u8, version: Option<ObjectVersion>) -> Result<bool, ObjectError> {
+        match self.put_if(url, vec![byte], version) {
             // A write whose response is lost conflicts with its own retry.
             Err(ObjectError::Changed) => match self.get(url, 1) {
                 Err(ObjectError::NotFound) => Ok(false),
                 read => Ok(read?.0 == [byte]),
             },
             written => written.map(|()| true),
-        };
-        if !is_accepted(0, None)? {
-            return Ok(false);
         }
+    }
+
+    /// Returns whether an existing object is replaced only on the right condition.
+    fn try_replacing(&self, url: &str) -> Result<bool, ObjectError> {
         let (_, first) = self.get(url, 1)?;
+        let is_accepted = |byte, version| self.is_accepted(url, byte, version);
         Ok(is_accepted(1, Some(first.clone()))? && !is_accepted(2, None)? && !is_accepted(3, Some(first))?)
     }
 }

@@ -2,7 +2,7 @@
 
 mod staged;
 
-pub(crate) use staged::{DatasetArgs, DirectOutputArgs, StagedOutput};
+pub(crate) use staged::{DatasetArgs, DirectOutputArgs, StagedOutput, apply_strict};
 
 use crate::cmd::{Context, parse};
 use crate::failure::{Exit, Failure};

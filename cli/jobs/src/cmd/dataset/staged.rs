@@ -1,8 +1,8 @@
 //! Output to an object store or a directory. Results go through a pipe to a thread that stages them, and are committed only
 //! if the job succeeds.
 
-use crate::cmd::Session;
 use crate::cmd::input::InputTable;
+use crate::cmd::{Session, runner};
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
@@ -15,7 +15,13 @@ use quipu_node::objects::is_url;
 use quipu_spec::job::{JobSpec, OnError, RowFormat};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
+
+/// How long an interrupted command waits for the check of its output.
+const CHECK_END_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How rows are written to a directory.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
@@ -112,6 +118,13 @@ impl DirectOutputArgs {
     }
 }
 
+/// With `--strict`, makes failed rows and estimates prevent the commit of a job whose workers write its files.
+pub(crate) fn apply_strict(session: &Session, spec: &mut JobSpec) {
+    // Only where it can matter, because older masters reject the field.
+    let is_strict = session.ui.is_strict() && (spec.on_error != OnError::Fail || may_estimate(spec));
+    spec.commit.iter_mut().for_each(|commit| commit.strict = is_strict);
+}
+
 /// An output other than a single local file.
 pub(crate) struct StagedOutput(OutputTarget);
 
@@ -195,26 +208,36 @@ impl StagedOutput {
             }
             Ok(writer)
         };
-        let writer = ended(spawn_blocking(begin)).await?;
+        let mut begun = pin!(ended(spawn_blocking(begin)));
+        let writer = tokio::select! {
+            biased;
+            writer = &mut begun => writer?,
+            () = session.signals.first() => {
+                // The check of an object store removes its probe when it ends.
+                if let Ok(writer) = timeout(CHECK_END_TIMEOUT, begun).await {
+                    let _ = spawn_blocking(move || drop(writer)).await;
+                }
+                return Err(runner::interrupted());
+            }
+        };
         writer.warnings().iter().for_each(|warning| session.ui.warn(warning));
         if writer.is_repeat() {
-            session.note(format_args!("note: the dataset has the rows of the key {key}, so nothing is added"));
+            session.ui.alert(&format!("the dataset already has the rows of the key {key}, so nothing is added"));
         }
         writer.set_sink(spec);
-        // Only where it can matter, because older masters reject the field.
-        let is_strict = session.ui.is_strict() && (spec.on_error != OnError::Fail || may_estimate(spec));
-        spec.commit.iter_mut().for_each(|commit| commit.strict = is_strict);
+        apply_strict(session, spec);
         Ok((out, Staging(spawn_blocking(move || writer.stage(&mut results)))))
     }
 }
 
 impl Staging {
     /// Commits the output if the job has succeeded. Its [`Destination`] is gone by now.
-    pub async fn end<T>(self, ran: Result<T, Failure>) -> Result<T, Failure> {
+    pub async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
         let staged = ended(self.0).await;
         match ran {
             Ok(ran) => {
                 let staged = staged?;
+                session.signals.await_outcome();
                 ended(spawn_blocking(move || staged.commit())).await.map(|()| ran)
             }
             // The pipe breaks when the thread has failed.
