@@ -68,7 +68,7 @@ fn rolling_upgrade_and_downgrade_lose_nothing() {
     several::upgrade(number("QUIPU_CHAOS_SEED", SEED), number("QUIPU_CHAOS_ROUNDS", 1), &old);
 }
 
-/// Runs a test again between so many hosts, where those can be made.
+/// Runs a test again on `count` hosts in network namespaces, if those can be created.
 fn on_hosts(test: &str, count: usize, rounds: u64, run: fn(&Part, Option<Hosts>)) {
     let _alone = alone();
     let part = Part {
