@@ -136,10 +136,7 @@ class Player:
         # The key can belong to a job that has failed, or that has another spec.
         shares_key = sum(other.job.write == write for played in self.history for other in played.clients) > 1
         can_conflict = write.is_rewrite or write.kind == Kind.CREATE or shares_key
-        # A worker cannot notice that its bucket is exchanged after its check, so the commit refuses its files.
-        is_exchanged = self._series.storage == "s3" and fault in (Fault.MISSING_MOUNT, Fault.STALE_MOUNT)
-        is_refused = is_exchanged and "which is not there; nothing was committed" in client.stderr()
-        return can_conflict or client.job.has_bad_row or client.is_victim or is_refused or fault == Fault.FULL_DISK
+        return can_conflict or client.job.has_bad_row or client.is_victim or fault == Fault.FULL_DISK
 
     def _check_space(self, played: Played) -> None:
         """Only the files of a client that could not finish its own commit or abort need `quipu dataset clean`."""
