@@ -36,6 +36,7 @@ fn main() {
         failed: 0,
         errors: Vec::new(),
         payload: Payload::Inline(Bytes::new()),
+        run_bytes: Default::default(),
     };
     let counts = |granted: u64| AttemptCounts { granted, completed: granted, ..AttemptCounts::default() };
 

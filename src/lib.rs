@@ -1,7 +1,7 @@
 //! Quipu as a library: a calculator for one formula or a billion rows, in this process or on a cluster.
 //!
-//! Reading order: [`Cluster`] (where jobs run), [`Sweep`] and [`Sample`] (jobs over many rows), [`Output`] (their
-//! results), [`Error`]. They build the plain types of [`spec`] and call [`service::JobService`], the same trait within
+//! Reading order: [`Cluster`] (where jobs run), [`Map`], [`Sweep`] and [`Sample`] (jobs over many rows), [`Output`]
+//! (their results), [`Error`]. They fill a [`Query`], which is plain data, and call [`service::JobService`], the same trait within
 //! a process and over HTTP, which offers more.
 //!
 //! ```
@@ -29,6 +29,27 @@
 //!     .await?;
 //! let mean = pi.reduction("mean").and_then(|mean| mean.as_f64());
 //! assert!(mean.is_some_and(|mean| (mean - 3.14).abs() < 0.05));
+//! # Ok::<(), quipu::Error>(())
+//! # })?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! A table is given by its path:
+//!
+//! ```
+//! use quipu::{Cluster, Map};
+//! # tokio::runtime::Runtime::new()?.block_on(async {
+//!
+//! let cluster = Cluster::embedded(2).await?;
+//! let largest = Map::new("examples/workbook/sales.csv")
+//!     .lookup("rate", "examples/workbook/rates.csv", &["currency"])
+//!     .by("currency")
+//!     .reduce("euros=sum(price * rate)")
+//!     .sort("euros:desc")
+//!     .limit(1)
+//!     .run(&cluster)
+//!     .await?;
+//! assert_eq!(largest.text(), "{\"currency\":\"EUR\",\"euros\":36.5}\n");
 //! # Ok::<(), quipu::Error>(())
 //! # })?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())

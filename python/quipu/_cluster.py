@@ -13,7 +13,7 @@ from typing import Any, Literal, Self
 from . import _jobs
 from ._command import Connection, execute
 from ._errors import ClusterError, InputError
-from ._options import flags
+from ._options import keywords
 from ._results import Table
 
 
@@ -65,10 +65,6 @@ class Cluster(Connection):
 
     def submit(self, kind: Literal["map", "sweep", "sample"], *arguments: object, **options: Any) -> Job:
         """Submits a job without waiting. Takes the arguments of that function, and the flags of `quipu submit`."""
-        if isinstance(options.get("limit"), int):
-            raise InputError(
-                "a submitted job keeps all its rows; use limit with map, sweep or sample, or slice the result"
-            )
         formula = options.pop("formula", None)
         table: object = None
         match kind, arguments:
@@ -107,7 +103,7 @@ class LocalCluster(Cluster):
         binary = shutil.which("quipu", path=sysconfig.get_path("scripts")) or shutil.which("quipu")
         if binary is None:
             raise ClusterError("LocalCluster needs the quipu command: pip install ./python/cli in a clone", "not_found")
-        arguments = flags({"workers": workers, "http": "127.0.0.1:0", "stop_timeout": 2, **options})
+        arguments = _up_flags({"workers": workers, "http": "127.0.0.1:0", "stop_timeout": 2, **options})
         directory = Path(tempfile.mkdtemp(prefix="quipu-cluster-"))
         # The user's own cluster keeps its data, its secret and the context "local".
         environment = os.environ | dict.fromkeys(["XDG_STATE_HOME", "XDG_CONFIG_HOME"], str(directory))
@@ -145,6 +141,16 @@ class LocalCluster(Cluster):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _up_flags(options: dict[str, Any]) -> list[str]:
+    """Returns the arguments of the process `quipu up`."""
+    words = []
+    for keyword, values in keywords(options).items():
+        flag = "--" + keyword.replace("_", "-")
+        texts = (text if name is None else f"{name}={text}" for name, text in values or [])
+        words += [f"{flag}={text}" for text in texts] if values else [flag]
+    return words
 
 
 def _stop(process: subprocess.Popen[bytes], directory: Path, owner: int) -> None:

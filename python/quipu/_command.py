@@ -14,7 +14,7 @@ from ._columns import caveats_of, without_extension_dictionaries
 from ._errors import Error, InputError, WaitTimeoutError, warn
 from ._frames import Frame, frame_of
 from ._native import RunningCommand, TablePath, get_threads
-from ._options import flags, text
+from ._options import keywords, text
 from ._results import Chart, Table, aggregates
 from ._scalars import built_in
 
@@ -41,10 +41,11 @@ def execute(
     is_partition: bool = False,
     timeout: float | None = None,
 ) -> Any:
-    """Runs `quipu COMMAND FIRST TABLE`, leaving out arguments that are None."""
+    """Runs a command. `first` is its formula, its workbook or its job."""
     options = {name: value for name, value in options.items() if value is not None}
-    if isinstance(options.get("where"), bool):
-        raise InputError("where takes the text of a formula, not a bool")
+    for condition in ("where", "having"):
+        if isinstance(options.get(condition), bool):
+            raise InputError(f"{condition} takes the text of a formula, not a bool")
     cluster = options.pop("cluster", None)
     if isinstance(cluster, str) or (cluster is None and "context" in options):
         cluster = Connection(None, {"cluster": cluster})
@@ -56,13 +57,10 @@ def execute(
     warnings: list[str] = []
     caveats: list[tuple[str | None, str, str, bool, bool]] = []
     variables = [(str(name), built_in(str(name), value, warnings.append)) for name, value in variables.items()]
-    partitions = [
-        name
-        for flag in flags({"partition_by": options.get("partition_by")})
-        for name in flag.partition("=")[2].split(",")
-    ]
+    partition_by = keywords({"partition_by": options.get("partition_by")}).get("partition_by") or []
+    partitions = [name for _, names in partition_by for name in names.split(",")]
     progress = _Progress(options.pop("progress", "never" if options.get("quiet") else "auto"))
-    words = [] if first is None else [text("the formula" if command != "run" else "the workbook", first)]
+    subject = None if first is None else text("the formula" if command != "run" else "the workbook", first)
     gives_values = command in ("map", "partial") and not {"output", "format"} & options.keys()
     with ExitStack() as files:
 
@@ -82,28 +80,35 @@ def execute(
                 return text("a table", own)
             return path_of(frame_of(own).to_arrow(), lookup)
 
+        lookups = []
         if isinstance(options.get("lookup"), Mapping):
-            options["lookup"] = {name: _lookup(str(name), own, file_of) for name, own in options["lookup"].items()}
+            lookups = [_lookup(str(name).strip(), own, file_of) for name, own in options.pop("lookup").items()]
         if "from_" in options:
             options["from_"] = file_of(options["from_"])
-        arguments = [*flags(options), "--", *words]
+        given = keywords(options)
+        paths = []
         frame = None
         if isinstance(table, str | os.PathLike | list | tuple):
-            arguments += [
-                text("a list of paths", own) for own in (table if isinstance(table, list | tuple) else [table])
-            ]
+            paths = [text("a list of paths", own) for own in (table if isinstance(table, list | tuple) else [table])]
         elif table is not None:
             frame = frame_of(table)
-            reads_some = gives_values and not {"file", "rejects"} & options.keys()
+            unique = given.get("unique", [])
+            compares_rows = unique is None or any("*" in keys for _, keys in unique)
+            reads_some = gives_values and not compares_rows and not {"file", "rejects"} & options.keys()
             # Only an aggregate such as top reads the columns that are merely selected.
-            read = options if "reduce" in options else options | {"select": None}
-            values = [flag.partition("=")[2] for flag in flags(read)]
-            data = frame.to_arrow(" ".join(values + words) if reads_some else None)
+            read = given if "reduce" in given else given | {"select": None, "drop": None}
+            texts = [part or "" for values in read.values() for entry in values or [] for part in entry]
+            texts += [subject or "", *(keys for *_, keys in lookups)]
+            data = frame.to_arrow(" ".join(texts) if reads_some else None)
             # Uploads and the cache read the bytes of the file.
-            arguments.append(path_of(data, in_place=not cluster and not options.get("cache")))
+            paths.append(path_of(data, in_place=not cluster and not options.get("cache")))
         try:
             running = RunningCommand(
-                [*command.split(), *arguments],
+                command,
+                subject,
+                paths,
+                given,
+                lookups,
                 variables,
                 is_remote=cluster is not None,
                 token=cluster._token if cluster else None,
@@ -117,7 +122,7 @@ def execute(
         try:
             output = _wait(running, progress, timeout)
         except Error as error:
-            error.args = (str(error).replace(arguments[-1], "the table") if frame else str(error),)
+            error.args = (str(error).replace(paths[-1], "the table") if frame else str(error),)
             raise
     return converted(output, frame, options.get("format"))
 
@@ -135,14 +140,16 @@ def converted(output: tuple[Any, ...], frame: Frame | None, format_name: str | N
     return None
 
 
-def _lookup(name: str, given: object, file_of: Callable[[object, str], str]) -> str:
+def _lookup(name: str, given: object, file_of: Callable[[object, str], str]) -> tuple[str, str, str]:
+    """Returns the name, the file and the keys."""
     match given:
-        case str():
-            return given
+        case str() if ":" in given:
+            file, _, keys = given.partition(":")
+            return name, file, keys
         case (table, str(keys)):
-            return f"{file_of(table, name.strip())}:{keys}"
-        case (table, [*keys]):
-            return f"{file_of(table, name.strip())}:{','.join(map(str, keys))}"
+            return name, file_of(table, name), keys
+        case (table, [*columns]):
+            return name, file_of(table, name), ",".join(map(str, columns))
     raise InputError(f'the lookup {name} must be (table, keys), such as (rates, "currency")')
 
 

@@ -12,8 +12,9 @@ from ._errors import InputError
 from ._results import Table, pandas_frame
 from ._scalars import is_instance
 
-# For each output column, its index in the input or None for a computed one; and whether the result has row numbers.
-Layout = tuple[list[int | None], bool]
+# For each output column, its index in the input or None for a computed one; the new names of input columns, by their
+# indexes; and whether the result has row numbers.
+Layout = tuple[list[int | None], dict[int, str], bool]
 
 
 class Frame:
@@ -52,8 +53,11 @@ class Frame:
     def result(self, table: pa.Table, layout: Layout | None) -> object:
         if layout is None:
             return self.wrap(table)
-        columns, has_row_numbers = layout
-        kept = self._select([index for index in columns if index is not None])
+        columns, new_names, has_row_numbers = layout
+        indexes = [index for index in columns if index is not None]
+        kept = self._select(indexes)
+        if new_names:
+            kept = self._rename(kept, [new_names.get(index) for index in indexes])
         if has_row_numbers:
             kept = self._take(kept, table.columns[-1].to_numpy() - 1)
         positions = [position for position, index in enumerate(columns) if index is None]
@@ -66,6 +70,10 @@ class Frame:
 
     def _select(self, indexes: list[int]) -> Any:
         return self.data.select(indexes)
+
+    def _rename(self, kept: Any, names: list[str | None]) -> Any:
+        """A column keeps its name where `names` has None."""
+        return kept.rename_columns([new or old for old, new in zip(kept.column_names, names, strict=True)])
 
     def _take(self, kept: Any, rows: Any) -> Any:
         # pyarrow cannot take from views.
@@ -98,6 +106,9 @@ class PandasFrame(Frame):
         columns = {self.data.columns[index]: self.data.iloc[:, index] for index in indexes}
         return pd.DataFrame(columns, index=self.data.index, copy=False)
 
+    def _rename(self, kept: Any, names: list[str | None]) -> Any:
+        return kept.set_axis([new or old for old, new in zip(kept.columns, names, strict=True)], axis=1)
+
     def _take(self, kept: Any, rows: Any) -> Any:
         return kept.take(rows)
 
@@ -122,6 +133,9 @@ class PolarsFrame(Frame):
 
     def _select(self, indexes: list[int]) -> Any:
         return [self.data.to_series(index) for index in indexes]
+
+    def _rename(self, kept: Any, names: list[str | None]) -> Any:
+        return [series.alias(new or series.name) for series, new in zip(kept, names, strict=True)]
 
     def _take(self, kept: Any, rows: Any) -> Any:
         # polars would take a name such as ^a$ for a pattern.

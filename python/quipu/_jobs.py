@@ -17,7 +17,7 @@ def map(
     *,
     set: Repeated = None,
     where: str | None = None,
-    by: str | Sequence[str] | None = None,
+    by: Repeated = None,
     reduce: Repeated = None,
     lookup: Repeated = None,
     sort: str | Sequence[str] | None = None,
@@ -32,13 +32,13 @@ def map(
         formula: Computes one column, named by `as_` or else "result".
         set: Computed columns by name.
         where: Keeps the rows for which it is true.
-        by: Group keys.
+        by: Group keys: columns or formulas, or a dict of them by name.
         reduce: Aggregates, such as "n=count,sum(price)".
         lookup: Small tables to join, as {name: (table, keys)}.
-        sort: Columns of the result, such as "total:desc".
+        sort: Columns or formulas, such as "total:desc".
         limit: The most rows or groups.
         cluster: Runs the job there instead of in this process.
-        options: Any other flag of the command, such as var={"vat": 0.2} or on_error="skip".
+        options: Any other flag of the command, such as var={"vat": 0.2}, having="n > 1" or unique=True.
 
     Returns:
         The same kind of table, a `Table` for paths and dicts, or `Aggregates` for `reduce` without `by`.

@@ -28,7 +28,11 @@ class NativeFormula:
 class RunningCommand:
     def __new__(
         cls,
-        arguments: list[str],
+        command: str,
+        first: str | None,
+        paths: list[str],
+        keywords: dict[str, list[tuple[str | None, str]] | None],
+        lookups: list[tuple[str, str, str]],
         variables: list[tuple[str, object]],
         is_remote: bool,
         token: str | None,

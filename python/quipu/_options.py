@@ -1,4 +1,4 @@
-"""Spells keyword arguments as the flags of the command line. No shell is involved."""
+"""Brings keyword arguments into the one shape that the extension reads."""
 
 import json
 import os
@@ -11,27 +11,34 @@ import numpy as np
 from ._errors import InputError
 from ._formula import TYPE_NAMES
 
-_FLAGS = {"n": "rows"}
+# The values of a keyword as text, each with its name if it is an entry of a dict. None stands for True.
+Values = list[tuple[str | None, str]] | None
+
+_ALIASES = {"n": "rows", "group_by": "by"}
 
 
-def flags(options: Mapping[str, Any]) -> list[str]:
-    """Lists and dicts repeat their flag.
+def keywords(options: Mapping[str, Any]) -> dict[str, Values]:
+    """Leaves out the options that are None, False or empty.
 
-    >>> flags({"set": {"a": "x + 1"}, "by": ["k", "j"], "on_error": "skip", "exact": True, "limit": None})
-    ['--set=a=x + 1', '--by=k', '--by=j', '--on-error=skip', '--exact']
-    >>> flags({"over": {"i": range(3), "s": ["a", "b"]}})
-    ['--over=i=0:3:1', '--over=s="a","b"']
+    >>> keywords({"set": {"a": "x + 1"}, "by": ["k", "j"], "as_": "y", "exact": True, "limit": None})
+    {'set': [('a', 'x + 1')], 'by': [(None, 'k'), (None, 'j')], 'as': [(None, 'y')], 'exact': None}
+    >>> keywords({"over": {"i": range(3), "s": ["a", "b"]}})
+    {'over': [('i', '0:3:1'), ('s', '"a","b"')]}
     """
-    words = []
+    given: dict[str, Values] = {}
     for keyword, value in options.items():
-        flag = "--" + _FLAGS.get(keyword, keyword).rstrip("_").replace("_", "-")
+        name = keyword.rstrip("_").replace("-", "_")
+        name = _ALIASES.get(name, name)
+        values: list[tuple[str | None, str]] = []
         if value is True:
-            words.append(flag)
+            given[name] = None
         elif isinstance(value, Mapping):
-            words += [f"{flag}={_entry(keyword, name, own)}" for name, own in value.items()]
+            values = [(str(key), _entry(keyword, own)) for key, own in value.items()]
         elif value is not None and value is not False:
-            words += [f"{flag}={text(keyword, own)}" for own in (value if isinstance(value, list | tuple) else [value])]
-    return words
+            values = [(None, text(keyword, own)) for own in (value if isinstance(value, list | tuple) else [value])]
+        if values:
+            given[name] = (given.get(name) or []) + values
+    return given
 
 
 def text(keyword: str, value: object) -> str:
@@ -53,16 +60,14 @@ def text(keyword: str, value: object) -> str:
     raise InputError(f"{keyword} takes text or numbers, not {type(value).__name__}")
 
 
-def _entry(keyword: str, name: object, value: Any) -> str:
-    if "=" in str(name):
-        raise InputError(f"{keyword}: the name {name!r} must not contain =")
+def _entry(keyword: str, value: Any) -> str:
     if keyword == "over" and isinstance(value, range):
         value = f"{value.start}:{value.stop}:{value.step}"
     elif keyword == "over" and isinstance(value, list | tuple | np.ndarray):
         value = ",".join(_literal(keyword, own) for own in value)
     elif keyword == "null_as":
         value = _literal(keyword, value)
-    return f"{name}={text(keyword, value)}"
+    return text(keyword, value)
 
 
 def _literal(keyword: str, value: object) -> str:

@@ -2,18 +2,21 @@
 
 use crate::arrow::ArrowStream;
 use crate::error::{invalid, raised};
+use crate::keywords::{KeywordValue, Keywords};
 use crate::morsels::lock;
-use crate::scalar;
+use crate::query::CallInputs;
+use crate::{call, scalar};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use quipu_cli_jobs::cmd::caveats::ColumnCaveat;
-use quipu_cli_jobs::cmd::host::{CommandHost, HostOptions};
-use quipu_cli_jobs::cmd::hosted::{self, HostedOutput};
-use quipu_cli_jobs::cmd::partitions;
-use quipu_cli_jobs::failure::{Exit, Failure};
+use quipu_run::failure::{Exit, Failure};
+use quipu_run::host::{ColumnCaveat, CommandHost, HostOptions};
+use quipu_run::hosted::{self, HostedOutput};
+use quipu_run::partitions;
 use quipu_spec::error::{Code, ServiceError};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -35,7 +38,11 @@ impl RunningCommand {
     #[new]
     #[allow(clippy::too_many_arguments, reason = "Python passes them as keywords")]
     fn new(
-        arguments: Vec<OsString>,
+        command: String,
+        first: Option<OsString>,
+        paths: Vec<PathBuf>,
+        keywords: BTreeMap<String, Option<Vec<KeywordValue>>>,
+        lookups: Vec<(String, PathBuf, String)>,
         variables: Vec<(String, Bound<'_, PyAny>)>,
         is_remote: bool,
         token: Option<String>,
@@ -57,12 +64,17 @@ impl RunningCommand {
             applies_to_text,
         };
         let caveats = caveats.into_iter().map(caveat).collect();
-        let options = HostOptions { is_remote, token, variables, keeps_input, is_partition, warnings, caveats };
+        let options = HostOptions { is_remote, token, keeps_input, is_partition, warnings, caveats };
         let host = Arc::new(CommandHost::new(options));
         let (sender, outcome) = channel();
         let shared = Arc::clone(&host);
         let thread = std::thread::Builder::new().name("quipu".into()).stack_size(STACK_BYTES);
-        let started = thread.spawn(move || drop(sender.send(hosted::run(arguments, &shared))));
+        let run = move || {
+            let inputs = CallInputs { paths, variables, lookups };
+            let (command, client) = call::command(&command, first, inputs, Keywords::new(keywords))?;
+            hosted::run(command, &client, &shared)
+        };
+        let started = thread.spawn(move || drop(sender.send(run())));
         started.map_err(|error| raised(Failure::new(Exit::Internal, format!("start a thread: {error}"))))?;
         Ok(Self { host, outcome: Mutex::new(outcome) })
     }
@@ -102,7 +114,7 @@ fn to_python(py: Python<'_>, output: HostedOutput) -> PyResult<Bound<'_, PyAny>>
         HostedOutput::Written => ("written",).into_bound_py_any(py),
         HostedOutput::Bytes(bytes) => ("bytes", bytes).into_bound_py_any(py),
         HostedOutput::Rows(types, batches, layout) => {
-            let layout = layout.map(|layout| (layout.columns, layout.has_row_numbers));
+            let layout = layout.map(|layout| (layout.columns, layout.new_names, layout.has_row_numbers));
             ("rows", ArrowStream { types, batches }, layout).into_bound_py_any(py)
         }
         HostedOutput::Aggregates(document, columns) => {

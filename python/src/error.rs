@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use quipu_calc::FormulaError;
 use quipu_calc::program::CompileError;
-use quipu_cli_jobs::failure::{self, Exit, Failure};
+use quipu_run::failure::{self, Exit, Failure};
 use quipu_spec::error::{Code, ErrorKind, ServiceError};
 
 pub(crate) fn raised(failure: impl Into<Failure>) -> PyErr {

@@ -5,11 +5,14 @@
 
 mod arrays;
 mod arrow;
+mod call;
 mod command;
 mod error;
 mod formula;
+mod keywords;
 mod morsels;
 mod pool;
+mod query;
 mod scalar;
 
 #[pyo3::pymodule]

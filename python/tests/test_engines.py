@@ -107,3 +107,15 @@ def test_jobs_that_depend_on_partitions_are_refused(engine, options):
     module, partition, _ = engine
     with pytest.raises(quipu.InputError, match="needs the whole table"):
         module.map(partition(3), **options)
+
+
+def test_groups_are_filtered_after_their_merge(engine):
+    module, partition, collect = engine
+    options = {"by": {"key": "k"}, "reduce": "n=count", "having": "n > 1545"}
+    assert collect(module.map(partition(3), **options)).to_pydict() == quipu.map(TABLE, **options).to_pydict()
+
+
+def test_unique_rows_are_refused(engine):
+    module, partition, _ = engine
+    with pytest.raises(quipu.InputError, match="unique= needs the whole table"):
+        module.map(partition(3), unique="k")

@@ -11,7 +11,7 @@ mod library;
 
 pub use library::cluster::{Cluster, Running};
 pub use library::error::Error;
-pub use library::jobs::{Job, Sample, Sweep};
+pub use library::jobs::{Job, Map, Sample, Sweep};
 pub use library::output::Output;
 pub use quipu_api::eval::{EvalNote, EvalRequest, EvalSubject, Evaluated, Evaluation, Variables};
 pub use quipu_api::service;
@@ -35,3 +35,5 @@ pub use quipu_calc::render::{EvalFailure, EvalOutcome, EvalResult};
 /// ```
 pub use quipu_dataset as dataset;
 pub use quipu_spec::job as spec;
+pub use quipu_spec::lookup::{LookupKey, OnMissing};
+pub use quipu_spec::query::{self, Query};

@@ -123,6 +123,7 @@ async fn rogue_worker_gets_nothing_of_others_and_stops_nobody() {
         failed: 0,
         errors: Vec::new(),
         payload: Payload::Inline(Bytes::from_static(b"666\n")),
+        run_bytes: Default::default(),
     };
     for forged in [
         WorkerEvent::ShardCompleted { lease, busy_us: 1, output },

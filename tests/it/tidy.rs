@@ -186,13 +186,12 @@ fn unit_tests_stand_in_the_folder_of_their_module() {
 
 /// Names of types that are visible beyond their file, and how many types have them. The list only gets shorter: a name
 /// that is no longer shared, or by fewer, must leave it.
-const SHARED_NAMES: [(&str, usize); 5] = [
+const SHARED_NAMES: [(&str, usize); 4] = [
     // Arguments of subcommands: each is read in the file of its subcommand.
     ("ListArgs", 4),
     ("ShowArgs", 4),
     // Of the library, whose users never see the other one.
     ("Job", 2),
-    ("Rows", 2),
     // The next change of one of them gives it a name of its own.
     ("ValueType", 2),
 ];
@@ -248,32 +247,35 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("net", &["spec", "aead"]),
     ("node", &["net"]),
     ("dataset", &["calc", "node"]),
+    ("plan", &["dataset", "api"]),
     ("worker", &["dataset"]),
     ("scheduler", &["spec"]),
     ("master-store", &["api", "node"]),
     ("master-input", &["master-store"]),
     ("master-stages", &["scheduler", "master-input"]),
     ("master-access", &["master-store"]),
-    ("master-core", &["master-stages", "master-access"]),
+    ("master-core", &["master-stages", "master-access", "plan"]),
     ("master-replication", &["master-core"]),
     ("master-server", &["master-core", "chart"]),
     ("master", &["master-replication", "master-server"]),
     ("test-master", &["master-core"]),
     ("sdk", &["master-core", "worker"]),
-    ("cli-jobs", &["sdk", "chart"]),
+    ("run", &["sdk", "chart"]),
+    ("cli-jobs", &["run"]),
     ("cli", &["cli-jobs", "master"]),
     ("quipu", &["cli"]),
-    ("python", &["cli-jobs"]),
+    ("python", &["run"]),
     ("benches", &["cli"]),
 ];
 
 /// What the tests of a crate may use besides: the simulator commits to a real store, the client talks to a real server, and
 /// callers of the job service get a real master. No layer has `test-master` below it, so it is only a dev-dependency.
-const TEST_LAYERS: [(&str, &str); 5] = [
+const TEST_LAYERS: [(&str, &str); 6] = [
     ("scheduler", "master-store"),
     ("sdk", "master-server"),
     ("sdk", "test-master"),
     ("master-server", "test-master"),
+    ("run", "test-master"),
     ("cli-jobs", "test-master"),
 ];
 
@@ -335,6 +337,16 @@ fn sdk_needs_no_raft_or_dashboard() {
     }
 }
 
+#[test]
+fn python_needs_no_command_line() {
+    let tree = built_into("quipu-python");
+    let names: BTreeSet<&str> = tree.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    assert!(names.contains("quipu-run"), "{names:?}");
+    for refused in ["clap", "quipu-cli-jobs"] {
+        assert!(!names.contains(refused), "{refused} is built into the Python extension");
+    }
+}
+
 /// Everything that is built into a package, features included.
 fn built_into(package: &str) -> String {
     let shown =
@@ -370,6 +382,7 @@ fn pure_modules_name_no_clock_and_no_unordered_map() {
     // What Cargo can't say, since these are parts of crates that do more.
     let pure = [
         "master/scheduler/src/",
+        "master/stages/src/figures.rs",
         "master/stages/src/graph.rs",
         "master/stages/src/merge.rs",
         "master/stages/src/partials.rs",
@@ -377,7 +390,7 @@ fn pure_modules_name_no_clock_and_no_unordered_map() {
         "master/store/src/record.rs",
         "master/store/src/shard_key.rs",
         "master/store/src/command.rs",
-        "master/core/src/jobs/index.rs",
+        "master/store/src/index/mod.rs",
         "master/core/src/calendar.rs",
         "worker/src/core/",
     ];

@@ -10,16 +10,20 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import partial
+from functools import partial, update_wrapper
+from importlib.util import find_spec
 from itertools import chain, count
 from pathlib import Path
 
 from . import constants, services
+from .fronts import FRONTS, fronts
 from .options import ALWAYS, COMMANDS, EXEMPT, Job, covering_jobs, format_jobs, formats, options_in_help, options_of
 from .properties import PROPERTIES, Property, strict
 from .running import EXIT_DATA, EXIT_USAGE, Product, Trial, Violation, product, require
 
 REPORTS_MAX = 3
+# The share of jobs that go through every front end, which takes about ten commands and requests.
+FRONTS_SHARE = 0.2
 
 
 @dataclass(frozen=True)
@@ -58,8 +62,15 @@ def shrunk(trial: Trial, check: Property, job: Job) -> Job:
     return job
 
 
-def check_job(tested: Product, job: Job, shrinks: bool) -> list[Verdict]:
-    trial, checks = Trial(tested), [*PROPERTIES, strict] if "--strict" in job else PROPERTIES
+def properties_of(job: Job, only_fronts: list[str] | None) -> list[Property]:
+    is_sampled = not job.may_be_refused and job.random("fronts").random() < FRONTS_SHARE
+    if only_fronts:
+        return [update_wrapper(partial(fronts, names=only_fronts), fronts)] * is_sampled
+    return [*PROPERTIES, *[strict] * ("--strict" in job), *[fronts] * is_sampled]
+
+
+def check_job(tested: Product, job: Job, checks: list[Property], shrinks: bool) -> list[Verdict]:
+    trial = Trial(tested)
     job = job.without("--strict")
     if {"--direct", "--exact"} <= job.options:
         # Workers cannot merge exact quantiles.
@@ -99,28 +110,35 @@ def every_option(trial: Trial, seed: str) -> None:
     require(listed == covered, f"options.py lacks {sorted(listed - covered)}, and the help {sorted(covered - listed)}")
 
 
-def cases(tested: Product, seed: int, shrinks: bool) -> Iterator[tuple[str, Callable[[], list[Verdict]]]]:
-    for command in COMMANDS:
-        yield f"{seed}/help/{command}", partial(check_case, tested, every_option, f"{seed}/help/{command}")
-    for check, number in (constants.CHECKS | services.CHECKS).items():
-        for name in (f"{seed}/{check.__name__}/{n}" for n in range(number)):
-            yield name, partial(check_case, tested, check, name)
+def cases(
+    tested: Product, seed: int, shrinks: bool, only_fronts: list[str] | None
+) -> Iterator[tuple[str, Callable[[], list[Verdict]]]]:
+    if not only_fronts:
+        for command in COMMANDS:
+            yield f"{seed}/help/{command}", partial(check_case, tested, every_option, f"{seed}/help/{command}")
+        for check, number in (constants.CHECKS | services.CHECKS).items():
+            for name in (f"{seed}/{check.__name__}/{n}" for n in range(number)):
+                yield name, partial(check_case, tested, check, name)
     for command in COMMANDS:
         for job in chain(covering_jobs(command, seed), format_jobs(command, seed)):
-            yield job.seed, partial(check_job, tested, job, shrinks)
+            if checks := properties_of(job, only_fronts):
+                yield job.seed, partial(check_job, tested, job, checks, shrinks)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/metamorphic", description="Metamorphic tests of the binary.")
     parser.add_argument("--seed", type=int, default=1, help="the first seed (default: 1)")
     parser.add_argument("--minutes", type=float, default=0, help="go on with the next seeds for this long")
+    parser.add_argument("--front", action="append", choices=FRONTS, help="only compare this front end; repeatable")
     parser.add_argument("case", nargs="?", help="only this case of a report, or those below it, such as 1/map")
     args = parser.parse_args()
+    if any(name.startswith("python") for name in args.front or []) and not find_spec("quipu"):
+        parser.error("the Python package is not installed; scripts/python-test installs it")
     passed, failed, end = Counter[str](), Counter[str](), time.monotonic() + 60 * args.minutes
     for seed in count(int(args.case.split("/")[0]) if args.case else args.seed):
         with product(Path(os.environ["QUIPU_BIN"])) as tested, ThreadPoolExecutor(os.cpu_count()) as pool:
             # A single case is reduced to the options that it needs to fail.
-            named = cases(tested, seed, shrinks=bool(args.case) and args.case.count("/") == 2)
+            named = cases(tested, seed, bool(args.case) and args.case.count("/") == 2, args.front)
             runs = (run for name, run in named if not args.case or f"{name}/".startswith(f"{args.case}/"))
             for result in (one for results in pool.map(lambda run: run(), runs) for one in results if one.name):
                 (failed if result.report else passed)[result.name] += 1

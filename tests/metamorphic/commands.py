@@ -11,7 +11,11 @@ from .tables import DECLARED, TYPES, delimiter_of, file_bytes, separators_of, ta
 
 FORMULAS = ["{price} * {qty}", "{price} + 1.5", "coalesce({price}, 0.5) * 2", 'if({g} == "a", {price}, 0.0)']
 # These read other rows, so a condition changes their values.
-ACROSS_ROWS = ["{price} - max({price})", "1.0 * cumsum({qty})", "coalesce(lag({price}, 1, {g}), 0.0)"]
+ACROSS_ROWS = [
+    "{price} - max({price})", "1.0 * cumsum({qty})", "coalesce(lag({price}, 1, {g}), 0.0)",
+    "{price} - over(median({price}), {g})", "1.0 * over(count(*), {g}, {qty})", "1.0 * rank({price}:desc, {g})",
+    "0.5 * dense_rank({qty})", "1.0 * row_number({g})", "fill_forward({price}, {g})",
+]  # fmt: skip
 TERMS = {
     "--var": "k",
     "--draw": "z",
@@ -31,6 +35,9 @@ AGGREGATES = [
 ]  # fmt: skip
 TABLE_AGGREGATES = ["sum({amount})", "min({day})", "max({at})", "any({paid})", "distinct({code})", "last({code})"]
 CONDITIONS = ["{qty} > 3", '{g} != "a"', "{price} < 60 && {paid}", '{day} >= "2024-06-01"', "{id} % 3 != 1"]
+# Each with the aggregate that it reads.
+HAVING = {"n > 1": "count(*)", "count({price}) > 2": "count({price})", "max({qty}) > 1": "max({qty})"}
+NEW_NAME = "new, name=1"
 NULL_VALUES = {
     "qty": ("7", 7),
     "price": ("0", 0.0),
@@ -72,6 +79,7 @@ CHOICES = {
     "--division": ["int", "float"],
     "--on-error": ["null", "null", "skip"],
     "--where": CONDITIONS,
+    "--having": list(HAVING),
     "--limit": ["1", "3", "10", "4100"],
     "--file-rows": ["1024", "5000"],
     "--slots": ["1", "2", "3"],
@@ -107,7 +115,7 @@ def headers_of(job: Job) -> dict[str, str]:
 
 def base_formula(job: Job) -> str:
     rng = job.random("formula")
-    return rng.choice(ACROSS_ROWS if rng.random() < 0.2 else FORMULAS)
+    return rng.choice(ACROSS_ROWS if rng.random() < (0.6 if "--order-by" in job else 0.25) else FORMULAS)
 
 
 def computed_of(job: Job) -> dict[str, str]:
@@ -142,9 +150,38 @@ def aggregates_of(job: Job) -> dict[str, str]:
 
 def columns_of(job: Job) -> list[str]:
     """Returns the columns of the output that properties compare: inputs by their keys in `TYPES`, others by name."""
+    return [name for name in all_columns_of(job) if name != dropped_of(job)]
+
+
+def all_columns_of(job: Job) -> list[str]:
+    """The same before --drop."""
     if "--reduce" in job:
         return [*([key_of(job)] if "--by" in job else []), *aggregates_of(job)]
     return selected_of(job)
+
+
+def dropped_of(job: Job) -> str | None:
+    """No property needs this column, and it is not computed, so no row fails without it."""
+    if "--drop" not in job:
+        return None
+    spare = ["r0"] if "--reduce" in job else [name for name in headers_of(job) if name not in ("id", "g")]
+    return job.random("--drop").choice([name for name in spare if name in all_columns_of(job)])
+
+
+def output_names_of(job: Job) -> dict[str, str]:
+    """Returns the name that each of `columns_of` has in the output."""
+    names = {name: headers_of(job).get(name, name) for name in columns_of(job)}
+    if "--by" in job and job.random("named key").random() < 0.3:
+        names[key_of(job)] = "key"
+    if "--rename" in job:
+        # A directory cannot have the new name.
+        spare = [name for name in names if "--partition-by" not in job or name != partition_of(job)]
+        names[job.random("--rename").choice(spare)] = NEW_NAME
+    return names
+
+
+def unique_keys_of(job: Job) -> list[str]:
+    return job.random("--unique").choice([["g"], ["g", "qty"], ["price"], ["*"]])
 
 
 def selected_of(job: Job) -> list[str]:
@@ -158,10 +195,14 @@ def selected_of(job: Job) -> list[str]:
     return [*computed_of(job), *others, "g", *(["id"] if "id" in inputs else [])]
 
 
-def sort_keys_of(job: Job) -> list[tuple[str, bool]]:
+def sort_keys_of(job: Job, option: str = "--sort") -> list[tuple[str, bool]]:
     """Returns each key, and whether it descends."""
-    rng = job.random("--sort")
-    names = [name for name in columns_of(job) if name != "geo"]
+    rng = job.random(option)
+    names = [name for name in all_columns_of(job) if name != "geo"]
+    if option == "--order-by" and "--reduce" in job:
+        names = [key_of(job)] if "--by" in job else ["g"]
+    elif option == "--order-by":
+        names = [name for name in names if name not in computed_of(job)]
     return [(name, rng.random() < 0.5) for name in rng.sample(names, min(len(names), rng.randint(1, 2)))]
 
 
@@ -263,9 +304,23 @@ def command_of(job: Job) -> Command:
                 more = {"extra": text} if (text := job.value("extra aggregate")) else {}
                 add(option, ",".join(f"{name}={text}" for name, text in (aggregates_of(job) | more).items()))
             case "--by":
-                add(option, column(key_of(job)))
-            case "--sort":
-                add(option, ",".join(column(name) + (":desc" if down else "") for name, down in sort_keys_of(job)))
+                is_named = output_names_of(job.without("--rename"))[key_of(job)] == "key"
+                add(option, "key=" * is_named + column(key_of(job)))
+            case "--sort" | "--order-by":
+                names = output_names_of(job.without("--rename"))
+                keys = [
+                    ("key" if names.get(name) == "key" else column(name), down)
+                    for name, down in sort_keys_of(job, option)
+                ]
+                add(option, ",".join(key + ":desc" * down for key, down in keys))
+            case "--unique":
+                add(option, ",".join(map(column, unique_keys_of(job))))
+            case "--drop":
+                add(option, column(dropped_of(job) or ""))
+            case "--rename":
+                old = output_names_of(job.without("--rename"))
+                name = next(name for name, new in output_names_of(job).items() if new == NEW_NAME)
+                add(option, f"`{old[name]}`=`{NEW_NAME}`")
             case "--rejects":
                 add(option, "rejects.csv")
             case "--vars-only":
@@ -282,7 +337,7 @@ def command_of(job: Job) -> Command:
             case "--compression":
                 add(option, codec_of(job))
             case "--partition-by":
-                add(option, headers[partition_of(job)])
+                add(option, output_names_of(job)[partition_of(job)])
             case _:
                 add(option, chosen(job, option))
     return command

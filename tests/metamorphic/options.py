@@ -81,12 +81,17 @@ OPTIONS = {
     "--as": Option(excludes=["--set", "--file"]),
     "--reduce": Option(),
     "--by": Option(needs=["--reduce"]),
+    "--having": Option(needs=["--by"]),
+    "--unique": Option(),
+    "--drop": Option(),
+    "--rename": Option(),
     "--sort": Option(),
+    "--order-by": Option(),
     "--exact": Option(needs=["--reduce"]),
     "--on-error": Option(),
     "--rejects": ON_ERROR,
     "--strict-exit": ON_ERROR,
-    "--limit": Option(excludes=["--direct"]),
+    "--limit": Option(),
     "--var": Option(),
     "--vars-only": NEUTRAL,
     "--functions": NEUTRAL,
@@ -118,7 +123,7 @@ OPTIONS = {
     "--quiet": NEUTRAL,
     "--strict": NEUTRAL,
 }
-FREQUENT = {"--where", "--types", "--on-error", "--sort", "--slots", "--null-as"}
+FREQUENT = {"--where", "--types", "--on-error", "--sort", "--slots", "--null-as", "--order-by"}
 ALWAYS = {"map": frozenset(), "sweep": frozenset(), "sample": frozenset({"--rows", "--draw"})}
 
 CONNECTION = "says how a cluster is reached, not what it computes"
@@ -202,7 +207,8 @@ def formats(options: frozenset[str]) -> list[tuple[str, str, str]]:
         outputs.intersection_update(option.outputs)
         targets.intersection_update(option.targets)
     is_one_result = "--reduce" in options and "--by" not in options
-    if (is_one_result and options & {"--sort", "--limit"}) or {"--direct", "--by", "--sort"} <= options:
+    is_sorted = bool(options & {"--sort", "--order-by"})
+    if is_one_result and (is_sorted or "--limit" in options):
         return []
 
     def fits(output: str, target: str) -> bool:

@@ -13,7 +13,7 @@ import openpyxl
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from .commands import codec_of, columns_of, computed_of, headers_of, selected_of
+from .commands import codec_of, columns_of, computed_of, dropped_of, headers_of, output_names_of
 from .options import Job
 from .tables import Row, delimiter_of
 
@@ -29,11 +29,12 @@ def read(job: Job, files: dict[str, bytes]) -> list[Row]:
         rows = [rows[0]["result"] if "result" in rows[0] else {row["reduction"]: row["value"] for row in rows}]
     if job.output == "plain":
         return rows
-    headers = headers_of(job)
     # A JSON object may lack a key whose value is null.
     cell = dict.get if job.input in ("json", "ndjson") and job.output in ("json", "ndjson") else dict.__getitem__
-    names = columns_of(job)
-    return [{name: cell(row, headers.get(name, name)) for name in names} for row in rows]
+    names = output_names_of(job) | ({"extra": "extra"} if job.value("shows extra") is not None else {})
+    if (dropped := dropped_of(job)) and any(headers_of(job).get(dropped, dropped) in row for row in rows):
+        raise ValueError(f"it has the dropped column {dropped}")
+    return [{name: cell(row, header) for name, header in names.items()} for row in rows]
 
 
 def decompressed(job: Job, data: bytes) -> bytes:
@@ -60,7 +61,7 @@ def rows_in(job: Job, data: bytes) -> list[Row]:
         case "ndjson":
             return [json.loads(line) for line in data.splitlines()]
         case "plain":
-            names = selected_of(job) if "--select" in job else sorted(computed_of(job))
+            names = columns_of(job) if "--select" in job else sorted(computed_of(job))
             names += ["extra"] if job.value("extra column") else []
             names = names if "--select" in job else sorted(names)
             lines = (line.split("\t") for line in data.decode().split("\n")[:-1])

@@ -12,6 +12,8 @@ from itertools import groupby
 
 from .commands import (
     ACROSS_ROWS,
+    AGGREGATES,
+    HAVING,
     NULL_VALUES,
     base_formula,
     chosen,
@@ -22,6 +24,7 @@ from .commands import (
     null_values_of,
     partition_of,
     sort_keys_of,
+    unique_keys_of,
 )
 from .options import OPTIONS, Job
 from .outputs import decompressed, is_same
@@ -44,6 +47,10 @@ def skips(job: Job) -> bool:
 
 def has_rows(job: Job) -> bool:
     return "--reduce" not in job
+
+
+def reads_other_rows(job: Job) -> bool:
+    return "--unique" in job or (bool(computed_of(job)) and base_formula(job) in ACROSS_ROWS)
 
 
 def require_same_rows(job: Job, expected: list[Row], rows: list[Row]) -> None:
@@ -89,19 +96,28 @@ def inputs(trial: Trial, job: Job) -> None:
 
 
 def sort(trial: Trial, job: Job) -> None:
-    """--sort permutes the rows, stably and with nulls last, and changes no cell."""
-    if "--sort" not in job:
+    """--sort, or else --order-by, permutes the rows, stably and with nulls last. --sort changes no cell."""
+    option = "--sort" if "--sort" in job else "--order-by"
+    if option not in job:
         return
-    job = job.without("--limit", "--partition-by")
-    changed = Counter(cells(trial.rows(job))) - Counter(cells(trial.rows(job.without("--sort"))))
+    if reads_other_rows(job) and option == "--order-by":
+        # The order changes the values, so the job is compared with itself sorted by the same keys.
+        rows = trial.rows(reference_of(job).without("--drop", "--limit"))
+        require(cells(rows) == cells(in_order(rows, sort_keys_of(job, option))), "the rows are not in order")
+        return
+    job = job.without("--limit", "--partition-by", *(["--order-by"] if option == "--sort" else []))
+    changed = Counter(cells(trial.rows(job))) - Counter(cells(trial.rows(job.without(option))))
     require(not changed, f"the unsorted output lacks {next(iter(changed), None)}")
-    reference = reference_of(job)
-    expected = trial.rows(reference.without("--sort"))
-    for name, descends in reversed(sort_keys_of(job)):
-        present = [row for row in expected if row[name] is not None]
+    unsorted = trial.rows(reference_of(job).without(option, "--drop"))
+    require_same_rows(job, in_order(unsorted, sort_keys_of(job, option)), trial.rows(job))
+
+
+def in_order(rows: list[Row], keys: list[tuple[str, bool]]) -> list[Row]:
+    for name, descends in reversed(keys):
+        present = [row for row in rows if row[name] is not None]
         present.sort(key=lambda row, name=name: order_of(row[name]), reverse=descends)
-        expected = present + [row for row in expected if row[name] is None]
-    require_same_rows(job, expected, trial.rows(job))
+        rows = present + [row for row in rows if row[name] is None]
+    return rows
 
 
 def order_of(value: object) -> tuple[bool, object]:
@@ -119,7 +135,7 @@ def limit(trial: Trial, job: Job) -> None:
 
 def where(trial: Trial, job: Job) -> None:
     """--where gives a subset, and its negation the other rows."""
-    if "--where" not in job or not has_rows(job) or (computed_of(job) and base_formula(job) in ACROSS_ROWS):
+    if "--where" not in job or not has_rows(job) or reads_other_rows(job):
         return
     job = job.without("--limit")
     negated = job.given("--where", f"!coalesce({chosen(job, '--where')}, false)")
@@ -128,6 +144,51 @@ def where(trial: Trial, job: Job) -> None:
     always = f"coalesce({chosen(job, '--where')}, false) || true"
     whole = job.given("--where", always) if skips(job) else job.without("--where")
     require(parts == Counter(cells(trial.rows(whole))), "the two subsets are not all rows")
+
+
+def unique(trial: Trial, job: Job) -> None:
+    """--unique keeps the first row of each key."""
+    if "--unique" not in job or not has_rows(job) or reads_other_rows(job.without("--unique")) or skips(job):
+        return
+    job = reference_of(job).without("--sort", "--limit", "--select", "--drop")
+    if unique_keys_of(job) == ["*"] and ("--draw" in job or "--over" in job):
+        # The draws and points of a sample are not among the columns that are compared.
+        return
+    first: dict[str, Row] = {}
+    for row in trial.rows(job.without("--unique")):
+        first.setdefault(repr([row.get(name, row) for name in unique_keys_of(job)]), row)
+    require(cells(trial.rows(job)) == cells(list(first.values())), "the rows are not the first of their keys")
+
+
+def having(trial: Trial, job: Job) -> None:
+    """--having keeps the groups in which its aggregate passes the test."""
+    if "--having" not in job:
+        return
+    job, condition = reference_of(job).without("--limit"), chosen(job, "--having")
+    groups = trial.rows(job.without("--having").given("extra aggregate", HAVING[condition]).given("shows extra", ""))
+    bound = int(condition.split()[-1])
+    expected = [group for group in groups if (value := group.pop("extra")) is not None and int(str(value)) > bound]
+    require(cells(trial.rows(job)) == cells(expected), "the groups are not those that pass")
+
+
+def over(trial: Trial, job: Job) -> None:
+    """`over` gives each row the aggregate that --by gives its group."""
+    if "--by" not in job or skips(job):
+        return
+    job = reference_of(job).without("--sort", "--order-by", "--limit", "--having", "--drop", "--rename", "--select")
+    aggregate, key = job.random("over").choice([text for text in AGGREGATES if "+" not in text]), key_of(job)
+    groups = {repr(group[key]): group["n"] for group in trial.rows(job.given("--reduce", aggregate))}
+    rows = job.without("--reduce").given("extra column", f"over({aggregate}, {{{key}}})").given("shows extra", "")
+    for row in trial.rows(rows):
+        expected = groups[repr(row[key])]
+        require(is_same(job, expected, row["extra"]), f"{aggregate} is {row['extra']!r} in place of {expected!r}")
+
+
+def edits(trial: Trial, job: Job) -> None:
+    """--drop and --rename change no other cell."""
+    if job.options & {"--drop", "--rename"} and not skips(job):
+        rows = trial.rows(job.without("--drop", "--rename"))
+        require_same_rows(job.without("--partition-by"), rows, trial.rows(job))
 
 
 def another_column(trial: Trial, job: Job) -> None:
@@ -147,7 +208,8 @@ def distinct(trial: Trial, job: Job) -> None:
     """`distinct` equals the number of groups whose key is not null."""
     if "--by" not in job:
         return
-    job = job.without("--sort", "--limit", "--output", "--compression", "--escape-formulas")
+    job = job.without("--sort", "--order-by", "--having", "--drop", "--rename", "--limit")
+    job = job.without("--output", "--compression", "--escape-formulas")
     job = replace(job, output="json", target="stdout").given("--format", "json").given("--reduce", "count(*)")
     key = key_of(job)
     count = trial.rows(job.without("--by").given("--reduce", f"distinct({{{key}}})"))[0]["n"]
@@ -166,7 +228,7 @@ def slots(trial: Trial, job: Job) -> None:
 
 def dropped_rows(trial: Trial, job: Job) -> None:
     """No output holds bytes of a row that it does not have."""
-    if not (has_table(job) and has_rows(job) and job.options & {"--where", "--limit", "--on-error"}):
+    if not (has_table(job) and has_rows(job) and job.options & {"--where", "--unique", "--limit", "--on-error"}):
         return
     if job.output in ("plain", "xlsx") or (job.output in ("parquet", "arrow") and codec_of(job) != "none"):
         return
@@ -207,5 +269,6 @@ def strict(trial: Trial, job: Job) -> None:
 
 Property = Callable[[Trial, Job], None]
 PROPERTIES: list[Property] = [
-    formats, inputs, sort, limit, where, another_column, distinct, slots, dropped_rows, failed_rows,
+    formats, inputs, sort, limit, where, unique, having, over, edits, another_column, distinct, slots, dropped_rows,
+    failed_rows,
 ]  # fmt: skip

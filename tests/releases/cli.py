@@ -7,6 +7,7 @@ from pathlib import Path
 
 from .check import check
 from .controls import controls
+from .package import check_package
 from .record import record
 from .sandbox import ScenarioError
 from .source import ROOT
@@ -21,6 +22,7 @@ def main() -> int:
     recording.add_argument("--binary", type=Path, help="an unoptimised build of the commit (default: build it)")
     commands.add_parser("check", help="compare $QUIPU_BIN (default: target/debug/quipu) with every release")
     commands.add_parser("controls", help="show that each kind of check fails on a tampered fixture")
+    commands.add_parser("python", help="compare the installed Python package with every release; see python-test")
     args = parser.parse_args()
 
     if args.command == "record":
@@ -33,8 +35,11 @@ def main() -> int:
         return 0
 
     binary = Path(os.environ.get("QUIPU_BIN") or ROOT / "target/debug/quipu").resolve()
-    if not binary.is_file():
+    if args.command == "python":
+        passed, failed = check_package()
+    elif binary.is_file():
+        passed, failed = check(binary) if args.command == "check" else controls(binary)
+    else:
         parser.error(f"{binary} does not exist; run `cargo build`, or set QUIPU_BIN")
-    passed, failed = check(binary) if args.command == "check" else controls(binary)
     print(f"{passed} passed, {failed} failed")
     return 0 if passed and not failed else 1

@@ -1,4 +1,4 @@
-"""Reads a master's gRPC definitions through server reflection, with just enough HTTP/2 and protobuf for one call."""
+"""Calls a master over gRPC, with just enough HTTP/2 and protobuf for one call, and reads its definitions."""
 
 import socket
 from collections import defaultdict
@@ -53,10 +53,19 @@ class Message:
         return [Message(chunk) for chunk in self._chunks[field]]
 
 
+def string_field(field: int, value: bytes) -> bytes:
+    """Encodes a field whose number is below 16."""
+    head, length = [field << 3 | LENGTH_DELIMITED], len(value)
+    while length >= 0x80:
+        head.append(length & 0x7F | 0x80)
+        length >>= 7
+    return bytes([*head, length]) + value
+
+
 def describe(master: Master) -> Observations:
     """Returns the methods of each service, the fields of each message and the values of each enum."""
-    file_containing_symbol = bytes([4 << 3 | LENGTH_DELIMITED, len(SERVICE)]) + SERVICE
-    response = Message(_call(master, REFLECTION_PATH, file_containing_symbol))
+    file_containing_symbol = string_field(4, SERVICE)
+    response = Message(call(master, REFLECTION_PATH, file_containing_symbol))
     found: Observations = {}
     for file in (file for files in response.messages(4) for file in files.messages(1)):
         package = file.text(2)
@@ -102,8 +111,8 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
 
 
-def _call(master: Master, path: str, request: bytes) -> bytes:
-    """Returns the first response message, which must fit the initial flow-control window of 64 KiB."""
+def call(master: Master, path: str, request: bytes) -> bytes:
+    """Returns the first response message, which must fit the initial flow-control window of 64 KiB; none if refused."""
     url = urlsplit(master.ready()["http"])
     headers = {
         ":method": "POST",

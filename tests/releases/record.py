@@ -6,6 +6,7 @@ from pathlib import Path
 
 from .fixture import FIXTURES, save
 from .library import write_index, write_library
+from .package import write_package
 from .sandbox import sandbox
 from .source import Source
 from .suites import SUITES
@@ -24,6 +25,7 @@ def record(commit: str, binary: Path | None) -> None:
             save(fixture, suite.name, observations)
             print(f"{suite.name}: {len(observations)} checks", flush=True)
         write_library(source, fixture)
+        write_package(source, fixture)
         shutil.rmtree(FIXTURES / commit, ignore_errors=True)
         shutil.copytree(fixture, FIXTURES / commit)
     write_index(FIXTURES)

@@ -31,6 +31,11 @@ use uuid::Uuid;
 const ROW_COPIES: u64 = 3;
 /// Hexadecimal digits of a file's digest in its name.
 const DIGEST_DIGITS: usize = 12;
+/// The rows in the files of a serial merge: by default, and at least.
+const SERIAL_FILE_ROWS: u64 = 1 << 19;
+const SERIAL_FILE_ROWS_MIN: u64 = 1024;
+/// A file's name has four digits for its number. Further files take the next position.
+const POSITION_FILES: u64 = 10_000;
 /// Files of an attempt that wait for their sync. Each holds a file descriptor.
 const STAGED_FILES_MAX: usize = 4;
 const OUTPUT_URLS: &str = "cluster.output_urls of a worker";
@@ -89,11 +94,16 @@ pub(crate) fn write_rows(
         lost: None,
         fault: None,
     })?;
+    // In any other job, the shard or the key range has the size of a file.
+    let file_rows = match spec.merges_serially() {
+        true => sink.file_rows.unwrap_or(SERIAL_FILE_ROWS).max(SERIAL_FILE_ROWS_MIN),
+        false => u64::MAX,
+    };
     let splitter = Splitter {
         format: spec.format,
         delimiter: spec.output_delimiter(),
         partition_by: sink.partition_by.clone(),
-        file_rows: u64::MAX,
+        file_rows,
         codec: sink.compression.as_deref().and_then(Codec::named).unwrap_or(Codec::Snappy),
     };
     let (mut written, mut failure) = (ShardFiles { estimates, ..ShardFiles::default() }, None);
@@ -105,7 +115,9 @@ pub(crate) fn write_rows(
             written.types = types_of(bytes)?;
         }
         let blake3 = blake3::hash(bytes).to_string();
-        let place = format!("{position:016x}-{:04}-{}", written.files.len(), &blake3[..DIGEST_DIGITS]);
+        let number = written.files.len() as u64;
+        let (position, number) = (position + number / POSITION_FILES, number % POSITION_FILES);
+        let place = format!("{position:016x}-{number:04}-{}", &blake3[..DIGEST_DIGITS]);
         let path = format!("{folders}{}", file_name(&sink.run, &place, spec.format));
         if !only_compares {
             // A client that commits the job itself looks for the final paths.

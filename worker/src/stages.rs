@@ -1,17 +1,18 @@
 //! A worker's part in the stages of a job: it indexes byte ranges, and writes and merges runs of groups or rows.
 
 use crate::exchange::RunReader;
+use crate::serial_merge;
 use crate::sink::{self, ShardWriter};
 use crate::task::{AttemptFailure, JobSink, ShardTask, output_without_rows};
 use bytes::Bytes;
-use quipu_calc::budget::OverBudget;
+use quipu_calc::budget::{Charge, OverBudget};
 use quipu_calc::program::{ProgramOutput, RunError};
-use quipu_calc::reduce::{ReduceError, group_file};
+use quipu_calc::reduce::{GroupReducers, JobReducers, ReduceError, group_file};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::range_index::{RangeIndex, index_range};
 use quipu_calc::table::dataset::{PartBytes, Pieces};
 use quipu_dataset::encode::RunSorter;
-use quipu_net::wire::FileRange;
+use quipu_net::wire::{FileRange, RunBytes};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::RowError;
 use quipu_spec::error::Code;
@@ -59,7 +60,7 @@ pub(crate) fn within_memory<T>(
     done.map_err(|over| too_large(over, [subject, advice]))
 }
 
-fn too_large(over: OverBudget, [subject, advice]: [&str; 2]) -> AttemptFailure {
+pub(crate) fn too_large(over: OverBudget, [subject, advice]: [&str; 2]) -> AttemptFailure {
     let reason = format!("{subject} needs more memory than a worker has: {over}; {advice}");
     AttemptFailure::new(reason, over.is_final().then_some(Code::WorkerMemory))
 }
@@ -69,7 +70,7 @@ fn range_too_large(over: OverBudget) -> AttemptFailure {
 }
 
 /// Runs a step of the job's sort, and charges the memory that it reserves.
-fn with_sorter<T>(
+pub(crate) fn with_sorter<T>(
     reader: RunReader<'_>,
     advice: &str,
     step: impl Fn(&RunSorter<'_>, &mut dyn FnMut(usize) -> io::Result<()>) -> io::Result<T>,
@@ -92,7 +93,7 @@ fn with_sorter<T>(
 pub(crate) fn earlier_end(RunReader { task, memory, .. }: RunReader<'_>, output: &ProgramOutput) -> Option<u64> {
     let spec = &task.job.spec;
     // Attempts that replace or verify each other need the same rows.
-    let may_end = spec.sorts_rows() && Stage::of(task.lease.job).is_none() && spec.queue.verify_permille == 0;
+    let may_end = spec.selects_rows() && Stage::of(task.lease.job).is_none() && spec.queue.verify_permille == 0;
     let parts = RunSorter::estimated_bytes(output.bytes.len() as u64, output.rows).div_ceil(memory.budget().max());
     (may_end && parts > 1 && output.rows > BLOCK_ROWS)
         .then(|| task.first_row + (output.rows / parts / BLOCK_ROWS).max(1) * BLOCK_ROWS)
@@ -106,7 +107,7 @@ pub(crate) fn write_run(
 ) -> Result<ProgramOutput, AttemptFailure> {
     let RunReader { task, exchange, storage, .. } = reader;
     let damaged = |error: ReduceError| AttemptFailure::new(error.to_string(), Some(error.code()));
-    let run = match task.job.spec.sorts_rows() {
+    let run = match task.job.spec.selects_rows() {
         true => {
             // The sort charges the output anew, so that shards which wait for each other hold no charges.
             output.charge = None;
@@ -122,6 +123,7 @@ pub(crate) fn write_run(
     let hold = || {
         let mut run = exchange.store.begin_run(&task.job.spec.queue.namespace, task.lease.job.owner());
         run.append(bytes.clone()).inspect_err(|error| tracing::debug!(%error, "a run goes to the output's storage"))?;
+        task.run_bytes.add(run.written());
         run.finish(summary.file);
         io::Result::Ok(())
     };
@@ -131,11 +133,14 @@ pub(crate) fn write_run(
         let mut files = ShardWriter::new(task, sink, storage);
         files.put(&sink::run_path(sink, &summary.file), &bytes)?;
         files.sync()?;
+        let written = bytes.len() as u64;
+        task.run_bytes.add(RunBytes { written, spilled: written, ..RunBytes::default() });
     }
     Ok(ProgramOutput { bytes: summary.to_bytes().into(), charge: None, ..output })
 }
 
-/// Merges ranges of keys. The output has one line of files for each, or the error of the lowest range that fails.
+/// Merges ranges of keys. The output has one line of files for each, or the error of the lowest range that fails. A job
+/// that merges serially has one line for all.
 pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<ProgramOutput, AttemptFailure> {
     let RunReader { task, storage, memory, .. } = reader;
     let sink =
@@ -144,7 +149,12 @@ pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<Progra
     let source = |first_row: &u64| all.binary_search_by_key(first_row, |source| source.run.first_row).map(|at| all[at]);
     // The runs of other workers arrive while the ranges that need none are merged.
     let mut order = Vec::from_iter(ranges.iter().enumerate());
-    order.sort_by_cached_key(|(_, range)| range.runs.iter().flat_map(source).any(|source| !reader.is_local(&source)));
+    let is_serial = task.job.spec.merges_serially();
+    if !is_serial {
+        order.sort_by_cached_key(|(_, range)| {
+            range.runs.iter().flat_map(source).any(|source| !reader.is_local(&source))
+        });
+    }
     let reads =
         order.iter().flat_map(|(_, range)| range.runs.iter().map(|run| source(run).map(|source| (source, *range))));
     let (sources, wanted): (Vec<_>, Vec<_>) =
@@ -152,11 +162,14 @@ pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<Progra
     let (mut files, mut lines, mut errors) =
         (ShardWriter::new(task, sink, storage), vec![Bytes::new(); ranges.len()], Vec::new());
     reader.read_all(&sources, &|read, index, run| index.read_range(run, wanted[read]), |parts| {
-        for (position, range) in order {
-            let parts = &mut parts.take(range.runs.len());
-            let merged = match task.job.spec.sorts_rows() {
-                true => Ok((merge_rows(reader, parts)?, ResultEstimates::default())),
-                false => merge_groups(reader, parts)?,
+        for (position, range) in order.into_iter().take(if is_serial { 1 } else { usize::MAX }) {
+            let merged = match (is_serial, task.job.spec.reduces()) {
+                (true, true) => serial_merge::ordered_groups(reader, ranges, parts)?,
+                (true, false) => Ok((serial_merge::first_rows(reader, parts)?, ResultEstimates::default())),
+                (false, true) => merge_groups(reader, &mut parts.take(range.runs.len()))?,
+                (false, false) => {
+                    Ok((merge_rows(reader, &mut parts.take(range.runs.len()))?, ResultEstimates::default()))
+                }
             };
             match merged {
                 Ok((rows, estimates)) => {
@@ -175,7 +188,10 @@ pub(crate) fn merge(reader: RunReader<'_>, ranges: &[KeyRange]) -> Result<Progra
 }
 
 /// The entries that each run has in a range of keys.
-type RangeParts<'a> = &'a mut dyn Iterator<Item = Result<Bytes, AttemptFailure>>;
+pub(crate) type RangeParts<'a> = &'a mut dyn Iterator<Item = Result<Bytes, AttemptFailure>>;
+
+/// The rows of groups with their estimates, or the error of a group.
+pub(crate) type MergedGroups = Result<(Vec<u8>, ResultEstimates), ReduceError>;
 
 /// Returns the sorted rows of a range.
 fn merge_rows(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<Vec<u8>, AttemptFailure> {
@@ -189,23 +205,30 @@ fn merge_rows(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<Vec<u8>, A
     with_sorter(reader, RANGE_ADVICE, |sorter, reserve| sorter.merge(&runs, reserve))
 }
 
-/// Returns the rows of the groups in a range and their estimates, or the error of a group.
-fn merge_groups(
+/// Reads the groups of a range. Returns them with the charge of their memory.
+pub(crate) fn read_groups(
     reader: RunReader<'_>,
     parts: RangeParts<'_>,
-) -> Result<Result<(Vec<u8>, ResultEstimates), ReduceError>, AttemptFailure> {
+) -> Result<(Box<GroupReducers>, Charge), AttemptFailure> {
     let (program, memory) = (reader.task.job.program().map_err(RunError::from)?, reader.memory);
-    let mut reducers = program.reducers().cloned();
-    let groups = (reducers.as_mut().and_then(|reducers| reducers.groups()))
-        .ok_or_else(|| RunError::Input("a key range came for a job without groups".into()))?;
+    let Some(JobReducers::Groups(mut groups)) = program.reducers().cloned() else {
+        return Err(RunError::Input("a key range came for a job without groups".into()).into());
+    };
     let mut charge = memory.charge(0).map_err(range_too_large)?;
     for part in parts {
         let held =
             groups.add_entries(part?).map_err(|error| AttemptFailure::new(format!("merge a run: {error}"), None))?;
         memory.resize(&mut charge, held).map_err(range_too_large)?;
     }
+    Ok((groups, charge))
+}
+
+/// Merges the groups of a range.
+fn merge_groups(reader: RunReader<'_>, parts: RangeParts<'_>) -> Result<MergedGroups, AttemptFailure> {
+    let (program, memory) = (reader.task.job.program().map_err(RunError::from)?, reader.memory);
+    let (groups, mut charge) = read_groups(reader, parts)?;
     let (mut rows, mut over) = (Vec::new(), None);
-    let written = program.result_shape().write_groups(groups, memory.budget().max(), &mut |bytes| {
+    let written = program.result_shape().write_groups(&groups, memory.budget().max(), &mut |bytes| {
         over = memory.grow(&mut charge, bytes.len() as u64).err();
         rows.extend_from_slice(bytes);
         if over.is_some() { Err(ReduceError::ResultTooLarge(rows.len() as u64)) } else { Ok(()) }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
 use quipu_calc::reduce::RunIndex;
-use quipu_net::wire::{FileRange, Lease, RunSource, RunSources};
+use quipu_net::wire::{FileRange, Lease, RunBytes, RunSource, RunSources};
 use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
@@ -15,7 +15,7 @@ use quipu_spec::stage::{KeyRange, Stage};
 use quipu_spec::storage::{Mount, StorageFault};
 use quipu_spec::trace::{TraceParent, trace_id_of};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 #[derive(Debug)]
 pub struct JobSink {
@@ -96,6 +96,12 @@ impl OpenJob {
             .as_ref()
             .map_err(Clone::clone)
     }
+
+    /// Compiles the job without its rows from `end_row` on.
+    pub(crate) fn program_before(&self, end_row: u64) -> Result<JobProgram, CompileError> {
+        let spec = JobSpec { end_row: Some(end_row), ..self.spec.of_shards().into_owned() };
+        JobProgram::compile(&spec, &self.limits, self.tier)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -124,6 +130,21 @@ pub struct ShardTask {
     /// The mount on which it may write its job's output.
     pub mount: Option<Box<Mount>>,
     pub control: Arc<RunControl>,
+    pub run_bytes: Arc<RunByteCounter>,
+}
+
+/// Counts the bytes of runs for one attempt, whose threads share it.
+#[derive(Debug, Default)]
+pub struct RunByteCounter(Mutex<RunBytes>);
+
+impl RunByteCounter {
+    pub(crate) fn add(&self, more: RunBytes) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).add(more);
+    }
+
+    pub(crate) fn total(&self) -> RunBytes {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl ShardTask {

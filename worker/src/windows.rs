@@ -9,11 +9,10 @@ use quipu_calc::program::{ProgramOutput, RunError};
 use quipu_calc::reduce::RunIndex;
 use quipu_calc::windows::WindowPass;
 use quipu_dataset::windows::{
-    FAILURES_KEY, KeyedChunks, PartitionScan, WindowError, failures_of, partition, value_keys, values_of,
+    ChunkSink, FAILURES_KEY, KeyedChunks, PartitionScan, WindowError, failures_of, partition, value_keys, values_of,
 };
 use quipu_net::wire::RunSource;
 use quipu_spec::block::RowError;
-use quipu_spec::error::Code;
 use quipu_spec::stage::{Stage, WindowStep};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -71,8 +70,22 @@ pub(crate) fn keep_arguments(
 
 /// Computes the values of a partition, and keeps them as a run. If other shards hold the memory, it runs again alone.
 pub(crate) fn scan(reader: RunReader<'_>, level: u8) -> Result<ProgramOutput, AttemptFailure> {
-    let advice = "use fewer groups or shorter windows, or raise worker.memory_bytes_max";
+    let advice = "use fewer groups or shorter windows, give a rank or an ordered call keys that divide its rows, or raise \
+                  worker.memory_bytes_max";
     crate::stages::within_memory(reader, ["a window function", advice], || try_scan(reader, level))
+}
+
+/// Why a scan ends early.
+enum ScanStop {
+    Window(WindowError),
+    Memory(OverBudget),
+    Attempt(AttemptFailure),
+}
+
+impl From<WindowError> for ScanStop {
+    fn from(error: WindowError) -> Self {
+        Self::Window(error)
+    }
 }
 
 fn try_scan(reader: RunReader<'_>, level: u8) -> Result<Result<ProgramOutput, OverBudget>, AttemptFailure> {
@@ -83,30 +96,38 @@ fn try_scan(reader: RunReader<'_>, level: u8) -> Result<Result<ProgramOutput, Ov
     if scan.is_reversed {
         sources.reverse();
     }
-    let (mut state, mut run, mut charge) = (PartitionScan::new(pass, scan)?, ChunkWriter::new(reader), None);
-    reader.read_all(&sources, &|_, index, run| index.read_chunks(run, unit..unit + 1), |chunks| {
-        for chunk in chunks {
-            match state.push(&chunk?) {
-                Err(error @ WindowError::Overflow(..)) => {
-                    // As a failed row, so that the job reports the first partition that fails, whichever fails soonest.
-                    let errors = vec![RowError::new(unit, Code::IntOverflow, error.to_string())];
-                    return Ok(Ok(ProgramOutput { failed: 1, errors, ..output_without_rows(Bytes::new()) }));
-                }
-                values => run.write(values?)?,
+    let read = |take: ChunkSink<'_, ScanStop>| {
+        reader.read_all(&sources, &|_, index, run| index.read_chunks(run, unit..unit + 1), |chunks| {
+            for chunk in chunks {
+                take(&chunk.map_err(ScanStop::Attempt)?)?;
             }
-            drop(charge.take());
-            match reader.memory.charge(state.memory_bytes()) {
-                Ok(new) => charge = Some(new),
-                Err(over) => return Ok(Err(over)),
-            }
+            Ok(())
+        })
+    };
+    let (mut run, mut charge) = (ChunkWriter::new(reader), None);
+    let scanned = PartitionScan::new(pass, scan)?.run(&read, &mut |values, bytes| {
+        reader.task.control.check().map_err(|reason| ScanStop::Attempt(RunError::from(reason).into()))?;
+        run.write(values).map_err(ScanStop::Attempt)?;
+        drop(charge.take());
+        charge = Some(reader.memory.charge(bytes).map_err(ScanStop::Memory)?);
+        Ok(())
+    });
+    match scanned {
+        Ok(()) => Ok(Ok(output_without_rows(run.finish()?))),
+        Err(ScanStop::Memory(over)) => Ok(Err(over)),
+        Err(ScanStop::Attempt(failure)) => Err(failure),
+        Err(ScanStop::Window(error)) => {
+            let Some(code) = error.code() else { return Err(error.into()) };
+            // As a failed row, so that the job reports the first partition that fails, whichever fails soonest.
+            let errors = vec![RowError::new(unit, code, error.to_string())];
+            Ok(Ok(ProgramOutput { failed: 1, errors, ..output_without_rows(Bytes::new()) }))
         }
-        Ok(Ok(output_without_rows(run.finish()?)))
-    })
+    }
 }
 
 struct ChunkWriter<'a> {
     run: NewRun<'a>,
-    first_row: u64,
+    task: &'a ShardTask,
     index: RunIndex,
     segment: Vec<u8>,
 }
@@ -114,7 +135,7 @@ struct ChunkWriter<'a> {
 impl<'a> ChunkWriter<'a> {
     fn new(RunReader { task, exchange, .. }: RunReader<'a>) -> Self {
         let run = exchange.store.begin_run(&task.job.spec.queue.namespace, task.lease.job.owner());
-        Self { run, first_row: task.first_row, index: RunIndex::default(), segment: Vec::new() }
+        Self { run, task, index: RunIndex::default(), segment: Vec::new() }
     }
 
     fn write(&mut self, chunks: KeyedChunks) -> Result<(), AttemptFailure> {
@@ -140,12 +161,13 @@ impl<'a> ChunkWriter<'a> {
 
     /// Returns the shard's output.
     fn finish(mut self) -> Result<Bytes, AttemptFailure> {
-        let (index, run) = self.index.encode(self.first_row);
+        let (index, run) = self.index.encode(self.task.first_row);
         if run.index_offset == 0 {
             return Ok(Bytes::new());
         }
         self.segment.extend(index);
         self.flush()?;
+        self.task.run_bytes.add(self.run.written());
         self.run.finish(run);
         Ok(postcard::to_stdvec(&run).map_err(|error| RunError::Input(error.to_string()))?.into())
     }

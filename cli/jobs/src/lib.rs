@@ -1,7 +1,7 @@
-//! The commands that run and follow jobs, with their options, output and errors.
+//! The commands that run and follow jobs. They parse flags into a query and options, which `quipu-run` runs.
 //!
 //! Commands that start or manage nodes belong in `quipu-cli`, so that this crate builds without the HTTP server and Raft.
 
 pub mod cmd;
-pub mod failure;
-pub mod output;
+
+pub use quipu_run::{failure, output};

@@ -71,7 +71,10 @@ fn offer(option: Arg, family: &str) -> Arg {
         ("function", "name", _) => {
             || ask(async |of| Ok(of.functions(None).await?.into_iter().map(|function| function.name).collect()))
         }
-        ("functions", "name", _) => || words(FUNCTIONS.iter().map(|function| function.name)),
+        ("functions", "name", _) => || {
+            let windows = quipu_calc::formula::WINDOW_FUNCTIONS.iter().map(|function| function.name);
+            words(FUNCTIONS.iter().map(|function| function.name).chain(windows))
+        },
         ("node", _, "STATE") => || words(NodeState::ALL.map(NodeState::name)),
         (_, _, "STATE") => || words(JobState::ALL.map(JobState::name)),
         (_, _, "ROLE") if option.get_possible_values().is_empty() => || words(["read", "submit", "operate"]),

@@ -1,6 +1,7 @@
 //! `quipu config`: what is configured, and where.
 
 use crate::cmd::Context;
+use crate::cmd::flags::choice;
 use crate::cmd::job::print_list;
 use crate::failure::Failure;
 use crate::output::Format;
@@ -24,7 +25,7 @@ pub(crate) enum ConfigCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
     /// Output format
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 

@@ -1,6 +1,7 @@
 //! `quipu context`: clusters by name.
 
 use super::Context;
+use crate::cmd::flags::choice;
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::harmless::write_json_line;
@@ -43,7 +44,7 @@ pub(crate) enum ContextCommand {
     /// List contexts; a star marks the current one
     List {
         /// Output format: table or json
-        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
         format: Format,
     },
     /// Remove a context

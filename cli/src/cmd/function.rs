@@ -1,5 +1,6 @@
 //! `quipu function`: functions that a namespace of a cluster has for all its formulas.
 
+use crate::cmd::flags::choice;
 use crate::cmd::job::print_list;
 use crate::cmd::parse::Definitions;
 use crate::cmd::{Context, Session, parse};
@@ -34,7 +35,7 @@ pub(crate) enum FunctionCommand {
     /// List functions
     List {
         /// Output format: table, json, ndjson or csv
-        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
         format: Format,
     },
     /// Show the details of a function
@@ -42,7 +43,7 @@ pub(crate) enum FunctionCommand {
         /// The function's name
         name: String,
         /// Output format: table or json
-        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
         format: Format,
     },
     /// Remove functions that no other function calls; existing jobs keep them

@@ -3,13 +3,13 @@
 use crate::failure::{Exit, Failure};
 use clap::{Args, ValueEnum};
 use quipu_api::eval::FunctionList;
-use quipu_calc::formula::{FUNCTIONS, FunctionHelp, function_named};
+use quipu_calc::formula::{FUNCTIONS, FunctionHelp, WINDOW_FUNCTIONS, WindowFunctionInfo, function_named};
 use quipu_spec::job::FunctionSet;
 use serde_json::json;
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
-/// List the built-in functions, or show one
+/// List the built-in functions and window functions, or show one
 ///
 /// With a name, shows the function's signature, result, errors, accuracy and an example. The module prefix is optional,
 /// as in formulas.
@@ -18,6 +18,7 @@ use std::io::{self, Write as _};
 Examples:
   quipu functions
   quipu functions round
+  quipu functions lag
   quipu functions -O json")]
 pub(crate) struct FunctionsArgs {
     /// The function to show
@@ -39,11 +40,17 @@ enum FunctionsFormat {
 
 impl FunctionsArgs {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let one = self.name.map(|name| function_named(&name)).transpose();
+        let window = self.name.as_deref().and_then(WindowFunctionInfo::named).map(WindowFunctionInfo::help);
+        let one = self.name.filter(|_| window.is_none()).map(|name| function_named(&name)).transpose();
         let one = one.map_err(|message| Failure::new(Exit::NoInput, message))?.map(|info| info.help());
-        let text = match (self.format, &one) {
+        let text = match (self.format, one.as_ref().or(window.as_ref())) {
             (FunctionsFormat::Json, Some(function)) => format!("{}\n", json!(function)),
-            (FunctionsFormat::Json, None) => format!("{}\n", json!(FunctionList::of(FunctionSet::All))),
+            (FunctionsFormat::Json, None) => {
+                let mut list = json!(FunctionList::of(FunctionSet::All));
+                list["window_functions"] = json!(Vec::from_iter(WINDOW_FUNCTIONS.iter().map(WindowFunctionInfo::help)));
+                format!("{list}\n")
+            }
+            (FunctionsFormat::Plain, Some(function)) if window.is_some() => window_entry(function),
             (FunctionsFormat::Plain, Some(function)) => entry(function),
             (FunctionsFormat::Plain, None) => list(),
         };
@@ -53,7 +60,19 @@ impl FunctionsArgs {
 
 fn list() -> String {
     let width = FUNCTIONS.iter().map(|info| info.name.len()).max().unwrap_or(0);
-    FUNCTIONS.iter().map(|info| format!("{:width$}  {}\n", info.name, info.summary)).collect()
+    let windows =
+        WINDOW_FUNCTIONS.iter().map(|info| format!("{:width$}  Window function. {}\n", info.name, info.summary));
+    FUNCTIONS.iter().map(|info| format!("{:width$}  {}\n", info.name, info.summary)).chain(windows).collect()
+}
+
+fn window_entry(function: &FunctionHelp) -> String {
+    let FunctionHelp { usage, summary, example, example_value, nulls, .. } = function;
+    let rows = WindowFunctionInfo::EXAMPLE_ROWS;
+    format!(
+        "{usage}\n{summary}\n\nexample   for {rows}, {example} is {example_value}\nnulls     {nulls}\n\
+         window    the rows with the same keys, in the order of the input or of --order-by\n\
+         where     row formulas and --where of map, sweep and sample\n"
+    )
 }
 
 fn entry(function: &FunctionHelp) -> String {

@@ -6,6 +6,7 @@ use super::serve::{
     until_a_seed_resolves,
 };
 use super::{Context, Session, health, parse};
+use crate::cmd::flags::choice;
 use crate::cmd::job::print_list;
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
@@ -158,7 +159,7 @@ pub(crate) enum MasterCommand {
     /// List the masters that replicate the job log
     List {
         /// Output format
-        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
         format: Format,
     },
     /// Report the health of the masters, with advice if it is degraded
@@ -170,7 +171,7 @@ pub(crate) enum MasterCommand {
     #[command(after_long_help = "Examples:\n  quipu master status\n  quipu master status -O json")]
     Status {
         /// Output format
-        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+        #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
         format: Format,
     },
     /// Promote a master started with --join --standby to a voter

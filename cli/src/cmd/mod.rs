@@ -36,8 +36,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use nix::sys::stat::{Mode, umask};
 use quipu_cli_jobs::cmd::common::{self, CommonCommand};
 use quipu_cli_jobs::cmd::{
-    Context, Globals, Session, Sources, Terminal, argv, cluster, dataset, describe, eval, explain, job, map, parse,
-    patience, plot, queue, sample, signals, submit, sweep, wants_colour, workbook,
+    Context, Globals, Session, Sources, Terminal, argv, cluster, dataset, describe, eval, explain, flags, job, map,
+    parse, patience, plot, queue, sample, signals, submit, sweep, wants_colour, workbook,
 };
 use quipu_node::config::{ContextUse, Loaded};
 use quipu_node::telemetry::{self};

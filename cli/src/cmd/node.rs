@@ -1,5 +1,6 @@
 //! `quipu node`: the cluster's nodes.
 
+use crate::cmd::flags::choice;
 use crate::cmd::job::print_list;
 use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure, sanitise};
@@ -57,7 +58,7 @@ pub(crate) struct ListArgs {
     #[arg(long = "state", value_name = "STATE,..", value_delimiter = ',', value_parser = node_state)]
     states: Vec<NodeState>,
     /// Output format
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 
@@ -67,7 +68,7 @@ pub(crate) struct ShowArgs {
     #[arg(value_name = "NODE", value_parser = node_id)]
     node: NodeId,
     /// Output format
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 

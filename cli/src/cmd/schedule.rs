@@ -1,8 +1,9 @@
 //! `quipu schedule`: recurring jobs.
 
+use crate::cmd::flags::choice;
 use crate::cmd::job::print_list;
 use crate::cmd::patience::Patience;
-use crate::cmd::queue::{MissedArg, OverlapArg, ms};
+use crate::cmd::queue::{MISSED_RUNS, OVERLAPS, ms};
 use crate::cmd::{Context, Session, job, parse};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
@@ -11,8 +12,8 @@ use clap::{Args, Subcommand};
 use quipu_api::service::{ScheduleChange, ScheduleView};
 use quipu_master_core::calendar::{CronPattern, rfc3339};
 use quipu_net::spec_json::SpecJson;
+use quipu_run::select;
 use quipu_spec::dataset::CommitMode;
-use quipu_spec::ids::ScheduleId;
 use quipu_spec::job::{MissedRuns, Overlap, ScheduleSpec};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -56,7 +57,7 @@ pub(crate) enum ScheduleCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     /// Output format: table, json, ndjson or csv
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 
@@ -66,7 +67,7 @@ pub(crate) struct ShowArgs {
     #[arg(value_name = "SCHEDULE")]
     schedule: String,
     /// Output format: table or json
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 
@@ -103,19 +104,19 @@ struct Changes {
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
     /// What to do with runs that were due while no master was running
-    #[arg(long, value_name = "WHAT")]
-    missed: Option<MissedArg>,
+    #[arg(long, value_name = "WHAT", value_parser = choice(MISSED_RUNS))]
+    missed: Option<MissedRuns>,
     /// Catch up on runs that are at most this late, such as 1h; skip older ones
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, conflicts_with = "missed")]
     missed_within: Option<Duration>,
     /// What to do when a run is due before the previous one has ended
-    #[arg(long, value_name = "WHAT")]
-    overlap: Option<OverlapArg>,
+    #[arg(long, value_name = "WHAT", value_parser = choice(OVERLAPS))]
+    overlap: Option<Overlap>,
     /// New name for its jobs
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
     /// New priority for its jobs
-    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = parse::priority)]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = crate::cmd::argv::priority)]
     priority: Option<i8>,
 }
 
@@ -139,12 +140,12 @@ impl ScheduleCommand {
                     .map_err(|error| Failure::write(&error, &"standard output"))
             }
             Self::Show(args) => {
-                let found = session.service.schedule(resolve(&session, &args.schedule).await?).await?;
+                let found = session.service.schedule(select::schedule(&session, &args.schedule).await?).await?;
                 show(args.format, &found, &mut io::stdout().lock())
                     .map_err(|error| Failure::write(&error, &"standard output"))
             }
             Self::RunNow(args) => {
-                let (schedule, key) = (resolve(&session, &args.schedule).await?, Uuid::new_v4().to_string());
+                let (schedule, key) = (select::schedule(&session, &args.schedule).await?, Uuid::new_v4().to_string());
                 let mut patience = Patience::new(&session, false);
                 let job =
                     patience.call(async |service| service.run_schedule(schedule, Some(key.clone())).await).await?.id;
@@ -152,7 +153,7 @@ impl ScheduleCommand {
                 if args.wait { job::wait_all(&session, &[job], async |_| Ok(())).await } else { Ok(()) }
             }
             Self::Edit(args) => {
-                let id = resolve(&session, &args.schedule).await?;
+                let id = select::schedule(&session, &args.schedule).await?;
                 let mut spec = session.service.schedule(id).await?.spec;
                 args.changes.apply(&mut spec)?;
                 let view = session.service.edit_schedule(id, spec).await?;
@@ -164,21 +165,6 @@ impl ScheduleCommand {
             Self::Remove(args) => change(&session, args, ScheduleChange::Remove).await,
         }
     }
-}
-
-/// The schedule of this number, or the only one of this name.
-async fn resolve(session: &Session, text: &str) -> Result<ScheduleId, Failure> {
-    if let Ok(number) = text.parse() {
-        return Ok(ScheduleId(number));
-    }
-    let mut named = session.service.schedules(None).await?;
-    named.retain(|view| view.spec.job.name.as_deref() == Some(text));
-    let failure = match &named[..] {
-        [only] => return Ok(only.id),
-        [] => Failure::new(Exit::NoInput, format!("there is no schedule named {text:?}")),
-        several => Failure::usage(format!("{} schedules are named {text:?}", several.len())),
-    };
-    Err(failure.hint("quipu schedule list has their names and numbers"))
 }
 
 impl Changes {
@@ -193,12 +179,12 @@ impl Changes {
             spec.time_zone = zone;
         }
         if let Some(missed) = self.missed {
-            (spec.missed, spec.missed_within_ms) = (missed.into(), None);
+            (spec.missed, spec.missed_within_ms) = (missed, None);
         }
         if let Some(within) = self.missed_within {
             (spec.missed, spec.missed_within_ms) = (MissedRuns::Run, Some(ms(within)));
         }
-        spec.overlap = self.overlap.map_or(spec.overlap, Into::into);
+        spec.overlap = self.overlap.unwrap_or(spec.overlap);
         if self.name.is_some() {
             spec.job.name = self.name;
         }
@@ -221,7 +207,7 @@ fn read_spec(file: &Path) -> Result<ScheduleSpec, Failure> {
 
 async fn change(session: &Session, args: IdsArgs, change: ScheduleChange) -> Result<(), Failure> {
     for schedule in args.schedules {
-        let schedule = resolve(session, &schedule).await?;
+        let schedule = select::schedule(session, &schedule).await?;
         let view = session.service.change_schedule(schedule, change).await?;
         match (change, view.next_at_ms) {
             (ScheduleChange::Pause, _) => session.note(format_args!("schedule {schedule} is paused")),
@@ -315,7 +301,9 @@ fn show(format: Format, view: &ScheduleView, out: &mut dyn Write) -> io::Result<
                 };
                 ("output", format!("{} ({mode})", sink.folder))
             });
-            for (name, value) in lines.into_iter().chain(output).chain(failed).chain(refused) {
+            let earlier = Vec::from_iter(view.spec.after.iter().map(|other| format!("schedule {other}")));
+            let after = (!earlier.is_empty()).then(|| ("after", earlier.join(", ")));
+            for (name, value) in lines.into_iter().chain(after).chain(output).chain(failed).chain(refused) {
                 writeln!(out, "{name:<10} {}", sanitise(&value))?;
             }
             Ok(())
@@ -336,7 +324,7 @@ fn show(format: Format, view: &ScheduleView, out: &mut dyn Write) -> io::Result<
 mod tests {
     use super::*;
     use quipu_api::service::{Code, EndedRun, JobState, RefusedRun, ServiceError};
-    use quipu_spec::ids::JobId;
+    use quipu_spec::ids::{JobId, ScheduleId};
 
     fn view() -> ScheduleView {
         let spec =

@@ -1,5 +1,6 @@
 //! `quipu status`: the cluster in a few lines.
 
+use crate::cmd::flags::choice;
 use crate::cmd::{Context, Session};
 use crate::failure::{Failure, sanitise};
 use crate::output::Format;
@@ -22,7 +23,7 @@ Examples:
   quipu status -O json --cluster https://10.0.0.1:7402")]
 pub(crate) struct StatusArgs {
     /// Output format: table or json
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 

@@ -1,6 +1,7 @@
 //! `quipu store`: looks after the data folder of a master that does not run.
 
 use crate::cmd::Context;
+use crate::cmd::flags::choice;
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
 use crate::output::harmless::write_pretty_json;
@@ -75,7 +76,7 @@ pub(crate) struct FolderArgs {
     data_dir: Option<PathBuf>,
 
     /// Output format: table or json
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 

@@ -1,5 +1,6 @@
 //! `quipu token`: the access tokens of a cluster.
 
+use crate::cmd::flags::choice;
 use crate::cmd::job::print_list;
 use crate::cmd::parse::duration;
 use crate::cmd::{Context, Session};
@@ -78,7 +79,7 @@ pub(crate) struct ListArgs {
     #[arg(long)]
     join: bool,
     /// Output format: table, json, ndjson or csv
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 

@@ -61,6 +61,7 @@ fn job(id: u64, name: &str, state: JobState, done: u64, total: Option<u64>) -> J
         owner: None,
         warnings: Vec::new(),
         estimates: Default::default(),
+        progress: None,
     }
 }
 

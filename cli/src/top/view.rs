@@ -215,10 +215,10 @@ fn slots(node: &NodeView, wide: bool) -> String {
 }
 
 fn progress(job: &JobView, bar: usize) -> String {
-    match job.rows_total {
-        Some(0) => filled(1.0, bar) + " 100%",
-        Some(total) => {
-            let part = job.rows_done as f64 / total as f64;
+    match job.completion() {
+        Some((_, 0)) => filled(1.0, bar) + " 100%",
+        Some((done, total)) => {
+            let part = done as f64 / total as f64;
             // Rounded down, so that 100 means complete.
             format!("{} {:>3}%", filled(part, bar), (part * 100.0).floor() as u64)
         }

@@ -146,7 +146,7 @@ impl StageGraph {
                 // Units are not in key order, so the scheduler cannot tell which error comes first.
                 self.start(
                     Stage::Merge,
-                    JobPlan { fail_fast: false, ..self.units(merge.ranges.count(), merge.shard_ranges()) },
+                    JobPlan { fail_fast: false, ..self.units(merge.units(), merge.shard_ranges()) },
                 );
                 self.merge = Some(merge);
                 self.runs.insert(Stage::Rows, runs);
@@ -311,6 +311,11 @@ impl StageGraph {
     /// Whether a stage must not be leased, because an earlier one is active. None waits for the index.
     pub fn is_waiting(&self, stage: Stage) -> bool {
         self.progress.range(..stage).any(|(earlier, _)| *earlier != Stage::Index && self.is_active(*earlier))
+    }
+
+    /// The rows that the merge stage has written, while it is active.
+    pub fn merged_rows(&self) -> Option<u64> {
+        self.merge.as_ref().map(|merge| merge.groups)
     }
 
     pub fn file_list(&self) -> &Bytes {

@@ -28,11 +28,17 @@ pub struct MergeInput {
     samples: KeySamples,
     runs: HeldRuns,
     groups_max: u64,
+    is_serial: bool,
 }
 
 impl MergeInput {
     pub fn new(groups_max: u64) -> Self {
-        Self { samples: KeySamples::new(groups_max), runs: HeldRuns::default(), groups_max }
+        Self { samples: KeySamples::new(groups_max), runs: HeldRuns::default(), groups_max, is_serial: false }
+    }
+
+    /// With `is_serial`, the stage has one unit, which stands for all ranges and lists their files in one line.
+    pub fn serial(self, is_serial: bool) -> Self {
+        Self { is_serial, ..self }
     }
 
     pub fn add(&mut self, rows: RowRange, output: &[u8], made_by: Option<NodeId>) -> Result<(), ServiceError> {
@@ -48,8 +54,9 @@ impl MergeInput {
             unassigned.entry(holder).or_default().push_back(number);
         }
         let (assigned, lines, groups_max) = (BTreeMap::new(), BTreeMap::new(), self.groups_max);
+        let is_serial = self.is_serial;
         PlannedMerge(
-            MergeStage { ranges, unassigned, assigned, lines, line_bytes: 0, groups: 0, groups_max },
+            MergeStage { ranges, unassigned, assigned, lines, line_bytes: 0, groups: 0, groups_max, is_serial },
             self.runs,
         )
     }
@@ -66,17 +73,28 @@ pub(crate) struct MergeStage {
     /// The line that lists the files of each finished range.
     lines: BTreeMap<u64, Bytes>,
     line_bytes: usize,
-    groups: u64,
+    /// The rows of the files so far.
+    pub groups: u64,
     groups_max: u64,
+    /// See [`MergeInput::serial`].
+    is_serial: bool,
 }
 
 impl MergeStage {
+    pub fn units(&self) -> u64 {
+        if self.is_serial { 1 } else { self.ranges.count() }
+    }
+
     pub fn shard_ranges(&self) -> u64 {
         (LEASE_RUNS_MAX / self.ranges.file_count().max(1)).clamp(1, SHARD_RANGES_MAX)
     }
 
     /// Returns the ranges of a shard. Its first lease chooses them: those that `worker` holds, then those of the busiest.
     pub fn assign(&mut self, units: RowRange, worker: &NodeId) -> Option<Vec<KeyRange>> {
+        if self.is_serial {
+            self.assigned.insert(0, 0);
+            return (0..self.ranges.count()).map(|number| self.ranges.get(number)).collect();
+        }
         let range_of = |unit| {
             let number = (self.assigned.get(&unit).copied())
                 .or_else(|| self.unassigned.get_mut(&Some(worker.clone()))?.pop_front())

@@ -136,6 +136,19 @@ pub enum Command {
         epoch: Epoch,
         state: Option<OutputState>,
     },
+    Plan(Box<PlanStep>),
+}
+
+/// One step in the planning of a queued job that has no recorded shard.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PlanStep {
+    pub job: JobId,
+    /// The proposer's epoch; commands of earlier ones are refused.
+    pub epoch: Epoch,
+    /// The job's spec as JSON, with its inputs resolved and the totals so far bound.
+    pub spec: Bytes,
+    /// The job that computes its next totals, for which it then waits.
+    pub totals: Option<NewJob>,
 }
 
 /// A range of keys of a checkpoint: see [`StoredRuns`](super::progress::StoredRuns).
@@ -238,7 +251,7 @@ pub struct Conclusion {
     #[serde(with = "form::StateForm")]
     pub state: JobState,
     pub error: Option<ErrorRecord>,
-    /// Set where only the lowest failed row is reported.
+    /// Set where only the lowest failed row is reported. If the job has succeeded, that row is past its limit, and none is.
     pub only_row: Option<u64>,
     pub result: Option<super::record::ResultHead>,
     /// Shards that were verified meanwhile, of this job or of another one.

@@ -22,6 +22,7 @@ pub mod files;
 pub mod frames;
 mod garbage;
 pub mod histogram;
+pub mod index;
 pub mod keys;
 pub mod kv;
 pub mod ledger;
@@ -328,6 +329,13 @@ impl Store {
     /// Whether a result may be [`ResultHead::Pieces`](record::ResultHead::Pieces).
     pub fn takes_pieces(&self) -> bool {
         self.is_durable() && self.sequencer.feature_level() >= wire::PIECES_LEVEL
+    }
+
+    /// Fails while a master of the cluster cannot plan a job at its start, follow a schedule that waits for another, or
+    /// replace the rows of a job by their sorted pieces.
+    pub fn check_planning(&self) -> Result<(), StoreError> {
+        let (needed, agreed) = (wire::PLANNING_LEVEL, self.sequencer.feature_level());
+        if agreed < needed { Err(StoreError::OlderMaster { needed, agreed }) } else { Ok(()) }
     }
 
     /// Whether anything was ever done in it.

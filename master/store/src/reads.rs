@@ -33,6 +33,11 @@ pub trait Reads {
         self.kv().get(Table::Specs, &job_key(job))
     }
 
+    /// Returns the spec that a job runs with, if that is not the submitted one.
+    fn planned_spec(&self, job: JobId) -> Result<Option<Bytes>, StoreError> {
+        self.kv().get(Table::Specs, &crate::record::planned_spec_key(job))
+    }
+
     fn progress(&self, job: JobId) -> Result<Progress, StoreError> {
         Ok(read(self.kv(), Table::Progress, &job_key(job))?.unwrap_or_default())
     }

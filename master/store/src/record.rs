@@ -24,7 +24,7 @@ pub enum Table {
     Meta,
     /// [`JobRecord`] by job.
     Jobs,
-    /// The spec as JSON, by job. JSON outlives changes of the spec's type.
+    /// The spec as JSON, by job, and the planned one by [`planned_spec_key`]. JSON outlives changes of the spec's type.
     Specs,
     /// [`KeyRecord`] by idempotency key.
     Keys,
@@ -137,6 +137,11 @@ pub fn pair_key(job: JobId, second: u64) -> [u8; 16] {
     key
 }
 
+/// Key of the spec of a job that was planned at its start.
+pub fn planned_spec_key(job: JobId) -> [u8; 16] {
+    pair_key(job, 0)
+}
+
 /// The number in the last eight bytes of a key.
 pub fn last_number(key: &[u8]) -> u64 {
     key.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
@@ -220,6 +225,17 @@ pub struct JobRecord {
     /// Set while workers may have written files that are neither committed nor removed, also after the job's end.
     #[serde(deserialize_with = "default_at_end")]
     pub output: Option<OutputState>,
+    #[serde(deserialize_with = "default_at_end")]
+    pub totals: Option<TotalsLink>,
+}
+
+/// Ties a job to the one that computes a pass of its totals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TotalsLink {
+    /// The results of that job are not bound yet.
+    Awaits(JobId),
+    /// This job is a stage of that one, and is not listed.
+    ComputesFor(JobId),
 }
 
 /// How far the files of a job that a worker commits have come.
@@ -234,6 +250,11 @@ pub enum OutputState {
 }
 
 impl JobRecord {
+    /// Returns the job whose results this one binds next.
+    pub fn awaited_totals(&self) -> Option<JobId> {
+        if let Some(TotalsLink::Awaits(job)) = self.totals { Some(job) } else { None }
+    }
+
     /// Set if this job verifies another job by running its shards again.
     pub fn recheck(&self) -> Option<RecheckRecord> {
         self.verified.and_then(|verified| verified.recheck)
@@ -287,6 +308,7 @@ pub struct JobFacts {
     /// How long it is kept after its end.
     pub retention_ms: Option<u64>,
     pub idempotency_key: Option<String>,
+    /// Includes those of its planned spec, once it has one.
     pub spec_bytes: u64,
     /// Total rows, where that is known from the start.
     pub rows_total: Option<u64>,

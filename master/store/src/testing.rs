@@ -57,6 +57,7 @@ pub fn job_record(state: JobState) -> JobRecord {
         owner: None,
         estimates: None,
         output: None,
+        totals: None,
     }
 }
 

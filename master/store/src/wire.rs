@@ -17,6 +17,8 @@ pub const FEATURE_LEVEL: u32 = 5;
 pub(super) const RUNS_LEVEL: u32 = 3;
 /// The first one that keeps long results of groups in pieces.
 pub(super) const PIECES_LEVEL: u32 = 4;
+/// The first one that plans jobs when they start.
+pub(super) const PLANNING_LEVEL: u32 = 5;
 
 /// The first level that can apply a command.
 pub fn level_of(command: &Command) -> u32 {
@@ -26,6 +28,7 @@ pub fn level_of(command: &Command) -> u32 {
         Command::AddPiece(_) => RUNS_LEVEL,
         Command::Conclude(end) if matches!(end.result, Some(ResultHead::Pieces(_))) => PIECES_LEVEL,
         Command::RecordMounts(_) | Command::SetOutput { .. } => 5,
+        Command::Plan(_) => PLANNING_LEVEL,
         _ => 1,
     }
 }

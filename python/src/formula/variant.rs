@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 use quipu_calc::engine::{Engine, InputSlice};
 use quipu_calc::program::{is_stringified, stringified_note};
 use quipu_calc::{Expression, FormulaError, RowError, RowEvaluator, Scalar, ValueRef};
-use quipu_cli_jobs::failure::{Exit, Failure};
+use quipu_run::failure::{Exit, Failure};
 use quipu_spec::error::Code;
 use std::sync::Mutex;
 use std::thread::{self, ThreadId};

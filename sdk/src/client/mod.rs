@@ -36,8 +36,8 @@ use masters::Masters;
 use quipu_api::api::{
     BACKUP_PATH, CHECK_PATH, CLUSTER_PATH, COUNT_PATH, Explanation, IDEMPOTENCY_KEY_HEADER, JOBS_PATH,
     JOIN_TOKENS_PATH, JobPage, JoinTokenList, LIBRARY_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList,
-    PAGE_JOBS_MAX, QUEUE_PATH, SCALE_PATH, SCHEDULES_PATH, ScheduleList, TOKENS_PATH, TRACEPARENT_HEADER, TokenList,
-    UPLOADS_PATH, VERSION_PATH, VersionView, is_traceparent,
+    PAGE_JOBS_MAX, QUEUE_PATH, SCALE_PATH, SCHEDULES_PATH, STORAGE_PATH, ScheduleList, TOKENS_PATH, TRACEPARENT_HEADER,
+    TokenList, UPLOADS_PATH, VERSION_PATH, VersionView, is_traceparent,
 };
 use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, NodeAttemptList, ShardMap};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated};
@@ -45,8 +45,8 @@ use quipu_api::library::{FunctionView, LibraryList, NewFunctions};
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
 use quipu_api::service::{
-    Code, ErrorKind, JobQuery, JobService, JobView, MasterChange, MasterView, NodeView, ScheduleChange, ScheduleView,
-    ServiceError, SubmitRequest, Upload,
+    Code, ErrorKind, JobQuery, JobService, JobView, MasterChange, MasterView, NamespaceStorage, NodeView,
+    ScheduleChange, ScheduleView, ServiceError, SubmitRequest, Upload,
 };
 use quipu_net::backoff::{Backoff, Jitter};
 use quipu_spec::access::{
@@ -642,6 +642,11 @@ impl JobService for HttpClient {
     async fn functions(&self, namespace: Option<&Namespace>) -> Result<Vec<FunctionView>, ServiceError> {
         let scope = namespace.or(self.namespace.as_ref()).map(|namespace| format!("?namespace={namespace}"));
         Ok(self.get::<LibraryList>(&format!("{LIBRARY_PATH}{}", scope.unwrap_or_default())).await?.functions)
+    }
+
+    async fn storage(&self, namespace: Option<&Namespace>) -> Result<NamespaceStorage, ServiceError> {
+        let scope = namespace.or(self.namespace.as_ref()).map(|namespace| format!("?namespace={namespace}"));
+        self.get(&format!("{STORAGE_PATH}{}", scope.unwrap_or_default())).await
     }
 
     async fn remove_function(&self, namespace: &Namespace, name: &str) -> Result<FunctionView, ServiceError> {

@@ -102,7 +102,7 @@ impl Watch {
     }
 
     fn take(&mut self, view: JobView) -> JobView {
-        let news = Some((view.state, view.rows_done));
+        let news = Some((view.state, view.completion().map_or(view.rows_done, |(done, _)| done)));
         if self.seen != news {
             self.seen = news;
             (self.losses, self.news) = (0, Instant::now());

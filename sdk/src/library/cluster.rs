@@ -13,7 +13,8 @@ use quipu_api::workbook::WorkbookRequest;
 use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::render::EvalOutcome;
 use quipu_calc::workbook::BookPass;
-use quipu_node::config::{LimitsConfig, WorkerConfig};
+use quipu_node::config::{Config, LimitsConfig, WorkerConfig};
+use quipu_plan::{JobTables, take_row_window};
 use quipu_spec::access::Caller;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
@@ -27,6 +28,8 @@ pub struct Cluster {
     service: Arc<dyn JobService>,
     /// Lives as long as the last handle.
     embedded: Option<Arc<Embedded>>,
+    /// The limits under which this side reads tables and formulas.
+    config: Arc<Config>,
 }
 
 impl Cluster {
@@ -40,12 +43,13 @@ impl Cluster {
     /// The same with other settings than the default ones: slots, tier and memory of the worker, and the limits.
     pub async fn embedded_within(worker: &WorkerConfig, limits: &LimitsConfig) -> Result<Self, Error> {
         let embedded = Embedded::start(worker, limits).await?;
-        Ok(Self { service: embedded.service(), embedded: Some(Arc::new(embedded)) })
+        let config = Arc::new(Config { worker: worker.clone(), limits: limits.clone(), ..Config::default() });
+        Ok(Self { service: embedded.service(), embedded: Some(Arc::new(embedded)), config })
     }
 
     /// A cluster behind any implementation of the service.
     pub fn over(service: Arc<dyn JobService>) -> Self {
-        Self { service, embedded: None }
+        Self { service, embedded: None, config: Arc::default() }
     }
 
     /// A remote cluster, over its HTTP API; nothing is sent yet.
@@ -63,6 +67,14 @@ impl Cluster {
     /// The service itself, with all its calls.
     pub fn service(&self) -> &Arc<dyn JobService> {
         &self.service
+    }
+
+    pub(super) fn is_embedded(&self) -> bool {
+        self.embedded.is_some()
+    }
+
+    pub(super) fn config(&self) -> Arc<Config> {
+        Arc::clone(&self.config)
     }
 
     /// Evaluates formulas one by one; outcomes are in input order, and a failure is a value too. A few formulas are
@@ -91,7 +103,7 @@ impl Cluster {
             token: None,
         };
         let id = self.service.submit(request).await?.id;
-        Ok(Running { id, service: Arc::clone(&self.service) })
+        Ok(Running { id, service: Arc::clone(&self.service), _tables: None })
     }
 
     /// Runs the passes of a workbook, and keeps its results in memory by their names.
@@ -137,13 +149,21 @@ impl PassRunner for InMemory<'_> {
     type Collected = Output;
     type Error = Error;
 
-    async fn run(&mut self, _pass: &BookPass, spec: JobSpec) -> Result<Output, Error> {
-        self.0.run(spec).await
+    async fn totals(&self, _pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Error> {
+        let output = self.0.run(spec).await?;
+        Ok((output.job().id, output.text().into()))
     }
 
-    async fn collect(&mut self, _pass: &BookPass, spec: JobSpec) -> Result<(Vec<u8>, Output), Error> {
+    async fn run(&mut self, pass: &BookPass, mut spec: JobSpec) -> Result<Output, Error> {
+        match take_row_window(&mut spec, pass.limit) {
+            Some(window) => self.0.run_window(spec, &window).await,
+            None => self.0.run(spec).await,
+        }
+    }
+
+    async fn collect(&mut self, _pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>, Output), Error> {
         let output = self.0.run(spec).await?;
-        Ok((output.text().into(), output))
+        Ok((output.job().id, output.text().into(), output))
     }
 
     async fn deliver(&mut self, _pass: &BookPass, output: Output, _table: TableInput) -> Result<Output, Error> {
@@ -155,9 +175,15 @@ impl PassRunner for InMemory<'_> {
 pub struct Running {
     id: JobId,
     service: Arc<dyn JobService>,
+    /// Keeps the temporary copies of its tables.
+    _tables: Option<Box<JobTables>>,
 }
 
 impl Running {
+    pub(super) fn keeping(self, tables: JobTables) -> Self {
+        Self { _tables: Some(Box::new(tables)), ..self }
+    }
+
     /// The job's number.
     pub fn id(&self) -> JobId {
         self.id

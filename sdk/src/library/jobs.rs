@@ -1,19 +1,20 @@
-//! Job builders. Their arguments are strings in the syntax of the command line's options. A parse error is deferred until
-//! `run`, so that calls can be chained.
+//! Builders that fill a [`Query`]. Their arguments are strings in the syntax of the command line's options. A parse error is
+//! deferred until `run`, so that calls can be chained.
 
 use crate::library::cluster::{Cluster, Running};
 use crate::library::error::Error;
 use crate::library::output::Output;
-use quipu_api::driver::bind_totals;
-use quipu_calc::result_list::{ResultEntry, parse_results, set_results};
-use quipu_spec::job::{
-    Axis, Correlation, Division, Draw, FunctionSet, JobKind, JobSpec, OnError, RowFormat, SampleMethod, Scalar,
-    SortKey, SymbolPolicy,
-};
-use std::collections::BTreeMap;
+use quipu_calc::result_list::parse_results;
+use quipu_spec::job::{Division, FunctionSet, JobSpec, OnError, RowFormat, SampleMethod, Scalar, SortKey};
+use quipu_spec::lookup::LookupKey;
+use quipu_spec::query::{Query, QueryFormula, QueryLookup, TableSource};
 use std::fmt::Display;
+use std::marker::PhantomData;
+use std::path::PathBuf;
 use std::time::Duration;
 
+/// Formulas over the rows of a table: `Map::new("sales.csv").set("revenue", "price * qty")`.
+pub type Map = Job<TableRows>;
 /// A formula over the product of axes: `Sweep::new("x * x").over("x=0:10:1")`.
 pub type Sweep = Job<Grid>;
 /// A formula over random draws: `Sample::new("u * u", 1000).draw("u=uniform(0,1)").seed(7)`.
@@ -23,57 +24,62 @@ pub type Sample = Job<Draws>;
 #[derive(Clone, Debug)]
 #[must_use = "a job does nothing before it is run"]
 pub struct Job<Rows> {
-    formula: String,
-    column: String,
-    rows: Rows,
-    bindings: Vec<(String, Scalar)>,
-    symbols: SymbolPolicy,
-    on_error: OnError,
-    results: Vec<ResultEntry>,
-    sort: Vec<SortKey>,
-    by: Vec<String>,
-    exact: bool,
-    deadline: Option<Duration>,
-    name: Option<String>,
-    set: BTreeMap<String, String>,
-    lets: BTreeMap<String, String>,
-    select: Vec<String>,
+    query: Query,
     /// The first argument that could not be read.
-    trouble: Option<(&'static str, String, String)>,
+    error: Option<(&'static str, String, String)>,
+    rows: PhantomData<Rows>,
 }
 
+/// Rows of a [`Map`].
+#[derive(Clone, Debug)]
+pub struct TableRows;
+
 /// Rows of a [`Sweep`].
-#[derive(Clone, Debug, Default)]
-pub struct Grid {
-    axes: Vec<Axis>,
-}
+#[derive(Clone, Debug)]
+pub struct Grid;
 
 /// Rows of a [`Sample`].
 #[derive(Clone, Debug)]
-pub struct Draws {
-    rows: u64,
-    seed: u64,
-    draws: Vec<Draw>,
-    correlations: Vec<Correlation>,
-    method: SampleMethod,
-}
+pub struct Draws;
 
-/// Rows of a job.
-pub trait Rows {
-    #[doc(hidden)]
-    fn kind(self, formula: String, name: String) -> JobKind;
-}
-
-impl Rows for Grid {
-    fn kind(self, formula: String, name: String) -> JobKind {
-        JobKind::Sweep { formula, name, axes: self.axes }
+impl Map {
+    /// The table in a file or directory, or at a glob pattern or URL. Its format and types are detected.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self::from_source(TableSource::new(path))
     }
-}
 
-impl Rows for Draws {
-    fn kind(self, formula: String, name: String) -> JobKind {
-        let Self { rows, seed, draws, correlations, method } = self;
-        JobKind::Sample { formula, name, rows, seed, draws, correlations, method }
+    /// A table with its dialect and column types.
+    pub fn from_source(table: TableSource) -> Self {
+        Self::with(String::new(), Query { table: Some(table), ..Query::default() })
+    }
+
+    /// Computes one column, which [`Job::column`] names.
+    pub fn formula(mut self, formula: impl Into<String>) -> Self {
+        self.query.formula = Some(formula.into());
+        self
+    }
+
+    /// Keeps only the rows for which this formula is true.
+    pub fn filter(mut self, condition: impl Into<String>) -> Self {
+        self.query.filter = Some(condition.into());
+        self
+    }
+
+    /// Replaces the empty cells of a column with a value.
+    pub fn null_as(mut self, column: impl Into<String>, value: Scalar) -> Self {
+        self.query.null_as.push((column.into(), value));
+        self
+    }
+
+    /// Adds a random variable to each row, in the form of `--draw`: `u=uniform(0,1)`.
+    pub fn draw(self, draw: impl AsRef<str>) -> Self {
+        self.with_draw(draw.as_ref())
+    }
+
+    /// The seed of the draws; 0 if not given.
+    pub fn seed(mut self, seed: u64) -> Self {
+        self.query.seed = seed;
+        self
     }
 }
 
@@ -85,13 +91,13 @@ impl Sweep {
 
     /// A formula without axes; give at least one.
     pub fn new(formula: impl Into<String>) -> Self {
-        Self::with(formula.into(), Grid::default())
+        Self::with(formula.into(), Query::default())
     }
 
     /// Adds an axis, in the form of `--over`: `x=0:10:1`, `x=0.0:1.0/5`, `x=1,2,3`. The last one is the fastest.
     pub fn over(mut self, axis: impl AsRef<str>) -> Self {
         if let Some(axis) = self.read("axis", axis.as_ref(), quipu_calc::source::parse_axis) {
-            self.rows.axes.push(axis);
+            self.query.over.push(axis);
         }
         self
     }
@@ -105,62 +111,46 @@ impl Sample {
 
     /// A formula for `rows` draws; give at least one random variable.
     pub fn new(formula: impl Into<String>, rows: u64) -> Self {
-        Self::with(
-            formula.into(),
-            Draws { rows, seed: 0, draws: Vec::new(), correlations: Vec::new(), method: SampleMethod::Random },
-        )
+        Self::with(formula.into(), Query { rows: Some(rows), ..Query::default() })
     }
 
     /// Adds a random variable, in the form of `--draw`: `u=uniform(0,1)`.
-    pub fn draw(mut self, draw: impl AsRef<str>) -> Self {
-        if let Some(draw) = self.read("draw", draw.as_ref(), quipu_calc::source::parse_draw) {
-            self.rows.draws.push(draw);
-        }
-        self
+    pub fn draw(self, draw: impl AsRef<str>) -> Self {
+        self.with_draw(draw.as_ref())
     }
 
     /// Lets two random variables depend on each other, in the form of `--correlate`: `x,y=0.7`.
     pub fn correlate(mut self, correlation: impl AsRef<str>) -> Self {
         let parse = quipu_calc::source::parse_correlation;
         if let Some(correlation) = self.read("correlation", correlation.as_ref(), parse) {
-            self.rows.correlations.push(correlation);
+            self.query.correlations.push(correlation);
         }
         self
     }
 
     /// How draws are spread; at random if not given.
     pub fn method(mut self, method: SampleMethod) -> Self {
-        self.rows.method = method;
+        self.query.method = method;
         self
     }
 
     /// The seed; 0 if not given.
     pub fn seed(mut self, seed: u64) -> Self {
-        self.rows.seed = seed;
+        self.query.seed = seed;
         self
     }
 }
 
 impl<R> Job<R> {
-    fn with(formula: String, rows: R) -> Self {
-        Self {
-            formula,
-            column: "result".into(),
-            rows,
-            bindings: Vec::new(),
-            symbols: SymbolPolicy::default(),
-            on_error: OnError::default(),
-            results: Vec::new(),
-            sort: Vec::new(),
-            by: Vec::new(),
-            exact: false,
-            deadline: None,
-            name: None,
-            set: BTreeMap::new(),
-            lets: BTreeMap::new(),
-            select: Vec::new(),
-            trouble: None,
-        }
+    fn with(formula: String, query: Query) -> Self {
+        let formula = Some(formula).filter(|formula| !formula.is_empty());
+        Self { query: Query { formula, format: RowFormat::Ndjson, ..query }, error: None, rows: PhantomData }
+    }
+
+    fn with_draw(mut self, draw: &str) -> Self {
+        let draw = self.read("draw", draw, quipu_calc::source::parse_draw);
+        self.query.draws.extend(draw);
+        self
     }
 
     /// Parses an argument, or keeps its error.
@@ -173,7 +163,7 @@ impl<R> Job<R> {
         match parse(text) {
             Ok(value) => Some(value),
             Err(error) => {
-                self.trouble.get_or_insert_with(|| (what, text.to_owned(), error.to_string()));
+                self.error.get_or_insert_with(|| (what, text.to_owned(), error.to_string()));
                 None
             }
         }
@@ -182,130 +172,167 @@ impl<R> Job<R> {
     /// Adds a column, computed by a formula that may read the inputs and other formulas by their names. All formulas are one
     /// program, whatever their order.
     pub fn set(mut self, name: impl Into<String>, formula: impl Into<String>) -> Self {
-        self.set.insert(name.into(), formula.into());
+        self.query.set.insert(name.into(), formula.into());
         self
     }
 
     /// Adds a formula that others may read by its name, and that is no column.
     pub fn define_value(mut self, name: impl Into<String>, formula: impl Into<String>) -> Self {
-        self.lets.insert(name.into(), formula.into());
+        self.query.lets.insert(name.into(), formula.into());
         self
     }
 
     /// Adds a column to those of the output, which are then no others, in this order.
     pub fn select(mut self, name: impl Into<String>) -> Self {
-        self.select.push(name.into());
+        self.query.select.push(name.into());
+        self
+    }
+
+    /// Leaves a column out of the output.
+    pub fn drop(mut self, name: impl Into<String>) -> Self {
+        self.query.drop.push(name.into());
+        self
+    }
+
+    /// Renames a column of the output. Formulas use the old name.
+    pub fn rename(mut self, old: impl Into<String>, new: impl Into<String>) -> Self {
+        self.query.rename.insert(old.into(), new.into());
+        self
+    }
+
+    /// Keeps only the first row for each value of these columns or formulas; without any, of the whole row.
+    pub fn unique(mut self, keys: &[&str]) -> Self {
+        self.query.unique = Some(keys.iter().map(|key| (*key).to_owned()).collect());
         self
     }
 
     /// Adds reductions, in the form of `--reduce`: `sum,mean,quantile(0.5)`, `sum(price * qty) / count`.
     pub fn reduce(mut self, reductions: impl AsRef<str>) -> Self {
-        let parsed = self.read("reductions", reductions.as_ref(), parse_results);
-        self.results.extend(parsed.into_iter().flatten());
+        if self.read("reductions", reductions.as_ref(), parse_results).is_some() {
+            self.query.reduce.push(QueryFormula::from(reductions.as_ref().to_owned()));
+        }
         self
     }
 
     /// Reduces by group: rows with equal values of this formula, such as a name, make a row of the result.
     pub fn by(mut self, key: impl Into<String>) -> Self {
-        self.by.push(key.into());
+        self.query.by.push(QueryFormula::from(key.into()));
         self
     }
 
-    /// Sorts groups by a column, in the form of `--sort`: `total:desc`. Later calls break ties.
+    /// Keeps only the groups for which this formula is true.
+    pub fn having(mut self, condition: impl Into<String>) -> Self {
+        self.query.having = Some(condition.into());
+        self
+    }
+
+    /// Orders the rows for window functions and [`Self::unique`], in the form of `--order-by`. Without [`Self::sort`], it also
+    /// sorts the output.
+    pub fn order_by(mut self, key: impl AsRef<str>) -> Self {
+        self.query.order_by.push(SortKey::parse(key.as_ref()));
+        self
+    }
+
+    /// Sorts rows or groups by a column or formula, in the form of `--sort`: `total:desc`. Later calls break ties.
     pub fn sort(mut self, key: impl AsRef<str>) -> Self {
-        self.sort.push(SortKey::parse(key.as_ref()));
+        self.query.sort.push(SortKey::parse(key.as_ref()));
         self
     }
 
     /// Sets what `/` gives for two ints; by default an int.
     pub fn division(mut self, division: Division) -> Self {
-        self.symbols.division = Some(division);
+        self.query.division = Some(division);
         self
     }
 
     /// Makes `sum`, `mean`, `variance` and `stddev` the floats next to the true values, rounded once, and quantiles
     /// exact.
     pub fn exact(mut self) -> Self {
-        self.exact = true;
+        self.query.exact = true;
         self
     }
 
     /// Gives a variable one value for all rows.
     pub fn var(mut self, name: impl Into<String>, value: Scalar) -> Self {
-        self.bindings.push((name.into(), value));
+        self.query.variables.push((name.into(), value));
         self
     }
 
     /// Names the computed column; `result` if not given.
     pub fn column(mut self, name: impl Into<String>) -> Self {
-        self.column = name.into();
+        self.query.column = Some(name.into());
         self
     }
 
     /// Sets the effect of a failed row; by default the job fails with it.
     pub fn on_error(mut self, on_error: OnError) -> Self {
-        self.on_error = on_error;
+        self.query.on_error = on_error;
         self
     }
 
     /// Narrows the functions that the formula may call.
     pub fn functions(mut self, functions: FunctionSet) -> Self {
-        self.symbols.functions = functions;
+        self.query.functions = functions;
         self
     }
 
     /// Adds a function that the formula may call, as `bmi(kg, m) = kg / (m * m)`.
     pub fn define(mut self, definition: impl Into<String>) -> Self {
-        self.symbols.definitions.push(definition.into());
+        self.query.define.push(definition.into());
         self
     }
 
     /// How long the job may take, counted from its submission.
     pub fn deadline(mut self, time: Duration) -> Self {
-        self.deadline = Some(time);
+        self.query.deadline_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         self
     }
 
     /// A name for people.
     pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.name = Some(name.into());
+        self.query.name = Some(name.into());
         self
     }
-}
 
-impl<R: Rows> Job<R> {
-    /// The job as plain data; rows are rendered as one JSON object a line.
-    pub fn spec(self) -> Result<JobSpec, Error> {
-        if let Some((what, text, problem)) = self.trouble {
-            return Err(Error::Argument { what, text, problem });
-        }
-        let mut spec = JobSpec {
-            bindings: self.bindings,
-            symbols: self.symbols,
-            on_error: self.on_error,
-            exact: self.exact,
-            format: RowFormat::Ndjson,
-            deadline_ms: self.deadline.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
-            name: self.name,
-            set: self.set,
-            lets: self.lets,
-            select: self.select,
-            by: self.by,
-            sort: self.sort,
-            ..JobSpec::new(self.rows.kind(self.formula, self.column))
-        };
-        set_results(&mut spec, &self.results);
-        Ok(spec)
+    /// Keeps only the first rows or groups.
+    pub fn limit(mut self, rows: u64) -> Self {
+        self.query.limit = Some(rows);
+        self
     }
 
-    /// Submits the job without waiting for it. Totals in its formulas, as in `x / sum(x)`, are computed first.
+    /// Joins a small table by columns that both tables have. Formulas read its other columns as `NAME.column`.
+    pub fn lookup(self, name: impl Into<String>, path: impl Into<PathBuf>, keys: &[&str]) -> Self {
+        let keys = keys.iter().map(|key| LookupKey { column: (*key).to_owned(), on: (*key).to_owned() }).collect();
+        self.join(name, QueryLookup { table: TableSource::new(path), keys, ..QueryLookup::default() })
+    }
+
+    /// Like [`Self::lookup`], with any dialect and keys.
+    pub fn join(mut self, name: impl Into<String>, lookup: QueryLookup) -> Self {
+        self.query.lookups.insert(name.into(), lookup);
+        self
+    }
+
+    /// The query as plain data; rows are rendered as one JSON object a line.
+    pub fn query(self) -> Result<Query, Error> {
+        match self.error {
+            Some((what, text, problem)) => Err(Error::Argument { what, text, problem }),
+            None => Ok(self.query),
+        }
+    }
+
+    /// The job of the query. Its tables are not resolved, and its totals are not bound.
+    pub fn spec(self) -> Result<JobSpec, Error> {
+        Ok(quipu_plan::lower(&self.query()?)?)
+    }
+
+    /// Submits the job without waiting for it; see [`Cluster::submit_query`].
     pub async fn submit(self, cluster: &Cluster) -> Result<Running, Error> {
-        cluster.submit(bind_totals(&**cluster.service(), self.spec()?).await?).await
+        cluster.submit_query(&self.query()?).await
     }
 
     /// Runs the job to its end.
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Error> {
-        cluster.run(bind_totals(&**cluster.service(), self.spec()?).await?).await
+        cluster.query(&self.query()?).await
     }
 }
 

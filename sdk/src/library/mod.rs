@@ -4,5 +4,6 @@ pub mod cluster;
 pub mod error;
 pub mod jobs;
 pub mod output;
+mod queries;
 #[cfg(test)]
 mod tests;

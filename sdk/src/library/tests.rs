@@ -7,6 +7,7 @@ use quipu_api::service::{Code, ServiceError};
 use quipu_calc::workbook::BookPass;
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec, Scalar, TableInput};
 use serde_json::json;
 use std::sync::Arc;
@@ -65,14 +66,20 @@ impl PassRunner for Recorder {
     type Collected = ();
     type Error = Error;
 
+    async fn totals(&self, _pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Error> {
+        let output = self.cluster.run(spec).await?;
+        Ok((output.job().id, output.text().into()))
+    }
+
     async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(), Error> {
         self.record(format!("run {}", pass.result))?;
         self.cluster.run(spec).await.map(drop)
     }
 
-    async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(Vec<u8>, ()), Error> {
+    async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>, ()), Error> {
         self.record(format!("collect {}", pass.result))?;
-        Ok((self.cluster.run(spec).await?.text().into(), ()))
+        let (job, output) = self.totals(pass, spec).await?;
+        Ok((job, output, ()))
     }
 
     async fn deliver(&mut self, pass: &BookPass, (): (), _table: TableInput) -> Result<(), Error> {
@@ -173,6 +180,15 @@ async fn workbook_returns_each_result() {
     assert_eq!(results["reduce"].reduction("total"), Some(json!(4.0)));
     let shares: Vec<_> = results["rows"].rows().map(|row| row.unwrap()["share"].clone()).collect();
     assert_eq!(shares, [json!(0.25), json!(0.75)]);
+}
+
+#[tokio::test]
+async fn workbook_sorts_and_limits_rows_with_a_window() {
+    let workbook =
+        "input.paths = 'a.csv'\nset.share = 'cumsum(x) / sum(x)'\noutput = { sort = ['share:desc'], limit = 1 }";
+    let request = WorkbookRequest { workbook: workbook.into(), ..shares(&[]) };
+    let results = Cluster::embedded(1).await.unwrap().run_workbook(request).await.unwrap();
+    assert_eq!(results["rows"].text(), "{\"x\":3.0,\"share\":1.0}\n");
 }
 
 #[tokio::test]

@@ -22,6 +22,10 @@ pub const EVAL_PATH: &str = "/v1/eval";
 pub const CHECK_PATH: &str = "/v1/check";
 /// The functions of formulas.
 pub const FUNCTIONS_PATH: &str = "/v1/functions";
+/// Path at which queries are submitted.
+pub const QUERIES_PATH: &str = "/v1/queries";
+/// Path of the directories and URLs that a namespace may use.
+pub const STORAGE_PATH: &str = "/v1/storage";
 /// Functions that namespaces have for all their formulas: `GET` lists, `POST` adds.
 pub const LIBRARY_PATH: &str = "/v1/library";
 /// Recurring jobs: `GET` lists, `POST` adds.

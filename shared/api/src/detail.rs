@@ -1,6 +1,7 @@
 //! Detailed views for clients: a job's spec, intermediate representation, shards and attempts, and a cluster snapshot.
 
 use crate::service::{JobState, JobView, NodeView};
+use crate::stages::StageView;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{AttemptId, JobId, NodeId, ShardId};
 use quipu_spec::job::JobSpec;
@@ -149,6 +150,10 @@ pub struct AttemptView {
     /// The worker's message about the outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
+    /// The name of its stage, unless it is one of the job's own shards. Its rows are then units of that stage, such as
+    /// partitions or key ranges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stage: Option<String>,
 }
 
 /// The attempts of a job: all that run, and the last of those that have ended.
@@ -158,6 +163,15 @@ pub struct AttemptList {
     pub total: u64,
     /// By start.
     pub attempts: Vec<AttemptView>,
+    /// The same as `total`, for the stages before and after the job's own shards.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub stage_total: u64,
+    /// The attempts of those stages, by start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stage_attempts: Vec<AttemptView>,
+    /// The measurements of all stages, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stages: Vec<StageView>,
 }
 
 /// An attempt with the job that it belongs to.

@@ -1,9 +1,9 @@
 //! The client API of a Quipu cluster: requests, responses and the service trait.
 //!
-//! Reading order: [`service`] (the trait and its main types), [`detail`] (job and cluster details), [`selection`] (bulk
-//! changes to jobs), [`eval`] (synchronous evaluation), [`workbook`] (workbook requests), [`library`] (user-defined
-//! functions), [`statement`] (signed verification results), [`api`] (the HTTP mapping), [`driver`] (procedures of several
-//! calls).
+//! Reading order: [`service`] (the trait and its main types), [`detail`] (job and cluster details), [`stages`],
+//! [`selection`] (bulk changes to jobs), [`eval`] (synchronous evaluation), [`workbook`] (workbook requests), [`library`]
+//! (user-defined functions), [`statement`] (signed verification results), [`api`] (the HTTP mapping), [`driver`] (procedures
+//! of several calls).
 //!
 //! Belongs here: types and traits that both a client and a master use, and code that needs only the service trait. Does not
 //! belong here: the master's implementation, HTTP servers and clients, and the protocol between master and worker
@@ -17,5 +17,7 @@ pub mod library;
 pub mod scale;
 pub mod selection;
 pub mod service;
+pub mod stages;
 pub mod statement;
+mod storage;
 pub mod workbook;

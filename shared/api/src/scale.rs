@@ -23,7 +23,7 @@ pub enum ScaleReason {
     Backlog,
     /// A job has an earlier deadline.
     Deadline,
-    /// More workers were needed within the last `scale.down_after_ms`.
+    /// More workers were needed within the last `scale.down_after_ms`, or they still hold runs.
     Cooldown,
     /// The lower bound.
     Minimum,
@@ -44,4 +44,7 @@ pub struct ScaleView {
     pub jobs: u64,
     /// Their estimated remaining work, in seconds of one slot.
     pub backlog_slot_s: f64,
+    /// Those of the jobs whose runs are on workers. `wanted` does not fall while there are any.
+    #[serde(default)]
+    pub jobs_with_runs: u64,
 }

@@ -8,6 +8,8 @@ use crate::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated, Outcome};
 use crate::library::{FunctionView, NewFunctions};
 use crate::scale::{ScaleBounds, ScaleView};
 use crate::selection::{ChangedJobs, JobChange, JobSelection};
+pub use crate::stages::StagedProgress;
+pub use crate::storage::NamespaceStorage;
 use crate::workbook::{WorkbookRequest, WorkbookTables};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -179,6 +181,10 @@ pub trait JobService: Send + Sync + 'static {
     /// The functions of a namespace, or of all, by name.
     async fn functions(&self, _namespace: Option<&Namespace>) -> Result<Vec<FunctionView>, ServiceError> {
         Ok(Vec::new())
+    }
+    /// The directories and URLs that the jobs of a namespace may read in place and write; by default the caller's.
+    async fn storage(&self, _namespace: Option<&Namespace>) -> Result<NamespaceStorage, ServiceError> {
+        Ok(NamespaceStorage::default())
     }
     /// Removes a function that no other one calls; gives it as it was. Jobs that have begun keep it.
     async fn remove_function(&self, _namespace: &Namespace, _name: &str) -> Result<FunctionView, ServiceError> {
@@ -467,9 +473,21 @@ pub struct JobView {
     /// Its results that are estimates, once it has succeeded.
     #[serde(default, skip_serializing_if = "ResultEstimates::is_empty")]
     pub estimates: ResultEstimates,
+    /// Its progress over all stages, if it has totals, window functions or a merge, and has not succeeded. `rows_done` counts
+    /// only the stage `rows`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<StagedProgress>,
 }
 
 impl JobView {
+    /// Returns the finished part of the job and the whole, in one unit; `None` while its size is unknown.
+    pub fn completion(&self) -> Option<(u64, u64)> {
+        match &self.progress {
+            Some(progress) => Some((progress.permille.into(), 1000)),
+            None => self.rows_total.map(|total| (self.rows_done, total)),
+        }
+    }
+
     /// Whether the job has ended with results: it succeeded, or formulas failed, of which each has an outcome.
     pub fn has_results(&self) -> bool {
         let formulas_failed = |error: &ServiceError| error.known_code() == Some(Code::FormulasFailed);
@@ -507,6 +525,7 @@ impl JobView {
             owner: None,
             warnings: Vec::new(),
             estimates: ResultEstimates::default(),
+            progress: None,
         }
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// A workbook with what it reads. No path in it is opened.
+/// A workbook with what it reads. A master opens only the absolute paths of its tables, within the shared directories.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WorkbookRequest {
@@ -74,6 +74,8 @@ pub struct WorkbookTables {
     pub lookups: BTreeMap<String, LookupTable>,
     /// By the name of the lookup; the input has none.
     pub texts: Vec<(Option<String>, TableSchema, String)>,
+    /// About the tables that a master has opened.
+    pub warnings: Vec<String>,
 }
 
 impl WorkbookTables {
@@ -83,7 +85,10 @@ impl WorkbookTables {
         let options = InferOptions { format, delimiter: delimiter_of(text.as_bytes(), true, None) };
         let mut schema = infer_bytes(text.as_bytes(), true, options).map_err(|error| error.to_string())?.schema;
         let mut table = table.clone();
-        table.types.retain(|name, _| schema.columns.iter().any(|own| own.name == *name || own.variable == *name));
+        table
+            .options
+            .types
+            .retain(|(name, _)| schema.columns.iter().any(|own| own.name == *name || own.variable == *name));
         apply_types(&mut schema, &table.types_text()).map_err(|error| error.to_string())?;
         self.schemas.insert(lookup, schema.clone());
         self.texts.push((lookup.map(str::to_owned), schema, text));
@@ -94,8 +99,18 @@ impl WorkbookTables {
 impl WorkbookRequest {
     /// Reads and plans the workbook; `complete` gives it the functions of its namespace.
     pub fn plan(self, limits: &FormulaLimits, complete: impl FnOnce(&mut Workbook)) -> (BookPlan, WorkbookTables) {
+        self.plan_with(limits, complete, |_, _| {})
+    }
+
+    /// The same, where `open` adds the tables that the request does not hold, or records why it cannot.
+    pub fn plan_with(
+        self,
+        limits: &FormulaLimits,
+        complete: impl FnOnce(&mut Workbook),
+        open: impl FnOnce(&mut Workbook, &mut WorkbookTables),
+    ) -> (BookPlan, WorkbookTables) {
         let read = |path: &str| self.files.get(path).cloned().ok_or_else(|| "it is not among the files".to_owned());
-        let mut book = Workbook::read("workbook", &self.workbook, limits, &read);
+        let mut book = Workbook::read_for_cluster("workbook", &self.workbook, limits, &read);
         complete(&mut book);
         for (name, value) in self.variables.0 {
             if let Err(message) = book.set_variable(&name, value) {
@@ -105,7 +120,7 @@ impl WorkbookRequest {
         let (schema, input) = self.input.map(|given| (given.schema, given.input)).unzip();
         let lookups = self.lookups.iter().map(|(name, table)| (name.clone(), table.schema.clone())).collect();
         let schemas = BookSchemas { input: schema, lookups };
-        let mut tables = WorkbookTables { schemas, input, lookups: self.lookups, texts: Vec::new() };
+        let mut tables = WorkbookTables { schemas, input, lookups: self.lookups, ..WorkbookTables::default() };
         // A text that many lookups name is kept once for each.
         let mut room = 2 * self.files.values().map(String::len).sum::<usize>() + limits.workbook_bytes_max;
         for (name, table) in book.tables() {
@@ -114,7 +129,7 @@ impl WorkbookRequest {
                 continue;
             };
             room = room.saturating_sub(text.len());
-            let added = match table.paths.len() == 1 && table.dialect.is_empty() {
+            let added = match table.paths.len() == 1 && !table.has_dialect() {
                 true if room == 0 => Err("too many lookups name the same text; upload it".into()),
                 true => tables.add_text(name.as_deref(), &table, text.clone()),
                 false => Err("a table among the files is one text, with no options but types".into()),
@@ -123,6 +138,7 @@ impl WorkbookRequest {
                 book.refuse(&table.at, Code::UnreadableTable, message);
             }
         }
+        open(&mut book, &mut tables);
         let wanted = if self.results.is_empty() { book.default_results() } else { self.results };
         let mut plan = book.plan(&tables.schemas, &wanted, limits);
         plan.passes.iter_mut().for_each(|pass| pass.render_rows(self.format.unwrap_or(RowFormat::Ndjson)));

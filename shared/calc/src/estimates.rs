@@ -1,5 +1,6 @@
 //! Which quantiles are exact, and the warnings about results that are estimates.
 
+use crate::result_list::with_complete_groups;
 use quipu_engine::source::{RowSource, SweepSource};
 use quipu_reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 use quipu_spec::dataset::ShardFiles;
@@ -19,12 +20,14 @@ pub(crate) fn as_computed(spec: &JobSpec, reduction: &Reduction) -> Reduction {
 
 /// Whether [`JobSpec::exact_quantiles`] would change how a job is computed.
 pub fn has_default_quantiles(spec: &JobSpec) -> bool {
+    let spec = with_complete_groups(spec);
     let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|aggregate| &aggregate.reduction));
     !spec.exact && reductions.any(|reduction| exact_form(reduction).is_some())
 }
 
 /// Whether a job has an aggregate whose result can be an estimate.
 pub fn may_estimate(spec: &JobSpec) -> bool {
+    let spec = with_complete_groups(spec);
     let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|aggregate| &aggregate.reduction));
     reductions.any(|reduction| reduction.as_quantile().is_some() || *reduction == Reduction::Distinct)
 }

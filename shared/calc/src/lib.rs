@@ -12,11 +12,14 @@
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
+pub mod column_list;
 mod error;
 pub mod estimates;
 mod expression;
 pub mod lookup;
+pub mod lower;
 mod names;
+pub mod ordering;
 pub mod program;
 pub mod render;
 pub mod result_list;

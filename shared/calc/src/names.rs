@@ -1,5 +1,6 @@
 //! The names that the formulas of a job can see.
 
+use crate::ordering::row_variable;
 use crate::row_number::{ROW_NUMBER, bound_windows, reads_row_number};
 use quipu_formula::{Definitions, Formula, FormulaLimits, NameTable, NamedColumn, viewed_column};
 use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, TableSchema};
@@ -63,9 +64,10 @@ pub(crate) fn named_formulas(spec: &JobSpec) -> impl Iterator<Item = (&str, &str
     own.into_iter().chain(&spec.set).chain(&spec.lets).map(|(name, text)| (name.as_str(), text.as_str()))
 }
 
-/// Returns the formulas that are evaluated for each row and have no name, except the condition and the keys of lookups.
-pub(crate) fn reduced_formulas(spec: &JobSpec) -> impl Iterator<Item = &str> {
-    spec.by.iter().chain(spec.aggregates.iter().flat_map(Aggregate::formulas)).map(String::as_str)
+/// Returns the formulas that are evaluated for each row and have no name: keys of groups, arguments of aggregates and sort keys.
+pub(crate) fn unnamed_formulas(spec: &JobSpec) -> impl Iterator<Item = &str> {
+    let sorted = spec.row_sort_keys().iter().map(|key| &key.column).filter(|key| row_variable(spec, key).is_none());
+    spec.by.iter().chain(spec.aggregates.iter().flat_map(Aggregate::formulas)).chain(sorted).map(String::as_str)
 }
 
 /// Returns the variables by which the formulas of a job read the original text of a column, each with that column's index.

@@ -6,6 +6,8 @@ use quipu_spec::lookup::LookupJoin;
 
 /// The variable that holds a row's number in the input, from 1.
 pub const ROW_NUMBER: &str = "row_number()";
+/// The name of the window value that says whether `unique` keeps a row.
+pub(crate) const UNIQUE: &str = "--unique";
 /// The key column of a lookup of window values.
 pub(crate) const ROW_COLUMN: &str = "_window_row";
 
@@ -20,9 +22,13 @@ pub(crate) fn bound_windows(spec: &JobSpec) -> impl Iterator<Item = &str> {
     lookups.flat_map(|lookup| lookup.table.schema.columns.iter().skip(1)).map(|column| column.name.as_str())
 }
 
-/// Whether a job mentions [`ROW_NUMBER`], and has no user-defined function of that name.
+/// Whether a job mentions [`ROW_NUMBER`], and has no user-defined function that this would call.
 pub fn reads_row_number(spec: &JobSpec) -> bool {
+    let hides_it = |definition: &String| {
+        let parameters = definition.split_once('(').map_or("", |(_, rest)| rest.trim_start());
+        defined_name(definition) == "row_number" && parameters.starts_with(')')
+    };
     !matches!(spec.kind, JobKind::Eval { .. })
         && spec.formulas().chain(spec.select.iter().map(String::as_str)).any(|text| text.contains(ROW_NUMBER))
-        && spec.symbols.definitions.iter().all(|definition| defined_name(definition) != "row_number")
+        && !spec.symbols.definitions.iter().any(hides_it)
 }

@@ -23,10 +23,15 @@ pub struct ChartKeys {
 impl ChartKeys {
     /// The keys of a job's groups, or the axes of a sweep.
     pub fn of(spec: &JobSpec) -> Self {
+        let key_name = |(index, key): (usize, &String)| {
+            spec.by_names.get(index).and_then(Option::as_ref).unwrap_or(key).trim().to_owned()
+        };
         let names = match &spec.kind {
             JobKind::Sweep { axes, .. } if spec.by.is_empty() => axes.iter().map(|axis| axis.name.clone()).collect(),
-            _ => spec.by.iter().map(|key| key.trim().to_owned()).collect(),
+            _ => spec.by.iter().enumerate().map(key_name).collect::<Vec<_>>(),
         };
+        let kept = names.into_iter().filter(|name| !spec.drop.contains(name));
+        let names = kept.map(|name| spec.rename.get(&name).cloned().unwrap_or(name)).collect();
         Self { names, are_groups: !spec.by.is_empty() }
     }
 }

@@ -71,6 +71,8 @@ pub struct DatasetFolder {
     pub(crate) folders: SharedFolders,
     /// Whether the manifest in an object store is written without a condition.
     pub(crate) is_unconditional: bool,
+    /// Whether it is an input, whose path may have links that stay within `folders`.
+    pub(crate) is_input: bool,
 }
 
 impl DatasetFolder {
@@ -87,7 +89,18 @@ impl DatasetFolder {
     }
 
     pub(crate) fn of_user(root: &str, stores: &Arc<ObjectStores>) -> Self {
-        Self { root: root.to_owned(), stores: Arc::clone(stores), folders: SharedFolders::Any, is_unconditional: false }
+        Self {
+            root: root.to_owned(),
+            stores: Arc::clone(stores),
+            folders: SharedFolders::Any,
+            is_unconditional: false,
+            is_input: false,
+        }
+    }
+
+    /// Refers to a dataset that is read within `storage`.
+    pub(crate) fn of_reader(root: &str, storage: &SharedStorage) -> Self {
+        Self { folders: storage.folders.clone(), is_input: true, ..Self::of_user(root, &storage.stores) }
     }
 
     /// Refers to the dataset of a job, if this worker may write to its URL. Local paths are checked at each access.
@@ -206,7 +219,8 @@ impl DatasetFolder {
                 return fs::read(&path);
             }
             let mut bytes = Vec::new();
-            self.folders.open_output(&path)?.take(WORKER_MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+            let file = if self.is_input { self.folders.open(None, &path) } else { self.folders.open_output(&path) };
+            file?.take(WORKER_MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
             Ok(bytes)
         };
         let is_stale = |error: &io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;

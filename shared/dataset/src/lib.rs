@@ -29,9 +29,11 @@ pub use output_file::OutputFile;
 pub use quipu_calc::table::columnar::Codec;
 pub use quipu_node::config::{Config, LimitsConfig};
 pub use read::{
-    Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding, UnfinishedCopy, format_of_extension,
-    names_files, open, words_of,
+    ColumnStatistics, Dialect, LocalTable, OpenDataset, Quote, ReadOptions, TableUse, TextEncoding, UnfinishedCopy,
+    format_of_extension, names_files, open, open_within, words_of,
 };
 pub use storage::SharedStorage;
 pub use temporary::temporary_table;
-pub use write::{DatasetWriter, OutputTarget, PendingCommit, RunWatch, WorkerRun, WriteOptions, is_folder, split};
+pub use write::{
+    DatasetWriter, OutputTarget, PendingCommit, RunWatch, WorkerRun, WriteOptions, copied_group_rows, is_folder, split,
+};

@@ -1,10 +1,11 @@
 //! Opens the parts of a table, restricted to the paths and URLs that this process's own configuration allows.
 
+use crate::error::DatasetError;
 use quipu_calc::table::TableError;
 use quipu_calc::table::dataset::{PartBytes, PartOpener};
 use quipu_node::config::LimitsConfig;
 use quipu_node::files::SharedFolders;
-use quipu_node::objects::ObjectStores;
+use quipu_node::objects::{ObjectStores, is_url};
 use quipu_spec::dataset::{PartPlace, TablePart};
 use std::io;
 use std::path::Path;
@@ -29,6 +30,26 @@ impl SharedStorage {
             output_folders: SharedFolders::Any,
             stores: Arc::new(ObjectStores::of_user(limits)),
         }
+    }
+
+    /// Returns whether this process reads for a tenant, and so only in its directories.
+    pub fn is_confined(&self) -> bool {
+        self.folders != SharedFolders::Any
+    }
+
+    /// Refuses a path or URL that may not be read, without accessing it.
+    ///
+    /// # Errors
+    /// If it is outside the allowed directories and prefixes.
+    pub fn check_input(&self, location: &str) -> Result<(), DatasetError> {
+        if is_url(location) {
+            let allowed = self.stores.inputs.check(location, "cluster.shared_urls");
+            return allowed.map_err(|error| DatasetError::object(location, error));
+        }
+        self.folders
+            .folder_of(Path::new(location))
+            .map(drop)
+            .map_err(|error| DatasetError::read(location, error.into()))
     }
 }
 

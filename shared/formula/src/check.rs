@@ -273,8 +273,8 @@ pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<It
     let names = FUNCTIONS.iter().map(|info| info.name).chain(own);
     let hint = if let Some((sign, ours)) = [name, next].iter().find_map(|sign| Some((sign, help::for_sign(sign)?))) {
         format!("write {ours} for {sign}")
-    } else if help::reads_other_rows(name) {
-        format!("the window functions are {}", help::WINDOW_FUNCTIONS.join(", "))
+    } else if let Some(names) = help::window_functions_for(name) {
+        format!("the window functions are {names}")
     } else if let Some(near) = help::for_function(name).or_else(|| nearest(name, names)) {
         format!("did you mean {near}?")
     } else if functions::is_number_like(name) {

@@ -149,36 +149,19 @@ pub(super) fn for_function(name: &str) -> Option<&'static str> {
     ELSEWHERE.iter().find(|(_, names)| has_name(names)).map(|(ours, _)| *ours)
 }
 
-pub(super) const WINDOW_FUNCTIONS: [&str; 10] = [
-    "lag",
-    "lead",
-    "cumsum",
-    "cummin",
-    "cummax",
-    "moving_sum",
-    "moving_mean",
-    "moving_min",
-    "moving_max",
-    "row_number",
-];
-
-/// Says where and how a window function can be called.
+/// Says where a window function can be called.
 pub(super) fn for_window_function(name: &str) -> Option<String> {
-    let note = if name == "row_number" {
-        "; it takes no arguments, and cumsum(1, KEY) numbers the rows of a group"
-    } else {
-        ""
-    };
-    WINDOW_FUNCTIONS.contains(&name).then(|| {
-        format!("{name} is a window function, which only the row formulas of map, sweep and sample can call{note}")
-    })
+    crate::WindowFunctionInfo::named(name)
+        .map(|_| format!("{name} is a window function, which only the row formulas of map, sweep and sample can call"))
 }
 
-/// Whether `name` looks like a window function of another tool.
-pub(super) fn reads_other_rows(name: &str) -> bool {
-    let mut names = WINDOW_FUNCTIONS.iter().chain(&["cumprod", "shift", "rank"]);
-    ["moving_", "rolling", "cum_"].iter().any(|prefix| name.starts_with(prefix))
-        || names.any(|known| known.eq_ignore_ascii_case(name))
+/// The names of the window functions, if `name` looks like one of another tool.
+pub(super) fn window_functions_for(name: &str) -> Option<String> {
+    let ours = || crate::WINDOW_FUNCTIONS.iter().map(|info| info.name);
+    let others = ["cumprod", "cumcount", "shift", "ffill", "fill_down", "first_value", "last_value", "percent_rank"];
+    let is_similar = ["moving_", "rolling", "cum_"].iter().any(|prefix| name.starts_with(prefix))
+        || ours().chain(others).any(|known| known.eq_ignore_ascii_case(name));
+    is_similar.then(|| Vec::from_iter(ours()).join(", "))
 }
 
 /// Our replacement for a word or sign that is an operator elsewhere.

@@ -61,6 +61,7 @@ mod types;
 mod value;
 #[cfg(feature = "wasm")]
 pub mod wasm;
+mod window_help;
 
 pub use call_sites::{CallSite, call_sites};
 pub use check::ERRORS_EACH_MAX;
@@ -83,3 +84,4 @@ pub use pruning::Conjuncts;
 pub use quipu_spec::evaluation::FormulaLimits;
 pub use table::FUNCTIONS;
 pub use types::FormulaType;
+pub use window_help::{WINDOW_FUNCTIONS, WindowFunctionInfo};

@@ -23,4 +23,4 @@ pub mod trust;
 pub mod wire;
 
 /// Version of the messages in [`wire`]; nodes of other versions are refused with a message that names both.
-pub const PROTOCOL_VERSION: u32 = 18;
+pub const PROTOCOL_VERSION: u32 = 19;

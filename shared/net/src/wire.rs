@@ -358,6 +358,27 @@ pub struct ShardOutput {
     /// The first failed rows, in row order; at most [`quipu_spec::block::ERRORS_KEPT_MAX`].
     pub errors: Vec<quipu_spec::block::RowError>,
     pub payload: Payload,
+    pub run_bytes: RunBytes,
+}
+
+/// The bytes of runs that a shard has read and written. They are only shown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunBytes {
+    pub read: u64,
+    /// The part of `read` that came from other workers or from the output's storage.
+    pub fetched: u64,
+    pub written: u64,
+    /// The part of `written` that went to a disk or to the output's storage.
+    pub spilled: u64,
+}
+
+impl RunBytes {
+    pub fn add(&mut self, more: Self) {
+        self.read = self.read.saturating_add(more.read);
+        self.fetched = self.fetched.saturating_add(more.fetched);
+        self.written = self.written.saturating_add(more.written);
+        self.spilled = self.spilled.saturating_add(more.spilled);
+    }
 }
 
 /// The output of a shard: rendered rows, or the postcard form of a reducer set.

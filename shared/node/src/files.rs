@@ -6,8 +6,10 @@
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
-use std::fs::File;
+use std::ffi::OsString;
+use std::fs::{self, File, Metadata};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::{Component, Path, PathBuf};
 
 /// Where tables may be opened by their paths.
@@ -81,6 +83,32 @@ impl SharedFolders {
             None => File::open(path).map_err(|error| SharedFileError::Io { path: path.display().to_string(), error }),
         }
     }
+
+    /// Returns the metadata of a file or directory below one of these. Follows links that stay there.
+    pub fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        match self.folder_of(path)? {
+            Some(folder) => open_entry_below(folder, path)?.metadata(),
+            None => fs::metadata(path),
+        }
+    }
+
+    /// Returns up to `count_max` entries of a directory below one of these. The metadata of a link is its own.
+    pub fn read_dir(&self, path: &Path, count_max: usize) -> io::Result<Vec<(OsString, Metadata)>> {
+        let directory = self.folder_of(path)?.map(|folder| open_entry_below(folder, path)).transpose()?;
+        // Unlike the path, the descriptor cannot be redirected after the check.
+        let opened =
+            directory.as_ref().map(|directory| PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd())));
+        let mut entries = Vec::new();
+        for entry in fs::read_dir(opened.as_deref().unwrap_or(path))?.take(count_max) {
+            let entry = entry?;
+            match entry.metadata() {
+                Err(error)
+                    if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle) => {}
+                metadata => entries.push((entry.file_name(), metadata?)),
+            }
+        }
+        Ok(entries)
+    }
 }
 
 /// Makes a network file system look up an absolute path on its server again. Its client may otherwise report for a minute that
@@ -101,10 +129,20 @@ pub fn revalidate(path: &Path) {
 /// Opens a file for reading, if it is below a folder with all links on the way.
 pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
     let name = || path.display().to_string();
-    let trouble = |error: io::Error| SharedFileError::Io { path: name(), error };
+    let file = open_entry_below(folder, path)?;
+    match file.metadata().map_err(|error| SharedFileError::Io { path: name(), error })?.is_file() {
+        true => Ok(file),
+        false => Err(SharedFileError::NoFile { path: name() }),
+    }
+}
+
+/// Like [`open_below`], for a file of any type.
+fn open_entry_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
+    let name = || path.display().to_string();
     let within = path
         .strip_prefix(folder)
         .map_err(|_| SharedFileError::Outside { path: name(), folders: folder.display().to_string() })?;
+    let within = if within.as_os_str().is_empty() { Path::new(".") } else { within };
     let top = File::open(folder).map_err(|error| SharedFileError::Io { path: folder.display().to_string(), error })?;
     // A pipe that nobody writes to must not hold the thread.
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
@@ -113,17 +151,10 @@ pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
         revalidate(path);
         opened = open_beneath(&top, within, flags, true);
     }
-    let file = match opened {
-        Ok(file) => file,
-        Err(Errno::EXDEV | Errno::ELOOP) => {
-            return Err(SharedFileError::Link { path: name(), folder: folder.display().to_string() });
-        }
-        Err(errno) => return Err(trouble(errno.into())),
-    };
-    match file.metadata().map_err(trouble)?.is_file() {
-        true => Ok(file),
-        false => Err(SharedFileError::NoFile { path: name() }),
-    }
+    opened.map_err(|errno| match errno {
+        Errno::EXDEV | Errno::ELOOP => SharedFileError::Link { path: name(), folder: folder.display().to_string() },
+        errno => SharedFileError::Io { path: name(), error: errno.into() },
+    })
 }
 
 /// Opens a relative path, unless a link on it leads out of `directory`. Without `follows_links`, any link is refused.

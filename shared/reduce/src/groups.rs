@@ -11,7 +11,9 @@ mod rows;
 mod runs;
 mod table;
 
-pub use exchange::{GroupSummary, KeyRanges, KeySamples, RunIndex, count_entries, group_file, row_file, sorted_values};
+pub use exchange::{
+    GroupSummary, KeyRanges, KeySamples, RunIndex, count_entries, first_entries, group_file, row_file, sorted_values,
+};
 pub use rows::column_of_values;
 pub use runs::write_entry;
 pub use runs::{RunFile, RunStorage};

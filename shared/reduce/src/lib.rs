@@ -29,6 +29,7 @@ mod key_column;
 mod lanes;
 mod limits;
 mod moments;
+mod numbered;
 mod parse;
 mod partial;
 mod prefetch;
@@ -44,11 +45,13 @@ pub use aggregators::VALUES_KEPT_MAX;
 pub use error::ReduceError;
 pub use groups::{
     CompactedRuns, GroupPlan, GroupReducers, GroupSummary, KeyRanges, KeySamples, RowsSink, RunFile, RunIndex,
-    RunStorage, column_of_values, count_entries, group_file, result_type, row_file, sorted_values, write_entry,
+    RunStorage, column_of_values, count_entries, first_entries, group_file, result_type, row_file, sorted_values,
+    write_entry,
 };
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub use key_column::KeyColumn;
 pub use limits::{BINS_MAX, DISTINCT_EXACT_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
+pub use numbered::NumberedGroups;
 pub use parse::{
     RANKED_ROWS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name, split_list,
 };

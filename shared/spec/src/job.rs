@@ -17,8 +17,9 @@ use crate::access::Namespace;
 use crate::calendar;
 use crate::dataset::{Dataset, DatasetCommit, DatasetRead, DatasetSink, PartPlace};
 use crate::decimal::Decimal;
-use crate::ids::JobId;
+use crate::ids::{JobId, ScheduleId};
 use crate::lookup::JobLookup;
+use crate::query::JobSources;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -91,6 +92,28 @@ pub struct JobSpec {
     /// Formulas, such as names of columns, by whose values rows are grouped: the result has a row for each group.
     #[serde(default)]
     pub by: Vec<String>,
+    /// The names of the keys in `by`, by position. A key without one is named as it is written.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub by_names: Vec<Option<String>>,
+    /// A condition on groups, over their keys, their results and any other aggregates. It applies before `sort` and `limit`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub having: Option<String>,
+    /// The order in which window functions and `unique` read the rows. It does not sort the output.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub order_by: Vec<SortKey>,
+    /// Keeps only the first row for each value of these columns or formulas; if empty, of all columns of the output. It
+    /// applies after the condition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unique: Option<Vec<String>>,
+    /// Columns that are left out of the output.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drop: Vec<String>,
+    /// New names for columns of the output, by their old names. Formulas use the old names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rename: BTreeMap<String, String>,
+    /// Tables that the master resolves when the job starts. Until then, the job has no schema and no files for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<Box<JobSources>>,
     /// Where workers write the rows, if these are not the job's result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sink: Option<DatasetSink>,
@@ -103,10 +126,10 @@ pub struct JobSpec {
     /// The results of a job with `aggregates`, in order; empty for one result per aggregate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<ResultFormula>,
-    /// The order of groups, or of rows that go to a `sink`. Ties keep the order of their keys or rows.
+    /// The order of its rows or groups. Ties keep the order of their keys or rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sort: Vec<SortKey>,
-    /// Only this many groups are written.
+    /// Only this many rows or groups are written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
     /// Rows from this number on, counted from 0, are left out without being evaluated.
@@ -122,6 +145,10 @@ pub struct JobSpec {
     /// With the format `arrow`: each row is rendered as text, and comes with the columns that a client sorts it by.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyed_text: Option<KeyedText>,
+    /// With the format `arrow`, without `keyed_text`: the keys that a client sorts the rows by. Those that are not columns of
+    /// the output follow its columns, with the field metadata `quipu:sort_key`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sort_columns: Vec<SortKey>,
     /// The types of the totals among `bindings` that are null, such as the maximum of no rows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub null_types: BTreeMap<String, ColumnType>,
@@ -138,7 +165,7 @@ pub struct JobSpec {
 pub struct KeyedText {
     /// The format of the text: `csv`, `ndjson` or `plain`.
     pub format: RowFormat,
-    /// Columns of the output.
+    /// What the rows are sorted by.
     pub keys: Vec<SortKey>,
 }
 
@@ -154,12 +181,12 @@ pub struct ResultFormula {
     pub formula: Option<String>,
 }
 
-/// A column by which results are sorted. Nulls come last in both directions, and NaN is the greatest number.
+/// A key by which rows or groups are sorted. Nulls come last in both directions, and NaN is the greatest number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SortKey {
-    /// The name of a column of the output.
+    /// The name of a column, which need not be in the output, or a formula.
     pub column: String,
     /// Whether the greatest value comes first.
     #[serde(default)]
@@ -287,6 +314,9 @@ pub struct ScheduleSpec {
     /// Policy for a run that is due while an earlier one is unfinished.
     #[serde(default)]
     pub overlap: Overlap,
+    /// Earlier schedules of the same namespace. Each run waits for their latest runs, and needs their success.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<ScheduleId>,
     /// The job that is submitted at each run.
     pub job: JobSpec,
 }
@@ -329,6 +359,11 @@ impl JobSpec {
         matches!(self.kind, JobKind::Map { input: TableInput::Shared { .. } | TableInput::Dataset(_), .. })
     }
 
+    /// Whether its `sources` must be resolved before it can be compiled.
+    pub fn is_unresolved(&self) -> bool {
+        self.sources.as_ref().is_some_and(|sources| !sources.is_resolved)
+    }
+
     /// A job of this kind, with the default for everything else.
     pub fn new(kind: JobKind) -> Self {
         Self {
@@ -351,6 +386,13 @@ impl JobSpec {
             select: Vec::new(),
             aggregates: Vec::new(),
             by: Vec::new(),
+            by_names: Vec::new(),
+            having: None,
+            order_by: Vec::new(),
+            unique: None,
+            drop: Vec::new(),
+            rename: BTreeMap::new(),
+            sources: None,
             sink: None,
             commit: None,
             output_read: None,
@@ -361,6 +403,7 @@ impl JobSpec {
             copy_chunks: false,
             copied_group_rows: None,
             keyed_text: None,
+            sort_columns: Vec::new(),
             null_types: BTreeMap::new(),
             warnings: Vec::new(),
         }
@@ -397,10 +440,20 @@ impl JobSpec {
         !self.sort.is_empty() && !self.reduces()
     }
 
-    /// The job that its shards run. If it sorts rows, they yield Arrow in row order, and workers sort that.
+    /// Whether it sorts or limits rows, which takes a step after its shards.
+    pub fn selects_rows(&self) -> bool {
+        (!self.sort.is_empty() || self.limit.is_some()) && !self.reduces()
+    }
+
+    /// Whether, with a `sink`, one shard must see all of its rows or groups to tell which are written, or in which order.
+    pub fn merges_serially(&self) -> bool {
+        self.limit.is_some() || (self.reduces() && !self.sort.is_empty())
+    }
+
+    /// The job that its shards run. If it sorts or limits rows, they yield Arrow in row order.
     pub fn of_shards(&self) -> Cow<'_, Self> {
-        match self.sorts_rows() {
-            true => Cow::Owned(Self { sort: Vec::new(), ..self.sortable_by(&self.sort) }),
+        match self.selects_rows() {
+            true => Cow::Owned(Self { sort: Vec::new(), limit: None, ..self.sortable_by(&self.sort) }),
             false => Cow::Borrowed(self),
         }
     }
@@ -408,7 +461,30 @@ impl JobSpec {
     /// The same job with its rows in Arrow, where they can be sorted by `keys`. Rows of text keep their bytes.
     pub fn sortable_by(&self, keys: &[SortKey]) -> Self {
         let keyed_text = (!self.format.is_columnar()).then(|| KeyedText { format: self.format, keys: keys.to_vec() });
-        Self { format: RowFormat::Arrow, keyed_text, ..self.clone() }
+        let sort_columns = if keyed_text.is_none() { keys.to_vec() } else { Vec::new() };
+        Self { format: RowFormat::Arrow, keyed_text, sort_columns, ..self.clone() }
+    }
+
+    /// The keys that its rows are sorted by, whether by workers or by a client.
+    pub fn row_sort_keys(&self) -> &[SortKey] {
+        match &self.keyed_text {
+            Some(keyed) => &keyed.keys,
+            None if self.sorts_rows() => &self.sort,
+            None => &self.sort_columns,
+        }
+    }
+
+    /// Returns the name that a column of the output has before `rename`.
+    pub fn old_name<'a>(&'a self, name: &'a str) -> &'a str {
+        self.rename.iter().find(|(_, new)| *new == name).map_or(name, |(old, _)| old)
+    }
+
+    /// Whether its output has a row for every row of its input, unless it reduces them.
+    pub fn keeps_all_rows(&self) -> bool {
+        !matches!(self.kind, JobKind::Map { condition: Some(_), .. })
+            && self.unique.is_none()
+            && self.on_error != OnError::Skip
+            && self.end_row.is_none()
     }
 
     /// The format in which the cells of its rows are rendered.
@@ -422,14 +498,19 @@ impl JobSpec {
         sampled.iter().chain(self.draws.iter().flat_map(|draws| &draws.variables))
     }
 
-    /// The text of each of its formulas, with that of a condition.
+    /// The text of each of its formulas, including conditions and keys.
     pub fn formulas(&self) -> impl Iterator<Item = &str> {
         let keys = self.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| &key.on);
         let drawn = self.all_draws().flat_map(Draw::formulas);
         let named = self.set.values().chain(self.lets.values()).chain(&self.by).chain(keys).chain(drawn);
         let results = self.results.iter().filter_map(|result| result.formula.as_ref());
         let reduced = self.aggregates.iter().flat_map(Aggregate::formulas).chain(results);
-        self.kind.formulas().chain(named.chain(reduced).map(String::as_str))
+        let sort = if self.reduces() { &self.sort[..] } else { self.row_sort_keys() };
+        // A plain name sorts by a column as it is, and so is not a formula.
+        let is_formula = |key: &&SortKey| key.column.contains(|c| "(+-*/%^<>=!&|.".contains(c));
+        let ordered = sort.iter().filter(is_formula).chain(&self.order_by).map(|key| &key.column);
+        let filters = self.having.iter().chain(self.unique.iter().flatten());
+        self.kind.formulas().chain(named.chain(reduced).chain(filters).chain(ordered).map(String::as_str))
     }
 
     /// Whether the job fails where so many of its rows did. This decides on the job's state, and the state on all else: exit

@@ -1,6 +1,6 @@
 //! Jobs as plain data that clients, master and workers share.
 //!
-//! Reading order: [`ids`], [`access`] (who may ask), [`job`] (what is asked), [`evaluation`] (limits and tiers),
+//! Reading order: [`ids`], [`access`] (who may ask), [`query`] and [`job`] (what is asked), [`evaluation`] (limits and tiers),
 //! [`block`] (how rows travel through the engine), [`calendar`] (what dates are), [`decimal`] (what
 //! money is), [`error`] (why something was not done), [`trace`].
 //!
@@ -64,9 +64,12 @@ pub mod evaluation;
 pub mod ids;
 pub mod job;
 pub mod lookup;
+pub mod query;
 pub mod scheduling;
+mod shorthand;
 pub mod stage;
 pub mod storage;
+mod table_source;
 pub mod trace;
 
 /// Rows of a block: the unit of evaluation, of reduction and of cancellation. Shard boundaries are multiples of it.

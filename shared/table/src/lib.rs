@@ -47,7 +47,7 @@ pub use infer::{
     infer_with, read_sample,
 };
 pub use layout::{HeaderDoubt, TextLayout, delimiter_of};
-pub use names::words;
+pub use names::{variable_of, words};
 pub use projection::TableProjection;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use quotes::{joins_rows, quote_warning};

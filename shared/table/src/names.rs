@@ -67,9 +67,14 @@ pub fn words(text: &str) -> impl Iterator<Item = &str> {
     plain.chain(text.split('`').skip(1).step_by(2))
 }
 
+/// Returns the variable of the column with this header, unless an earlier column has taken it.
+pub fn variable_of(header: &str) -> String {
+    variables(&[header.to_owned()]).concat()
+}
+
 /// The type that `--types` gives the column with this header.
 pub fn given_type(types: &str, name: &str) -> Option<ColumnType> {
-    let variable = variables(&[name.to_owned()]).concat();
+    let variable = variable_of(name);
     let mut given = types.split(',').filter_map(|part| part.rsplit_once('='));
     ColumnType::named(given.find(|(given, _)| [name.trim(), &variable].contains(&given.trim()))?.1.trim())
 }

@@ -130,6 +130,11 @@ impl<'a> TableReader<'a> {
         self
     }
 
+    /// Fails the JSON objects that have a key which the schema lacks, and which the output would therefore lose.
+    pub fn refusing_new_keys(self) -> Self {
+        self.for_output(RowFormat::Csv, &[])
+    }
+
     /// Marks the columns of a block that no formula reads. Their strings may have any length, and nested JSON is read as
     /// its text.
     pub fn copying(mut self, slots: &[usize]) -> Self {

@@ -215,7 +215,7 @@ fn refused_and_failed_jobs_leave_no_files() {
         ("../in", "-q", 77, "cluster.output_paths"),
         ("a", "--namespace b", 77, "cluster.output_paths"),
         ("link/a", "-q", 77, "symbolic link"),
-        ("a", "--by i --reduce sum --sort i", 2, "leave out --direct"),
+        ("a", "--by i --reduce sum --sort i --limit 1", 65, "limits.formula.groups_max"),
         ("a", "--sort j", 2, "no column j to sort by"),
         ("a", "--by i --reduce median --exact", 2, "leave out --direct"),
         ("a", "--by i --reduce sum", 65, "limits.formula.groups_max"),

@@ -10,8 +10,8 @@ use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
 use quipu_api::service::{
-    Code, JobQuery, JobService, JobView, MasterChange, MasterView, NodeView, ScheduleChange, ScheduleView,
-    ServiceError, SubmitRequest, Upload,
+    Code, JobQuery, JobService, JobView, MasterChange, MasterView, NamespaceStorage, NodeView, ScheduleChange,
+    ScheduleView, ServiceError, SubmitRequest, Upload,
 };
 use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
 use quipu_calc::workbook::BookPlan;
@@ -364,6 +364,10 @@ impl JobService for ServiceSpy {
 
     async fn functions(&self, namespace: Option<&Namespace>) -> Result<Vec<FunctionView>, ServiceError> {
         self.service()?.functions(namespace).await
+    }
+
+    async fn storage(&self, namespace: Option<&Namespace>) -> Result<NamespaceStorage, ServiceError> {
+        self.service()?.storage(namespace).await
     }
 
     async fn remove_function(&self, namespace: &Namespace, name: &str) -> Result<FunctionView, ServiceError> {

@@ -80,6 +80,7 @@ impl ScriptedWorker {
             failed: done.failed,
             errors: done.errors,
             payload: Payload::Inline(done.bytes),
+            run_bytes: Default::default(),
         };
         self.say(WorkerEvent::ShardCompleted { lease: shard.lease, busy_us: 1_000, output });
     }
@@ -93,6 +94,7 @@ impl ScriptedWorker {
             failed: 0,
             errors: Vec::new(),
             payload: Payload::Inline(bytes),
+            run_bytes: Default::default(),
         };
         self.say(WorkerEvent::ShardCompleted { lease: shard.lease, busy_us: 1_000, output });
     }

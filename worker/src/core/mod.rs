@@ -15,7 +15,7 @@ pub use outputs::UNACKNOWLEDGED_BYTES_MAX;
 
 use outputs::{Finished, Outputs};
 
-use crate::task::{AttemptFailure, JobSink, OpenJob, ShardTask, TaskInput};
+use crate::task::{AttemptFailure, JobSink, OpenJob, RunByteCounter, ShardTask, TaskInput};
 use bytes::{Bytes, BytesMut};
 use quipu_calc::program::{ProgramInput, ProgramOutput, RunControl};
 use quipu_net::host::HostLoad;
@@ -143,6 +143,7 @@ struct RunningAttempt {
     first_row: u64,
     rows: u64,
     control: Arc<RunControl>,
+    run_bytes: Arc<RunByteCounter>,
     namespace: Namespace,
     since: Instant,
 }
@@ -491,6 +492,7 @@ impl WorkerCore {
                 trace: None,
                 mount: None,
                 control,
+                run_bytes: Arc::default(),
             },
             transfer,
         ))
@@ -598,11 +600,13 @@ impl WorkerCore {
             return;
         }
         let before = std::mem::replace(&mut self.slots[slot], SlotState::Idle);
-        let SlotState::Running(RunningAttempt { lease, first_row, rows, control, .. }) = before else { return };
+        let SlotState::Running(RunningAttempt { lease, first_row, rows, control, run_bytes, .. }) = before else {
+            return;
+        };
         let cancelled = control.is_cancelled();
         match result {
             Ok(raw) => {
-                let finished = Finished::new(first_row, rows, busy_us, raw, self.inline_bytes_max);
+                let finished = Finished::new(first_row, rows, busy_us, raw, run_bytes.total(), self.inline_bytes_max);
                 // A finished attempt of an older epoch is offered once it is adopted; if it was cancelled, this is the
                 // answer.
                 if self.welcomed && (self.epoch == Some(lease.epoch) || cancelled) {
@@ -705,6 +709,7 @@ impl WorkerCore {
                 first_row,
                 rows,
                 control: Arc::clone(&task.control),
+                run_bytes: Arc::clone(&task.run_bytes),
                 namespace: task.job.spec.queue.namespace.clone(),
                 since: now,
             });

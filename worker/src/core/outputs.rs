@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quipu_calc::budget::Charge;
 use quipu_calc::program::ProgramOutput;
-use quipu_net::wire::{HeldShard, Lease, Payload, ShardOutput, WorkerEvent};
+use quipu_net::wire::{HeldShard, Lease, Payload, RunBytes, ShardOutput, WorkerEvent};
 use std::collections::BTreeMap;
 
 /// Bytes of unacknowledged outputs above which no lease is accepted: a master that leases and never acknowledges
@@ -28,7 +28,14 @@ pub(super) struct Finished {
 
 impl Finished {
     /// Payloads of up to `inline_bytes_max` are part of the completion.
-    pub fn new(first_row: u64, rows: u64, busy_us: u64, raw: ProgramOutput, inline_bytes_max: usize) -> Self {
+    pub fn new(
+        first_row: u64,
+        rows: u64,
+        busy_us: u64,
+        raw: ProgramOutput,
+        run_bytes: RunBytes,
+        inline_bytes_max: usize,
+    ) -> Self {
         let (payload, bytes, charge) = if raw.bytes.len() <= inline_bytes_max {
             (Payload::Inline(raw.bytes), Bytes::new(), None)
         } else {
@@ -36,7 +43,7 @@ impl Finished {
             (Payload::Ready { len, digest: *blake3::hash(&raw.bytes).as_bytes() }, raw.bytes, raw.charge)
         };
         let ProgramOutput { tier, rows: evaluated, failed, errors, rows_left, .. } = raw;
-        let output = ShardOutput { tier, rows: evaluated, rows_left, failed, errors, payload };
+        let output = ShardOutput { tier, rows: evaluated, rows_left, failed, errors, payload, run_bytes };
         Self { first_row, rows, busy_us, output, bytes, periods_unanswered: 0, _charge: charge }
     }
 

@@ -10,7 +10,7 @@ use quipu_calc::memory::RunMemory;
 use quipu_calc::program::RunError;
 use quipu_calc::reduce::{ReduceError, RunIndex};
 use quipu_dataset::SharedStorage;
-use quipu_net::wire::{FETCHES_PER_SLOT, RunAnswer, RunPart, RunSource};
+use quipu_net::wire::{FETCHES_PER_SLOT, RunAnswer, RunBytes, RunPart, RunSource};
 use quipu_spec::dataset::ByteRanges;
 use quipu_spec::error::Code;
 use quipu_spec::ids::NodeId;
@@ -140,7 +140,10 @@ impl OpenRun<'_> {
             let reason = format!("a shard reads {} bytes at once; raise worker.memory_bytes_max", part.len);
             return Err(AttemptFailure::new(reason, Some(Code::WorkerMemory)));
         }
-        if let Some(bytes) = exchange.store.read(&task.job.spec.queue.namespace, task.lease.job.owner(), part) {
+        let local = exchange.store.read(&task.job.spec.queue.namespace, task.lease.job.owner(), part);
+        let fetched = if local.is_some() { 0 } else { part.len };
+        task.run_bytes.add(RunBytes { read: part.len, fetched, ..RunBytes::default() });
+        if let Some(bytes) = local {
             return Ok(bytes);
         }
         let mut holder = self.source.holder.and_then(|holder| task.runs.holders.get(holder as usize));

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use nix::sys::statvfs::fstatvfs;
 use quipu_calc::budget::{ByteBudget, Charge};
-use quipu_net::wire::RunPart;
+use quipu_net::wire::{RunBytes, RunPart};
 use quipu_node::config::WorkerConfig;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
@@ -199,6 +199,12 @@ impl NewRun<'_> {
         file.write_all_at(bytes, offset)?;
         charge.absorb(more);
         Ok(SegmentBytes::Disk { file: Arc::clone(file), offset })
+    }
+
+    pub(crate) fn written(&self) -> RunBytes {
+        let on_disk = self.segments.iter().filter(|segment| matches!(segment.bytes, SegmentBytes::Disk { .. }));
+        let spilled = on_disk.map(|segment| segment.end - segment.start).sum();
+        RunBytes { written: self.segments.last().map_or(0, |last| last.end), spilled, ..RunBytes::default() }
     }
 
     pub(crate) fn finish(self, run: StageRun) {

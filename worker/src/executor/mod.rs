@@ -9,11 +9,11 @@ use crate::core::{CoreEvent, Slot};
 use crate::exchange::{RunExchange, RunReader};
 use crate::message::{AgentMessage, ExecutorMessage};
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
-use crate::{sink, stages, windows};
+use crate::{limit, sink, stages, windows};
 use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::memory::RunMemory;
-use quipu_calc::program::{ProgramInput, ProgramOutput, RunError};
+use quipu_calc::program::{JobProgram, ProgramInput, ProgramOutput, RunError};
 use quipu_calc::table::TableFile;
 use quipu_calc::table::dataset::range_index::record_after;
 use quipu_calc::table::dataset::{PartBytes, Pieces};
@@ -136,13 +136,25 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
         TaskInput::Here(input) => input,
     };
     let rows = task.first_row..task.first_row + task.rows;
-    let run = |rows: Range<u64>| Ok(run(task, rows.clone(), input, &windows::lookups(reader, &rows)?, args)?);
+    let run_as = |rows: Range<u64>, other: Option<&JobProgram>| -> Result<ProgramOutput, AttemptFailure> {
+        Ok(run(task, other, rows.clone(), input, &windows::lookups(reader, &rows)?, args)?)
+    };
+    let run = |rows: Range<u64>| run_as(rows, None);
     commit::check(&task.job, storage)?;
     if let Some(Stage::Window(level, _)) = stage {
         return windows::keep_arguments(reader, level, run(rows)?);
     }
-    let Some(sink) = task.job.sink.get() else { return run(rows) };
-    if !task.job.spec.reduces() && !task.job.spec.sorts_rows() {
+    let Some(sink) = task.job.sink.get() else {
+        let output = run(rows.clone())?;
+        return match &*task.job.spec {
+            spec if spec.sorts_rows() => limit::top_rows(reader, output),
+            spec if spec.selects_rows() => {
+                limit::before_failure(&task.job, output, |program| run_as(rows, Some(program)))
+            }
+            _ => Ok(output),
+        };
+    };
+    if !task.job.spec.reduces() && !task.job.spec.selects_rows() {
         return sink::write_shard(task, sink, storage, memory, run);
     }
     let mut output = run(rows.clone())?;
@@ -151,18 +163,25 @@ fn execute(task: &ShardTask, args: &ExecutorArgs) -> Result<ProgramOutput, Attem
         output = run(rows.start..end)?;
         output.rows_left += rows.end - end;
     }
-    if task.job.spec.fails_with(output.failed) { Ok(output) } else { stages::write_run(reader, sink, output) }
+    if task.job.spec.fails_with(output.failed) {
+        return Ok(output);
+    }
+    let output = if task.job.spec.selects_rows() { limit::top_rows(reader, output)? } else { output };
+    stages::write_run(reader, sink, output)
 }
 
+/// Runs rows through the program of the task's stage, or through an `other` one, whose outputs are not cached.
 fn run(
     task: &ShardTask,
+    other: Option<&JobProgram>,
     range: Range<u64>,
     input: &ProgramInput,
     lookups: &[Arc<LoadedLookup>],
     ExecutorArgs { memory, storage, cache, .. }: &ExecutorArgs,
 ) -> Result<ProgramOutput, RunError> {
-    let program = match Stage::of(task.lease.job) {
-        Some(Stage::Window(level, _)) => &windows::pass_of(task, level)?.arguments,
+    let program = match (other, Stage::of(task.lease.job)) {
+        (Some(program), _) => program,
+        (None, Some(Stage::Window(level, _))) => &windows::pass_of(task, level)?.arguments,
         _ => task.job.program()?,
     };
     let is_dataset = matches!(task.job.spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
@@ -172,7 +191,7 @@ fn run(
         )),
         input => input,
     };
-    let cache = cache.as_ref().filter(|_| task.job.spec.queue.cache);
+    let cache = cache.as_ref().filter(|_| task.job.spec.queue.cache && other.is_none());
     let entry =
         cache.and_then(|cache| Some((cache, task.job.fingerprints.of_shard(program, &range, input, &task.control)?)));
     if let Some(output) = entry.and_then(|(cache, key)| cache.get(&key, memory)) {

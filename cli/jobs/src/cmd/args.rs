@@ -3,16 +3,15 @@
 pub(crate) use crate::cmd::output_args::OutputArgs;
 
 use crate::cmd::lookup::LookupArgs;
-use crate::cmd::parse::{Definitions, Formulas, Reductions, VarsOnly};
-use crate::cmd::{Context, parse};
+use crate::cmd::output_args::{DatasetArgs, LimitArgs};
+use crate::cmd::parse::{Definitions, Formulas, Named, Reductions, Renames, VarsOnly};
+use crate::cmd::{Context, argv, parse};
 use crate::failure::Failure;
 use clap::{Args, ValueEnum};
 use quipu_calc::formula::{FunctionLibrary, add_needed, defined_name};
-use quipu_calc::result_list::{ResultEntry, set_results};
-use quipu_spec::job::{
-    Aggregate, Division, FunctionSet, JobKind, JobSpec, OnError, QueueOptions, RowFormat, Scalar, SortKey, SymbolPolicy,
-};
-use std::collections::{BTreeMap, BTreeSet};
+use quipu_run::{JobOptions, QueryRun};
+use quipu_spec::job::{Aggregate, Division, FunctionSet, OnError, QueueOptions, Scalar, SortKey, SymbolPolicy};
+use quipu_spec::query::{Query, QueryFormula};
 use std::time::Duration;
 
 /// The variables and functions that a formula may name.
@@ -71,7 +70,7 @@ pub(crate) struct JobArgs {
 
     /// Priority from -100 to 100; higher runs first
     #[arg(
-        long, value_name = "N", default_value = "0", allow_negative_numbers = true, value_parser = parse::priority
+        long, value_name = "N", default_value = "0", allow_negative_numbers = true, value_parser = crate::cmd::argv::priority
     )]
     priority: i8,
 
@@ -118,13 +117,18 @@ impl FormulaArgs {
 
     /// The symbols that these formulas may use.
     pub(crate) fn symbols<'f>(&self, context: &Context, formulas: impl Iterator<Item = &'f str>) -> SymbolPolicy {
+        let mut symbols = self.own_symbols();
+        add_needed(&mut symbols.definitions, &[&FunctionLibrary::read(&context.config().functions.define)], formulas);
+        symbols
+    }
+
+    /// The symbols without the functions of the configuration.
+    fn own_symbols(&self) -> SymbolPolicy {
         let is_given = |name: &str| self.definitions.iter().any(|definition| defined_name(definition) == name);
         let of_files = self.functions_from.iter().flat_map(|definitions| definitions.iter());
         let of_files = of_files.filter(|definition| !is_given(defined_name(definition)));
-        let mut definitions = self.definitions.iter().chain(of_files).cloned().collect();
-        add_needed(&mut definitions, &[&FunctionLibrary::read(&context.config().functions.define)], formulas);
         SymbolPolicy {
-            definitions,
+            definitions: self.definitions.iter().chain(of_files).cloned().collect(),
             division: self.division.as_deref().map(|ty| if ty == "float" { Division::Float } else { Division::Int }),
             vars_only: self.vars_only.as_ref().map(|list| list.to_vec()),
             functions: match self.functions {
@@ -165,13 +169,13 @@ impl JobArgs {
         (deadline.is_none() && name.is_none() && labels.is_empty() && *priority == 0) && idempotency_key.is_none()
     }
 
+    pub(crate) fn options(&self) -> JobOptions {
+        JobOptions { idempotency_key: self.idempotency_key.clone(), no_wait: self.no_wait }
+    }
+
     /// The idempotency key of the command's n-th job, counted from 1.
     pub(crate) fn key(&self, number: u64) -> String {
-        match (&self.idempotency_key, number) {
-            (None, _) => uuid::Uuid::new_v4().to_string(),
-            (Some(key), 1) => key.clone(),
-            (Some(key), _) => format!("{key}-{number}"),
-        }
+        self.options().key(number)
     }
 }
 
@@ -192,39 +196,64 @@ pub struct RowJobArgs {
 }
 
 impl RowJobArgs {
-    pub(crate) fn check(&self) -> Result<(), Failure> {
-        self.formula.bindings()?;
-        self.columns.named(&self.rows.column)?;
-        self.job.queue().map(drop)
-    }
-
-    /// The spec of the job over these rows, rendered in this format.
-    pub(crate) fn spec(&self, context: &Context, kind: JobKind, format: RowFormat) -> Result<JobSpec, Failure> {
+    /// Returns the query of these options and this `formula`, without the origin of its rows.
+    pub(crate) fn query(&self, formula: Option<&String>) -> Result<Query, Failure> {
+        let variables = self.formula.bindings()?;
         let (set, lets) = self.columns.named(&self.rows.column)?;
-        let mut spec = JobSpec {
-            bindings: self.formula.bindings()?,
-            on_error: self.rows.on_error(),
-            exact: self.rows.exact,
-            format,
-            deadline_ms: self.job.deadline_ms(),
-            name: self.job.name(),
-            queue: self.job.queue()?,
+        let SymbolPolicy { vars_only, functions, definitions, division } = self.formula.own_symbols();
+        Ok(Query {
+            lookups: self.lookups.named()?,
+            variables,
+            formula: formula.cloned(),
+            column: Some(self.rows.column.clone()),
             set,
             lets,
             select: self.columns.select.clone(),
-            by: self.rows.by(),
-            sort: self.rows.sort(),
-            ..JobSpec::new(kind)
-        };
-        spec.bindings.extend(context.ui.host.iter().flat_map(|host| host.options.variables.iter().cloned()));
-        set_results(&mut spec, &self.rows.results());
-        spec.symbols = self.formula.symbols(context, spec.formulas().chain(self.lookups.formulas()));
-        Ok(spec)
+            by: self.rows.by().into_iter().map(QueryFormula::from).collect(),
+            reduce: self.rows.reduce.iter().flat_map(|list| list.iter()).map(|(result, _)| result.clone()).collect(),
+            having: self.rows.having.clone(),
+            unique: parse::unique_keys(self.rows.unique.concat())?,
+            order_by: sort_keys(&self.rows.order_by),
+            sort: sort_keys(&self.rows.sort),
+            drop: self.columns.drop.concat(),
+            rename: parse::unique_renames(self.columns.rename.concat())?,
+            define: definitions,
+            functions,
+            vars_only,
+            division,
+            exact: self.rows.exact,
+            on_error: self.rows.on_error(),
+            name: self.job.name(),
+            deadline_ms: self.job.deadline_ms(),
+            queue: self.job.queue()?,
+            ..Query::default()
+        })
     }
 }
 
-/// Formulas by name.
-type Named = BTreeMap<String, String>;
+/// The options of `map`, `sweep` or `sample` that describe its job.
+pub(crate) trait QueryArgs {
+    fn query(&self) -> Result<Query, Failure>;
+
+    fn job(&self) -> &JobArgs;
+
+    /// Whether the columns of its table are listed even if standard error is not a terminal.
+    fn is_verbose(&self) -> bool {
+        false
+    }
+
+    /// Returns the command that runs the job, and writes its results.
+    fn command(&self, limit: LimitArgs, output: OutputArgs, dataset: DatasetArgs) -> Result<QueryRun, Failure> {
+        Ok(QueryRun {
+            query: Query { limit: limit.limit, ..self.query()? },
+            job: self.job().options(),
+            output: output.0,
+            dataset: dataset.0,
+            is_verbose: self.is_verbose(),
+            ..QueryRun::default()
+        })
+    }
+}
 
 /// Several formulas in one pass.
 #[derive(Debug, Args)]
@@ -254,23 +283,24 @@ pub(crate) struct ColumnArgs {
     /// Formulas and input columns that the selection does not need are skipped.
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     select: Vec<String>,
+
+    /// Leave these columns out of the output; repeatable
+    ///
+    /// Formulas, conditions and sort keys can still read them.
+    #[arg(long, value_name = "NAME,..", value_parser = parse::names)]
+    drop: Vec<Formulas>,
+
+    /// Rename a column of the output; repeatable
+    ///
+    /// Formulas and --select use the old name, and --partition-by the new one. Sort keys take either.
+    #[arg(long, value_name = "OLD=NEW", value_parser = parse::renames)]
+    rename: Vec<Renames>,
 }
 
 impl ColumnArgs {
     /// The formulas of columns, and the others. `unnamed` is the column of a formula without a name.
     fn named(&self, unnamed: &str) -> Result<(Named, Named), Failure> {
-        let (mut set, mut lets) = (self.set.clone(), self.lets.clone());
-        for file in &self.file {
-            set.extend(file.set.iter().cloned().chain(file.unnamed.clone().map(|text| (unnamed.to_owned(), text))));
-            lets.extend(file.lets.iter().cloned());
-        }
-        let mut seen = BTreeSet::new();
-        for (name, _) in set.iter().chain(&lets) {
-            if !seen.insert(name) {
-                return Err(Failure::usage(format!("the name {name} is given to two formulas")));
-            }
-        }
-        Ok((set.into_iter().collect(), lets.into_iter().collect()))
+        parse::named_formulas(self.set.clone(), self.lets.clone(), &self.file, unnamed)
     }
 
     /// Whether a job needs no FORMULA beside these; `has_none` says that no argument could be one.
@@ -305,18 +335,37 @@ pub(crate) struct RowArgs {
     #[arg(long, value_name = "LIST", value_parser = parse::reductions, verbatim_doc_comment)]
     reduce: Vec<Reductions>,
 
-    /// Group by a list of columns or formulas, such as region,year(date); repeatable
+    /// Group by a list of columns or formulas, such as region,y=year(date); repeatable
     ///
     /// The output has one row per group, sorted by key. Null keys form the last group.
-    #[arg(long, alias = "group-by", value_name = "KEY,..", value_parser = parse::formulas, requires = "reduce")]
+    #[arg(long, alias = "group-by", value_name = "[NAME=]KEY,..", value_parser = parse::formulas, requires = "reduce")]
     by: Vec<Formulas>,
 
-    /// Sort rows or groups by columns of the output, such as total:desc,region; repeatable
+    /// Keep only groups for which this formula is true, such as 'sum(qty) > 50'
     ///
-    /// Nulls come last. Ties keep the order of their keys or rows. Rows beyond 128 MiB are sorted in temporary files
-    /// in $TMPDIR.
-    #[arg(long, alias = "order-by", value_name = "COLUMN[:desc],..", value_parser = parse::formulas)]
+    /// It can read the keys, the results, and aggregates that are not in the output. It applies before --sort and --limit.
+    #[arg(long, value_name = "CONDITION", value_parser = argv::formula, requires = "by")]
+    having: Option<String>,
+
+    /// Keep only the first row for each value of these columns or formulas; without keys or with '*', of the whole row
+    ///
+    /// It applies after --where, and the first row is that in the order of --order-by. Totals, window functions and
+    /// reductions see the rows that remain.
+    #[arg(long, value_name = "KEY,..", num_args = 0..=1, default_missing_value = "*", value_parser = parse::formulas)]
+    unique: Vec<Formulas>,
+
+    /// Sort rows or groups by columns or formulas, such as total:desc,region; repeatable
+    ///
+    /// A key need not be in the output. Nulls come last. Ties keep the order of their keys or rows. Rows beyond 128 MiB
+    /// are sorted in temporary files in $TMPDIR.
+    #[arg(long, value_name = "KEY[:desc],..", value_parser = argv::sort_keys)]
     sort: Vec<Formulas>,
+
+    /// Order the rows for window functions and --unique; without --sort, also sort the output; repeatable
+    ///
+    /// Keys are columns or formulas. Nulls come last, and ties keep the order of the input.
+    #[arg(long, value_name = "KEY[:desc],..", value_parser = argv::sort_keys)]
+    order_by: Vec<Formulas>,
 
     /// Compute sum, mean, variance and stddev exactly, and round only the result
     ///
@@ -344,17 +393,13 @@ enum OnErrorArg {
     Skip,
 }
 
+fn sort_keys(lists: &[Formulas]) -> Vec<SortKey> {
+    lists.iter().flat_map(|list| list.iter()).map(|key| SortKey::parse(key)).collect()
+}
+
 impl RowArgs {
-    fn results(&self) -> Vec<ResultEntry> {
-        self.reduce.iter().flat_map(|list| list.iter().cloned()).collect()
-    }
-
     pub(crate) fn aggregates(&self) -> Vec<Aggregate> {
-        self.results().into_iter().flat_map(|entry| entry.aggregates).collect()
-    }
-
-    pub(crate) fn sort(&self) -> Vec<SortKey> {
-        self.sort.iter().flat_map(|list| list.iter()).map(|key| SortKey::parse(key)).collect()
+        self.reduce.iter().flat_map(|list| list.iter()).flat_map(|(_, entry)| entry.aggregates.clone()).collect()
     }
 
     pub(crate) fn by(&self) -> Vec<String> {

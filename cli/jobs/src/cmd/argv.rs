@@ -63,6 +63,17 @@ pub fn formula(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(text.strip_prefix(MARK).unwrap_or(text).to_owned())
 }
 
+/// Reads sort keys, of which the first may begin with a minus sign.
+pub fn sort_keys(text: &str) -> Result<quipu_run::parse::Formulas, String> {
+    quipu_run::parse::formulas(misplaced(text).unwrap_or(text))
+}
+
+/// Reads a priority. A negative one has the mark of a formula.
+pub fn priority(text: &str) -> Result<i8, String> {
+    let Ok(text) = formula(text);
+    quipu_run::parse::priority(&text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -71,5 +82,6 @@ mod tests {
     fn mark_is_taken_off() {
         assert_eq!(formula("\u{1}-2").unwrap(), "-2");
         assert_eq!(formula("2").unwrap(), "2");
+        assert_eq!(priority("\u{1}-5"), Ok(-5));
     }
 }

@@ -2,15 +2,19 @@
 
 use crate::cmd::Context;
 use crate::cmd::args::OutputArgs;
-use crate::cmd::input::{InputArgs, InputTable, LocalTable, TableUse, blocking};
+use crate::cmd::input::InputArgs;
+use crate::cmd::signals::blocking;
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::output::table::TextTable;
 use clap::Args;
+use quipu_calc::reduce::DISTINCT_EXACT_MAX;
 use quipu_calc::render::record::csv_line;
 use quipu_calc::render::write_json;
 use quipu_calc::table::dataset::{ColumnSummary, TableSummary};
+use quipu_dataset::ColumnStatistics;
 use quipu_dataset::encode::CellType;
+use quipu_dataset::{LocalTable, TableUse};
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableFormat, TableSchema};
 use serde::Serialize;
 use serde_json::Value;
@@ -19,20 +23,32 @@ use std::io::{self, Write};
 
 /// Characters of a value that the table for people shows.
 const SHOWN_CHARS_MAX: usize = 24;
-const HEADER: [&str; 6] = ["column", "type", "nulls", "min", "max", "examples"];
-/// The types of the first cells under [`HEADER`].
+/// Significant digits of a statistic that the table for people shows, unless its whole part has more.
+const SHOWN_DIGITS: usize = 6;
+const HEADER: [&str; 11] =
+    ["column", "type", "nulls", "min", "max", "examples", "distinct", "mean", "q1", "median", "q3"];
+/// The index of the examples in [`HEADER`]. The table for people has them last.
+const EXAMPLES: usize = 5;
+/// The types of the cells under [`HEADER`].
 const HEADER_TYPES: &[CellType] = &[
     CellType::Fixed(ColumnType::String),
     CellType::Fixed(ColumnType::String),
     CellType::Fixed(ColumnType::Int),
     CellType::NamedBy(1),
     CellType::NamedBy(1),
+    CellType::Fixed(ColumnType::String),
+    CellType::Fixed(ColumnType::Int),
+    CellType::Fixed(ColumnType::Float),
+    CellType::Fixed(ColumnType::Float),
+    CellType::Fixed(ColumnType::Float),
+    CellType::Fixed(ColumnType::Float),
 ];
 
-/// Show a table's format, columns, types, nulls and ranges
+/// Show a table's format, columns, types, nulls and statistics
 ///
 /// Reads all rows locally, as `quipu map` would with the same options, and suggests options that would parse the table
-/// better.
+/// better. Each column has its range and its number of distinct values; one of numbers also has its mean and its exact
+/// quartiles.
 #[derive(Debug, Args)]
 #[command(mut_arg("paths", |paths| paths.required(true)))]
 #[command(mut_arg("shared", |shared| shared.help("Reject inputs that `quipu map --shared` would reject").long_help(None)))]
@@ -73,6 +89,13 @@ struct DescribedColumn {
     min: Value,
     max: Value,
     examples: Vec<Value>,
+    distinct: Option<u64>,
+    /// Whether `distinct` is an estimate.
+    distinct_estimated: bool,
+    mean: Value,
+    q1: Value,
+    median: Value,
+    q3: Value,
 }
 
 impl DescribeArgs {
@@ -81,7 +104,8 @@ impl DescribeArgs {
         self.output.refuse_codec("descriptions")?;
         let signals = context.signals.listen()?;
         let usage = TableUse { reads_all: true, calculated: Some(BTreeSet::new()), ..TableUse::default() };
-        let table = InputTable::open_for(&signals, &context.config().limits, self.input, usage).await?;
+        let (opener, source) = (context.table_opener(), self.input.source()?);
+        let table = blocking(&signals, move || Ok(opener.open(&source, usage)?)).await?;
         let notes: Vec<String> = table.notes.iter().chain(&table.advice).cloned().collect();
         let (local, files) = (table.local(context.config()), table.files());
         let description = blocking(&signals, move || describe(&local, notes, files)).await?;
@@ -94,12 +118,20 @@ impl DescribeArgs {
 
 fn describe(table: &LocalTable, mut notes: Vec<String>, files: usize) -> Result<Description, Failure> {
     let (schema, rows) = (&table.schema, table.count_rows()?);
-    let summary = table.summarise(rows)?;
+    let (summary, statistics) = table.describe(rows)?;
     if let Some(first) = summary.first_error.as_ref().map(ToString::to_string) {
         let first = table.locate_error(&first).unwrap_or(first);
         notes.push(format!(
             "{} of {rows} rows don't fit and are not counted in the columns; first: {first}",
             summary.failed
+        ));
+    }
+    let estimated =
+        schema.columns.iter().zip(&statistics).filter(|(_, own)| own.as_ref().is_some_and(|own| own.is_estimate));
+    let estimated = Vec::from_iter(estimated.map(|(column, _)| column.variable.as_str())).join(", ");
+    if !estimated.is_empty() {
+        notes.push(format!(
+            "a distinct count above {DISTINCT_EXACT_MAX} is an estimate, typically 0.4 % off: {estimated:.400}"
         ));
     }
     Ok(Description {
@@ -110,7 +142,7 @@ fn describe(table: &LocalTable, mut notes: Vec<String>, files: usize) -> Result<
         rows,
         rows_failed: summary.failed,
         options: better_options(schema, &summary),
-        columns: schema.columns.iter().zip(summary.columns).map(DescribedColumn::new).collect(),
+        columns: schema.columns.iter().zip(summary.columns).zip(statistics).map(DescribedColumn::new).collect(),
         notes,
     })
 }
@@ -137,16 +169,22 @@ fn json(value: &Scalar) -> Value {
 }
 
 impl DescribedColumn {
-    fn new((column, summary): (&TableColumn, Option<ColumnSummary>)) -> Self {
+    fn new(((column, summary), statistics): ((&TableColumn, Option<ColumnSummary>), Option<ColumnStatistics>)) -> Self {
         let TableColumn { name, variable, ty, .. } = column.clone();
         let (r#type, nulls) = summary.as_ref().map(|summary| (ty, summary.nulls)).unzip();
         let ColumnSummary { range, examples, .. } = summary.unwrap_or_default();
         let (min, max) = range.map(|(min, max)| (json(&min), json(&max))).unwrap_or_default();
-        Self { name, variable, r#type, nulls, min, max, examples: examples.iter().map(json).collect() }
+        let distinct = statistics.as_ref().map(|statistics| statistics.distinct);
+        let ColumnStatistics { is_estimate: distinct_estimated, mean, quartiles, .. } = statistics.unwrap_or_default();
+        let mean = mean.map(|mean| json(&mean.into())).unwrap_or_default();
+        let [q1, median, q3] = quartiles.map(|all| all.map(|own| json(&own.into()))).unwrap_or_default();
+        let examples = examples.iter().map(json).collect();
+        Self { name, variable, r#type, nulls, min, max, examples, distinct, distinct_estimated, mean, q1, median, q3 }
     }
 
-    /// Its cells under [`HEADER`], with texts cut behind so many characters.
-    fn cells(&self, chars_max: usize) -> Vec<String> {
+    /// Its cells under [`HEADER`]. For people, texts are cut and statistics are rounded.
+    fn cells(&self, is_for_people: bool) -> Vec<String> {
+        let chars_max = if is_for_people { SHOWN_CHARS_MAX } else { usize::MAX };
         let text = |value: &Value| match value {
             Value::Null => String::new(),
             Value::String(text) if text.chars().count() > chars_max => {
@@ -157,8 +195,22 @@ impl DescribedColumn {
         };
         let (ty, nulls) = (self.r#type.map_or("-", ColumnType::name).to_owned(), text(&self.nulls.into()));
         let examples = self.examples.iter().map(text).collect::<Vec<_>>().join(", ");
-        vec![self.variable.clone(), ty, nulls, text(&self.min), text(&self.max), examples]
+        let statistic = |value: &Value| match value.as_f64().filter(|_| is_for_people) {
+            Some(number) => text(&rounded(number).into()),
+            None => text(value),
+        };
+        let distinct = text(&self.distinct.into());
+        let mut cells = vec![self.variable.clone(), ty, nulls, text(&self.min), text(&self.max), examples, distinct];
+        cells.extend([&self.mean, &self.q1, &self.median, &self.q3].map(statistic));
+        cells
     }
+}
+
+/// Rounds to [`SHOWN_DIGITS`], but keeps the whole part and one decimal place.
+fn rounded(number: f64) -> f64 {
+    let is_large = number.abs() >= 10_u32.pow(SHOWN_DIGITS as u32 - 1).into();
+    let text = if is_large { format!("{number:.1}") } else { format!("{number:.*e}", SHOWN_DIGITS - 1) };
+    text.parse().unwrap_or(number)
 }
 
 impl Description {
@@ -167,7 +219,7 @@ impl Description {
             Format::Json | Format::Ndjson => writeln!(out, "{}", serde_json::to_string(self)?),
             Format::Csv | Format::Tsv | Format::Xlsx => {
                 out.write_all(&csv_line(HEADER, b','))?;
-                self.columns.iter().try_for_each(|column| out.write_all(&csv_line(column.cells(usize::MAX), b',')))
+                self.columns.iter().try_for_each(|column| out.write_all(&csv_line(column.cells(false), b',')))
             }
             _ => self.write_for_people(out),
         }
@@ -184,8 +236,14 @@ impl Description {
         };
         let (files, columns) = (counted(self.files as u64, "file"), counted(self.columns.len() as u64, "column"));
         writeln!(out, "{form}, {files}, {}, {columns}", counted(self.rows, "row"))?;
-        let mut table = TextTable::new(HEADER);
-        self.columns.iter().try_for_each(|column| table.row(column.cells(SHOWN_CHARS_MAX), out))?;
+        let mut header = HEADER;
+        header[EXAMPLES..].rotate_left(1);
+        let mut table = TextTable::new(header);
+        for column in &self.columns {
+            let mut cells = column.cells(true);
+            cells[EXAMPLES..].rotate_left(1);
+            table.row(cells, out)?;
+        }
         table.finish(out)?;
         self.notes.iter().try_for_each(|note| writeln!(out, "note: {note}"))?;
         if !self.options.is_empty() {

@@ -1,35 +1,40 @@
-//! `quipu explain`: how a formula is evaluated. Nothing is started for it; a cluster is asked only for functions that are not
-//! known here.
+//! `quipu explain`: how a formula, a workbook or a query is evaluated. No job runs for it.
 
-use crate::cmd::args::FormulaArgs;
+use crate::cmd::args::{FormulaArgs, QueryArgs};
+use crate::cmd::map::MapJob;
+use crate::cmd::sample::SampleJob;
+use crate::cmd::sweep::SweepJob;
 use crate::cmd::workbook::{self, OpenBook};
 use crate::cmd::{Context, Session, argv, parse};
-use crate::failure::{Exit, Failure};
-use clap::{Args, ValueEnum};
+use crate::failure::{Exit, Failure, sanitise};
+use clap::{Args, Subcommand, ValueEnum};
 use quipu_calc::formula::add_needed;
 use quipu_calc::program::{FormulaProgram, FormulaSurroundings, RefusedFormula};
+use quipu_run::explain::plain;
 use quipu_spec::error::Code;
-use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{ColumnType, SymbolPolicy};
+use quipu_spec::query::Query;
 use serde_json::json;
-use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
-/// Show how a formula is evaluated and what it costs
+/// Show how a formula is evaluated and what it costs, or the stages of a job
 ///
 /// Prints the formula's type, its execution tier (JIT, vectorised interpreter, or evalexpr row by row, with the
-/// reason), the estimated cost per row on one core, and its intermediate representation.
+/// reason), the estimated cost per row on one core, and its intermediate representation. With map, sweep or sample and
+/// their options, prints the plan of that job without running it.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true, disable_help_subcommand = true)]
 #[command(after_long_help = "\
 Examples:
   quipu explain 'a * x * x + b' --types a=float,x=float -v b=2.5
   quipu explain 'if(n > 3, n / 2, 0)' --types n=int
   quipu explain 'len(name) > 3' --types name=string -O json
+  quipu explain map sales.csv --set 'share=qty / sum(qty)' --sort share:desc --limit 3
   quipu explain sales.toml -O dot | dot -Tsvg > sales.svg")]
 pub struct ExplainArgs {
     /// A formula, or a workbook (*.toml) whose cells and passes to show
-    #[arg(value_parser = argv::formula)]
-    formula: String,
+    #[arg(value_parser = argv::formula, required = true)]
+    formula: Option<String>,
 
     /// For a workbook: a table to use instead of its input
     #[arg(value_name = "INPUT")]
@@ -45,6 +50,53 @@ pub struct ExplainArgs {
 
     #[command(flatten)]
     common: FormulaArgs,
+
+    #[command(subcommand)]
+    job: Option<Box<ExplainedJob>>,
+}
+
+#[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has one value of it")]
+enum ExplainedJob {
+    /// Show the stages of `quipu map`
+    Map(PlanArgs<MapJob>),
+    /// Show the stages of `quipu sweep`
+    Sweep(PlanArgs<SweepJob>),
+    /// Show the stages of `quipu sample`
+    Sample(PlanArgs<SampleJob>),
+}
+
+#[derive(Debug, Args)]
+struct PlanArgs<J: Args> {
+    #[command(flatten)]
+    job: J,
+
+    /// Keep only the first N rows or groups
+    #[arg(long, value_name = "N", value_parser = parse::count, help_heading = "Rows")]
+    limit: Option<u64>,
+
+    /// Output format
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "plain", value_parser = ["plain", "json"], help_heading = "Output")]
+    format: String,
+}
+
+impl<J: Args + QueryArgs> PlanArgs<J> {
+    async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let query = Query { limit: self.limit, ..self.job.query()? };
+        let stages = Session::open(context).await?.explain(&query).await?;
+        let mut lines = Vec::new();
+        if self.format == "json" {
+            lines.push(json!({ "version": 1, "stages": stages }).to_string());
+        } else {
+            for (index, stage) in stages.iter().enumerate() {
+                lines.push(format!("stage {}: {}", index + 1, stage.kind));
+                lines.extend(
+                    stage.steps.iter().map(|step| format!("  {:<8} {}", step.operation, sanitise(&step.detail))),
+                );
+            }
+        }
+        writeln!(io::stdout(), "{}", lines.join("\n")).map_err(|error| Failure::write(&error, &"standard output"))
+    }
 }
 
 /// Forms of an explanation.
@@ -60,14 +112,30 @@ enum ExplainFormat {
 }
 
 impl ExplainArgs {
-    pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        if self.formula.ends_with(".toml") {
+    pub async fn run(mut self, context: &Context) -> Result<(), Failure> {
+        match self.job.take().map(|job| *job) {
+            Some(ExplainedJob::Map(mut args)) => {
+                args.job.settle_arguments()?;
+                args.run(context).await
+            }
+            Some(ExplainedJob::Sweep(args)) => args.run(context).await,
+            Some(ExplainedJob::Sample(args)) => args.run(context).await,
+            None => self.of_formula(context).await,
+        }
+    }
+
+    fn formula(&self) -> &str {
+        self.formula.as_deref().unwrap_or_default()
+    }
+
+    async fn of_formula(&self, context: &Context) -> Result<(), Failure> {
+        if self.formula().ends_with(".toml") {
             return self.of_workbook(context).await;
         }
         if !self.inputs.is_empty() {
             return Err(Failure::usage("only a workbook (*.toml) takes an INPUT").hint("put quotes around the formula"));
         }
-        let formula = || [self.formula.as_str()].into_iter();
+        let formula = || [self.formula()].into_iter();
         let mut symbols = self.common.symbols(context, formula());
         let mut program = self.compile(context, &symbols)?;
         let calls_unknown =
@@ -92,7 +160,7 @@ impl ExplainArgs {
 
     async fn of_workbook(&self, context: &Context) -> Result<(), Failure> {
         let session = Session::open(context).await?;
-        let mut open = OpenBook::read(context, &session, self.formula.as_ref(), &self.common.bindings()?).await?;
+        let mut open = OpenBook::read(context, &session, self.formula().as_ref(), &self.common.bindings()?).await?;
         open.open_tables(&session, &self.inputs).await?;
         let plan = open.plan(&session, None);
         workbook::require_sound(&session, &plan)?;
@@ -116,7 +184,7 @@ impl ExplainArgs {
         let (bindings, types) = (self.common.bindings()?, self.types()?);
         let surroundings =
             FormulaSurroundings { types: &types, keeps_unread: true, bindings: &bindings, symbols, must_be: None };
-        Ok(FormulaProgram::compile(&self.formula, surroundings, &config.limits.formula, config.worker.tier))
+        Ok(FormulaProgram::compile(self.formula(), surroundings, &config.limits.formula, config.worker.tier))
     }
 
     /// The types that are given.
@@ -130,37 +198,6 @@ impl ExplainArgs {
         }
         Ok(types)
     }
-}
-
-/// Describes how a formula is evaluated.
-pub fn plain(program: &FormulaProgram) -> String {
-    let (form, tier) = (program.plan().form(), program.plan().long_run_tier());
-    let ty = form.result_type.map_or("depends on the row", ColumnType::name);
-    let mut out = String::new();
-    let mut line = |name: &str, value: &str| {
-        // Writing to a string can't fail.
-        let _ = writeln!(out, "{name:<8} {value}");
-    };
-    line("type", ty);
-    match tier {
-        EvalTier::Jit => line("tier", "interpreter, and JIT in long jobs"),
-        EvalTier::Interpreter => line("tier", "interpreter"),
-        EvalTier::Evalexpr => line("tier", "evalexpr, row by row"),
-    }
-    if let Some(reason) = &form.because {
-        line("because", reason);
-    }
-    line("cost", &format!("about {:.1} ns per row on one core", form.cost_ns));
-    for (index, (name, ty)) in program.columns().iter().enumerate() {
-        line("column", &format!("{index} is {name}: {}", ty.name()));
-    }
-    for note in program.notes() {
-        line("note", note);
-    }
-    if let Some(instructions) = &form.instructions {
-        let _ = write!(out, "\n{}\n", instructions.join("\n"));
-    }
-    out
 }
 
 fn document(program: &FormulaProgram) -> String {

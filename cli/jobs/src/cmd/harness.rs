@@ -1,10 +1,7 @@
 //! Test support for commands: sessions on real masters, and views as plain data.
 
-use crate::cmd::signals::Signals;
-use crate::cmd::{Session, Terminal};
-use crate::output::progress::ProgressMode;
-use quipu_api::service::{ErrorKind, JobState, JobView, ServiceError};
-use quipu_spec::evaluation::FormulaLimits;
+use crate::cmd::Session;
+use quipu_api::service::{JobState, JobView};
 use quipu_spec::ids::JobId;
 use quipu_test_master::{ServiceSpy, TestMaster, eval_spec};
 use std::sync::Arc;
@@ -17,10 +14,6 @@ pub(crate) async fn with_jobs(count: usize) -> TestMaster {
     master
 }
 
-pub(crate) fn error(kind: ErrorKind, message: &str) -> ServiceError {
-    ServiceError { message: message.into(), ..quipu_test_master::error(kind, "test") }
-}
-
 /// Returns the view of a job that has succeeded with 10 rows.
 pub(crate) fn view(id: JobId) -> JobView {
     let queued = JobView::queued(id, &eval_spec(), 1_700_000_000_000);
@@ -29,30 +22,5 @@ pub(crate) fn view(id: JobId) -> JobView {
 
 /// A session on `service`, and the sender that interrupts it.
 pub(crate) fn session(service: &Arc<ServiceSpy>) -> (watch::Sender<bool>, Session) {
-    let (interrupt, signals) = Signals::silent();
-    let ui = Terminal {
-        warnings: super::warnings::Warnings::new(false),
-        host: None,
-        stdout_terminal: false,
-        stderr_terminal: false,
-        colour: false,
-        quiet: true,
-        progress: ProgressMode::Never,
-    };
-    let traceparent = quipu_node::telemetry::new_trace(1.0).to_string();
-    let formula_limits = FormulaLimits::default();
-    (
-        interrupt,
-        Session {
-            service: service.clone(),
-            _cluster: None,
-            remote: false,
-            ui,
-            signals,
-            traceparent,
-            formula_limits,
-            table_limits: Default::default(),
-            upload: Default::default(),
-        },
-    )
+    Session::detached(service.clone())
 }

@@ -1,35 +1,30 @@
-//! Options that say where results are written, and in which format.
+//! Flags that say which results are written, where, and in which format.
 
-use crate::cmd::{Context, Session, Terminal};
-use crate::failure::Failure;
+use crate::cmd::flags::{choice, options_from_flags};
+use crate::cmd::parse;
 use crate::output::Format;
-use crate::output::capture::Capture;
-use crate::output::chart::ChartEncoder;
-use crate::output::destination::Destination;
-use crate::output::encoder::{Encoder, compressed, for_reductions, for_rows};
 use clap::Args;
 use quipu_calc::table::columnar::Codec;
-use quipu_dataset::encode::{self, CellType, FormulaCells, Warn};
-use quipu_spec::job::JobSpec;
-use std::path::{Path, PathBuf};
+use quipu_run::{DatasetOptions, DirectOutput, OutputOptions, RejectOptions};
+use std::path::PathBuf;
 
 /// Where output goes and in which format.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Output")]
-pub struct OutputArgs {
+struct OutputFlags {
     /// Write to this file instead of standard output
     ///
     /// The file is created or replaced atomically when the job succeeds. A failure or Ctrl-C leaves it unchanged. `-`
     /// is standard output.
     #[arg(short = 'o', long, value_name = "FILE")]
-    pub output: Option<PathBuf>,
+    output: Option<PathBuf>,
 
     /// Output format
     ///
     /// The default follows the extension of --output, then client.output. Otherwise it is plain for formulas and csv
     /// for rows; for reductions it is table on a terminal and json elsewhere.
-    #[arg(short = 'O', long, value_name = "FORMAT")]
-    pub format: Option<Format>,
+    #[arg(short = 'O', long, value_name = "FORMAT", value_parser = choice(Format::CHOICES))]
+    format: Option<Format>,
 
     /// Compress the output
     ///
@@ -43,169 +38,98 @@ pub struct OutputArgs {
     /// These are cells that begin with =, +, -, @, a tab or a line break, except negative numbers. Without this option
     /// they are unchanged, and writing one to a .csv or .tsv file gives a warning.
     #[arg(long)]
-    pub(crate) escape_formulas: bool,
-
-    /// Takes the place of standard output.
-    #[arg(skip)]
-    pub(crate) capture: Option<Capture>,
+    escape_formulas: bool,
 }
 
-/// The results that an encoder receives.
-#[derive(Clone, Copy)]
-pub(super) struct Results<'a> {
-    /// Whether they are rows in the format that [`Format::rows`] names, and not a document of reductions.
-    pub(super) has_rows: bool,
-    /// The delimiter of rows in CSV.
-    pub delimiter: u8,
-    /// Their job. Charts and xlsx need it.
-    pub spec: Option<&'a JobSpec>,
+options_from_flags!(OutputArgs(OutputOptions) from OutputFlags { output, format, compression, escape_formulas });
+
+/// How rows are written to a directory.
+#[derive(Clone, Debug, Default, PartialEq, Args)]
+#[command(next_help_heading = "Output to a directory (-o DIR/ or -o s3://BUCKET/DIR/)")]
+struct DatasetFlags {
+    /// Partition rows into directories NAME=VALUE by these output columns
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
+    partition_by: Vec<String>,
+
+    /// Start new files after N rows; for Parquet, at the end of the row group [default: 1048576]
+    #[arg(long, value_name = "N", value_parser = |text: &str| text.parse().ok().filter(|rows: &u64| *rows > 0).ok_or("give a number of at least 1"))]
+    file_rows: Option<u64>,
+
+    /// Replace an existing dataset
+    #[arg(long, conflicts_with = "append")]
+    overwrite: bool,
+
+    /// Replace only the partitions to which the job writes rows
+    #[arg(long, requires = "partition_by", conflicts_with_all = ["overwrite", "append"])]
+    overwrite_partitions: bool,
+
+    /// Append to an existing dataset
+    #[arg(long)]
+    append: bool,
+
+    /// Have the workers write the files, merge groups and sort rows, without the master
+    ///
+    /// The output must be below a directory in cluster.output_paths or a prefix in cluster.output_urls. Then
+    /// --file-rows counts input rows [default: as many as are expected to take 16 MiB].
+    /// With --by, it is the approximate number of groups, and with --sort of rows.
+    #[arg(long)]
+    direct: bool,
+
+    /// Commit without conditional writes, for object storage that lacks them; one of two concurrent runs can be lost
+    #[arg(long)]
+    unsafe_commit: bool,
 }
 
-/// Returns the codec that the extension of a text file names.
-fn codec_of_file(path: &Path) -> Option<Codec> {
-    match path.extension()?.to_str()? {
-        _ if Format::of_file(&path.with_extension("")).is_ok_and(|format| format.rows().is_columnar()) => None,
-        "gz" => Some(Codec::Gzip),
-        "zst" => Some(Codec::Zstd),
-        _ => None,
-    }
+options_from_flags!(DatasetArgs(DatasetOptions) from DatasetFlags { partition_by, file_rows, overwrite, overwrite_partitions, append, direct, unsafe_commit });
+
+/// The output of a job that no client follows.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Output to a directory (-o DIR/ or -o s3://BUCKET/DIR/)")]
+pub(crate) struct DirectOutputArgs {
+    /// With --direct, the directory in which workers write and commit the rows; --rows-as is then csv, ndjson or parquet
+    #[arg(short = 'o', long, value_name = "DIR/")]
+    output: Option<PathBuf>,
+
+    /// The codec of Parquet files [default: snappy]
+    #[arg(long, value_name = "CODEC", value_parser = Codec::NAMES.map(|(name, _)| name), requires = "output")]
+    compression: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) dataset: DatasetArgs,
 }
 
-impl OutputArgs {
-    /// For outputs that are never compressed.
-    pub(crate) fn refuse_codec(&self, what: &str) -> Result<(), Failure> {
-        match self.codec() {
-            None => Ok(()),
-            Some(_) => Err(Failure::usage(format!("{what} are not compressed")).hint("pipe them to gzip or zstd")),
+impl DirectOutputArgs {
+    pub(crate) fn options(&self) -> DirectOutput {
+        DirectOutput {
+            output: self.output.clone(),
+            compression: self.compression.clone(),
+            dataset: self.dataset.0.clone(),
         }
-    }
-
-    /// The codec: as given, or by the file's extension.
-    pub(crate) fn codec(&self) -> Option<Codec> {
-        let given = Codec::NAMES.into_iter().find(|(name, _)| Some(*name) == self.compression.as_deref());
-        given.map(|(_, codec)| codec).or_else(|| codec_of_file(self.file()?))
-    }
-
-    /// The output format: as given, by the file's extension, as configured, or `otherwise`.
-    pub(crate) fn format_or(&self, context: &Context, otherwise: Format) -> Result<Format, Failure> {
-        self.format_or_rendered(context.config().client.output.map_or(otherwise, Format::from))
-    }
-
-    /// The same for existing results, which are in the format `rendered`.
-    pub(crate) fn format_or_rendered(&self, rendered: Format) -> Result<Format, Failure> {
-        match (&self.format, self.file()) {
-            (Some(format), _) => Ok(*format),
-            (None, Some(path)) if quipu_dataset::is_folder(path) => Ok(Format::Parquet),
-            (None, Some(path)) if codec_of_file(path).is_some() => Format::of_file(&path.with_extension("")),
-            (None, Some(path)) if is_ordinary(path) => Format::of_file(path),
-            (None, _) => Ok(rendered),
-        }
-    }
-
-    pub fn file(&self) -> Option<&Path> {
-        self.output.as_deref().filter(|p| *p != Path::new("-"))
-    }
-
-    /// Returns the format in which a host program gets values, unless the options ask for a file or a format.
-    pub(crate) fn format_of_values(&self, has_rows: bool) -> Option<Format> {
-        let is_wanted = self.capture.is_some() && self.file().is_none() && self.format.is_none();
-        is_wanted.then_some(if has_rows { Format::Arrow } else { Format::Json })
-    }
-
-    /// Returns the encoder that makes the output from a job's results.
-    pub(super) fn encoder(
-        &self,
-        session: &Session,
-        format: Format,
-        Results { has_rows, delimiter, spec }: Results<'_>,
-    ) -> Result<Box<dyn Encoder>, Failure> {
-        if let Some(capture) = self.format_of_values(has_rows).and(self.capture.as_ref()) {
-            capture.expect_results(spec.cloned());
-            return Ok(Box::new(encode::Verbatim));
-        }
-        let ui = &session.ui;
-        let mut encoder = match (format, has_rows, spec) {
-            (Format::Xlsx, true, _) => encode::xlsx(self.warn(ui)),
-            (Format::Xlsx, false, Some(spec)) => {
-                encode::reductions_as_xlsx(spec, &session.formula_limits, self.warn(ui))
-            }
-            (Format::Chart | Format::Svg, true, Some(spec)) => ChartEncoder::of(format, spec),
-            (_, true, _) => for_rows(format),
-            (_, false, _) => for_reductions(format),
-        };
-        if self.rewrites_csv(format) {
-            encoder = encode::chain(encoder, self.delimited(ui, format, delimiter));
-        }
-        compressed(encoder, format, self.codec())
-    }
-
-    /// Opens the output.
-    pub fn open(&self, format: Format) -> Result<Destination, Failure> {
-        if let Some(capture) = self.capture.clone().filter(|_| self.file().is_none()) {
-            return Ok(Destination::Captured(Vec::new(), capture));
-        }
-        let out = Destination::open(self.file())?;
-        if out.is_terminal() {
-            refuse_binary(format)?;
-        }
-        Ok(out)
-    }
-
-    /// Opens the output of a command that writes CSV, with cells of these `types`, if the format is TSV or xlsx.
-    pub(super) fn open_for_text(
-        &self,
-        ui: &Terminal,
-        format: Format,
-        types: &'static [CellType],
-    ) -> Result<Destination, Failure> {
-        let out = self.open(format)?;
-        Ok(match format {
-            Format::Xlsx => Destination::Encoded(encode::xlsx_of_csv(types, self.warn(ui)), Box::new(out)),
-            _ if self.rewrites_csv(format) => Destination::Encoded(self.delimited(ui, format, b','), Box::new(out)),
-            _ => out,
-        })
-    }
-
-    /// Returns whether CSV has to be parsed on its way to the output.
-    pub(super) fn rewrites_csv(&self, format: Format) -> bool {
-        format == Format::Tsv || (format == Format::Csv && self.formula_cells() != FormulaCells::Keep)
-    }
-
-    fn delimited(&self, ui: &Terminal, format: Format, from: u8) -> Box<dyn Encoder> {
-        encode::delimited(from, if format == Format::Tsv { b'\t' } else { from }, self.formula_cells(), self.warn(ui))
-    }
-
-    fn formula_cells(&self) -> FormulaCells {
-        let format_of = |path: &Path| match codec_of_file(path) {
-            Some(_) => Format::of_file(&path.with_extension("")).ok(),
-            None => Format::of_file(path).ok(),
-        };
-        match self.file().and_then(format_of) {
-            _ if self.escape_formulas => FormulaCells::Escape,
-            Some(Format::Csv | Format::Tsv) => FormulaCells::Find,
-            _ => FormulaCells::Keep,
-        }
-    }
-
-    /// Returns a function that prints the warnings of an encoder with the name of the output.
-    pub fn warn(&self, ui: &Terminal) -> Warn {
-        let ui = ui.clone();
-        let name = self.file().map_or_else(|| "standard output".into(), |path| path.display().to_string());
-        Box::new(move |text| ui.warn(&format!("{name}: {text}")))
     }
 }
 
-/// Refuses a format that a terminal cannot show.
-pub(super) fn refuse_binary(format: Format) -> Result<(), Failure> {
-    let file = match format {
-        Format::Xlsx => "an xlsx file",
-        Format::Parquet | Format::Arrow => "a columnar file",
-        _ => return Ok(()),
-    };
-    Err(Failure::usage(format!("{file} can't be written to a terminal")).hint("name a file with --output"))
+/// What is told of rows that `--on-error` lets pass.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Rows")]
+struct RejectFlags {
+    /// Write failed rows to this CSV file, with their file, line and reason; requires --on-error null or skip
+    #[arg(long, value_name = "FILE", conflicts_with = "limit")]
+    rejects: Option<PathBuf>,
+
+    /// Exit with 1 if a row failed, even with --on-error null or skip; the output is still complete
+    #[arg(long, conflicts_with = "limit")]
+    strict_exit: bool,
 }
 
-/// Whether the extension of this path names a format: not for devices and pipes.
-fn is_ordinary(path: &Path) -> bool {
-    std::fs::metadata(path).map_or(true, |there| there.is_file())
+options_from_flags!(RejectArgs(RejectOptions) from RejectFlags { rejects, strict_exit });
+
+/// How many rows are written.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct LimitArgs {
+    /// Write only the first N rows or groups
+    ///
+    /// Without --sort or --by, the job stops once it has these rows, and a later row cannot fail it. Totals and window
+    /// functions still read all rows, and so does --direct.
+    #[arg(long, value_name = "N", value_parser = parse::count, help_heading = "Rows")]
+    pub(crate) limit: Option<u64>,
 }

@@ -36,7 +36,7 @@ impl PlotCommand {
                 Failure::usage("a chart is text or SVG").hint("give -O chart, -O svg or a file that ends in .svg")
             );
         }
-        output.format = Some(format);
+        output.0.format = Some(format);
         match self {
             Self::Map(args) => args.run(context).await,
             Self::Sweep(args) => args.run(context).await,

@@ -1,18 +1,30 @@
-//! The options for when a detached job runs: after a time, after other jobs, or repeatedly.
+//! The flags for when a submitted job runs, and for what happens at its end.
 
-use crate::cmd::select::{self, FilterArgs, Selectors};
-use crate::cmd::{Session, parse};
-use crate::failure::{Exit, Failure};
-use clap::{Args, ValueEnum};
-use quipu_master_core::calendar::{CronPattern, parse_time, rfc3339};
-use quipu_spec::job::{Dependency, DependencyEnd, JobSpec, MissedRuns, Overlap, QueueOptions, ScheduleSpec};
-use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use crate::cmd::flags::{choice, options_from_flags};
+use crate::cmd::parse::{self, SubmitLimit};
+use crate::cmd::select::{self, Selectors};
+use clap::Args;
+pub use quipu_run::queue::ms;
+use quipu_run::{EndCommand, QueueRequest};
+use quipu_spec::job::{MissedRuns, Overlap};
+use std::time::Duration;
+
+/// The values of `--missed`.
+pub const MISSED_RUNS: &[(&str, MissedRuns, &str)] =
+    &[("skip", MissedRuns::Skip, "Skip them"), ("run", MissedRuns::Run, "Run them late")];
+
+/// The values of `--overlap`.
+pub const OVERLAPS: &[(&str, Overlap, &str)] = &[
+    ("skip", Overlap::Skip, "Skip the new run"),
+    ("queue", Overlap::Queue, "Wait for the previous run"),
+    ("replace", Overlap::Replace, "Cancel the previous run"),
+    ("allow", Overlap::Allow, "Run both concurrently"),
+];
 
 /// When a job runs, and how long it is kept.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Queue")]
-pub(crate) struct QueueArgs {
+struct QueueFlags {
     /// Run after these jobs succeed, and fail if one of them does not; repeatable
     #[arg(long, value_name = "JOB,..", value_parser = select::selectors)]
     after_job: Vec<Selectors>,
@@ -34,25 +46,29 @@ pub(crate) struct QueueArgs {
     /// The fields are minute, hour, day of month, month and day of week; with six fields, seconds come first. Creates a
     /// schedule and prints its ID; see `quipu schedule`.
     #[arg(long, value_name = "PATTERN", conflicts_with_all = ["after", "at", "after_job", "after_job_any"])]
-    pub cron: Option<String>,
+    cron: Option<String>,
+
+    /// With --cron: let each run wait for the latest runs of these schedules, which must succeed; repeatable
+    #[arg(long, value_name = "SCHEDULE,..", value_delimiter = ',', requires = "cron")]
+    after_schedule: Vec<String>,
 
     /// Time zone of --at and --cron, such as Europe/Paris [default: the local time zone]
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
 
     /// What to do with runs that were due while no master was running
-    #[arg(long, value_name = "WHAT", default_value = "skip", requires = "cron")]
-    missed: MissedArg,
+    #[arg(long, value_name = "WHAT", default_value = "skip", requires = "cron", value_parser = choice(MISSED_RUNS))]
+    missed: MissedRuns,
 
     /// Catch up on runs that are at most this late, such as 1h; skip older ones
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, requires = "cron", conflicts_with = "missed")]
     missed_within: Option<Duration>,
 
     /// What to do when a run is due before the previous one has ended
-    #[arg(long, value_name = "WHAT", default_value = "skip", requires = "cron")]
-    overlap: OverlapArg,
+    #[arg(long, value_name = "WHAT", default_value = "skip", requires = "cron", value_parser = choice(OVERLAPS))]
+    overlap: Overlap,
 
-    /// With --cron: snapshot the input file now, and use that snapshot for every run
+    /// With --cron: snapshot the input and the lookups now, and use that snapshot for every run
     #[arg(long, requires = "cron")]
     frozen: bool,
 
@@ -68,138 +84,38 @@ pub(crate) struct QueueArgs {
     #[arg(long, value_name = "SHARE", default_value = "0", value_parser = parse::permille)]
     verify: u32,
 
-    /// Named concurrency limit: with license=5, at most 5 jobs with that limit run concurrently; repeatable
-    #[arg(long, value_name = "NAME=JOBS", value_parser = parse::limit)]
-    limit: Vec<(String, u32)>,
+    /// Keep only the first N rows or groups; or with license=5, run at most 5 such jobs concurrently; repeatable
+    #[arg(long, value_name = "N|NAME=JOBS", value_parser = parse::limit)]
+    limit: Vec<SubmitLimit>,
 
     /// Webhook URL that the master calls when the job ends; an operator must allow its host
     #[arg(long, value_name = "URL")]
     notify: Option<String>,
 }
 
-/// [`MissedRuns`] on the command line.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum MissedArg {
-    /// Skip them
-    Skip,
-    /// Run them late
-    Run,
+options_from_flags!(QueueArgs(QueueRequest) from QueueFlags { after_job, after_job_any, after, at, cron, after_schedule, tz, missed, missed_within, overlap, frozen, retries, retention, verify, limit, notify });
+
+#[derive(Clone, Debug, Default, Args)]
+struct OnEndFlags {
+    /// Run this shell command when the job ends; with `quipu submit`, requires --wait
+    ///
+    /// Its environment has JOB_ID, JOB_STATE (succeeded, failed or cancelled), JOB_NAME and JOB_ERROR. Its exit code is
+    /// ignored.
+    #[arg(long, value_name = "COMMAND", help_heading = "Submission")]
+    on_end: Option<String>,
 }
 
-/// [`Overlap`] on the command line.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub enum OverlapArg {
-    /// Skip the new run
-    Skip,
-    /// Wait for the previous run
-    Queue,
-    /// Cancel the previous run
-    Replace,
-    /// Run both concurrently
-    Allow,
-}
-
-impl From<OverlapArg> for Overlap {
-    fn from(arg: OverlapArg) -> Self {
-        match arg {
-            OverlapArg::Skip => Self::Skip,
-            OverlapArg::Queue => Self::Queue,
-            OverlapArg::Replace => Self::Replace,
-            OverlapArg::Allow => Self::Allow,
-        }
-    }
-}
-
-impl From<MissedArg> for MissedRuns {
-    fn from(arg: MissedArg) -> Self {
-        match arg {
-            MissedArg::Skip => Self::Skip,
-            MissedArg::Run => Self::Run,
-        }
-    }
-}
-
-impl QueueArgs {
-    pub fn check(&self) -> Result<(), Failure> {
-        if let Some(pattern) = &self.cron {
-            CronPattern::parse(pattern, &self.zone()?).map_err(|error| Failure::usage(error.to_string()))?;
-        }
-        self.not_before(now_ms()).map(drop)
-    }
-
-    /// Refuses a schedule whose later runs would compute a file of today, unless that is asked for. `remedy` is how runs
-    /// read it anew, where they can.
-    pub(crate) fn check_file(&self, file: Option<&Path>, remedy: &str) -> Result<(), Failure> {
-        let Some(file) = file.filter(|_| self.cron.is_some() && !self.frozen) else { return Ok(()) };
-        let message = format!("every run would use today's copy of {}, even after the file changes", file.display());
-        Err(Failure::usage(message).hint(format!("{remedy}to use that copy, add --frozen")))
-    }
-
-    fn zone(&self) -> Result<String, Failure> {
-        if let Some(zone) = &self.tz {
-            return Ok(zone.clone());
-        }
-        match jiff::tz::TimeZone::system().iana_name() {
-            // A machine without a time zone shows UTC everywhere else, too.
-            Some("Etc/Unknown") => Ok("UTC".into()),
-            Some(name) => Ok(name.into()),
-            None => Err(Failure::new(Exit::Config, "the time zone of this machine has no name")
-                .hint("give --tz with an IANA name such as Europe/Paris, or UTC")),
-        }
-    }
-
-    fn not_before(&self, now_ms: u64) -> Result<Option<u64>, Failure> {
-        if let Some(delay) = self.after {
-            return Ok(Some(now_ms.saturating_add(ms(delay))));
-        }
-        let Some(text) = &self.at else { return Ok(None) };
-        parse_time(text, now_ms, &self.zone()?).map(Some).map_err(|error| Failure::usage(format!("--at: {error}")))
-    }
-
-    /// Fills in the start time and the dependencies.
-    pub async fn complete(&self, session: &Session, queue: &mut QueueOptions) -> Result<(), Failure> {
-        for (selections, on) in [(&self.after_job, DependencyEnd::Success), (&self.after_job_any, DependencyEnd::Any)] {
-            if !selections.is_empty() {
-                let jobs = select::resolve(session, selections, &FilterArgs::default()).await?;
-                queue.after.extend(jobs.into_iter().map(|job| Dependency { job, on }));
-            }
-        }
-        let now_ms = now_ms();
-        queue.not_before_ms = self.not_before(now_ms)?;
-        if let Some(at_ms) = queue.not_before_ms.filter(|at_ms| *at_ms < now_ms) {
-            session.ui.alert(&format!("{} has passed: the job runs immediately", rfc3339(at_ms)));
-        }
-        queue.retries = self.retries;
-        queue.verify_permille = self.verify;
-        queue.limits = self.limit.iter().cloned().collect();
-        queue.notify.clone_from(&self.notify);
-        queue.retention_ms = self.retention.map(ms);
-        Ok(())
-    }
-
-    /// The schedule, if the job is to recur.
-    pub fn schedule(&self, job: JobSpec) -> Result<Result<ScheduleSpec, Box<JobSpec>>, Failure> {
-        let Some(cron) = self.cron.clone() else { return Ok(Err(Box::new(job))) };
-        let missed = if self.missed_within.is_some() { MissedRuns::Run } else { self.missed.into() };
-        let (time_zone, missed_within_ms) = (self.zone()?, self.missed_within.map(ms));
-        Ok(Ok(ScheduleSpec { cron, time_zone, missed, missed_within_ms, overlap: self.overlap.into(), job }))
-    }
-}
-
-pub fn ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, ms)
-}
+options_from_flags!(OnEnd(EndCommand) from OnEndFlags { on_end });
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cmd::harness::{session, with_jobs};
+    use crate::failure::Exit;
     use clap::Parser;
     use quipu_spec::ids::JobId;
+    use quipu_spec::job::{Dependency, DependencyEnd, JobSpec, QueueOptions};
+    use std::path::Path;
 
     #[derive(Debug, Parser)]
     struct Line {

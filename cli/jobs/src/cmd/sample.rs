@@ -1,14 +1,12 @@
 //! `quipu sample`: a formula over random draws.
 
-use crate::cmd::args::{OutputArgs, RowJobArgs};
-use crate::cmd::dataset::DatasetArgs;
-use crate::cmd::input::InputTable;
-use crate::cmd::limit::LimitArgs;
-use crate::cmd::rows::RowsPlan;
-use crate::cmd::{Context, Session, argv, parse};
+use crate::cmd::args::{JobArgs, OutputArgs, QueryArgs, RowJobArgs};
+use crate::cmd::output_args::{DatasetArgs, LimitArgs};
+use crate::cmd::{Context, argv, parse};
 use crate::failure::Failure;
 use clap::{Args, ValueEnum};
-use quipu_spec::job::{Axis, Correlation, Draw, JobKind, JobSpec, RowFormat, SampleMethod};
+use quipu_spec::job::{Axis, Correlation, Draw, SampleMethod};
+use quipu_spec::query::Query;
 
 /// Compute a formula for many random draws (Monte Carlo)
 ///
@@ -116,34 +114,24 @@ impl SampleArgs {
     }
 
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
-        let session = Session::open(context).await?;
-        let (spec, tables) = self.job.spec(context, &session, plan.rows()).await?;
-        plan.reading(&tables).run(&session, spec, &self.job.common.job).await
+        self.job.command(self.limit, self.output, self.dataset)?.run(context).await
     }
 }
 
-impl SampleJob {
-    /// The job with its rows in this format, and its tables.
-    pub(crate) async fn spec(
-        &self,
-        context: &Context,
-        session: &Session,
-        format: RowFormat,
-    ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
-        let kind = JobKind::Sample {
-            formula: self.formula.clone().unwrap_or_default(),
-            name: self.common.rows.column.clone(),
-            rows: self.n,
+impl QueryArgs for SampleJob {
+    fn query(&self) -> Result<Query, Failure> {
+        Ok(Query {
+            rows: Some(self.n),
             seed: self.seed,
             draws: self.draws.clone(),
             correlations: self.correlations.clone(),
             method: self.method.into(),
-        };
-        let mut spec = JobSpec { over: self.over.clone(), ..self.common.spec(context, kind, format)? };
-        let tables = self.common.lookups.attach(session, &mut spec, None).await?;
-        crate::cmd::input::fit_empty_columns(&mut spec, &[], &tables, &session.formula_limits);
-        crate::cmd::totals::bind((context, session), &mut spec, &self.common.job).await?;
-        Ok((spec, tables))
+            over: self.over.clone(),
+            ..self.common.query(self.formula.as_ref())?
+        })
+    }
+
+    fn job(&self) -> &JobArgs {
+        &self.common.job
     }
 }

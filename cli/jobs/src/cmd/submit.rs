@@ -1,13 +1,12 @@
 //! `quipu submit`: submits jobs without waiting for them.
 
-use crate::cmd::args::JobArgs;
-use crate::cmd::dataset::{DirectOutputArgs, apply_strict};
+use crate::cmd::args::{JobArgs, QueryArgs};
 use crate::cmd::eval::{Batch, EvalJob};
-use crate::cmd::map::{JobStart, MapJob};
-use crate::cmd::on_end::OnEnd;
+use crate::cmd::map::MapJob;
+use crate::cmd::output_args::DirectOutputArgs;
 use crate::cmd::patience::Patience;
-use crate::cmd::queue::QueueArgs;
-use crate::cmd::runner::{self, Submission};
+use crate::cmd::queue::{OnEnd, QueueArgs};
+use crate::cmd::runner;
 use crate::cmd::sample::SampleJob;
 use crate::cmd::submit_many::{self, BatchArgs};
 use crate::cmd::sweep::SweepJob;
@@ -18,9 +17,10 @@ use crate::output::harmless::write_json_line;
 use clap::{Args, Subcommand, ValueEnum};
 use quipu_api::service::JobView;
 use quipu_calc::formula::FunctionLibrary;
-use quipu_calc::totals::bound_total;
+use quipu_run::QuerySubmit;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, RowFormat};
+use quipu_spec::query::Query;
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -180,45 +180,36 @@ impl SubmitCommand {
         match self {
             Self::Eval(args) => args.run(context).await,
             Self::Batch(args) => args.run(context).await,
-            Self::Sweep(args) => {
-                args.job.common.check()?;
-                args.queue.check()?;
-                args.answer.check()?;
-                let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
-                let session = Session::open(context).await?;
-                let (spec, tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
-                submit_one(&session, with_output(spec, &tables), &args.job.common.job, &args.queue, &args.answer).await
-            }
-            Self::Sample(args) => {
-                args.job.common.check()?;
-                args.queue.check()?;
-                args.answer.check()?;
-                let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
-                let session = Session::open(context).await?;
-                let (spec, tables) = args.job.spec(context, &session, args.rows_as.into()).await?;
-                submit_one(&session, with_output(spec, &tables), &args.job.common.job, &args.queue, &args.answer).await
-            }
+            Self::Sweep(args) => run_rows(context, &args).await,
+            Self::Sample(args) => run_rows(context, &args).await,
             Self::Map(mut args) => {
-                args.job.settle_arguments(context)?;
-                args.job.partition_by.clone_from(&args.output.dataset.partition_by);
-                args.job.common.check()?;
-                args.queue.check()?;
-                args.queue.check_file(args.job.copied_input(), "to read the file again in each run, add --shared; ")?;
-                args.answer.check()?;
-                let with_output = args.output.check(args.rows_as.into(), &context.config().limits)?;
-                let session = Session::open(context).await?;
-                let (spec, tables) =
-                    args.job.spec(context, &session, args.rows_as.into(), JobStart::AfterColumns).await?;
-                submit_one(&session, with_output(spec, &tables), &args.job.common.job, &args.queue, &args.answer).await
+                args.job.settle_arguments()?;
+                run_rows(context, &args).await
             }
         }
     }
+}
+
+async fn run_rows<J: Args + QueryArgs>(context: &Context, args: &RowsSubmit<J>) -> Result<(), Failure> {
+    let submit = QuerySubmit {
+        query: Query { format: args.rows_as.into(), ..args.job.query()? },
+        job: args.job.job().options(),
+        output: args.output.options(),
+        queue: args.queue.0.clone(),
+        is_verbose: args.job.is_verbose(),
+    };
+    args.answer.check()?;
+    let (session, spec) = submit.prepare(context).await?;
+    submit_one(&session, spec, args.job.job(), &args.queue, &args.answer).await
 }
 
 impl EvalSubmit {
     async fn run(self, context: &Context) -> Result<(), Failure> {
         self.job.check()?;
         self.queue.check()?;
+        if self.queue.row_limit()?.is_some() {
+            return Err(Failure::usage("--limit N applies to the rows or groups of map, sweep and sample"));
+        }
         self.queue.check_file(self.job.file.as_deref(), "")?;
         self.answer.check()?;
         let mut batch = self.job.batch()?;
@@ -243,7 +234,7 @@ impl EvalSubmit {
         let mut jobs = Vec::new();
         while !formulas.is_empty() {
             let key = self.job.job.key(jobs.len() as u64 + 1);
-            let job = submit(&session, self.job.spec(context, formulas)?, key, &self.job.job, &self.queue).await?;
+            let job = self.queue.submit(&session, self.job.spec(context, formulas)?, key, self.job.job.no_wait).await?;
             self.answer.accepted(&job)?;
             jobs.push(job);
             formulas = next_formulas(&session, &mut batch).await?;
@@ -271,23 +262,19 @@ async fn next_formulas(session: &Session, batch: &mut Batch) -> Result<Vec<Strin
 /// Submits a job or its schedule, and prints its number.
 async fn submit_one(
     session: &Session,
-    mut spec: JobSpec,
+    spec: JobSpec,
     args: &JobArgs,
     queue: &QueueArgs,
     answer: &AnswerArgs,
 ) -> Result<(), Failure> {
-    warnings::of_lost_metadata(session, &spec, spec.format);
-    apply_strict(session, &mut spec);
     let spec = match queue.schedule(spec)? {
         Err(spec) => *spec,
-        Ok(_) if session.ui.host.is_some() => return Err(Failure::usage("schedules are added with the command line")),
         Ok(mut schedule) => {
-            if let Some(total) = bound_total(&schedule.job).filter(|_| schedule.job.reads_shared_file()) {
-                let message = format!("{total} reads the table once more, which a scheduled job cannot do in each run");
-                return Err(Failure::usage(message).hint("submit the job from your own scheduler, or without --shared"));
-            }
-            warnings::review(session, &mut schedule.job)?;
+            warnings::review_submitted(session, &mut schedule.job)?;
             queue.complete(session, &mut schedule.job.queue).await?;
+            for earlier in &queue.after_schedule {
+                schedule.after.push(quipu_run::select::schedule(session, earlier).await?);
+            }
             let key = args.key(1);
             let mut patience = Patience::new(session, args.no_wait);
             let view =
@@ -295,25 +282,9 @@ async fn submit_one(
             return print(answer.format, &view.id.to_string(), &view);
         }
     };
-    let job = submit(session, spec, args.key(1), args, queue).await?;
-    match &session.ui.host {
-        Some(host) => _ = host.job.set(job.clone()),
-        None => answer.accepted(&job)?,
-    }
+    let job = queue.submit(session, spec, args.key(1), args.no_wait).await?;
+    answer.accepted(&job)?;
     answer.wait(session, &[job]).await
-}
-
-async fn submit(
-    session: &Session,
-    mut spec: JobSpec,
-    key: String,
-    args: &JobArgs,
-    queue: &QueueArgs,
-) -> Result<JobView, Failure> {
-    queue.complete(session, &mut spec.queue).await?;
-    warnings::review(session, &mut spec)?;
-    let submission = Submission { spec, key, no_wait: args.no_wait };
-    Patience::new(session, submission.no_wait).submit(submission.request(session)).await
 }
 
 fn print(form: AnswerForm, plain: &str, whole: &impl Serialize) -> Result<(), Failure> {

@@ -15,6 +15,7 @@ use quipu_api::service::{Code, ErrorKind, ServiceError, SubmitRequest};
 use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::render::EvalFailure;
 use quipu_net::tasks;
+use quipu_plan::BatchJob;
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec};
 use std::fs::File;
@@ -36,7 +37,8 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// Submit jobs from a file, one JSON document per line
 ///
 /// Each line has the format of POST /v1/jobs:batch: {\"spec\":{..},\"idempotency_key\":\"..\"}, where spec is the body
-/// of POST /v1/jobs. Prints a job ID for each non-blank line, or an empty line if the job is rejected.
+/// of POST /v1/jobs. In its place, query is the body of POST /v1/queries. Prints a job ID for each non-blank line, or an
+/// empty line if the job is rejected.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -129,7 +131,12 @@ fn read_lines(lines: &mut dyn BufRead, mut number: u64) -> io::Result<Lines> {
             let bad = |error: serde_json::Error| {
                 ServiceError::new(Code::BadJson, place(number, &error)).of_kind(ErrorKind::Invalid)
             };
-            jobs.push((number, serde_json::from_slice(&line).map_err(bad)));
+            let on_line = |error: ServiceError| {
+                ServiceError { message: format!("line {number}: {}", error.message), ..error }
+                    .of_kind(ErrorKind::Invalid)
+            };
+            let job = serde_json::from_slice::<BatchJob>(&line).map_err(bad);
+            jobs.push((number, job.and_then(|job| job.lowered().map_err(on_line))));
         }
     }
     Ok(Lines { jobs, next: number })

@@ -1,16 +1,12 @@
 //! `quipu sweep`: a formula over the cartesian product of axes.
 
-use crate::cmd::args::{OutputArgs, RowJobArgs};
-use crate::cmd::dataset::DatasetArgs;
-use crate::cmd::input::InputTable;
-use crate::cmd::input::TableUse;
-use crate::cmd::limit::LimitArgs;
-use crate::cmd::rows::RowsPlan;
-use crate::cmd::{Context, Session, argv, lookup, parse, totals};
+use crate::cmd::args::{JobArgs, OutputArgs, QueryArgs, RowJobArgs};
+use crate::cmd::output_args::{DatasetArgs, LimitArgs};
+use crate::cmd::{Context, argv, parse};
 use crate::failure::Failure;
 use clap::Args;
-use quipu_calc::estimates::has_default_quantiles;
-use quipu_spec::job::{Axis, JobKind, JobSpec, RowFormat};
+use quipu_spec::job::Axis;
+use quipu_spec::query::{Query, TableSource};
 use std::path::PathBuf;
 
 /// Compute a formula for each point of a grid
@@ -70,44 +66,17 @@ impl SweepArgs {
     }
 
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let plan = RowsPlan::new(context, &self.job.common, self.output, self.limit)?.staged(context, self.dataset)?;
-        let session = Session::open(context).await?;
-        let (spec, tables) = self.job.spec(context, &session, plan.rows()).await?;
-        plan.reading(&tables).run(&session, spec, &self.job.common.job).await
+        self.job.command(self.limit, self.output, self.dataset)?.run(context).await
     }
 }
 
-impl SweepJob {
-    /// The job with its rows in this format, and its tables.
-    pub(crate) async fn spec(
-        &self,
-        context: &Context,
-        session: &Session,
-        format: RowFormat,
-    ) -> Result<(JobSpec, Vec<InputTable>), Failure> {
-        let (formula, name) = (self.formula.clone().unwrap_or_default(), self.common.rows.column.clone());
-        let (kind, points) = match &self.from {
-            None => (JobKind::Sweep { formula, name, axes: self.axes.clone() }, None),
-            Some(file) => {
-                let points = lookup::open_table(
-                    session,
-                    &[],
-                    std::slice::from_ref(file),
-                    TableUse { types_all: true, ..TableUse::default() },
-                )
-                .await?;
-                let (schema, input) = (points.schema.clone(), points.hand_over(session).await?);
-                (JobKind::Map { formula, condition: None, name, schema, input }, Some(points))
-            }
-        };
-        let mut spec = self.common.spec(context, kind, format)?;
-        // The master knows a sweep by its kind, but the points of a table make a `map`.
-        spec.exact_quantiles = points.is_some() && has_default_quantiles(&spec);
-        let mut tables = self.common.lookups.attach(session, &mut spec, None).await?;
-        let empty = points.as_ref().map_or(&[][..], |points| &points.empty);
-        crate::cmd::input::fit_empty_columns(&mut spec, empty, &tables, &session.formula_limits);
-        totals::bind((context, session), &mut spec, &self.common.job).await?;
-        tables.extend(points);
-        Ok((spec, tables))
+impl QueryArgs for SweepJob {
+    fn query(&self) -> Result<Query, Failure> {
+        let points = self.from.as_ref().map(TableSource::new);
+        Ok(Query { over: self.axes.clone(), points, ..self.common.query(self.formula.as_ref())? })
+    }
+
+    fn job(&self) -> &JobArgs {
+        &self.common.job
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn plan(folder: &BookFolder, name: &str, text: &str, limits: &Formula
 }
 
 fn schema_of(folder: &BookFolder, table: &BookTable) -> Option<TableSchema> {
-    let ([path], []) = (&table.paths[..], &table.dialect[..]) else { return None };
+    let ([path], false) = (&table.paths[..], table.has_dialect()) else { return None };
     let path = folder.resolve(path).ok().filter(|path| path.is_file())?;
     let file = File::open(&path).ok()?;
     let inferred = match path.extension()?.to_str()? {

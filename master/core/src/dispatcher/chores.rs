@@ -5,7 +5,6 @@ use super::{Context, DispatcherArgs, DispatcherMessage};
 use crate::calendar::CronPattern;
 use crate::errors::store_error;
 use crate::jobs::entry::ArrivingJobs;
-use crate::jobs::index::Opener;
 use crate::jobs::opening::JobOrigin;
 use crate::schedules::ScheduleFigures;
 use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
@@ -13,6 +12,7 @@ use quipu_api::service::{ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_master_input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
 use quipu_master_store::command::{Command, CommandOutcome, LeftOut};
+use quipu_master_store::index::Opener;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::ScheduleRecord;
 use quipu_master_store::sequencer::unix_ms;
@@ -21,6 +21,7 @@ use quipu_net::tasks;
 use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{Dependency, DependencyEnd, ScheduleSpec};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
@@ -91,12 +92,21 @@ fn deadline_ms(store: &Store, job: JobId) -> u64 {
 impl DueRuns {
     fn find(schedules: &[Recurring], args: &DispatcherArgs, now_ms: u64) -> Self {
         let mut due = Self::default();
+        // The schedules whose latest run may change with this batch. Those that wait for them have higher ids.
+        let mut changing = BTreeSet::new();
         for schedule in schedules.iter().filter(|schedule| !schedule.record.paused) {
             let unfinished = args.jobs.index(|index| index.unfinished_runs(schedule.id));
             let ScheduleSpec { missed, missed_within_ms, overlap, .. } = schedule.spec;
             let rules = RunRules { missed, missed_within_ms, catch_up_max: args.catch_up_max, overlap };
-            match decide(&schedule.pattern, schedule.record.decided_at(now_ms), &rules, !unfinished.is_empty(), now_ms)
-            {
+            let decided_ms = schedule.record.decided_at(now_ms);
+            let mut decision = decide(&schedule.pattern, decided_ms, &rules, !unfinished.is_empty(), now_ms);
+            if !matches!(decision, ScheduleDecision::Wait(_)) {
+                changing.insert(schedule.id);
+                if schedule.spec.after.iter().any(|earlier| changing.contains(earlier)) {
+                    decision = ScheduleDecision::Wait(Some(now_ms));
+                }
+            }
+            match decision {
                 ScheduleDecision::Wait(at_ms) => due.next_due_ms = due.next_due_ms.into_iter().chain(at_ms).min(),
                 ScheduleDecision::Skip { runs, up_to_ms, reason } => {
                     let reason = match reason {
@@ -307,7 +317,8 @@ fn run(
     after: Option<JobId>,
 ) -> Result<(Command, RunRoom), ServiceError> {
     let (mut spec, opener) = (schedule.spec.job.clone(), &args.opener);
-    spec.queue.after = after.into_iter().map(|job| Dependency { job, on: DependencyEnd::Any }).collect();
+    spec.queue.after = opener.unfinished_runs_of(&schedule.spec.after, &args.jobs)?;
+    spec.queue.after.extend(after.map(|job| Dependency { job, on: DependencyEnd::Any }));
     let one = [(spec.queue.namespace.clone(), 1)].into();
     let room = args.jobs.make_room(&opener.admission.get(), Opener::Cluster, one)?;
     let memory = opener.charge_functions(&spec)?;

@@ -15,6 +15,7 @@ use quipu_spec::block::RowError;
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::job::ResultEstimates;
 use quipu_spec::trace::trace_id_of;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The delay before a job is retried after a failure that it did not cause.
@@ -30,7 +31,7 @@ pub(super) struct Ending {
     pub state: JobState,
     pub error: Option<ServiceError>,
     pub result: Option<ResultHead>,
-    /// Set where only the lowest failed row is reported.
+    /// See [`Conclusion::only_row`].
     pub only_row: Option<u64>,
     pub estimates: ResultEstimates,
 }
@@ -48,6 +49,11 @@ impl Ending {
             let state = if error.is_some() { JobState::Failed } else { JobState::Succeeded };
             Self { state, error, result: Some(result), only_row: None, estimates }
         })
+    }
+
+    /// The number of failed rows above `row` depends on timing, so only that one is reported.
+    pub fn of_failed_row(entry: &JobEntry, row: u64) -> Self {
+        Self { only_row: Some(row), ..Self::without_result(row_failed(entry, row)) }
     }
 
     /// `last_failure` is why the job's last attempt died, and `node` names the node of a worker.
@@ -79,10 +85,7 @@ impl Ending {
             JobOutcome::DeadlinePassed => {
                 Self::without_result(deadline_passed(job, entry.admitted.spec.deadline_ms.unwrap_or_default()))
             }
-            // The number of failed rows above it depends on timing, so only the lowest is reported.
-            JobOutcome::FailedRow { row } => {
-                Self { only_row: Some(row), ..Self::without_result(row_failed(entry, row)) }
-            }
+            JobOutcome::FailedRow { row } => Self::of_failed_row(entry, row),
             JobOutcome::Poisoned { shard, first_row, rows, attempts } => {
                 let last_row = first_row + rows - 1;
                 let reason = last_failure
@@ -103,8 +106,9 @@ impl Ending {
         entry.update(|view| {
             view.estimates.clone_from(estimates);
             if let Some(row) = only_row {
-                view.rows_failed = 1;
-                view.row_errors.retain(|error| error.row == *row);
+                let is_reported = *state != JobState::Succeeded;
+                view.rows_failed = is_reported.into();
+                view.row_errors.retain(|error| is_reported && error.row == *row);
             }
             (view.shards.queued, view.shards.leased, view.shards.done) = (0, 0, shards_done);
         });
@@ -128,7 +132,13 @@ impl Ending {
             }
         }
         match (result, error) {
-            (Some(result), _) => entry.results.finish_with(result),
+            (Some(result), _) => {
+                entry.results.finish_with(result);
+                if entry.results.hides_outputs() {
+                    let results = Arc::clone(&entry.results);
+                    tasks::spawn_blocking(move || results.remove_hidden_outputs());
+                }
+            }
             (None, Some(error)) if state.is_final() => {
                 entry.results.finish_error(error.clone());
                 let opener = ctx.args.opener.clone();

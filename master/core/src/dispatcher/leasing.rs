@@ -67,8 +67,10 @@ impl Leasing<'_> {
             let limits = self.ctx.args.formula_limits.clone();
             self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
             if let Some(mut sink) = entry.admitted.spec.sink.clone() {
-                // Workers cut files at these rows, which the plan has rounded.
-                sink.file_rows = Some(entry.admitted.plan.granule);
+                if !entry.admitted.workers_merge() {
+                    // Workers cut files at these rows, which the plan has rounded.
+                    sink.file_rows = Some(entry.admitted.plan.granule);
+                }
                 let (sink, only_compares) = (Box::new(sink), entry.recheck.is_some());
                 self.peers.send(worker, WorkerCommand::WriteFiles { job: lease.job, sink, only_compares });
             }

@@ -31,6 +31,7 @@ mod peers;
 mod phase;
 mod recording;
 mod reducing;
+mod selecting;
 mod serving;
 pub(crate) mod spans;
 mod state;
@@ -174,7 +175,7 @@ impl Context {
 pub(crate) enum DispatcherMessage {
     Submitted,
     /// A job has been opened, or can't be.
-    Opened(JobId, Result<Arc<JobEntry>, ServiceError>),
+    Opened(JobId, serving::OpenOutcome),
     /// The store has decided about a completion.
     Recorded(Box<RecordedShard>, Result<CommandOutcome, StoreError>),
     /// Completions have waited long enough for others to share their commit.

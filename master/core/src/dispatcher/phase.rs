@@ -41,8 +41,8 @@ pub(super) enum JobPhase {
     /// The scheduler has ended the job, but records of its completions are still being written. The result must
     /// include them. A cancellation replaces the outcome, and then holds whatever else happens to the job.
     AwaitingRecords(JobOutcome),
-    /// All rows of a pass are done. The job waits for its last compaction, or for the merge that yields its result or
-    /// its next pass.
+    /// All rows of a pass are done. The job waits for its last compaction, or for the merge or sort that yields its
+    /// result or its next pass.
     Reducing,
     /// The job's results cannot be stored, for this reason. It has no attempts.
     Held(ServiceError),

@@ -28,6 +28,7 @@ pub(super) struct CompletedOutput {
     pub counts: ShardOutput,
     pub stored: StoredOutput,
     pub made_by: Option<NodeId>,
+    pub busy_us: u64,
 }
 
 /// A completion as its worker reported it.
@@ -45,6 +46,8 @@ pub struct RecordedShard {
     pub(super) completion: Completion,
     /// The place of its rows, if they are not part of the job's results yet.
     pub(super) stored: Option<StoredRows>,
+    /// See [`StoredOutput::hidden_rows`].
+    pub(super) hidden_rows: u64,
 }
 
 /// Proposes records, and keeps the messages that wait for them.
@@ -63,7 +66,8 @@ pub(super) struct Recorder {
 impl Recorder {
     /// Proposes the record of a completion that counts.
     pub fn propose(&mut self, ctx: &Context, lease: Lease, rows: RowRange, output: CompletedOutput) {
-        let CompletedOutput { counts, stored: StoredOutput { rows: mut stored, record }, made_by } = output;
+        let CompletedOutput { counts, stored: StoredOutput { rows: mut stored, record, hidden_rows }, made_by, .. } =
+            output;
         let completion = Completion {
             job: lease.job,
             epoch: ctx.epoch,
@@ -86,7 +90,8 @@ impl Recorder {
         self.proposed += 1;
         let span = ctx.attempts().recording(&lease, unix_ms());
         let may_wait = may_wait(ctx, &completion);
-        self.batch.push((Box::new(RecordedShard { number: self.proposed, lease, completion, stored }), span));
+        self.batch
+            .push((Box::new(RecordedShard { number: self.proposed, lease, completion, stored, hidden_rows }), span));
         if !may_wait || self.batch.len() >= BATCH_SHARDS_MAX {
             self.flush(ctx);
         } else if self.batch.len() == 1 {

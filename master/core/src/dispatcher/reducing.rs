@@ -4,9 +4,11 @@
 //! drop the previous pass, and a master that restarts before then derives the same pass again.
 
 use super::ending::JobResult;
+use super::selecting::SelectionEnd;
 use super::{Context, DispatcherMessage};
 use crate::errors::store_error;
 use crate::jobs::entry::JobEntry;
+use crate::jobs::pieces::PieceWriter;
 use crate::jobs::spill::storage_error;
 use crate::permits::{NamespacePermit, NamespacePermits};
 use bytes::Bytes;
@@ -25,13 +27,13 @@ use std::sync::Arc;
 
 /// What a pass begins with goes to workers in one message.
 const START_BYTES_MAX: usize = 4 << 20;
-/// Longer results of groups are kept in pieces of this length, beside the job log.
-pub(super) const PIECE_BYTES: usize = 4 << 20;
 /// A record must fit into a message between masters.
 pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
 
 pub(crate) enum PassEnd {
     Result(JobResult, Option<NamespacePermit>),
+    /// The end of a job whose rows the master sorts or limits.
+    Selected(SelectionEnd),
     /// Of a result that is only compared.
     Digest(blake3::Hash),
     /// The reducers that the next pass begins with, and their bytes.
@@ -83,10 +85,16 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
 /// [`DispatcherMessage::StagePrepared`].
 pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let (job, store, dispatcher) = (entry.id, Arc::clone(ctx.store()), ctx.myself.clone());
-    let range_groups = entry.admitted.spec.sink.as_ref().and_then(|sink| sink.file_rows);
-    let groups_max =
-        if entry.admitted.spec.sorts_rows() { u64::MAX } else { ctx.args.formula_limits.groups_max as u64 };
-    let mut runs = entry.admitted.workers_merge().then(|| MergeInput::new(groups_max));
+    let spec = &entry.admitted.spec;
+    let range_groups = match (spec.merges_serially(), spec.reduces()) {
+        (false, _) => spec.sink.as_ref().and_then(|sink| sink.file_rows),
+        // Ranges only bound the groups that are in memory at once.
+        (true, true) => None,
+        // The first rows of each run are folded into those so far, so one range suffices.
+        (true, false) => Some(u64::MAX),
+    };
+    let groups_max = if spec.reduces() { ctx.args.formula_limits.groups_max as u64 } else { u64::MAX };
+    let mut runs = entry.admitted.workers_merge().then(|| MergeInput::new(groups_max).serial(spec.merges_serially()));
     tasks::spawn_blocking(move || {
         let (mut added, mut file_list) = (Ok(()), Vec::new());
         let read = store.shards(job, &mut |first_row, shard| {
@@ -143,23 +151,10 @@ fn result(
 
 /// Stores the rows of groups as they are made, unless they are few.
 fn in_pieces(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<JobResult, ReduceError> {
-    let put = |piece: Vec<u8>| entry.results.put_piece(piece.into()).map_err(storage_error);
-    let (mut pieces, mut last) = (Vec::new(), Vec::new());
-    let estimates = entry.admitted.shape.write_groups(groups, bytes_max, &mut |mut bytes| {
-        while let Some(filling) = bytes.split_off(..PIECE_BYTES - last.len()) {
-            last.extend_from_slice(filling);
-            pieces.push(put(std::mem::replace(&mut last, Vec::with_capacity(PIECE_BYTES)))?);
-        }
-        last.extend_from_slice(bytes);
-        Ok(())
-    })?;
-    if pieces.is_empty() {
-        return Ok((ResultHead::Document(last.into()), estimates));
-    }
-    if !last.is_empty() {
-        pieces.push(put(last)?);
-    }
-    Ok((ResultHead::Pieces(pieces), estimates))
+    let mut pieces = PieceWriter::new(&entry.results);
+    let estimates =
+        entry.admitted.shape.write_groups(groups, bytes_max, &mut |bytes| pieces.push(bytes).map_err(storage_error))?;
+    Ok((pieces.finish().map_err(storage_error)?, estimates))
 }
 
 fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {

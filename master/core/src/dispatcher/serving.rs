@@ -31,6 +31,9 @@ const LONG_ROWS_FACTOR: u64 = 4;
 /// Limit on the bytes of those shards if rows are long.
 const LONG_ROWS_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
+/// The entry of an opened job, or `None` if the job waits for its totals first.
+pub(crate) type OpenOutcome = Result<Option<Arc<JobEntry>>, ServiceError>;
+
 /// Opens queued jobs when their turn comes.
 #[derive(Default)]
 pub(super) struct Serving {
@@ -53,14 +56,15 @@ impl JobToOpen {
     }
 
     /// Opens it; blocks on the disk.
-    fn run(self) -> Result<Arc<JobEntry>, ServiceError> {
+    fn run(self) -> OpenOutcome {
         let Self { job, admitted, epoch, opener } = self;
         opener.run_lost_again(job, epoch)?;
-        opener.open(job, admitted).map(Arc::new)
+        let admitted = if admitted.is_some() { admitted } else { opener.plan(job, epoch)? };
+        admitted.map(|admitted| opener.open(job, admitted).map(Arc::new)).transpose()
     }
 
     /// Opens it on a thread that may block.
-    pub async fn opened(self) -> Result<Arc<JobEntry>, ServiceError> {
+    pub async fn opened(self) -> OpenOutcome {
         let job = self.job;
         let opened = tasks::spawn_blocking(move || self.run()).await;
         if let Ok(Err(error)) = &opened
@@ -166,6 +170,8 @@ pub(super) fn submission(
     plan.verification.permille = verified_permille;
     let deadline_ms = entry.admitted.spec.deadline_ms;
     plan.deadline_at = deadline_ms.map(|ms| now.saturating_add(ms.saturating_sub(entry.age_ms())));
+    // That is how such a job stops: see `selecting::stop_row`.
+    plan.fail_fast |= entry.admitted.stops_at_limit();
     plan.up_to_row = window(entry).unwrap_or(u64::MAX);
     let job = entry.id;
     let progress = &entry.recorded().progress;
@@ -182,7 +188,7 @@ pub(super) fn submission(
         ranges: progress.ranges.iter().map(range).collect(),
         shards: progress.shards,
         next_shard: progress.next_shard,
-        failed_row: progress.errors.first().map(|error| error.row).filter(|_| plan.fail_fast),
+        failed_row: progress.errors.first().map(|error| error.row).filter(|_| entry.admitted.plan.fail_fast),
         cut: Vec::new(),
     };
     // The index is made anew, but the recorded rows exist.

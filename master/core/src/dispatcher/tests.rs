@@ -121,7 +121,7 @@ impl Worker {
 
     fn complete(&self, lease: Lease, rows: u64, errors: Vec<RowError>, payload: Payload) {
         let (tier, failed) = (EvalTier::Jit, errors.len() as u64);
-        let output = ShardOutput { tier, rows, rows_left: 0, failed, errors, payload };
+        let output = ShardOutput { tier, rows, rows_left: 0, failed, errors, payload, run_bytes: Default::default() };
         self.say(WorkerEvent::ShardCompleted { lease, busy_us: 1_000, output });
     }
 }
@@ -1121,7 +1121,15 @@ async fn jobs_that_are_tried_again_wait_for_each_other_as_before() {
 async fn worker_that_speaks_of_anothers_shard_is_put_out_and_the_shard_goes_on() {
     let forged = |lease: Lease| {
         let payload = Payload::Inline(Bytes::from_static(b"666\n"));
-        let output = ShardOutput { tier: EvalTier::Jit, rows: 3, rows_left: 0, failed: 0, errors: Vec::new(), payload };
+        let output = ShardOutput {
+            tier: EvalTier::Jit,
+            rows: 3,
+            rows_left: 0,
+            failed: 0,
+            errors: Vec::new(),
+            payload,
+            run_bytes: Default::default(),
+        };
         [
             WorkerEvent::ShardCompleted { lease, busy_us: 1, output },
             WorkerEvent::ShardFailed { lease, reason: "no".into(), code: None },
@@ -1160,7 +1168,15 @@ async fn worker_can_not_claim_more_time_than_it_had() {
         let job = bench.submit(sweep(10)).await;
         let (lease, _, rows, _) = worker.leased().await;
         let payload = Payload::Inline(Bytes::from_static(b"1\n"));
-        let output = ShardOutput { tier: EvalTier::Jit, rows, rows_left: 0, failed: 0, errors: Vec::new(), payload };
+        let output = ShardOutput {
+            tier: EvalTier::Jit,
+            rows,
+            rows_left: 0,
+            failed: 0,
+            errors: Vec::new(),
+            payload,
+            run_bytes: Default::default(),
+        };
         worker.say(WorkerEvent::ShardCompleted { lease, busy_us: u64::MAX, output });
         worker.acknowledged(lease).await;
         bench.until(job, |state| state == JobState::Succeeded).await;
@@ -1327,7 +1343,15 @@ async fn work_on(bench: &Bench, spec: &JobSpec) -> tokio_util::task::AbortOnDrop
             let block = first_row..first_row + BLOCK_ROWS;
             let partial = program.run(block, &ProgramInput::Generated, &Arc::default(), &memory).expect("runs").bytes;
             let (tier, rows_left, payload) = (EvalTier::Jit, rows - BLOCK_ROWS, Payload::Inline(partial));
-            let output = ShardOutput { tier, rows: BLOCK_ROWS, rows_left, failed: 0, errors: Vec::new(), payload };
+            let output = ShardOutput {
+                tier,
+                rows: BLOCK_ROWS,
+                rows_left,
+                failed: 0,
+                errors: Vec::new(),
+                payload,
+                run_bytes: Default::default(),
+            };
             worker.say(WorkerEvent::ShardAccepted(lease));
             worker.say(WorkerEvent::ShardCompleted { lease, busy_us: 1_000, output });
         }

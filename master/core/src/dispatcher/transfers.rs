@@ -8,6 +8,7 @@
 use crate::jobs::results::{ResultLog, StoredRows};
 use bytes::{Bytes, BytesMut};
 use quipu_api::service::ServiceError;
+use quipu_dataset::encode::count_arrow_rows;
 use quipu_master_store::ledger::StorageRoom;
 use quipu_master_store::memory::{MemoryLedger, OutputRoom};
 use quipu_master_store::record::OutputRecord;
@@ -72,12 +73,13 @@ impl OutputDestination {
 
     pub fn store(self, bytes: Bytes) -> Result<StoredOutput, ServiceError> {
         Ok(match self {
-            Self::Partial => StoredOutput { rows: None, record: OutputRecord::Partial(bytes) },
-            Self::Record => StoredOutput { rows: None, record: OutputRecord::Inline(bytes) },
-            Self::Nowhere => StoredOutput { rows: None, record: OutputRecord::None },
+            Self::Partial => StoredOutput::in_record(OutputRecord::Partial(bytes)),
+            Self::Record => StoredOutput::in_record(OutputRecord::Inline(bytes)),
+            Self::Nowhere => StoredOutput::in_record(OutputRecord::None),
             Self::Rows(results, room) => {
+                let hidden_rows = if results.hides_outputs() { count_arrow_rows(&bytes) } else { 0 };
                 let (stored, record) = results.put(bytes, room)?;
-                StoredOutput { rows: Some(stored), record }
+                StoredOutput { rows: Some(stored), record, hidden_rows }
             }
         })
     }
@@ -87,9 +89,15 @@ impl OutputDestination {
 pub struct StoredOutput {
     pub rows: Option<StoredRows>,
     pub record: OutputRecord,
+    /// The number of rows in an output that the master will sort or limit.
+    pub hidden_rows: u64,
 }
 
 impl StoredOutput {
+    pub fn in_record(record: OutputRecord) -> Self {
+        Self { rows: None, record, hidden_rows: 0 }
+    }
+
     /// The digest of those parts of a shard's result that do not depend on its worker.
     pub fn digest(&self, counts: &ShardOutput) -> ResultDigest {
         let mut hasher = blake3::Hasher::new();

@@ -1,11 +1,10 @@
 //! Checks jobs before they are accepted, and computes their plan for the scheduler.
 
 use crate::access::tokens::TokenTable;
-use crate::jobs::index::{Index, Opener};
 use crate::library::LibraryTable;
 use crate::webhooks::WebhookHosts;
 use quipu_api::eval::VARIABLES_MAX;
-use quipu_api::service::{Code, ServiceError};
+use quipu_api::service::{Code, NamespaceStorage, ServiceError};
 use quipu_calc::program::{JobProgram, ResultShape, sort_column};
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::columnar::Codec;
@@ -13,11 +12,14 @@ use quipu_calc::table::columnar::ShardColumns;
 use quipu_calc::table::dataset::check_dataset;
 use quipu_calc::totals::unbound_total;
 use quipu_calc::windows::WindowPass;
+use quipu_dataset::encode::RowSelector;
 use quipu_master_input::table_index::shared_file_error;
 use quipu_master_stages::graph::{RUNS_MAX, WindowPlan};
+use quipu_master_store::index::{Index, Opener};
 use quipu_node::config::{LimitsConfig, NamespaceQuota};
 use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectStores, SharedUrls, is_url};
+use quipu_plan::{TableAccess, check_sources};
 use quipu_scheduler::{JobPlan, Verification};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
@@ -112,6 +114,8 @@ pub struct AdmittedJob {
     pub reducers: Option<JobReducers>,
     /// How its results are made of the reducers of all rows.
     pub shape: Arc<ResultShape>,
+    /// Set if the master sorts or limits its rows.
+    pub selector: Option<Arc<RowSelector>>,
     /// The first bytes of the results.
     pub header: Vec<u8>,
     /// Bytes of results that a row is expected to make.
@@ -125,9 +129,9 @@ pub struct AdmittedJob {
 }
 
 impl AdmittedJob {
-    /// Whether workers merge its groups or sorted rows, in a stage after its rows.
+    /// Whether workers merge its groups, or its sorted or limited rows, in a stage after its rows.
     pub fn workers_merge(&self) -> bool {
-        self.spec.sink.is_some() && (self.spec.reduces() || self.spec.sorts_rows())
+        self.spec.sink.is_some() && (self.spec.reduces() || self.spec.selects_rows())
     }
 
     /// Whether its result is a list of files that a stage after its rows yields.
@@ -135,7 +139,12 @@ impl AdmittedJob {
         self.workers_merge() || self.spec.worker_commits()
     }
 
-    /// Whether its results are the outputs of its shards.
+    /// Whether it ends as soon as its first rows reach its limit.
+    pub fn stops_at_limit(&self) -> bool {
+        self.selector.is_some() && self.spec.sort.is_empty()
+    }
+
+    /// Whether the outputs of its shards are stored as its results, or as the input of its [`Self::selector`].
     pub fn has_row_results(&self) -> bool {
         self.reducers.is_none() && !self.ends_with_stage()
     }
@@ -167,10 +176,15 @@ impl Admission {
         }
     }
 
-    /// Checks a job that is new: its formulas may name what its namespace allows now, whatever the spec says, its end is
-    /// told to hosts that are allowed now, and it keeps to limits that one which was accepted before may be over by now.
-    /// Fails as [`Self::admit`].
+    /// Checks a new job that needs no planning. Fails as [`Self::admit`].
     pub fn admit_new(&self, spec: &mut JobSpec) -> Result<AdmittedJob, ServiceError> {
+        self.complete_new(spec)?;
+        self.admit(spec)
+    }
+
+    /// Applies the rules that only new jobs must meet: the functions, webhook hosts and queue limits that are allowed now.
+    /// Adds the definitions of the cluster's functions that the job calls.
+    pub(super) fn complete_new(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
         self.check_queue_options(&spec.queue)?;
         if let Some(url) = &spec.queue.notify {
             self.webhooks.check(url)?;
@@ -180,7 +194,7 @@ impl Admission {
         let mut symbols = std::mem::take(&mut spec.symbols);
         self.complete(&spec.queue.namespace, &mut symbols, spec.formulas());
         spec.symbols = symbols;
-        self.admit(spec)
+        Ok(())
     }
 
     fn check_queue_options(&self, queue: &QueueOptions) -> Result<(), ServiceError> {
@@ -220,9 +234,20 @@ impl Admission {
         Ok(())
     }
 
-    /// Checks a job and plans it. Fails with [`ErrorKind::Invalid`] for a formula, with its position, and with
-    /// [`ErrorKind::Usage`] for the rest.
-    pub fn admit(&self, spec: &JobSpec) -> Result<AdmittedJob, ServiceError> {
+    /// Checks a job whose tables are not resolved yet, as far as that is possible without them.
+    pub(super) fn check_unresolved(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+        self.check_settings(spec)?;
+        check_sources(spec, &self.table_access(&spec.queue.namespace))
+    }
+
+    /// Returns what the jobs of a namespace may read in place.
+    pub(crate) fn table_access(&self, namespace: &Namespace) -> TableAccess {
+        let (folders, urls) = (self.folders_of(namespace), self.urls_of(namespace));
+        TableAccess { folders, urls, stores: Arc::clone(&self.stores), limits: self.limits.clone() }
+    }
+
+    /// Checks the parts of a job that depend on no table.
+    fn check_settings(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         if let Some(name) = &spec.name
             && name.len() > NAME_BYTES_MAX
         {
@@ -236,10 +261,20 @@ impl Admission {
             return Err(ServiceError::new(Code::BadField, message));
         }
         check_variables(spec)?;
+        if spec.commit.is_some() && spec.sink.is_none() {
+            return Err(ServiceError::new(Code::BadField, "a job with \"commit\" needs a \"sink\""));
+        }
+        spec.sink.iter().try_for_each(|sink| self.check_sink(spec, sink))
+    }
+
+    /// Checks a job and plans it. Fails with [`ErrorKind::Invalid`] for a formula, with its position, and with
+    /// [`ErrorKind::Usage`] for the rest.
+    pub fn admit(&self, spec: &JobSpec) -> Result<AdmittedJob, ServiceError> {
+        self.check_settings(spec)?;
         if let Some(total) = unbound_total(spec, &self.limits.formula) {
             let message = format!(
-                "{total:.80} aggregates a whole column, which takes a pass before this job; send a workbook, or compute it \
-                 first and bind its value to a variable of that name"
+                "{total:.80} aggregates a whole column, which takes a pass before this job; an embedded cluster needs \
+                 its value bound first"
             );
             return Err(ServiceError::new(Code::BadReduction, message));
         }
@@ -250,13 +285,9 @@ impl Admission {
             check_dataset(dataset, schema).map_err(|error| ServiceError::new(Code::BadSchema, error.to_string()))?;
             self.check_parts(&spec.queue.namespace, dataset)?;
         }
-        if spec.commit.is_some() && spec.sink.is_none() {
-            return Err(ServiceError::new(Code::BadField, "a job with \"commit\" needs a \"sink\""));
-        }
-        spec.sink.iter().try_for_each(|sink| self.check_sink(spec, sink))?;
         let program = JobProgram::compile(spec, &self.limits.formula, TierChoice::Auto)?;
         let lean_spec = Arc::clone(program.spec());
-        let program = if spec.sorts_rows() { self.compile_sorted(spec)? } else { program };
+        let program = if spec.selects_rows() { self.compile_sorted(&lean_spec)? } else { program };
         self.check_rows(spec, program.rows())?;
         if spec.sink.is_some() && program.reducers().is_some_and(JobReducers::may_take_passes) {
             let message =
@@ -265,6 +296,7 @@ impl Admission {
         }
         let plan = JobPlan { data_zone: self.data_zones.of(spec), ..self.plan(&program, spec) };
         let windows = program.window_passes().iter().map(|pass| plan_window(pass, &plan)).collect::<Result<_, _>>()?;
+        let has_selector = spec.selects_rows() && spec.sink.is_none();
         Ok(AdmittedJob {
             windows,
             spec: Arc::new(spec.clone()),
@@ -272,20 +304,24 @@ impl Admission {
             plan,
             reducers: program.reducers().filter(|_| spec.sink.is_none()).cloned(),
             shape: Arc::clone(program.result_shape()),
-            header: if spec.sink.is_some() { Vec::new() } else { program.header().to_vec() },
+            selector: has_selector.then(|| Arc::new(RowSelector::new(spec, &program))),
+            header: if spec.sink.is_some() || has_selector { Vec::new() } else { program.header().to_vec() },
             row_bytes: program.row_bytes(),
             shared_input: spec.reads_shared_file(),
             read_columns: program.read_columns().into(),
         })
     }
 
-    /// Compiles the shards of a job that sorts rows, and checks that their output has its keys.
+    /// Compiles the shards of a job that sorts or limits rows, as workers do, and checks that their output has its keys.
     fn compile_sorted(&self, spec: &JobSpec) -> Result<JobProgram, ServiceError> {
         let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto)?;
         let fields = program.output_types().into_iter().flat_map(|types| types.fields());
         let names = Vec::from_iter(fields.map(|field| field.name().as_str()));
         if spec.sort.len() > SORT_KEYS_MAX {
-            return Err(ServiceError::new(Code::BadField, format!("workers sort by at most {SORT_KEYS_MAX} columns")));
+            return Err(ServiceError::new(
+                Code::BadField,
+                format!("a cluster sorts by at most {SORT_KEYS_MAX} columns"),
+            ));
         }
         spec.sort.iter().try_for_each(|key| sort_column(key, &names).map(drop))?;
         Ok(program)
@@ -304,8 +340,7 @@ impl Admission {
 
     /// Refuses parts that the namespace may not have nodes open.
     pub(super) fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
-        let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_urls.clone());
-        let urls = own.map_or_else(|| self.stores.inputs.clone(), SharedUrls::Below);
+        let urls = self.urls_of(namespace);
         dataset.parts.iter().try_for_each(|part| match &part.place {
             PartPlace::Shared { path, .. } => self.folder_of(namespace, path).map(drop),
             PartPlace::Object(object) => urls
@@ -325,8 +360,6 @@ impl Admission {
             "takes the rows or groups of a map, sweep or sample as parquet, csv or ndjson".into()
         } else if spec.reduces() && spec.by.is_empty() {
             "takes rows or groups, and --reduce without --by has one result".into()
-        } else if spec.reduces() && (!spec.sort.is_empty() || spec.limit.is_some()) {
-            "has its groups in the order of their keys; leave out --direct to sort or limit them".into()
         } else if !sink.folder.ends_with('/') || sink.folder.starts_with("http") {
             "is a shared directory or one in object storage, with a trailing slash".into()
         } else if !has_run && !gets_run {
@@ -370,6 +403,29 @@ impl Admission {
         allowed.map_err(|message| ServiceError::new(Code::UrlNotAllowed, message))
     }
 
+    /// Returns the directories and URLs that are configured for a namespace.
+    pub fn storage_of(&self, namespace: &Namespace) -> NamespaceStorage {
+        let own = self.namespaces.get(namespace).cloned().unwrap_or_default();
+        let paths = |own: Option<Vec<PathBuf>>, all: &SharedFolders| {
+            let all = if let SharedFolders::Below(all) = all { &all[..] } else { &[] };
+            own.as_deref().unwrap_or(all).iter().map(|path| path.display().to_string()).collect()
+        };
+        let urls = |own: Option<Vec<String>>, all: &SharedUrls| {
+            own.unwrap_or_else(|| if let SharedUrls::Below(all) = all { all.clone() } else { Vec::new() })
+        };
+        NamespaceStorage {
+            shared_paths: paths(own.shared_paths, &self.folders),
+            shared_urls: urls(own.shared_urls, &self.stores.inputs),
+            output_paths: paths(own.output_paths, &self.output_folders),
+            output_urls: urls(own.output_urls, &self.stores.outputs),
+        }
+    }
+
+    fn urls_of(&self, namespace: &Namespace) -> SharedUrls {
+        let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_urls.clone());
+        own.map_or_else(|| self.stores.inputs.clone(), SharedUrls::Below)
+    }
+
     pub fn folders_of(&self, namespace: &Namespace) -> SharedFolders {
         let own = self.namespaces.get(namespace).and_then(|quota| quota.shared_paths.clone());
         own.map_or_else(|| self.folders.clone(), SharedFolders::Below)
@@ -406,7 +462,7 @@ impl Admission {
             JobKind::Map { input: TableInput::Shared { .. }, schema, .. } if schema.format.is_columnar()
         );
         let (initial_rows, shard_rows_max) = match spec.sink.is_some() && !spec.reduces() && is_one_columnar_file {
-            true if spec.sorts_rows() => (plan.granule, plan.granule),
+            true if spec.selects_rows() => (plan.granule, plan.granule),
             true => (INITIAL_SHARD_FILES * plan.granule, SHARD_FILES_MAX * plan.granule),
             false if plan.shard_rows_max == u64::MAX => (plan.initial_rows, u64::MAX),
             false => return plan,
@@ -633,7 +689,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     };
     let target_rows = (SHARD_BYTES_TARGET / program.row_bytes().max(1)).max(1).next_multiple_of(BLOCK_ROWS);
     let shard_rows_max = match &spec.kind {
-        _ if !reduces && spec.format == RowFormat::Parquet => granule,
+        _ if !reduces && program.spec().format == RowFormat::Parquet => granule,
         JobKind::Eval { .. } => EVAL_SHARD_ROWS_MAX,
         // Whole row groups are pulled for it.
         JobKind::Map { .. } if pulled => granule,
@@ -656,7 +712,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let cached_rows = CACHED_ROWS.max(program.rows().unwrap_or_default() / CACHED_SHARDS).min(shard_rows_max);
     // So must those of a file.
     let file_rows = |sink: &DatasetSink| {
-        sink.file_rows.filter(|_| !spec.sorts_rows()).unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1))
+        sink.file_rows.filter(|_| !spec.selects_rows()).unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1))
     };
     let [granule, initial_rows, shard_rows_max] =
         match spec.sink.as_ref().filter(|_| !reduces).map(file_rows).or(spec.queue.cache.then_some(cached_rows)) {

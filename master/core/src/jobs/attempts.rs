@@ -1,14 +1,16 @@
 //! The table of attempts: each granted lease, by job, until its result is recorded or discarded.
 //!
 //! Only the dispatcher writes the table. Clients read it directly, so it has its own lock. It is kept in memory: a
-//! restarted master grants new leases.
+//! restarted master grants new leases. The figures of a job's stages are kept with its attempts, and as long.
 
 use super::history::History;
 use quipu_api::detail::{AttemptList, AttemptOutcome, AttemptView, NodeAttempt, ShardMap};
+use quipu_master_stages::figures::{JobFigures, StageKey};
 use quipu_net::wire::Lease;
 use quipu_node::telemetry::spans::TraceSpan;
 use quipu_scheduler::table::CountedTable;
 use quipu_spec::ids::{AttemptId, JobId, NodeId, WorkerId};
+use quipu_spec::stage::Stage;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,6 +18,8 @@ use std::time::{Duration, Instant};
 
 /// Ended jobs whose attempts are kept.
 pub const JOBS_KEPT_MAX: usize = 256;
+/// Attempts that are kept of all ended stages of a job together.
+const STAGE_ATTEMPTS_KEPT_MAX: usize = 512;
 /// Bytes that are kept of a worker's message about an attempt.
 const NOTE_BYTES_MAX: usize = 240;
 
@@ -119,6 +123,12 @@ struct JobAttempts {
     /// Completions whose records are being written, including those of attempts that had ended before.
     recording: usize,
     history: History,
+    figures: JobFigures,
+    /// The number of attempts of its ended stages, and the last of them. An active stage has an entry under its own id.
+    stage_total: u64,
+    stage_history: VecDeque<AttemptView>,
+    /// The served job that computes its totals.
+    totals_job: Option<JobId>,
 }
 
 /// The leases of a shard, which keeps its number and its rows over all attempts of an epoch.
@@ -127,6 +137,18 @@ fn of_shard(lease: &Lease) -> RangeInclusive<Lease> {
 }
 
 impl JobAttempts {
+    /// Its own attempts, ended or live.
+    fn views(&self) -> impl Iterator<Item = &AttemptView> {
+        self.history.views().chain(self.live.values().map(|attempt| &attempt.view))
+    }
+
+    fn keep_stage(&mut self, total: u64, views: Vec<AttemptView>) {
+        self.stage_total += total;
+        self.stage_history.extend(views);
+        let surplus = self.stage_history.len().saturating_sub(STAGE_ATTEMPTS_KEPT_MAX);
+        self.stage_history.drain(..surplus);
+    }
+
     /// An attempt is this far; false where it does not run.
     fn progressed(&mut self, lease: &Lease, rows_done: u64) -> bool {
         let Some(attempt) = self.live.get_mut(lease) else { return false };
@@ -194,6 +216,43 @@ struct AttemptsByJob {
     recording: usize,
 }
 
+impl AttemptsByJob {
+    /// Returns the number of attempts of a job's stages, and those that are kept.
+    fn of_stages(&self, id: JobId) -> (u64, Vec<AttemptView>) {
+        let Some(job) = self.jobs.get(&id) else { return (0, Vec::new()) };
+        let (mut total, mut views) = job.totals_job.map(|totals| self.of_totals(totals)).unwrap_or_default();
+        total += job.stage_total;
+        views.extend(job.stage_history.iter().cloned());
+        for stage in job.figures.own_stages().into_iter().filter_map(|stage| self.jobs.get(&stage.id(id))) {
+            total += stage.total;
+            views.extend(stage.views().cloned());
+        }
+        (total, views)
+    }
+
+    /// Returns all attempts of a job that computes totals, as those of its owner's stage.
+    fn of_totals(&self, id: JobId) -> (u64, Vec<AttemptView>) {
+        let (mut total, mut views) = self.of_stages(id);
+        if let Some(job) = self.jobs.get(&id) {
+            total += job.total;
+            views.extend(job.views().cloned());
+        }
+        views.iter_mut().for_each(|view| view.stage = Some(StageKey::Totals.name()));
+        (total, views)
+    }
+
+    /// Counts a job among those that have ended, and forgets the oldest of too many.
+    fn retire(&mut self, job: JobId) {
+        self.ended.retain(|ended| *ended != job);
+        self.ended.push_back(job);
+        if self.ended.len() > JOBS_KEPT_MAX
+            && let Some(oldest) = self.ended.pop_front()
+        {
+            self.jobs.remove(&oldest);
+        }
+    }
+}
+
 /// The attempts of the jobs that are served, and of the last [`JOBS_KEPT_MAX`] that were.
 #[derive(Default)]
 pub struct AttemptTable {
@@ -231,6 +290,7 @@ impl AttemptTable {
             ended_at_ms: None,
             outcome: AttemptOutcome::Running,
             note: None,
+            stage: Stage::of(lease.job).map(|stage| StageKey::Own(stage).name()),
         };
         let before = job.live.insert(lease, Attempt { worker, view, phase, beaten: false, span });
         job.rows_running -= before.map_or(0, |before| before.view.rows_done);
@@ -253,6 +313,10 @@ impl AttemptTable {
     /// Rows of an attempt's shard; 0 if it has ended.
     pub fn rows_of(&self, lease: &Lease) -> u64 {
         self.change(lease, |attempt| attempt.view.rows).unwrap_or(0)
+    }
+
+    pub fn first_row_of(&self, lease: &Lease) -> Option<u64> {
+        self.change(lease, |attempt| attempt.view.first_row)
     }
 
     /// The worker has a result with so many failed rows.
@@ -382,14 +446,54 @@ impl AttemptTable {
         let given_up = attempts.end_recordings();
         attempts.history.queued.clear();
         attempts.history.done = done;
+        attempts.figures.stop(now_ms);
         inner.recording -= given_up;
-        inner.ended.retain(|ended| *ended != job);
-        inner.ended.push_back(job);
-        if inner.ended.len() > JOBS_KEPT_MAX
-            && let Some(oldest) = inner.ended.pop_front()
-        {
-            inner.jobs.remove(&oldest);
+        inner.retire(job);
+    }
+
+    /// A job has ended without being served. It has figures if it has waited for its totals.
+    pub fn close_unserved(&self, job: JobId, now_ms: u64) {
+        let mut inner = self.lock();
+        if let Some(attempts) = inner.jobs.get_mut(&job) {
+            attempts.figures.stop(now_ms);
+            inner.retire(job);
         }
+    }
+
+    /// Ends the attempts of the stage with this id, and moves them to its job.
+    pub fn close_stage(&self, id: JobId, now_ms: u64) {
+        let mut inner = self.lock();
+        let Some(mut stage) = inner.jobs.remove(&id) else { return };
+        stage.end_all(AttemptOutcome::Stopped, now_ms);
+        if let Some(job) = inner.jobs.get_mut(&id.owner()) {
+            job.keep_stage(stage.total, stage.views().cloned().collect());
+        }
+    }
+
+    /// Copies the attempts of a job that has computed totals to their owner, because it is about to be forgotten.
+    pub fn close_totals(&self, job: JobId, owner: JobId) {
+        let mut inner = self.lock();
+        let (total, views) = inner.of_totals(job);
+        if let Some(owner) = inner.jobs.get_mut(&owner).filter(|owner| owner.totals_job == Some(job)) {
+            owner.totals_job = None;
+            owner.keep_stage(total, views);
+        }
+    }
+
+    /// Begins the figures of a job that is scheduled, and those of the job whose totals it computes.
+    pub fn plan_stages(&self, job: JobId, totals_for: Option<JobId>, plan: impl FnOnce(&mut JobFigures)) {
+        let mut inner = self.lock();
+        plan(&mut inner.jobs.entry(job).or_default().figures);
+        if let Some(owner) = totals_for {
+            let owner = inner.jobs.entry(owner).or_default();
+            owner.totals_job = Some(job);
+            owner.figures.plan_totals();
+        }
+    }
+
+    /// Reads or changes the figures of a job, if they are kept.
+    pub fn figures<T>(&self, job: JobId, access: impl FnOnce(&mut JobFigures) -> T) -> Option<T> {
+        self.lock().jobs.get_mut(&job).map(|job| access(&mut job.figures))
     }
 
     pub fn reopen(&self, job: JobId) {
@@ -404,21 +508,22 @@ impl AttemptTable {
         }
     }
 
-    pub fn of_job(&self, job: JobId) -> AttemptList {
+    pub fn of_job(&self, job: JobId, now_ms: u64) -> AttemptList {
         let inner = self.lock();
+        let (stage_total, mut stage_attempts) = inner.of_stages(job);
         let Some(job) = inner.jobs.get(&job) else { return AttemptList::default() };
-        let live = job.live.values().map(|attempt| &attempt.view);
-        let mut attempts: Vec<AttemptView> = job.history.views().chain(live).cloned().collect();
-        attempts.sort_by_key(|attempt| (attempt.started_at_ms, attempt.attempt));
-        AttemptList { total: job.total, attempts }
+        let mut attempts: Vec<AttemptView> = job.views().cloned().collect();
+        for list in [&mut attempts, &mut stage_attempts] {
+            list.sort_by_key(|attempt| (attempt.started_at_ms, attempt.attempt));
+        }
+        AttemptList { total: job.total, attempts, stage_total, stage_attempts, stages: job.figures.views(now_ms) }
     }
 
     /// The last attempts on a node, latest start first, at most `max`.
     pub fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
         let mut found: Vec<NodeAttempt> = Vec::new();
         for (job, attempts) in &self.lock().jobs {
-            let live = attempts.live.values().map(|attempt| &attempt.view);
-            let on_node = attempts.history.views().chain(live).filter(|view| view.node == *node);
+            let on_node = attempts.views().chain(&attempts.stage_history).filter(|view| view.node == *node);
             found.extend(on_node.map(|view| NodeAttempt { job: job.owner(), attempt: view.clone() }));
         }
         found.sort_by_key(|found| std::cmp::Reverse((found.attempt.started_at_ms, found.job, found.attempt.attempt)));
@@ -499,7 +604,7 @@ mod tests {
     }
 
     fn outcomes(attempts: &AttemptTable) -> Vec<AttemptOutcome> {
-        attempts.of_job(JOB).attempts.iter().map(|attempt| attempt.outcome).collect()
+        attempts.of_job(JOB, 0).attempts.iter().map(|attempt| attempt.outcome).collect()
     }
 
     fn map(attempts: &AttemptTable, done: &[(u64, u64)]) -> Vec<(u64, u64, u64, u64)> {
@@ -544,7 +649,7 @@ mod tests {
         assert_eq!(outcomes(&attempts), [AttemptOutcome::Running], "its output counts");
         attempts.recorded(&lease, AttemptOutcome::Completed);
         assert!(!attempts.is_recording(Some(JOB)) && !attempts.is_recording(None));
-        let view = attempts.of_job(JOB).attempts.remove(0);
+        let view = attempts.of_job(JOB, 0).attempts.remove(0);
         assert_eq!((view.outcome, view.rows_done, view.ended_at_ms), (AttemptOutcome::Completed, 10, Some(5)));
         assert_eq!(attempts.delivering(&lease, 1, 0), Announced::Late);
         assert!(!attempts.progressed(&lease, 3));
@@ -636,13 +741,34 @@ mod tests {
     }
 
     #[test]
+    fn stages_and_totals_leave_their_attempts_to_their_job() {
+        let (attempts, totals, merge) = (AttemptTable::default(), JobId(8), Stage::Merge.id(JOB));
+        let stages =
+            || Vec::from_iter(attempts.of_job(JOB, 0).stage_attempts.into_iter().filter_map(|view| view.stage));
+        attempts.plan_stages(totals, Some(JOB), |figures| figures.plan(0, false, false));
+        begin(&attempts, lease_of(totals, 0, 1), 1);
+        assert_eq!(stages(), ["totals"]);
+        attempts.close(totals, Vec::new(), 2);
+        attempts.close_totals(totals, JOB);
+        attempts.forget(totals);
+        attempts.plan_stages(JOB, None, |figures| figures.plan(0, true, false));
+        begin(&attempts, lease_of(merge, 0, 3), 1);
+        assert_eq!(stages(), ["totals", "merge"]);
+        attempts.close_stage(merge, 4);
+        assert_eq!(stages(), ["totals", "merge"]);
+        let list = attempts.of_job(JOB, 0);
+        assert_eq!((list.total, list.stage_total), (0, 2));
+        assert_eq!(attempts.held_by(WorkerId(1)), []);
+    }
+
+    #[test]
     fn memory_is_bounded() {
         let attempts = AttemptTable::default();
         for attempt in 0..ATTEMPTS_KEPT_MAX as u64 * 3 {
             begin(&attempts, lease(attempt, attempt), 1);
             complete(&attempts, lease(attempt, attempt), attempt);
         }
-        let list = attempts.of_job(JOB);
+        let list = attempts.of_job(JOB, 0);
         assert_eq!((list.total, list.attempts.len()), (ATTEMPTS_KEPT_MAX as u64 * 3, ATTEMPTS_KEPT_MAX));
         for attempt in 0..ATTEMPTS_KEPT_MAX as u64 * 3 {
             let attempt = attempt + 10_000;
@@ -650,7 +776,7 @@ mod tests {
             let outcome = if attempt % 2 == 0 { AttemptOutcome::Failed } else { AttemptOutcome::Stopped };
             attempts.ended(&lease(attempt, attempt), outcome, attempt, None);
         }
-        let kept = attempts.of_job(JOB).attempts;
+        let kept = attempts.of_job(JOB, 0).attempts;
         assert_eq!(kept.len(), ATTEMPTS_KEPT_MAX + WRONG_KEPT_MAX);
         assert!(kept[..WRONG_KEPT_MAX].iter().all(|attempt| attempt.outcome == AttemptOutcome::Failed));
         for job in 0..JOBS_KEPT_MAX as u64 * 2 {

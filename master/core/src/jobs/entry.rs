@@ -4,7 +4,6 @@
 
 use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::attempts::AttemptTable;
-use crate::jobs::index::{Index, JobCounts, Opener};
 use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::Recheck;
 use crate::jobs::results::ResultLog;
@@ -17,8 +16,9 @@ use quipu_master_input::dataset::RowIndex;
 use quipu_master_stages::partials::{Recorded, SpillSpace, job_error};
 use quipu_master_store::apply::Changes;
 use quipu_master_store::command::VerifiedCounts;
+use quipu_master_store::index::{Index, JobCounts, Opener};
 use quipu_master_store::memory::{HeldKind, MemoryLedger};
-use quipu_master_store::record::JobRecord;
+use quipu_master_store::record::{JobRecord, TotalsLink};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::access::Namespace;
 use quipu_spec::block::RowError;
@@ -50,9 +50,9 @@ pub struct JobEntry {
     /// Set where it executes shards of another job again.
     pub recheck: Option<Recheck>,
     pub lookups: Arc<LookupFiles>,
+    /// The job whose totals it computes.
+    pub totals_for: Option<JobId>,
     recorded: Mutex<Recorded>,
-    /// The rows and the slot time in microseconds of its shards at this leader.
-    executed: Mutex<(u64, u64)>,
     /// For what it keeps in memory.
     memory: Mutex<Option<Charge>>,
     view: watch::Sender<JobView>,
@@ -70,8 +70,8 @@ quipu_spec::impl_send_sync!(JobEntry {
     is_held,
     recheck,
     lookups,
+    totals_for,
     recorded,
-    executed,
     memory,
     view
 });
@@ -101,8 +101,8 @@ impl JobEntry {
             is_held: AtomicBool::new(false),
             recheck: None,
             lookups: Arc::default(),
+            totals_for: if let Some(TotalsLink::ComputesFor(owner)) = record.totals { Some(owner) } else { None },
             recorded: Mutex::new(recorded),
-            executed: Mutex::default(),
             memory: Mutex::default(),
             view,
         }
@@ -117,15 +117,8 @@ impl JobEntry {
         (shards > 0).then_some(VerifiedCounts { job: self.id, shards, alone })
     }
 
-    pub fn count_executed(&self, rows: u64, busy_us: u64) {
-        let mut executed = self.executed.lock().unwrap_or_else(PoisonError::into_inner);
-        *executed = (executed.0.saturating_add(rows), executed.1.saturating_add(busy_us));
-    }
-
-    /// The measured slot time per row.
-    pub fn row_us(&self) -> Option<f64> {
-        let (rows, busy_us) = *self.executed.lock().unwrap_or_else(PoisonError::into_inner);
-        (rows > 0).then(|| busy_us as f64 / rows as f64)
+    pub fn rows_total(&self) -> Option<u64> {
+        self.view.borrow().rows_total
     }
 
     pub fn view(&self) -> JobView {
@@ -185,6 +178,7 @@ impl JobEntry {
             if legal {
                 view.state = next;
                 view.error = error;
+                view.progress.take_if(|_| next == JobState::Succeeded);
                 view.elapsed_ms = elapsed_ms;
                 if next.is_final() {
                     view.ended_at_ms = Some(view.submitted_at_ms + elapsed_ms);
@@ -406,6 +400,9 @@ impl JobTable {
         if let Some(entry) = self.get(job) {
             let done = entry.recorded().progress.ranges.clone();
             self.attempts.close(job, done, unix_ms());
+            if let Some(owner) = entry.totals_for {
+                self.attempts.close_totals(job, owner);
+            }
         }
         let mut inner = self.lock();
         if !(ended && self.keeps_entries) {

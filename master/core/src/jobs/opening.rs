@@ -3,8 +3,8 @@
 use crate::errors::{no_uploads, repeated_sink, store_error, unknown_job, unknown_upload};
 use crate::jobs::admission::{Admission, AdmittedJob};
 use crate::jobs::entry::{JobEntry, JobTable};
-use crate::jobs::index::Opener;
 use crate::jobs::lookups::LookupFiles;
+use crate::jobs::planning::CheckedJob;
 use crate::jobs::recheck::{Recheck, SignBytes};
 use crate::jobs::results::{DiskResults, RECORD_BYTES_MAX, ResultLog};
 use crate::jobs::totals::stale_total;
@@ -18,6 +18,7 @@ use quipu_calc::reduce::{JobReducers, ReduceError};
 use quipu_calc::run_ids::{identity_of, identity_of_key, with_identity};
 use quipu_calc::table::dataset::DatasetIndex;
 use quipu_calc::totals::bound_total;
+use quipu_calc::workbook::value_of_earlier_pass;
 use quipu_master_input::dataset::{AdmittedParts, RowIndex};
 use quipu_master_input::table_index::{TableIndex, TablePlace};
 use quipu_master_input::uploads::Uploads;
@@ -25,6 +26,7 @@ use quipu_master_stages::partials::Recorded;
 use quipu_master_store::blobs;
 use quipu_master_store::blobs::{Blob, OutputBlob};
 use quipu_master_store::command::{Command, NewJob};
+use quipu_master_store::index::Opener;
 use quipu_master_store::keys::{KeyOwner, scoped_key};
 use quipu_master_store::ledger::ByteLedger;
 use quipu_master_store::memory::HeldKind;
@@ -76,14 +78,9 @@ pub struct JobOpener {
 quipu_spec::impl_send_sync!(JobOpener { store, admission, uploads, results, ledger, sign });
 
 impl JobOpener {
-    /// Opens a job; `admitted` if it is in memory. Blocks on the disk. Fails where its table is gone, or it is over a
-    /// limit that was lowered.
-    pub fn open(&self, job: JobId, admitted: Option<AdmittedJob>) -> Result<JobEntry, ServiceError> {
+    /// Opens a job. Blocks on the disk. Fails if its table is gone.
+    pub fn open(&self, job: JobId, admitted: AdmittedJob) -> Result<JobEntry, ServiceError> {
         let record = self.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
-        let admitted = match admitted {
-            Some(admitted) => admitted,
-            None => self.admission.get().admit(&self.spec(job)?)?,
-        };
         let recorded = self.recorded(job, &admitted)?;
         if let Some(fetch) = self.fetch_uploads([&*admitted.spec]) {
             blobs::wait_for(fetch)?;
@@ -115,6 +112,7 @@ impl JobOpener {
             }
             None => ResultLog::in_memory(header),
         };
+        let results = if admitted.selector.is_some() { results.with_hidden_outputs() } else { results };
         let age = Duration::from_millis(unix_ms().saturating_sub(record.fixed.submitted_at_ms));
         let mut entry = JobEntry::new(job, &record, age, admitted, recorded, Arc::new(results), index);
         entry.end_results_before(&entry.recorded().progress.errors);
@@ -184,10 +182,16 @@ impl JobOpener {
         Ok(recheck)
     }
 
+    /// Returns the spec of a job, as far as it is planned.
     pub fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
-        let json = self.store.spec(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
-        JobSpec::from_json(&json)
-            .map_err(|cause| ServiceError::new(Code::BadSpec, format!("read the spec of job {job}: {cause}")))
+        match self.store.planned_spec(job).map_err(store_error)? {
+            Some(json) => parse_spec(job, &json),
+            None => self.submitted_spec(job),
+        }
+    }
+
+    pub fn submitted_spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
+        parse_spec(job, &self.store.spec(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?)
     }
 
     pub fn recorded(&self, job: JobId, admitted: &AdmittedJob) -> Result<Recorded, ServiceError> {
@@ -301,9 +305,16 @@ impl JobOpener {
         &self,
         mut request: SubmitRequest,
         origin: JobOrigin,
-    ) -> Result<(Command, AdmittedJob), ServiceError> {
+    ) -> Result<(Command, CheckedJob), ServiceError> {
         let admission = self.admission.get();
-        self.note_version(&mut request.spec, origin)?;
+        match (origin, &mut request.spec.sources) {
+            (JobOrigin::Retry(_) | JobOrigin::Schedule { .. }, Some(sources)) => sources.is_resolved = false,
+            (JobOrigin::Recheck { .. }, sources) => *sources = None,
+            _ => {}
+        }
+        if !request.spec.is_unresolved() {
+            self.note_version(&mut request.spec, origin)?;
+        }
         // An output from a cache would verify nothing.
         request.spec.queue.cache &= !matches!(origin, JobOrigin::Recheck { .. });
         let (worker_commits, is_retry) = (request.spec.worker_commits(), matches!(origin, JobOrigin::Retry(_)));
@@ -329,17 +340,24 @@ impl JobOpener {
             apply_quantile_default(&mut request.spec);
         }
         let defined = request.spec.symbols.definitions.len();
-        let admitted = admission.admit_new(&mut request.spec)?;
+        let resolves_now =
+            origin == JobOrigin::Client && request.spec.is_unresolved() && request.spec.queue.after.is_empty();
+        // A repeated request is the same one, whatever files it would find by then.
+        let digest =
+            resolves_now.then(|| request_digest(&request.spec, defined, &to_json(&request.spec)?)).transpose()?;
+        let checked = self.check_new(&admission, &mut request.spec, resolves_now)?;
         let spec = &request.spec;
-        if admitted.ends_with_stage() && matches!(origin, JobOrigin::Recheck { .. }) {
-            let message = "output that workers merged can't be verified afterwards; to verify a job \
-                           while it runs, submit it with --verify";
+        if (spec.selects_rows() || checked.admitted.as_ref().is_some_and(AdmittedJob::ends_with_stage))
+            && matches!(origin, JobOrigin::Recheck { .. })
+        {
+            let message = "output that workers merged, and sorted or limited rows, can't be verified afterwards; to \
+                           verify a job while it runs, submit it with --verify";
             return Err(ServiceError::new(Code::NotVerifiable, message));
         }
         if origin == JobOrigin::Client {
             self.check_input(spec)?;
         }
-        let mut new = new_job(spec, defined, &admitted, unix_ms(), admission.limits.dependents_max)?;
+        let mut new = new_job(spec, defined, checked.rows, unix_ms(), admission.limits.dependents_max)?;
         let namespace = spec.queue.namespace.as_str();
         let opener = request.token.map_or(Opener::Cluster, Opener::Token);
         new.opened_by = (!admission.has_place(&spec.queue.namespace)).then_some(opener.number());
@@ -348,7 +366,7 @@ impl JobOpener {
         new.facts.traceparent = request.traceparent;
         new.facts.idempotency_key = request.idempotency_key.map(|key| scoped_key(KeyOwner::Job, namespace, &key));
         match origin {
-            JobOrigin::Client => {}
+            JobOrigin::Client => new.digest = digest.unwrap_or(new.digest),
             JobOrigin::Retry(job) => {
                 new.facts.retry_of = Some(job);
                 // The same request is the same retry, whatever has been tried again in between.
@@ -365,7 +383,7 @@ impl JobOpener {
         if !self.store.is_durable() {
             new.spec = Bytes::new();
         }
-        Ok((Command::Submit(Box::new(new)), admitted))
+        Ok((Command::Submit(Box::new(new)), checked))
     }
 
     /// Memory for the functions of its namespace that [`Self::submission`] will copy into a job; held until the job is
@@ -388,6 +406,11 @@ impl JobOpener {
     /// Checks that a job may read its table: an upload belongs to the namespaces that have sent it, and to all others
     /// it is not there. Errors: [`Code::UnknownUpload`]
     pub fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
+        if let Some(sources) = spec.sources.as_ref().filter(|sources| !sources.is_resolved) {
+            let mut fixed = JobSpec { sources: None, ..spec.clone() };
+            fixed.lookups.retain(|name, _| !sources.lookups.contains_key(name));
+            return self.check_input(&fixed);
+        }
         LookupFiles::find(self, spec)?;
         match self.early_input(spec) {
             Some((uploads, digest)) if uploads.is_arriving(digest, &spec.queue.namespace) => Ok(()),
@@ -414,8 +437,9 @@ impl JobOpener {
     }
 
     /// Notes which versions of files a job is for, if others may write to them. Blocks on their disk.
-    fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
-        let total = bound_total(spec).filter(|_| matches!(origin, JobOrigin::Client | JobOrigin::Retry(_)));
+    pub(super) fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
+        let total = bound_total(spec).or_else(|| value_of_earlier_pass(spec));
+        let total = total.filter(|_| matches!(origin, JobOrigin::Client | JobOrigin::Retry(_)));
         let total = total.map(str::to_owned);
         let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
         self.admission.get().check_files(input)?;
@@ -466,6 +490,16 @@ impl JobOpener {
     }
 }
 
+pub(super) fn to_json(spec: &JobSpec) -> Result<Vec<u8>, ServiceError> {
+    let failure = |cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}"));
+    spec.to_json().map(String::into_bytes).map_err(failure)
+}
+
+fn parse_spec(job: JobId, json: &[u8]) -> Result<JobSpec, ServiceError> {
+    JobSpec::from_json(json)
+        .map_err(|cause| ServiceError::new(Code::BadSpec, format!("read the spec of job {job}: {cause}")))
+}
+
 /// The submitter of a new job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobOrigin {
@@ -484,18 +518,15 @@ pub enum JobOrigin {
     },
 }
 
-/// A job that is accepted now, as a record for the store. The client has defined so many of its functions.
-fn new_job(
+/// Returns the store's record of a job that is accepted now. Its first `defined` functions are the client's.
+pub(super) fn new_job(
     spec: &JobSpec,
     defined: usize,
-    admitted: &AdmittedJob,
+    rows_total: Option<u64>,
     now_ms: u64,
     dependents_max: u32,
 ) -> Result<NewJob, ServiceError> {
-    let json = spec
-        .to_json()
-        .map(String::into_bytes)
-        .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the job's spec: {cause}")))?;
+    let json = to_json(spec)?;
     let facts = JobFacts {
         kind: spec.kind.name().to_owned(),
         name: spec.name.clone(),
@@ -511,7 +542,7 @@ fn new_job(
         retention_ms: spec.queue.retention_ms,
         idempotency_key: None,
         spec_bytes: json.len() as u64,
-        rows_total: admitted.plan.rows_final.then_some(admitted.plan.rows_known),
+        rows_total,
         upload: Some(spec.uploads().collect::<Vec<_>>().join(" ")).filter(|digests| !digests.is_empty()),
         retry_of: None,
         schedule: None,

@@ -4,6 +4,8 @@
 //! them, and the scheduler's window bounds the buffer. *On disk* (cluster), a small output is stored with its shard's
 //! record, and a larger one in a file that is synced before the record. Both stay readable until the job is removed.
 //! Disk space is reserved before an output is fetched ([`ResultLog::room`]).
+//!
+//! If the master sorts or limits a job's rows, the outputs are *hidden*: readers wait for the result that replaces them.
 
 use crate::errors::unknown_job;
 use bytes::Bytes;
@@ -21,6 +23,7 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -70,6 +73,10 @@ struct ResultParts {
     end: Option<ResultsEnd>,
     /// The lowest row that fails the job. Readers get nothing from its shard on, so that their rows have no gap.
     failed_row: Option<u64>,
+    /// Whether the segments are hidden outputs.
+    is_hidden: bool,
+    /// The rows in the hidden outputs that were counted, and the end of the last of their shards.
+    counted: (u64, u64),
     /// Whether the only reader of results in memory has come.
     taken: bool,
     /// The reader has taken the rows before this one.
@@ -110,6 +117,8 @@ pub struct ResultLog {
     inner: Mutex<ResultParts>,
     header: Bytes,
     storage: Storage,
+    /// Whether it began with hidden outputs.
+    hides_outputs: bool,
     changed: watch::Sender<()>,
 }
 
@@ -170,7 +179,56 @@ impl ResultLog {
 
     fn new(header: Bytes, storage: Storage, inner: ResultParts) -> Self {
         let (changed, _) = watch::channel(());
-        Self { inner: Mutex::new(inner), header, storage, changed }
+        Self { inner: Mutex::new(inner), header, storage, hides_outputs: false, changed }
+    }
+
+    /// Hides the outputs of shards from readers.
+    pub fn with_hidden_outputs(mut self) -> Self {
+        self.lock().is_hidden = true;
+        self.hides_outputs = true;
+        self
+    }
+
+    pub fn hides_outputs(&self) -> bool {
+        self.hides_outputs
+    }
+
+    /// Notes that the recorded shard which ends at `end_row` has this many `rows` in its hidden output.
+    pub fn count_rows(&self, end_row: u64, rows: u64) {
+        let (all, end) = &mut self.lock().counted;
+        (*all, *end) = (all.saturating_add(rows), end_row.max(*end));
+    }
+
+    /// Whether the shards before `row` are known to have at least `rows` rows in their hidden outputs.
+    pub fn has_rows_before(&self, row: u64, rows: u64) -> bool {
+        let (all, end) = self.lock().counted;
+        all >= rows && end <= row
+    }
+
+    /// Passes the hidden output that begins at `first_row` to `take`, and returns the row at which its shard ends. Blocks.
+    /// An error of the log has a [`ServiceError`] as its cause.
+    pub fn read_output(&self, first_row: u64, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<u64> {
+        let unreadable = |what| io::Error::other(self.unreadable(first_row, what));
+        let segment = self.lock().segments.get(&first_row).cloned();
+        let (rows, stored) = segment.ok_or_else(|| unreadable("they are missing".to_owned()))?;
+        let (first, mut rest) = self.read_or_fetch(first_row, &stored).map_err(io::Error::other)?;
+        take(&first)?;
+        while rest.len > 0 {
+            take(&self.read_piece(&mut rest).map_err(unreadable)?)?;
+        }
+        Ok(first_row + rows)
+    }
+
+    /// Removes the file of hidden outputs, once the result that replaces them is recorded. Blocks.
+    pub fn remove_hidden_outputs(&self) {
+        let Storage::Disk(place) = &self.storage else { return };
+        self.lock().file = None;
+        // With a replicated log there is no such file, and each master removes the blobs that no record names.
+        match std::fs::remove_file(&place.path) {
+            Ok(()) => place.ledger.results_cut(place.job, blobs::stored_bytes(place.folder(), place.job)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!(job_id = %place.job, %error, "remove unsorted rows"),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, ResultParts> {
@@ -264,6 +322,16 @@ impl ResultLog {
     /// Returns where they are, and their entry in the shard's record. Fails where the file is full or can't be written;
     /// [`Code::DiskFull`] where others have taken the room meanwhile.
     pub fn put(&self, bytes: Bytes, room: StorageRoom) -> Result<(StoredRows, OutputRecord), ServiceError> {
+        self.put_as(bytes, room, false)
+    }
+
+    /// Like [`Self::put`]. With `is_blob`, a single master too keeps the bytes outside the job's file.
+    fn put_as(
+        &self,
+        bytes: Bytes,
+        room: StorageRoom,
+        is_blob: bool,
+    ) -> Result<(StoredRows, OutputRecord), ServiceError> {
         let len = bytes.len() as u64;
         let place = match &self.storage {
             Storage::Memory(_) => return Ok((StoredRows::Memory(bytes), OutputRecord::None)),
@@ -290,7 +358,7 @@ impl ResultLog {
                 ));
             }
             let file = match &inner.file {
-                _ if place.store.is_shared() => None,
+                _ if is_blob || place.store.is_shared() => None,
                 Some(file) => Some(Arc::clone(file)),
                 None => {
                     let file = place.open().map_err(|error| place.trouble("open the file of results", &error))?;
@@ -309,7 +377,10 @@ impl ResultLog {
             Some((file, offset)) => {
                 place.append(&file, offset, &bytes).map(|()| StoredRows::Spooled { offset, len, digest })
             }
-            None => place.replicate(blob, &bytes).map(|()| StoredRows::Blob(blob)),
+            None if place.store.is_shared() => place.replicate(blob, &bytes).map(|()| StoredRows::Blob(blob)),
+            None => blobs::write(place.folder(), &blob, &bytes[..])
+                .map(|()| StoredRows::Blob(blob))
+                .map_err(|error| place.trouble(&format!("write {len} bytes of results"), &error)),
         };
         let mut inner = self.lock();
         inner.writing -= 1;
@@ -326,7 +397,9 @@ impl ResultLog {
     /// Stores the next piece of a long document; blocks. Errors: as [`Self::room`] and [`Self::put`].
     pub fn put_piece(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
         let room = self.room(bytes.len() as u64)?;
-        self.put(bytes, room).map(|(stored, output)| ResultPiece { output, place: stored.place() })
+        // The job's file is removed with the hidden outputs.
+        self.put_as(bytes, room, self.hides_outputs)
+            .map(|(stored, output)| ResultPiece { output, place: stored.place() })
     }
 
     /// Drops the pieces of a document that was not finished; returns their bytes.
@@ -334,9 +407,13 @@ impl ResultLog {
         let inner = self.lock();
         let (bytes, file) = (inner.spooled_bytes + inner.blob_bytes, inner.file.clone());
         drop(inner);
-        if self.rewind()
-            && let Some(Err(error)) = file.map(|file| file.set_len(0))
-        {
+        let is_rewound = self.rewind();
+        if self.hides_outputs {
+            // Those outputs stay.
+            let inner = self.lock();
+            return bytes.saturating_sub(inner.spooled_bytes + inner.blob_bytes);
+        }
+        if is_rewound && let Some(Err(error)) = file.map(|file| file.set_len(0)) {
             tracing::warn!(%error, "truncate a result file");
         }
         bytes
@@ -369,7 +446,7 @@ impl ResultLog {
     /// because a caller may wait for the job's end before it reads.
     pub fn window_start(&self) -> u64 {
         let inner = self.lock();
-        if inner.is_being_read { inner.rows_taken } else { inner.measured.0 }
+        if inner.is_being_read && !self.hides_outputs { inner.rows_taken } else { inner.measured.0 }
     }
 
     /// Sets what is called when the reader has moved [`Self::window_start`].
@@ -387,6 +464,7 @@ impl ResultLog {
 
     /// Ends with a result that is recorded.
     pub fn finish_with(&self, head: &ResultHead) {
+        self.drop_hidden();
         match head {
             ResultHead::Rows { rows, .. } => self.finish_rows(*rows),
             ResultHead::Document(document) => self.finish_document(document.clone()),
@@ -410,6 +488,18 @@ impl ResultLog {
 
     pub fn finish_error(&self, error: ServiceError) {
         self.finish(ResultsEnd::Error(error));
+        if self.hides_outputs {
+            self.lock().segments.clear();
+        }
+    }
+
+    /// Forgets the hidden outputs, so that the segments can be those of a result.
+    fn drop_hidden(&self) {
+        let mut inner = self.lock();
+        if std::mem::take(&mut inner.is_hidden) {
+            inner.segments.clear();
+            inner.failed_row = None;
+        }
     }
 
     fn finish(&self, end: ResultsEnd) {
@@ -612,7 +702,7 @@ impl DiskResults {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    pub(super) fn trouble(&self, doing: &str, error: &std::io::Error) -> ServiceError {
+    pub(crate) fn trouble(&self, doing: &str, error: &std::io::Error) -> ServiceError {
         match error.kind() {
             std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
                 ServiceError::new(Code::DiskFull, format!("{doing}: {error}"))
@@ -783,7 +873,9 @@ impl Reader {
 
     fn look(&self) -> Next {
         let mut inner = self.log.lock();
-        let segment = if self.log.is_on_disk() {
+        let segment = if inner.is_hidden {
+            None
+        } else if self.log.is_on_disk() {
             inner.segments.get(&self.row).cloned()
         } else {
             inner.segments.remove(&self.row)
@@ -854,6 +946,19 @@ mod tests {
         log.finish_error(ServiceError::new(Code::SpoolFull, "any error"));
         let read: Vec<_> = log.read().expect("first read").map(Result::ok).collect().await;
         assert_eq!(read, [Some(Bytes::from_static(b"ab")), None]);
+    }
+
+    #[tokio::test]
+    async fn result_replaces_hidden_outputs() {
+        let log = Arc::new(ResultLog::in_memory(Bytes::new()).with_hidden_outputs());
+        put(&log, 0, "ba");
+        let reader = tokio::spawn({
+            let log = Arc::clone(&log);
+            async move { collect(&log).await }
+        });
+        tokio::task::yield_now().await;
+        log.finish_with(&ResultHead::Document(Bytes::from_static(b"ab")));
+        assert_eq!(reader.await.expect("no panic").expect("rows"), b"ab");
     }
 
     #[tokio::test]

@@ -1,17 +1,18 @@
-//! Spills sorted runs of groups that are too large for memory to files next to the results.
+//! Spills sorted runs of groups or rows that are too large for memory to files next to the results.
 //!
-//! The files are anonymous and never synced: the job log has the same groups, and a restarted master writes the files
+//! The files are anonymous and never synced: the job log has the same data, and a restarted master writes the files
 //! again. While open, they count against the namespace's quota and the disk, as results do.
 
 use crate::jobs::results::DiskResults;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::Charge;
 use quipu_calc::reduce::{ReduceError, RunFile, RunStorage};
+use quipu_dataset::encode::{SortSpace, TemporarySpace};
 use quipu_master_store::ledger::StoredKind;
 use quipu_master_store::memory::HeldKind;
 use std::fmt;
 use std::fs::File;
-use std::io::Write;
+use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
@@ -62,6 +63,34 @@ impl RunFile for SpilledRun {
             Ok(()) => Ok(read),
             Err(error) => Err(ReduceError::Storage { code: Code::SpoolRead, message: format!("read groups: {error}") }),
         }
+    }
+}
+
+/// The memory and the file of a sort of rows.
+pub struct SortSpill {
+    place: DiskResults,
+    charges: Vec<Charge>,
+}
+
+impl SortSpill {
+    pub fn new(place: &DiskResults) -> Self {
+        Self { place: place.clone(), charges: Vec::new() }
+    }
+}
+
+impl SortSpace for SortSpill {
+    fn memory_bytes(&self) -> usize {
+        self.place.memory_bytes_max().min(TemporarySpace.memory_bytes())
+    }
+
+    fn create_file(&mut self) -> io::Result<File> {
+        tempfile::tempfile_in(self.place.folder())
+    }
+
+    fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+        let room = self.place.ledger.room(&self.place.namespace, StoredKind::Results, bytes);
+        self.charges.extend(room.map_err(io::Error::other)?.written());
+        Ok(())
     }
 }
 

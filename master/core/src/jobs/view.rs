@@ -44,6 +44,7 @@ pub fn view_of(id: JobId, record: &JobRecord) -> JobView {
         owner: record.owner,
         warnings: Vec::new(),
         estimates: record.estimates.clone().unwrap_or_default(),
+        progress: None,
     }
 }
 

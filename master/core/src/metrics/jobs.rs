@@ -3,10 +3,10 @@
 use super::collect::{counters, gauge, gauges};
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
-use crate::jobs::index::JobCounts;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::service::JobState;
+use quipu_master_store::index::JobCounts;
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;
 use std::fmt;

@@ -10,6 +10,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::service::NodeState;
+use quipu_master_stages::figures::StageBacklog;
 use quipu_node::config::ScaleConfig;
 use quipu_spec::ids::Role;
 use std::fmt;
@@ -54,23 +55,26 @@ impl Autoscaler {
             index.waiting_count()
         });
         ClusterLoad {
-            jobs: active.iter().map(|entry| backlog_of(entry)).collect(),
+            jobs: active.iter().map(|entry| self.backlog_of(entry)).collect(),
             jobs_waiting,
             shard_us: self.nodes.shard_us(),
             workers: workers.len() as u32,
             slots_per_worker: (!workers.is_empty()).then(|| slots as f64 / workers.len() as f64),
         }
     }
-}
 
-fn backlog_of(entry: &JobEntry) -> JobBacklog {
-    let view = entry.view();
-    let rows_left = view.rows_total.map(|rows| rows.saturating_sub(view.rows_done));
-    JobBacklog {
-        rows_left: rows_left.filter(|rows| *rows > 0 || !entry.admitted.ends_with_stage()),
-        row_us: entry.row_us(),
-        age_ms: entry.age_ms(),
-        deadline_ms: entry.admitted.spec.deadline_ms,
+    fn backlog_of(&self, entry: &JobEntry) -> JobBacklog {
+        let stages = self.jobs.attempts.figures(entry.id, |figures| figures.backlog());
+        let stages = stages.unwrap_or(StageBacklog { shards: 1, ..StageBacklog::default() });
+        // A job that waits for these totals is not active, and reads the same rows afterwards.
+        let owner_us = stages.pass_us.filter(|_| entry.totals_for.is_some()).unwrap_or(0.0);
+        JobBacklog {
+            work_ms: stages.work_us.map(|own_us| (own_us + owner_us) / 1e3),
+            shards: stages.shards,
+            holds_runs: stages.holds_runs,
+            age_ms: entry.age_ms(),
+            deadline_ms: entry.admitted.spec.deadline_ms,
+        }
     }
 }
 

@@ -2,10 +2,10 @@
 //!
 //! Each job needs its remaining work divided by its remaining time, in slots. That quotient is constant while the job is
 //! on schedule, so the number does not sink as the backlog does. It rises immediately, and falls only after a cooldown.
+//! Autoscalers choose which workers to stop, so it does not fall at all while any worker holds runs.
 
 use quipu_api::scale::{ScaleBounds, ScaleReason, ScaleView};
 use quipu_node::config::ScaleConfig;
-use quipu_spec::BLOCK_ROWS;
 use std::collections::VecDeque;
 
 /// The remaining time of a late job. New workers would not start in less.
@@ -14,10 +14,12 @@ const TIME_LEFT_MIN_MS: u64 = 5_000;
 /// An active job that is not paused.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JobBacklog {
-    /// `None` while its table is being indexed, or workers merge its groups.
-    pub rows_left: Option<u64>,
-    /// Slot time per row; `None` before its first shard has ended.
-    pub row_us: Option<f64>,
+    /// The slot time of all its unfinished stages; `None` before its size and a rate are known.
+    pub work_ms: Option<f64>,
+    /// The most shards that it can run at once.
+    pub shards: u64,
+    /// Whether stopping a worker would lose runs that it needs.
+    pub holds_runs: bool,
     pub age_ms: u64,
     pub deadline_ms: Option<u64>,
 }
@@ -40,12 +42,16 @@ pub struct ScalePolicy {
     /// Times and needs within the cooldown; the needs descend.
     peaks: VecDeque<(u64, u32)>,
     slots_per_worker: f64,
+    /// The last answer, before its bounds.
+    held: u32,
+    /// The most workers that have run since jobs began to hold runs. A dip must not count, or it would stop further holders.
+    holders: u32,
 }
 
 impl ScalePolicy {
     /// A new leader has measured nothing, so it keeps the present workers for one cooldown.
     pub fn new(now_ms: u64, workers: u32) -> Self {
-        Self { peaks: VecDeque::from([(now_ms, workers)]), slots_per_worker: 1.0 }
+        Self { peaks: VecDeque::from([(now_ms, workers)]), slots_per_worker: 1.0, held: workers, holders: 0 }
     }
 
     pub fn step(&mut self, now_ms: u64, load: &ClusterLoad, config: &ScaleConfig, bounds: ScaleBounds) -> ScaleView {
@@ -56,7 +62,10 @@ impl ScalePolicy {
 
         self.peaks.retain(|(at_ms, peak)| *peak > needed && now_ms.saturating_sub(*at_ms) < config.down_after_ms);
         self.peaks.push_back((now_ms, needed));
-        let held = self.peaks.front().map_or(needed, |(_, peak)| *peak);
+        let jobs_with_runs = load.jobs.iter().filter(|job| job.holds_runs).count() as u64;
+        self.holders = if jobs_with_runs > 0 { self.holders.max(load.workers) } else { 0 };
+        let held = self.peaks.front().map_or(needed, |(_, peak)| *peak).max(self.held.min(self.holders));
+        self.held = held;
 
         let max = bounds.max.unwrap_or(config.workers_max.max(bounds.min.unwrap_or(0)));
         let min = bounds.min.unwrap_or(config.workers_min).min(max);
@@ -66,7 +75,14 @@ impl ScalePolicy {
             held if held.min(max) > needed => ScaleReason::Cooldown,
             _ => reason,
         };
-        ScaleView { wanted: held.clamp(min, max), reason, workers: load.workers, jobs, backlog_slot_s: work_ms / 1e3 }
+        ScaleView {
+            wanted: held.clamp(min, max),
+            reason,
+            workers: load.workers,
+            jobs,
+            backlog_slot_s: work_ms / 1e3,
+            jobs_with_runs,
+        }
     }
 }
 
@@ -78,12 +94,10 @@ fn demand(load: &ClusterLoad, finish_within_ms: u64) -> (f64, f64, ScaleReason) 
     let mut reason =
         if load.jobs.is_empty() && load.jobs_waiting == 0 { ScaleReason::Idle } else { ScaleReason::Backlog };
     for job in &load.jobs {
-        let own_ms = job.rows_left.zip(job.row_us).map_or(shard_ms, |(rows, row_us)| rows as f64 * row_us / 1e3);
+        let own_ms = job.work_ms.unwrap_or(shard_ms);
         let deadline_ms = job.deadline_ms.filter(|deadline_ms| *deadline_ms < finish_within_ms);
         let left_ms = deadline_ms.unwrap_or(finish_within_ms).saturating_sub(job.age_ms).max(TIME_LEFT_MIN_MS);
-        // A shard has at least one block.
-        let blocks = job.rows_left.map_or(1, |rows| rows.div_ceil(BLOCK_ROWS));
-        slots += (own_ms / left_ms as f64).min(blocks as f64);
+        slots += (own_ms / left_ms as f64).min(job.shards as f64);
         work_ms += own_ms;
         if deadline_ms.is_some() {
             reason = ScaleReason::Deadline;
@@ -101,7 +115,7 @@ mod tests {
 
     /// A job of this many slot seconds.
     fn job(slot_s: u64) -> JobBacklog {
-        JobBacklog { rows_left: Some(slot_s * 1_000_000), row_us: Some(1.0), ..JobBacklog::default() }
+        JobBacklog { work_ms: Some(slot_s as f64 * 1e3), shards: u64::MAX, ..JobBacklog::default() }
     }
 
     fn first_answer(jobs: Vec<JobBacklog>, bounds: ScaleBounds) -> (u32, ScaleReason) {
@@ -113,7 +127,7 @@ mod tests {
     #[test]
     fn workers_follow_work_time_and_bounds() {
         let (free, bounded) = (ScaleBounds::default(), ScaleBounds { min: Some(2), max: Some(8) });
-        let one_block = JobBacklog { rows_left: Some(BLOCK_ROWS), row_us: Some(1e9), ..job(0) };
+        let one_block = JobBacklog { shards: 1, ..job(1_000_000) };
         for (jobs, bounds, expected) in [
             (vec![], free, (0, ScaleReason::Idle)),
             (vec![], bounded, (2, ScaleReason::Minimum)),
@@ -135,6 +149,21 @@ mod tests {
         assert_eq!([wanted(0), wanted(59_999), wanted(60_000)], [5, 5, 0]);
     }
 
+    #[test]
+    fn workers_stay_while_they_hold_runs() {
+        let mut policy = ScalePolicy::new(0, 0);
+        let mut wanted = |now_s: u64, slot_s, holds_runs, workers| {
+            let jobs = vec![JobBacklog { holds_runs, ..job(slot_s) }];
+            let load = ClusterLoad { jobs, workers, ..ClusterLoad::default() };
+            policy.step(now_s * 1_000, &load, &CONFIG, ScaleBounds::default()).wanted
+        };
+        assert_eq!(wanted(0, 600, true, 1), 10);
+        assert_eq!(wanted(100, 1, true, 4), 4, "workers that never came hold nothing");
+        assert_eq!(wanted(200, 1, true, 3), 4, "a lost worker is replaced");
+        assert_eq!(wanted(300, 1, true, 9), 4, "workers of another autoscaler do not raise it");
+        assert_eq!(wanted(301, 1, false, 4), 1);
+    }
+
     /// Jobs arrive at random, rates are measured with 30 % of noise, and workers of one slot start after 20 s.
     #[test]
     fn sim_no_worker_is_stopped_within_a_cooldown_of_its_need() {
@@ -145,20 +174,22 @@ mod tests {
                 (state >> 33) % bound
             };
             let (mut policy, mut history) = (ScalePolicy::new(0, 0), Vec::<u32>::new());
-            let (mut jobs, mut last_rise_s) = (Vec::<JobBacklog>::new(), 0);
+            let (mut jobs, mut last_rise_s) = (Vec::<(u64, JobBacklog)>::new(), 0);
             for second in 0..1_500_usize {
                 if second < 1_200 && below(90) == 0 {
-                    jobs.push(job(1 + below(900)));
+                    jobs.push(((1 + below(900)) * 1_000_000, job(0)));
                 }
                 let workers = history[second.saturating_sub(20)..].iter().copied().min().unwrap_or(0);
                 let share = u64::from(workers) * 1_000_000 / jobs.len().max(1) as u64;
-                for job in &mut jobs {
-                    job.rows_left = job.rows_left.map(|rows| rows.saturating_sub(share));
-                    (job.age_ms, job.row_us) = (job.age_ms + 1_000, Some(0.7 + below(60) as f64 / 100.0));
+                for (left_us, job) in &mut jobs {
+                    *left_us = left_us.saturating_sub(share);
+                    let noise = 0.7 + below(60) as f64 / 100.0;
+                    (job.age_ms, job.work_ms) = (job.age_ms + 1_000, Some(*left_us as f64 * noise / 1e3));
                     assert!(job.age_ms <= 120_000, "seed {seed}: a job takes over twice its time");
                 }
-                jobs.retain(|job| job.rows_left > Some(0));
-                let load = ClusterLoad { jobs: jobs.clone(), workers, ..ClusterLoad::default() };
+                jobs.retain(|(left_us, _)| *left_us > 0);
+                let load =
+                    ClusterLoad { jobs: jobs.iter().map(|(_, job)| *job).collect(), workers, ..ClusterLoad::default() };
                 let wanted = policy.step(second as u64 * 1_000, &load, &CONFIG, ScaleBounds::default()).wanted;
                 let before = history.last().copied().unwrap_or(0);
                 last_rise_s = if wanted > before { second } else { last_rise_s };

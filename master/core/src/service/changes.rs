@@ -2,10 +2,10 @@
 
 use super::MasterService;
 use crate::errors::{store_error, unknown_job};
-use crate::jobs::index::PausedBy;
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection, JobSelector};
 use quipu_api::service::{Code, JobQuery, JobState, ServiceError};
 use quipu_master_store::command::{Command, CommandOutcome};
+use quipu_master_store::index::PausedBy;
 use quipu_master_store::reads::Reads;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;

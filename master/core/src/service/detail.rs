@@ -7,11 +7,14 @@ use quipu_api::detail::{
     AttemptList, ClusterView, FORMULAS_TOLD_MAX, FormulaForm, JobDetail, JobTally, NODES_TOLD_MAX, NodeAttempt,
     PausedView, RUNNING_TOLD_MAX, RunningJob, ShardMap, StateCounts, StorageView,
 };
-use quipu_api::service::{JobService as _, JobState, JobView, ServiceError};
+use quipu_api::service::{JobService as _, JobState, JobView, ServiceError, StagedProgress};
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::program::{JobProgram, lost_metadata};
+use quipu_calc::totals::with_placeholders;
+use quipu_master_stages::figures::JobFigures;
 use quipu_master_store::ledger::StoredKind;
 use quipu_master_store::reads::Reads;
+use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::TierChoice;
@@ -25,10 +28,16 @@ impl MasterService {
     /// Compiles a job. Returns its program, unless that is no longer accepted, and its client's warnings with its own.
     pub(super) fn review(&self, spec: &JobSpec) -> (Option<JobProgram>, Vec<String>) {
         let limits = &self.opener.admission.get().limits.formula;
-        let program = JobProgram::compile(spec, limits, TierChoice::Auto).ok();
-        let own = program.iter().flat_map(JobProgram::notes).chain(lost_metadata(spec, spec.cell_format(), limits));
+        let (spec, passes) = with_placeholders(spec, limits).unwrap_or_else(|_| (spec.clone(), Vec::new()));
+        let compile = |spec: &JobSpec| JobProgram::compile(spec, limits, TierChoice::Auto).ok();
+        let (program, passes) = (compile(&spec), Vec::from_iter(passes.iter().filter_map(|pass| compile(&pass.job))));
+        let notes = passes.iter().chain(&program).flat_map(JobProgram::notes);
         let mut warnings = spec.warnings.clone();
-        warnings.extend(own.filter(|warning| !spec.warnings.contains(warning)));
+        for warning in notes.chain(lost_metadata(&spec, spec.cell_format(), limits)) {
+            if !warnings.contains(&warning) {
+                warnings.push(warning);
+            }
+        }
         (program, warnings)
     }
 
@@ -125,7 +134,12 @@ impl MasterService {
 
     pub(super) fn attempts_of(&self, job: JobId) -> Result<AttemptList, ServiceError> {
         self.view(job)?;
-        Ok(self.jobs.attempts.of_job(job))
+        Ok(self.jobs.attempts.of_job(job, unix_ms()))
+    }
+
+    /// The progress of a job that is not served, if this leader has run any of its stages.
+    pub(super) fn staged_progress(&self, job: JobId) -> Option<StagedProgress> {
+        self.jobs.attempts.figures(job, JobFigures::progress).flatten()
     }
 
     pub(super) fn attempts_on(&self, node: &NodeId) -> Vec<NodeAttempt> {

@@ -16,10 +16,10 @@ use crate::dispatcher::DispatcherHandle;
 use crate::dispatcher::spans::commit;
 use crate::errors::{no_uploads, store_error, unknown_job};
 use crate::eval::{EvalEngine, Payer};
-use crate::jobs::admission::{Admission, AdmittedJob};
+use crate::jobs::admission::Admission;
 use crate::jobs::entry::{JobEntry, JobTable};
-use crate::jobs::index::{Index, Opener};
 use crate::jobs::opening::{JobOpener, JobOrigin};
+use crate::jobs::planning::CheckedJob;
 use crate::jobs::results::{ResultLog, in_pieces};
 use crate::jobs::view::{view_of, view_with_progress};
 use crate::nodes::NodeTable;
@@ -34,8 +34,8 @@ use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
 use quipu_api::service::{
-    Code, JobQuery, JobService, JobState, JobView, MasterChange, MasterView, NO_WORKER, NodeView, ScheduleChange,
-    ScheduleView, ServiceError, SubmitRequest, Upload,
+    Code, JobQuery, JobService, JobState, JobView, MasterChange, MasterView, NO_WORKER, NamespaceStorage, NodeView,
+    ScheduleChange, ScheduleView, ServiceError, SubmitRequest, Upload,
 };
 use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
 use quipu_calc::budget::Charge;
@@ -43,6 +43,7 @@ use quipu_calc::workbook::BookPlan;
 use quipu_master_store::Store;
 use quipu_master_store::blobs::Blob;
 use quipu_master_store::command::CommandOutcome;
+use quipu_master_store::index::{Index, Opener};
 use quipu_master_store::keys::is_of_another_version;
 use quipu_master_store::memory::{HeldKind, charged_bytes};
 use quipu_master_store::reads::Reads;
@@ -63,6 +64,8 @@ use tokio::sync::watch;
 
 /// Watchers get at most ten changes a second.
 const WATCH_PERIOD: Duration = Duration::from_millis(100);
+/// How often a watcher checks the progress of the totals that its job waits for.
+const TOTALS_WATCH_PERIOD: Duration = Duration::from_millis(500);
 /// Parts of jobs (formulas, variables, values) of one request that are checked on the runtime's thread; more are checked on
 /// a blocking thread.
 const PREPARED_AT_ONCE_MAX: usize = 32;
@@ -123,7 +126,8 @@ impl MasterService {
         } else {
             view_with_progress(job, &record, &self.store().progress(job).map_err(store_error)?)
         };
-        Ok(JobView { paused, ..view })
+        let progress = self.staged_progress(job).filter(|_| view.state != JobState::Succeeded);
+        Ok(JobView { paused, progress, ..view })
     }
 
     pub fn spec(&self, job: JobId) -> Result<JobSpec, ServiceError> {
@@ -197,7 +201,8 @@ impl MasterService {
         let opener = self.opener.clone();
         let count = requests.len();
         let parts = requests.iter().map(|request| parts(&request.spec)).sum::<usize>();
-        let reads_files = requests.iter().any(|request| request.spec.reads_shared_file());
+        let reads_files =
+            requests.iter().any(|request| request.spec.reads_shared_file() || request.spec.is_unresolved());
         // The functions of a namespace may be far larger than the specs that call them.
         let library = Arc::clone(&self.admission().library);
         let has_functions = requests.iter().any(|request| library.has_own(&request.spec.queue.namespace));
@@ -218,12 +223,12 @@ impl MasterService {
                 .map_err(|panic| ServiceError::new(Code::Undecided, format!("check the jobs: {panic}")))?
         };
         let mut commands = Vec::with_capacity(count);
-        let checked: Vec<Result<AdmittedJob, ServiceError>> = prepared
+        let checked: Vec<Result<CheckedJob, ServiceError>> = prepared
             .into_iter()
             .map(|prepared| {
-                let (command, admitted) = prepared?;
+                let (command, checked) = prepared?;
                 commands.push(command);
-                Ok(admitted)
+                Ok(checked)
             })
             .collect();
         admission.set_number("quipu.jobs.count", count as u64);
@@ -244,12 +249,13 @@ impl MasterService {
         let mut answers: Vec<_> = checked
             .into_iter()
             .map(|checked| {
-                let admitted = checked?;
-                let spec = Arc::clone(&admitted.spec);
+                let CheckedJob { spec, admitted, .. } = checked?;
                 let outcome = outcomes.next().ok_or_else(undecided)?;
                 if let CommandOutcome::Accepted(job) = outcome {
                     tracing::debug!(job_id = %job, "job accepted");
-                    self.jobs.keep_admitted(job, Box::new(admitted));
+                    if let Some(admitted) = admitted {
+                        self.jobs.keep_admitted(job, Box::new(admitted));
+                    }
                     is_submitted = true;
                 }
                 Ok((outcome, spec))
@@ -337,6 +343,14 @@ impl MasterService {
         Ok(found)
     }
 
+    /// Waits until the progress of a job that is not served has changed.
+    async fn until_totals_advance(&self, job: JobId) {
+        let before = self.staged_progress(job);
+        while self.staged_progress(job) == before {
+            tokio::time::sleep(TOTALS_WATCH_PERIOD).await;
+        }
+    }
+
     /// Waits until a job is served or has ended; returns its entry where there is one.
     async fn until_served(&self, job: JobId) -> Result<Option<Arc<JobEntry>>, ServiceError> {
         loop {
@@ -367,6 +381,8 @@ fn parts(spec: &JobSpec) -> usize {
     let defined = spec.symbols.definitions.iter().map(|definition| definition.len() / DEFINED_AT_ONCE).sum::<usize>();
     let looked_up = spec.lookups.values().map(|lookup| lookup.table.schema.columns.len()).sum::<usize>();
     let added = looked_up + spec.aggregates.len() + spec.by.len() + spec.all_draws().flat_map(Draw::formulas).count();
+    let keys = spec.sort.len() + spec.order_by.len() + spec.unique.as_ref().map_or(0, Vec::len);
+    let added = added + keys + spec.drop.len() + spec.rename.len();
     of_kind + added + spec.bindings.len() + spec.set.len() + spec.lets.len() + spec.select.len() + defined
 }
 
@@ -464,9 +480,11 @@ impl JobService for MasterService {
         let (admission, namespace) = (self.admission(), request.namespace.clone());
         let owner = namespace.clone();
         let plan = move || {
-            request.plan(&admission.limits.formula, |book| {
-                book.complete(|symbols, formulas| admission.complete(&namespace, symbols, formulas));
-            })
+            request.plan_with(
+                &admission.limits.formula,
+                |book| book.complete(|symbols, formulas| admission.complete(&namespace, symbols, formulas)),
+                |book, tables| quipu_plan::open_shared_tables(book, tables, &admission.table_access(&namespace)),
+            )
         };
         self.eval.once(self.payer(caller), &owner, plan).await
     }
@@ -532,7 +550,8 @@ impl JobService for MasterService {
         }
         let _memory = self.charge_spec(job)?;
         let checked = move |service: &Self| {
-            let spec = service.spec(job)?;
+            let is_stored = service.store().is_durable();
+            let spec = if is_stored { service.opener.submitted_spec(job)? } else { service.spec(job)? };
             service.opener.check_totals(&spec).map(|()| spec)
         };
         let mut spec = self.on_blocking_thread(checked).await?;
@@ -560,6 +579,12 @@ impl JobService for MasterService {
         let view = self.view(job)?;
         let paused = self.jobs.index(|index| index.paused_by(job)).map(|by| changes::explain_pause(job, &by));
         let mut lines = Vec::from_iter(paused);
+        let totals = self.jobs.index(|index| index.awaited_totals(job)).filter(|_| view.state == JobState::Waiting);
+        if let Some(totals) = totals {
+            lines.push(format!("workers are computing its totals, as job {totals}"));
+            lines.extend(self.explain(totals).await.unwrap_or_default());
+            return Ok(lines);
+        }
         if self.jobs.get(job).is_some() && !view.state.is_final() {
             lines.extend(self.dispatcher()?.explain(job).await?);
             return Ok(lines);
@@ -728,7 +753,9 @@ impl JobService for MasterService {
         schedule: ScheduleId,
         idempotency_key: Option<String>,
     ) -> Result<JobView, ServiceError> {
-        let spec = schedules::one(self, schedule).await?.spec.job;
+        let ScheduleSpec { job: mut spec, after, .. } = schedules::one(self, schedule).await?.spec;
+        let unfinished = move |service: &Self| service.opener.unfinished_runs_of(&after, &service.jobs);
+        spec.queue.after = self.on_blocking_thread(unfinished).await?;
         let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: None };
         let (service, origin) = (self.clone(), JobOrigin::Schedule { schedule, due_ms: None });
         let job = to_its_end(async move { service.accept_one(request, origin).await }).await?;
@@ -757,6 +784,10 @@ impl JobService for MasterService {
 
     async fn functions(&self, namespace: Option<&Namespace>) -> Result<Vec<FunctionView>, ServiceError> {
         Ok(self.admission().library.all(namespace))
+    }
+
+    async fn storage(&self, namespace: Option<&Namespace>) -> Result<NamespaceStorage, ServiceError> {
+        Ok(self.admission().storage_of(&namespace.cloned().unwrap_or_default()))
     }
 
     async fn remove_function(&self, namespace: &Namespace, name: &str) -> Result<FunctionView, ServiceError> {
@@ -942,7 +973,11 @@ impl Watching {
     async fn change(&mut self) -> Option<JobView> {
         loop {
             let Some((entry, changes)) = &mut self.entry else {
-                match self.service.until_served(self.job).await.ok()? {
+                let served = tokio::select! {
+                    served = self.service.until_served(self.job) => served.ok()?,
+                    () = self.service.until_totals_advance(self.job) => None,
+                };
+                match served {
                     Some(entry) => {
                         let changes = entry.subscribe();
                         self.entry = Some((Arc::clone(&entry), changes));

@@ -4,9 +4,11 @@
 use super::MasterService;
 use crate::calendar::CronPattern;
 use crate::errors::store_error;
+use crate::jobs::opening::JobOpener;
 use crate::schedules::spec_of;
 use quipu_api::service::{Code, EndedRun, RefusedRun, ScheduleChange, ScheduleView, ServiceError};
 use quipu_calc::estimates::apply_quantile_default;
+use quipu_calc::totals::bound_total;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::keys::{KeyOwner, is_of_another_version, scoped_key};
 use quipu_master_store::ledger::{StorageRoom, StoredKind};
@@ -18,8 +20,9 @@ use quipu_net::tasks;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::Namespace;
 use quipu_spec::dataset::CommitMode;
+use quipu_spec::error::ErrorKind;
 use quipu_spec::ids::ScheduleId;
-use quipu_spec::job::{MissedRuns, ScheduleSpec};
+use quipu_spec::job::{JobSpec, MissedRuns, ScheduleSpec};
 use std::sync::Arc;
 
 pub(super) async fn add(
@@ -33,7 +36,7 @@ pub(super) async fn add(
         return Err(ServiceError::new(Code::NoSchedules, message));
     }
     service.opener.ledger.disk().check()?;
-    let json = check(service, &spec)?;
+    let (json, spec) = service.on_blocking_thread(move |service| Ok((check(service, None, &spec)?, spec))).await?;
     let digest = *blake3::Hasher::new().update(b"schedule").update(&json).finalize().as_bytes();
     let namespace = &spec.job.queue.namespace;
     let key = idempotency_key.map(|key| (scoped_key(KeyOwner::Schedule, namespace.as_str(), &key), digest));
@@ -69,14 +72,15 @@ pub(super) async fn add(
     one(service, id).await
 }
 
-/// Checks what a schedule says; gives it as it is stored.
-fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, ServiceError> {
+/// Checks a schedule, which has an id if it exists already. Returns its stored form. Blocks.
+fn check(service: &MasterService, id: Option<ScheduleId>, spec: &ScheduleSpec) -> Result<Vec<u8>, ServiceError> {
     CronPattern::parse(&spec.cron, &spec.time_zone)
         .map_err(|cause| ServiceError::new(Code::BadCron, cause.to_string()))?;
     let mut spec = spec.clone();
     apply_quantile_default(&mut spec.job);
-    service.opener.admission.get().admit_new(&mut spec.job.clone())?;
-    service.opener.check_input(&spec.job)?;
+    spec.job.sources.iter_mut().for_each(|sources| sources.is_resolved = false);
+    check_job(&service.opener, &spec.job)?;
+    check_earlier(&service.opener, id, &spec)?;
     if spec.job.sink.is_some() && !spec.job.worker_commits() {
         return Err(crate::errors::repeated_sink());
     }
@@ -85,7 +89,8 @@ fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, Servic
         return Err(ServiceError::new(Code::BadSchedule, message));
     }
     if spec.job.queue.not_before_ms.is_some() || !spec.job.queue.after.is_empty() {
-        let message = "a recurring job runs on its cron pattern; it can't also wait for a time or for other jobs";
+        let message =
+            "a recurring job runs on its cron pattern; it can wait for other schedules, but not for a time or a job";
         return Err(ServiceError::new(Code::BadSchedule, message));
     }
     if spec.missed_within_ms.is_some() && spec.missed == MissedRuns::Skip {
@@ -97,6 +102,46 @@ fn check(service: &MasterService, spec: &ScheduleSpec) -> Result<Vec<u8>, Servic
         .map_err(|cause| ServiceError::new(Code::BadSpec, format!("write the schedule: {cause}")))
 }
 
+/// Checks the job of a schedule against the current files, or without them if they do not exist yet.
+fn check_job(opener: &JobOpener, job: &JobSpec) -> Result<(), ServiceError> {
+    let admission = opener.admission.get();
+    if job.is_unresolved() {
+        opener.check_new(&admission, &mut job.clone(), false)?;
+    }
+    match opener.check_new(&admission, &mut job.clone(), true) {
+        Err(error) if !(job.is_unresolved() && error.kind == ErrorKind::NotFound) => return Err(error),
+        _ => {}
+    }
+    if let Some(total) = bound_total(job).filter(|_| job.reads_shared_file()) {
+        let message = format!("every run would use today's value of {total:.80}; remove it from the job's bindings");
+        return Err(ServiceError::new(Code::BadSchedule, message));
+    }
+    opener.check_input(job)
+}
+
+/// Checks the schedules for which one waits.
+fn check_earlier(opener: &JobOpener, id: Option<ScheduleId>, spec: &ScheduleSpec) -> Result<(), ServiceError> {
+    if spec.after.is_empty() {
+        return Ok(());
+    }
+    opener.store.check_planning().map_err(store_error)?;
+    // One more dependency may come from the previous run.
+    let limit = opener.admission.get().limits.dependencies_max;
+    if spec.after.len() >= limit {
+        let message = format!("a schedule waits for fewer than {limit} others (limits.dependencies_max)");
+        return Err(ServiceError::new(Code::TooManyDependencies, message));
+    }
+    let known = opener.ledger.schedules(Some(&spec.job.queue.namespace));
+    if let Some(unknown) = spec.after.iter().find(|other| !known.contains(other)) {
+        return Err(unknown_schedule(*unknown));
+    }
+    if id.is_some_and(|id| spec.after.iter().any(|other| *other >= id)) {
+        let message = "a schedule can wait only for schedules that were added before it";
+        return Err(ServiceError::new(Code::BadSchedule, message));
+    }
+    Ok(())
+}
+
 /// Replaces what a schedule says. With another pattern or zone its runs begin anew: none of them is missed.
 pub(super) async fn edit(
     service: &MasterService,
@@ -104,12 +149,12 @@ pub(super) async fn edit(
     spec: ScheduleSpec,
 ) -> Result<ScheduleView, ServiceError> {
     let before = one(service, id).await?.spec;
-    let namespace = &spec.job.queue.namespace;
-    if *namespace != before.job.queue.namespace {
+    if spec.job.queue.namespace != before.job.queue.namespace {
         let message = format!("schedule {id} stays in namespace {}; add another one", before.job.queue.namespace);
         return Err(ServiceError::new(Code::BadSchedule, message));
     }
-    let json = check(service, &spec)?;
+    let (json, spec) = service.on_blocking_thread(move |service| Ok((check(service, Some(id), &spec)?, spec))).await?;
+    let namespace = &spec.job.queue.namespace;
     let room = bytes_room(service, namespace, json.len() as u64)?;
     let is_same_pattern = (&spec.cron, &spec.time_zone) == (&before.cron, &before.time_zone);
     let decided_ms = (!is_same_pattern).then(unix_ms);

@@ -13,6 +13,7 @@ use quipu_api::api::{
     BATCH_PATH, BatchLine, NDJSON_MEDIA_TYPE, TRACEPARENT_HEADER, check_idempotency_key, is_traceparent,
 };
 use quipu_api::service::{Code, ServiceError, SubmitRequest};
+use quipu_plan::BatchJob;
 use quipu_spec::access::Caller;
 use quipu_spec::ids::JobId;
 use serde_json::json;
@@ -27,7 +28,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
         .schema(Some(string()))
         .example(Some(json!("{\"spec\":{\"kind\":{\"eval\":{\"formulas\":[\"1+2\"]}}}}\n")))
         .build();
-    let takes = "Takes one job per line, with its `spec` and optionally its `idempotency_key` and `traceparent`. An \
+    let takes = "Takes one job per line, with its `spec` or `query` and optionally its `idempotency_key` and `traceparent`. An \
                  invalid line does not affect the others.";
     let gives = "One line per job, in request order: `{\"job\": 17}` or `{\"error\": ..}`.";
     vec![
@@ -95,11 +96,12 @@ fn lines(body: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
 }
 
 fn parse(caller: &Caller, line: &[u8], number: usize) -> Result<SubmitRequest, ServiceError> {
-    let mut request: SubmitRequest = parse_json_line(line, number).map_err(Refusal::into_error)?;
+    let on_line = |error: ServiceError| ServiceError { message: format!("line {number}: {}", error.message), ..error };
+    let job: BatchJob = parse_json_line(line, number).map_err(Refusal::into_error)?;
+    let mut request = job.lowered().map_err(on_line)?;
     callers::place(caller, &mut request.spec.queue.namespace).map_err(Refusal::into_error)?;
     if let Some(key) = &request.idempotency_key {
-        check_idempotency_key(key)
-            .map_err(|error| ServiceError { message: format!("line {number}: {}", error.message), ..error })?;
+        check_idempotency_key(key).map_err(on_line)?;
     }
     request.traceparent = request.traceparent.filter(|text| is_traceparent(text));
     request.token = caller.token;

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 const PARSED_AT_ONCE_BYTES_MAX: usize = 100_000;
 
 /// A body of JSON, parsed, with its memory: both last as long as its request.
-pub(super) struct JsonBody<T>(pub(super) T, #[expect(dead_code, reason = "it is held, not read")] pub(super) Charge);
+pub(super) struct JsonBody<T>(pub(super) T, pub(super) Charge);
 
 impl<T: DeserializeOwned + Send + 'static> FromRequest<HttpState> for JsonBody<T> {
     type Rejection = Refusal;
@@ -113,7 +113,14 @@ pub(super) async fn parse_apart<T: Send + 'static>(
     if len <= PARSED_AT_ONCE_BYTES_MAX {
         return parse();
     }
-    let parsed = tasks::spawn_blocking(parse).await;
+    apart(parse).await
+}
+
+/// Runs work on a request where others do not wait for it.
+pub(super) async fn apart<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+) -> Result<T, Refusal> {
+    let parsed = tasks::spawn_blocking(work).await;
     parsed.unwrap_or_else(|panic| Err(Refusal::new(Code::Panic, format!("the request hit an internal error: {panic}"))))
 }
 

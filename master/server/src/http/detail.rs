@@ -31,7 +31,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .gives::<ShardMap>(200, "The parts, in row order.")
             .refuses(&[404]),
         Endpoint::get("/v1/jobs/{job}/attempts", Access::READ, attempts)
-            .entry("job_attempts", tags::JOBS, "List a job's attempts")
+            .entry("job_attempts", tags::JOBS, "List a job's attempts and stages")
             .text(
                 "All running attempts, and the most recent finished ones since the master started, with worker, times \
                  and outcome.",

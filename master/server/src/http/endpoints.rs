@@ -20,6 +20,7 @@ pub(super) fn all() -> Vec<Endpoint<HttpState>> {
         super::streams::endpoints(),
         super::schedules::endpoints(),
         super::library::endpoints(),
+        super::storage::endpoints(),
         super::workbooks::endpoints(),
         super::cluster::endpoints(),
         super::events::endpoints(),

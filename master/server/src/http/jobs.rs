@@ -1,6 +1,6 @@
 //! Endpoints for jobs: submit, list, show, cancel, retry, explain, remove.
 
-use super::body::JsonBody;
+use super::body::{JsonBody, apart};
 use super::extract::{IdempotencyKey, ListQuery, PathId, VisibleJob};
 use super::memory::{budget, no_memory};
 use super::{ApiState, HttpState, callers, tags};
@@ -13,7 +13,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use quipu_api::api::{
-    COUNT_PATH, Explanation, JOBS_PATH, JobPage, PAGE_JOBS_DEFAULT, PAGE_JOBS_MAX, TRACEPARENT_HEADER, is_traceparent,
+    COUNT_PATH, Explanation, JOBS_PATH, JobPage, PAGE_JOBS_DEFAULT, PAGE_JOBS_MAX, QUERIES_PATH, TRACEPARENT_HEADER,
+    is_traceparent,
 };
 use quipu_api::detail::JobTally;
 use quipu_api::selection::{ChangedJobs, JobChange, JobSelection, JobSelector, SELECTION_BYTES_MAX};
@@ -47,6 +48,20 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .idempotent()
             .traced()
             .takes_json::<JobSpec>(json!({ "kind": { "eval": { "formulas": ["10 + 2 * 3"] } } }))
+            .makes::<JobView>(202, "The queued job.")
+            .refuses(&[404]),
+        Endpoint::post(QUERIES_PATH, Access::SUBMIT, submit_query)
+            .entry("submit_query", tags::JOBS, "Submit a query as a job")
+            .text(
+                "Its tables are paths or URLs that the namespace may read in place. They are listed, and their schemas \
+                 inferred, now. With `queue.after`, that happens when the job starts, and a missing file or an unknown \
+                 column then fails the job.",
+            )
+            .idempotent()
+            .traced()
+            .takes_json::<quipu_spec::query::Query>(
+                json!({ "over": [{ "name": "x", "values": { "list": [{ "int": 3 }] } }], "formula": "x * x" }),
+            )
             .makes::<JobView>(202, "The queued job.")
             .refuses(&[404]),
         Endpoint::get(JOBS_PATH, Access::READ, list)
@@ -152,6 +167,17 @@ async fn submit(
     let request =
         SubmitRequest { idempotency_key, traceparent: traceparent.map(Into::into), spec, token: caller.token };
     accepted(api.service.submit(request).await?)
+}
+
+async fn submit_query(
+    api: ApiState,
+    caller: Extension<Caller>,
+    key: IdempotencyKey,
+    headers: HeaderMap,
+    JsonBody(query, memory): JsonBody<quipu_spec::query::Query>,
+) -> Result<Response, Refusal> {
+    let lowered = apart(move || Ok(JsonBody(quipu_plan::lower(&query)?, memory))).await?;
+    submit(api, caller, key, headers, lowered).await
 }
 
 /// Answers that a new job was accepted, with its location.

@@ -52,15 +52,15 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Scope {
+pub(super) struct Scope {
     namespace: Option<Namespace>,
 }
 
-type ScopeQuery = Result<Query<Scope>, QueryRejection>;
+pub(super) type ScopeQuery = Result<Query<Scope>, QueryRejection>;
 type FunctionName = Result<Path<String>, PathRejection>;
 
 /// The namespace that a request names, or the caller's.
-fn scope(caller: &Caller, query: ScopeQuery) -> Result<Option<Namespace>, Refusal> {
+pub(super) fn scope(caller: &Caller, query: ScopeQuery) -> Result<Option<Namespace>, Refusal> {
     let Query(Scope { namespace }) = query.map_err(|rejection| Refusal::new(Code::BadQuery, rejection.body_text()))?;
     callers::scope(caller, namespace)
 }

@@ -38,6 +38,7 @@ mod schedules;
 mod server;
 mod sessions;
 mod stall;
+mod storage;
 mod streams;
 mod strict_lines;
 mod tags;

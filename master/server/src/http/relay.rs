@@ -22,7 +22,7 @@ use futures_util::future::BoxFuture;
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use quipu_api::api::{APPLIED_HEADER, BATCH_PATH, JOBS_PATH, LEADER_HEADER};
+use quipu_api::api::{APPLIED_HEADER, BATCH_PATH, JOBS_PATH, LEADER_HEADER, QUERIES_PATH};
 use quipu_api::service::Code;
 use quipu_master_access::pool::{PermitPool, PermitUsage, client_of};
 use quipu_master_access::shares::Claim;
@@ -200,7 +200,8 @@ pub(super) async fn pass_on(State(api): ApiState, request: Request, next: Next) 
 /// Whether this master may answer from its tables: another one may have been elected that it has not heard of.
 async fn is_current(store: Option<&Store>, endpoint: &Declared) -> bool {
     // The log itself refuses the submissions of a deposed leader.
-    let is_submission = endpoint.method == Method::POST && [JOBS_PATH, BATCH_PATH].contains(&endpoint.path.as_str());
+    let is_submission =
+        endpoint.method == Method::POST && [JOBS_PATH, QUERIES_PATH, BATCH_PATH].contains(&endpoint.path.as_str());
     match store {
         Some(store) if !is_submission => store.confirm_lead().await.is_ok(),
         _ => true,

@@ -1,6 +1,6 @@
 //! Endpoints for recurring jobs: add, list, show, pause, resume, remove.
 
-use super::body::JsonBody;
+use super::body::{JsonBody, apart};
 use super::extract::{IdempotencyKey, PathId, number};
 use super::jobs::{accepted, location};
 use super::{Api, ApiState, HttpState, callers, tags};
@@ -13,6 +13,7 @@ use axum::{Extension, Json};
 use quipu_api::api::{SCHEDULES_PATH, ScheduleList};
 use quipu_api::service::{Code, JobView, ScheduleChange, ScheduleView};
 use quipu_master_core::service::unknown_schedule;
+use quipu_plan::ScheduleRequest;
 use quipu_spec::access::Caller;
 use quipu_spec::ids::ScheduleId;
 use quipu_spec::job::ScheduleSpec;
@@ -28,6 +29,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
             .gives::<ScheduleList>(200, "Every schedule, by id."),
         Endpoint::post(SCHEDULES_PATH, Access::SUBMIT, add)
             .entry("add_schedule", tag, "Add a schedule")
+            .text("In place of `job`, the body may have a `query`, as for `POST /v1/queries`. Each run resolves its tables.")
             .idempotent()
             .takes_json::<ScheduleSpec>(example.clone())
             .makes::<ScheduleView>(201, "The schedule, with its next run.")
@@ -80,12 +82,17 @@ async fn add(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,
     IdempotencyKey(key): IdempotencyKey,
-    JsonBody(mut spec, ..): JsonBody<ScheduleSpec>,
+    body: JsonBody<ScheduleRequest>,
 ) -> Result<Response, Refusal> {
+    let JsonBody(mut spec, _memory) = lowered(body).await?;
     callers::place(&caller, &mut spec.job.queue.namespace)?;
     let view = api.service.add_schedule(spec, key).await?;
     let place = [(header::LOCATION, location(SCHEDULES_PATH, view.id.0)?)];
     Ok((StatusCode::CREATED, place, Json(view)).into_response())
+}
+
+async fn lowered(JsonBody(request, memory): JsonBody<ScheduleRequest>) -> Result<JsonBody<ScheduleSpec>, Refusal> {
+    apart(move || Ok(JsonBody(request.lowered()?, memory))).await
 }
 
 async fn show(
@@ -106,8 +113,9 @@ async fn edit(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,
     PathId(id): PathId,
-    JsonBody(mut spec, ..): JsonBody<ScheduleSpec>,
+    body: JsonBody<ScheduleRequest>,
 ) -> Changed {
+    let JsonBody(mut spec, _memory) = lowered(body).await?;
     let schedule = find(&api, &caller, parse_schedule(&id)?).await?.id;
     callers::place(&caller, &mut spec.job.queue.namespace)?;
     Ok(Json(api.service.edit_schedule(schedule, spec).await?))

@@ -26,6 +26,7 @@ use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, TableInput};
 use serde_json::json;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc;
 
 const TAG: &str = "Jobs";
@@ -92,7 +93,7 @@ pub(super) async fn run(
     let memory = budget(api, Some(&caller)).charge(bytes as u64).map_err(no_memory)?;
     let run = WorkbookRun::start(Arc::clone(&api.service), namespace, &plan, tables).await?;
     let (events, mut receiver) = mpsc::channel(1);
-    let mut runner = ReportedPasses { api: Arc::clone(api), caller, key, events };
+    let mut runner = ReportedPasses { api: Arc::clone(api), caller, key, events, totals: AtomicUsize::new(0) };
     let work = async move {
         let _memory = memory;
         let passes = plan.passes.clone();
@@ -116,12 +117,30 @@ struct ReportedPasses {
     caller: Caller,
     key: Option<String>,
     events: mpsc::Sender<WorkbookEvent>,
+    /// The number of jobs that have computed totals.
+    totals: AtomicUsize,
 }
 
 impl ReportedPasses {
     async fn send(&self, event: WorkbookEvent) {
         // The receiver is dropped together with this future.
         let _ = self.events.send(event).await;
+    }
+
+    /// Runs a job of a pass to its end. `suffix` tells its idempotency key from those of the request's other jobs.
+    async fn follow(&self, pass: &BookPass, spec: JobSpec, suffix: String) -> Result<JobId, ServiceError> {
+        let service = &self.api.service;
+        let idempotency_key = self.key.as_ref().map(|key| format!("{key}-{suffix}"));
+        let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: self.caller.token };
+        let mut job = service.submit(request).await?;
+        let mut views = service.watch(job.id).await?;
+        while let Some(mut view) = views.next().await {
+            view.warnings = std::mem::take(&mut job.warnings);
+            job = view.clone();
+            self.send(WorkbookEvent::Pass { number: pass.number, job: Box::new(view) }).await;
+        }
+        let lost = || ServiceError::new(Code::WatchLost, format!("job {} is {}; ask again", job.id, job.state));
+        if job.state == JobState::Succeeded { Ok(job.id) } else { Err(job.error.clone().unwrap_or_else(lost)) }
     }
 
     /// Reads the output of a job. Returns it with its charge against the caller's memory budget.
@@ -143,25 +162,26 @@ impl PassRunner for ReportedPasses {
     type Collected = (JobId, Charge);
     type Error = ServiceError;
 
-    async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<JobId, ServiceError> {
-        let service = &self.api.service;
-        let idempotency_key = self.key.as_ref().map(|key| format!("{key}-{}", pass.number));
-        let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: self.caller.token };
-        let mut job = service.submit(request).await?;
-        let mut views = service.watch(job.id).await?;
-        while let Some(mut view) = views.next().await {
-            view.warnings = std::mem::take(&mut job.warnings);
-            job = view.clone();
-            self.send(WorkbookEvent::Pass { number: pass.number, job: Box::new(view) }).await;
-        }
-        let lost = || ServiceError::new(Code::WatchLost, format!("job {} is {}; ask again", job.id, job.state));
-        if job.state == JobState::Succeeded { Ok(job.id) } else { Err(job.error.clone().unwrap_or_else(lost)) }
+    async fn totals(&self, pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), ServiceError> {
+        let number = self.totals.fetch_add(1, Ordering::Relaxed) + 1;
+        let job = self.follow(pass, spec, format!("t{number}")).await?;
+        let (output, _memory) = self.read(job).await.map_err(Refusal::into_error)?;
+        Ok((job, output))
     }
 
-    async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(Vec<u8>, Self::Collected), ServiceError> {
+    async fn run(&mut self, pass: &BookPass, mut spec: JobSpec) -> Result<JobId, ServiceError> {
+        quipu_plan::limit_rows(&mut spec, pass.limit);
+        self.follow(pass, spec, pass.number.to_string()).await
+    }
+
+    async fn collect(
+        &mut self,
+        pass: &BookPass,
+        spec: JobSpec,
+    ) -> Result<(JobId, Vec<u8>, Self::Collected), ServiceError> {
         let job = self.run(pass, spec).await?;
         let (output, memory) = self.read(job).await.map_err(Refusal::into_error)?;
-        Ok((output, (job, memory)))
+        Ok((job, output, (job, memory)))
     }
 
     async fn deliver(

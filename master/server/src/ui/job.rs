@@ -1,7 +1,7 @@
 //! The page of a job: its formula, progress, attempts and results.
 
 use super::layout::{self, Frame, Section};
-use super::{Ui, UiState, Who, format, grid, icons, job_parts, overview, results, timeline, words};
+use super::{Ui, UiState, Who, format, grid, icons, job_parts, overview, results, stages, timeline, words};
 use axum::extract::{Extension, Path, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
@@ -84,6 +84,7 @@ pub(super) async fn parts(
     ];
     let results = if view.has_results() { results::preview(ui, view).await } else { Markup::default() };
     parts.push(("results", Some("Results"), results));
+    parts.push(("stages", Some("Stages"), stages::table(&attempts.stages)));
     parts.push(("errors", Some("Failed rows"), errors(view)));
     parts.push(("shards", Some("Shards"), grid::grid(view, &shards)));
     parts.push(("attempts", Some("Attempts"), timeline::timeline(&attempts, view.submitted_at_ms, unix_ms())));
@@ -93,7 +94,8 @@ pub(super) async fn parts(
 
 fn summary(view: &JobView) -> Markup {
     // In quarters, so that a screen reader does not announce every row.
-    let quarter = view.rows_total.filter(|total| *total > 0).map(|total| view.rows_done.saturating_mul(4) / total * 25);
+    let quarter =
+        view.completion().and_then(|(done, total)| done.saturating_mul(4).checked_div(total)).map(|part| part * 25);
     html! {
         "Job " (view.id) " is " (view.state.name())
         @if let (JobState::Running, Some(quarter)) = (view.state, quarter) { ", " (quarter) " % done" }
@@ -141,17 +143,18 @@ fn head(view: &JobView, may_change: bool) -> Markup {
 
 fn progress(view: &JobView, rows_per_s: f64) -> Markup {
     let left = view.rows_total.map(|total| total.saturating_sub(view.rows_done)).filter(|left| *left > 0);
-    let left_ms = left.filter(|_| view.state == JobState::Running && rows_per_s > 0.0);
+    let left_ms = left.filter(|_| view.state == JobState::Running && view.progress.is_none() && rows_per_s > 0.0);
     let left_ms = left_ms.map(|left| (left as f64 / rows_per_s * 1000.0) as u64);
     html! {
         div.card.progress-card {
             div.bar { (overview::progress(view)) span.num.strong { (words::done(view)) } }
             dl.wide-facts {
+                @if let Some(progress) = &view.progress { div.span { dt { "Stage" } dd { (progress) } } }
                 div.span {
                     dt { "Rows" }
                     dd { (format::count(view.rows_done)) @if let Some(total) = view.rows_total { span.of { " of " (format::count(total)) } } }
                 }
-                @if matches!(view.state, JobState::Running | JobState::Succeeded) {
+                @if matches!(view.state, JobState::Running | JobState::Succeeded) && words::is_in_rows_stage(view) {
                     div { dt { @if view.state.is_final() { "Average rate" } @else { "Rate" } } dd { (format::rate(rows_per_s)) } }
                 }
                 div { dt { "Time" } dd { (format::duration(view.elapsed_ms)) } }

@@ -9,7 +9,8 @@ use quipu_calc::formula::shown_definition;
 use quipu_calc::reduce::{aggregate_name, reduction_name};
 use quipu_calc::source::{correlation_text, draw_text};
 use quipu_spec::job::{
-    Axis, AxisValues, DependencyEnd, FunctionSet, JobKind, JobSpec, OnError, SampleMethod, Scalar, TableInput,
+    Axis, AxisValues, DependencyEnd, FunctionSet, JobKind, JobSpec, OnError, RowFormat, SampleMethod, Scalar, SortKey,
+    TableInput,
 };
 use quipu_spec::trace::trace_id_of;
 
@@ -165,9 +166,15 @@ fn settings(view: &JobView, spec: &JobSpec) -> Markup {
                     @if !spec.by.is_empty() { " by " code { (spec.by.join(", ")) } }
                     @if spec.exact { " (exact)" }
                 }))
-            } @else {
-                (setting("Format", html! { (format_name(view)) }))
             }
+            @if !spec.order_by.is_empty() { (setting("Window order", sort_keys(&spec.order_by))) }
+            @if !spec.sort.is_empty() { (setting("Sort", sort_keys(&spec.sort))) }
+            @if let Some(limit) = spec.limit { (setting("Limit", html! { (format::count(limit)) })) }
+            @if let Some(sink) = &spec.sink {
+                (setting("Output", html! { code { (sink.folder) } }))
+                @if !sink.partition_by.is_empty() { (setting("Partitioned by", html! { code { (sink.partition_by.join(", ")) } })) }
+            }
+            @if !spec.reduces() || spec.sink.is_some() { (setting("Format", html! { (format_name(spec)) })) }
             (setting("Failed rows", html! {
                 @match spec.on_error {
                     OnError::Fail => "fail the job",
@@ -213,15 +220,20 @@ fn setting(name: &str, value: Markup) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
 }
 
-fn format_name(view: &JobView) -> &'static str {
-    use quipu_spec::job::ResultFormat as F;
-    match view.format {
-        F::Csv => "CSV",
-        F::Ndjson => "JSON lines",
-        F::Plain => "plain values",
-        F::Parquet => "Parquet",
-        F::Arrow => "Arrow",
-        F::Json => "JSON",
+fn sort_keys(keys: &[SortKey]) -> Markup {
+    let text = |key: &SortKey| format!("{}{}", key.column, if key.descending { ":desc" } else { "" });
+    html! { code { (keys.iter().map(text).collect::<Vec<_>>().join(", ")) } }
+}
+
+/// The format of the job's rows. If workers write them, its result is only the list of their files.
+fn format_name(spec: &JobSpec) -> &'static str {
+    match spec.format {
+        _ if matches!(spec.kind, JobKind::Eval { .. }) => "JSON lines",
+        RowFormat::Csv => "CSV",
+        RowFormat::Ndjson => "JSON lines",
+        RowFormat::Plain => "plain values",
+        RowFormat::Parquet => "Parquet",
+        RowFormat::Arrow => "Arrow",
     }
 }
 

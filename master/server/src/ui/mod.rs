@@ -25,6 +25,7 @@ mod plot;
 mod results;
 mod rows;
 mod schedules;
+mod stages;
 #[cfg(test)]
 mod tests;
 mod timeline;

@@ -319,8 +319,11 @@ fn row(job: &RunningJob) -> Markup {
             (progress(view))
             dl.facts {
                 div { dt { "done" } dd { (done(view)) } }
-                div { dt { "rows" } dd { (format::count(view.rows_done)) } }
-                div { dt { "rate" } dd { (format::rate(job.rows_per_s)) } }
+                @if let Some(progress) = &view.progress { div { dt { "stage" } dd { (progress) } } }
+                @if super::words::is_in_rows_stage(view) {
+                    div { dt { "rows" } dd { (format::count(view.rows_done)) } }
+                    div { dt { "rate" } dd { (format::rate(job.rows_per_s)) } }
+                }
                 div { dt { "leased" } dd { (format::counted(view.shards.leased, "shard")) } }
                 @if view.rows_failed > 0 { div { dt { "failed" } dd.bad { (format::count(view.rows_failed)) } } }
                 div { dt { "time" } dd { (format::duration(view.elapsed_ms)) } }
@@ -331,10 +334,10 @@ fn row(job: &RunningJob) -> Markup {
 
 pub(super) fn progress(view: &JobView) -> Markup {
     const STEPS: u64 = 1000;
-    let part = view.rows_total.map(|total| match total {
+    let part = view.completion().map(|(done, total)| match total {
         0 => STEPS,
         // The result is at most `STEPS`.
-        _ => (u128::from(view.rows_done.min(total)) * u128::from(STEPS) / u128::from(total)) as u64,
+        _ => (u128::from(done.min(total)) * u128::from(STEPS) / u128::from(total)) as u64,
     });
     let label = format!("Progress of job {}", view.id);
     html! {

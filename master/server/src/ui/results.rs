@@ -11,6 +11,7 @@ use maud::{Markup, html};
 use quipu_api::service::JobView;
 use quipu_calc::render::delimited::{CsvRewriter, FormulaCells, csv_delimiter};
 use quipu_chart::{ChartKeys, charts_of};
+use quipu_spec::dataset::{DatasetFile, ShardFiles};
 use quipu_spec::job::{JobSpec, ResultFormat};
 use serde_json::Value;
 use std::time::Duration;
@@ -24,6 +25,7 @@ const WHOLE_BYTES_MAX: usize = 1 << 20;
 /// Bytes of results that are read for their first rows.
 const FIRST_BYTES_MAX: usize = 16 << 10;
 const ROWS_SHOWN_MAX: usize = 20;
+const FILES_SHOWN_MAX: usize = 10;
 /// How long reading the results may take: they are on the disk.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -33,6 +35,8 @@ struct PreviewPlan {
     /// The axes of the charts, if the rows are groups or the points of a small sweep.
     keys: Option<ChartKeys>,
     is_grouped: bool,
+    /// Set if workers have written the rows there; the result then lists their files.
+    directory: Option<String>,
     estimates: Estimates,
     /// The delimiter of results in CSV, unless it is a comma.
     delimiter: Option<u8>,
@@ -45,7 +49,8 @@ impl PreviewPlan {
         let keys = (is_sweep || is_grouped).then(|| ChartKeys::of(spec));
         let delimiter =
             Some(csv_delimiter(spec)).filter(|delimiter| view.format == ResultFormat::Csv && *delimiter != b',');
-        Self { keys, is_grouped, estimates: Estimates::new(&view.estimates), delimiter }
+        let directory = spec.sink.as_ref().map(|sink| sink.folder.clone());
+        Self { keys, is_grouped, directory, estimates: Estimates::new(&view.estimates), delimiter }
     }
 }
 
@@ -87,7 +92,7 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
             return html! { p.note { "Parquet and Arrow results have no preview. Download them instead." } };
         }
         ResultFormat::Json => WHOLE_BYTES_MAX,
-        ResultFormat::Csv | ResultFormat::Ndjson if plan.keys.is_some() => WHOLE_BYTES_MAX,
+        ResultFormat::Csv | ResultFormat::Ndjson if plan.keys.is_some() || plan.directory.is_some() => WHOLE_BYTES_MAX,
         _ => FIRST_BYTES_MAX,
     };
     let permit = ui.permits.take(Some(&view.namespace)).await;
@@ -104,6 +109,9 @@ fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, plan: &PreviewPlan) ->
     let converted = plan.delimiter.map(|delimiter| with_commas(bytes, delimiter));
     let bytes = converted.as_deref().unwrap_or(bytes);
     let text = String::from_utf8_lossy(bytes);
+    if let Some(listed) = plan.directory.as_ref().and_then(|directory| files(&text, whole, directory)) {
+        return listed;
+    }
     let estimates = &plan.estimates;
     let rows = match format {
         ResultFormat::Json => return document(&text, estimates),
@@ -124,6 +132,39 @@ fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, plan: &PreviewPlan) ->
             details { summary { "First rows" } (rows) }
         }
     }
+}
+
+/// Renders the list of the files that workers have written. Returns `None` if the text is something else.
+fn files(text: &str, whole: bool, directory: &str) -> Option<Markup> {
+    let mut files: Vec<DatasetFile> = Vec::new();
+    for line in whole_lines(text, whole).into_iter().filter(|line| !line.is_empty()) {
+        files.extend(serde_json::from_str::<ShardFiles>(line).ok()?.files);
+    }
+    let sum = |count: fn(&DatasetFile) -> u64| files.iter().map(count).fold(0, u64::saturating_add);
+    let (rows, bytes) = (sum(|file| file.rows), sum(|file| file.bytes));
+    Some(html! {
+        div.groups {
+            p {
+                @if whole {
+                    (format::counted(rows, "row")) " in " (format::counted(files.len() as u64, "file")) " of " (format::bytes(bytes))
+                } @else { "Files" }
+                " in " code { (directory) }
+            }
+            @if !files.is_empty() {
+                div.scroll tabindex="0" role="region" aria-label="First files" {
+                    table.data {
+                        thead { tr { th scope="col" { "File" } th.num scope="col" { "Rows" } th.num scope="col" { "Size" } } }
+                        tbody {
+                            @for file in files.iter().take(FILES_SHOWN_MAX) {
+                                tr { td { code { (file.path) } } td.num { (format::count(file.rows)) } td.num { (format::bytes(file.bytes)) } }
+                            }
+                        }
+                    }
+                }
+            }
+            @if !whole || files.len() > FILES_SHOWN_MAX { p.note { "Download the results for the list of all files." } }
+        }
+    })
 }
 
 /// Returns the complete records of CSV, separated by commas.
@@ -249,7 +290,7 @@ fn reduced(value: &Value) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use super::{Estimates, document, first_lines, objects};
+    use super::{Estimates, document, files, first_lines, objects};
 
     #[test]
     fn what_came_out_is_text() {
@@ -264,6 +305,14 @@ mod tests {
         ] {
             assert!(shown.contains("&lt;script&gt;") && !shown.contains("<script"), "{shown}");
         }
+    }
+
+    #[test]
+    fn written_files_are_listed_and_summed() {
+        let line = r#"{"files":[{"path":"a.parquet","rows":2,"bytes":30,"blake3":""}]}"#;
+        let shown = files(&format!("{line}\n{line}\n"), true, "/out/").unwrap().into_string();
+        assert!(shown.contains("4 rows in 2 files of 60"), "{shown}");
+        assert!(shown.contains("<code>a.parquet</code>"), "{shown}");
     }
 
     #[test]

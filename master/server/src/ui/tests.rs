@@ -1,10 +1,11 @@
 //! The pages as they are written, from views that a test makes up.
 
-use super::{grid, job_parts, jobs, overview, schedules, timeline};
+use super::{grid, job_parts, jobs, overview, schedules, stages, timeline};
 use quipu_api::detail::{
     AttemptList, AttemptOutcome, AttemptView, ClusterView, JobDetail, PausedView, RunningJob, ShardMap, StorageView,
 };
 use quipu_api::service::{BreakerState, JobState, JobView, NodeState, NodeView, ShardCounts};
+use quipu_api::stages::{ShardTimes, StageState, StageView, StagedProgress};
 use quipu_spec::ids::{AttemptId, JobId, NodeId, Role, ShardId};
 use quipu_spec::job::{JobSpec, ResultFormat};
 
@@ -39,6 +40,7 @@ fn job(name: &str) -> JobView {
         owner: None,
         warnings: Vec::new(),
         estimates: Default::default(),
+        progress: None,
     }
 }
 
@@ -148,9 +150,44 @@ fn what_users_wrote_is_text_on_the_page_of_their_job() {
         ended_at_ms: Some(1_700_000_001_000),
         outcome: AttemptOutcome::Failed,
         note: Some(HOSTILE.into()),
+        stage: None,
     };
-    let list = AttemptList { total: 1, attempts: vec![attempt] };
+    let list = AttemptList { total: 1, attempts: vec![attempt], ..AttemptList::default() };
     assert_harmless(&timeline::timeline(&list, 1_700_000_000_000, 1_700_000_002_000).into_string());
+}
+
+#[test]
+fn progress_bar_follows_the_stages() {
+    let progress = Some(StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 600 });
+    let html = overview::progress(&JobView { rows_done: 1_000, progress, ..job("a") }).into_string();
+    assert!(html.contains("value=\"600\""), "{html}");
+}
+
+#[test]
+fn skewed_stage_stands_out() {
+    let scan = StageView {
+        name: "window scan".into(),
+        state: StageState::Finished,
+        started_at_ms: Some(5),
+        shard_times: Some(ShardTimes { min_ms: 0, median_ms: 0, p90_ms: 0, max_ms: 0 }),
+        skew_percent: Some(90),
+        ..StageView::default()
+    };
+    let html = stages::table(&[scan, StageView::default()]).into_string();
+    assert!(html.contains("one partition has 90 % of its input"), "{html}");
+    assert_eq!(html.matches("uneven").count(), 1);
+}
+
+#[test]
+fn direct_output_names_its_format_order_and_directory() {
+    let spec = serde_json::json!({ "kind": { "sweep": { "formula": "x", "name": "r", "axes": [] } }, "format": "parquet",
+        "sort": [{ "column": "r", "descending": true }], "sink": { "folder": "/out/" } });
+    let detail =
+        JobDetail { spec: serde_json::from_value(spec).unwrap(), formulas: 1, form: None, warnings: Vec::new() };
+    let html = job_parts::detail(&JobView { format: ResultFormat::Ndjson, ..job("a") }, &detail).into_string();
+    for expected in ["Parquet", "r:desc", "/out/"] {
+        assert!(html.contains(expected), "{expected}: {html}");
+    }
 }
 
 #[test]

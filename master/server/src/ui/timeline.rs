@@ -12,10 +12,13 @@ const BAR: usize = 7;
 const STEP: usize = 9;
 const TRACKS_MAX: usize = 8;
 const DRAWN_MAX: usize = 128;
+const DRAWN_WITH_STAGES_MAX: usize = 640;
 const ROWS_MAX: usize = 40;
 
 pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) -> Markup {
-    if list.attempts.is_empty() {
+    let mut all = Vec::from_iter(list.attempts.iter().chain(&list.stage_attempts));
+    all.sort_by_key(|attempt| (attempt.started_at_ms, attempt.attempt));
+    if all.is_empty() {
         return html! {
             div.empty {
                 p { "No attempts are recorded." }
@@ -24,16 +27,17 @@ pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) ->
         };
     }
     // Failures of long ago are in the table; drawn, they would leave little room for the rest.
-    let drawn = &list.attempts[list.attempts.len().saturating_sub(DRAWN_MAX)..];
+    let drawn_max = if list.stage_attempts.is_empty() { DRAWN_MAX } else { DRAWN_WITH_STAGES_MAX };
+    let drawn = &all[all.len().saturating_sub(drawn_max)..];
     let first = drawn.iter().map(|attempt| attempt.started_at_ms).min().unwrap_or(now_ms);
     let last = drawn.iter().map(|attempt| attempt.ended_at_ms.unwrap_or(now_ms)).max().unwrap_or(now_ms);
     let span = last.saturating_sub(first).max(1);
     let mut lines: BTreeMap<&NodeId, Vec<&AttemptView>> = BTreeMap::new();
-    for attempt in drawn {
+    for &attempt in drawn {
         lines.entry(&attempt.node).or_default().push(attempt);
     }
-    let shown = list.attempts.len().min(ROWS_MAX);
-    let wrong: Vec<&AttemptView> = list.attempts.iter().rev().filter(|attempt| attempt.outcome.went_wrong()).collect();
+    let (shown, total) = (all.len().min(ROWS_MAX), list.total + list.stage_total);
+    let wrong: Vec<&AttemptView> = all.iter().copied().rev().filter(|attempt| attempt.outcome.went_wrong()).collect();
     html! {
         div.lines role="img" aria-label={
             (format::counted(drawn.len() as u64, "attempt")) " on " (format::counted(lines.len() as u64, "worker"))
@@ -68,9 +72,9 @@ pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) ->
         details data-key="last" {
             summary {
                 @if shown == 1 { "The last attempt" } @else { "The last " (shown) " attempts" }
-                @if list.total > shown as u64 { " of " (format::count(list.total)) }
+                @if total > shown as u64 { " of " (format::count(total)) }
             }
-            (table(list.attempts.iter().rev().take(ROWS_MAX), submitted_at_ms))
+            (table(all.iter().copied().rev().take(ROWS_MAX), submitted_at_ms))
         }
     }
 }
@@ -123,6 +127,7 @@ pub(super) fn took(attempt: &AttemptView) -> Markup {
 pub(super) fn outcome(attempt: &AttemptView) -> Markup {
     html! {
         (icons::outcome(attempt.outcome))
+        @if let Some(stage) = &attempt.stage { span.tag { (stage) } }
         @if attempt.speculative { span.tag { "speculative" } }
         @if let Some(note) = &attempt.note { span.sub.wrap { (note) } }
     }

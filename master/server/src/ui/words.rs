@@ -22,7 +22,12 @@ pub(super) fn title(view: &JobView) -> String {
 
 /// The progress of a job in percent; empty if its length is not known.
 pub(super) fn done(view: &JobView) -> String {
-    view.rows_total.map_or_else(|| "–".into(), |total| format::percent(view.rows_done, total))
+    view.completion().map_or_else(|| "–".into(), |(done, total)| format::percent(done, total))
+}
+
+/// Whether the job's rate of rows describes what it does now.
+pub(super) fn is_in_rows_stage(view: &JobView) -> bool {
+    view.progress.as_ref().is_none_or(|progress| progress.stage == "rows")
 }
 
 /// An error's message as a sentence, without its advice for the command line.

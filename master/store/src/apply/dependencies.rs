@@ -1,6 +1,6 @@
 //! Dependencies between jobs: queues or fails the dependents of a job that has ended.
 
-use super::Applier;
+use super::{Applier, schedules};
 use crate::StoreError;
 use crate::command::CommandOutcome;
 use crate::record::{ErrorRecord, JobRecord, Table, job_key, last_number, pair_key};
@@ -33,6 +33,7 @@ pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -
             record.state = JobState::Failed;
             record.error = Some(dependency_failed(ended));
             record.ended_at_ms = Some(applier.now_ms());
+            schedules::record_end(applier, waiter, &record)?;
             applier.to_settle.push(waiter);
         } else if record.state == JobState::Waiting && !is_waiting(applier, &record)? {
             record.state = JobState::Queued;
@@ -46,9 +47,9 @@ pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -
 
 /// Returns true while one of the dependencies of this job has not ended.
 pub(super) fn is_waiting(applier: &Applier<'_>, record: &JobRecord) -> Result<bool, StoreError> {
-    for dependency in &record.fixed.after {
+    for other in record.fixed.after.iter().map(|dependency| dependency.job).chain(record.awaited_totals()) {
         // A dependency without a record was removed after its end, so it counts as ended.
-        if applier.job(dependency.job)?.is_some_and(|other| !other.state.is_final()) {
+        if applier.job(other)?.is_some_and(|other| !other.state.is_final()) {
             return Ok(true);
         }
     }

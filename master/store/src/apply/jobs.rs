@@ -1,11 +1,11 @@
 //! Commands on jobs and on the queue: submit, conclude, postpone, release, change, forget and pause.
 
-use super::{Applier, dependencies, idempotency, shards};
+use super::{Applier, dependencies, idempotency, schedules, shards};
 use crate::StoreError;
 use crate::command::{CommandOutcome, Conclusion, NewJob};
 use crate::record::{
     ErrorRecord, JobRecord, KeyRecord, NoticeRecord, OutputState, PAUSED_QUEUE_KEY, Progress, ResultHead, ShardRecord,
-    Table, VerifiedRecord, encode, job_key, pair_key,
+    Table, TotalsLink, VerifiedRecord, encode, job_key, pair_key, planned_spec_key,
 };
 use bytes::Bytes;
 use quipu_api::service::JobState;
@@ -14,7 +14,11 @@ use quipu_spec::ids::{Epoch, JobId, ShardId};
 use quipu_spec::job::DependencyEnd;
 use std::cmp::Reverse;
 
-pub(super) fn submit(applier: &mut Applier<'_>, new: NewJob) -> Result<CommandOutcome, StoreError> {
+pub(super) fn submit(
+    applier: &mut Applier<'_>,
+    new: NewJob,
+    totals: Option<TotalsLink>,
+) -> Result<CommandOutcome, StoreError> {
     if let Some(key) = &new.facts.idempotency_key
         && let Some(outcome) = idempotency::earlier_outcome(applier, key, new.digest)?
     {
@@ -95,8 +99,12 @@ pub(super) fn submit(applier: &mut Applier<'_>, new: NewJob) -> Result<CommandOu
         owner: new.owner,
         estimates: None,
         output: None,
+        totals,
         fixed: new.facts,
     };
+    if broken.is_some() {
+        schedules::record_end(applier, job, &record)?;
+    }
     applier.put_job(job, record);
     Ok(CommandOutcome::Accepted(job))
 }
@@ -108,7 +116,7 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
     };
     let key = job_key(end.job);
     let progress: Progress = applier.read(Table::Progress, &key)?.unwrap_or_default();
-    if progress.unmerged > 0 || progress.runs.is_some() || end.result.is_none() {
+    if progress.unmerged > 0 || progress.runs.is_some() || matches!(end.result, None | Some(ResultHead::Pieces(_))) {
         // The result is in the conclusion, or there is none.
         shards::remove_shards(applier, end.job)?;
     }
@@ -127,6 +135,7 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
     record.shards_done = progress.shards;
     (record.rows_failed, record.row_errors) = match end.only_row {
         None => (progress.failed, progress.errors),
+        Some(_) if end.state == JobState::Succeeded => (0, Vec::new()),
         Some(row) => (1, progress.errors.into_iter().filter(|error| error.row == row).collect()),
     };
     if end.result.is_some() {
@@ -152,12 +161,7 @@ pub(super) fn conclude(applier: &mut Applier<'_>, end: Conclusion) -> Result<Com
             applier.put_job(verified.job, other);
         }
     }
-    if let Some(schedule) = record.fixed.schedule
-        && let Some(mut owner) = applier.schedule(schedule)?
-    {
-        owner.history.ended(end.job, &record);
-        applier.put_schedule(schedule, &owner);
-    }
+    schedules::record_end(applier, end.job, &record)?;
     applier.put_job(end.job, record);
     dependencies::settle(applier, end.job, succeeded)?;
     Ok(CommandOutcome::Done)
@@ -226,6 +230,9 @@ pub(super) fn change_job(
     if before == (record.paused, record.fixed.priority) {
         return Ok(CommandOutcome::Ignored);
     }
+    if let Some(totals) = record.awaited_totals() {
+        change_job(applier, totals, paused, priority)?;
+    }
     applier.put_job(job, record);
     Ok(CommandOutcome::Done)
 }
@@ -243,8 +250,11 @@ pub(super) fn forget(applier: &mut Applier<'_>, job: JobId) -> Result<CommandOut
     if let Some(idempotency_key) = &record.fixed.idempotency_key {
         applier.draft.remove(Table::Keys, idempotency_key.as_bytes());
     }
-    for dependency in &record.fixed.after {
-        applier.draft.remove(Table::Waits, &pair_key(dependency.job, job.0));
+    if applier.draft.get(Table::Specs, &planned_spec_key(job))?.is_some() {
+        applier.draft.remove(Table::Specs, &planned_spec_key(job));
+    }
+    for other in record.fixed.after.iter().map(|dependency| dependency.job).chain(record.awaited_totals()) {
+        applier.draft.remove(Table::Waits, &pair_key(other, job.0));
     }
     applier.changes.jobs.push((job, None));
     Ok(CommandOutcome::Done)

@@ -5,8 +5,9 @@
 //!
 //! ```text
 //!   Submit ----> scheduled --Release--> waiting --Conclude of others--> queued --Conclude--> succeeded, failed, cancelled
-//!                    ^                                                   |
-//!                    +---------------------- Postpone -------------------+
+//!                    ^                    ^                              | |
+//!                    |                    +----- Plan, with totals ------+ |
+//!                    +---------------------- Postpone ---------------------+
 //! ```
 
 mod checkpoints;
@@ -14,6 +15,7 @@ mod dependencies;
 mod functions;
 mod idempotency;
 mod jobs;
+mod planning;
 mod schedules;
 mod shards;
 mod tokens;
@@ -105,7 +107,7 @@ impl Applier<'_> {
                 dependencies::find_unsettled(self)?;
                 Ok(CommandOutcome::Leading(Epoch(self.meta.epoch)))
             }
-            Command::Submit(job) => jobs::submit(self, *job),
+            Command::Submit(job) => jobs::submit(self, *job, None),
             Command::Complete(completion) => shards::complete(self, *completion),
             Command::Conclude(conclusion) => jobs::conclude(self, *conclusion),
             Command::Postpone { job, epoch, not_before_ms, error } => {
@@ -140,6 +142,7 @@ impl Applier<'_> {
             Command::AddPiece(piece) => checkpoints::add_piece(self, *piece),
             Command::RecordMounts(mounts) => Ok(workers::record_mounts(self, &mounts)),
             Command::SetOutput { job, epoch, state } => jobs::set_output(self, job, epoch, state),
+            Command::Plan(step) => planning::plan(self, *step),
         }
     }
 

@@ -3,10 +3,10 @@
 use super::{Applier, idempotency};
 use crate::StoreError;
 use crate::command::{CommandOutcome, LeftOut};
-use crate::record::{KeyRecord, RunHistory, ScheduleRecord, Table, encode};
+use crate::record::{JobRecord, KeyRecord, RunHistory, ScheduleRecord, Table, encode};
 use bytes::Bytes;
 use quipu_api::service::ScheduleChange;
-use quipu_spec::ids::ScheduleId;
+use quipu_spec::ids::{JobId, ScheduleId};
 
 pub(super) fn add_schedule(
     applier: &mut Applier<'_>,
@@ -99,4 +99,15 @@ pub(super) fn skip_runs(
     }
     applier.put_schedule(schedule, &record);
     Ok(CommandOutcome::Done)
+}
+
+/// Adds the end of a job to the history of its schedule, if it has one.
+pub(super) fn record_end(applier: &mut Applier<'_>, job: JobId, record: &JobRecord) -> Result<(), StoreError> {
+    if let Some(schedule) = record.fixed.schedule
+        && let Some(mut owner) = applier.schedule(schedule)?
+    {
+        owner.history.ended(job, record);
+        applier.put_schedule(schedule, &owner);
+    }
+    Ok(())
 }

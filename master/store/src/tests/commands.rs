@@ -82,6 +82,25 @@ fn output_state_outlasts_only_a_job_that_did_not_succeed() {
 }
 
 #[test]
+fn planned_job_waits_for_its_totals() {
+    let (store, epoch) = memory();
+    let plan = |spec: &'static str, totals| {
+        Command::Plan(Box::new(crate::command::PlanStep { job: JobId(1), epoch, spec: spec.into(), totals }))
+    };
+    let state = || store.job(JobId(1)).expect("read").map(|record| (record.state, record.awaited_totals()));
+    decide(&store, vec![submit(new_job(None)), plan("resolved", Some(new_job(None)))]);
+    assert_eq!(state(), Some((JobState::Waiting, Some(JobId(2)))));
+    assert_eq!(decide(&store, vec![plan("early", None)]), [CommandOutcome::Ignored]);
+    decide(&store, vec![conclude(2, epoch, JobState::Failed)]);
+    assert_eq!(state(), Some((JobState::Queued, Some(JobId(2)))));
+    decide(&store, vec![plan("bound", None)]);
+    assert_eq!(state(), Some((JobState::Queued, None)));
+    assert_eq!(store.planned_spec(JobId(1)).expect("read").as_deref(), Some(&b"bound"[..]));
+    decide(&store, vec![conclude(1, epoch, JobState::Failed), Command::Forget { job: JobId(1) }]);
+    assert_eq!(store.planned_spec(JobId(1)).expect("read"), None);
+}
+
+#[test]
 fn a_row_is_recorded_once() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None))]);

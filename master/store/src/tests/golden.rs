@@ -3,7 +3,7 @@
 //! appends a field that older records may lack.
 
 use super::*;
-use crate::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, Logout, NewJob, VerifiedCounts};
+use crate::command::{CheckpointPiece, JoinCommand, LeftOut, LogEntry, Logout, NewJob, PlanStep, VerifiedCounts};
 use crate::progress::{Checkpoint, StoredRuns};
 use crate::record::{
     ErrorRecord, FORMAT_VERSION, FunctionRecord, JoinTokenRecord, JoinedRecord, KeyRecord, LogoutRecord, Meta,
@@ -351,6 +351,12 @@ fn commands() -> Vec<Command> {
             epoch: Epoch(2),
             state: Some(OutputState::Aborting { error: error_record(ErrorKind::Busy), may_be_committed: true }),
         },
+        Command::Plan(Box::new(PlanStep {
+            job: JobId(1),
+            epoch: Epoch(2),
+            spec: Bytes::from_static(b"{}"),
+            totals: None,
+        })),
     ]
 }
 

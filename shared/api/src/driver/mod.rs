@@ -16,5 +16,5 @@ mod workbook;
 
 pub use eval::{EvalRunner, SYNCHRONOUS_FORMULAS_MAX, evaluate, evaluate_synchronously};
 pub use results::collect_results;
-pub use totals::{bind_totals, pin_files_of, pin_local_files};
+pub use totals::{bind_totals, bind_totals_with};
 pub use workbook::{PassRunner, WorkbookRun};

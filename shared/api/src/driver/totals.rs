@@ -14,22 +14,35 @@ use std::path::Path;
 
 /// Returns `spec` with its totals bound, once the jobs that compute them have ended.
 pub async fn bind_totals(service: &dyn JobService, mut spec: JobSpec) -> Result<JobSpec, ServiceError> {
-    // The cluster applies its own limits to each job.
-    let limits = FormulaLimits::CEILING;
-    while let Some(pass) = TotalsPass::next(&spec, &limits)? {
-        pin_local_files(&mut spec);
-        let request = SubmitRequest { spec: pass.job.clone(), traceparent: None, idempotency_key: None, token: None };
+    let run = |spec| async move {
+        let request = SubmitRequest { spec, traceparent: None, idempotency_key: None, token: None };
         let job = service.submit(request).await?.id;
-        let output = collect_results(service, job, |_| Ok::<_, ServiceError>(())).await?;
-        pin_files_of(service, job, &mut spec).await?;
-        pass.bind(&mut spec, &output, &limits)?;
-    }
+        Ok::<_, ServiceError>((job, collect_results(service, job, |_| Ok::<_, ServiceError>(())).await?))
+    };
+    // The cluster applies its own limits to each job.
+    bind_totals_with(service, &mut spec, &FormulaLimits::CEILING, run).await?;
     Ok(spec)
+}
+
+/// Binds the totals of `spec`. `run` runs each job that computes some of them, and returns its id and its output.
+pub async fn bind_totals_with<E: From<ServiceError>, F: Future<Output = Result<(JobId, Vec<u8>), E>>>(
+    service: &dyn JobService,
+    spec: &mut JobSpec,
+    limits: &FormulaLimits,
+    mut run: impl FnMut(JobSpec) -> F,
+) -> Result<(), E> {
+    while let Some(pass) = TotalsPass::next(spec, limits).map_err(ServiceError::from)? {
+        pin_local_files(spec);
+        let (job, output) = run(pass.job.clone()).await?;
+        pin_files_of(service, job, spec).await?;
+        pass.bind(spec, &output, limits).map_err(ServiceError::from)?;
+    }
+    Ok(())
 }
 
 /// Gives each shared file without a version the one that this process sees. Call it before the job of a total, because an
 /// embedded master cannot tell afterwards what that job has read.
-pub fn pin_local_files(spec: &mut JobSpec) {
+pub(super) fn pin_local_files(spec: &mut JobSpec) {
     let JobKind::Map { input, .. } = &mut spec.kind else { return };
     for (path, version) in input.shared_files_mut() {
         if version.is_none() && Path::new(path).is_file() {
@@ -40,7 +53,11 @@ pub fn pin_local_files(spec: &mut JobSpec) {
 }
 
 /// Gives the shared files of `spec` the versions that the job of a total has read, if the master has kept its spec.
-pub async fn pin_files_of(service: &dyn JobService, total: JobId, spec: &mut JobSpec) -> Result<(), ServiceError> {
+pub(super) async fn pin_files_of(
+    service: &dyn JobService,
+    total: JobId,
+    spec: &mut JobSpec,
+) -> Result<(), ServiceError> {
     let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
     if input.shared_files_mut().is_empty() {
         return Ok(());

@@ -1,14 +1,15 @@
 //! Runs the passes of a workbook in order, and stores the tables that later passes read.
 
+use super::totals::{bind_totals_with, pin_files_of, pin_local_files};
 use crate::service::{Code, JobService, ServiceError};
 use crate::workbook::WorkbookTables;
 use futures_util::{StreamExt, stream};
 use quipu_calc::lookup::describe_table;
-use quipu_calc::totals::TotalsPass;
 use quipu_calc::workbook::{BookPass, BookPlan};
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{JobSpec, TableInput, TableSchema};
+use quipu_spec::ids::JobId;
+use quipu_spec::job::{JobKind, JobSpec, TableInput, TableSchema};
 use quipu_spec::lookup::LookupTable;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -18,7 +19,8 @@ use tempfile::NamedTempFile;
 /// The caller's part of [`WorkbookRun::run`]: how the job of a pass is run, and where its output goes.
 ///
 /// A final pass, which no other pass reads, goes to [`Self::run`]. An intermediate pass goes to [`Self::collect`], and then
-/// to [`Self::deliver`] if its output is also a requested result.
+/// to [`Self::deliver`] if its output is also a requested result. Before either, the totals within its formulas go to
+/// [`Self::totals`].
 #[allow(async_fn_in_trait, reason = "only some runners are `Send`, and each caller names its own")]
 pub trait PassRunner {
     /// A requested result in the caller's form, such as its bytes, a file or the id of its job.
@@ -31,11 +33,19 @@ pub trait PassRunner {
     /// Called before each pass.
     fn starting(&mut self, _pass: &BookPass) {}
 
-    /// Runs the job of a final pass to its end. Its output may be of any size.
+    /// Runs a job that computes totals for a pass. Returns its id and its output.
+    async fn totals(&self, pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Self::Error>;
+
+    /// Runs the job of a final pass to its end, and applies [`BookPass::limit`] to rows. Its output may be of any size.
     async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<Self::Output, Self::Error>;
 
-    /// Runs the job of an intermediate pass to its end. Returns its whole output, and the state for [`Self::deliver`].
-    async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(Vec<u8>, Self::Collected), Self::Error>;
+    /// Runs the job of an intermediate pass to its end. Returns its id, its whole output, and the state for
+    /// [`Self::deliver`].
+    async fn collect(
+        &mut self,
+        pass: &BookPass,
+        spec: JobSpec,
+    ) -> Result<(JobId, Vec<u8>, Self::Collected), Self::Error>;
 
     /// Turns a collected pass into a result. Further jobs can read its output from `table`.
     async fn deliver(
@@ -52,6 +62,8 @@ pub struct WorkbookRun {
     namespace: Namespace,
     input: TableInput,
     lookups: BTreeMap<String, LookupTable>,
+    /// About the tables; each job carries them.
+    warnings: Vec<String>,
     /// Temporary files that hold the tables if the cluster accepts no uploads, as an embedded one does not.
     files: Vec<NamedTempFile>,
 }
@@ -70,7 +82,8 @@ impl WorkbookRun {
             return Err(ServiceError::new(Code::BadWorkbook, errors.unwrap_or_else(lacks)));
         }
         let input = tables.input.unwrap_or(TableInput::Uploaded { digest: String::new() });
-        let mut run = Self { service, namespace, input, lookups: tables.lookups, files: Vec::new() };
+        let (lookups, warnings) = (tables.lookups, tables.warnings);
+        let mut run = Self { service, namespace, input, lookups, warnings, files: Vec::new() };
         for (name, schema, text) in tables.texts {
             let table = run.store(schema, text.into_bytes()).await?;
             match name {
@@ -87,19 +100,25 @@ impl WorkbookRun {
         passes: &[BookPass],
         runner: &mut R,
     ) -> Result<Vec<(String, R::Output)>, R::Error> {
-        let mut results = Vec::new();
+        let (mut results, mut is_pinned) = (Vec::new(), false);
         for pass in passes {
             runner.starting(pass);
             let mut spec = self.job(pass);
+            let shared = &*runner;
             // The cluster applies its own limits to each job.
-            let limits = FormulaLimits::CEILING;
-            while let Some(totals) = TotalsPass::next(&spec, &limits).map_err(ServiceError::from)? {
-                let (output, _) = runner.collect(pass, totals.job.clone()).await?;
-                totals.bind(&mut spec, &output, &limits).map_err(ServiceError::from)?;
-            }
+            bind_totals_with(&*self.service, &mut spec, &FormulaLimits::CEILING, |job| shared.totals(pass, job))
+                .await?;
             // The planner makes a pass only if it is read or requested.
             let output = if pass.is_read {
-                let (bytes, collected) = runner.collect(pass, spec).await?;
+                pin_local_files(&mut spec);
+                let (job, bytes, collected) = runner.collect(pass, spec.clone()).await?;
+                if !std::mem::replace(&mut is_pinned, true) {
+                    // The master refuses a later pass whose shared files are not those that this one has read.
+                    pin_files_of(&*self.service, job, &mut spec).await?;
+                    if let JobKind::Map { input, .. } = spec.kind {
+                        self.input = input;
+                    }
+                }
                 let table = self.keep(pass, bytes).await?;
                 if !pass.is_wanted {
                     continue;
@@ -116,6 +135,7 @@ impl WorkbookRun {
     fn job(&self, pass: &BookPass) -> JobSpec {
         let mut spec = pass.job(&self.input, &self.lookups);
         spec.queue.namespace = self.namespace.clone();
+        spec.warnings.clone_from(&self.warnings);
         spec
     }
 

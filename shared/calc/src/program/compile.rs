@@ -6,11 +6,13 @@ use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
 use super::metadata::fit_metadata_to_rows;
 use super::results::ResultShape;
-use super::totals::{bind_windows, may_have_windows};
-use super::windows::WindowPass;
+use super::sort_keys::HiddenKey;
+use super::totals::bind_windows;
+use super::windows::{WindowPass, has_window_call};
 use crate::error::CompileError;
 use crate::estimates::as_computed;
 use crate::names::{self, name_table, text_views};
+use crate::result_list::with_complete_groups;
 use crate::row_number::reads_row_number;
 use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
 use quipu_engine::{FormulaFacts, Plan};
@@ -52,12 +54,28 @@ fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {
         "eval" if !spec.lookups.is_empty() => "eval has no rows; lookups are for map, sweep and sample",
         kind if kind != "sample" && !spec.over.is_empty() => "only a sample is swept with over",
         kind if kind != "map" && spec.draws.is_some() => "only a map has draws beside its rows",
-        _ if spec.by.is_empty() && (spec.limit.is_some() || (spec.reduces() && !spec.sort.is_empty())) => {
-            "a job sorts and limits only groups (--by)"
+        kind if (kind == "eval" || (spec.reduces() && spec.by.is_empty()))
+            && (spec.limit.is_some() || !spec.sort.is_empty()) =>
+        {
+            "a job sorts and limits only rows or groups (--by)"
         }
-        _ if spec.sorts_rows() && spec.sink.is_none() => {
-            "a job sorts rows only if workers write them (-o DIR/ --direct)"
+        "eval"
+            if spec.unique.is_some()
+                || !(spec.order_by.is_empty() && spec.drop.is_empty() && spec.rename.is_empty()) =>
+        {
+            "eval has no columns; unique, order_by, drop and rename are for map, sweep and sample"
         }
+        _ if spec.by.is_empty() && spec.having.is_some() => "having filters groups (--by)",
+        _ if spec.by_names.len() > spec.by.len() => "by_names has more entries than by",
+        kind if !spec.sort_columns.is_empty()
+            && (kind == "eval" || spec.reduces() || spec.format != RowFormat::Arrow || spec.keyed_text.is_some()) =>
+        {
+            "sort_columns is for rows in the format arrow, without keyed_text"
+        }
+        _ if spec.selects_rows() && (spec.keyed_text.is_some() || !spec.sort_columns.is_empty()) => {
+            "keyed_text and sort_columns are for rows that a client sorts, and exclude sort and limit"
+        }
+        _ if spec.selects_rows() && spec.limit == Some(0) => "a limit is at least 1",
         kind if spec.keyed_text.is_some()
             && (kind == "eval"
                 || spec.reduces()
@@ -95,6 +113,8 @@ pub struct JobProgram {
     pub(super) filter: Option<Filter>,
     /// The columns of an output of rows.
     pub(super) layout: OutputLayout,
+    /// The keys that those rows are sorted by, as far as they are not among the columns.
+    pub(super) hidden_keys: Vec<HiddenKey>,
     /// What is reduced.
     pub(super) reduced: Reduced,
     /// Names of formulas that nothing reads.
@@ -147,7 +167,8 @@ impl JobProgram {
     /// The first thing that is wrong with the spec.
     pub fn compile(spec: &JobSpec, limits: &FormulaLimits, tier: TierChoice) -> Result<Self, CompileError> {
         check_fields(spec)?;
-        if !may_have_windows(spec) {
+        let spec = &*with_complete_groups(spec);
+        if !has_window_call(spec) {
             return Self::compile_bound(spec, limits, tier);
         }
         let mut given = lean(spec);
@@ -177,6 +198,7 @@ impl JobProgram {
             formulas: None,
             filter: None,
             layout: OutputLayout::all(0, Vec::new()),
+            hidden_keys: Vec::new(),
             reduced: Reduced { columns: vec![0], ..Reduced::default() },
             unused: Vec::new(),
             source: None,
@@ -282,8 +304,22 @@ impl JobProgram {
         self.source = Some(source);
     }
 
-    /// Takes the one formula of the job, or those that have names.
+    /// Takes the formulas of the job, and those of its sort keys.
     fn take_formulas(
+        &mut self,
+        text: &str,
+        name: &str,
+        condition: Option<&str>,
+        tier: TierChoice,
+    ) -> Result<(), CompileError> {
+        self.take_own_formulas(text, name, condition, tier)?;
+        // Only the layout tells which keys need formulas.
+        self.hidden_keys = self.find_hidden_keys()?;
+        if self.hidden_keys.is_empty() { Ok(()) } else { self.take_sheet((name, text), condition, tier) }
+    }
+
+    /// Takes the one formula of the job, or those that have names.
+    fn take_own_formulas(
         &mut self,
         text: &str,
         name: &str,
@@ -299,6 +335,8 @@ impl JobProgram {
             && spec.null_types.is_empty()
             && spec.lookups.is_empty()
             && spec.draws.is_none()
+            && spec.drop.is_empty()
+            && spec.rename.is_empty()
             && !reads_row_number(&spec);
         if !(is_one && is_plain) || spec.reductions.iter().any(|reduction| reduction.takes_two()) {
             return self.take_sheet((name, text), condition, tier);
@@ -361,7 +399,7 @@ impl JobProgram {
         if has_rows && !schema.format.is_columnar() {
             written.extend(self.replaced_columns().iter().map(|replaced| replaced.column));
             if spec.format.is_columnar() {
-                written.extend(self.typed_layout()?.inputs());
+                written.extend(self.typed_layout().inputs());
             }
         }
         self.wanted = read.union(&written).copied().collect();
@@ -384,7 +422,7 @@ impl JobProgram {
         };
         self.header = text_header.unwrap_or_default();
         if spec.format.is_columnar() {
-            let layout = self.typed_layout()?.into_owned();
+            let layout = self.typed_layout().into_owned();
             let results = layout.formulas().map(|place| result_column(formulas.formulas[place].value_type())).collect();
             let (output, inputs) = match &spec.kind {
                 JobKind::Map { schema, .. } => {
@@ -401,6 +439,9 @@ impl JobProgram {
                     (output, (0..self.variables.len()).collect())
                 }
             };
+            let hidden = self.hidden_columns();
+            let hidden_type = |(place, _): &(usize, String)| result_column(formulas.formulas[*place].value_type());
+            let output = output.with_sort_keys(&hidden, &Vec::from_iter(hidden.iter().map(hidden_type)));
             self.keyed_schema = spec.keyed_text.as_ref().map(|_| keyed_schema(&output, &self.header));
             let header = match &self.keyed_schema {
                 Some(schema) => KeyedWriter::header(schema).map_err(|error| error.to_string()),
@@ -543,7 +584,8 @@ impl JobProgram {
 
     /// The names of the columns that a columnar output of rows has as text, although their values need not be strings.
     pub fn stringified_columns(&self) -> Vec<String> {
-        let (Some(output), Ok(layout)) = (&self.output, self.typed_layout()) else { return Vec::new() };
+        let Some(output) = &self.output else { return Vec::new() };
+        let layout = self.typed_layout().into_owned().with_computed(&self.hidden_columns());
         let type_of = |cell: &OutputCell| match cell {
             OutputCell::Input(index) => Some(FormulaType::One(self.variables[*index].1)),
             OutputCell::Computed(index) => self.formulas.as_ref().map(|set| set.formulas[*index].value_type()),
@@ -673,7 +715,8 @@ impl JobProgram {
             }
             _ => stringified_note(&name),
         };
-        self.stringified_columns().into_iter().chain(of_groups).take(NOTES_MAX).map(note).collect()
+        let is_written = |name: &String| self.hidden_keys.iter().all(|key| key.name != *name);
+        self.stringified_columns().into_iter().filter(is_written).chain(of_groups).take(NOTES_MAX).map(note).collect()
     }
 
     /// Warnings about parts of its formulas.
@@ -864,6 +907,13 @@ fn lean(spec: &JobSpec) -> JobSpec {
         select: spec.select.clone(),
         aggregates: spec.aggregates.clone(),
         by: spec.by.clone(),
+        by_names: spec.by_names.clone(),
+        having: spec.having.clone(),
+        order_by: spec.order_by.clone(),
+        unique: spec.unique.clone(),
+        drop: spec.drop.clone(),
+        rename: spec.rename.clone(),
+        sources: None,
         sink: None,
         commit: spec.commit,
         output_read: spec.overwritten_read(),
@@ -874,6 +924,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         copy_chunks: spec.copy_chunks,
         copied_group_rows: None,
         keyed_text: spec.keyed_text.clone(),
+        sort_columns: spec.sort_columns.clone(),
         null_types: spec.null_types.clone(),
         warnings: Vec::new(),
     }

@@ -9,7 +9,7 @@ use arrow_array::RecordBatch;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Values};
-use quipu_spec::job::{JobKind, OnError, RowFormat, TableSchema};
+use quipu_spec::job::{RowFormat, TableSchema};
 use quipu_table::columnar::{ChunkCopy, ColumnarFile, ColumnarReader, CopyTarget, Decode, RowsRequest};
 use quipu_table::render::{CopyError, CopyingWriter, OutputCell};
 use std::ops::Range;
@@ -27,12 +27,10 @@ impl JobProgram {
     /// The job's output, if it may copy column chunks.
     pub(super) fn copy_target(&self) -> Option<CopyTarget> {
         let spec = &*self.spec;
-        let has_every_row = matches!(spec.kind, JobKind::Map { condition: None, .. })
-            && spec.on_error != OnError::Skip
-            && spec.end_row.is_none();
         let is_allowed = spec.copy_chunks
             && spec.format == RowFormat::Parquet
-            && has_every_row
+            && spec.keeps_all_rows()
+            && spec.rename.is_empty()
             && self.replaced_columns().is_empty();
         let types = Arc::clone(self.output.as_ref().filter(|_| is_allowed)?.schema());
         let passed_on = |cell: &OutputCell| if let OutputCell::Input(column) = *cell { Some(column) } else { None };

@@ -41,6 +41,8 @@ pub(super) struct FormulaSet {
     pub(super) formulas: Vec<SetFormula>,
     stages: Vec<Stage>,
     condition: Option<Condition>,
+    /// The formula that is false for the rows that `unique` removes, and the stage before which that happens.
+    unique: Option<(usize, usize)>,
     /// The [`guard`] of the condition.
     pub(super) guard: Option<Arc<Plan>>,
 }
@@ -124,23 +126,31 @@ impl FormulaSet {
                 variables: Vec::new(),
                 stage: 0,
             }),
+            unique: None,
             guard: None,
         }
     }
 
     /// Formulas of a sheet: the `wanted` ones and what they read. `column` gives the place of an input in a block. Gives the
-    /// place of each formula of the sheet too, where it is evaluated.
+    /// place of each formula of the sheet too, where it is evaluated. Rows are filtered by the `condition`, and then by the
+    /// formula `unique`.
     pub(super) fn new(
         sheet: &Sheet,
         wanted: &[usize],
         condition: Option<&SheetFormula>,
+        unique: Option<usize>,
         column: impl Fn(usize) -> usize,
     ) -> (Self, Vec<Option<usize>>) {
         let first = sheet.needed_for(condition.into_iter().flat_map(|condition| formulas_of(&condition.reads)));
-        let mut rest = sheet.needed_for(wanted.iter().copied());
-        rest.iter_mut().zip(&first).for_each(|(rest, first)| *rest &= !first);
+        let (mut second, mut rest) = (sheet.needed_for(unique), sheet.needed_for(wanted.iter().copied()));
+        for ((first, second), rest) in first.iter().zip(&mut second).zip(&mut rest) {
+            *rest &= !first && !*second;
+            *second &= !first;
+        }
         let mut groups = group(sheet, &first);
         let stage = groups.len();
+        groups.extend(group(sheet, &second));
+        let unique_stage = groups.len();
         groups.extend(group(sheet, &rest));
         let mut places = vec![None; sheet.formulas.len()];
         groups.iter().flatten().enumerate().for_each(|(place, formula)| places[*formula] = Some(place));
@@ -183,7 +193,7 @@ impl FormulaSet {
         }
         // Values are kept for the output, for other stages and for the condition.
         let mut kept = vec![false; formulas.len()];
-        wanted.iter().filter_map(|place| places[*place]).for_each(|place| kept[place] = true);
+        wanted.iter().chain(&unique).filter_map(|place| places[*place]).for_each(|place| kept[place] = true);
         for (place, formula) in formulas.iter().enumerate() {
             formula
                 .reads
@@ -197,7 +207,8 @@ impl FormulaSet {
             Stage { formulas: range, joined }
         };
         let stages = ranges.into_iter().map(stage).collect();
-        (Self { formulas, stages, condition, guard: None }, places)
+        let unique = unique.and_then(|place| places[place]).map(|place| (place, unique_stage));
+        (Self { formulas, stages, condition, unique, guard: None }, places)
     }
 
     /// The plan of the job's only formula, if it has no name.
@@ -522,18 +533,19 @@ impl<'a> FormulaRun<'a> {
         self.selected = end_row.filter(|end| *end < rows.end).map(|end| rows.map(|row| row < end).collect());
         let tested_at = set.condition.as_ref().map(|condition| condition.stage).filter(|_| !is_tested);
         let mut failed_in_condition = Vec::new();
-        for (stage, formulas) in set.stages.iter().enumerate() {
+        for stage in 0..=set.stages.len() {
             if tested_at == Some(stage) {
                 failed_in_condition = self.select(block, on_error, values)?;
             }
+            if let Some((place, _)) = set.unique.filter(|(_, own)| *own == stage) {
+                self.remove_duplicates(&values[place]);
+            }
+            let Some(formulas) = set.stages.get(stage) else { break };
             if !self.evaluate_joined(stage, formulas, block, values)? {
                 for place in formulas.formulas.clone() {
                     self.evaluate_one(place, block, offsets, on_error, values)?;
                 }
             }
-        }
-        if tested_at == Some(set.stages.len()) {
-            failed_in_condition = self.select(block, on_error, values)?;
         }
         // What was evaluated before a row was left out has a value for it.
         if let Some(selected) = self.selected.as_ref().filter(|_| set.formulas.len() > 1 || tested_at > Some(0)) {
@@ -557,6 +569,14 @@ impl<'a> FormulaRun<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Deselects the rows for which `is_first` is false. It is null only for rows that have failed.
+    fn remove_duplicates(&mut self, is_first: &Values) {
+        let selected = self.selected.get_or_insert_with(|| vec![true; is_first.states.len()]);
+        for (row, (selected, state)) in selected.iter_mut().zip(&is_first.states).enumerate() {
+            *selected &= *state != RowState::Valid || is_first.column.get(row) != Scalar::Boolean(false);
+        }
     }
 
     /// Evaluates the formulas of a stage together. False if they have to be evaluated one by one.

@@ -1,30 +1,25 @@
 //! Rows of text with their sort keys: see [`KeyedText`](quipu_spec::job::KeyedText).
 
+use super::JobProgram;
 use super::columnar::COPIES_WRITTEN;
 use super::output::ShardText;
-use super::{JobProgram, sort_column};
-use crate::error::{CompileError, RunError, StepError};
+use crate::error::{RunError, StepError};
 use arrow_array::RecordBatch;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Values};
-use quipu_spec::job::JobKind;
-use quipu_table::render::{KeyedWriter, OutputLayout, own_names};
+use quipu_table::render::{KeyedWriter, OutputLayout};
 use std::borrow::Cow;
 use std::sync::Arc;
 
 impl JobProgram {
-    /// The columns that a columnar output has with their types: all, or the keys of rows of text.
-    pub(super) fn typed_layout(&self) -> Result<Cow<'_, OutputLayout>, CompileError> {
-        let Some(keyed) = &self.spec.keyed_text else { return Ok(Cow::Borrowed(&self.layout)) };
-        let inputs = match &self.spec.kind {
-            JobKind::Map { schema, .. } => own_names(schema),
-            _ => self.variables.iter().map(|(name, _)| name.as_str()).collect(),
-        };
-        let names = self.layout.headers(|input| inputs[input]);
-        let mut indexes = keyed.keys.iter().map(|key| sort_column(key, &names)).collect::<Result<Vec<_>, _>>()?;
+    /// The columns of the output that a columnar format has with their types: all, or the keys of rows of text.
+    pub(super) fn typed_layout(&self) -> Cow<'_, OutputLayout> {
+        let Some(keyed) = &self.spec.keyed_text else { return Cow::Borrowed(&self.layout) };
+        let names = self.output_names(&self.layout);
+        let mut indexes = Vec::from_iter(keyed.keys.iter().filter_map(|key| self.shown_key(key, &names)));
         indexes.sort_unstable();
         indexes.dedup();
-        Ok(Cow::Owned(self.layout.projected(&indexes)))
+        Cow::Owned(self.layout.projected(&indexes))
     }
 }
 

@@ -2,16 +2,12 @@
 
 use super::JobProgram;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat, TableSchema};
+use quipu_spec::job::{JobKind, JobSpec, RowFormat, TableSchema};
 use quipu_table::columnar::{drop_row_metadata, output_losses};
 
 /// Drops the metadata of the job's table that is not true for the rows of its output.
 pub(super) fn fit_metadata_to_rows(schema: &mut TableSchema, spec: &JobSpec) {
-    let keeps_rows = matches!(spec.kind, JobKind::Map { condition: None, .. })
-        && spec.on_error != OnError::Skip
-        && spec.end_row.is_none()
-        && spec.sink.is_none();
-    if !keeps_rows {
+    if !spec.keeps_all_rows() || spec.selects_rows() || spec.sink.is_some() {
         drop_row_metadata(schema);
     }
 }

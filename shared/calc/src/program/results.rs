@@ -1,20 +1,27 @@
-//! Turns a job's aggregates into its results: computes the formulas over them, and sorts and limits groups.
+//! Turns a job's aggregates into its results: computes the formulas over them, and filters, sorts and limits groups.
 
 use super::compile::refuse;
-use super::sorted_rows::{SortColumn, SortedRows};
+use super::sort_keys::{no_sort_column, too_many_sort_formulas};
+use super::sorted_rows::{SortColumn, SortedRows, rows_of};
 use super::{CompileError, JobProgram};
+use crate::ordering::{bare_key, is_computation, position_of};
 use quipu_engine::{Engine, Plan};
 use quipu_formula::{Evaluator, Formula, FormulaLimits, NameTable, Symbols, become_type};
-use quipu_kernel::syntax::unquoted;
-use quipu_reduce::{GroupReducers, JobReducers, ReduceError, RowsSink, scalar_json};
+use quipu_reduce::{GroupReducers, JobReducers, REDUCTIONS_MAX, ReduceError, RowsSink, column_of_values, scalar_json};
 use quipu_spec::block::{Block, RowState, Values};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
-    ColumnType, OnError, ResultEstimates, ResultFormula, Scalar, SortKey, SymbolPolicy, named_float,
+    ColumnType, OnError, ResultEstimates, ResultFormula, RowFormat, Scalar, SortKey, SymbolPolicy, named_float,
 };
 use serde_json::{Map, Value};
 use std::sync::Arc;
+
+/// The name of the condition on groups in messages.
+const HAVING: &str = "--having";
+
+/// Takes the next block of groups.
+pub type GroupBlockSink<'a> = &'a mut dyn FnMut(Block) -> Result<(), ReduceError>;
 
 /// How a job's results are made of its aggregates. By default they are the aggregates themselves.
 #[derive(Debug, Default)]
@@ -25,13 +32,26 @@ pub struct ResultShape {
     formulas: Vec<Arc<Plan>>,
     /// The indexes of the output's columns; empty if the output is the keys and aggregates as they are.
     output: Vec<usize>,
-    /// By indexes into `output`.
+    /// Their names in the output.
+    names: Vec<String>,
+    having: Option<GroupFilter>,
+    /// The indexes of the sort keys that are not in the output.
+    hidden: Vec<usize>,
+    /// By indexes into `output`, followed by `hidden`.
     sort: Vec<SortColumn>,
     limit: Option<u64>,
     on_error: OnError,
     bindings: Vec<(String, Scalar)>,
     limits: FormulaLimits,
     pub(super) warnings: Vec<String>,
+}
+
+/// The condition that groups must fulfil.
+#[derive(Debug)]
+struct GroupFilter {
+    plan: Arc<Plan>,
+    /// For each formula whose column the plan has, whether the condition needs its values.
+    needs: Vec<bool>,
 }
 
 /// Reads a value of a result document. JSON has strings for decimals, dates and floats that are not finite.
@@ -54,21 +74,6 @@ pub(crate) fn scalar_of_json(value: &Value, ty: Option<ColumnType>) -> Scalar {
     scalar
 }
 
-/// Returns the index of the column that a sort key names: exactly, or else regardless of letter case and blanks.
-///
-/// # Errors
-/// There is no such column.
-pub fn sort_column(key: &SortKey, names: &[&str]) -> Result<usize, CompileError> {
-    let wanted = unquoted(&key.column).unwrap_or_else(|| key.column.clone());
-    let loose = |name: &str| name.to_lowercase().replace([' ', '_', '`'], "");
-    let similar: Vec<usize> = (0..names.len()).filter(|index| loose(names[*index]) == loose(&wanted)).collect();
-    let only = if let [only] = similar[..] { Some(only) } else { None };
-    names.iter().position(|name| *name == wanted).or(only).ok_or_else(|| {
-        let known = names.join(", ");
-        refuse(Code::BadName)(&format!("there is no column {wanted:.80} to sort by; the output has {known:.400}"))
-    })
-}
-
 impl JobProgram {
     /// Plans the results of the job, whose `keys` first `columns` are its keys, and the others its aggregates.
     pub(super) fn shape_of(
@@ -86,10 +91,16 @@ impl JobProgram {
             limits: self.limits.clone(),
             ..ResultShape::default()
         };
-        if spec.results.is_empty() && spec.sort.is_empty() && spec.limit.is_none() {
+        let is_edited = !(spec.drop.is_empty() && spec.rename.is_empty());
+        if spec.results.is_empty()
+            && spec.sort.is_empty()
+            && spec.limit.is_none()
+            && spec.having.is_none()
+            && !is_edited
+        {
             return Ok(shape);
         }
-        if spec.results.len() > quipu_reduce::REDUCTIONS_MAX {
+        if spec.results.len() > REDUCTIONS_MAX {
             return Err(refuse(Code::BadReduction)(&ReduceError::TooMany(spec.results.len())));
         }
         shape.output.extend((0..keys).chain(aggregates.clone().filter(|_| spec.results.is_empty())));
@@ -105,20 +116,42 @@ impl JobProgram {
             };
             shape.output.push(index);
         }
-        let names: Vec<&str> = shape.output.iter().map(|index| shape.columns[*index].0.as_str()).collect();
-        let column = |key: &SortKey| Ok(SortColumn { index: sort_column(key, &names)?, descending: key.descending });
-        shape.sort = spec.sort.iter().take(names.len()).map(column).collect::<Result<_, CompileError>>()?;
-        Ok(shape)
+        shape.having = spec.having.as_ref().map(|text| self.group_filter(&mut shape, text)).transpose()?;
+        let names = Vec::from_iter(shape.output.iter().map(|index| shape.columns[*index].0.as_str()));
+        let edits = self.column_edits(&names)?;
+        let name = |index: &usize| edits.new_names.get(index).map_or(names[*index], String::as_str).to_owned();
+        shape.names = edits.kept.iter().map(name).collect();
+        shape.output = edits.kept.iter().map(|index| shape.output[*index]).collect();
+        for key in spec.sort.iter().take(shape.columns.len() + REDUCTIONS_MAX) {
+            let column = self.sorted_column(&mut shape, key)?;
+            let known = shape.output.iter().chain(&shape.hidden).position(|known| *known == column);
+            let index = known.unwrap_or(shape.output.len() + shape.hidden.len());
+            shape.hidden.extend(known.is_none().then_some(column));
+            shape.sort.push(SortColumn { index, descending: key.descending });
+        }
+        if shape.hidden.len() > REDUCTIONS_MAX { Err(too_many_sort_formulas()) } else { Ok(shape) }
     }
 
-    /// Adds the column of a formula over the columns so far, and returns its index.
-    fn add_result(
+    /// Returns the index of the column that groups are sorted by. Adds one if the key is a formula.
+    fn sorted_column(&self, shape: &mut ResultShape, key: &SortKey) -> Result<usize, CompileError> {
+        let name = bare_key(&key.column);
+        let shown = Vec::from_iter(shape.names.iter().map(String::as_str));
+        let all = Vec::from_iter(shape.columns.iter().map(|(name, _)| name.as_str()));
+        let in_output = position_of(&shown, &name).map(|index| shape.output[index]);
+        match in_output.or_else(|| position_of(&all, &name)) {
+            Some(index) => Ok(index),
+            None if is_computation(&key.column) => self.add_result(shape, &key.column, &key.column, true),
+            None => Err(no_sort_column(key, &shown)),
+        }
+    }
+
+    /// Compiles a formula over the columns so far. Returns it with the type that it has without groups.
+    fn plan_over(
         &self,
         shape: &mut ResultShape,
         name: &str,
         text: &str,
-        is_grouped: bool,
-    ) -> Result<usize, CompileError> {
+    ) -> Result<(Plan, Option<ColumnType>), CompileError> {
         let mut table = NameTable::default();
         shape.columns.iter().for_each(|(name, _)| table.add_variable(name));
         let policy = SymbolPolicy { functions: self.spec.symbols.functions, ..SymbolPolicy::default() };
@@ -130,7 +163,19 @@ impl JobProgram {
             .map_err(|error| CompileError::Formula { text: text.to_owned(), error })?;
         shape.warnings.extend(formula.notes(&symbols).into_iter().map(|warning| format!("{name}: {warning}")));
         let plan = Plan::new(&formula, &shape.typed(0..shape.columns.len()), &bindings, &self.limits, TierChoice::Auto);
-        let ty = if is_grouped { plan.value_type().in_groups() } else { formula.value_type(&symbols).one() };
+        Ok((plan, formula.value_type(&symbols).one()))
+    }
+
+    /// Adds the column of a formula over the columns so far, and returns its index.
+    fn add_result(
+        &self,
+        shape: &mut ResultShape,
+        name: &str,
+        text: &str,
+        is_grouped: bool,
+    ) -> Result<usize, CompileError> {
+        let (plan, ungrouped) = self.plan_over(shape, name, text)?;
+        let ty = if is_grouped { plan.value_type().in_groups() } else { ungrouped };
         if is_grouped && ty.is_none() {
             let message = format!("the type of {name} depends on the group; write float(..) or str(..) around it");
             return Err(refuse(Code::WrongType)(&message));
@@ -138,6 +183,21 @@ impl JobProgram {
         shape.formulas.push(Arc::new(plan));
         shape.columns.push((name.to_owned(), ty));
         Ok(shape.columns.len() - 1)
+    }
+
+    fn group_filter(&self, shape: &mut ResultShape, text: &str) -> Result<GroupFilter, CompileError> {
+        let (plan, _) = self.plan_over(shape, HAVING, text)?;
+        if plan.value_type().one() != Some(ColumnType::Boolean) {
+            let message = "the condition (--having) is neither true nor false; compare something, with == and not =";
+            return Err(refuse(Code::ConditionNotBoolean)(&message));
+        }
+        let (mut read, mut needs) = (plan.formula().variables().to_vec(), vec![false; shape.formulas.len()]);
+        let computed = shape.formulas.iter().zip(&shape.columns[shape.aggregates().len()..]);
+        for (index, (formula, (name, _))) in computed.enumerate().rev() {
+            needs[index] = read.contains(name);
+            read.extend(formula.formula().variables().iter().filter(|_| needs[index]).cloned());
+        }
+        Ok(GroupFilter { plan: Arc::new(plan), needs })
     }
 }
 
@@ -225,7 +285,7 @@ impl ResultShape {
             values.push(scalar_json(value.clone()));
             variables.push((name.clone(), value));
         }
-        let results = self.output.iter().map(|index| (self.columns[*index].0.clone(), values[*index].clone()));
+        let results = self.names.iter().cloned().zip(self.output.iter().map(|index| values[*index].clone()));
         document["result"] = results.collect::<Map<_, _>>().into();
         Ok(format!("{document}\n").into_bytes())
     }
@@ -244,23 +304,69 @@ impl ResultShape {
         if self.output.is_empty() {
             return groups.write_rows(bytes_max, out);
         }
-        let columns = self.typed(self.output.iter().copied());
-        let mut rows = SortedRows::new(&columns, groups.plan().format, &self.sort, self.limit, bytes_max, out)?;
+        self.write_blocks(groups.plan().format, bytes_max, out, &mut |take| groups.for_each_block(bytes_max, take))
+    }
+
+    /// Like [`Self::write_groups`] for a job that sorts or limits its groups, which need not be in memory at once: `source`
+    /// yields them in the order of their keys, as [`GroupReducers::for_each_block`] does.
+    ///
+    /// # Errors
+    /// Those of `source` and `out`, or a formula fails.
+    pub fn write_blocks(
+        &self,
+        format: RowFormat,
+        bytes_max: u64,
+        out: RowsSink<'_>,
+        source: &mut dyn FnMut(GroupBlockSink<'_>) -> Result<ResultEstimates, ReduceError>,
+    ) -> Result<ResultEstimates, ReduceError> {
+        let indexes = || self.output.iter().chain(&self.hidden);
+        let mut columns = self.typed(indexes().copied());
+        columns.iter_mut().zip(&self.names).for_each(|((own, _), name)| own.clone_from(name));
+        let shown = self.output.len();
+        let mut rows = SortedRows::new((&columns, shown), format, &self.sort, self.limit, bytes_max, out)?;
         let mut engines: Vec<Engine> = self.formulas.iter().map(Engine::new).collect();
-        let estimates = groups.for_each_block(bytes_max, &mut |mut block| {
+        let mut having = self.having.as_ref().map(|filter| (filter, Engine::new(&filter.plan)));
+        let estimates = source(&mut |mut block| {
+            if let Some((filter, test)) = &mut having {
+                block = self.filtered(block, &filter.needs, test, &mut engines)?;
+            }
+            if block.len == 0 {
+                return Ok(());
+            }
             for engine in &mut engines {
                 self.add_column(engine, &mut block)?;
             }
             let column = |index: &usize| (block.columns[*index].clone(), block.nulls[*index].clone());
-            let (columns, nulls) = self.output.iter().map(column).unzip();
+            let (columns, nulls) = indexes().map(column).unzip();
             rows.push(Block { columns, nulls, len: block.len, ..Block::default() })
         })?;
         rows.finish().map(|()| estimates)
     }
 
-    /// Appends the values of the next formula to a block of groups.
-    fn add_column(&self, engine: &mut Engine, block: &mut Block) -> Result<(), ReduceError> {
-        let (name, ty) = &self.columns[block.columns.len()];
+    /// Returns the groups of a block that pass `test`. Only the formulas that it `needs` can fail for the other groups.
+    fn filtered(
+        &self,
+        mut block: Block,
+        needs: &[bool],
+        test: &mut Engine,
+        formulas: &mut [Engine],
+    ) -> Result<Block, ReduceError> {
+        for (engine, is_needed) in formulas.iter_mut().zip(needs) {
+            if *is_needed {
+                self.add_column(engine, &mut block)?;
+            } else {
+                self.append(&mut block, &|_| Scalar::Empty);
+            }
+        }
+        let values = self.evaluate(HAVING, test, &block)?;
+        let holds = |row: &usize| values.states[*row] == RowState::Valid && values.column.get(*row) == true.into();
+        block.columns.truncate(self.aggregates().len());
+        block.nulls.truncate(self.aggregates().len());
+        Ok(rows_of(&block, &Vec::from_iter((0..block.len).filter(holds))))
+    }
+
+    /// Evaluates the formula called `name` for a block of groups.
+    fn evaluate(&self, name: &str, engine: &mut Engine, block: &Block) -> Result<Values, ReduceError> {
         let mut values = Values::default();
         engine.evaluate(block, None, OnError::Null, &mut values);
         if let Some(error) = values.errors.first().filter(|_| self.on_error == OnError::Fail) {
@@ -268,12 +374,22 @@ impl ResultShape {
             let message = format!("{name} of the group {key:.80}: {}; --on-error null goes on", error.message);
             return Err(ReduceError::Formula { code: error.code.parse().unwrap_or(Code::WrongType), message });
         }
+        Ok(values)
+    }
+
+    /// Appends the values of the next formula to a block of groups.
+    fn add_column(&self, engine: &mut Engine, block: &mut Block) -> Result<(), ReduceError> {
+        let values = self.evaluate(&self.columns[block.columns.len()].0, engine, block)?;
         let is_valid = |row: usize| values.states[row] == RowState::Valid;
-        let value = |row| if is_valid(row) { values.column.get(row) } else { Scalar::Empty };
-        let (column, nulls) =
-            quipu_reduce::column_of_values(ty.unwrap_or(ColumnType::Float), &mut (0..block.len).map(value));
+        self.append(block, &|row| if is_valid(row) { values.column.get(row) } else { Scalar::Empty });
+        Ok(())
+    }
+
+    /// Appends the next column to a block of groups, with this `value` for each row.
+    fn append(&self, block: &mut Block, value: &dyn Fn(usize) -> Scalar) {
+        let ty = self.columns[block.columns.len()].1.unwrap_or(ColumnType::Float);
+        let (column, nulls) = column_of_values(ty, &mut (0..block.len).map(value));
         block.columns.push(column);
         block.nulls.push(nulls);
-        Ok(())
     }
 }

@@ -64,6 +64,9 @@ impl JobProgram {
         control: &Arc<RunControl>,
         memory: &Arc<RunMemory>,
     ) -> Result<ProgramOutput, RunError> {
+        if self.spec.selects_rows() {
+            return Err(RunError::Input("a shard cannot sort or limit rows; compile JobSpec::of_shards".into()));
+        }
         let first = range.start + 1;
         let task = ShardRun { range, input, lookups, control, memory };
         let beside_others = {
@@ -143,6 +146,10 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
             // Of chosen columns only those are written, whatever else there is.
             let names = if prepared.layout.keeps_inputs() { prepared.layout.names() } else { &[] };
             let reader = if !spec.reduces() { reader.for_output(spec.cell_format(), names) } else { reader };
+            // These options mean all other columns, so a key that the schema lacks must not vanish unnoticed.
+            let is_edited = !(prepared.layout.keeps_inputs() || (spec.drop.is_empty() && spec.rename.is_empty()));
+            let means_all = spec.select.is_empty() && (is_edited || spec.unique.as_ref().is_some_and(Vec::is_empty));
+            let reader = if means_all { reader.refusing_new_keys() } else { reader };
             let renderer = MapRenderer::new(schema, &prepared.layout, spec.cell_format());
             let (null_values, wanted) = (prepared.replaced_columns(), &prepared.wanted[..]);
             let rows = TableRows {

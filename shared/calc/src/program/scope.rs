@@ -6,6 +6,7 @@
 use super::windows::WindowCall;
 use super::{JobProgram, sort_column};
 use crate::names::named_formulas;
+use crate::ordering::window_order;
 use crate::row_number::ROW_NUMBER;
 use crate::windows::WindowFunction;
 use quipu_formula::{Formula, call_sites, constant, viewed_column};
@@ -47,6 +48,7 @@ impl JobProgram {
             notes.extend(scopes.filter_beside_call());
             notes.extend(scopes.call_within_aggregate());
             notes.extend(scopes.sort_after_window(&self.spec.sort));
+            notes.extend(scopes.key_as_ranked());
         }
         notes
     }
@@ -79,9 +81,9 @@ impl JobProgram {
                 let (name, value, keys) = (&site.name, value.trim(), keys.iter().map(|key| key.trim()));
                 let keys = keys.collect::<Vec<_>>();
                 format!(
-                    "{call:.80} combines its arguments within each row: for each group, use --by {:.80} --reduce \
-                     '{name}({value:.80})'; if the row is meant, write ({:.40}) in parentheses",
-                    keys.join(","),
+                    "{call:.80} combines its arguments within each row: for each group, write over({name}({value:.80}), \
+                     {:.80}); if the row is meant, write ({:.40}) in parentheses",
+                    keys.join(", "),
                     keys[0]
                 )
             })
@@ -185,8 +187,8 @@ impl<'a> Scopes<'a> {
             let reads = self.reads(variables.into_iter().map(String::from), |_| true);
             let total = reads.totals.first().filter(|_| reads.inputs.is_empty() && reads.windows.is_empty())?;
             Some(format!(
-                "--where: {total:.80} covers all rows, not each group; to filter groups, pipe them into a second \
-                 command, as in --reduce 'value={total:.80}' | quipu map - --where 'value > ..'"
+                "--where: {total:.80} covers all rows, not each group; to filter groups, write --having \
+                 '{total:.80} > ..'"
             ))
         })
     }
@@ -199,16 +201,19 @@ impl<'a> Scopes<'a> {
         let filters = all.iter().filter(|reads| reads.windows.is_empty() && reads.totals.is_empty());
         let filtered: BTreeSet<&String> =
             filters.flat_map(|reads| &reads.inputs).filter(|name| *name != ROW_NUMBER).collect();
+        // `x > mean(x)` has the same meaning in SQL and pandas. An output column changes its values when --where reads it.
+        let shown = self.reads(self.job.spec.set.keys().cloned(), |_| true);
         let is_cut = |window: &&&WindowCall| {
             // A test of the keys drops whole groups. `lag(x) < 0 && x > 0` compares neighbours.
             let is_shift = matches!(window.function, WindowFunction::Lag | WindowFunction::Lead);
-            let harmless = self.reads_of(&window.formulas[usize::from(!is_shift)..]).inputs;
-            filtered.iter().any(|name| !harmless.contains(*name))
+            let mut harmless = self.reads_of(&window.keys).inputs;
+            harmless.extend(self.reads_of(if is_shift { &window.values } else { &[] }).inputs);
+            let is_shown = || shown.windows.iter().any(|own| own.text == window.text);
+            (window.function != WindowFunction::Over || is_shown())
+                && filtered.iter().any(|name| !harmless.contains(*name))
         };
         let window = all.iter().flat_map(|reads| &reads.windows).take(PARTS_MAX).find(is_cut).map(|call| &call.text);
-        // `x > mean(x)` has the same meaning in SQL and pandas. An output column changes its values when --where reads it.
-        let shown = self.reads(self.job.spec.set.keys().cloned(), |_| true).totals;
-        let total = all.iter().flat_map(|reads| &reads.totals).find(|total| shown.contains(*total));
+        let total = all.iter().flat_map(|reads| &reads.totals).find(|total| shown.totals.contains(*total));
         let call = window.or(total.filter(|_| !filtered.is_empty()))?;
         Some(format!(
             "--where reads {call:.80}, which therefore also covers the rows that the rest of --where drops; apply the two \
@@ -243,11 +248,12 @@ impl<'a> Scopes<'a> {
         };
         if let Some(total) = reads.totals.iter().find(|total| !is_share(total)) {
             return Some(format!(
-                "{total:.80} within an aggregate covers all rows, not each group; compute it with --by {keys:.80} in a \
-                 first command and read it with --lookup, or name it with --let if all rows are meant"
+                "{total:.80} within an aggregate covers all rows, not each group; write over({total:.80}, {keys:.80}), \
+                 or name it with --let if all rows are meant"
             ));
         }
-        let window = reads.windows.iter().find(|window| window.formulas.len() == 1)?;
+        let window =
+            reads.windows.iter().find(|window| window.keys.is_empty() && window.function != WindowFunction::Over)?;
         Some(format!(
             "{:.80} within an aggregate runs across the groups; give it the keys of --by, as in cumsum(X, {keys:.40}) or \
              lag(X, 1, {keys:.40}), or name it with --let if all rows are meant",
@@ -272,17 +278,41 @@ impl<'a> Scopes<'a> {
             .map(variable_of)
             .map(|name| (self.reads([name.clone()], |_| true), name))
             .collect();
-        let window = self.windows.iter().find(|window| {
+        let is_in_input_order =
+            |window: &&&WindowCall| window.needs_order() && window.function != WindowFunction::Unique;
+        // With `order_by`, only the calls that it reads itself are left in input order.
+        let unordered = self.windows.iter().filter(|_| self.job.spec.order_by.is_empty());
+        let window = unordered.filter(is_in_input_order).find(|window| {
             // The sort is stable, so sorting by the group keys keeps the order within each group.
-            let grouped: BTreeSet<String> = window.formulas[1..].iter().map(|key| self.job.argument(key)).collect();
+            let grouped: BTreeSet<String> = window.keys.iter().map(|key| self.job.argument(key)).collect();
             let reorders = |reads: &Reads<'_>| !reads.windows.is_empty() || !reads.inputs.is_subset(&grouped);
             let first = sorted.iter().find(|(reads, name)| !grouped.contains(name) && reorders(reads));
             first.is_some_and(|(reads, _)| reads.windows.is_empty() && !reads.inputs.contains(ROW_NUMBER))
         })?;
         Some(format!(
-            "{:.80} reads the rows in input order, and --sort applies afterwards; sort in a separate command, as in quipu \
-             map FILE --sort KEY | quipu map - --set ..",
+            "{:.80} reads the rows in input order, and --sort applies afterwards; write --order-by instead of --sort, \
+             which orders both",
             window.text
         ))
+    }
+
+    /// `--set 'r=rank(region)' --order-by price`, written like SQL's `PARTITION BY region ORDER BY price`.
+    fn key_as_ranked(&self) -> Option<String> {
+        let order = window_order(&self.job.spec);
+        let first = order.first()?;
+        let is_key = |text: &str| {
+            let column = self.job.definitions.name_table().column_named(text);
+            let is_ordered = |variable: &str| order.iter().any(|key| key.column == variable);
+            column.is_some_and(|own| !is_ordered(&own.variable) && (own.ty == ColumnType::String || is_key_name(text)))
+        };
+        self.windows.iter().filter(|call| call.function.is_rank() && call.keys.is_empty()).find_map(|call| {
+            let ranked = &call.order.first().filter(|key| is_key(&key.column))?.column;
+            let direction = if first.descending { ":desc" } else { "" };
+            Some(format!(
+                "{:.80} ranks the values of {ranked:.40}, whatever --order-by says; to rank within each group, write \
+                 rank({:.40}{direction}, {ranked:.40})",
+                call.text, first.column
+            ))
+        })
     }
 }

@@ -6,9 +6,10 @@ use super::formulas::{FormulaSet, Reduced};
 use super::supplied::{Supplied, Supplies, drawn_name};
 use super::{CompileError, JobProgram};
 use crate::estimates::as_computed;
+use crate::result_list::key_names;
+use crate::row_number::{UNIQUE, bound_windows};
 use quipu_engine::Plan;
 use quipu_formula::{Definitions, Formula, FormulaError, FormulaLimits, Symbols, constant};
-use quipu_kernel::syntax::unquoted;
 use quipu_reduce::{
     ColumnReducers, GroupPlan, GroupReducers, JobReducers, NamedResult, ReduceError, aggregate_name, check_aggregates,
     median_option, result_type,
@@ -210,7 +211,8 @@ impl JobProgram {
         let is_input = |text: &String| self.variables.iter().any(|(name, _)| name == text);
         let reduced = aggregates.iter().flat_map(Aggregate::formulas).map(|text| self.argument(text));
         let keys = spec.by.iter().map(|text| self.key(text)).filter(|text| !is_input(text));
-        let own = reduced.chain(keys).filter(|text| !known.contains(text.as_str()));
+        let sorted = self.hidden_keys.iter().map(|key| key.text.clone());
+        let own = reduced.chain(keys).chain(sorted).filter(|text| !known.contains(text.as_str()));
         let own: BTreeMap<String, String> = own.map(|text| (own_name(&text), text)).collect();
         formulas.extend(own.iter().map(|(name, text)| (name.as_str(), text.as_str())));
         formulas.sort_unstable();
@@ -226,7 +228,7 @@ impl JobProgram {
         };
         let sheet = Sheet::new(&formulas, &around)?;
         let condition = condition.map(|condition| sheet.check(condition, &around)).transpose()?;
-        let layout = self.layout_of(&sheet, &set)?;
+        let layout = self.edited(self.layout_of(&sheet, &set)?, sheet.place(WITNESS.0).unwrap_or_default())?;
         let mut wanted: Vec<usize> = layout.formulas().collect();
         let reduction =
             if aggregates.is_empty() { None } else { Some(self.reduction_of(&sheet, &aggregates, &wanted)?) };
@@ -236,8 +238,18 @@ impl JobProgram {
         if wanted.is_empty() || !aggregates.is_empty() {
             wanted.extend(sheet.place(WITNESS.0));
         }
-        let tested = || condition.iter().flat_map(|condition| formulas_of(&condition.reads));
-        let asked = sheet.needed_for(set.iter().filter_map(|(name, _)| sheet.place(name)).chain(tested()));
+        let place_of_key = |text: &str| sheet.place(text).or_else(|| sheet.place(&own_name(text))).unwrap_or_default();
+        let sorted = Vec::from_iter(self.hidden_keys.iter().map(|key| place_of_key(&key.text)));
+        wanted.extend(&sorted);
+        let unique = sheet.place(UNIQUE).filter(|_| supplies.values.contains_key(UNIQUE));
+        let tested = || condition.iter().flat_map(|condition| formulas_of(&condition.reads)).chain(unique);
+        // Earlier passes have computed what totals, window functions and their keys read.
+        let totals = spec.bindings.iter().map(|(name, _)| name).chain(spec.null_types.keys()).map(String::as_str);
+        let keys = spec.unique.iter().flatten().chain(spec.order_by.iter().map(|key| &key.column)).map(String::as_str);
+        let earlier = totals.chain(bound_windows(&spec)).chain(keys).flat_map(quipu_table::words);
+        let earlier = earlier.map(|word| word.trim_end_matches(":desc").trim_end_matches(":asc"));
+        let names = set.iter().map(|(name, _)| *name).chain(earlier);
+        let asked = sheet.needed_for(names.filter_map(|name| sheet.place(name)).chain(tested()));
         let selected = sheet.needed_for(wanted.iter().copied().chain(tested()));
         let is_unused = |name: &&String| sheet.place(name).is_some_and(|place| !asked[place] && !selected[place]);
         self.unused = spec.lets.keys().filter(is_unused).cloned().collect();
@@ -257,7 +269,10 @@ impl JobProgram {
         self.take_columns(&read)?;
         let (is_generated, columns) = (self.source.is_some(), &self.wanted);
         let column = |input: usize| if is_generated { input } else { columns.partition_point(|place| *place < input) };
-        let (formulas, places) = FormulaSet::new(&sheet, &wanted, condition.as_ref(), column);
+        let (formulas, places) = FormulaSet::new(&sheet, &wanted, condition.as_ref(), unique, column);
+        for (key, formula) in self.hidden_keys.iter_mut().zip(sorted) {
+            key.formula = places[formula].unwrap_or_default();
+        }
         self.layout = self.layout.with_formulas_at(|formula| places[formula].unwrap_or_default());
         if let Some(reduction) = reduction {
             let place = |formula: usize| places[formula].unwrap_or_default();
@@ -356,8 +371,7 @@ impl JobProgram {
             if let Some((key, formula)) = name.split_once('=').filter(|(key, formula)| {
                 is_identifier(key.trim()) && !formula.starts_with('=') && !formula.contains(';')
             }) {
-                let message =
-                    format!("{name} is an assignment; to name a key, write --let '{key}={formula}' --by {key}");
+                let message = format!("{name} is an assignment; give the key {formula} and its name {key} separately");
                 return refuse(Code::WrongType)(&message);
             }
             let message = format!(
@@ -367,9 +381,11 @@ impl JobProgram {
             refuse(Code::WrongType)(&message)
         };
         let mut keys: Vec<(String, ValueSource, ColumnType)> = Vec::new();
-        for text in &self.spec.by {
-            let (key, header) = (self.key(text), unquoted(text.trim()));
-            let name = header.as_deref().unwrap_or(text.trim());
+        for (text, name) in self.spec.by.iter().zip(key_names(&self.spec)) {
+            let (key, name) = (self.key(text), name.as_str());
+            if self.spec.by_names.get(keys.len()).is_some_and(Option::is_some) {
+                check_name(name).map_err(|error| refuse(Code::BadName)(&error))?;
+            }
             if keys.iter().any(|(known, ..)| known == name) || results.iter().any(|result| result.name == name) {
                 return Err(refuse(Code::RepeatedVariable)(&format!(
                     "two columns of the groups are {name}; rename one"

@@ -1,7 +1,7 @@
 //! Sorts and limits blocks of results, and writes them in a job's format.
 
 use super::columnar::column_bytes;
-use quipu_kernel::decimal;
+use super::key_encoding::{KeyEncoder, key_arrays};
 use quipu_reduce::{ReduceError, RowsSink};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowState, Values};
@@ -9,7 +9,6 @@ use quipu_spec::job::{ColumnType, RowFormat};
 use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RowRenderer, RowText, columnar_header,
 };
-use std::cmp::Ordering;
 
 /// A row group of Parquet ends once it has so many bytes.
 const ROW_GROUP_BYTES: u64 = 32 << 20;
@@ -37,15 +36,16 @@ pub(super) struct SortedRows<'a> {
 }
 
 impl<'a> SortedRows<'a> {
+    /// For blocks of these `columns`. The first `shown` of them are written, and the others only serve as sort keys.
     pub(super) fn new(
-        columns: &[(String, ColumnType)],
+        (columns, shown): (&[(String, ColumnType)], usize),
         format: RowFormat,
         sort: &'a [SortColumn],
         limit: Option<u64>,
         bytes_max: u64,
         out: RowsSink<'a>,
     ) -> Result<Self, ReduceError> {
-        let layout = OutputLayout::chosen((0..columns.len()).map(OutputCell::Input).collect(), Vec::new(), 0);
+        let layout = OutputLayout::chosen((0..shown).map(OutputCell::Input).collect(), Vec::new(), 0);
         let names: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
         let renderer = RowRenderer::new(&names, &layout, format);
         let mut writer = None;
@@ -75,28 +75,41 @@ impl<'a> SortedRows<'a> {
             self.write(whole)?;
             self.keep(rest);
         } else if self.pending.len > self.rows_left.saturating_mul(2).saturating_add(BLOCK) {
-            self.keep(&self.order()[..self.rows_left]);
+            self.keep(&self.order()?);
         }
         if self.pending_bytes > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
     }
 
     pub(super) fn finish(mut self) -> Result<(), ReduceError> {
-        self.write(&self.order())?;
+        self.write(&self.order()?)?;
         let mut bytes = Vec::new();
         self.writer.iter_mut().try_for_each(|writer| writer.finish(&mut bytes)).map_err(ReduceError::Write)?;
         (self.out)(&bytes)
     }
 
-    /// Returns the pending rows in order. The sort is stable.
-    fn order(&self) -> Vec<usize> {
-        let mut rows: Vec<usize> = (0..self.pending.len).collect();
-        let by_keys = |a: &usize, b: &usize| {
-            self.sort
-                .iter()
-                .fold(Ordering::Equal, |order, key| order.then_with(|| compare(&self.pending, *key, *a, *b)))
-        };
-        rows.sort_by(by_keys);
-        rows
+    /// Returns the pending rows that are within the limit, in order. The sort is stable.
+    fn order(&self) -> Result<Vec<usize>, ReduceError> {
+        let (mut arrays, mut types) = (Vec::new(), Vec::new());
+        for SortColumn { index, descending } in self.sort.iter().copied() {
+            for array in key_arrays(&self.pending.columns[index], self.pending.nulls[index].as_deref()) {
+                types.push((array.data_type().clone(), descending));
+                arrays.push(array);
+            }
+        }
+        if arrays.is_empty() {
+            return Ok((0..self.pending.len.min(self.rows_left)).collect());
+        }
+        let keys = KeyEncoder::new(types).and_then(|encoder| encoder.encode(&arrays));
+        let keys = keys.map_err(|error| ReduceError::Write(error.to_string()))?;
+        drop(arrays);
+        let mut rows = Vec::from_iter(0..self.pending.len);
+        let compare = |a: &usize, b: &usize| keys.row(*a).cmp(&keys.row(*b)).then(a.cmp(b));
+        if rows.len() > self.rows_left {
+            rows.select_nth_unstable_by(self.rows_left, compare);
+            rows.truncate(self.rows_left);
+        }
+        rows.sort_unstable_by(compare);
+        Ok(rows)
     }
 
     fn keep(&mut self, rows: &[usize]) {
@@ -136,23 +149,7 @@ impl<'a> SortedRows<'a> {
     }
 }
 
-fn compare(block: &Block, key: SortColumn, a: usize, b: usize) -> Ordering {
-    if let Some(nulls) = block.nulls[key.index].as_ref().filter(|nulls| nulls[a] || nulls[b]) {
-        return nulls[a].cmp(&nulls[b]);
-    }
-    let order = match &block.columns[key.index] {
-        Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => all[a].cmp(&all[b]),
-        Column::Float(all) => all[a].partial_cmp(&all[b]).unwrap_or_else(|| all[a].is_nan().cmp(&all[b].is_nan())),
-        Column::Boolean(all) => all[a].cmp(&all[b]),
-        Column::String(all) => all[a].cmp(&all[b]),
-        Column::Decimal(all) => decimal::order(all.get(a), all.get(b)),
-        // Columns of results have one type.
-        Column::Mixed(_) => Ordering::Equal,
-    };
-    if key.descending { order.reverse() } else { order }
-}
-
-fn rows_of(block: &Block, rows: &[usize]) -> Block {
+pub(super) fn rows_of(block: &Block, rows: &[usize]) -> Block {
     let rows: Vec<u32> = rows.iter().map(|row| *row as u32).collect();
     let pick = |nulls: &Vec<bool>| rows.iter().map(|row| nulls[*row as usize]).collect();
     let nulls = block.nulls.iter().map(|nulls| nulls.as_ref().map(pick)).collect();

@@ -1,20 +1,27 @@
 //! Totals: aggregates of a whole column within a row formula, as in `qty / sum(qty)`.
 //!
 //! A job cannot compute its own totals. Its client runs a [`TotalsPass`] first, which binds each total as a variable whose
-//! name is the text of the call. Totals that the condition reads are over all rows, and all others over the rows that pass it.
+//! name is the text of the call. Rows are filtered by the condition, and then by `unique`. A total covers the rows that reach the
+//! first filter that reads it, or else those that pass both.
 //! [Window functions](crate::windows) are found and ordered in the same way, but are stages of their job.
 
-use super::windows::{WindowCall, WindowFunction, WindowPass, may_call_window};
+pub use super::nesting::check_nesting;
+use super::nesting::windows_too_deep;
+use super::windows::{WindowCall, WindowFunction, WindowPass, has_window_call};
 use super::{JobProgram, scalar_of_json};
 use crate::error::CompileError;
-use crate::names::{name_table, named_formulas, reduced_formulas};
-use crate::result_list::aggregate_of;
-use crate::row_number::bound_windows;
+use crate::names::{name_table, named_formulas, unnamed_formulas};
+use crate::ordering::{formula_of, generated, variable_named, window_order};
+use crate::result_list::{aggregate_of, with_complete_groups};
+use crate::row_number::{UNIQUE, bound_windows};
 use quipu_formula::{Definitions, Formula, FormulaLimits, FormulaType, Symbols, call_sites, constant, function_named};
 use quipu_reduce::{REDUCTIONS_MAX, result_type, split_list};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, QuantileMethod, QueueOptions, Reduction, RowFormat};
+use quipu_spec::job::{
+    Aggregate, ColumnType, JobKind, JobSpec, QuantileMethod, QueueOptions, Reduction, RowFormat, SortKey,
+};
+use quipu_spec::lookup::JobLookup;
 use quipu_spec::stage::WINDOW_LEVELS_MAX;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,11 +34,6 @@ enum EarlierPass {
     Windows(JobSpec, Vec<WindowCall>),
 }
 
-/// Whether a row formula of `spec` may call a window function.
-pub(super) fn may_have_windows(spec: &JobSpec) -> bool {
-    !matches!(spec.kind, JobKind::Eval { .. }) && spec.formulas().any(may_call_window)
-}
-
 /// Adds a lookup for the values of each window function, up to the first total that is not bound. Returns their passes, and
 /// that of the total.
 pub(super) fn bind_windows(
@@ -39,14 +41,14 @@ pub(super) fn bind_windows(
     limits: &FormulaLimits,
     tier: TierChoice,
 ) -> Result<(Vec<WindowPass>, Option<TotalsPass>), CompileError> {
+    check_nesting(spec, limits)?;
     let mut passes = Vec::new();
     loop {
         let pass = match Finder::new(spec, limits).map_or(Ok(None), |finder| finder.next_pass())? {
             None => return Ok((passes, None)),
             Some(EarlierPass::Totals(totals)) => return Ok((passes, Some(totals))),
             Some(EarlierPass::Windows(..)) if passes.len() == usize::from(WINDOW_LEVELS_MAX) => {
-                let message = format!("window functions are nested at most {WINDOW_LEVELS_MAX} deep");
-                return Err(CompileError::Spec { code: Code::BadReduction, message });
+                return Err(windows_too_deep());
             }
             Some(EarlierPass::Windows(job, calls)) => WindowPass::new(job, calls, limits, tier)?,
         };
@@ -55,10 +57,11 @@ pub(super) fn bind_windows(
     }
 }
 
-/// Whether `spec` has a window function, or a total that is not bound. While its table has no schema, whether it may.
+/// Whether `spec` has a window function, `unique`, or a total that is not bound. While its table has no schema, whether it may.
 pub fn has_earlier_pass(spec: &JobSpec, limits: &FormulaLimits) -> bool {
     let lacks_schema = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.columns.is_empty());
-    Finder::new(spec, limits).and_then(|finder| Finder { lacks_schema, ..finder }.first_call()).is_some()
+    let spec = with_complete_groups(spec);
+    Finder::new(&spec, limits).and_then(|finder| Finder { lacks_schema, ..finder }.first_call()).is_some()
 }
 
 /// A job that computes totals for another job.
@@ -74,12 +77,16 @@ impl TotalsPass {
     /// # Errors
     /// A total depends on itself, or there are too many.
     pub fn next(spec: &JobSpec, limits: &FormulaLimits) -> Result<Option<Self>, CompileError> {
-        if Finder::new(spec, limits).is_none() {
+        let complete = with_complete_groups(spec);
+        if Finder::new(&complete, limits).is_none() {
             return Ok(None);
         }
-        let (_, pass) = bind_windows(&mut spec.clone(), limits, TierChoice::Auto)?;
+        let (_, pass) = bind_windows(&mut complete.into_owned(), limits, TierChoice::Auto)?;
         // The job of the pass computes the windows that it reads.
-        Ok(pass.map(|pass| Self { job: JobSpec { lookups: spec.lookups.clone(), ..pass.job } }))
+        Ok(pass.map(|mut pass| {
+            pass.job.lookups.retain(|name, _| spec.lookups.contains_key(name));
+            pass
+        }))
     }
 
     /// Binds the totals in `spec` to the values in the `output` of [`Self::job`].
@@ -89,6 +96,15 @@ impl TotalsPass {
     pub fn bind(&self, spec: &mut JobSpec, output: &[u8], limits: &FormulaLimits) -> Result<(), CompileError> {
         let document: serde_json::Value = serde_json::from_slice(output)
             .map_err(|error| CompileError::Spec { code: Code::BadPartial, message: format!("read totals: {error}") })?;
+        self.bind_document(spec, &document, limits)
+    }
+
+    fn bind_document(
+        &self,
+        spec: &mut JobSpec,
+        document: &serde_json::Value,
+        limits: &FormulaLimits,
+    ) -> Result<(), CompileError> {
         for (name, ty) in JobProgram::compile(&self.job, limits, TierChoice::Auto)?.result_shape().aggregates() {
             let value = &document["result"][name];
             spec.bindings.push((name.clone(), scalar_of_json(value, *ty)));
@@ -99,9 +115,23 @@ impl TotalsPass {
     }
 }
 
+/// Returns `spec` with each unbound total as a null of its type, and the passes that would compute them. Such a job can be
+/// checked and explained without reading a row.
+///
+/// # Errors
+/// Those of [`TotalsPass::next`], or a pass does not compile.
+pub fn with_placeholders(spec: &JobSpec, limits: &FormulaLimits) -> Result<(JobSpec, Vec<TotalsPass>), CompileError> {
+    let (mut spec, mut passes) = (spec.clone(), Vec::new());
+    while let Some(pass) = TotalsPass::next(&spec, limits)? {
+        pass.bind_document(&mut spec, &serde_json::Value::Null, limits)?;
+        passes.push(pass);
+    }
+    Ok((spec, passes))
+}
+
 /// Returns the text of a total in `spec` that is not bound.
 pub fn unbound_total(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
-    match may_have_windows(spec) {
+    match has_window_call(spec) {
         // Whether a call is a total may depend on the type of a window function.
         true => TotalsPass::next(spec, limits).ok()??.job.aggregates.pop()?.name,
         false => unbound_call(spec, limits),
@@ -110,7 +140,8 @@ pub fn unbound_total(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
 
 /// Returns the text of a window function in `spec`, or of a total that is not bound.
 pub fn unbound_call(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
-    Finder::new(spec, limits)?.first_call()
+    let spec = with_complete_groups(spec);
+    Finder::new(&spec, limits)?.first_call()
 }
 
 /// Returns the text of a total that is bound in `spec`.
@@ -123,14 +154,16 @@ fn condition_of(spec: &JobSpec) -> Option<&str> {
 }
 
 /// Returns the aggregate that a call of `name` is in a row formula, as far as its text tells.
-fn candidate(name: &str, call: &str) -> Option<Aggregate> {
-    let mut aggregate = aggregate_of(call).filter(|aggregate| aggregate.of.is_some())?;
+pub(super) fn candidate(name: &str, call: &str) -> Option<Aggregate> {
     let arguments = split_list(call.split_once('(')?.1.strip_suffix(')')?).ok()?;
-    let is_one_value = result_type(&aggregate.reduction, ColumnType::Int) != ColumnType::String;
     // With several arguments, the built-in functions combine those.
-    if !is_one_value || (function_named(name).is_ok() && arguments.len() > 1) {
-        return None;
-    }
+    exact_aggregate(call).filter(|_| arguments.len() == 1 || function_named(name).is_err())
+}
+
+/// Returns the aggregate that `call` is, if it names what it reduces and gives one value.
+pub(super) fn exact_aggregate(call: &str) -> Option<Aggregate> {
+    let is_one_value = |reduction: &Reduction| result_type(reduction, ColumnType::Int) != ColumnType::String;
+    let mut aggregate = aggregate_of(call).filter(|own| own.of.is_some() && is_one_value(&own.reduction))?;
     // A formula gives no sign of an estimate, so its quantiles are exact.
     aggregate.reduction = match aggregate.reduction {
         Reduction::Median => Reduction::QuantileBy { p: 0.5, method: QuantileMethod::Linear, exact: true },
@@ -143,9 +176,9 @@ fn candidate(name: &str, call: &str) -> Option<Aggregate> {
 
 /// A call whose value comes from an earlier pass.
 #[derive(Clone)]
-struct PassCall {
-    text: String,
-    formulas: Vec<String>,
+pub(crate) struct PassCall {
+    pub(crate) text: String,
+    pub(crate) formulas: Vec<String>,
     kind: CallKind,
 }
 
@@ -160,6 +193,47 @@ impl From<Aggregate> for PassCall {
         let text = total.name.clone().unwrap_or_default();
         Self { text, formulas: total.formulas().cloned().collect(), kind: CallKind::Total(total) }
     }
+}
+
+impl PassCall {
+    fn of_window(text: &str, window: Result<WindowCall, CompileError>) -> Self {
+        let formulas = window.iter().flat_map(WindowCall::formulas).cloned().collect();
+        Self { text: text.to_owned(), formulas, kind: CallKind::Window(window) }
+    }
+
+    pub(crate) fn needs_order(&self) -> bool {
+        matches!(&self.kind, CallKind::Window(Ok(window)) if window.needs_order())
+    }
+
+    /// Returns the type of its values, if they have one. `types` has one entry for each of its formulas.
+    pub(crate) fn value_type(&self, types: &[FormulaType]) -> Result<Option<ColumnType>, CompileError> {
+        match &self.kind {
+            CallKind::Total(total) => {
+                let is_count = matches!(total.reduction, Reduction::Count | Reduction::Distinct);
+                let of = if is_count { Some(ColumnType::Int) } else { types.first().and_then(|ty| ty.in_groups()) };
+                Ok(of.map(|of| result_type(&total.reduction, of)))
+            }
+            CallKind::Window(window) => {
+                let window = window.as_ref().map_err(CompileError::clone)?;
+                let (values, others) = types.split_at(window.values.len());
+                Ok(quipu_table::columnar::default_type(&window.value_type(values, &others[window.keys.len()..])?))
+            }
+        }
+    }
+}
+
+/// Returns the totals and window functions in each of `texts`, which are formulas of `spec`.
+pub(crate) fn calls_of(spec: &JobSpec, texts: &[&str], limits: &FormulaLimits) -> Vec<Vec<PassCall>> {
+    let Some(finder) = Finder::new(spec, limits) else { return Vec::new() };
+    texts.iter().map(|text| finder.totals_in(text)).collect()
+}
+
+/// The filters that rows pass before a total or window function sees them.
+#[derive(Clone, Copy, PartialEq)]
+enum AppliedFilters {
+    None,
+    Condition,
+    ConditionAndUnique,
 }
 
 struct Finder<'a> {
@@ -185,18 +259,24 @@ impl<'a> Finder<'a> {
     /// Returns `None` if no formula of the job has a call that could be a total.
     fn new(spec: &'a JobSpec, limits: &'a FormulaLimits) -> Option<Self> {
         let named = named_formulas(spec).map(|(_, text)| text);
-        let texts = named.chain(condition_of(spec)).chain(reduced_formulas(spec)).filter(|text| text.contains('('));
-        let sites = texts.flat_map(|text| call_sites(text, limits).into_iter().map(move |site| (site, text)));
-        let is_window = |name: &str| WindowFunction::named(name).is_some();
+        let keys = spec.unique.iter().flatten().chain(spec.order_by.iter().map(|key| &key.column)).map(String::as_str);
+        let texts = named.chain(condition_of(spec)).chain(unnamed_formulas(spec)).chain(keys);
+        let sites = texts
+            .filter(|text| text.contains('('))
+            .flat_map(|text| call_sites(text, limits).into_iter().map(move |site| (site.name, &text[site.range])));
+        let is_window = |name: &str, call: &str| WindowFunction::of_call(name, call).is_some();
         let mut calls =
-            sites.filter(|(site, _)| quipu_reduce::is_reduction(&site.name) || is_window(&site.name)).peekable();
-        calls.peek()?;
+            sites.filter(|(name, call)| quipu_reduce::is_reduction(name) || is_window(name, call)).peekable();
+        if calls.peek().is_none() && spec.unique.is_none() {
+            return None;
+        }
         let mut table = name_table(spec);
-        // No formula with `count(*)` parses unless that is a variable.
-        for call in
-            calls.map(|(site, text)| &text[site.range]).filter(|call| call.trim_end_matches([')', ' ']).ends_with('*'))
-        {
-            table.add_variable(call);
+        // No formula with `count(*)` or `rank((a + b):desc)` parses unless that is a variable.
+        for (name, call) in calls {
+            let is_rank = WindowFunction::of_call(&name, call).is_some_and(WindowFunction::is_rank);
+            if call.trim_end_matches([')', ' ']).ends_with('*') || (is_rank && call.contains(':')) {
+                table.add_variable(call);
+            }
         }
         let definitions = Definitions::of_policy(&spec.symbols, limits, &[]).ok()?.with_names(table);
         let nodes_left = Cell::new(8 * limits.effective().job_nodes_max);
@@ -205,12 +285,34 @@ impl<'a> Finder<'a> {
 
     /// The formulas of rows, each with its name if it has one.
     fn formulas(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
-        let unnamed = condition_of(self.spec).into_iter().chain(reduced_formulas(self.spec));
+        let unnamed = condition_of(self.spec).into_iter().chain(unnamed_formulas(self.spec));
         named_formulas(self.spec).chain(unnamed.map(|text| ("", text)))
     }
 
     fn first_call(&self) -> Option<String> {
-        self.formulas().find_map(|(_, text)| self.totals_in(text).pop()).map(|call| call.text)
+        let first = self.formulas().find_map(|(_, text)| self.totals_in(text).pop()).map(|call| call.text);
+        first.or_else(|| self.spec.unique.as_ref().map(|_| UNIQUE.to_owned()))
+    }
+
+    /// Returns the formulas of the keys of `unique`, if the job has it.
+    fn unique_keys(&self) -> Option<Vec<String>> {
+        let (spec, table) = (self.spec, self.definitions.name_table());
+        let variable = |text: &str| table.column_named(text).map_or(text.trim(), |column| &column.variable).to_owned();
+        let formula = |text: String| if self.named.contains_key(text.as_str()) { formula_of(&text) } else { text };
+        let mut keys = Vec::from_iter(spec.unique.as_ref()?.iter().map(|key| variable(key)));
+        if keys.is_empty() {
+            keys.extend(spec.select.iter().map(|name| variable(name)));
+            if keys.is_empty() {
+                let columns = if let JobKind::Map { schema, .. } = &spec.kind { &schema.columns[..] } else { &[] };
+                let computed = self.named.keys().copied().filter(|name| !spec.lets.contains_key(*name));
+                let inputs = columns.iter().map(|column| column.variable.as_str()).chain(generated(spec));
+                keys.extend(inputs.chain(computed).map(String::from));
+            }
+            let dropped = spec.drop.iter().filter(|_| !spec.reduces()).filter_map(|name| variable_named(spec, name));
+            let dropped = BTreeSet::from_iter(dropped);
+            keys.retain(|key| !dropped.contains(key.as_str()));
+        }
+        Some(keys.into_iter().map(formula).collect())
     }
 
     fn parse(&self, text: &str) -> Option<Formula> {
@@ -230,24 +332,30 @@ impl<'a> Finder<'a> {
         let varies = |name: &&String| {
             is_column(name) || self.named.contains_key(name.as_str()) || !(is_bound(name) || constant(name).is_some())
         };
-        let (mut totals, mut skipped_to) = (Vec::new(), 0);
+        let (mut totals, mut skipped_to, mut follows_over) = (Vec::new(), 0, false);
         for site in call_sites(text, self.limits) {
             let (call_end, call) = (site.range.end, &text[site.range]);
+            if std::mem::take(&mut follows_over) {
+                // The aggregate of `over` is not a total.
+                continue;
+            }
             if is_bound(call) || bound_windows(self.spec).any(|bound| bound == call) {
                 skipped_to = skipped_to.max(call_end);
             }
             let is_taken = call_end <= skipped_to || self.definitions.names().any(|name| name == site.name);
-            if let Some(function) = WindowFunction::named(&site.name).filter(|_| !is_taken) {
+            if let Some(function) = WindowFunction::of_call(&site.name, call).filter(|_| !is_taken) {
                 let mut window = WindowCall::parse(call, function, &self.spec.bindings);
-                let formulas = window.as_ref().map(|window| window.formulas.clone()).unwrap_or_default();
-                let mut read =
-                    formulas.iter().filter_map(|text| self.parse(text)).flat_map(|own| own.variables().to_vec());
-                if let Some(name) = read.find(|name| formula.assigned().contains(name)) {
+                follows_over = function == WindowFunction::Over && window.is_ok();
+                let read = window.iter().flat_map(WindowCall::formulas).filter(|_| !formula.assigned().is_empty());
+                let read = Vec::from_iter(read.filter_map(|text| self.parse(text)));
+                if let Some(name) =
+                    read.iter().flat_map(Formula::variables).find(|name| formula.assigned().contains(name))
+                {
                     let message =
                         format!("{call:.80} cannot read {name}, which its formula assigns; compute it with --let");
                     window = Err(CompileError::Spec { code: Code::BadName, message });
                 }
-                totals.push(PassCall { text: call.to_owned(), formulas, kind: CallKind::Window(window) });
+                totals.push(PassCall::of_window(call, window));
             }
             let is_possible = !is_taken && self.nodes_left.get() > 0 && quipu_reduce::is_reduction(&site.name);
             let Some(total) = is_possible.then(|| candidate(&site.name, call)).flatten() else { continue };
@@ -273,10 +381,22 @@ impl<'a> Finder<'a> {
 
     fn reach(&self, roots: impl IntoIterator<Item = (&'a str, String)>) -> Reach<'a> {
         let (mut reach, mut pending) = (Reach::default(), Vec::from_iter(roots));
+        let mut seen = BTreeSet::new();
         while let Some((owner, text)) = pending.pop() {
+            if !seen.insert((owner, text.clone())) {
+                continue;
+            }
             reach.totals.extend(self.totals_in(&text).into_iter().map(|total| (owner, total)));
             let header = self.definitions.name_table().column_named(&text).map(|column| column.variable.clone());
             let variables = self.parse(&text).map(|formula| formula.variables().to_vec()).unwrap_or_default();
+            // A window function that reads as a variable still needs the formulas that its arguments read.
+            let windows = variables.iter().filter_map(|call| {
+                let function = WindowFunction::of_call(call.split_once('(')?.0.trim(), call)?;
+                WindowCall::parse(call, function, &self.spec.bindings).ok()
+            });
+            for window in windows {
+                pending.extend(window.formulas().map(|text| (owner, text.clone())));
+            }
             // In the formula that replaces a column, its name is that column.
             let is_input = |name: &String| name == owner && self.definitions.name_table().column(name).is_some();
             for variable in variables.into_iter().chain(header).filter(|name| !is_input(name)) {
@@ -290,17 +410,20 @@ impl<'a> Finder<'a> {
         reach
     }
 
+    fn reach_of_keys<'l>(&self, lookups: impl IntoIterator<Item = &'l JobLookup>) -> Reach<'a> {
+        self.reach(lookups.into_iter().flat_map(|lookup| lookup.join.compared()).map(|key| ("", key.on.clone())))
+    }
+
     fn next_pass(&self) -> Result<Option<EarlierPass>, CompileError> {
-        let keys = self.spec.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| ("", key.on.clone()));
-        let of_condition = self.reach(condition_of(self.spec).map(|text| ("", text.to_owned())));
-        let is_filtered = of_condition.totals.is_empty();
-        let (mut needed, mut wanted) = (self.reach(keys).named, of_condition.totals);
-        if is_filtered {
-            needed.extend(of_condition.named);
-            wanted.extend(
-                self.formulas()
-                    .flat_map(|(name, text)| self.totals_in(text).into_iter().map(move |total| (name, total))),
-            );
+        let mut needed = BTreeSet::new();
+        let (filters, mut wanted) = self.wanted_calls(&mut needed);
+        let order = window_order(self.spec);
+        let of_order = self.reach(order.iter().map(|key| ("", key.column.clone())));
+        // A call that the order itself reads takes the rows in input order.
+        let is_ordered =
+            |call: &PassCall| call.needs_order() && of_order.totals.iter().all(|(_, own)| own.text != call.text);
+        if wanted.iter().any(|(_, call)| is_ordered(call)) {
+            wanted.extend(of_order.totals.iter().cloned());
         }
         self.check_unambiguous(&wanted)?;
         let mut seen = BTreeSet::new();
@@ -314,11 +437,13 @@ impl<'a> Finder<'a> {
         let mut windows = Vec::new();
         for (owner, total) in &wanted {
             let reach = self.reach(total.formulas.iter().map(|text| (*owner, text.clone())));
-            if reach.totals.is_empty() {
+            if reach.totals.is_empty() && (of_order.totals.is_empty() || !is_ordered(total)) {
                 needed.extend(reach.named);
                 match total.kind.clone() {
                     CallKind::Total(total) => totals.push(total),
-                    CallKind::Window(window) => windows.push(window?),
+                    CallKind::Window(window) => {
+                        windows.push(window?.ordered(if is_ordered(total) { &order } else { &[] })?);
+                    }
                 }
             }
         }
@@ -326,11 +451,43 @@ impl<'a> Finder<'a> {
             let message = format!("{} depends on its own value", first.text);
             return Err(CompileError::Spec { code: Code::FormulaCycle, message });
         }
-        let job = self.job(totals, &needed, is_filtered);
+        let has_windows = !windows.is_empty() || bound_windows(self.spec).next().is_some();
+        let order = if of_order.totals.is_empty() && has_windows { order } else { Vec::new() };
+        needed.extend(of_order.named.iter().filter(|_| !order.is_empty()));
+        let mut lookups = self.spec.lookups.clone();
+        let mut of_keys = self.reach_of_keys(lookups.values());
+        if !totals.is_empty() && !of_keys.totals.is_empty() {
+            // With a key that waits for these totals, their job would need itself as an earlier pass.
+            lookups.retain(|_, lookup| self.reach_of_keys([&*lookup]).totals.iter().all(|(owner, _)| owner.is_empty()));
+            of_keys = self.reach_of_keys(lookups.values());
+        }
+        needed.extend(of_keys.named);
+        let job = JobSpec { lookups, ..self.job(totals, &needed, filters, order) };
         Ok(Some(match job.reduces() {
             true => EarlierPass::Totals(TotalsPass { job }),
             false => EarlierPass::Windows(job, windows),
         }))
+    }
+
+    /// Returns the unbound calls of the first filter that has any, or else all others. Adds the named formulas that the earlier
+    /// filters read to `needed`.
+    fn wanted_calls(&self, needed: &mut BTreeSet<&'a str>) -> (AppliedFilters, Vec<(&'a str, PassCall)>) {
+        let of_condition = self.reach(condition_of(self.spec).map(|text| ("", text.to_owned())));
+        if !of_condition.totals.is_empty() {
+            return (AppliedFilters::None, of_condition.totals);
+        }
+        needed.extend(of_condition.named);
+        if let Some(keys) = self.unique_keys() {
+            let mut of_keys = self.reach(keys.iter().map(|key| ("", key.clone())));
+            if bound_windows(self.spec).all(|call| call != UNIQUE) {
+                of_keys.totals.push(("", PassCall::of_window(UNIQUE, WindowCall::unique(keys))));
+                return (AppliedFilters::Condition, of_keys.totals);
+            }
+            needed.extend(of_keys.named);
+        }
+        let calls =
+            self.formulas().flat_map(|(name, text)| self.totals_in(text).into_iter().map(move |call| (name, call)));
+        (AppliedFilters::ConditionAndUnique, calls.collect())
     }
 
     /// A call is bound by its text, so it must not read a replaced column both in that column's formula and elsewhere.
@@ -355,8 +512,14 @@ impl<'a> Finder<'a> {
         Ok(())
     }
 
-    /// The job that computes `totals`, with the named formulas in `needed`.
-    fn job(&self, totals: Vec<Aggregate>, needed: &BTreeSet<&str>, is_filtered: bool) -> JobSpec {
+    /// The job that computes `totals`, with the named formulas in `needed` and without lookups.
+    fn job(
+        &self,
+        totals: Vec<Aggregate>,
+        needed: &BTreeSet<&str>,
+        filters: AppliedFilters,
+        order_by: Vec<SortKey>,
+    ) -> JobSpec {
         let spec = self.spec;
         let mut kind = spec.kind.clone();
         if let JobKind::Map { formula, .. } | JobKind::Sweep { formula, .. } | JobKind::Sample { formula, .. } =
@@ -365,16 +528,17 @@ impl<'a> Finder<'a> {
             formula.clear();
         }
         if let JobKind::Map { condition, .. } = &mut kind {
-            condition.take_if(|_| !is_filtered);
+            condition.take_if(|_| filters == AppliedFilters::None);
         }
         let kept = self.named.iter().filter(|(name, _)| needed.contains(*name));
         JobSpec {
             set: kept.map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect(),
             aggregates: totals,
+            unique: self.unique_keys().filter(|_| filters == AppliedFilters::ConditionAndUnique),
+            order_by,
             bindings: spec.bindings.clone(),
             null_types: spec.null_types.clone(),
             symbols: spec.symbols.clone(),
-            lookups: spec.lookups.clone(),
             over: spec.over.clone(),
             draws: spec.draws.clone(),
             on_error: spec.on_error,

@@ -1,4 +1,4 @@
-//! Window functions: calls such as `lag(x)` and `cumsum(x, region)`, which read other rows in row order.
+//! Window functions: calls such as `lag(x)` and `over(sum(x), region)`, which read other rows.
 //!
 //! A [`WindowPass`] computes their arguments, and each of its [`WindowScan`]s turns those into values. A shard of the job
 //! gets the values of its rows as a lookup by row number, whose headers are the texts of the calls.
@@ -8,17 +8,19 @@ use super::compile::refuse;
 use crate::error::CompileError;
 use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use quipu_formula::FormulaType;
-use quipu_reduce::split_list;
 use quipu_spec::block::RowError;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{ColumnType, JobSpec, OnError, RowFormat, Scalar, TableFormat};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, OnError, RowFormat, TableColumn, TableFormat};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable, OnMissing};
-use quipu_table::columnar::infer_types;
-use std::collections::BTreeMap;
+use quipu_table::columnar::{default_type, infer_types};
+use quipu_table::render::OutputCell;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+pub(crate) use super::window_call::has_window_call;
+pub use super::window_call::{WindowCall, WindowFunction};
 use crate::row_number::ROW_COLUMN;
 pub use crate::row_number::{ROW_NUMBER, reads_row_number};
 
@@ -26,107 +28,6 @@ pub use crate::row_number::{ROW_NUMBER, reads_row_number};
 const PARTITIONS: u64 = 32;
 const TEXT_BYTES_GUESS: usize = 256;
 const ARGUMENT: &str = "window argument ";
-
-/// What a window function computes from the rows of its window.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "they are named like their functions")]
-pub enum WindowFunction {
-    Lag,
-    Lead,
-    Sum,
-    Mean,
-    Min,
-    Max,
-}
-
-impl WindowFunction {
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        Some(match name {
-            "lag" => Self::Lag,
-            "lead" => Self::Lead,
-            "cumsum" | "moving_sum" => Self::Sum,
-            "cummin" | "moving_min" => Self::Min,
-            "cummax" | "moving_max" => Self::Max,
-            "moving_mean" => Self::Mean,
-            _ => return None,
-        })
-    }
-}
-
-/// A call of a window function.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WindowCall {
-    /// As it is written.
-    pub text: String,
-    /// What it computes.
-    pub function: WindowFunction,
-    /// The offset of `lag` and `lead`, or else the length of the window, which ends at the current row.
-    pub rows: usize,
-    /// The formula of the values, then those of the group keys.
-    pub formulas: Vec<String>,
-}
-
-impl WindowCall {
-    /// Parses the `text` of a call. Its number of rows may be one of the `bindings`.
-    pub(crate) fn parse(
-        text: &str,
-        function: WindowFunction,
-        bindings: &[(String, Scalar)],
-    ) -> Result<Self, CompileError> {
-        let (name, list) = text.strip_suffix(')').and_then(|text| text.split_once('(')).unwrap_or_default();
-        let is_cumulative = name.starts_with("cum");
-        let is_shift = matches!(function, WindowFunction::Lag | WindowFunction::Lead);
-        let least = usize::from(!is_shift);
-        let invalid = || {
-            let message = match is_cumulative {
-                true => format!("{text:.80}: write {name}(X), or {name}(X, KEY, ..) for each group"),
-                false => format!(
-                    "{text:.80}: write {name}(X, N), or {name}(X, N, KEY, ..) for each group, where N is an int literal \
-                     or a --var of at least {least}"
-                ),
-            };
-            CompileError::Spec { code: Code::BadReduction, message }
-        };
-        let mut formulas: Vec<String> =
-            split_list(list).map_err(|_| invalid())?.into_iter().map(|text| text.trim().to_owned()).collect();
-        let count = |text: String| match bindings.iter().find(|(name, _)| *name == text) {
-            Some((_, Scalar::Int(count))) => usize::try_from(*count).ok(),
-            _ => text.parse().ok(),
-        };
-        let rows = match formulas.len() {
-            0 => None,
-            _ if is_cumulative => Some(usize::MAX),
-            1 => is_shift.then_some(1),
-            _ => count(formulas.remove(1)).filter(|rows| *rows >= least),
-        };
-        // A number is no key. In SQL, the third argument of `lag` is its default.
-        if let Some(key) = formulas.iter().skip(1).find(|key| quipu_formula::parse_literal(key).is_ok()) {
-            let message = format!(
-                "{text:.80}: the group key {key:.20} is a constant; name a column without quotes, or use coalesce(..) for a default"
-            );
-            return Err(CompileError::Spec { code: Code::BadReduction, message });
-        }
-        let rows = rows.filter(|_| formulas.iter().all(|text| !text.is_empty())).ok_or_else(invalid)?;
-        Ok(Self { text: text.to_owned(), function, rows, formulas })
-    }
-
-    fn check_type(&self, ty: FormulaType) -> Result<(), CompileError> {
-        use ColumnType::{Date, Decimal, String, Timestamp};
-        let problem = match (self.function, ty) {
-            (_, FormulaType::Any) => {
-                "its argument is a tuple, or its type depends on the row; write float(..) or str(..) around it"
-            }
-            (_, FormulaType::One(Decimal(None))) => {
-                "its decimal places depend on the row; write round(X, 2), or read it as decimal(2)"
-            }
-            (WindowFunction::Sum | WindowFunction::Mean, FormulaType::One(String | Date | Timestamp)) => {
-                "it takes numbers or booleans"
-            }
-            _ => return Ok(()),
-        };
-        Err(CompileError::Spec { code: Code::WrongType, message: format!("{:.80}: {problem}", self.text) })
-    }
-}
 
 /// The calls whose arguments read no other window function, except those of earlier passes.
 #[derive(Debug)]
@@ -137,15 +38,23 @@ pub struct WindowPass {
     pub scans: Vec<WindowScan>,
 }
 
-/// The calls of a pass that have the same group keys, and read the rows in the same direction.
+/// The calls of a pass that have the same group keys, and read the rows in the same way.
 #[derive(Debug)]
 pub struct WindowScan {
     /// The name of its lookup.
     pub name: String,
     /// The join of its values. The table has a schema, but no bytes.
     pub lookup: JobLookup,
-    /// The columns of the arguments that it reads: the row number, a value for each call, then the keys.
+    /// The columns of the arguments that it reads: the row number, the values of each call, the keys, then the order.
     pub columns: Vec<usize>,
+    /// For each call, the indexes of its values in `columns`.
+    pub values: Vec<Range<usize>>,
+    /// The indexes of the group keys in `columns`.
+    pub keys: Range<usize>,
+    /// The indexes in `columns` of the keys that order its rows, and whether each descends. Empty for the input order.
+    pub order: Vec<(usize, bool)>,
+    /// The indexes in `columns` of decimals that are stored as text, because their places depend on the row.
+    pub decimal_texts: Vec<usize>,
     /// Its calls.
     pub calls: Vec<WindowCall>,
     /// The types of the row number, and of the value of each call.
@@ -154,6 +63,15 @@ pub struct WindowScan {
     pub is_reversed: bool,
     /// Its units in the scan stage. All rows of a group are in one.
     pub partitions: Range<u64>,
+}
+
+/// What the calls of a scan have in common. The numbers are columns of the arguments.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ScanShape {
+    keys: Vec<usize>,
+    is_reversed: bool,
+    order: Vec<(usize, bool)>,
+    aggregates: bool,
 }
 
 impl WindowPass {
@@ -165,18 +83,31 @@ impl WindowPass {
         tier: TierChoice,
     ) -> Result<Self, CompileError> {
         (job.format, job.exact, job.select) = (RowFormat::Arrow, false, vec![ROW_NUMBER.into()]);
-        let mut column = |text: &String| {
-            job.select.iter().position(|name| job.set.get(name) == Some(text)).unwrap_or_else(|| {
-                let name = format!("{ARGUMENT}{}", job.select.len());
-                job.set.insert(name.clone(), text.clone());
+        let opaque = if calls.iter().any(|call| call.function == WindowFunction::Unique) {
+            opaque_columns(&job)
+        } else {
+            HashSet::new()
+        };
+        let mut known = HashMap::new();
+        let mut column = |text: &String, is_copied: bool| {
+            *known.entry((text.clone(), is_copied)).or_insert_with(|| {
+                let name = if is_copied { text.clone() } else { format!("{ARGUMENT}{}", job.select.len()) };
+                job.set.extend((!is_copied).then(|| (name.clone(), text.clone())));
                 job.select.push(name);
                 job.select.len() - 1
             })
         };
-        let mut alike: BTreeMap<(Vec<usize>, bool), Vec<_>> = BTreeMap::new();
+        let mut alike: BTreeMap<ScanShape, Vec<_>> = BTreeMap::new();
         for call in calls {
-            let (value, keys) = (column(&call.formulas[0]), call.formulas[1..].iter().map(&mut column).collect());
-            alike.entry((keys, call.function == WindowFunction::Lead)).or_default().push((call, value));
+            let is_copied = |key: &String| call.function == WindowFunction::Unique && opaque.contains(key);
+            let values: Vec<usize> = call.values.iter().map(|text| column(text, false)).collect();
+            let shape = ScanShape {
+                keys: call.keys.iter().map(|key| column(key, is_copied(key))).collect(),
+                is_reversed: call.function == WindowFunction::Lead,
+                order: call.order.iter().map(|key| (column(&key.column, false), key.descending)).collect(),
+                aggregates: call.function == WindowFunction::Over,
+            };
+            alike.entry(shape).or_default().push((call, values));
         }
         let mut arguments = JobProgram::compile_bound(&job, limits, tier);
         if let Err(CompileError::Formula { error, .. }) = &mut arguments {
@@ -184,34 +115,53 @@ impl WindowPass {
         }
         let mut pass = Self { arguments: arguments?, scans: Vec::new() };
         let names = (1..).map(|number| format!("_window{number}")).filter(|name| !job.lookups.contains_key(name));
-        for (((keys, is_reversed), calls), name) in alike.into_iter().zip(names) {
-            let (types, first) = (pass.value_types(&calls)?, pass.partitions());
-            pass.scans.push(WindowScan {
-                name,
-                lookup: lookup_of(&types, job.on_error)?,
-                partitions: first..first + if keys.is_empty() { 1 } else { PARTITIONS },
-                columns: [0].into_iter().chain(calls.iter().map(|(_, value)| *value)).chain(keys).collect(),
-                calls: calls.into_iter().map(|(call, _)| call).collect(),
-                types: Arc::new(types),
-                is_reversed,
-            });
+        for ((shape, calls), name) in alike.into_iter().zip(names) {
+            pass.scans.push(pass.next_scan(name, shape, calls)?);
         }
         Ok(pass)
     }
 
-    fn value_types(&self, calls: &[(WindowCall, usize)]) -> Result<Schema, CompileError> {
-        let (computed, arguments) = (self.arguments.computed_types(), self.argument_types());
+    /// Plans a scan of `calls`, each of which comes with the columns of its values.
+    fn next_scan(
+        &self,
+        name: String,
+        shape: ScanShape,
+        calls: Vec<(WindowCall, Vec<usize>)>,
+    ) -> Result<WindowScan, CompileError> {
+        let mut formulas = self.arguments.computed_types().into_iter();
+        let type_of = |cell: &OutputCell| matches!(cell, OutputCell::Computed(_)).then(|| formulas.next()).flatten();
+        let cells = self.arguments.layout().cells().iter();
+        let computed = Vec::from_iter(cells.map(type_of).map(|ty| ty.unwrap_or(FormulaType::Any)));
+        let order_types = Vec::from_iter(shape.order.iter().map(|(column, _)| computed[*column]));
         let mut fields = vec![Field::new(ROW_COLUMN, DataType::Int64, true)];
-        for (call, value) in calls {
-            call.check_type(computed[*value])?;
-            let ty = match (call.function, arguments.field(*value).data_type()) {
-                (WindowFunction::Mean, _) => DataType::Float64,
-                (WindowFunction::Sum, DataType::Boolean) => DataType::Int64,
-                (_, ty) => ty.clone(),
-            };
+        let mut columns = vec![0];
+        let mut append = |more: &[usize]| {
+            columns.extend(more);
+            columns.len() - more.len()..columns.len()
+        };
+        let mut values = Vec::new();
+        for (call, own) in &calls {
+            let ty = call.value_type(&Vec::from_iter(own.iter().map(|column| computed[*column])), &order_types)?;
             fields.push(Field::new(&call.text, ty, true));
+            values.push(append(own));
         }
-        Ok(Schema::new(fields))
+        let keys = append(&shape.keys);
+        let order = shape.order.iter().map(|(column, descending)| (append(&[*column]).start, *descending)).collect();
+        let is_decimal_text = |index: &usize| computed[columns[*index]] == FormulaType::One(ColumnType::Decimal(None));
+        let (types, first) = (Schema::new(fields), self.partitions());
+        Ok(WindowScan {
+            name,
+            lookup: lookup_of(&types, self.arguments.spec.on_error)?,
+            partitions: first..first + if keys.is_empty() { 1 } else { PARTITIONS },
+            decimal_texts: (0..columns.len()).filter(is_decimal_text).collect(),
+            columns,
+            values,
+            keys,
+            order,
+            calls: calls.into_iter().map(|(call, _)| call).collect(),
+            types: Arc::new(types),
+            is_reversed: shape.is_reversed,
+        })
     }
 
     /// The column types of the output of [`Self::arguments`].
@@ -236,12 +186,25 @@ impl WindowPass {
     }
 }
 
+/// Returns the variables of the input columns that may hold what a formula cannot read, such as nested values or very long
+/// texts. `unique` copies them, as an output does, and only compares them.
+fn opaque_columns(job: &JobSpec) -> HashSet<String> {
+    let JobKind::Map { schema, .. } = &job.kind else { return HashSet::new() };
+    let stored = quipu_table::arrow_schema(schema).ok().flatten();
+    let is_opaque = |(index, column): &(usize, &TableColumn)| match &stored {
+        _ if job.set.contains_key(&column.variable) => false,
+        Some(types) => default_type(types.field(*index).data_type()).is_none(),
+        None => column.ty == ColumnType::String,
+    };
+    schema.columns.iter().enumerate().filter(is_opaque).map(|(_, column)| column.variable.clone()).collect()
+}
+
 /// Replaces the internal name of an argument of `job` with the text of its call.
 fn name_call<'a>(message: &mut String, job: &JobSpec, mut calls: impl Iterator<Item = &'a WindowCall>) {
     if let Some((before, rest)) = message.split_once(ARGUMENT)
         && let Some((number, reason)) = rest.split_once(": ")
         && let Some(formula) = job.set.get(&format!("{ARGUMENT}{number}"))
-        && let Some(call) = calls.find(|call| call.formulas.contains(formula))
+        && let Some(call) = calls.find(|call| call.formulas().any(|own| own == formula))
     {
         *message = format!("{before}{:.80}: {reason}", call.text);
     }
@@ -254,9 +217,4 @@ fn lookup_of(types: &Schema, on_error: OnError) -> Result<JobLookup, CompileErro
     let missing = if on_error == OnError::Fail { OnMissing::Null } else { OnMissing::Error };
     let table = LookupTable { schema, digest: String::new(), bytes: 0, path: None };
     Ok(JobLookup { table, join: LookupJoin { keys, missing, ..LookupJoin::default() } })
-}
-
-/// Whether the text of a formula has the name of a window function.
-pub(super) fn may_call_window(text: &str) -> bool {
-    text.contains('(') && quipu_table::words(text).any(|word| WindowFunction::named(word).is_some())
 }

@@ -1,24 +1,30 @@
 //! The cells of a workbook as a graph: what each reads, its type, and how many passes must come before it.
 
+use super::values::BookValue;
 use super::{BookError, BookSchemas, BookSpan, BookText, ERRORS_MAX, REDUCE, Workbook};
 use crate::lookup::{JoinColumns, check_keys};
 use crate::names::add_columns;
+use crate::totals::PassCall;
 use quipu_engine::Plan;
 use quipu_formula::{Definitions, Formula, FormulaError, NameTable, Symbols, constant, viewed_column};
-use quipu_reduce::result_type;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{Aggregate, ColumnType, Scalar, SymbolPolicy};
+use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
+use quipu_spec::query::QueryFormula;
 use serde::Serialize;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 /// Unknown names that are told of one formula, and the names among which the nearest is looked for.
-const UNKNOWN_MAX: usize = 4;
+pub(super) const UNKNOWN_MAX: usize = 4;
 const CANDIDATES_MAX: usize = 1_000;
 /// Cells of a circle that its error names.
 const CIRCLE_SHOWN_MAX: usize = 10;
 /// The name of the condition's cell, which no formula can write.
 pub(super) const WHERE: &str = "(where)";
+/// The cells that have the keys of `unique` and of `order_by`.
+pub(super) const UNIQUE: &str = "(unique)";
+pub(super) const ORDER: &str = "(order_by)";
 
 /// Something in a workbook that has a value or that finds one.
 #[derive(Clone, Debug, Serialize)]
@@ -58,7 +64,7 @@ pub enum BookCellKind {
     Where,
     /// The keys of a lookup, or one of its columns.
     Lookup,
-    /// The keys of a group.
+    /// The keys of a group, or those by which rows are sorted or compared.
     Group,
     /// A reduction, of all rows or by group.
     Reduce,
@@ -78,21 +84,32 @@ quipu_spec::named!(BookCellKind {
 /// A cell while the workbook is planned.
 pub(super) struct CellNode<'b> {
     pub(super) cell: BookCell,
-    at: BookSpan,
+    pub(super) at: BookSpan,
     /// The lookup or group that it belongs to.
     pub(super) owner: &'b str,
-    pub(super) aggregate: Option<&'b Aggregate>,
-    texts: Vec<BookText>,
+    /// Set for a value of a group, unless it is invalid.
+    pub(super) value: Option<BookValue<'b>>,
+    /// Set for a total or a window function.
+    pub(super) call: Option<PassCall>,
+    /// Set for a call within a formula: the first cell that has it. Such a node is not among the cells of the plan.
+    pub(super) caller: Option<usize>,
+    /// The formulas that are evaluated for each row.
+    pub(super) texts: Vec<BookText>,
     formulas: Vec<Formula>,
     /// What it counts toward the limit on the nodes of all passes.
     pub(super) size: usize,
     /// The type of each formula.
     pub(super) types: Vec<Option<ColumnType>>,
+    /// The cells that it reads in each row.
     pub(super) reads: Vec<usize>,
+    /// The values of its own group that a formula over aggregates reads. One pass makes them all.
+    pub(super) siblings: Vec<usize>,
+    /// The length of its longest chain of siblings.
+    pub(super) level: usize,
     /// Reductions, one reading the other, that must have ended before it has a value.
     pub(super) depth: usize,
     /// Whether it is sound and yet has no one type, so that no formula can read it.
-    is_untyped: bool,
+    pub(super) is_untyped: bool,
 }
 
 /// The nodes that a variable counts as.
@@ -113,11 +130,20 @@ pub(super) struct CellGraph<'b> {
     /// Each cell behind those that it reads.
     pub(super) order: Vec<usize>,
     pub(super) errors: Vec<BookError>,
+    /// The context of formulas over aggregates.
+    pub(super) result_definitions: Arc<Definitions>,
+    /// The nodes of all formulas that have been parsed.
+    pub(super) size: usize,
 }
 
 /// The name of the cell that has the keys of a group.
 pub(super) fn keys_name(group: &str) -> String {
     format!("(group {group})")
+}
+
+/// The name of the cell that has what `having` and `sort` of a result read.
+pub(super) fn edits_name(result: &str) -> String {
+    format!("(output {result})")
 }
 
 /// The name by which formulas read a value of a group.
@@ -128,11 +154,15 @@ pub(super) fn value_name(group: &str, value: &str) -> String {
 impl<'b> CellGraph<'b> {
     pub(super) fn new(book: &'b Workbook, schemas: &'b BookSchemas, limits: &'b FormulaLimits) -> Self {
         let (nodes, by_name, order, errors) = (Vec::new(), HashMap::new(), Vec::new(), book.errors.clone());
-        let mut graph = Self { book, schemas, limits, nodes, by_name, order, errors };
+        let result_definitions = Arc::default();
+        let mut graph = Self { book, schemas, limits, nodes, by_name, order, errors, result_definitions, size: 0 };
         graph.add_formulas();
         graph.add_groups();
         graph.add_lookups();
-        if graph.parse() {
+        graph.add_keys_of_rows();
+        graph.add_edits_of_groups();
+        if graph.add_calls() && graph.parse() {
+            graph.order_windows();
             graph.sort();
             graph.order.clone().into_iter().for_each(|place| graph.check(place));
         }
@@ -145,12 +175,18 @@ impl<'b> CellGraph<'b> {
         }
     }
 
-    fn refuse_formula(&mut self, place: usize, text: &BookText, error: &FormulaError) {
-        let message = format!("{}: {}", self.nodes[place].cell.name, error.message);
+    pub(super) fn refuse_formula(&mut self, place: usize, text: &BookText, error: &FormulaError) {
+        let message = format!("{}: {}", self.nodes[self.nodes[place].caller.unwrap_or(place)].cell.name, error.message);
         self.refuse(&self.book.span_of(text, error), error.code, message);
     }
 
-    fn add(&mut self, name: &str, kind: BookCellKind, at: &BookSpan, texts: &[BookText]) -> &mut CellNode<'b> {
+    pub(super) fn add(
+        &mut self,
+        name: &str,
+        kind: BookCellKind,
+        at: &BookSpan,
+        texts: &[BookText],
+    ) -> &mut CellNode<'b> {
         let place = self.nodes.len();
         let first = *self.by_name.entry(name.to_owned()).or_insert(place);
         if first != place {
@@ -163,11 +199,15 @@ impl<'b> CellGraph<'b> {
             cell: BookCell { name, kind, ty: None, formula, reads, cost_ns: 0.0, passes },
             at: at.clone(),
             owner: "",
-            aggregate: None,
+            value: None,
+            call: None,
+            caller: None,
             texts: texts.to_vec(),
             formulas: Vec::new(),
             types: Vec::new(),
             reads: Vec::new(),
+            siblings: Vec::new(),
+            level: 0,
             depth: 0,
             size: 0,
             is_untyped: false,
@@ -180,8 +220,8 @@ impl<'b> CellGraph<'b> {
         for column in schema.iter().flat_map(|schema| &schema.columns) {
             self.add(&column.variable, BookCellKind::Input, &book.input.at, &[]).cell.ty = Some(column.ty);
         }
-        for (name, ty) in book.input.types.iter().filter(|_| schema.is_none()) {
-            self.add(name, BookCellKind::Input, &book.input.at, &[]).cell.ty = ColumnType::named(ty);
+        for (name, ty) in book.input.options.types.iter().filter(|_| schema.is_none()) {
+            self.add(name, BookCellKind::Input, &book.input.at, &[]).cell.ty = Some(*ty);
         }
         for (name, (at, value)) in &book.variables {
             self.add(name, BookCellKind::Var, at, &[]).cell.ty = value.column_type();
@@ -200,15 +240,39 @@ impl<'b> CellGraph<'b> {
             let mut reads = Vec::from_iter(self.by_name.get(WHERE).copied());
             if !group.by.is_empty() {
                 reads.push(self.nodes.len());
-                self.add(&keys_name(owner), BookCellKind::Group, &group.at, &group.by);
+                let key = |key: &BookText| BookText { text: self.group_key(key).formula, at: key.at.clone() };
+                let keys = Vec::from_iter(group.by.iter().map(key));
+                self.add(&keys_name(owner), BookCellKind::Group, &group.at, &keys);
             }
-            for (name, (text, aggregate)) in &group.values {
-                let of = aggregate.iter().flat_map(Aggregate::formulas);
-                let of: Vec<BookText> = of.map(|of| BookText { text: of.clone(), at: text.at.clone() }).collect();
-                let node = self.add(&value_name(owner, name), BookCellKind::Reduce, &text.at, &of);
-                (node.owner, node.aggregate) = (owner, aggregate.as_ref());
-                (node.cell.formula, node.reads) = (text.text.clone(), reads.clone());
+            self.add_values(owner, group, &reads);
+        }
+    }
+
+    /// Splits a key `NAME = FORMULA`, unless that is a header of the table.
+    pub(super) fn group_key(&self, key: &BookText) -> QueryFormula {
+        let text = key.text.trim();
+        let (name, formula) = crate::column_list::parse_key(text);
+        let mut columns = self.schemas.input.iter().flat_map(|schema| &schema.columns);
+        if name.is_some() && columns.any(|column| column.name.trim() == text) {
+            return quipu_kernel::syntax::quoted(text).into();
+        }
+        QueryFormula { name: name.map(|name| name.trim().to_owned()), formula: formula.trim().to_owned() }
+    }
+
+    /// Adds the cells of `unique`, of `order_by`, and of the `sort` of the rows.
+    fn add_keys_of_rows(&mut self) {
+        let book = self.book;
+        let sort = book.edits.get(super::ROWS).map_or(&[][..], |edits| &edits.sort);
+        for (name, keys) in [(ORDER.to_owned(), &book.order_by[..]), (edits_name(super::ROWS), sort)] {
+            if let Some(first) = keys.first() {
+                self.add(&name, BookCellKind::Group, &first.at, &Vec::from_iter(keys.iter().map(|key| key.formula())));
             }
+        }
+        if let Some((at, keys)) = &book.unique {
+            let (unique, order) = (self.nodes.len(), self.by_name.get(ORDER).copied());
+            self.add(UNIQUE, BookCellKind::Group, at, keys).reads.extend(order);
+            let values = self.nodes.iter_mut().filter(|node| node.cell.kind == BookCellKind::Reduce);
+            values.for_each(|node| node.reads.push(unique));
         }
     }
 
@@ -254,8 +318,8 @@ impl<'b> CellGraph<'b> {
         let definitions = Definitions::of_policy(&book.symbols, self.limits, &[]);
         let refused = |error: FormulaError| self.refuse(&book.defined_at, error.code, error.message);
         let Ok(definitions) = definitions.map_err(refused) else { return false };
+        self.result_definitions = definitions.with_names(self.aggregate_names());
         let definitions = definitions.with_names(self.name_table());
-        let mut size = 0;
         for place in 0..self.nodes.len() {
             for text in std::mem::take(&mut self.nodes[place].texts) {
                 let is_row_formula =
@@ -267,9 +331,9 @@ impl<'b> CellGraph<'b> {
                         let bound = formula.variables().iter().filter_map(|name| book.variables.get(name));
                         // Each formula keeps a copy of the variables that it reads.
                         let own = formula.nodes() + bound.map(|(_, value)| nodes_of(value)).sum::<usize>();
-                        size += own;
+                        self.size += own;
                         self.nodes[place].size += own;
-                        if !self.fits(size, &text.at) {
+                        if !self.fits(self.size, &text.at) {
                             return false;
                         }
                         let node = &mut self.nodes[place];
@@ -311,7 +375,8 @@ impl<'b> CellGraph<'b> {
             let mut path = Vec::from_iter((!is_seen[root]).then_some((root, 0)));
             while let Some((place, followed)) = path.pop() {
                 (is_seen[place], on_path[place]) = (true, Some(path.len()));
-                let Some(read) = self.nodes[place].reads.get(followed).copied() else {
+                let CellNode { reads, siblings, .. } = &self.nodes[place];
+                let Some(read) = reads.iter().chain(siblings).nth(followed).copied() else {
                     on_path[place] = None;
                     self.order.push(place);
                     continue;
@@ -339,27 +404,44 @@ impl<'b> CellGraph<'b> {
             return;
         }
         let types: Vec<_> = (0..self.nodes[place].formulas.len()).map(|at| self.check_formula(place, at)).collect();
-        let read = || self.nodes[place].reads.iter().map(|read| &self.nodes[*read]);
-        let (depth, reads) = (read().map(|node| node.depth).max(), read().map(|node| node.cell.name.clone()).collect());
-        let (node, first) = (&mut self.nodes[place], types.first().copied().flatten());
-        node.depth = depth.unwrap_or_default() + usize::from(node.cell.kind == BookCellKind::Reduce);
-        (node.types, node.cell.reads) = (types, reads);
-        match (node.cell.kind, node.aggregate) {
-            (BookCellKind::Where, _) if first.is_some_and(|ty| ty != ColumnType::Boolean) => {
+        let (node, first) = (&self.nodes[place], types.first().copied().flatten());
+        let own = usize::from(node.cell.kind == BookCellKind::Reduce);
+        let depth = node.reads.iter().map(|read| self.nodes[*read].depth).max().unwrap_or_default() + own;
+        let siblings = || node.siblings.iter().map(|sibling| &self.nodes[*sibling]);
+        let depth = siblings().map(|sibling| sibling.depth).fold(depth, usize::max);
+        let (level, reads) = (siblings().map(|sibling| sibling.level + 1).max().unwrap_or(0), self.names_read_by(node));
+        let node = &mut self.nodes[place];
+        (node.depth, node.level, node.types, node.cell.reads) = (depth, level, types, reads);
+        match node.cell.kind {
+            BookCellKind::Where if first.is_some_and(|ty| ty != ColumnType::Boolean) => {
                 let at = node.at.clone();
                 self.refuse(&at, Code::WrongType, "where must be true or false; compare something".into());
             }
-            (BookCellKind::Let | BookCellKind::Set | BookCellKind::Where, _) => node.cell.ty = first,
-            (_, Some(aggregate)) => {
-                node.cell.ty = reduced_type(aggregate, first);
-                node.is_untyped = node.cell.ty.is_none() && (node.is_untyped || first.is_some());
-            }
-            (BookCellKind::Lookup, _) if !node.types.is_empty() => self.check_lookup(place),
+            BookCellKind::Let | BookCellKind::Set | BookCellKind::Where => node.cell.ty = first,
+            BookCellKind::Reduce => self.check_value(place),
+            BookCellKind::Group => self.check_call(place),
+            BookCellKind::Lookup if !node.types.is_empty() => self.check_lookup(place),
             _ => {}
         }
     }
 
+    /// The cells that a node reads, itself or through its calls.
+    fn names_read_by(&self, node: &CellNode<'b>) -> Vec<String> {
+        let (mut names, mut seen) = (Vec::new(), HashSet::new());
+        for read in node.reads.iter().chain(&node.siblings).map(|read| &self.nodes[*read]) {
+            let own = if read.caller.is_some() { &read.cell.reads[..] } else { std::slice::from_ref(&read.cell.name) };
+            names.extend(own.iter().filter(|name| seen.insert(*name)).cloned());
+        }
+        names
+    }
+
+    /// Whether every table has a schema.
+    pub(super) fn knows_tables(&self) -> bool {
+        self.schemas.input.is_some() && self.book.lookups.keys().all(|name| self.schemas.lookups.contains_key(name))
+    }
+
     fn check_lookup(&mut self, place: usize) {
+        self.refuse_calls_in_keys(place);
         let node = &self.nodes[place];
         let (owner, at, join) = (node.owner, node.at.clone(), &self.book.lookups[node.owner].join);
         let types: Vec<ColumnType> = node.types.iter().flatten().copied().collect();
@@ -403,7 +485,8 @@ impl<'b> CellGraph<'b> {
         let (mut symbols, is_sure) = (Symbols::new(&columns, &bindings, &policy), unsure.is_empty());
         symbols.variables.extend(unsure);
         if has_unknown && self.errors.len() < ERRORS_MAX {
-            let cells = self.nodes.iter().map(|node| &node.cell).filter(|cell| !cell.name.starts_with('('));
+            let named = self.nodes.iter().filter(|node| node.caller.is_none());
+            let cells = named.map(|node| &node.cell).filter(|cell| !cell.name.starts_with('('));
             let others = cells.take(CANDIDATES_MAX).filter(|cell| !formula.variables().contains(&cell.name));
             symbols.variables.extend(others.map(|cell| (cell.name.clone(), cell.ty)));
         }
@@ -415,7 +498,11 @@ impl<'b> CellGraph<'b> {
         let plan = Plan::new(&formula, &columns, &bindings, self.limits, TierChoice::Auto);
         let (form, node) = (plan.form(), &self.nodes[place]);
         let is_by_group = node.cell.kind == BookCellKind::Reduce && node.owner != REDUCE;
-        let ty = if is_by_group { plan.aggregated_type() } else { form.result_type };
+        let ty = match node.caller {
+            Some(_) => plan.value_type().in_groups(),
+            None if is_by_group => plan.aggregated_type(),
+            None => form.result_type,
+        };
         // A name alone, as most keys are, computes nothing.
         if !self.by_name.contains_key(text.text.trim()) {
             self.nodes[place].cell.cost_ns += form.cost_ns;
@@ -423,12 +510,4 @@ impl<'b> CellGraph<'b> {
         self.nodes[place].is_untyped |= ty.is_none();
         ty
     }
-}
-
-/// The type of a reduction of values of a type; none for one that is more than a value.
-fn reduced_type(aggregate: &Aggregate, of: Option<ColumnType>) -> Option<ColumnType> {
-    let (reduction, of) =
-        (&aggregate.reduction, if aggregate.formulas().next().is_none() { ColumnType::Int } else { of? });
-    // Those are JSON, which is text whatever was reduced.
-    (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, of))
 }

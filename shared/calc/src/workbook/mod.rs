@@ -1,22 +1,27 @@
 //! Workbooks: formulas, lookups and reductions that name each other, as a file of TOML.
 //!
-//! Reading order: [`Workbook::read`] (the text, with the place of everything in it), [`Workbook::plan`] (cells, their order and
-//! their types; then the passes over the table), [`BookPass`] (each pass is an ordinary job, and what it has reduced is a lookup
-//! of later ones). Nothing here opens a file or runs a job.
+//! Reading order: [`Workbook::read`] (the text, with the position of everything in it), [`Workbook::plan`] (cells, their order
+//! and their types; then the passes over the table), [`BookPass`] (each pass is a query, and what it has reduced is a lookup of
+//! later ones). Nothing here opens a file or runs a job.
 
+mod calls;
 mod cells;
 mod passes;
+mod query;
 mod read;
 mod schema;
+mod values;
 
 pub use cells::{BookCell, BookCellKind};
 pub use passes::{BookPass, BookPlan};
+pub use query::value_of_earlier_pass;
 pub use schema::json_schema;
 
 use quipu_formula::{FormulaError, become_type};
 use quipu_spec::error::{Code, CodeText};
-use quipu_spec::job::{Aggregate, OnError, Scalar, SymbolPolicy, TableSchema};
+use quipu_spec::job::{OnError, Scalar, SortKey, SymbolPolicy, TableSchema};
 use quipu_spec::lookup::LookupJoin;
+use quipu_spec::query::TableSource;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -45,6 +50,10 @@ pub struct Workbook {
     lets: BTreeMap<String, BookText>,
     set: BTreeMap<String, BookText>,
     condition: Option<BookText>,
+    unique: Option<(BookSpan, Vec<BookText>)>,
+    order_by: Vec<BookSortKey>,
+    /// By the name of the result.
+    edits: BTreeMap<String, BookEdits>,
     /// `[group.NAME]`, and `[reduce]` as a group without keys.
     groups: BTreeMap<String, BookGroup>,
     select: Vec<BookText>,
@@ -79,10 +88,8 @@ pub struct BookText {
 pub struct BookTable {
     /// Its files.
     pub paths: Vec<String>,
-    /// Types of columns by name.
-    pub types: BTreeMap<String, String>,
-    /// How it is written, as options of `quipu map`: `--delimiter=;`.
-    pub dialect: Vec<String>,
+    /// Its column types and dialect. The paths in it are not used.
+    pub options: TableSource,
     /// Where it is described.
     pub at: BookSpan,
 }
@@ -101,7 +108,30 @@ pub struct BookLookup {
 #[derive(Clone, Debug, Default)]
 struct BookGroup {
     by: Vec<BookText>,
-    values: BTreeMap<String, (BookText, Option<Aggregate>)>,
+    values: BTreeMap<String, BookText>,
+    at: BookSpan,
+}
+
+#[derive(Clone, Debug)]
+struct BookSortKey {
+    key: SortKey,
+    at: BookSpan,
+}
+
+impl BookSortKey {
+    fn formula(&self) -> BookText {
+        BookText { text: self.key.column.clone(), at: self.at.clone() }
+    }
+}
+
+/// What is done to a result before it is written. Formulas read the values of a group without these changes.
+#[derive(Clone, Debug, Default)]
+struct BookEdits {
+    having: Option<BookText>,
+    sort: Vec<BookSortKey>,
+    limit: Option<u64>,
+    drop: Vec<String>,
+    rename: BTreeMap<String, String>,
     at: BookSpan,
 }
 
@@ -163,7 +193,12 @@ impl BookSchemas {
 impl BookTable {
     /// The types as `--types` takes them.
     pub fn types_text(&self) -> String {
-        self.types.iter().map(|(name, ty)| format!("{name}={ty}")).collect::<Vec<_>>().join(",")
+        self.options.types.iter().map(|(name, ty)| format!("{name}={}", ty.name())).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns whether it has options other than column types.
+    pub fn has_dialect(&self) -> bool {
+        TableSource { types: Vec::new(), ..self.options.clone() } != TableSource::default()
     }
 }
 
@@ -203,20 +238,44 @@ impl Workbook {
     pub fn formulas(&self) -> impl Iterator<Item = &str> {
         let keys = self.lookups.values().flat_map(|lookup| &lookup.keys);
         let groups = self.groups.values();
-        let reduced = groups.flat_map(|group| group.by.iter().chain(group.values.values().map(|(text, _)| text)));
+        let reduced = groups.flat_map(|group| group.by.iter().chain(group.values.values()));
         let all = self.lets.values().chain(self.set.values()).chain(&self.condition).chain(keys).chain(reduced);
-        all.chain(&self.select).map(|formula| formula.text.as_str())
+        let having = self.edits.values().flat_map(|edits| &edits.having);
+        let all = all.chain(&self.select).chain(self.unique.iter().flat_map(|(_, keys)| keys)).chain(having);
+        let sorted = self.order_by.iter().chain(self.edits.values().flat_map(|edits| &edits.sort));
+        all.map(|formula| formula.text.as_str()).chain(sorted.map(|own| own.key.column.as_str()))
     }
 
-    /// The text of each key of its groups, and of each equal key of its lookups.
+    /// The text of each key of its groups and of `unique`, and of each equal key of its lookups.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         let matched = self.lookups.values().flat_map(|lookup| &lookup.join.keys).map(|key| key.on.as_str());
-        self.groups.values().flat_map(|group| &group.by).map(|key| key.text.as_str()).chain(matched)
+        let grouped = self.groups.values().flat_map(|group| &group.by);
+        let named = grouped.clone().map(|key| quipu_reduce::split_name(&key.text).1);
+        let unique = self.unique.iter().flat_map(|(_, keys)| if keys.is_empty() { &self.select } else { keys });
+        grouped.chain(unique).map(|key| key.text.as_str()).chain(named).chain(matched)
+    }
+
+    /// Whether `unique` compares every column of the table.
+    pub fn compares_all_columns(&self) -> bool {
+        self.select.is_empty() && self.unique.as_ref().is_some_and(|(_, keys)| keys.is_empty())
+    }
+
+    /// The columns and formulas that its results are sorted by, under their names before `rename`.
+    pub fn sort_keys(&self) -> Vec<&str> {
+        let mut keys = Vec::from_iter(self.order_by.iter().map(|own| own.key.column.as_str()));
+        for edits in self.edits.values() {
+            for BookSortKey { key, .. } in &edits.sort {
+                let renamed = edits.rename.iter().find(|(_, new)| **new == key.column);
+                keys.push(renamed.map_or(&key.column, |(old, _)| old));
+            }
+        }
+        keys
     }
 
     /// The names of its results, the main one first: rows where it computes or selects columns, `[reduce]`, groups.
     pub fn results(&self) -> Vec<String> {
-        let has_rows = !(self.set.is_empty() && self.select.is_empty()) || self.groups.is_empty();
+        let has_columns = !(self.set.is_empty() && self.select.is_empty());
+        let has_rows = has_columns || self.edits.contains_key(ROWS) || self.groups.is_empty();
         let mut names: Vec<String> = self.groups.keys().cloned().chain(has_rows.then(|| ROWS.to_owned())).collect();
         names.sort_by_key(|name| (name != ROWS, name != REDUCE));
         names
@@ -245,6 +304,13 @@ impl Workbook {
         let column = before.chars().rev().take_while(|letter| *letter != '\n').count() + 1;
         let bytes = before.len()..text.floor_char_boundary(at.bytes.end.max(before.len()));
         BookError { file: file.to_owned(), line, column, code: code.into(), message: message.into(), bytes }
+    }
+
+    /// The position of `part` within a string; that of the whole string where this has escapes.
+    fn span_within(&self, string: &BookText, part: &str) -> BookSpan {
+        let BookSpan { file, bytes } = string.at.clone();
+        let found = self.files[file].1.get(bytes.clone()).and_then(|written| written.find(part));
+        BookSpan { file, bytes: found.map(|at| bytes.start + at).map_or(bytes, |start| start..start + part.len()) }
     }
 
     /// The place of a formula's error in the file; that of its whole string where this has escapes.

@@ -1,17 +1,19 @@
-//! From cells to passes over the table.
+//! Assigns the values of groups to passes over the table.
 //!
-//! A pass is a job with one result: the rows, or values of one group, where `[reduce]` is the group without keys. Planning goes
-//! backwards from the results that are wanted. A value that a pass reads is put into a pass of its group that is there anyway and
-//! early enough, and gets a new one only where there is none.
+//! A pass is a query with one result: the rows, or values of one group, where `[reduce]` is the group without keys. Planning
+//! goes backwards from the results that are wanted. A value that a pass reads is put into a pass of its group that is there
+//! anyway and early enough, and gets a new one only where there is none.
 
-use super::cells::{CellGraph, WHERE, keys_name, value_name};
+use super::cells::{CellGraph, ORDER, UNIQUE, WHERE, edits_name, keys_name, value_name};
+use super::query::PASS_PREFIX;
 use super::{BookCell, BookCellKind, BookError, BookSchemas, BookSpan, REDUCE, ROWS, Workbook};
+use crate::error::CompileError;
 use crate::program::JobProgram;
-use quipu_kernel::syntax::unquoted;
+use crate::totals::with_placeholders;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
-use quipu_spec::job::{ColumnType, JobKind, JobSpec, RowFormat, TableColumn, TableFormat, TableInput, TableSchema};
-use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable};
+use quipu_spec::job::{JobKind, JobSpec, RowFormat, TableInput, TableSchema};
+use quipu_spec::lookup::LookupTable;
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,18 +56,21 @@ pub struct BookPass {
     /// The columns of its output as a table, where it reduces.
     #[serde(skip)]
     pub schema: TableSchema,
+    /// The most rows or groups of its result. Its job limits only groups.
+    #[serde(skip)]
+    pub limit: Option<u64>,
     /// The bytes of its job as JSON.
     #[serde(skip)]
     pub spec_bytes: usize,
     /// Its job, without the bytes of tables.
     #[serde(skip)]
-    spec: JobSpec,
+    pub(super) spec: JobSpec,
 }
 
 impl BookPass {
     /// The name of its output among the lookups of later passes.
     pub fn lookup_name(&self) -> String {
-        format!("_pass{}", self.number)
+        format!("{PASS_PREFIX}{}", self.number)
     }
 
     /// Its job, with rows as JSON lines unless it was told otherwise. `tables` has the workbook's lookups and the outputs of earlier passes, by name.
@@ -114,25 +119,33 @@ impl Workbook {
     pub fn plan(&self, schemas: &BookSchemas, wanted: &[String], limits: &FormulaLimits) -> BookPlan {
         let mut graph = CellGraph::new(self, schemas, limits);
         graph.check_results(wanted);
-        let is_known = self.lookups.keys().all(|name| schemas.lookups.contains_key(name));
-        let input = schemas.input.as_ref().filter(|_| is_known && graph.errors.is_empty());
+        let input = schemas.input.as_ref().filter(|_| graph.knows_tables() && graph.errors.is_empty());
         let passes = input.and_then(|input| graph.passes(input, wanted)).unwrap_or_default();
         let CellGraph { nodes, order, mut errors, .. } = graph;
         errors.sort_by(|a, b| (&a.file, a.line, a.column).cmp(&(&b.file, b.line, b.column)));
         errors.dedup();
-        BookPlan { errors, cells: order.into_iter().map(|place| nodes[place].cell.clone()).collect(), passes }
+        let cells = order.into_iter().map(|place| &nodes[place]).filter(|node| node.caller.is_none());
+        BookPlan { errors, cells: cells.map(|node| node.cell.clone()).collect(), passes }
     }
 }
 
-/// The depth of a pass's deepest value, and its result. Passes run in this order.
-type PassKey = (usize, String);
+/// Identifies a pass. Passes run in this order.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct PassKey {
+    /// The depth of its deepest value.
+    depth: usize,
+    result: String,
+    /// Whether it filters, sorts or renames its groups, so that other passes cannot look values up in them.
+    is_edited: bool,
+}
 
 #[derive(Default)]
-struct PassDraft {
-    is_wanted: bool,
-    makes: BTreeSet<usize>,
+pub(super) struct PassDraft {
+    pub(super) result: String,
+    pub(super) is_wanted: bool,
+    pub(super) makes: BTreeSet<usize>,
     /// The cells that it needs for each row.
-    needs: BTreeSet<usize>,
+    pub(super) needs: BTreeSet<usize>,
     /// The reduced values that it reads, by the pass that makes them.
     reads: BTreeMap<PassKey, Vec<usize>>,
 }
@@ -143,10 +156,13 @@ impl CellGraph<'_> {
         let (book, top) = (self.book, BookSpan::default());
         let named = book.outputs.iter().chain(book.tests.values().flat_map(|test| &test.expected));
         let asked = wanted.iter().filter(|name| !book.outputs.contains_key(*name)).map(|name| (name, &top));
+        let edited = book.edits.iter().map(|(name, edits)| (name, &edits.at));
         let known = book.results().join(", ");
-        for (name, at) in named.map(|(name, text)| (name, &text.at)).chain(asked) {
+        for (name, at) in named.map(|(name, text)| (name, &text.at)).chain(asked).chain(edited) {
             if name != ROWS && !book.groups.contains_key(name) && !book.is_partial {
-                self.refuse(at, Code::BadName, format!("there is no result {name:.80}, only {known:.200}"));
+                let is_list = ["sort", "drop"].contains(&name.as_str());
+                let hint = if is_list { format!("; the option {name} takes a list") } else { String::new() };
+                self.refuse(at, Code::BadName, format!("there is no result {name:.80}, only {known:.200}{hint}"));
             }
         }
         let tables = book.lookups.values().map(|lookup| &lookup.table).chain([&book.input]);
@@ -166,9 +182,14 @@ impl CellGraph<'_> {
         let mut passes: BTreeMap<&PassKey, BookPass> = BTreeMap::new();
         let (mut bytes, bytes_max) = (0, JOBS_FACTOR * self.limits.effective().workbook_bytes_max);
         for (key, draft) in &drafts {
-            let (number, result) = (passes.len() + 1, key.1.clone());
-            let mut spec = self.job(input, &result, draft);
-            draft.reads.iter().for_each(|(maker, values)| self.add_reads(&mut spec, &passes[maker], values));
+            let (number, result) = (passes.len() + 1, key.result.clone());
+            let is_read = drafts.values().any(|later| later.reads.contains_key(key));
+            if let Some(keys) = self.by_name.get(&keys_name(&result)).copied().filter(|_| is_read) {
+                self.refuse_calls_in_keys(keys);
+                self.errors.is_empty().then_some(())?;
+            }
+            let earlier = Vec::from_iter(draft.reads.iter().map(|(maker, values)| (&passes[maker], &values[..])));
+            let spec = self.job(input, draft, &earlier).map_err(|error| self.refuse_pass(&result, &error)).ok()?;
             let at = self.book.groups.get(&result).map(|group| group.at.clone()).unwrap_or_default();
             let spec_bytes = serde_json::to_vec(&spec).map_or(0, |json| json.len());
             bytes += spec_bytes;
@@ -180,17 +201,19 @@ impl CellGraph<'_> {
                 self.refuse(&at, Code::BadWorkbook, message);
                 return None;
             }
-            let program = JobProgram::compile(&spec, self.limits, TierChoice::Auto);
-            let program = program.map_err(|error| self.refuse(&at, error.code(), format!("{result}: {error}"))).ok()?;
+            let program = with_placeholders(&spec, self.limits)
+                .and_then(|(job, _)| JobProgram::compile(&job.of_shards(), self.limits, TierChoice::Auto));
+            let program = program.map_err(|error| self.refuse_pass(&result, &error)).ok()?;
             draft.needs.union(&draft.makes).for_each(|place| self.nodes[*place].cell.passes.push(number));
             let pass = BookPass {
                 number,
                 is_wanted: draft.is_wanted,
-                is_read: drafts.values().any(|later| later.reads.contains_key(key)),
+                is_read,
                 makes: draft.makes.iter().map(|place| self.nodes[*place].cell.name.clone()).collect(),
                 after: draft.reads.keys().map(|maker| passes[maker].number).collect(),
                 cost_ns: program.row_cost_ns(),
-                schema: self.output_schema(&result, &spec, draft),
+                schema: self.output_schema(&spec, draft),
+                limit: self.book.edits.get(&result).filter(|_| draft.is_wanted).and_then(|edits| edits.limit),
                 result,
                 spec_bytes,
                 spec,
@@ -200,18 +223,39 @@ impl CellGraph<'_> {
         Some(passes.into_values().collect())
     }
 
+    /// Reports an error that only the job of a pass shows: at its formula if that can be found, or else at its result.
+    fn refuse_pass(&mut self, result: &str, error: &CompileError) {
+        let (book, edits) = (self.book, self.book.edits.get(result));
+        let of_formula = match error {
+            CompileError::Formula { text, error } => {
+                let having = edits.into_iter().flat_map(|edits| &edits.having);
+                let mut formulas = having.chain(self.nodes.iter().flat_map(|node| &node.texts));
+                formulas.find(|own| own.text == *text).map(|own| book.span_of(own, error))
+            }
+            CompileError::Spec { .. } => None,
+        };
+        let of_result = edits.map(|edits| &edits.at).or(book.groups.get(result).map(|group| &group.at));
+        self.refuse(&of_formula.or(of_result.cloned()).unwrap_or_default(), error.code(), format!("{result}: {error}"));
+    }
+
     fn drafts(&mut self, input: &TableSchema, wanted: &[String]) -> Option<BTreeMap<PassKey, PassDraft>> {
         let wanted: BTreeSet<&String> = wanted.iter().collect();
         let mut open: BTreeMap<PassKey, PassDraft> = wanted.into_iter().map(|result| self.whole(result)).collect();
         let (mut done, mut size) = (BTreeMap::new(), 0);
         while let Some((key, mut draft)) = open.pop_last() {
-            draft.needs = self.needs(&key.1, &draft.makes);
+            draft.result.clone_from(&key.result);
+            let mut made = Vec::from_iter(draft.makes.iter().copied().filter(|_| key.result != ROWS));
+            while let Some(place) = made.pop() {
+                made.extend(self.nodes[place].siblings.iter().filter(|sibling| draft.makes.insert(**sibling)));
+            }
+            draft.needs = self.needs(&draft);
             let mut values: Vec<usize> = draft.needs.iter().copied().filter(|place| self.is_reduced(*place)).collect();
             values.sort_by_key(|place| Reverse(self.nodes[*place].depth));
             for value in values {
                 let (depth, group) = (self.nodes[value].depth, self.nodes[value].owner);
-                let there = open.keys().find(|(other, result)| result == group && (depth..key.0).contains(other));
-                let maker = there.cloned().unwrap_or_else(|| (depth, group.to_owned()));
+                let mut others = open.keys().filter(|other| other.result == group && !other.is_edited);
+                let there = others.find(|other| (depth..key.depth).contains(&other.depth)).cloned();
+                let maker = there.unwrap_or_else(|| PassKey { depth, result: group.to_owned(), is_edited: false });
                 open.entry(maker.clone()).or_default().makes.insert(value);
                 draft.reads.entry(maker).or_default().push(value);
                 if open.len() > PASSES_MAX {
@@ -244,16 +288,21 @@ impl CellGraph<'_> {
             None => self.book.select.iter().map(|column| column.text.clone()).collect(),
         };
         let makes: BTreeSet<usize> = names.iter().map(|name| self.by_name[name]).collect();
-        let depth = makes.iter().map(|place| self.nodes[*place].depth).max().filter(|_| result != ROWS);
-        ((depth.unwrap_or(usize::MAX), result.to_owned()), PassDraft { is_wanted: true, makes, ..PassDraft::default() })
+        let of_edits = self.by_name.get(&edits_name(result)).map(|place| self.nodes[*place].depth + 1);
+        let depth = makes.iter().map(|place| self.nodes[*place].depth).chain(of_edits).max().filter(|_| result != ROWS);
+        let is_edited = self.book.edits.contains_key(result);
+        let key = PassKey { depth: depth.unwrap_or(usize::MAX), result: result.to_owned(), is_edited };
+        (key, PassDraft { is_wanted: true, makes, ..PassDraft::default() })
     }
 
     /// What a pass needs for each row. Of a reduced value it needs the keys, by which it is looked up.
-    fn needs(&self, result: &str, makes: &BTreeSet<usize>) -> BTreeSet<usize> {
-        let mut open: Vec<usize> = match result {
-            ROWS => makes.iter().chain(self.by_name.get(WHERE)).copied().collect(),
-            _ => makes.iter().flat_map(|place| &self.nodes[*place].reads).copied().collect(),
+    fn needs(&self, draft: &PassDraft) -> BTreeSet<usize> {
+        let of_rows = [WHERE, UNIQUE, ORDER].into_iter().filter_map(|name| self.by_name.get(name));
+        let mut open: Vec<usize> = match draft.result.as_str() {
+            ROWS => draft.makes.iter().chain(of_rows).copied().collect(),
+            _ => draft.makes.iter().flat_map(|place| &self.nodes[*place].reads).copied().collect(),
         };
+        open.extend(self.by_name.get(&edits_name(&draft.result)).filter(|_| draft.is_wanted));
         let mut needs = BTreeSet::new();
         while let Some(place) = open.pop() {
             match (needs.insert(place), self.is_reduced(place)) {
@@ -264,79 +313,4 @@ impl CellGraph<'_> {
         }
         needs
     }
-
-    fn job(&self, input: &TableSchema, result: &str, draft: &PassDraft) -> JobSpec {
-        let book = self.book;
-        let mut spec = JobSpec::new(JobKind::Map {
-            formula: String::new(),
-            condition: book.condition.as_ref().map(|condition| condition.text.clone()),
-            name: result.to_owned(),
-            schema: input.clone(),
-            input: TableInput::Uploaded { digest: String::new() },
-        });
-        (spec.symbols, spec.on_error, spec.format) = (book.symbols.clone(), book.on_error, RowFormat::Ndjson);
-        let name = format!("{}: {result}", book.files[0].0);
-        spec.name = Some(name[..name.floor_char_boundary(100)].to_owned());
-        for node in draft.needs.iter().map(|place| &self.nodes[*place]) {
-            let named = [(node.cell.name.clone(), node.cell.formula.clone())];
-            match node.cell.kind {
-                BookCellKind::Set if result == ROWS => spec.set.extend(named),
-                BookCellKind::Let | BookCellKind::Set => spec.lets.extend(named),
-                BookCellKind::Var => spec.bindings.extend(named.map(|(name, _)| {
-                    let value = book.variables[&name].1.clone();
-                    (name, value)
-                })),
-                BookCellKind::Lookup if !spec.lookups.contains_key(node.owner) => {
-                    let lookup = lookup(&self.schemas.lookups[node.owner], book.lookups[node.owner].join.clone());
-                    spec.lookups.insert(node.owner.to_owned(), lookup);
-                }
-                _ => {}
-            }
-        }
-        if let Some(group) = book.groups.get(result) {
-            spec.aggregates = draft.makes.iter().filter_map(|place| self.nodes[*place].aggregate.cloned()).collect();
-            spec.by = group.by.iter().map(|key| key.text.trim().to_owned()).collect();
-            spec.exact = book.exact;
-        } else if draft.makes.is_empty() {
-            spec.select = input.columns.iter().map(|column| column.variable.clone()).collect();
-        } else {
-            spec.select = book.select.iter().map(|column| column.text.clone()).collect();
-        }
-        spec
-    }
-
-    /// Lets a job look values up in the output of an earlier pass, under their own names.
-    fn add_reads(&self, spec: &mut JobSpec, maker: &BookPass, values: &[usize]) {
-        let keys = maker.schema.columns.iter().zip(&maker.spec.by);
-        let keys = keys.map(|(column, on)| LookupKey { column: column.variable.clone(), on: on.clone() }).collect();
-        let mut join = LookupJoin { keys, ..LookupJoin::default() };
-        for node in values.iter().map(|place| &self.nodes[*place]) {
-            let column = node.aggregate.and_then(|aggregate| aggregate.name.clone()).unwrap_or_default();
-            spec.lets.insert(node.cell.name.clone(), format!("{}.{column}", maker.lookup_name()));
-            join.columns.push(column);
-        }
-        spec.lookups.insert(maker.lookup_name(), lookup(&maker.schema, join));
-    }
-
-    /// The keys and values of a pass that reduces.
-    fn output_schema(&self, result: &str, spec: &JobSpec, draft: &PassDraft) -> TableSchema {
-        let types = self.by_name.get(&keys_name(result)).map_or(&[][..], |place| &self.nodes[*place].types);
-        let headers: Vec<String> = spec.by.iter().map(|key| unquoted(key).unwrap_or_else(|| key.clone())).collect();
-        let keys = headers
-            .iter()
-            .zip(types)
-            .enumerate()
-            .map(|(at, (name, ty))| (name, format!("{}{at}", crate::lookup::GROUP_KEY), *ty));
-        let names = spec.aggregates.iter().filter_map(|aggregate| aggregate.name.as_ref());
-        let values = names.zip(&draft.makes).map(|(name, place)| (name, name.clone(), self.nodes[*place].cell.ty));
-        let columns = keys
-            .chain(values)
-            .map(|(name, variable, ty)| TableColumn::new(name, variable, ty.unwrap_or(ColumnType::String)));
-        TableSchema { format: TableFormat::Ndjson, delimiter: b',', columns: columns.collect(), arrow: None }
-    }
-}
-
-/// A lookup whose bytes are not known yet.
-fn lookup(schema: &TableSchema, join: LookupJoin) -> JobLookup {
-    JobLookup { table: LookupTable { schema: schema.clone(), digest: String::new(), bytes: 0, path: None }, join }
 }

@@ -1,21 +1,32 @@
 //! Parses a workbook from TOML. Parsing continues after an error, so that all errors are reported together.
 
 use super::schema::DIALECT;
-use super::{BookGroup, BookLookup, BookSpan, BookTable, BookTest, BookText, REDUCE, ROWS, Workbook};
+use super::values::is_one_aggregate;
+use super::{
+    BookEdits, BookGroup, BookLookup, BookSortKey, BookSpan, BookTable, BookTest, BookText, REDUCE, ROWS, Workbook,
+};
 use crate::lookup::LOOKUPS_MAX;
-use crate::result_list::parse_results;
 use quipu_kernel::calendar;
-use quipu_reduce::parse_aggregates;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{Aggregate, ColumnType, Division, OnError, Reduction, Scalar};
+use quipu_spec::job::{ColumnType, Division, OnError, Scalar, SortKey};
 use quipu_spec::lookup::{LookupKey, OnMissing};
 use quipu_table::is_identifier;
+use serde::de::DeserializeOwned;
 use std::collections::HashMap;
+use std::str::FromStr;
 use toml_edit::{ImDocument, Item, TableLike, Value};
+
+const CHARACTER: &str = "one ASCII character, or tab";
+
+fn option_text(entry: &TomlEntry<'_>) -> Option<String> {
+    entry.item.as_str().map(str::to_owned).or_else(|| Some(entry.item.as_integer()?.to_string()))
+}
 
 /// Files of one workbook. Reading recurses over them.
 const FILES_MAX: usize = 64;
+/// Keys of one `sort` or `order_by`. Each is compared with the name of every cell.
+const SORT_KEYS_MAX: usize = 100;
 
 /// Gives the text of a file by its path in the workbook's folder.
 type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
@@ -24,10 +35,12 @@ impl Workbook {
     /// Reads the workbook of this name and text; `read` gives the files that it includes. What is wrong is told by
     /// [`Self::plan`].
     pub fn read(name: &str, text: &str, limits: &FormulaLimits, read: ReadFile<'_>) -> Self {
-        let bytes_max = limits.effective().workbook_bytes_max;
-        let mut reader = BookReader { book: Self::default(), open: Vec::new(), given: HashMap::new(), bytes_max, read };
-        reader.file(name, text);
-        reader.book
+        BookReader::new(limits, read).finish(name, text)
+    }
+
+    /// The same for a cluster, which decides what may be read: the path of a table may be absolute.
+    pub fn read_for_cluster(name: &str, text: &str, limits: &FormulaLimits, read: ReadFile<'_>) -> Self {
+        BookReader { allows_absolute: true, ..BookReader::new(limits, read) }.finish(name, text)
     }
 }
 
@@ -39,6 +52,8 @@ struct BookReader<'a> {
     given: HashMap<String, usize>,
     bytes_max: usize,
     read: ReadFile<'a>,
+    /// Whether the path of a table may be absolute.
+    allows_absolute: bool,
 }
 
 /// A key of TOML with its value.
@@ -48,7 +63,17 @@ struct TomlEntry<'d> {
     item: &'d Item,
 }
 
-impl BookReader<'_> {
+impl<'a> BookReader<'a> {
+    fn new(limits: &FormulaLimits, read: ReadFile<'a>) -> Self {
+        let (book, bytes_max) = (Workbook::default(), limits.effective().workbook_bytes_max);
+        Self { book, open: Vec::new(), given: HashMap::new(), bytes_max, read, allows_absolute: false }
+    }
+
+    fn finish(mut self, name: &str, text: &str) -> Workbook {
+        self.file(name, text);
+        self.book
+    }
+
     fn file(&mut self, name: &str, text: &str) {
         self.open.push(self.book.files.len());
         self.book.files.push((name.to_owned(), text.to_owned()));
@@ -70,12 +95,18 @@ impl BookReader<'_> {
     }
 
     fn top(&mut self, entry: &TomlEntry<'_>) {
-        if matches!(entry.key, "where" | "on_error" | "division" | "exact" | "input" | "output") {
+        if matches!(entry.key, "where" | "unique" | "order_by" | "on_error" | "division" | "exact" | "input" | "output")
+        {
             self.once("", entry);
         }
         match entry.key {
             "include" => self.texts(entry).iter().for_each(|path| self.include(path)),
             "where" => self.book.condition = self.text(entry),
+            "unique" => {
+                let keys = entry.item.as_bool().map_or_else(|| Some(self.texts(entry)), |is_on| is_on.then(Vec::new));
+                self.book.unique = keys.map(|keys| (entry.at.clone(), keys));
+            }
+            "order_by" => self.book.order_by = self.sort_keys(entry),
             "define" => {
                 let definitions = self.texts(entry).into_iter().map(|definition| definition.text);
                 self.book.symbols.definitions.extend(definitions);
@@ -98,7 +129,7 @@ impl BookReader<'_> {
             }
             _ => self.unknown(
                 entry,
-                "include, where, define, on_error, division, exact, vars, input, lookup, let, set, reduce, group, output, test",
+                "include, where, unique, order_by, define, on_error, division, exact, vars, input, lookup, let, set, reduce, group, output, test",
             ),
         }
     }
@@ -158,7 +189,7 @@ impl BookReader<'_> {
             }
             for path in self.texts(&entry) {
                 let is_url = ["s3://", "gs://", "az://", "https://"].iter().any(|scheme| path.text.starts_with(scheme));
-                table.paths.extend(if is_url { Some(path.text) } else { self.path(&path) });
+                table.paths.extend(if is_url { Some(path.text) } else { self.table_path(&path) });
             }
         }
         self.book.input = table;
@@ -168,20 +199,57 @@ impl BookReader<'_> {
     fn table_option(&mut self, entry: &TomlEntry<'_>, table: &mut BookTable, others: &str) {
         if entry.key == "types" {
             for column in self.entries(entry) {
-                let ty = column.item.as_str().filter(|ty| ColumnType::named(ty).is_some());
+                let ty = column.item.as_str().and_then(ColumnType::named);
                 let ty = self.expect(&column, ty, "int, float, boolean, string, date, timestamp or decimal(PLACES)");
-                table.types.extend(ty.map(|ty| (column.key.to_owned(), ty.to_owned())));
+                table.options.types.extend(ty.map(|ty| (column.key.to_owned(), ty)));
             }
             return;
         }
-        if !DIALECT.iter().any(|(key, _)| *key == entry.key) {
-            return self.unknown(entry, &format!("{others}, types, {}", DIALECT.map(|(key, _)| key).join(", ")));
+        let options = &mut table.options;
+        match entry.key {
+            "input_format" => options.format = self.option(entry, "csv, ndjson, parquet or arrow"),
+            "delimiter" => options.delimiter = self.option(entry, CHARACTER),
+            "no_header" => options.no_header = self.flag(entry),
+            "names" => options.names = self.items(entry),
+            "skip_lines" => options.skip_lines = self.count(entry, "a number of lines"),
+            "skip_footer" => options.skip_footer = self.count(entry, "a number from 0 to 255").unwrap_or(0),
+            "comment" => options.comment = self.option(entry, CHARACTER),
+            "quote" => options.quote = self.option(entry, "one ASCII character, or none"),
+            "pad" => options.pad = self.flag(entry),
+            "null" => options.null = self.items(entry),
+            "decimal" => options.decimal = self.option(entry, CHARACTER),
+            "thousands" => options.thousands = self.option(entry, CHARACTER),
+            "date_order" => options.date_order = self.option(entry, "dmy, mdy or ymd"),
+            "trim" => options.trim = self.flag(entry),
+            "json_key" => options.json_key = self.option(entry, "a string"),
+            "encoding" => options.encoding = self.option(entry, "a string"),
+            "sheet" => options.sheet = self.option(entry, "a name or a number"),
+            "file_column" => options.file_column = self.option(entry, "a string"),
+            "no_partitions" => options.no_partitions = self.flag(entry),
+            "shared" => options.shared = self.flag(entry),
+            _ => self.unknown(entry, &format!("{others}, types, {}", DIALECT.map(|(key, _)| key).join(", "))),
         }
-        let option = format!("--{}", entry.key.replace('_', "-"));
-        match (entry.item.as_bool(), entry.item.as_integer()) {
-            (Some(is_set), _) => table.dialect.extend(is_set.then_some(option)),
-            (_, Some(number)) => table.dialect.push(format!("{option}={number}")),
-            _ => table.dialect.extend(self.texts(entry).iter().map(|value| format!("{option}={}", value.text))),
+    }
+
+    /// Reads an option that is written as a string or an integer.
+    fn option<T: DeserializeOwned>(&mut self, entry: &TomlEntry<'_>, what: &str) -> Option<T> {
+        let value = option_text(entry).and_then(|text| serde_json::from_value(text.into()).ok());
+        self.expect(entry, value, what)
+    }
+
+    fn count<T: FromStr>(&mut self, entry: &TomlEntry<'_>, what: &str) -> Option<T> {
+        self.expect(entry, option_text(entry).and_then(|text| text.parse().ok()), what)
+    }
+
+    fn flag(&mut self, entry: &TomlEntry<'_>) -> bool {
+        self.expect(entry, entry.item.as_bool(), "true or false").unwrap_or(false)
+    }
+
+    /// Reads a list of strings, or one string or integer with commas between the items.
+    fn items(&mut self, entry: &TomlEntry<'_>) -> Vec<String> {
+        match option_text(entry) {
+            Some(text) => text.split(',').map(str::to_owned).collect(),
+            None => self.texts(entry).into_iter().map(|item| item.text).collect(),
         }
     }
 
@@ -191,7 +259,7 @@ impl BookReader<'_> {
         let (mut keys, mut ordered) = (Vec::new(), Vec::new());
         for entry in self.entries(section) {
             match entry.key {
-                "file" => lookup.table.paths.extend(self.text(&entry).and_then(|file| self.path(&file))),
+                "file" => lookup.table.paths.extend(self.text(&entry).and_then(|file| self.table_path(&file))),
                 "key" => keys = self.texts(&entry),
                 "as_of" | "from" => ordered.extend(self.text(&entry)),
                 "to" => lookup.join.to = self.text(&entry).map(|to| to.text),
@@ -221,11 +289,11 @@ impl BookReader<'_> {
         for entry in self.entries(section) {
             if has_keys && entry.key == "by" {
                 group.by = self.texts(&entry);
+            } else if is_edit(&entry) {
+                self.edit(section.key, &entry);
             } else if let Some(text) = self.text(&entry).filter(|_| self.is_name(&entry)) {
                 self.once(&format!("group.{}", section.key), &entry);
-                let aggregate = aggregate(entry.key, &text.text);
-                let aggregate = aggregate.map_err(|error| self.book.refuse(&text.at, Code::BadReduction, error)).ok();
-                group.values.insert(entry.key.to_owned(), (text, aggregate));
+                group.values.insert(entry.key.to_owned(), text);
             }
         }
         if has_keys && (group.values.is_empty() || group.by.is_empty()) {
@@ -235,9 +303,39 @@ impl BookReader<'_> {
         }
     }
 
+    /// Reads `having`, `sort`, `limit`, `drop` or `rename` of a result.
+    fn edit(&mut self, result: &str, entry: &TomlEntry<'_>) {
+        self.once(&format!("group.{result}"), entry);
+        let new = BookEdits { at: entry.at.clone(), ..BookEdits::default() };
+        let mut edits = self.book.edits.remove(result).unwrap_or(new);
+        match entry.key {
+            "having" => edits.having = self.text(entry),
+            "sort" => edits.sort = self.sort_keys(entry),
+            "limit" => {
+                let limit = entry.item.as_integer().and_then(|limit| u64::try_from(limit).ok());
+                edits.limit = self.expect(entry, limit.filter(|limit| *limit > 0), "an integer of at least 1");
+            }
+            "drop" => edits.drop = self.texts(entry).into_iter().map(|name| name.text).collect(),
+            _ => {
+                for old in self.entries(entry) {
+                    edits.rename.extend(self.text(&old).map(|new| (old.key.to_owned(), new.text)));
+                }
+            }
+        }
+        self.book.edits.insert(result.to_owned(), edits);
+    }
+
+    fn sort_keys(&mut self, entry: &TomlEntry<'_>) -> Vec<BookSortKey> {
+        let keys = Some(self.texts(entry)).filter(|keys| keys.len() <= SORT_KEYS_MAX);
+        let keys = self.expect(entry, keys, &format!("a list of at most {SORT_KEYS_MAX} keys")).unwrap_or_default();
+        keys.into_iter().map(|key| BookSortKey { key: SortKey::parse(&key.text), at: key.at }).collect()
+    }
+
     fn output(&mut self, entry: &TomlEntry<'_>) {
         if entry.key == "select" {
             self.book.select = self.texts(entry);
+        } else if entry.key != "having" && is_edit(entry) {
+            self.edit(ROWS, entry);
         } else if let Some(text) = self.text(entry).and_then(|file| self.path(&file)) {
             // Hidden files are the settings of other programs.
             if text.split('/').any(|part| part.starts_with('.')) {
@@ -270,6 +368,14 @@ impl BookReader<'_> {
             self.refuse(&section.at, "a test has an `input`, and a result to `expect`, such as expect.rows".into());
         }
         self.book.tests.insert(section.key.to_owned(), test);
+    }
+
+    fn table_path(&mut self, written: &BookText) -> Option<String> {
+        if self.allows_absolute && written.text.starts_with('/') {
+            Some(written.text.clone())
+        } else {
+            self.path(written)
+        }
     }
 
     /// A path as it is from the workbook's folder, which it must not leave.
@@ -365,6 +471,16 @@ impl BookReader<'_> {
     }
 }
 
+/// Whether an entry of a group or of `[output]` changes a result. Values and groups may have the same names, so an entry that
+/// can be an aggregate or a file is none.
+fn is_edit(entry: &TomlEntry<'_>) -> bool {
+    match entry.key {
+        "having" => !entry.item.as_str().is_some_and(is_one_aggregate),
+        "sort" | "limit" | "drop" | "rename" => !entry.item.is_str(),
+        _ => false,
+    }
+}
+
 fn scalar(value: &Value) -> Option<Scalar> {
     match value {
         Value::String(text) => Some(text.value().as_str().into()),
@@ -378,24 +494,5 @@ fn scalar(value: &Value) -> Option<Scalar> {
         }
         Value::Array(values) => values.iter().map(scalar).collect::<Option<_>>().map(Scalar::Tuple),
         Value::InlineTable(_) => None,
-    }
-}
-
-/// The one reduction of an entry.
-fn aggregate(name: &str, text: &str) -> Result<Aggregate, String> {
-    const USAGE: &str = "write one reduction of a formula, such as sum(price * qty), and compute with it under [let]";
-    let explained = |error| match parse_results(text) {
-        Ok(_) => format!("{name}: {USAGE}"),
-        Err(_) => format!("{name}: {error}"),
-    };
-    match &parse_aggregates(text).map_err(explained)?[..] {
-        // A name with a parenthesis is none that was given: `avg(x)` is named as it is written.
-        [one]
-            if one.name.as_ref().is_none_or(|name| name.contains('('))
-                && (one.of.is_some() || one.reduction == Reduction::Count) =>
-        {
-            Ok(Aggregate { name: Some(name.to_owned()), ..one.clone() })
-        }
-        _ => Err(format!("{name}: {USAGE}")),
     }
 }

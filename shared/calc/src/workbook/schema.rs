@@ -3,18 +3,22 @@
 use serde_json::{Value, json};
 
 /// Options of `quipu map` that say how a table is written, with their types in JSON.
-pub(super) const DIALECT: [(&str, &str); 16] = [
+pub(super) const DIALECT: [(&str, &str); 20] = [
     ("input_format", "string"),
     ("delimiter", "string"),
     ("no_header", "boolean"),
     ("names", "array"),
     ("skip_lines", "integer"),
+    ("skip_footer", "integer"),
     ("comment", "string"),
     ("quote", "string"),
     ("pad", "boolean"),
     ("null", "array"),
     ("decimal", "string"),
     ("thousands", "string"),
+    ("date_order", "string"),
+    ("trim", "boolean"),
+    ("json_key", "string"),
     ("encoding", "string"),
     ("sheet", "string"),
     ("file_column", "string"),
@@ -47,10 +51,28 @@ fn table(mut keys: Value) -> Value {
     section(keys, false.into())
 }
 
+/// Adds `drop` and `rename`. A string under these keys, or those of [`with_row_edits`], is a value or a file of that name.
+fn with_column_edits(mut keys: Value) -> Value {
+    keys["drop"] = texts("A list of columns that are not written.");
+    keys["rename"] = json!({
+        "type": ["object", "string"],
+        "additionalProperties": { "type": "string" },
+        "description": "A table of new names for columns, by their old names.",
+    });
+    keys
+}
+
+/// Adds `sort` and `limit` too.
+fn with_row_edits(mut keys: Value) -> Value {
+    keys["sort"] = texts("A list of columns or formulas to sort by: KEY or KEY:desc.");
+    keys["limit"] = json!({ "type": ["integer", "string"], "minimum": 1, "description": "The most rows to write." });
+    with_column_edits(keys)
+}
+
 /// The schema, in draft 7.
 pub fn json_schema() -> Value {
     let variables = named(json!({ "type": ["number", "string", "boolean", "array"] }));
-    let reduction = text("A reduction, such as sum(price * qty) or count.");
+    let reduction = text("An aggregate such as sum(price * qty) or count, or a formula over aggregates.");
     let lookup = table(json!({
         "file": text("The table."),
         "key": texts("Columns that must be equal: COLUMN, or COLUMN = FORMULA."),
@@ -67,9 +89,20 @@ pub fn json_schema() -> Value {
         "expect": named(text("Columns of rows, reduce or a group, as CSV.")),
         "tolerance": { "type": "number", "description": "The relative tolerance for floats." },
     });
+    let group = json!({
+        "by": texts("The keys, each a formula or NAME = FORMULA; without them, the group's name."),
+        "having": text("Groups for which this formula is not true are not written."),
+    });
+    let output = json!({ "select": texts("The columns of the rows.") });
     let keys = json!({
         "include": texts("Files whose entries belong to this workbook."),
         "where": text("Rows for which this formula is not true are left out of every result."),
+        "unique": {
+            "type": ["boolean", "string", "array"],
+            "items": { "type": "string" },
+            "description": "Keeps the first row for each value of these keys; if true, of the columns of the rows.",
+        },
+        "order_by": texts("The order in which window functions and unique read the rows: KEY or KEY:desc."),
         "define": texts("Functions, such as net(x) = x / 1.24."),
         "on_error": { "enum": ["fail", "null", "skip"], "description": "What happens when a row fails." },
         "division": { "enum": ["int", "float"], "description": "What `/` gives for two ints." },
@@ -79,9 +112,9 @@ pub fn json_schema() -> Value {
         "lookup": named(lookup),
         "let": named(text("A formula that others may read.")),
         "set": named(text("A formula that is a column of the rows.")),
-        "reduce": named(reduction.clone()),
-        "group": named(section(json!({ "by": texts("The keys; without them, the group's name.") }), reduction)),
-        "output": section(json!({ "select": texts("The columns of the rows.") }), text("The file of a result.")),
+        "reduce": section(with_column_edits(json!({})), reduction.clone()),
+        "group": named(section(with_row_edits(group), reduction)),
+        "output": section(with_row_edits(output), text("The file of a result.")),
         "test": named(section(test, false.into())),
     });
     let mut schema = section(keys, false.into());

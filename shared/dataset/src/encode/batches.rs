@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use quipu_calc::render::{
     ColumnarWriter, ColumnsRenderer, MapRenderer, OutputCell, OutputColumns, OutputLayout, RowText, columnar_header,
-    compacted, keyed_header, keyed_text,
+    compacted, is_sort_key, keyed_header, keyed_text,
 };
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::{check_text_output, infer_columnar};
@@ -220,7 +220,10 @@ pub(super) fn of_sortable(format: RowFormat) -> Box<dyn BatchSink> {
 /// Returns the indexes of the columns that such a sink needs.
 pub(super) fn written_columns(types: &SchemaRef, format: RowFormat) -> Vec<usize> {
     let columns = types.fields().len();
-    (if format.is_columnar() { 0 } else { columns.saturating_sub(1) }..columns).collect()
+    match format.is_columnar() {
+        true => (0..columns).filter(|index| !is_sort_key(types.field(*index))).collect(),
+        false => (columns.saturating_sub(1)..columns).collect(),
+    }
 }
 
 /// Writes the text of keyed rows.

@@ -21,9 +21,36 @@ const SLACK_RECORDS: usize = 4_096;
 /// The buffer of the temporary file for writing, and of each run for reading.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// The memory and the disk space of a sort.
+pub trait SortSpace: Send {
+    /// Records beyond this size go to a file.
+    fn memory_bytes(&self) -> usize {
+        128 << 20
+    }
+
+    /// Creates an unnamed file.
+    fn create_file(&mut self) -> io::Result<File>;
+
+    /// Is called before this many more bytes are written to that file. An error ends the sort.
+    fn reserve(&mut self, _bytes: u64) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Spills a sort to the temporary directory.
+#[derive(Clone, Copy, Debug)]
+pub struct TemporarySpace;
+
+impl SortSpace for TemporarySpace {
+    fn create_file(&mut self) -> io::Result<File> {
+        tempfile::tempfile()
+    }
+}
+
 pub(super) struct ExternalSort {
     limit: usize,
     memory_bytes: usize,
+    space: Box<dyn SortSpace>,
     records: Vec<u8>,
     index: Vec<IndexEntry>,
     has_long_keys: bool,
@@ -44,7 +71,14 @@ impl ExternalSort {
     /// Keeps the first `limit` records in key order, and holds about `memory_bytes` of records in memory.
     pub(super) fn new(limit: usize, memory_bytes: usize) -> Self {
         let (records, index, runs) = Default::default();
-        Self { limit, memory_bytes, records, index, has_long_keys: false, cutoff: None, file: None, runs }
+        let space = Box::new(TemporarySpace);
+        Self { limit, memory_bytes, space, records, index, has_long_keys: false, cutoff: None, file: None, runs }
+    }
+
+    /// Like [`Self::new`], within the memory and the disk space of `space`.
+    pub(super) fn with_space(limit: usize, space: Box<dyn SortSpace>) -> Self {
+        let memory_bytes = space.memory_bytes();
+        Self { space, ..Self::new(limit, memory_bytes) }
     }
 
     /// Whether a further record with this key can be within the limit.
@@ -116,9 +150,11 @@ impl ExternalSort {
     /// Moves the records in memory to a new run.
     fn spill(&mut self) -> io::Result<()> {
         self.sort();
+        let bytes: usize = self.index.iter().map(|entry| Record::at(&self.records, entry.offset).0.len()).sum();
+        self.space.reserve(bytes as u64)?;
         let file = match &mut self.file {
             Some(file) => file,
-            None => self.file.insert(BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile()?)),
+            None => self.file.insert(BufWriter::with_capacity(BUFFER_BYTES, self.space.create_file()?)),
         };
         for entry in self.index.drain(..) {
             file.write_all(Record::at(&self.records, entry.offset).0)?;
@@ -255,6 +291,26 @@ mod tests {
                 assert!(values.iter().eq(expected), "{count} keys of {key_bytes} bytes, {limit}, {memory_bytes}");
             }
         }
+    }
+
+    #[test]
+    fn refused_disk_space_ends_the_sort() {
+        struct NoSpace;
+        impl SortSpace for NoSpace {
+            fn memory_bytes(&self) -> usize {
+                0
+            }
+
+            fn create_file(&mut self) -> io::Result<File> {
+                tempfile::tempfile()
+            }
+
+            fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+                Err(io::Error::other(format!("{bytes} bytes")))
+            }
+        }
+        let mut sort = ExternalSort::with_space(usize::MAX, Box::new(NoSpace));
+        assert_eq!(sort.push(b"key", b"value").unwrap_err().to_string(), "16 bytes");
     }
 
     #[test]

@@ -1,21 +1,17 @@
 //! Sorts record batches. Keys and rows are converted to Arrow's row format, whose bytes compare as their values do.
 
-use super::external_sort::ExternalSort;
+use super::external_sort::{ExternalSort, SortSpace};
 use arrow_array::cast::AsArray;
-use arrow_array::types::{Float32Type, Float64Type};
-use arrow_array::{ArrayRef, BooleanArray, RecordBatch, StringArray};
+use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_row::{RowConverter, Rows, SortField};
-use arrow_schema::{ArrowError, Schema, SchemaRef, SortOptions};
+use arrow_schema::{Schema, SchemaRef};
 use arrow_select::filter::filter_record_batch;
-use quipu_calc::program::sort_column;
+use quipu_calc::program::{KeyEncoder, numeric_keys, sort_column};
 use quipu_spec::BLOCK_ROWS;
-use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::SortKey;
 use std::io;
 use std::sync::Arc;
 
-/// Rows beyond this size go to a temporary file.
-const MEMORY_BYTES: usize = 128 << 20;
 /// A sorted batch ends early at this size.
 const BATCH_BYTES: usize = 16 << 20;
 
@@ -26,61 +22,16 @@ pub(super) struct BatchSorter {
 
 /// Converts batches to sort keys and rows, and rows back to batches.
 pub(super) struct RowCodec {
-    keys: Projection,
+    key_columns: Vec<usize>,
+    keys: KeyEncoder,
     /// The columns of the keys that hold numbers as text.
     stringified: Vec<usize>,
-    cells: Projection,
+    written: Vec<usize>,
+    cells: RowConverter,
     types: SchemaRef,
 }
 
 type RowSink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
-
-/// Some columns of a batch, and their converter.
-struct Projection {
-    columns: Vec<usize>,
-    converter: RowConverter,
-}
-
-impl Projection {
-    fn new(types: &Schema, columns: &[(usize, SortOptions)]) -> io::Result<Self> {
-        let field =
-            |(index, order): &(usize, _)| SortField::new_with_options(types.field(*index).data_type().clone(), *order);
-        let converter = RowConverter::new(columns.iter().map(field).collect()).map_err(io::Error::other)?;
-        Ok(Self { columns: columns.iter().map(|(index, _)| *index).collect(), converter })
-    }
-
-    fn rows(&self, batch: &RecordBatch, prepare: impl Fn(usize, &ArrayRef) -> ArrayRef) -> Result<Rows, ArrowError> {
-        let columns: Vec<ArrayRef> = self.columns.iter().map(|index| prepare(*index, batch.column(*index))).collect();
-        self.converter.convert_columns(&columns)
-    }
-}
-
-/// Makes -0 equal to 0, and puts every NaN after all numbers. The row format orders floats by their bits, and the sign of
-/// a NaN depends on the processor.
-pub(crate) fn canonical_floats(column: &ArrayRef) -> ArrayRef {
-    if let Some(floats) = column.as_primitive_opt::<Float64Type>() {
-        Arc::new(floats.unary::<_, Float64Type>(|x| if x.is_nan() { f64::NAN.abs() } else { x + 0.0 }))
-    } else if let Some(floats) = column.as_primitive_opt::<Float32Type>() {
-        Arc::new(floats.unary::<_, Float32Type>(|x| if x.is_nan() { f32::NAN.abs() } else { x + 0.0 }))
-    } else {
-        Arc::clone(column)
-    }
-}
-
-/// Returns a text that sorts as the number in `text` does: by its nearest float, then by its exact digits. Other values
-/// come after all numbers.
-fn numeric_key(text: &str) -> String {
-    let Some(float) = text.trim_matches('"').parse::<f64>().ok().filter(|float| !float.is_nan()) else {
-        return format!("~{text}");
-    };
-    let bits = (float + 0.0).to_bits();
-    let rank = if float < 0.0 { !bits } else { bits | 1 << 63 };
-    let exact = Decimal::parse(text.as_bytes()).unwrap_or(Decimal::ZERO);
-    let unit = 10_i128.pow(exact.scale().into());
-    let whole = exact.units().div_euclid(unit) ^ i128::MIN;
-    let fraction = exact.units().rem_euclid(unit) * 10_i128.pow((DIGITS_MAX - exact.scale()).into());
-    format!("{rank:016x}{whole:032x}{fraction:032x}")
-}
 
 impl RowCodec {
     /// For batches of `types`, whose `written` columns are sorted by `keys`. The numbers in the text columns `stringified`
@@ -88,18 +39,19 @@ impl RowCodec {
     pub(super) fn new(types: &Schema, keys: &[SortKey], written: &[usize], stringified: &[String]) -> io::Result<Self> {
         let stringified = stringified.iter().filter_map(|name| types.index_of(name).ok()).collect();
         let names: Vec<&str> = types.fields().iter().map(|field| field.name().as_str()).collect();
-        let order = |key: &SortKey| {
-            let index = sort_column(key, &names).map_err(io::Error::other)?;
-            Ok((index, SortOptions { descending: key.descending, nulls_first: false }))
-        };
-        let keys = Projection::new(types, &keys.iter().map(order).collect::<io::Result<Vec<_>>>()?)?;
-        let cells = Projection::new(types, &Vec::from_iter(written.iter().map(|at| (*at, SortOptions::default()))))?;
+        let key_columns = keys.iter().map(|key| sort_column(key, &names)).collect::<Result<Vec<usize>, _>>();
+        let key_columns = key_columns.map_err(io::Error::other)?;
+        let type_of = |index: &usize| types.field(*index).data_type().clone();
+        let orders = key_columns.iter().zip(keys).map(|(index, key)| (type_of(index), key.descending));
+        let keys = KeyEncoder::new(orders.collect()).map_err(io::Error::other)?;
+        let cells = written.iter().map(|index| SortField::new(type_of(index))).collect();
+        let cells = RowConverter::new(cells).map_err(io::Error::other)?;
         // The row format replaces a dictionary by its values.
-        let decoded = cells.converter.convert_rows([]).map_err(io::Error::other)?;
+        let decoded = cells.convert_rows([]).map_err(io::Error::other)?;
         let fields = written.iter().zip(decoded);
         let fields = fields.map(|(at, column)| types.field(*at).clone().with_data_type(column.data_type().clone()));
         let types = Arc::new(Schema::new_with_metadata(Vec::from_iter(fields), types.metadata().clone()));
-        Ok(Self { keys, stringified, cells, types })
+        Ok(Self { key_columns, keys, stringified, written: written.to_vec(), cells, types })
     }
 
     /// The columns of the sorted batches.
@@ -108,18 +60,19 @@ impl RowCodec {
     }
 
     pub(super) fn keys(&self, batch: &RecordBatch) -> io::Result<Rows> {
-        let key = |index, column: &ArrayRef| match column
-            .as_string_opt::<i32>()
-            .filter(|_| self.stringified.contains(&index))
-        {
-            Some(texts) => Arc::new(texts.iter().map(|text| text.map(numeric_key)).collect::<StringArray>()),
-            None => canonical_floats(column),
+        let key = |index: &usize| -> ArrayRef {
+            let column = batch.column(*index);
+            match column.as_string_opt::<i32>() {
+                Some(texts) if self.stringified.contains(index) => numeric_keys(texts),
+                _ => Arc::clone(column),
+            }
         };
-        self.keys.rows(batch, key).map_err(io::Error::other)
+        self.keys.encode(&Vec::from_iter(self.key_columns.iter().map(key))).map_err(io::Error::other)
     }
 
     pub(super) fn cells(&self, batch: &RecordBatch) -> io::Result<Rows> {
-        self.cells.rows(batch, |_, column| Arc::clone(column)).map_err(io::Error::other)
+        let columns = Vec::from_iter(self.written.iter().map(|index| Arc::clone(batch.column(*index))));
+        self.cells.convert_columns(&columns).map_err(io::Error::other)
     }
 
     /// Calls `emit` with batches of the rows that `source` yields.
@@ -128,7 +81,7 @@ impl RowCodec {
         source: impl FnOnce(RowSink<'_>) -> io::Result<()>,
         emit: &mut dyn FnMut(&RecordBatch) -> io::Result<()>,
     ) -> io::Result<()> {
-        let converter = &self.cells.converter;
+        let converter = &self.cells;
         let (parser, mut rows, mut bytes) = (converter.parser(), converter.empty_rows(0, 0), 0);
         let mut flush = |rows: &mut Rows| {
             let batch = converter.convert_rows(&*rows).and_then(|all| RecordBatch::try_new(self.types.clone(), all));
@@ -150,8 +103,8 @@ impl RowCodec {
 
 impl BatchSorter {
     /// Keeps the first `limit` rows.
-    pub(super) fn new(codec: RowCodec, limit: usize) -> Self {
-        Self { codec, sort: ExternalSort::new(limit, MEMORY_BYTES) }
+    pub(super) fn new(codec: RowCodec, limit: usize, space: Box<dyn SortSpace>) -> Self {
+        Self { codec, sort: ExternalSort::with_space(limit, space) }
     }
 
     pub(super) fn push(&mut self, batch: &RecordBatch) -> io::Result<()> {
@@ -172,7 +125,8 @@ impl BatchSorter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use arrow_array::types::Int8Type;
+    use crate::encode::TemporarySpace;
+    use arrow_array::types::{Float64Type, Int8Type};
     use arrow_array::{DictionaryArray, Float64Array};
 
     #[test]
@@ -180,7 +134,7 @@ mod tests {
         let values: ArrayRef = Arc::new(Float64Array::from(vec![0.0, -f64::NAN, -0.0, f64::INFINITY, f64::NAN, -1.0]));
         let batch = RecordBatch::try_from_iter([("v", values)]).unwrap();
         let codec = RowCodec::new(&batch.schema(), &[SortKey::parse("v")], &[0], &[]).unwrap();
-        let mut sorter = BatchSorter::new(codec, usize::MAX);
+        let mut sorter = BatchSorter::new(codec, usize::MAX, Box::new(TemporarySpace));
         sorter.push(&batch).unwrap();
         let mut bits = Vec::new();
         let mut collect = |batch: &RecordBatch| {
@@ -205,7 +159,7 @@ mod tests {
         for (keys, expected) in [("v:desc", "dzacbf"), ("v", "czadbf"), ("v,name", "cazdbf"), ("name:desc", "zfdcba")] {
             let keys: Vec<SortKey> = keys.split(',').map(SortKey::parse).collect();
             let codec = RowCodec::new(&batches[0].schema(), &keys, &[0], &[]).unwrap();
-            let mut sorter = BatchSorter::new(codec, usize::MAX);
+            let mut sorter = BatchSorter::new(codec, usize::MAX, Box::new(TemporarySpace));
             batches.iter().for_each(|batch| sorter.push(batch).unwrap());
             let mut names = String::new();
             let mut collect = |batch: &RecordBatch| {

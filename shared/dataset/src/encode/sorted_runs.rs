@@ -1,10 +1,16 @@
 //! Sorts rows on workers: a shard turns its rows into a sorted run, and a key range merges its part of all runs.
 
 use super::batches::{decode_arrow, of_sortable, written_columns};
+use super::external_sort::ExternalSort;
+use super::selection::count_arrow_rows;
 use super::sorted::RowCodec;
+use arrow_array::{BooleanArray, RecordBatch};
+use arrow_ipc::writer::StreamWriter;
+use arrow_select::filter::filter_record_batch;
 use bytes::Bytes;
 use quipu_calc::program::JobProgram;
 use quipu_calc::reduce::{GroupSummary, count_entries, row_file, sorted_values, write_entry};
+use quipu_calc::render::compacted;
 use quipu_spec::job::JobSpec;
 use std::io;
 
@@ -17,7 +23,7 @@ const TEXT_MARK: &[u8] = &[0xfe];
 /// Is told the bytes of memory that a step now needs, with its input. An error ends the step.
 type Reserve<'a> = &'a mut dyn FnMut(usize) -> io::Result<()>;
 
-/// Sorts the rows of a job for which [`JobSpec::sorts_rows`] holds.
+/// Sorts the rows of a job for which [`JobSpec::selects_rows`] holds.
 pub struct RunSorter<'a> {
     spec: &'a JobSpec,
     header: &'a [u8],
@@ -46,6 +52,51 @@ impl<'a> RunSorter<'a> {
         6 * output_bytes + rows.min(output_bytes) * 2 * SORT_BYTES as u64
     }
 
+    /// Calls `each` with the key of every row of a batch. Without an order, all keys are empty.
+    fn for_each_key(&self, batch: &RecordBatch, each: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        if self.spec.sort.is_empty() {
+            return (0..batch.num_rows()).try_for_each(|_| each(&[]));
+        }
+        self.codec.keys(batch)?.iter().try_for_each(|key| each(key.data()))
+    }
+
+    /// Drops the rows of a shard's output that cannot be within the job's limit. The others keep their order. Returns
+    /// `None` if there are none to drop.
+    ///
+    /// # Errors
+    /// The output is not Arrow, or `reserve` fails.
+    pub fn top_rows(&self, output: &[u8], reserve: Reserve<'_>) -> io::Result<Option<Vec<u8>>> {
+        let rows = count_arrow_rows(output);
+        let Some(limit) = self.spec.limit.filter(|limit| *limit < rows) else { return Ok(None) };
+        reserve(3 * output.len() + rows.min(2 * limit) as usize * SORT_BYTES)?;
+        let (types, batches) = decode_arrow([self.header, output].concat()).map_err(io::Error::other)?;
+        let (mut sort, mut is_kept) = (ExternalSort::new(limit as usize, usize::MAX), Vec::new());
+        for batch in &batches {
+            self.for_each_key(batch, &mut |key| {
+                let position = is_kept.len().to_le_bytes();
+                is_kept.push(false);
+                if sort.accepts(key) { sort.push(key, &position) } else { Ok(()) }
+            })?;
+        }
+        sort.finish(&mut |position| {
+            is_kept[usize::from_le_bytes(position.try_into().map_err(io::Error::other)?)] = true;
+            Ok(())
+        })?;
+        let mut writer = StreamWriter::try_new(Vec::new(), &types).map_err(io::Error::other)?;
+        // The schema is in the job's header.
+        writer.get_mut().clear();
+        let mut first = 0;
+        for batch in &batches {
+            let filter = BooleanArray::from(is_kept[first..][..batch.num_rows()].to_vec());
+            first += batch.num_rows();
+            if filter.true_count() > 0 {
+                let kept = filter_record_batch(batch, &filter).and_then(|kept| compacted(&kept));
+                kept.and_then(|kept| writer.write(&kept)).map_err(io::Error::other)?;
+            }
+        }
+        Ok(Some(std::mem::take(writer.get_mut())))
+    }
+
     /// Turns the output of the shard that begins at `first_row` into the contents of a file. Returns `None` if it has no
     /// rows.
     ///
@@ -59,31 +110,34 @@ impl<'a> RunSorter<'a> {
     ) -> io::Result<Option<(Vec<u8>, GroupSummary)>> {
         reserve(2 * output.len())?;
         let (_, batches) = decode_arrow([self.header, output].concat()).map_err(io::Error::other)?;
-        let (mut entries, mut key, mut row, mut rows) = (Vec::new(), Vec::new(), self.mark().to_vec(), 0);
+        let (mut entries, mut key, mut row, mut rows) = (Vec::new(), Vec::new(), self.mark().to_vec(), 0_usize);
         for batch in batches {
-            for (values, cells) in self.codec.keys(&batch)?.iter().zip(&self.codec.cells(&batch)?) {
+            let (cells, first) = (self.codec.cells(&batch)?, rows);
+            self.for_each_key(&batch, &mut |values| {
                 // The position makes the sort stable, and lets ranges divide the rows of one value.
                 key.clear();
-                key.extend_from_slice(values.data());
+                key.extend_from_slice(values);
                 key.extend_from_slice(&(first_row + rows as u64).to_be_bytes());
                 row.truncate(self.mark().len());
-                row.extend_from_slice(cells.data());
+                row.extend_from_slice(cells.row(rows - first).data());
                 write_entry(&mut entries, &key, &row);
                 rows += 1;
-            }
+                Ok(())
+            })?;
             reserve(output.len() + output.len().max(entries.len()) + entries.len() + rows * SORT_BYTES)?;
         }
         row_file(entries, first_row).map_err(io::Error::other)
     }
 
-    /// Merges parts of those files, and returns their rows as results in the job's format.
+    /// Merges parts of those files, and returns their rows, up to the job's limit, as results in the job's format.
     ///
     /// # Errors
     /// The rows can't be written in that format, or `reserve` fails.
     pub fn merge(&self, runs: &[Bytes], reserve: Reserve<'_>) -> io::Result<Vec<u8>> {
         let input_bytes: usize = runs.iter().map(Bytes::len).sum();
         reserve(input_bytes + runs.iter().map(|run| count_entries(run)).sum::<usize>() * SORT_BYTES)?;
-        let (rows, mut renderer, mut results) = (sorted_values(runs), of_sortable(self.spec.format), Vec::new());
+        let (mut rows, mut renderer, mut results) = (sorted_values(runs), of_sortable(self.spec.format), Vec::new());
+        rows.truncate(self.spec.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX));
         let outdated = || io::Error::other("its rows were sorted before an upgrade; submit the job again");
         renderer.begin(self.codec.types(), &mut results)?;
         self.codec.decode(

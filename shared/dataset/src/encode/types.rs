@@ -13,7 +13,9 @@ use quipu_spec::job::{ColumnType, JobKind, JobSpec, NumberFormat, RowFormat, Spe
 pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<TableColumn>, EncodeError> {
     let unknown = |error: &dyn ToString| EncodeError::UnknownTypes(error.to_string());
     let is_csv = spec.format == RowFormat::Csv;
-    let spec = JobSpec { format: RowFormat::Arrow, ..spec.clone() };
+    // The keys of sorted rows would be further columns.
+    let sort = if spec.sorts_rows() { Vec::new() } else { spec.sort.clone() };
+    let spec = JobSpec { format: RowFormat::Arrow, sort, ..spec.clone() };
     let program = JobProgram::compile(&spec, limits, TierChoice::Auto).map_err(|error| unknown(&error))?;
     let header = match program.reducers() {
         Some(groups) => {
@@ -32,14 +34,20 @@ pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<V
     let spelling = Spelling { numbers: has_decimal_comma.then_some(NumberFormat::COMMA), ..Spelling::default() };
     let columns = types.fields().iter().map(|field| {
         let (name, ty) = (field.name(), type_of_text(field.data_type()));
-        let input = copied.iter().find(|input| input.name == *name && input.ty == ty && !is_computed(&spec, name));
-        input.cloned().unwrap_or_else(|| TableColumn { spelling, ..TableColumn::new(name, name, ty) })
+        let old = spec.old_name(name);
+        let input = copied.iter().find(|input| input.name == old && input.ty == ty && !is_computed(&spec, name));
+        let input = input.map(|input| match old == name {
+            true => input.clone(),
+            false => TableColumn { name: name.clone(), variable: name.clone(), ..input.clone() },
+        });
+        input.unwrap_or_else(|| TableColumn { spelling, ..TableColumn::new(name, name, ty) })
     });
     Ok(columns.collect())
 }
 
 /// Returns whether the column `name` of a job's rows holds the values of a formula.
 pub(super) fn is_computed(spec: &JobSpec, column: &str) -> bool {
+    let column = spec.old_name(column);
     match &spec.kind {
         JobKind::Map { formula, name, .. }
         | JobKind::Sweep { formula, name, .. }

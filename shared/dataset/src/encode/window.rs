@@ -1,6 +1,7 @@
 //! Keeps the first rows of a job's results, in their own order or in that of some columns.
 
 use super::batches::{BatchSink, of_arrow, of_sortable, written_columns};
+use super::external_sort::{SortSpace, TemporarySpace};
 use super::sorted::{BatchSorter, RowCodec};
 use super::{Encoder, csv_delimiter};
 use arrow_array::RecordBatch;
@@ -42,19 +43,35 @@ impl RowWindow {
     /// Returns an encoder that writes the window as results in the format of `spec`. Changes that format to the one which
     /// the encoder reads.
     pub fn encoder(&self, spec: &mut JobSpec, full: &WindowFull) -> Box<dyn Encoder> {
-        let (format, full) = (spec.format, full.clone());
-        let rows_left = usize::try_from(self.limit).unwrap_or(usize::MAX);
+        let format = spec.format;
         if self.sort.is_empty() && matches!(format, RowFormat::Csv | RowFormat::Ndjson) {
             let delimiter = (format == RowFormat::Csv).then(|| csv_delimiter(spec));
-            let records_left = rows_left.saturating_add(usize::from(delimiter.is_some()));
+            let records_left = self.rows_max().saturating_add(usize::from(delimiter.is_some()));
+            let full = full.clone();
             return Box::new(FirstRecords { records: RecordBuffer::new(delimiter), delimiter, records_left, full });
         }
         *spec = spec.sortable_by(&self.sort);
         // The cluster reports why a job does not compile.
         let program = JobProgram::compile(spec, &FormulaLimits::CEILING, TierChoice::Auto);
         let stringified = program.map(|program| program.stringified_columns()).unwrap_or_default();
-        let (keys, sink) = (self.sort.clone(), of_sortable(format));
-        of_arrow(Box::new(FirstRows { keys, stringified, sorter: None, rows_left, format, sink, full }))
+        self.arrow_encoder(format, stringified, Box::new(TemporarySpace), full)
+    }
+
+    /// Returns an encoder that reads the results of a [sortable](JobSpec::sortable_by) job, and writes the window in `format`.
+    pub(super) fn arrow_encoder(
+        &self,
+        format: RowFormat,
+        stringified: Vec<String>,
+        space: Box<dyn SortSpace>,
+        full: &WindowFull,
+    ) -> Box<dyn Encoder> {
+        let (keys, sink, full) = (self.sort.clone(), of_sortable(format), full.clone());
+        let (space, rows_left) = (Some(space), self.rows_max());
+        of_arrow(Box::new(FirstRows { keys, stringified, space, sorter: None, rows_left, format, sink, full }))
+    }
+
+    fn rows_max(&self) -> usize {
+        usize::try_from(self.limit).unwrap_or(usize::MAX)
     }
 }
 
@@ -95,6 +112,8 @@ struct FirstRows {
     keys: Vec<SortKey>,
     /// See [`JobProgram::stringified_columns`].
     stringified: Vec<String>,
+    /// The sorter takes it.
+    space: Option<Box<dyn SortSpace>>,
     /// Set once the columns are known, if there are keys.
     sorter: Option<BatchSorter>,
     rows_left: usize,
@@ -111,7 +130,7 @@ impl BatchSink for FirstRows {
         }
         let codec = RowCodec::new(types, &self.keys, &written, &self.stringified)?;
         self.sink.begin(codec.types(), out)?;
-        self.sorter = Some(BatchSorter::new(codec, self.rows_left));
+        self.sorter = self.space.take().map(|space| BatchSorter::new(codec, self.rows_left, space));
         Ok(())
     }
 

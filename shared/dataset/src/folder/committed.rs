@@ -3,6 +3,8 @@
 use super::layout::{absolute, dataset_folders};
 use super::{DatasetFolder, Manifest};
 use crate::error::DatasetError;
+use crate::storage::SharedStorage;
+use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::{DatasetRead, run_of};
 use quipu_spec::job::ColumnType;
@@ -22,12 +24,23 @@ pub struct DatasetVersion {
 
 impl DatasetVersion {
     /// Returns whether this is the dataset at a path or URL, however that is spelled.
-    pub(crate) fn is_of(&self, root: &str) -> bool {
+    pub(crate) fn is_of(&self, root: &str, folders: &SharedFolders) -> bool {
         if is_url(root) {
             return ObjectUrl::parse(root).is_ok_and(|url| ObjectUrl::parse(&self.root).is_ok_and(|own| own == url));
         }
-        let identity = |root: &str| std::fs::metadata(root).ok().map(|directory| (directory.dev(), directory.ino()));
+        let identity =
+            |root: &str| folders.metadata(root.as_ref()).ok().map(|directory| (directory.dev(), directory.ino()));
         identity(root).is_some_and(|other| identity(&self.root) == Some(other))
+    }
+
+    /// Returns the oldest of `versions` that is of the dataset at `root`, as the `output_read` of a job that overwrites it.
+    pub fn oldest_read<'v>(
+        versions: impl Iterator<Item = &'v Self>,
+        root: &str,
+        folders: &SharedFolders,
+    ) -> Option<DatasetRead> {
+        let own = versions.filter(|version| version.is_of(root, folders));
+        own.min_by_key(|version| version.read_at).map(Self::as_read)
     }
 
     pub(crate) fn as_read(&self) -> DatasetRead {
@@ -56,7 +69,7 @@ struct KnownDataset {
 
 /// Looks up whether files are committed. It reads each manifest once, so its answers are of one version of each dataset.
 pub(crate) struct CommittedFiles {
-    stores: Arc<ObjectStores>,
+    storage: SharedStorage,
     by_folder: HashMap<String, Option<KnownDataset>>,
     /// The datasets in which files were found.
     used: HashSet<String>,
@@ -64,13 +77,22 @@ pub(crate) struct CommittedFiles {
 
 impl CommittedFiles {
     pub(crate) fn new(stores: &Arc<ObjectStores>) -> Self {
-        Self { stores: Arc::clone(stores), by_folder: HashMap::new(), used: HashSet::new() }
+        let (folders, output_folders) = (SharedFolders::Any, SharedFolders::Any);
+        Self::within(&SharedStorage { folders, output_folders, stores: Arc::clone(stores) })
+    }
+
+    /// Finds no dataset outside `storage`.
+    pub(crate) fn within(storage: &SharedStorage) -> Self {
+        Self { storage: storage.clone(), by_folder: HashMap::new(), used: HashSet::new() }
     }
 
     /// Returns the relative paths in the manifest of an absolute directory, or `None` without a dataset.
     pub(crate) fn of(&mut self, root: &str) -> Result<Option<&BTreeSet<String>>, DatasetError> {
         if !self.by_folder.contains_key(root) {
-            let manifest = DatasetFolder::of_user(root, &self.stores).manifest()?.manifest;
+            if self.storage.is_confined() && self.storage.check_input(root).is_err() {
+                return Ok(None);
+            }
+            let manifest = DatasetFolder::of_reader(root, &self.storage).manifest()?.manifest;
             let known = manifest.has_dataset().then(|| KnownDataset {
                 paths: manifest.paths().map(Into::into).collect(),
                 manifest,

@@ -12,6 +12,8 @@ use walkdir::{DirEntry, WalkDir};
 
 /// The most files that are examined for tables of other programs. The directory may be the root of a large tree.
 const VISIBLE_FILES_MAX: usize = 200_000;
+/// The most entries of a dataset that a node lists for a tenant.
+const INPUT_ENTRIES_MAX: usize = 400_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Selection {
@@ -83,9 +85,43 @@ impl DatasetFolder {
         Ok(files.collect())
     }
 
+    /// Lists the private or published files of a tenant's input, without leaving its directories.
+    fn walk_input(&self, selection: Selection) -> io::Result<Vec<StoredFile>> {
+        let start = if selection == Selection::Private { PRIVATE_FOLDER } else { "" };
+        let (mut files, mut pending, mut entries_left) = (Vec::new(), vec![start.to_owned()], INPUT_ENTRIES_MAX);
+        while let Some(directory) = pending.pop() {
+            let entries = match self.folders.read_dir(&self.local_path(&directory)?, entries_left) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                entries => entries?,
+            };
+            entries_left -= entries.len();
+            if entries_left == 0 {
+                return Err(io::Error::other(format!("it has more than {INPUT_ENTRIES_MAX} entries")));
+            }
+            for (name, metadata) in entries {
+                let name = name.to_string_lossy();
+                let path = format!("{directory}{name}");
+                if !metadata.is_dir() && selection.takes(&path) {
+                    files.push(StoredFile {
+                        path,
+                        bytes: metadata.len(),
+                        modified: metadata.modified()?,
+                        object: None,
+                    });
+                } else if metadata.is_dir() && selection == Selection::Published && name.contains('=') {
+                    pending.push(path + "/");
+                }
+            }
+        }
+        Ok(files)
+    }
+
     fn walk(&self, selection: Selection, count_max: usize) -> io::Result<Vec<StoredFile>> {
         let root = self.local_path("")?;
         let start = if selection == Selection::Private { root.join(PRIVATE_FOLDER) } else { root.clone() };
+        if self.is_input && self.is_confined() {
+            return self.walk_input(selection);
+        }
         revalidate(&start);
         let describe = |entry: walkdir::Result<DirEntry>| -> io::Result<Option<StoredFile>> {
             let entry = entry?;

@@ -5,13 +5,13 @@ use super::snapshot::{DatasetSnapshot, unfinished};
 use crate::error::DatasetError;
 use crate::folder::layout::{abort_marker, absolute};
 use crate::folder::{DatasetFolder, DatasetVersion, Selection, WrittenTypes, back_off};
-use quipu_node::files::revalidate;
+use crate::storage::SharedStorage;
+use quipu_node::files::{SharedFolders, revalidate};
 use quipu_node::objects::{ObjectError, ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::PinnedObject;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// A listing may exceed `limits.table_files_max` by this factor, because partition pruning may drop most files.
 const LISTED_FACTOR: usize = 20;
@@ -74,27 +74,33 @@ fn objects_of(url: &str, stores: &ObjectStores, count_max: usize) -> Result<Inpu
     };
     if found.files.is_empty() && found.datasets.is_empty() && may_be_pattern {
         let pattern = FilePattern::parse(url)?;
+        stores.inputs.check(&pattern.folder, "cluster.shared_urls").map_err(failure)?;
         let found = pattern.list(stores, count_max).map_err(failure)?;
         return Ok(InputFiles::Listed(pattern, found));
     }
     Ok(InputFiles::Listed(folder, found))
 }
 
-fn files_of(input: &Path, stores: &ObjectStores, count_max: usize) -> Result<InputFiles, DatasetError> {
+fn files_of(input: &Path, storage: &SharedStorage, count_max: usize) -> Result<InputFiles, DatasetError> {
     let text = input.to_string_lossy();
+    storage.check_input(&text)?;
     if text == "-" {
         return Ok(InputFiles::Named(FoundFile { name: "standard input".into(), origin: FileOrigin::Stdin }));
     }
     if is_url(&text) {
-        return objects_of(&text, stores, count_max);
+        return objects_of(&text, &storage.stores, count_max);
     }
-    let pattern = match metadata(input) {
+    let found = if storage.is_confined() { storage.folders.metadata(input) } else { metadata(input) };
+    let pattern = match found {
         Ok(there) if there.is_dir() => FilePattern::folder(&text),
         Ok(_) => return Ok(InputFiles::Named(FoundFile::at(input.to_owned()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound && text.contains(WILDCARDS) => FilePattern::parse(&text)?,
         Err(error) => return Err(DatasetError::read(&text, error)),
     };
-    let found = pattern.walk(count_max)?;
+    let found = match &storage.folders {
+        SharedFolders::Any => pattern.walk(count_max)?,
+        folders => pattern.walk_within(folders, count_max)?,
+    };
     Ok(InputFiles::Listed(pattern, found))
 }
 
@@ -106,14 +112,14 @@ pub(super) fn too_many_files(files_max: usize) -> DatasetError {
 }
 
 /// Returns the error of an input without files.
-fn no_files(input: &Path, snapshot: &mut DatasetSnapshot<'_>, stores: &Arc<ObjectStores>) -> DatasetError {
+fn no_files(input: &Path, snapshot: &mut DatasetSnapshot<'_>, storage: &SharedStorage) -> DatasetError {
     let root = FilePattern::folder(&input.to_string_lossy()).folder;
     match snapshot.manifests.of(&absolute(&root)) {
         Ok(Some(paths)) if paths.is_empty() => {
             return DatasetError::not_found(format!("the dataset in {root} has no rows, and so no columns"));
         }
         Ok(None) => {
-            let private = DatasetFolder::of_user(&root, stores).list(Selection::Private).unwrap_or_default();
+            let private = DatasetFolder::of_reader(&root, storage).list(Selection::Private).unwrap_or_default();
             if let Some(file) = private.iter().find(|file| file.run().is_some_and(|run| file.path != abort_marker(run)))
             {
                 return unfinished(&format!("{root}{}", file.path));
@@ -128,14 +134,10 @@ fn no_files(input: &Path, snapshot: &mut DatasetSnapshot<'_>, stores: &Arc<Objec
 }
 
 /// Returns the files of all inputs. Those of a dataset are the ones of a single commit.
-pub(super) fn find(
-    inputs: &[PathBuf],
-    stores: &Arc<ObjectStores>,
-    files_max: usize,
-) -> Result<FoundTable, DatasetError> {
+pub(super) fn find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Result<FoundTable, DatasetError> {
     for tries in 0..LISTINGS_MAX {
         back_off(tries);
-        if let Some(table) = try_find(inputs, stores, files_max)? {
+        if let Some(table) = try_find(inputs, storage, files_max)? {
             return Ok(table);
         }
     }
@@ -143,15 +145,11 @@ pub(super) fn find(
 }
 
 /// Returns `None` if a dataset was overwritten meanwhile.
-fn try_find(
-    inputs: &[PathBuf],
-    stores: &Arc<ObjectStores>,
-    files_max: usize,
-) -> Result<Option<FoundTable>, DatasetError> {
+fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Result<Option<FoundTable>, DatasetError> {
     let count_max = files_max.saturating_mul(LISTED_FACTOR);
     let (mut listings, mut count) = (Vec::new(), 0);
     for input in inputs {
-        let found = files_of(input, stores, count_max)?;
+        let found = files_of(input, storage, count_max)?;
         count += if let InputFiles::Listed(_, listing) = &found { listing.files.len() } else { 1 };
         if count >= count_max {
             return Err(too_many_files(files_max));
@@ -160,7 +158,7 @@ fn try_find(
     }
     let is_one = matches!(listings[..], [InputFiles::Named(_)]);
     // Manifests are read after all listings, so they have the runs of all published files.
-    let (mut files, mut snapshot) = (Vec::new(), DatasetSnapshot::new(stores));
+    let (mut files, mut snapshot) = (Vec::new(), DatasetSnapshot::new(storage));
     for (input, found) in inputs.iter().zip(listings) {
         match found {
             InputFiles::Named(file) => {
@@ -170,7 +168,7 @@ fn try_find(
             }
             InputFiles::Listed(pattern, listing) => match snapshot.select(&pattern, listing)? {
                 None => return Ok(None),
-                Some(found) if found.is_empty() => return Err(no_files(input, &mut snapshot, stores)),
+                Some(found) if found.is_empty() => return Err(no_files(input, &mut snapshot, storage)),
                 Some(found) => files.extend(found),
             },
         }

@@ -1,14 +1,21 @@
 //! Reads a table in this process, with the same readers that workers use.
 
+use super::statistics::{ColumnStates, ColumnStatistics};
 use crate::error::DatasetError;
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
+use quipu_calc::reduce::ReduceError;
 use quipu_calc::table::dataset::{DatasetIndex, Pieces, RowPlace, TableSummary, in_parallel};
 use quipu_node::config::Config;
 use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::Block;
 use quipu_spec::job::TableSchema;
 use std::ops::Range;
 use std::sync::Arc;
+
+fn failed(error: ReduceError) -> DatasetError {
+    DatasetError::data(format!("compute the statistics of a column: {error}"))
+}
 
 /// A table that is read in this process. Its methods block.
 pub struct LocalTable {
@@ -72,16 +79,41 @@ impl LocalTable {
 
     /// Summarises each column over the first `rows` rows, which [`count_rows`](Self::count_rows) has indexed.
     pub fn summarise(&self, rows: u64) -> Result<TableSummary, DatasetError> {
+        self.summarise_into(rows, &mut [])
+    }
+
+    /// The same, with the statistics of the columns that have a summary. For exact quartiles, a large table is read up to
+    /// four times.
+    pub fn describe(&self, rows: u64) -> Result<(TableSummary, Vec<Option<ColumnStatistics>>), DatasetError> {
+        let readable = TableSummary::empty(&self.schema)?.columns;
+        let types = self.schema.columns.iter().zip(&readable).filter(|(_, summary)| summary.is_some());
+        let mut states = Vec::from_iter(types.map(|(column, _)| ColumnStates::new(column.ty)));
+        let summary = self.summarise_into(rows, &mut states)?;
+        while states.iter_mut().try_fold(false, |any, own| own.end_pass().map(|wants| any | wants)).map_err(failed)? {
+            self.summarise_into(rows, &mut states)?;
+        }
+        let mut states = states.iter();
+        let statistics = readable.iter().map(|own| own.as_ref().and_then(|_| states.next()).map(ColumnStates::finish));
+        Ok((summary, statistics.map(Option::transpose).collect::<Result<_, _>>().map_err(failed)?))
+    }
+
+    /// Summarises the first `rows` rows, and adds them to the `states` of the columns that formulas can read.
+    fn summarise_into(&self, rows: u64, states: &mut [ColumnStates]) -> Result<TableSummary, DatasetError> {
         let mut summary = TableSummary::empty(&self.schema)?;
+        let initial = Vec::from_iter(states.iter().map(ColumnStates::for_shard));
         let of_shard = |first: &u64| {
-            let shard = *first..rows.min(first + Self::SHARD_ROWS);
-            TableSummary::of(self.pieces(&shard)?, &self.schema, shard, &self.memory).map_err(DatasetError::Table)
+            let (shard, mut own) = (*first..rows.min(first + Self::SHARD_ROWS), initial.clone());
+            let mut push = |block: &Block| own.iter_mut().enumerate().for_each(|(index, own)| own.push(block, index));
+            let summary = TableSummary::with_blocks(self.pieces(&shard)?, &self.schema, shard, &self.memory, &mut push);
+            summary.map(|summary| (summary, own)).map_err(DatasetError::Table)
         };
         let mut firsts = (0..rows).step_by(Self::SHARD_ROWS as usize).peekable();
         while firsts.peek().is_some() {
             let some: Vec<u64> = firsts.by_ref().take(4 * self.threads).collect();
             for later in in_parallel(&some, self.threads, of_shard) {
-                summary.merge(later?);
+                let (later, more) = later?;
+                summary.merge(later);
+                states.iter_mut().zip(&more).try_for_each(|(own, more)| own.merge(more)).map_err(failed)?;
             }
         }
         Ok(summary)

@@ -1,7 +1,9 @@
 //! Runs the stages of window functions over a local table, on one thread and through a temporary file.
 
 use super::local::LocalTable;
-use crate::windows::{FAILURES_KEY, KeyedChunks, PartitionScan, failures_of, partition, value_keys, values_of};
+use crate::windows::{
+    ChunkSink, FAILURES_KEY, KeyedChunks, PartitionScan, failures_of, partition, value_keys, values_of,
+};
 use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{JobProgram, ProgramInput, RunControl};
@@ -82,13 +84,12 @@ impl<'a> LocalLookups<'a> {
         let mut values = vec![StoredChunks::new(); pass.scans.len()];
         for (partition, mut chunks) in arguments {
             let number = pass.scans.partition_point(|scan| scan.partitions.end <= partition);
-            let mut scan = PartitionScan::new(pass, &pass.scans[number]).map_err(io::Error::other)?;
+            let scan = PartitionScan::new(pass, &pass.scans[number])?;
             if pass.scans[number].is_reversed {
                 chunks.reverse();
             }
-            for chunk in chunks {
-                self.write(scan.push(&self.read(chunk)?).map_err(io::Error::other)?, &mut values[number])?;
-            }
+            let read = |take: ChunkSink<'_, io::Error>| chunks.iter().try_for_each(|chunk| take(&self.read(*chunk)?));
+            scan.run(&read, &mut |chunks, _| self.write(chunks, &mut values[number]))?;
         }
         Ok(values)
     }

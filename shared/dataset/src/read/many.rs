@@ -39,7 +39,7 @@ impl PartReader<'_> {
         paths: &[PathBuf],
     ) -> Result<(Vec<ReadyPart>, Inferred, Vec<DatasetVersion>), DatasetError> {
         let FoundTable { files, is_one, versions, types: written, warnings } =
-            find(paths, &self.storage.stores, self.options.limits.table_files_max)?;
+            find(paths, &self.storage, self.options.limits.table_files_max)?;
         let (columns, files) = self.path_columns(files, !(is_one || self.options.no_partitions), &written);
         let (parts, mut inferred) = if let ([(file, _)], []) = (&files[..], &columns[..]) {
             let failure = |error: TableError| DatasetError::Table(error.in_part(&file.name));

@@ -20,12 +20,14 @@ mod roles;
 mod sheet;
 mod sheet_archive;
 mod snapshot;
+mod statistics;
 
 pub use dialect::{Dialect, Quote, TextEncoding};
 pub use find::names_files;
 pub use local::LocalTable;
 pub use options::{ReadOptions, TableUse, words_of};
 pub use part::format_of_extension;
+pub use statistics::ColumnStatistics;
 
 use crate::cancel::Cancel;
 use crate::error::DatasetError;
@@ -51,7 +53,19 @@ use tempfile::TempPath;
 /// # Errors
 /// If an input is missing or malformed, the options do not fit it, or `cancel` was triggered.
 pub fn open(paths: &[PathBuf], options: &ReadOptions, cancel: &Cancel) -> Result<OpenDataset, DatasetError> {
-    let storage = SharedStorage::of_user(&options.limits);
+    open_within(paths, options, SharedStorage::of_user(&options.limits), cancel)
+}
+
+/// Like [`open`], but lists and reads nothing outside `storage`. Set [`ReadOptions::shared`] to rule out temporary copies.
+///
+/// # Errors
+/// Those of [`open`], and an input that `storage` does not allow.
+pub fn open_within(
+    paths: &[PathBuf],
+    options: &ReadOptions,
+    storage: SharedStorage,
+    cancel: &Cancel,
+) -> Result<OpenDataset, DatasetError> {
     let opened = OpenDataset::read(paths, PartReader::new(options, storage, cancel));
     // Cancelling removes the temporary copies, which may cause any other error.
     if cancel.is_cancelled() { Err(DatasetError::Cancelled) } else { opened }
@@ -85,7 +99,7 @@ pub struct OpenDataset {
     versions: Vec<DatasetVersion>,
     storage: SharedStorage,
     /// Keeps the temporary copies alive.
-    _copies: Vec<TempPath>,
+    copies: Vec<TempPath>,
     unfinished: Mutex<Option<UnfinishedCopy>>,
 }
 
@@ -185,7 +199,7 @@ impl OpenDataset {
             undecided,
             versions,
             storage,
-            _copies: copies,
+            copies,
             unfinished,
         })
     }
@@ -258,6 +272,11 @@ impl OpenDataset {
             Some(path) => TableInput::Shared { path: path.display().to_string(), version: None },
             None => TableInput::Dataset(Dataset { parts: self.parts.clone(), upload: None }),
         }
+    }
+
+    /// Returns whether any of its parts is a temporary copy.
+    pub fn has_copies(&self) -> bool {
+        !self.copies.is_empty()
     }
 
     /// Returns the number of its files and objects.

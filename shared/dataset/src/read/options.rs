@@ -1,7 +1,7 @@
 //! Options for opening a table.
 
 use super::dialect::Dialect;
-use super::roles::RoleFinder;
+use super::roles::{RoleFinder, keys_as_headers};
 use quipu_calc::formula::{Conjuncts, declare};
 use quipu_calc::table::columnar::same_name;
 use quipu_calc::table::{self, ColumnRole, ColumnRoles, InferRules};
@@ -144,6 +144,7 @@ impl TableUse {
 pub fn words_of(spec: &JobSpec) -> BTreeSet<String> {
     // These can be headers as they stand.
     let headers = spec.by.iter().chain(&spec.select).chain(spec.aggregates.iter().flat_map(Aggregate::formulas));
+    let headers = headers.chain(spec.unique.iter().flatten()).chain(spec.order_by.iter().map(|key| &key.column));
     let words = spec.formulas().chain(spec.select.iter().map(String::as_str)).flat_map(table::words);
-    words.chain(headers.map(|text| text.trim())).map(str::to_owned).collect()
+    words.chain(headers.map(|text| text.trim())).map(str::to_owned).chain(keys_as_headers(spec)).collect()
 }

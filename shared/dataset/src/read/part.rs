@@ -129,7 +129,7 @@ impl<'a> PartReader<'a> {
         let (mut rest, place): (Box<dyn Read + Send>, _) = match origin {
             FileOrigin::Stdin => (Box::new(io::stdin()), None),
             FileOrigin::Path(path) => {
-                let file = File::open(path)?;
+                let file = self.storage.folders.open(None, path)?;
                 let whole = || if self.options.shared { shared_path(path) } else { fs::canonicalize(path) };
                 let place = if file.metadata()?.is_file() { place_of(&whole()?) } else { None };
                 (Box::new(file), place)
@@ -183,7 +183,7 @@ impl<'a> PartReader<'a> {
         let format =
             |head: &[u8]| if is_workbook { Ok(TableFormat::Csv) } else { self.format(&file.name, &extension, head) };
         let bytes = match &place {
-            Some(PartPlace::Shared { path, .. }) => fs::metadata(path).map_err(read)?.len(),
+            Some(PartPlace::Shared { path, .. }) => self.storage.folders.metadata(path.as_ref()).map_err(read)?.len(),
             Some(PartPlace::Object(object)) => object.bytes,
             _ => 0,
         };

@@ -4,6 +4,7 @@ use crate::error::DatasetError;
 use crate::folder::layout::PRIVATE_FOLDER;
 use globset::{GlobBuilder, GlobMatcher};
 use percent_encoding::percent_decode_str;
+use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ListScope, ObjectError, ObjectStores};
 use quipu_spec::dataset::{NO_VALUE, PinnedObject};
 use std::collections::BTreeSet;
@@ -12,6 +13,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use walkdir::{DirEntry, WalkDir};
 
 pub(super) const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
+/// A listing for a tenant visits this many entries for each file that it may find, which bounds it in any tree.
+const VISITED_FACTOR: usize = 2;
 
 #[derive(Clone, Debug)]
 pub(super) struct FoundFile {
@@ -139,6 +142,42 @@ impl FilePattern {
             }
         }
         Ok(Listing { files: found, datasets })
+    }
+
+    /// Like [`Self::walk`], for a tenant: it follows no link that leaves `folders`.
+    pub(super) fn walk_within(&self, folders: &SharedFolders, count_max: usize) -> Result<Listing, DatasetError> {
+        let root = Path::new(&self.folder);
+        let (mut listing, mut pending) = (Listing::default(), vec![(PathBuf::new(), 1)]);
+        let mut entries_left = count_max.saturating_mul(VISITED_FACTOR);
+        let failure = |below: &Path, error| DatasetError::read(&root.join(below).to_string_lossy(), error);
+        while let Some((directory, depth)) = pending.pop() {
+            let entries = folders.read_dir(&root.join(&directory), entries_left);
+            let entries = entries.map_err(|error| failure(&directory, error))?;
+            entries_left -= entries.len();
+            if entries_left == 0 {
+                let message = format!("{} has too many entries to list (limits.table_files_max)", self.folder);
+                return Err(DatasetError::InvalidData { message, hint: Some("name a subdirectory") });
+            }
+            for (name, mut metadata) in entries {
+                let below = directory.join(name);
+                let text = below.to_string_lossy().into_owned();
+                if metadata.is_dir() {
+                    listing.datasets.extend(dataset_of(&text));
+                }
+                if !self.leads_on(&text, depth) {
+                    continue;
+                }
+                if metadata.is_symlink() {
+                    metadata = folders.metadata(&root.join(&below)).map_err(|error| failure(&below, error))?;
+                }
+                if metadata.is_dir() {
+                    pending.push((below, depth + 1));
+                } else if metadata.is_file() && self.takes(&text) {
+                    listing.files.push(FoundFile::at(root.join(below)));
+                }
+            }
+        }
+        Ok(listing)
     }
 
     pub(super) fn list(&self, stores: &ObjectStores, count_max: usize) -> Result<Listing, ObjectError> {

@@ -44,7 +44,8 @@ impl LocalTable {
     ) -> Option<(u64, bool, serde_json::Value)> {
         let mut probe = JobSpec { on_error: OnError::Null, exact: false, ..spec.clone() };
         (probe.reductions, probe.aggregates, probe.results) = Default::default();
-        (probe.by, probe.select, probe.sort) = Default::default();
+        (probe.by, probe.by_names, probe.having, probe.select, probe.sort) = Default::default();
+        (probe.unique, probe.drop, probe.rename) = Default::default();
         if let JobKind::Map { condition, .. } = &mut probe.kind {
             *condition = None;
         }

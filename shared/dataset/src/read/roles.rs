@@ -3,12 +3,14 @@
 
 use quipu_calc::calendar::parse_date;
 use quipu_calc::formula::call_sites;
+use quipu_calc::ordering::is_computation;
 use quipu_calc::reduce::{aggregate_name, split_list};
+use quipu_calc::result_list::{key_names, with_complete_groups};
 use quipu_calc::syntax::unquoted;
 use quipu_calc::table::ColumnRole::{Calculated, Compared, Divided, Key, Matched, Picked, Sorted};
 use quipu_calc::table::{ColumnRole, ColumnRoles, similar_column, words};
 use quipu_spec::evaluation::FormulaLimits;
-use quipu_spec::job::{Aggregate, ColumnType, Draw, JobKind, JobSpec, Reduction};
+use quipu_spec::job::{Aggregate, ColumnType, Draw, JobKind, JobSpec, Reduction, SortKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -33,6 +35,8 @@ impl ArgumentUse {
     const DISTINCT: Self = Self { roles: &[Key, Picked], is_returned: false };
     const KEY: Self = Self { roles: &[Key], is_returned: false };
     const PICKED: Self = Self { roles: &[Picked], is_returned: true };
+    const RANKED: Self = Self { roles: &[Sorted], is_returned: false };
+    const RETURNED: Self = Self { roles: &[], is_returned: true };
 
     fn in_reduction(reduction: &Reduction) -> Self {
         match reduction {
@@ -54,6 +58,10 @@ impl ArgumentUse {
             ("first" | "last", 1) => (Self::PICKED, 1),
             ("min" | "max", 1) | ("cummin" | "cummax", _) => (Self::COMPARED, 1),
             ("cumsum", _) => (Self::CALCULATED, 1),
+            ("fill_forward", _) => (Self::PICKED, 1),
+            ("over", _) => (Self::RETURNED, 1),
+            ("rank" | "dense_rank", _) => (Self::RANKED, 1),
+            ("row_number", 1..) => (Self::KEY, 1),
             ("lag" | "lead", _) => (Self::PICKED, 2),
             ("moving_min" | "moving_max", _) => (Self::COMPARED, 2),
             ("moving_sum" | "moving_mean", _) => (Self::CALCULATED, 2),
@@ -82,7 +90,11 @@ pub(super) struct RoleFinder<'j> {
 
 impl<'j> RoleFinder<'j> {
     /// Returns the roles of the columns of a `map` job whose output is partitioned by `partitions`.
-    pub(super) fn of_job(spec: &'j JobSpec, partitions: &[String], limits: &'j FormulaLimits) -> ColumnRoles {
+    pub(super) fn of_job(spec: &JobSpec, partitions: &[String], limits: &FormulaLimits) -> ColumnRoles {
+        RoleFinder::of_complete_job(&with_complete_groups(spec), partitions, limits)
+    }
+
+    fn of_complete_job(spec: &'j JobSpec, partitions: &[String], limits: &'j FormulaLimits) -> ColumnRoles {
         let JobKind::Map { formula, name, condition, .. } = &spec.kind else { return ColumnRoles::new() };
         let computed: Vec<_> =
             Some((name, formula)).filter(|_| !formula.is_empty()).into_iter().chain(&spec.set).collect();
@@ -91,7 +103,20 @@ impl<'j> RoleFinder<'j> {
         let mut finder = Self { limits, pending: named.keys().cloned().collect(), named, columns: ColumnRoles::new() };
         let drawn = spec.all_draws().flat_map(Draw::formulas);
         condition.iter().chain(drawn).for_each(|text| finder.read(text, "", &[Calculated].into()));
-        spec.by.iter().for_each(|text| finder.read(text, "", &[Key].into()));
+        spec.by.iter().chain(spec.unique.iter().flatten()).for_each(|text| finder.read(text, "", &[Key].into()));
+        keys_as_headers(spec).for_each(|header| finder.record(&header, "", &[Key].into()));
+        if spec.unique.as_ref().is_some_and(Vec::is_empty) {
+            let all = spec.select.is_empty().then_some(ColumnRole::ALL_COLUMNS);
+            let columns = spec.select.iter().map(String::as_str).chain(all);
+            columns.for_each(|name| finder.record(name, "", &[Key].into()));
+        }
+        for key in spec.row_sort_keys().iter().chain(&spec.order_by) {
+            // A key with a call or an operator is a formula, or a header that only looks like one.
+            match is_computation(&key.column) {
+                true => finder.read(&key.column, "", &[Sorted].into()),
+                false => finder.record(spec.old_name(&bare(&key.column)), "", &[Sorted].into()),
+            }
+        }
         for lookup in spec.lookups.values() {
             let schema = &lookup.table.schema;
             for key in &lookup.join.keys {
@@ -103,18 +128,22 @@ impl<'j> RoleFinder<'j> {
         }
         let of_output =
             spec.sort.iter().map(|key| (&key.column, Sorted)).chain(partitions.iter().map(|name| (name, Key)));
-        let of_output: Vec<(String, ColumnRole)> = of_output.map(|(name, role)| (bare(name), role)).collect();
-        let is_key = |name: &str| spec.by.iter().any(|key| bare(key).to_lowercase() == name.to_lowercase());
-        for (name, role) in of_output.iter().filter(|(name, _)| !spec.reduces() || is_key(name)) {
-            finder.record(name, "", &[*role].into());
+        let of_output = Vec::from_iter(of_output.map(|(name, role)| (spec.old_name(&bare(name)).to_owned(), role)));
+        let keys = key_names(spec);
+        for (name, role) in &of_output {
+            match keys.iter().position(|key| key.to_lowercase() == name.to_lowercase()) {
+                Some(index) => finder.record(&spec.by[index], "", &[*role].into()),
+                None if !spec.reduces() => finder.record(name, "", &[*role].into()),
+                None => {}
+            }
         }
+        let of_groups = || spec.results.iter().filter_map(|result| result.formula.as_ref()).chain(&spec.having);
         let plain = spec.reductions.iter().cloned();
         let plain = plain.map(|reduction| Aggregate { reduction, of: None, with: None, name: None });
         for aggregate in plain.chain(spec.aggregates.iter().cloned()) {
             let name = aggregate_name(&aggregate);
             let mut result: Roles = of_output.iter().filter(|(own, _)| *own == name).map(|(_, role)| *role).collect();
-            let mut later = spec.results.iter().filter_map(|result| result.formula.as_ref());
-            result.extend(later.any(|text| calculates_with(text, &name)).then_some(Calculated));
+            result.extend(of_groups().any(|text| calculates_with(text, &name)).then_some(Calculated));
             let roles = ArgumentUse::in_reduction(&aggregate.reduction).with_result(&result);
             aggregate.formulas().for_each(|text| finder.read(text, "", &roles));
             if let (None, [(only, _)]) = (&aggregate.of, &computed[..]) {
@@ -122,7 +151,7 @@ impl<'j> RoleFinder<'j> {
             }
         }
         // A formula over aggregates can also read the keys.
-        for text in spec.results.iter().filter_map(|result| result.formula.as_ref()) {
+        for text in of_groups() {
             finder.read(text, "", &Roles::new());
         }
         while let Some(name) = finder.pending.pop_first() {
@@ -182,7 +211,8 @@ impl<'j> RoleFinder<'j> {
             let use_of = |index| ArgumentUse::in_call(&site.name, index, arguments.len());
             let Some(uses) = (0..arguments.len()).map(use_of).collect::<Option<Vec<_>>>() else { continue };
             for (argument, own) in arguments.iter().zip(uses) {
-                self.read(argument, reader, &own.with_result(&roles_at(&site.range)));
+                let ranked = site.name.ends_with("rank").then(|| SortKey::parse(argument).column);
+                self.read(ranked.as_deref().unwrap_or(argument), reader, &own.with_result(&roles_at(&site.range)));
             }
             calls.push(site.range);
         }
@@ -193,6 +223,11 @@ impl<'j> RoleFinder<'j> {
             }
         }
     }
+}
+
+/// Returns each named key of a job as `NAME=FORMULA`, which may turn out to be a header.
+pub(super) fn keys_as_headers(spec: &JobSpec) -> impl Iterator<Item = String> {
+    spec.by_names.iter().zip(&spec.by).filter_map(|(name, key)| Some(format!("{}={key}", name.as_ref()?)))
 }
 
 /// Returns a name without blanks and backticks around it.

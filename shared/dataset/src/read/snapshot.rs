@@ -5,14 +5,14 @@ use super::pattern::{FileOrigin, FilePattern, FoundFile, Listing};
 use crate::error::DatasetError;
 use crate::folder::layout::{absolute, dataset_folders, enclosing_folders, is_final_path, staged_path};
 use crate::folder::{CommittedFiles, DatasetFolder, Selection, StoredFile};
-use quipu_node::objects::{ObjectError, ObjectStores};
+use crate::storage::SharedStorage;
+use quipu_node::objects::ObjectError;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
-use std::sync::Arc;
 
 /// Selects the committed files of listings.
 pub(super) struct DatasetSnapshot<'s> {
-    stores: &'s Arc<ObjectStores>,
+    storage: &'s SharedStorage,
     pub(super) manifests: CommittedFiles,
     pub(super) warnings: Vec<String>,
 }
@@ -36,8 +36,8 @@ pub(super) fn unfinished(name: &str) -> DatasetError {
 }
 
 impl<'s> DatasetSnapshot<'s> {
-    pub(super) fn new(stores: &'s Arc<ObjectStores>) -> Self {
-        Self { stores, manifests: CommittedFiles::new(stores), warnings: Vec::new() }
+    pub(super) fn new(storage: &'s SharedStorage) -> Self {
+        Self { storage, manifests: CommittedFiles::within(storage), warnings: Vec::new() }
     }
 
     /// Drops the files that no manifest lists, and adds the listed ones that the pattern selects. Returns `None` if a commit has
@@ -93,14 +93,14 @@ impl<'s> DatasetSnapshot<'s> {
         if missing.is_empty() {
             return Ok(Some(Vec::new()));
         }
-        let folder = DatasetFolder::of_user(root, self.stores);
+        let folder = DatasetFolder::of_reader(root, self.storage);
         let list = |selection| {
             let by_path = |file: StoredFile| (file.path.clone(), file);
             folder.list(selection).map(|files| files.into_iter().map(by_path).collect::<HashMap<_, _>>())
         };
         let mut private = list(Selection::Private)?;
-        if missing.iter().any(|(path, _)| private.contains_key(&staged_path(path))) {
-            // A user who may not write reads the staged files in place.
+        if !folder.is_confined() && missing.iter().any(|(path, _)| private.contains_key(&staged_path(path))) {
+            // A node, or a user who may not write, reads the staged files in place.
             let _ = folder.reconcile(&[], &[]);
             private = list(Selection::Private)?;
         }

@@ -42,6 +42,7 @@ struct GroupWindow {
     prefix: Folded,
     /// The values of this chunk up to `position`. Beyond it are the suffixes of the chunk before, or its values for a shift.
     ring: Vec<Folded>,
+    /// For a rank, this is that of the last row instead.
     position: usize,
 }
 
@@ -67,6 +68,8 @@ impl<'a> CallState<'a> {
 
     /// Returns the call's values for the next rows, which have these arguments and belong to these groups. The inner
     /// error is the index of the first row that overflows.
+    ///
+    /// The arguments of a rank are numbers that are equal for rows that tie.
     pub(super) fn compute(
         &mut self,
         arguments: &ArrayRef,
@@ -83,6 +86,7 @@ impl<'a> CallState<'a> {
         for step in 0..values.len() {
             let row = if function == WindowFunction::Lead { values.len() - 1 - step } else { step };
             values[row] = match (function, self.advance(groups[row], std::mem::take(&mut values[row]))) {
+                (WindowFunction::Unique, (_, count)) => Int((count == 1).into()),
                 (WindowFunction::Mean, (Int(sum), count)) => Float(sum as f64 / (unit * count as f64)),
                 (WindowFunction::Mean, (Float(sum), count)) => Float(sum / count as f64),
                 (_, (value, _)) => value,
@@ -101,6 +105,21 @@ impl<'a> CallState<'a> {
     fn advance(&mut self, group: usize, value: WindowValue) -> Folded {
         let WindowCall { function, rows, .. } = *self.call;
         let GroupWindow { prefix, ring, position } = &mut self.groups[group];
+        match function {
+            WindowFunction::RowNumber | WindowFunction::Unique => {
+                prefix.1 += 1;
+                return (Int(prefix.1.into()), prefix.1);
+            }
+            WindowFunction::Rank | WindowFunction::DenseRank => {
+                prefix.1 += 1;
+                if prefix.0 != value {
+                    *position = if function == WindowFunction::Rank { prefix.1 as usize } else { *position + 1 };
+                    prefix.0 = value;
+                }
+                return (Int(*position as i128), prefix.1);
+            }
+            _ => {}
+        }
         let is_shift = matches!(function, WindowFunction::Lag | WindowFunction::Lead);
         let count = u64::from(!matches!(value, Null));
         let value = (value, count);
@@ -140,6 +159,7 @@ impl<'a> CallState<'a> {
 fn combine(function: WindowFunction, earlier: &Folded, later: &Folded) -> Folded {
     let value = match (function, &earlier.0, &later.0) {
         (_, Null, only) | (_, only, Null) => only.clone(),
+        (WindowFunction::FillForward, _, new) => new.clone(),
         (WindowFunction::Min | WindowFunction::Max, old, new) => {
             let is_beyond = if function == WindowFunction::Min { new < old } else { new > old };
             if is_beyond || (new.is_nan() && !old.is_nan()) { new.clone() } else { old.clone() }

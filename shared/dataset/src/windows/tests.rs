@@ -1,5 +1,7 @@
+use super::state::CallState;
 use super::*;
 use arrow_array::Int64Array;
+use arrow_array::types::Int64Type;
 use arrow_schema::DataType;
 use quipu_calc::windows::{WindowCall, WindowFunction};
 
@@ -15,7 +17,7 @@ fn group(row: usize) -> usize {
 
 /// Computes a call in batches of 25 rows.
 fn computed(function: WindowFunction, rows: usize) -> Vec<Option<i64>> {
-    let call = WindowCall { text: String::new(), function, rows, formulas: Vec::new() };
+    let call = WindowCall { rows, ..WindowCall::new("", function) };
     let (mut state, mut all) = (CallState::new(&call), vec![None; ROWS]);
     for step in (0..ROWS).step_by(25) {
         let first = if function == WindowFunction::Lead { ROWS - 25 - step } else { step };
@@ -43,6 +45,18 @@ fn moving_windows_match_their_definition() {
             assert_eq!(computed(function, rows), Vec::from_iter(expected), "{function:?} of {rows} rows");
         }
     }
+}
+
+#[test]
+fn fill_forward_gives_the_last_value_of_the_group() {
+    let expected = (0..ROWS).map(|last| rows_before(last).find_map(value));
+    assert_eq!(computed(WindowFunction::FillForward, usize::MAX), Vec::from_iter(expected));
+}
+
+#[test]
+fn row_number_counts_nulls_too() {
+    let expected = (0..ROWS).map(|last| Some(rows_before(last).count() as i64));
+    assert_eq!(computed(WindowFunction::RowNumber, usize::MAX), Vec::from_iter(expected));
 }
 
 #[test]

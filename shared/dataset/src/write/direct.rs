@@ -7,10 +7,10 @@ use crate::folder::{DatasetFolder, Manifest};
 use crate::storage::SharedStorage;
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::{Codec, ColumnarFile, Source};
+use quipu_node::files::SharedFolders;
 use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles, run_of};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
-use std::fs::File;
 use std::io::{BufReader, Read};
 use std::sync::Arc;
 
@@ -30,10 +30,10 @@ impl WriteOptions {
 }
 
 /// Reads [`JobSpec::copied_group_rows`] from the footer of a shared file.
-fn copied_group_rows(spec: &JobSpec, limits: &FormulaLimits) -> Option<u64> {
+pub fn copied_group_rows(spec: &JobSpec, folders: &SharedFolders, limits: &FormulaLimits) -> Option<u64> {
     let JobKind::Map { input: TableInput::Shared { path, .. }, schema, .. } = &spec.kind else { return None };
     (spec.copy_chunks && !spec.reduces()).then_some(())?;
-    let file = ColumnarFile::open(schema.format, File::open(path).and_then(Source::file).ok()?).ok()?;
+    let file = ColumnarFile::open(schema.format, Source::file(folders.open(None, path.as_ref()).ok()?).ok()?).ok()?;
     JobProgram::compile(spec, limits, TierChoice::Auto).ok()?.copied_group_rows(&file)
 }
 
@@ -42,7 +42,7 @@ impl OutputTarget {
     pub fn delegate(&self, spec: &mut JobSpec, codec: Option<Codec>) {
         self.options.set_sink(spec, &self.location, self.mode, codec, "");
         spec.output_read = self.overwritten_read().or(spec.output_read.take());
-        spec.copied_group_rows = copied_group_rows(spec, &self.limits);
+        spec.copied_group_rows = copied_group_rows(spec, &SharedFolders::Any, &self.limits);
     }
 }
 
@@ -52,7 +52,7 @@ impl DatasetWriter {
         if self.options.direct {
             self.options.set_sink(spec, &self.folder.root, self.mode, Some(self.splitter.codec), &self.run.id);
             spec.output_read = self.read.clone().filter(|_| self.mode.replaces_rows());
-            spec.copied_group_rows = copied_group_rows(spec, &self.limits);
+            spec.copied_group_rows = copied_group_rows(spec, &SharedFolders::Any, &self.limits);
         }
     }
 

@@ -10,7 +10,7 @@ mod overlap;
 mod repeat;
 pub mod split;
 
-pub use direct::WorkerRun;
+pub use direct::{WorkerRun, copied_group_rows};
 pub use late::RunWatch;
 
 use crate::error::DatasetError;
@@ -21,6 +21,7 @@ use quipu_calc::program::JobProgram;
 use quipu_calc::run_ids::{identity_of_key, with_identity};
 use quipu_calc::table::columnar::Codec;
 use quipu_node::config::LimitsConfig;
+use quipu_node::files::SharedFolders;
 use quipu_node::objects::{ObjectStores, ObjectUrl, is_url};
 use quipu_spec::dataset::{CommitMode, DatasetFile, DatasetRead, FILE_ROWS};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -158,7 +159,7 @@ impl OutputTarget {
     /// Notes the [versions](crate::OpenDataset::versions) of a table that the job reads. If one is of this dataset, an overwrite
     /// fails after any other commit.
     pub fn note_read(&mut self, versions: &[DatasetVersion]) {
-        let own = versions.iter().filter(|version| version.is_of(&self.location));
+        let own = versions.iter().filter(|version| version.is_of(&self.location, &SharedFolders::Any));
         self.read = own.chain(&self.read).min_by_key(|version| version.read_at).cloned();
     }
 

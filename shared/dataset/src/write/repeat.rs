@@ -30,7 +30,12 @@ pub(super) fn fingerprint(spec: &JobSpec) -> BTreeMap<String, String> {
     };
     let bindings = Vec::from_iter(spec.bindings.iter().filter(|(name, _)| !is_converted(name)));
     let JobSpec { set, lets, select, over, draws, by, reductions, aggregates, results, .. } = spec;
-    let job = json!([kind, bindings, set, lets, select, over, draws, by, reductions, aggregates, results]);
+    let mut job = json!([kind, bindings, set, lets, select, over, draws, by, reductions, aggregates, results]);
+    // Stored fingerprints lack these fields, so they count only where a job has one.
+    let shaping = json!([spec.by_names, spec.having, spec.order_by, spec.unique, spec.drop, spec.rename]);
+    if shaping != json!([[], null, [], null, [], {}]) {
+        job = json!([job, shaping]);
+    }
     let digest = |value: Value| blake3::hash(value.to_string().as_bytes()).to_hex()[..DIGEST_DIGITS].to_owned();
     [("job", job)].into_iter().chain(input).map(|(name, value)| (name.to_owned(), digest(value))).collect()
 }

@@ -301,6 +301,7 @@ fn events() -> Vec<WorkerEvent> {
             failed: 1,
             errors: vec![RowError::new(4_100, Code::IntOverflow, "too large")],
             payload,
+            run_bytes: RunBytes { read: 4, fetched: 3, written: 2, spilled: 1 },
         },
     };
     let rows = Payload::Inline(Bytes::from_static(b"rows"));

@@ -64,7 +64,7 @@ pub struct ObjectStores {
     retry_for: Duration,
     cache_bytes: u64,
     cache: OnceLock<read::BlockCache>,
-    clients: Mutex<HashMap<String, Client>>,
+    clients: Arc<Mutex<HashMap<String, Client>>>,
 }
 
 /// The client of one bucket or web server.
@@ -129,6 +129,19 @@ impl ObjectStores {
     pub fn of_node(limits: &LimitsConfig, prefixes: [Vec<String>; 2], networks: Vec<Network>) -> Self {
         let [inputs, outputs] = prefixes.map(SharedUrls::Below);
         Self { inputs, outputs, networks: Some(networks), ..Self::of_user(limits) }
+    }
+
+    /// Returns the same stores for a tenant that may read only `inputs`. They share their connections.
+    pub fn reading_only(&self, inputs: SharedUrls) -> Self {
+        Self {
+            inputs,
+            outputs: SharedUrls::Below(Vec::new()),
+            networks: self.networks.clone(),
+            retry_for: self.retry_for,
+            cache_bytes: self.cache_bytes,
+            cache: OnceLock::new(),
+            clients: Arc::clone(&self.clients),
+        }
     }
 
     fn client(&self, url: &ObjectUrl) -> Result<Client, ObjectError> {

@@ -107,6 +107,13 @@ pub fn sorted_values(runs: &[Bytes]) -> Vec<&[u8]> {
     in_key_order(&runs).map(|entry| entries_of(entry).next().map_or(&[][..], |entry| entry.states)).collect()
 }
 
+/// Returns one run of the `limit` entries with the lowest keys.
+pub fn first_entries(runs: &[Bytes], limit: usize) -> Bytes {
+    let (runs, mut first) = (Vec::from_iter(runs.iter().map(|run| &run[..])), Vec::new());
+    in_key_order(&runs).take(limit).for_each(|entry| first.extend_from_slice(entry));
+    first.into()
+}
+
 /// Returns the bytes of each entry. It takes 40 bytes of memory for each.
 fn in_key_order<'a>(runs: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let mut entries = Vec::new();

@@ -122,6 +122,20 @@ impl TableSummary {
         rows: Range<u64>,
         memory: &Arc<RunMemory>,
     ) -> Result<Self, TableError> {
+        Self::with_blocks(pieces, schema, rows, memory, &mut |_| {})
+    }
+
+    /// The same, and shows each block to `inspect`. A block has the columns that formulas can read.
+    ///
+    /// # Errors
+    /// As [`Self::of`].
+    pub fn with_blocks(
+        pieces: Arc<Pieces>,
+        schema: &TableSchema,
+        rows: Range<u64>,
+        memory: &Arc<RunMemory>,
+        inspect: &mut dyn FnMut(&Block),
+    ) -> Result<Self, TableError> {
         let (mut summary, mut block) = (Self::empty(schema)?, Block::default());
         let wanted: Vec<usize> = (0..summary.columns.len()).filter(|place| summary.columns[*place].is_some()).collect();
         if schema.format.is_columnar() {
@@ -136,12 +150,14 @@ impl TableSummary {
             let mut reader = ColumnarReader::of_parts((pieces, Arc::default()), schema, request, memory)?;
             while reader.next_block(&mut block)?.is_some() {
                 summary.add(&block);
+                inspect(&block);
             }
         } else {
             let (bytes, _charge) = pieces.records(schema, memory)?;
             let (mut reader, mut records) = (TableReader::new(schema, &wanted, &bytes, rows.start)?, Vec::new());
             while reader.next_block(&mut block, &mut records)? > 0 {
                 summary.add(&block);
+                inspect(&block);
             }
         }
         Ok(summary)

@@ -40,9 +40,12 @@ pub enum ColumnRole {
 pub type ColumnRoles = BTreeMap<String, BTreeSet<ColumnRole>>;
 
 impl ColumnRole {
+    /// The name in [`ColumnRoles`] whose roles every column has.
+    pub const ALL_COLUMNS: &str = "\0";
+
     /// Returns whether a column has this role, under its variable or its header.
     pub fn applies(self, roles: &ColumnRoles, column: &TableColumn) -> bool {
-        let names = [column.variable.as_str(), column.name.trim()];
+        let names = [column.variable.as_str(), column.name.trim(), Self::ALL_COLUMNS];
         names.iter().any(|name| roles.get(&name.to_lowercase()).is_some_and(|own| own.contains(&self)))
     }
 }

@@ -23,6 +23,14 @@ use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, TableSchema};
 use std::sync::Arc;
 
+/// The metadata of a field that only serves to sort the rows.
+const SORT_KEY: &str = "quipu:sort_key";
+
+/// Whether a column only serves to sort the rows, and is not written.
+pub fn is_sort_key(field: &Field) -> bool {
+    field.metadata().get(SORT_KEY).is_some()
+}
+
 /// The type of a computed column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResultColumn {
@@ -86,7 +94,8 @@ impl OutputColumns {
         }
         let mut columns = Self::new(&fields, layout, results);
         if let Some(types) = types.filter(|types| !types.metadata().is_empty()) {
-            let unchanged = layout.inputs().filter_map(|input| Some(fields.get(input)?.name().as_str())).collect();
+            let unchanged = layout.inputs().filter(|input| layout.new_name(*input).is_none());
+            let unchanged = unchanged.filter_map(|input| Some(fields.get(input)?.name().as_str())).collect();
             columns.schema = Arc::new(output_types(types.metadata(), columns.schema.fields().to_vec(), &unchanged));
         }
         Ok(columns)
@@ -101,11 +110,24 @@ impl OutputColumns {
     fn new(inputs: &[Field], layout: &OutputLayout, results: Vec<ResultColumn>) -> Self {
         let mut computed = layout.names().iter().zip(&results);
         let field = |cell: &OutputCell| match cell {
-            OutputCell::Input(input) => inputs.get(*input).cloned(),
+            OutputCell::Input(input) => {
+                inputs.get(*input).map(|own| own.clone().with_name(layout.new_name(*input).unwrap_or(own.name())))
+            }
             OutputCell::Computed(_) => computed.next().map(|(name, result)| Field::new(name, result.data_type(), true)),
         };
         let fields: Vec<Field> = layout.cells().iter().filter_map(field).collect();
         Self { schema: Arc::new(Schema::new(fields)), layout: layout.clone(), results }
+    }
+
+    /// The same with these further columns at the end, which only serve to sort the rows: see [`is_sort_key`].
+    pub fn with_sort_keys(mut self, keys: &[(usize, String)], types: &[ResultColumn]) -> Self {
+        let field = |((_, name), ty): (&(usize, String), &ResultColumn)| {
+            Arc::new(Field::new(name, ty.data_type(), true).with_metadata([(SORT_KEY.to_owned(), String::new())]))
+        };
+        let fields = Vec::from_iter(self.schema.fields().iter().cloned().chain(keys.iter().zip(types).map(field)));
+        self.results.extend(types);
+        let schema = Arc::new(Schema::new_with_metadata(fields, self.schema.metadata().clone()));
+        Self { schema, layout: self.layout.with_computed(keys), results: self.results }
     }
 
     /// The same with another type for the column of an input. Call it before [`Self::with_inputs`].

@@ -3,7 +3,7 @@
 use super::Cell;
 use quipu_spec::block::{RowState, Values};
 use quipu_spec::job::{TableColumn, TableSchema};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 /// One column of an output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -24,6 +24,8 @@ pub struct OutputLayout {
     witness: usize,
     /// Whether every input comes first, in the source's order.
     keeps_inputs: bool,
+    /// The names of the inputs that the output renames, by their indexes in the source.
+    renamed: BTreeMap<usize, String>,
 }
 
 impl OutputLayout {
@@ -33,13 +35,39 @@ impl OutputLayout {
         let formulas = computed.iter().map(|(formula, _)| OutputCell::Computed(*formula));
         let cells = (0..inputs).map(OutputCell::Input).chain(formulas).collect();
         let names = computed.into_iter().map(|(_, name)| name).collect();
-        Self { cells, names, witness, keeps_inputs: true }
+        Self { cells, names, witness, keeps_inputs: true, renamed: BTreeMap::new() }
     }
 
     /// Chosen columns. `names` are those of the computed ones, in their order; the formula `witness` is evaluated whatever is
     /// chosen.
     pub fn chosen(cells: Vec<OutputCell>, names: Vec<String>, witness: usize) -> Self {
-        Self { cells, names, witness, keeps_inputs: false }
+        Self { cells, names, witness, keeps_inputs: false, renamed: BTreeMap::new() }
+    }
+
+    /// The same with new names for the columns at these indexes.
+    pub fn with_names(mut self, new_names: &BTreeMap<usize, String>) -> Self {
+        let mut computed = self.names.iter_mut();
+        for (index, cell) in self.cells.iter().enumerate() {
+            let own = matches!(cell, OutputCell::Computed(_)).then(|| computed.next()).flatten();
+            match (new_names.get(&index), own, *cell) {
+                (Some(name), Some(own), _) => own.clone_from(name),
+                (Some(name), None, OutputCell::Input(input)) => drop(self.renamed.insert(input, name.clone())),
+                _ => {}
+            }
+        }
+        self
+    }
+
+    /// The same with further computed columns at the end, each given by its formula and its name.
+    pub fn with_computed(mut self, computed: &[(usize, String)]) -> Self {
+        self.cells.extend(computed.iter().map(|(formula, _)| OutputCell::Computed(*formula)));
+        self.names.extend(computed.iter().map(|(_, name)| name.clone()));
+        self
+    }
+
+    /// The name of an input in the output, if it is renamed.
+    pub fn new_name(&self, input: usize) -> Option<&str> {
+        self.renamed.get(&input).map(String::as_str)
     }
 
     /// The same where inputs have other places, such as those in a block. One that has none is left out.
@@ -60,12 +88,18 @@ impl OutputLayout {
         Self { cells: cells.collect(), witness: place(self.witness), ..self.clone() }
     }
 
+    /// The same with another formula that is always evaluated.
+    pub fn with_witness(self, witness: usize) -> Self {
+        Self { witness, ..self }
+    }
+
     /// The layout of its columns at these indexes.
     pub fn projected(&self, indexes: &[usize]) -> Self {
         let headers = self.headers(|_| "");
         let computed = indexes.iter().filter(|index| matches!(self.cells[**index], OutputCell::Computed(_)));
         let names = computed.map(|index| headers[*index].to_owned()).collect();
-        Self::chosen(indexes.iter().map(|index| self.cells[*index]).collect(), names, self.witness)
+        let cells = indexes.iter().map(|index| self.cells[*index]).collect();
+        Self { renamed: self.renamed.clone(), ..Self::chosen(cells, names, self.witness) }
     }
 
     /// Its columns.
@@ -109,7 +143,7 @@ impl OutputLayout {
     pub fn headers<'a>(&'a self, input: impl Fn(usize) -> &'a str) -> Vec<&'a str> {
         let mut names = self.names.iter();
         let name = |cell: &OutputCell| match cell {
-            OutputCell::Input(place) => input(*place),
+            OutputCell::Input(place) => self.new_name(*place).unwrap_or_else(|| input(*place)),
             OutputCell::Computed(_) => names.next().map_or("", String::as_str),
         };
         self.cells.iter().map(name).collect()

@@ -6,12 +6,14 @@ mod verify;
 
 pub use print::print_list;
 
-use crate::cmd::on_end::OnEnd;
+use crate::cmd::filter::FilterArgs;
+use crate::cmd::flags::choice;
 use crate::cmd::patience::Patience;
+use crate::cmd::queue::OnEnd;
 use crate::cmd::runner;
-use crate::cmd::select::{self, FilterArgs, JobChoice, Selector, Selectors, resolve, resolve_one};
+use crate::cmd::select::{self, JobChoice, JobFilter, Selector, Selectors, resolve, resolve_one};
 use crate::cmd::waiting::warn_without_workers;
-use crate::cmd::{Context, Session, parse};
+use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
 use clap::{Args, Subcommand};
@@ -100,7 +102,7 @@ pub struct ListArgs {
     #[arg(long)]
     newest: bool,
     /// Output format: table, json, ndjson, csv or tsv
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
     #[command(flatten)]
     filter: FilterArgs,
@@ -112,7 +114,7 @@ pub struct ShowArgs {
     #[arg(value_name = "JOB", value_parser = select::selectors)]
     job: Selectors,
     /// Output format: table or json
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 
@@ -141,7 +143,7 @@ pub struct RetryArgs {
 #[derive(Debug, Args)]
 pub struct SetArgs {
     /// Priority from -100 to 100; higher runs first
-    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = parse::priority)]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = crate::cmd::argv::priority)]
     priority: i8,
     #[command(flatten)]
     jobs: SelectArgs,
@@ -163,7 +165,7 @@ impl SelectArgs {
             .iter()
             .flat_map(|s| s.iter())
             .any(|s| !matches!(s, JobChoice::Numbered(Selector::One(_)) | JobChoice::Named(_)));
-        let filter = if several { self.filter.or_states(states) } else { self.filter };
+        let filter = if several { self.filter.0.or_states(states) } else { self.filter.0 };
         let jobs = resolve(session, &self.jobs, &filter).await?;
         Ok(Selected { several: several || jobs.len() > 1, jobs })
     }
@@ -176,7 +178,7 @@ struct Selected {
 
 impl Selected {
     /// Adds the jobs that waited for these, as far as they fit the filter.
-    async fn add_dependents(&mut self, session: &Session, filter: &FilterArgs) -> Result<(), Failure> {
+    async fn add_dependents(&mut self, session: &Session, filter: &JobFilter) -> Result<(), Failure> {
         let mut all: BTreeSet<JobId> = self.jobs.iter().copied().collect();
         for job in &self.jobs {
             let query = JobQuery { dependents_of: Some(*job), ..filter.query(usize::MAX)? };
@@ -210,7 +212,8 @@ impl JobCommand {
                 let job = session.service.job(resolve_one(session, &args.job).await?).await?;
                 // A job can be shown even if its spec cannot be read.
                 let detail = session.service.job_detail(job.id).await.ok();
-                print::job(args.format, &job, detail.as_ref(), &mut io::stdout().lock())
+                let stages = session.service.job_attempts(job.id).await.map(|list| list.stages).unwrap_or_default();
+                print::job(args.format, &job, detail.as_ref(), &stages, &mut io::stdout().lock())
                     .map_err(|error| Failure::write(&error, &"standard output"))
             }
             Self::Wait(args) => {
@@ -233,7 +236,7 @@ impl JobCommand {
                 retry(session, Selected { jobs: lost(session, selected.jobs).await?, several: true }).await
             }
             Self::Retry(args) => {
-                let dependents = args.with_dependents.then(|| args.select.filter.clone().or_states(&UNDONE));
+                let dependents = args.with_dependents.then(|| args.select.filter.0.clone().or_states(&UNDONE));
                 let mut selected = args.select.resolve(session, &UNDONE).await?;
                 if let Some(filter) = dependents {
                     selected.add_dependents(session, &filter).await?;

@@ -6,6 +6,7 @@ use crate::output::harmless::{write_json_line, write_pretty_json};
 use crate::output::table::TextTable;
 use quipu_api::detail::JobDetail;
 use quipu_api::service::{JobState, JobView, ShardCounts};
+use quipu_api::stages::StageView;
 use quipu_calc::render::record::csv_line;
 use quipu_master_core::calendar::rfc3339;
 use quipu_spec::job::{Dependency, DependencyEnd};
@@ -13,6 +14,8 @@ use std::io::{self, Write};
 
 const HEADER: [&str; 11] =
     ["job", "kind", "state", "priority", "rows", "failed", "seconds", "name", "submitted", "namespace", "labels"];
+const STAGE_HEADER: [&str; 10] =
+    ["stage", "state", "seconds", "rows", "shards", "median s", "longest s", "runs MB", "spilled MB", "exchanged MB"];
 
 pub fn jobs(format: Format, jobs: &[JobView], out: &mut dyn Write) -> io::Result<()> {
     print_list(format, jobs, &HEADER, list_cells, out)
@@ -79,7 +82,13 @@ pub fn print_list<T: serde::Serialize>(
     }
 }
 
-pub fn job(format: Format, job: &JobView, detail: Option<&JobDetail>, out: &mut dyn Write) -> io::Result<()> {
+pub fn job(
+    format: Format,
+    job: &JobView,
+    detail: Option<&JobDetail>,
+    stages: &[StageView],
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let warnings = detail.map_or(&[][..], |detail| &detail.warnings);
     let output = detail.and_then(|detail| Some(detail.spec.sink.as_ref()?.folder.clone()));
     if format != Format::Table {
@@ -90,6 +99,9 @@ pub fn job(format: Format, job: &JobView, detail: Option<&JobDetail>, out: &mut 
             }
             if let Some(output) = output {
                 document["output"] = output.into();
+            }
+            if !stages.is_empty() {
+                document["stages"] = serde_json::to_value(stages)?;
             }
             write_pretty_json(out, &document)
         } else {
@@ -123,17 +135,39 @@ pub fn job(format: Format, job: &JobView, detail: Option<&JobDetail>, out: &mut 
         ("attempts speculative", job.shards.speculative.to_string()),
         ("trace", job.traceparent.clone().unwrap_or_default()),
     ];
+    lines.extend(job.progress.iter().map(|progress| ("progress", format!("{} %, {progress}", progress.permille / 10))));
     lines.extend(output.map(|output| ("output", output)));
     if detail.is_some_and(|detail| detail.spec.commit.as_ref().is_some_and(|commit| commit.by_client)) {
         lines.push(("commit", "by the client, after the job has succeeded".into()));
     }
     lines.extend(warnings.iter().map(|warning| ("warning", warning.clone())));
+    lines.extend(stages.iter().flat_map(StageView::warnings).map(|warning| ("bottleneck", warning)));
     lines.extend(job.error.iter().map(|error| ("error", format!("{} ({})", error.message, error.code))));
     lines.extend(job.row_errors.iter().map(|error| ("failed row", format!("{error} ({})", error.code))));
     for (name, value) in lines {
         writeln!(out, "{name:<21} {}", sanitise(&value))?;
     }
+    if stages.len() > 1 {
+        writeln!(out)?;
+        print_list(Format::Table, stages, &STAGE_HEADER, stage_cells, out)?;
+    }
     Ok(())
+}
+
+fn stage_cells(stage: &StageView) -> Vec<String> {
+    let megabytes = |bytes: u64| format!("{:.1}", bytes as f64 / 1e6);
+    vec![
+        stage.name.clone(),
+        stage.state.to_string(),
+        seconds(stage.elapsed_ms),
+        stage.rows.map(|rows| rows.to_string()).unwrap_or_default(),
+        stage.shards.to_string(),
+        stage.shard_times.map(|times| seconds(times.median_ms)).unwrap_or_default(),
+        stage.shard_times.map(|times| seconds(times.max_ms)).unwrap_or_default(),
+        megabytes(stage.written_bytes),
+        megabytes(stage.spilled_bytes),
+        megabytes(stage.exchanged_bytes),
+    ]
 }
 
 fn state(job: &JobView) -> String {
@@ -181,7 +215,7 @@ mod tests {
             ..view(JobId(17))
         };
         let mut out = Vec::new();
-        job(Format::Table, &shown, None, &mut out).unwrap();
+        job(Format::Table, &shown, None, &[], &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         for (name, value) in [
             ("state", "queued, paused"),

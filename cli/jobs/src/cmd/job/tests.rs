@@ -73,7 +73,7 @@ async fn all_means_those_that_it_can_be_done_with() {
     let set = SetArgs { priority: -7, jobs: some("last") };
     assert_eq!(run(JobCommand::Set(set)).await, (vec!["set 6 -7".into()], Ok(())));
     let mut succeeded = some("all");
-    succeeded.filter.states = vec![JobState::Succeeded];
+    succeeded.filter.0.states = vec![JobState::Succeeded];
     let succeeded = JobCommand::Retry(RetryArgs { select: succeeded, with_dependents: false, lost: false });
     assert_eq!(run(succeeded).await.0, ["retry 1", "retry 2"]);
 }

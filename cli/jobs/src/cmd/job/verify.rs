@@ -1,6 +1,7 @@
 //! `quipu job verify`: executes shards of a finished job again, and checks statements that were made so.
 
 use super::wait;
+use crate::cmd::flags::choice;
 use crate::cmd::patience::Patience;
 use crate::cmd::runner::verdict;
 use crate::cmd::select::{self, Selectors, resolve_one};
@@ -35,7 +36,7 @@ pub struct VerifyJobArgs {
     pub(super) statement: Option<PathBuf>,
 
     /// Output format: table, or json for the signed statement
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table")]
+    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "table", value_parser = choice(Format::CHOICES))]
     format: Format,
 }
 

@@ -1,7 +1,7 @@
 //! `quipu check`: every error of a workbook, without a pass over its table.
 
 use super::{OpenBook, print, require_sound};
-use crate::cmd::{Context, Session, lookup};
+use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure};
 use clap::Args;
 use quipu_calc::workbook::json_schema;
@@ -55,19 +55,5 @@ impl CheckArgs {
             session.ui.alert("there is no table, so column names were not checked; give one as INPUT");
         }
         print(&format_args!("{}: {} cells, no errors", path.display(), plan.cells.len()))
-    }
-}
-
-impl OpenBook {
-    fn check_lookups(&mut self, session: &Session) -> Result<(), Failure> {
-        for (name, input) in &self.tables {
-            let Some(name) = name else { continue };
-            let own = self.book.lookups[name].clone();
-            let loaded = lookup::load(session, input, &own.join)?;
-            if let Err(error) = loaded.check(name, session.formula_limits.effective().lookup_bytes_max) {
-                self.book.refuse(&own.table.at, error.code(), error.to_string());
-            }
-        }
-        Ok(())
     }
 }

@@ -1,157 +1,82 @@
-//! Workbooks on the command line: `quipu run`, `quipu check` and `quipu explain`. Here their files and tables are opened.
+//! Workbooks on the command line: `quipu run`, `quipu check` and `quipu explain`.
 
 mod check;
 mod explain;
-mod run;
-mod trial;
 
 pub use check::CheckArgs;
 pub(crate) use explain::{as_dot, as_table};
-pub use run::WorkbookArgs;
+pub use quipu_run::workbook::BookFolder;
+pub(crate) use quipu_run::workbook::{OpenBook, require_sound};
 
-use crate::cmd::input::{InputTable, TableUse};
-use crate::cmd::{Context, Session, lookup};
-use crate::failure::{Exit, Failure};
-use quipu_calc::formula::FunctionLibrary;
-use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable, Workbook};
-use quipu_spec::error::Code;
-use quipu_spec::evaluation::FormulaLimits;
+use crate::cmd::args::{JobArgs, OutputArgs};
+use crate::cmd::output_args::DatasetArgs;
+use crate::cmd::{Context, parse};
+use crate::failure::Failure;
+use clap::Args;
+use quipu_run::workbook::{WorkbookCommand, print};
 use quipu_spec::job::Scalar;
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-/// The folder of a workbook, which none of its paths may leave.
-#[derive(Clone)]
-pub struct BookFolder(pub PathBuf);
+/// Run a workbook: a TOML file of formulas, lookups, totals and groups that refer to each other
+///
+/// Its results are `rows`, `reduce` and each group. Those with a file under `[output]` are written there once all
+/// passes have succeeded. If there is none, or with --show, -o or -O, one result is written as by `quipu map`.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  quipu run sales.toml
+  quipu run sales.toml march.csv -v vat=0.11 --show region -O table
+  quipu run sales.toml /srv/in/days/ --shared -o /srv/out/sales/ --direct
+  quipu run sales.toml --test
 
-impl BookFolder {
-    /// Where a path of the workbook is. Its text was checked when the workbook was read; here its links are.
-    pub fn resolve(&self, path: &str) -> Result<PathBuf, String> {
-        if path.contains("://") {
-            return Ok(path.into());
-        }
-        let folder = Path::new(".").join(&self.0).canonicalize().map_err(|error| error.to_string())?;
-        let whole = folder.join(path);
-        // An output need not be there yet.
-        let there = whole.ancestors().find(|part| part.symlink_metadata().is_ok()).unwrap_or(&whole);
-        match there.canonicalize() {
-            // A file of this name is not standard input.
-            Ok(real) if real.starts_with(&folder) => Ok(if path == "-" { whole } else { self.0.join(path) }),
-            _ => Err(format!("{path} follows a symbolic link that leads out of the workbook's directory")),
-        }
-    }
+A workbook (docs/WORKBOOKS.md):
+  input.paths = ['sales.csv']
+  set.revenue = 'price * qty'
+  set.share = 'revenue / region.total'
+  group.region.total = 'sum(revenue)'")]
+pub struct WorkbookArgs {
+    /// The workbook
+    book: PathBuf,
 
-    /// Reads a workbook of this folder from its text.
-    pub fn read(&self, name: &str, text: &str, limits: &FormulaLimits) -> Workbook {
-        let read = |path: &str| read_text(&self.resolve(path)?, limits).map_err(|error| error.to_string());
-        Workbook::read(name, text, limits, &read)
-    }
+    /// A table to use instead of the workbook's input
+    #[arg(value_name = "INPUT")]
+    inputs: Vec<PathBuf>,
+
+    /// Override a variable of the workbook; repeatable
+    #[arg(short = 'v', long = "var", value_name = "NAME=VALUE", value_parser = parse::binding)]
+    vars: Vec<(String, Scalar)>,
+
+    /// Compute only this result: rows, reduce, or the name of a group
+    #[arg(long, value_name = "RESULT")]
+    show: Option<String>,
+
+    /// Run the workbook's tests instead (exit code 1 if one fails)
+    #[arg(long, conflicts_with_all = ["inputs", "show", "shared", "output", "format"])]
+    test: bool,
+
+    /// Don't upload: every node of the cluster can open the input by its path
+    ///
+    /// The input must be in a directory listed in cluster.shared_paths.
+    #[arg(long)]
+    shared: bool,
+
+    #[command(flatten)]
+    output: OutputArgs,
+
+    #[command(flatten)]
+    dataset: DatasetArgs,
+
+    #[command(flatten)]
+    job: JobArgs,
 }
 
-/// The text of a file, or enough of it to show that it is too long.
-fn read_text(path: &Path, limits: &FormulaLimits) -> io::Result<String> {
-    if !path.metadata()?.is_file() {
-        return Err(io::Error::other("it is not a file"));
+impl WorkbookArgs {
+    pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        let Self { book, inputs, vars, show, test, shared, output, dataset, job } = self;
+        let (name, deadline_ms, queue) = (job.name(), job.deadline_ms(), job.queue()?);
+        let (output, dataset, job) = (output.0, dataset.0, job.options());
+        WorkbookCommand { book, inputs, vars, show, test, shared, output, dataset, job, name, deadline_ms, queue }
+            .run(context)
+            .await
     }
-    let (mut bytes, max) = (Vec::new(), limits.effective().workbook_bytes_max);
-    if File::open(path)?.take(max as u64 + 1).read_to_end(&mut bytes)? > max {
-        return Ok(String::from_utf8_lossy(&bytes).into_owned());
-    }
-    String::from_utf8(bytes).map_err(io::Error::other)
-}
-
-/// A workbook with those of its tables that have been opened.
-pub(crate) struct OpenBook {
-    book: Workbook,
-    folder: BookFolder,
-    /// By the name of the lookup; the input has none.
-    tables: BTreeMap<Option<String>, InputTable>,
-    schemas: BookSchemas,
-}
-
-impl OpenBook {
-    pub async fn read(
-        context: &Context,
-        session: &Session,
-        path: &Path,
-        variables: &[(String, Scalar)],
-    ) -> Result<Self, Failure> {
-        let limits = &session.formula_limits;
-        let text = read_text(path, limits).map_err(|error| Failure::read(&error, &path.display()))?;
-        let folder = BookFolder(path.parent().map(Path::to_owned).unwrap_or_default());
-        let mut book = folder.read(&path.file_name().unwrap_or_default().to_string_lossy(), &text, limits);
-        let of_cluster = session.cluster_functions(context).await?;
-        let own = FunctionLibrary::read(&context.config().functions.define);
-        book.complete(|symbols, formulas| {
-            quipu_calc::formula::add_needed(&mut symbols.definitions, &[&own, &of_cluster], formulas);
-        });
-        for (name, value) in variables {
-            if let Err(message) = book.set_variable(name, value.clone()) {
-                book.refuse(&Default::default(), Code::BadWorkbook, format!("-v: {message}"));
-            }
-        }
-        Ok(Self { book, folder, tables: BTreeMap::new(), schemas: BookSchemas::default() })
-    }
-
-    /// Opens all tables, `inputs` in place of the workbook's own. One that can't be opened is an error of the workbook.
-    pub(crate) async fn open_tables(&mut self, session: &Session, inputs: &[PathBuf]) -> Result<(), Failure> {
-        for (name, table) in self.book.tables() {
-            let given = if name.is_none() { inputs } else { &[] };
-            if given.is_empty() && table.paths.is_empty() {
-                continue;
-            }
-            match self.open_table(session, &table, given).await {
-                Ok(mut opened) => {
-                    if let Some(lookup) = name.as_ref().and_then(|name| self.book.lookups.get(name)) {
-                        opened.type_open_ends(&lookup.join);
-                    }
-                    self.schemas.insert(name.as_deref(), opened.schema.clone());
-                    self.tables.insert(name, opened);
-                }
-                Err(failure) if failure.exit == Exit::Interrupted || !given.is_empty() => return Err(failure),
-                Err(failure) => self.book.refuse(&table.at, Code::UnreadableTable, failure.message),
-            }
-        }
-        Ok(())
-    }
-
-    async fn open_table(&self, session: &Session, table: &BookTable, given: &[PathBuf]) -> Result<InputTable, Failure> {
-        let paths = match given {
-            [] => table.paths.iter().map(|path| self.folder.resolve(path)).collect(),
-            given => Ok(given.to_vec()),
-        };
-        let mut options = table.dialect.clone();
-        options.extend((!table.types.is_empty()).then(|| format!("--types={}", table.types_text())));
-        let usage = TableUse::of_formulas(self.book.formulas(), self.book.keys(), &session.formula_limits);
-        let opened = lookup::open_table(session, &options, &paths.map_err(Failure::usage)?, usage).await?;
-        // A folder or a pattern may have links among its files.
-        for name in opened.names().filter(|_| given.is_empty()) {
-            let within = Path::new(name).strip_prefix(&self.folder.0).ok().and_then(Path::to_str);
-            self.folder.resolve(within.unwrap_or(name)).map_err(Failure::usage)?;
-        }
-        Ok(opened)
-    }
-
-    /// The plan for these results, or for the workbook's own choice. Errors name files as the shell finds them.
-    pub fn plan(&self, session: &Session, wanted: Option<Vec<String>>) -> BookPlan {
-        let wanted = wanted.unwrap_or_else(|| self.book.default_results());
-        let mut plan = self.book.plan(&self.schemas, &wanted, &session.formula_limits);
-        for error in &mut plan.errors {
-            error.file = self.folder.0.join(&error.file).display().to_string();
-        }
-        plan
-    }
-}
-
-/// Prints the errors of a plan, a line each, and fails if there are any.
-pub(crate) fn require_sound(session: &Session, plan: &BookPlan) -> Result<(), Failure> {
-    plan.errors.iter().for_each(|error| session.ui.say(format_args!("{error}")));
-    if plan.errors.is_empty() { Ok(()) } else { Err(Failure::silent(Exit::Data)) }
-}
-
-fn print(line: &dyn std::fmt::Display) -> Result<(), Failure> {
-    use io::Write;
-    writeln!(io::stdout(), "{line}").map_err(|error| Failure::write(&error, &"standard output"))
 }

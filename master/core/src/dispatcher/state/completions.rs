@@ -6,7 +6,7 @@ use crate::dispatcher::reducing;
 use crate::dispatcher::transfers::{
     OutputDestination, PullRequest, SHARD_OUTPUT_BYTES_MAX, StoredOutput, TransferError, TransferPeer, Transfers,
 };
-use crate::dispatcher::{Delivered, DispatcherMessage};
+use crate::dispatcher::{Delivered, DispatcherMessage, selecting};
 use crate::jobs::attempts::Announced;
 use crate::jobs::recheck::Recheck;
 use bytes::Bytes;
@@ -62,7 +62,7 @@ impl DispatcherState {
                 Payload::Ready { digest, .. } => *digest,
             };
             let record = OutputRecord::Inline(Bytes::copy_from_slice(&digest));
-            let stored = Ok(StoredOutput { rows: None, record });
+            let stored = Ok(StoredOutput::in_record(record));
             return self.delivered(Delivered { worker, lease, busy_us, counts: completed.output, stored });
         }
         let len = match &output.payload {
@@ -149,19 +149,16 @@ impl DispatcherState {
                 // Rates are in rows, which the shards of a stage do not have.
                 if Stage::of(lease.job).is_none() {
                     self.ctx.args.metrics.executed(&counts, busy_us);
-                    if let Some(entry) = self.ctx.job(lease.job) {
-                        entry.count_executed(counts.rows, busy_us);
-                    }
                     if let Some(node) = &made_by {
                         self.ctx.args.nodes.completed(node, counts.rows, busy_us);
                     }
                 }
-                let failed_row = counts.errors.first().map(|error| error.row);
+                let failed_row = selecting::stop_row(&self.ctx, &lease, counts.errors.first().map(|error| error.row));
                 let is_compared = self.core.verifies(lease.job);
                 let digest = if is_compared { stored.digest(&counts) } else { ResultDigest::default() };
                 let rows_left = counts.rows_left;
                 let event = SchedulerEvent::ShardCompleted { worker, lease, busy_us, failed_row, digest, rows_left };
-                self.step_with(event, Some(CompletedOutput { counts, stored, made_by }));
+                self.step_with(event, Some(CompletedOutput { counts, stored, made_by, busy_us }));
             }
             Err(TransferError::Broken(reason)) => {
                 self.attempt_failed(worker, lease, format!("its output was not fetched: {reason}"));
@@ -217,7 +214,7 @@ impl DispatcherState {
     }
 
     /// Adds a recorded completion to the job's state in memory.
-    fn count_recorded(&mut self, RecordedShard { completion: done, stored, .. }: &RecordedShard) {
+    fn count_recorded(&mut self, RecordedShard { completion: done, stored, hidden_rows, .. }: &RecordedShard) {
         let Some(entry) = self.ctx.job(done.job) else { return };
         let metrics = &self.ctx.args.metrics;
         metrics.shards_completed.inc();
@@ -241,6 +238,7 @@ impl DispatcherState {
             entry.end_results_before(&done.errors);
             entry.results.commit(done.first_row, done.rows, stored.clone());
         }
+        entry.results.count_rows(done.first_row + done.rows, *hidden_rows);
         if let Some(recheck) = &entry.recheck {
             recheck.compare(done.first_row, done.rows, &done.output, done.made_by.as_ref());
         }

@@ -4,7 +4,7 @@ use super::DispatcherState;
 use crate::dispatcher::DispatcherMessage;
 use crate::dispatcher::ending::{Ending, cancelled, deadline_passed};
 use crate::dispatcher::phase::{JobPhase, PendingEnd};
-use crate::dispatcher::reducing;
+use crate::dispatcher::{reducing, selecting};
 use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_store::StoreError;
@@ -69,6 +69,9 @@ impl DispatcherState {
             return self.phases.await_records(job, outcome);
         }
         self.show_progress(job);
+        if matches!(outcome, JobOutcome::Succeeded) {
+            self.measure_end(job);
+        }
         if matches!(outcome, JobOutcome::Succeeded) && entry.admitted.ends_with_stage() {
             self.step_storage(StorageEvent::InputsRead { job });
             reducing::prepare_stage(&self.ctx, &entry);
@@ -78,6 +81,11 @@ impl DispatcherState {
         if matches!(outcome, JobOutcome::Succeeded)
             && (self.merging.state.is_compacting(job) || reducing::end_pass(&self.ctx, &entry, &self.merging.permits))
         {
+            self.phases.begin_reducing(job);
+            return self.stop_attempts(job);
+        }
+        if selecting::begin(&self.ctx, &entry, &outcome, &self.merging.permits) {
+            self.measure_end(job);
             self.phases.begin_reducing(job);
             return self.stop_attempts(job);
         }
@@ -192,7 +200,13 @@ impl DispatcherState {
                 return self.ctx.not_recorded(job, "end of a job", &cause);
             }
         }
+        if self.ctx.job(job).is_none() {
+            self.ctx.attempts().close_unserved(job, unix_ms());
+        }
         ending.publish(&self.ctx, &mut self.spans, job);
+        if let Some(totals) = self.ctx.args.jobs.index(|index| index.awaited_totals(job)) {
+            self.cancel(totals);
+        }
         if is_cancelled && !ending.state.is_final() {
             self.end_unserved(job, cancelled(job));
         }

@@ -46,6 +46,7 @@ impl DispatcherState {
                     panic!("completion of job {job} shard {shard} was recorded without its output");
                 };
                 self.transfers.end_input(&lease);
+                self.measure_shard(job, rows, &output);
                 match Stage::of(job) {
                     Some(stage) => self.stage_shard_done(stage, lease, RowRange { first_row, rows }, output),
                     None => self.record(lease, RowRange { first_row, rows }, output),
@@ -135,6 +136,7 @@ impl DispatcherState {
         if is_first {
             self.ctx.args.metrics.job_queue.observe_time(entry.accepted_at.elapsed());
         }
+        self.measure_lease(lease.job);
         self.show_progress(lease.job);
     }
 

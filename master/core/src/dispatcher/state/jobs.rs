@@ -5,9 +5,9 @@ use crate::dispatcher::DispatcherMessage;
 use crate::dispatcher::ending::cancelled;
 use crate::dispatcher::serving;
 use crate::jobs::entry::JobEntry;
-use crate::jobs::index::Index;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_input::table_index::IndexProgress;
+use quipu_master_store::index::Index;
 use quipu_master_store::ledger::StorageRoom;
 use quipu_scheduler::SchedulerEvent;
 use quipu_scheduler::storage::StorageEvent;
@@ -64,20 +64,21 @@ impl DispatcherState {
         self.serving.open_next(&self.ctx, &mut self.phases);
     }
 
-    pub fn job_opened(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
+    pub fn job_opened(&mut self, job: JobId, opened: serving::OpenOutcome) {
         self.serve(job, opened);
         self.open_next();
     }
 
     /// Handles the end of an opening: schedules the job, returns it to the queue, or ends it.
-    pub(super) fn serve(&mut self, job: JobId, opened: Result<Arc<JobEntry>, ServiceError>) {
+    pub(super) fn serve(&mut self, job: JobId, opened: serving::OpenOutcome) {
         let is_cancelled = self.phases.end_opening(job);
         let is_overdue = self.serving.note_room(job, opened.as_ref().err()) >= Some(self.ctx.args.disk_wait);
         match opened {
             _ if is_cancelled => self.end_unserved(job, cancelled(job)),
             // The job's end was being written when its turn came, and may be durable by now.
             _ if self.phases.is_concluding(job) || self.ctx.args.jobs.is_over(job) => {}
-            Ok(entry) => {
+            Ok(None) => self.ctx.args.jobs.stop_serving(job, false),
+            Ok(Some(entry)) => {
                 let trace_id = trace_id_of(entry.traceparent.as_deref());
                 tracing::info!(job_id = %job, kind = entry.admitted.spec.kind.name(), trace_id, "job is served");
                 self.ctx.args.jobs.insert(Arc::clone(&entry));
@@ -106,6 +107,7 @@ impl DispatcherState {
             return None;
         }
         self.phases.resume(entry.id);
+        self.plan_figures(entry);
         entry.is_held.store(false, Ordering::Relaxed);
         // Its groups may have waited for disk space, or were just read from the job log.
         let has_groups = entry.recorded().groups().is_some();

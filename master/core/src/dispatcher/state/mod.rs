@@ -5,6 +5,7 @@ mod completions;
 mod conclusion;
 mod effects;
 mod exchange;
+mod figures;
 mod holding;
 mod jobs;
 mod outputs;

@@ -4,8 +4,9 @@ use super::DispatcherState;
 use crate::dispatcher::ending::{Ending, JobResult};
 use crate::dispatcher::merging::{CheckpointEnd, Compaction};
 use crate::dispatcher::phase::JobPhase;
-use crate::dispatcher::reducing::{self, PassEnd};
+use crate::dispatcher::reducing::PassEnd;
 use crate::jobs::entry::JobEntry;
+use crate::jobs::pieces::PIECE_BYTES;
 use quipu_api::service::ServiceError;
 use quipu_master_stages::partials::job_error;
 use quipu_master_store::record::ResultHead;
@@ -67,6 +68,7 @@ impl DispatcherState {
                     self.phases.keep_permit(job, permit);
                 }
             }
+            Ok(PassEnd::Selected(end)) => self.propose_end(&entry, end.into_ending(&entry)),
             Ok(PassEnd::Digest(digest)) => {
                 let Some(recheck) = &entry.recheck else { return };
                 self.end_reduced(
@@ -76,7 +78,7 @@ impl DispatcherState {
             }
             Err(error) => {
                 // Retry only when there is more disk space than this try has used.
-                let wanted = entry.results.drop_pieces() + reducing::PIECE_BYTES as u64;
+                let wanted = entry.results.drop_pieces() + PIECE_BYTES as u64;
                 self.hold_or_fail(job, wanted, error);
             }
         }

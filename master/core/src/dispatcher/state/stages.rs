@@ -10,6 +10,7 @@ use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::ServiceError;
 use quipu_calc::estimates::estimates_of_files;
 use quipu_master_input::assembly::IndexAssembly;
+use quipu_master_stages::figures::StageKey;
 use quipu_master_stages::graph::{FinalStage, StageGraph, StageOutput, StageStart, bytes_of, check_strict};
 use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::unix_ms;
@@ -65,6 +66,11 @@ impl DispatcherState {
             {
                 return self.fail_job(entry.id, error);
             }
+            // A stage that only repeats lost shards stays finished.
+            if done.cut.is_empty() && stage != Stage::Rows {
+                let units = Some(plan.rows_known);
+                self.ctx.attempts().figures(entry.id, |figures| figures.begin(StageKey::Own(stage), units));
+            }
             let mut plan = JobPlan { priority, is_paused: is_paused || self.is_waiting(entry.id, stage), ..plan };
             plan.verification.permille = if stage == Stage::Commit { 0 } else { self.verified_permille(entry) };
             // An earlier step may have failed the job.
@@ -98,14 +104,14 @@ impl DispatcherState {
     }
 
     pub(super) fn close_stage(&mut self, id: JobId) {
-        self.ctx.attempts().forget(id);
+        self.ctx.attempts().close_stage(id, unix_ms());
         self.transfers.end_job(self.ctx.epoch, id);
         self.peers.close_job(id);
     }
 
     /// Takes an output that the scheduler has accepted.
     pub(super) fn stage_shard_done(&mut self, stage: Stage, lease: Lease, units: RowRange, output: CompletedOutput) {
-        let CompletedOutput { counts, stored, made_by } = output;
+        let CompletedOutput { counts, stored, made_by, .. } = output;
         if let (Stage::Abort, Some(abort), OutputRecord::Inline(bytes)) =
             (stage, self.aborts.get_mut(&lease.job.owner()), &stored.record)
         {
@@ -132,10 +138,15 @@ impl DispatcherState {
             let progress = index.adopt(assembly);
             self.rows_indexed(entry.id, entry.charge_memory(self.ctx.args.opener.ledger.memory()).map(|()| progress));
         }
+        if let Some(rows) = self.stages.get(&entry.id).and_then(StageGraph::merged_rows) {
+            self.ctx.attempts().figures(entry.id, |figures| figures.set_merged_rows(rows));
+        }
+        self.show_progress(entry.id);
     }
 
     /// Ends an index stage. If the index is incomplete, a sequential pass replaces it, which also gives exact errors.
     fn end_index_stage(&mut self, job: JobId) {
+        self.measure_end(Stage::Index.id(job));
         if self.stop_stage(job, Stage::Index)
             && let Some(entry) = self.ctx.job(job)
             && entry.index.as_ref().is_some_and(|index| !index.is_built())
@@ -159,7 +170,11 @@ impl DispatcherState {
         }
         self.close_stage(stage.id(job));
         let (Some(graph), Some(entry)) = (self.stages.get_mut(&job), self.ctx.job(job)) else { return };
-        match graph.end(stage, outcome, self.phases.last_failure(job).unwrap_or("its workers were lost")) {
+        let ended = graph.end(stage, outcome, self.phases.last_failure(job).unwrap_or("its workers were lost"));
+        if ended.is_ok() {
+            self.measure_end(stage.id(job));
+        }
+        match ended {
             Ok(Some(file_list)) if self.phases.end_reducing(job) => {
                 let estimates = estimates_of_files(if entry.admitted.spec.reduces() { &file_list } else { &[] });
                 self.propose_end(&entry, Ending::of_result(&entry, Ok((ResultHead::Document(file_list), estimates))));

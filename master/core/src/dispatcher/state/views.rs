@@ -42,12 +42,22 @@ impl DispatcherState {
         // The scheduler forgets a job at its last completion, before that is recorded.
         let stage = self.stages_of(job).into_iter().find(|stage| *stage != Stage::Index);
         let counts = self.core.job_counts(stage.map_or(job, |stage| stage.id(job)));
+        let rows_total = entry.rows_total();
+        let rows_done = rows_total.map_or(done + running, |total| (done + running).min(total));
+        let progress = self.ctx.attempts().figures(job, |figures| {
+            figures.set_rows(rows_done, rows_total);
+            figures.progress()
+        });
         entry.update(|view| {
             if !view.state.is_final() {
-                view.rows_done = view.rows_total.map_or(done + running, |total| (done + running).min(total));
+                (view.rows_done, view.progress) = (rows_done, progress.flatten());
                 let ShardCounts { verified, verified_alone, .. } = view.shards;
                 view.shards = ShardCounts { done: shards, verified, verified_alone, ..counts.unwrap_or(view.shards) };
             }
         });
+        if let Some(owner) = entry.totals_for {
+            let completion = entry.view().completion().unwrap_or((0, 1));
+            self.ctx.attempts().figures(owner, |figures| figures.set_totals(completion, rows_done));
+        }
     }
 }

@@ -280,9 +280,10 @@ fn submission(
     let SubmitRequest { job, idempotency_key } = request;
     let mut spec: JobSpec = match job {
         Some(submit_request::Job::SpecJson(text)) => parse_json(text.as_bytes())?,
+        Some(submit_request::Job::QueryJson(text)) => quipu_plan::lower(&parse_json(text.as_bytes())?)?,
         Some(submit_request::Job::Formulas(Formulas { formulas })) => JobSpec::new(JobKind::Eval { formulas }),
         None => {
-            let message = "the request has no job; give spec_json or formulas";
+            let message = "the request has no job; give query_json, spec_json or formulas";
             return Err(Refusal::new(service::Code::NoJob, message));
         }
     };

@@ -116,7 +116,14 @@ fn bodies() -> Vec<(&'static str, Value)> {
     }));
     let tagged = json!({ "x": 1, "y": { "int": 1 }, "z": [1, { "tuple": ints(1) }] });
     let sink = json!({ "folder": "s3://lake/out/", "run": "0".repeat(32), "file_rows": 1 });
+    let draws = json!([{ "name": "x", "distribution": { "bernoulli": 0.5 } }]);
+    let query = json!({ "rows": 1, "seed": 1, "draws": draws, "formula": "1", "deadline_ms": 1 });
     bodies.extend([
+        ("/v1/queries", with(query.clone(), "output", json!({ "directory": "s3://lake/out/", "file_rows": 1 }))),
+        ("/v1/queries", json!({ "rows": 1, "draws": draws, "by": ["x"], "reduce": ["count"], "limit": 1 })),
+        // This URL is not allowed, which says nothing about the numbers.
+        ("/v1/queries", json!({ "table": { "paths": ["s3://lake/a"], "skip_lines": 1, "skip_footer": 1 } })),
+        ("/v1/queries", query),
         ("/v1/jobs", with(with(draw(json!({ "bernoulli": 0.5 })), "format", json!("csv")), "sink", sink)),
         ("/v1/tokens", json!({ "name": "t", "role": "read", "expires_in_ms": 1, "requests_per_s": 1 })),
         ("/v1/jobs:forget", json!({ "jobs": "all", "schedule": 1 })),

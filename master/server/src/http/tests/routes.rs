@@ -39,6 +39,7 @@ async fn every_route_answers() {
         ("GET", "/v1/jobs/1/explain", 200),
         ("DELETE", "/v1/jobs/1", 204),
         ("GET", "/v1/schedules", 200),
+        ("GET", "/v1/storage", 200),
         ("PUT", "/v1/uploads", 200),
         ("GET", "/v1/nodes", 200),
         ("GET", "/v1/nodes?state=up,lost&state=left", 200),

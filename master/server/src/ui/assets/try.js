@@ -343,7 +343,7 @@ async function follow(reply) {
     source.onmessage = ({ data }) => {
       const view = JSON.parse(data);
       state.textContent = view.state;
-      bar.value = view.rows_total ? (view.rows_done / view.rows_total) * 1000 : 0;
+      bar.value = view.progress?.permille ?? (view.rows_total ? (view.rows_done / view.rows_total) * 1000 : 0);
       if (['succeeded', 'failed', 'cancelled'].includes(view.state)) {
         source.close();
         resolve(view);

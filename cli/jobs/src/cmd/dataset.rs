@@ -1,0 +1,64 @@
+//! `quipu dataset`: maintains datasets.
+
+use crate::cmd::{Context, parse};
+use crate::failure::{Exit, Failure};
+use crate::output::destination::Destination;
+use clap::{Args, Subcommand};
+use quipu_dataset::DatasetFolder;
+use std::io::Write;
+use std::time::Duration;
+
+/// Maintain datasets written with -o DIR/
+#[derive(Debug, Subcommand)]
+pub enum DatasetCommand {
+    /// Remove the files left by unfinished runs, and print their names
+    ///
+    /// Only files that Quipu has written and that no manifest names are removed. An interrupted commit is completed.
+    #[command(after_long_help = "\
+Examples:
+  quipu dataset clean s3://lake/revenue/ --dry-run
+  quipu dataset clean revenue/ --older-than 2h")]
+    Clean(CleanArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct CleanArgs {
+    /// The dataset: a path or a URL
+    folder: String,
+
+    /// Keep unfinished runs that have written a file within this time; the others are aborted
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse::duration)]
+    older_than: Duration,
+
+    /// Clean a directory in which no run was ever committed, removing the files of all runs
+    #[arg(long)]
+    without_manifest: bool,
+
+    /// Print the names without removing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl DatasetCommand {
+    pub fn run(self, context: &Context) -> Result<(), Failure> {
+        let Self::Clean(CleanArgs { folder, older_than, without_manifest, dry_run }) = self;
+        let folder = DatasetFolder::new(&folder, &context.config().limits)?;
+        if !without_manifest && !folder.has_manifest()? {
+            // It may be a part of a dataset, or a copy of one.
+            return Err(Failure::new(
+                Exit::NoInput,
+                format!("{} has no manifest that lists its committed files", folder.root),
+            )
+            .hint("to remove the files of all runs, give --without-manifest"));
+        }
+        let mut out = Destination::open(None)?;
+        let paths = match dry_run {
+            true => folder.abandoned_files(older_than)?.collect::<Result<_, _>>()?,
+            false => folder.clean(older_than)?,
+        };
+        for path in paths {
+            writeln!(out, "{path}").map_err(|error| out.failure(&error))?;
+        }
+        out.commit()
+    }
+}

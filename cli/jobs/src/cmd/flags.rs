@@ -1,0 +1,58 @@
+//! Connects flags to the plain options of `quipu-run`, which knows no command line.
+
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+
+/// Declares `$args`, which clap parses as `$flags` and which dereferences to `$options`.
+macro_rules! options_from_flags {
+    ($args:ident($options:ident) from $flags:ident { $($field:ident),+ $(,)? }) => {
+        #[derive(Clone, Debug, Default)]
+        pub struct $args(pub $options);
+
+        impl std::ops::Deref for $args {
+            type Target = $options;
+
+            fn deref(&self) -> &$options {
+                &self.0
+            }
+        }
+
+        impl clap::FromArgMatches for $args {
+            fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+                Self::from_arg_matches_mut(&mut matches.clone())
+            }
+
+            fn from_arg_matches_mut(matches: &mut clap::ArgMatches) -> Result<Self, clap::Error> {
+                let $flags { $($field),+ } = $flags::from_arg_matches_mut(matches)?;
+                #[allow(clippy::needless_update, reason = "some options have fields that are no flags")]
+                Ok(Self($options { $($field,)+ ..Default::default() }))
+            }
+
+            fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+                Self::from_arg_matches(matches).map(|new| *self = new)
+            }
+        }
+
+        impl clap::Args for $args {
+            fn augment_args(command: clap::Command) -> clap::Command {
+                $flags::augment_args(command)
+            }
+
+            fn augment_args_for_update(command: clap::Command) -> clap::Command {
+                $flags::augment_args_for_update(command)
+            }
+        }
+    };
+}
+
+pub(crate) use options_from_flags;
+
+/// Returns the parser of one of these values, each with its name and its help.
+pub fn choice<T: Copy + Send + Sync>(
+    choices: &'static [(&'static str, T, &'static str)],
+) -> impl TypedValueParser<Value = T> {
+    let possible = |(name, _, help): &(&'static str, T, &'static str)| match *help {
+        "" => PossibleValue::new(*name),
+        help => PossibleValue::new(*name).help(help),
+    };
+    PossibleValuesParser::new(choices.iter().map(possible)).try_map(|name| quipu_run::parse::choice(choices, &name))
+}

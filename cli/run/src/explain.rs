@@ -1,0 +1,37 @@
+//! Describes a compiled formula.
+
+use quipu_calc::program::FormulaProgram;
+use quipu_spec::evaluation::EvalTier;
+use quipu_spec::job::ColumnType;
+use std::fmt::Write as _;
+
+/// Describes how a formula is evaluated.
+pub fn plain(program: &FormulaProgram) -> String {
+    let (form, tier) = (program.plan().form(), program.plan().long_run_tier());
+    let ty = form.result_type.map_or("depends on the row", ColumnType::name);
+    let mut out = String::new();
+    let mut line = |name: &str, value: &str| {
+        // Writing to a string can't fail.
+        let _ = writeln!(out, "{name:<8} {value}");
+    };
+    line("type", ty);
+    match tier {
+        EvalTier::Jit => line("tier", "interpreter, and JIT in long jobs"),
+        EvalTier::Interpreter => line("tier", "interpreter"),
+        EvalTier::Evalexpr => line("tier", "evalexpr, row by row"),
+    }
+    if let Some(reason) = &form.because {
+        line("because", reason);
+    }
+    line("cost", &format!("about {:.1} ns per row on one core", form.cost_ns));
+    for (index, (name, ty)) in program.columns().iter().enumerate() {
+        line("column", &format!("{index} is {name}: {}", ty.name()));
+    }
+    for note in program.notes() {
+        line("note", note);
+    }
+    if let Some(instructions) = &form.instructions {
+        let _ = write!(out, "\n{}\n", instructions.join("\n"));
+    }
+    out
+}

@@ -1,0 +1,261 @@
+//! Failures of a command: their exit codes and messages.
+
+pub use quipu_dataset::encode::sanitise;
+
+use crate::output::harmless::is_harmful;
+use quipu_api::service::{CodeText, ErrorKind, Place, ServiceError};
+use quipu_dataset::DatasetError;
+use quipu_plan::PlanError;
+use std::fmt;
+use std::io::{self, Write};
+use unicode_width::UnicodeWidthChar;
+
+/// Exit codes, as docs and `--help` name them. The numbers above 63 are those of sysexits.h where it has one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Exit {
+    /// A row or a formula failed.
+    Evaluation = 1,
+    /// The command line is wrong.
+    Usage = 2,
+    /// The only formula does not parse or is refused, or the data does not have the declared form.
+    Data = 65,
+    /// An input is missing or unreadable.
+    NoInput = 66,
+    Unavailable = 69,
+    /// A defect, or an error of this machine (disk full).
+    Internal = 70,
+    /// Over a limit; try again.
+    TryAgain = 75,
+    NotAllowed = 77,
+    Config = 78,
+    /// The job's deadline passed.
+    Deadline = 124,
+    Interrupted = 130,
+    /// The reader of standard output has gone: the code that a shell shows for a process that SIGPIPE ended.
+    BrokenPipe = 141,
+}
+
+impl From<ErrorKind> for Exit {
+    fn from(kind: ErrorKind) -> Self {
+        match kind {
+            ErrorKind::Usage => Self::Usage,
+            ErrorKind::Invalid | ErrorKind::Conflict | ErrorKind::TooLarge => Self::Data,
+            ErrorKind::NotFound => Self::NoInput,
+            ErrorKind::Evaluation => Self::Evaluation,
+            ErrorKind::Cancelled => Self::Interrupted,
+            ErrorKind::Deadline => Self::Deadline,
+            ErrorKind::Busy => Self::TryAgain,
+            ErrorKind::Unauthenticated | ErrorKind::Forbidden => Self::NotAllowed,
+            ErrorKind::Unreachable => Self::Unavailable,
+            ErrorKind::Internal => Self::Internal,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Failure {
+    pub exit: Exit,
+    /// For people; empty if everything has been printed already (failed rows, a broken pipe).
+    pub message: String,
+    /// The error code of the cluster, if the failure comes from there.
+    pub code: Option<CodeText>,
+    pub place: Option<Place>,
+    pub hint: Option<String>,
+}
+
+impl Failure {
+    pub fn new(exit: Exit, message: impl Into<String>) -> Self {
+        Self { exit, message: message.into(), code: None, place: None, hint: None }
+    }
+
+    /// A failure without a further message.
+    pub fn silent(exit: Exit) -> Self {
+        Self::new(exit, String::new())
+    }
+
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, message)
+    }
+
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint = Some(hint.into());
+        self
+    }
+
+    /// An error of writing output; a reader that has gone needs no message.
+    pub fn write(error: &io::Error, to: &dyn fmt::Display) -> Self {
+        match error.kind() {
+            io::ErrorKind::BrokenPipe => Self::silent(Exit::BrokenPipe),
+            io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
+                Self::new(Exit::NotAllowed, format!("write {to}: {error}"))
+            }
+            io::ErrorKind::NotFound => Self::usage(format!("write {to}: its directory does not exist")),
+            io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory => Self::usage(format!("write {to}: {error}")),
+            _ => Self::new(Exit::Internal, format!("write {to}: {error}")),
+        }
+    }
+
+    pub fn read(error: &io::Error, from: &dyn fmt::Display) -> Self {
+        Self::new(Exit::NoInput, format!("read {from}: {error}"))
+    }
+}
+
+impl From<ServiceError> for Failure {
+    fn from(error: ServiceError) -> Self {
+        let hint = match (error.kind, error.retry_after_s) {
+            (_, Some(seconds)) => Some(format!("try again in {seconds} s")),
+            (ErrorKind::Unreachable, None) => {
+                Some("check --cluster and that a master runs there; without --cluster the command needs none".into())
+            }
+            // Its message says what to do.
+            (ErrorKind::Unauthenticated, None) if error.code == "other_cluster_id" => None,
+            (ErrorKind::Unauthenticated, None) => Some("give --token-file or --secret-file of that cluster".into()),
+            _ => None,
+        };
+        Self { exit: error.kind.into(), message: error.message, code: Some(error.code), place: error.place, hint }
+    }
+}
+
+impl From<quipu_sdk::Error> for Failure {
+    fn from(error: quipu_sdk::Error) -> Self {
+        match error {
+            quipu_sdk::Error::Service(error) => error.into(),
+            quipu_sdk::Error::Argument { .. } => Self::usage(error.to_string()),
+            _ => Self::new(Exit::Internal, error.to_string()),
+        }
+    }
+}
+
+impl From<PlanError> for Failure {
+    fn from(error: PlanError) -> Self {
+        match error {
+            PlanError::Service(error) => error.into(),
+            PlanError::Input { error, hint } => {
+                Self { hint: hint.map(str::to_owned), ..Self::new(error.kind.into(), error.message) }
+            }
+        }
+    }
+}
+
+impl From<DatasetError> for Failure {
+    fn from(error: DatasetError) -> Self {
+        let hint = error.hint().map(str::to_owned);
+        match error {
+            DatasetError::Write { path, error } => Self::write(&error, &path),
+            DatasetError::Cleanup(cause) => Self { hint, ..Self::from(*cause) },
+            error => PlanError::from(error).into(),
+        }
+    }
+}
+
+/// Width of the excerpt of a formula around its error; the rest is replaced by an ellipsis.
+const EXCERPT_WIDTH_MAX: usize = 72;
+
+/// Prints `error: ...` with the formula, a caret and the hint. An error of writing it is ignored, because it can't be
+/// reported anywhere.
+pub fn print(failure: &Failure, out: &mut dyn Write, colour: bool) {
+    if failure.message.is_empty() {
+        return;
+    }
+    let (red, cyan, plain) = if colour { ("\x1b[1;31m", "\x1b[36m", "\x1b[0m") } else { ("", "", "") };
+    let mut text = format!("{red}error:{plain} {}\n", sanitise(&failure.message));
+    if let Some(place) = &failure.place
+        && let Some(excerpt) = Excerpt::of(place)
+    {
+        let at = format!("  {}:{} | ", place.line, place.column);
+        let blank = format!("{:>1$}", "| ", at.len());
+        text.push_str(&format!("{at}{}\n{blank}{}{red}^{plain}\n", excerpt.line, " ".repeat(excerpt.caret)));
+    }
+    if let Some(hint) = &failure.hint {
+        text.push_str(&format!("{cyan}hint:{plain} {}\n", sanitise(hint)));
+    }
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+/// The line of a formula with an error, cut to a width, and the column of its caret.
+#[derive(Debug, PartialEq, Eq)]
+struct Excerpt {
+    line: String,
+    caret: usize,
+}
+
+impl Excerpt {
+    /// `None` if the position is outside of its formula.
+    fn of(place: &Place) -> Option<Self> {
+        let line = place.formula.split('\n').nth(place.line.checked_sub(1)? as usize)?;
+        let characters: Vec<char> =
+            line.chars().map(|c| if c.is_control() || is_harmful(c) { ' ' } else { c }).collect();
+        let at = place.column.checked_sub(1)? as usize;
+        // The position may be one after the last character: an unfinished formula fails there.
+        if at > characters.len() {
+            return None;
+        }
+        let first = at.saturating_sub(EXCERPT_WIDTH_MAX / 2);
+        let last = characters.len().min(first + EXCERPT_WIDTH_MAX);
+        let (before, after) = (if first > 0 { "…" } else { "" }, if last < characters.len() { "…" } else { "" });
+        let shown: String = characters[first..last].iter().collect();
+        let lead: usize = characters[first..at].iter().map(|c| c.width().unwrap_or(0)).sum();
+        Some(Self { line: format!("{before}{shown}{after}"), caret: lead + before.chars().count() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::borrow::Cow;
+
+    fn place(formula: &str, line: u32, column: u32) -> Place {
+        Place { formula: formula.into(), line, column }
+    }
+
+    fn printed(failure: &Failure) -> String {
+        let mut out = Vec::new();
+        print(failure, &mut out, false);
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn caret_stands_below_the_place() {
+        let failure = Failure {
+            place: Some(place("1 + +", 1, 5)),
+            hint: Some("say more".into()),
+            ..Failure::new(Exit::Data, "no value")
+        };
+        assert_eq!(printed(&failure), "error: no value\n  1:5 | 1 + +\n      |     ^\nhint: say more\n");
+    }
+
+    #[test]
+    fn caret_of_an_unfinished_formula_stands_behind_it() {
+        assert_eq!(Excerpt::of(&place("1 +", 1, 4)), Some(Excerpt { line: "1 +".into(), caret: 3 }));
+        assert_eq!(Excerpt::of(&place("1 +", 1, 5)), None);
+        assert_eq!(Excerpt::of(&place("1 +", 2, 1)), None);
+        assert_eq!(Excerpt::of(&place("1 +", 0, 0)), None);
+    }
+
+    #[test]
+    fn wide_characters_move_the_caret() {
+        assert_eq!(Excerpt::of(&place("\"数\" +", 1, 6)).map(|e| e.caret), Some(6));
+    }
+
+    #[test]
+    fn long_formulas_are_cut_around_the_place() {
+        let formula = format!("{}?{}", "1+".repeat(3000), "+1".repeat(3000));
+        let excerpt = Excerpt::of(&place(&formula, 1, 6001)).unwrap();
+        assert!(excerpt.line.chars().count() <= EXCERPT_WIDTH_MAX + 2);
+        assert_eq!(excerpt.line.chars().nth(excerpt.caret), Some('?'));
+    }
+
+    #[test]
+    fn control_characters_are_shown_and_not_obeyed() {
+        assert_eq!(sanitise("a\x1b[2Jb\n"), "a\\u{1b}[2Jb\n");
+        assert_eq!(sanitise("a\u{202e}b\u{9b}\u{2069}"), "a\\u{202e}b\\u{9b}\\u{2069}");
+        assert!(matches!(sanitise("plain"), Cow::Borrowed("plain")));
+    }
+
+    #[test]
+    fn nothing_is_said_of_a_broken_pipe() {
+        let failure = Failure::write(&io::Error::from(io::ErrorKind::BrokenPipe), &"standard output");
+        assert_eq!((failure.exit, printed(&failure)), (Exit::BrokenPipe, String::new()));
+    }
+}

@@ -1,0 +1,164 @@
+//! What a command shares with a program that runs it in its own process, such as Python.
+
+use crate::failure::Failure;
+use crate::signals::Signals;
+use quipu_api::service::{JobView, ServiceError};
+use quipu_calc::program::{CompileError, JobProgram, sort_column};
+use quipu_calc::render::OutputCell;
+use quipu_calc::totals::{bound_total, unbound_call};
+use quipu_calc::windows::{ROW_NUMBER, reads_row_number};
+pub use quipu_plan::ColumnCaveat;
+use quipu_sdk::Cluster;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{JobKind, JobSpec, OnError, Reduction};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use tokio::sync::watch;
+
+/// The options that only a host program has.
+#[derive(Default)]
+pub struct HostOptions {
+    /// Without this, the job runs in this process whatever the configuration says.
+    pub is_remote: bool,
+    pub token: Option<String>,
+    /// Whether the host has the input in memory, and so wants a [`RowLayout`] instead of copies of its columns.
+    pub keeps_input: bool,
+    /// Whether the input is one partition of a table.
+    pub is_partition: bool,
+    /// Warnings about the arguments, to which `--strict` and `--quiet` apply.
+    pub warnings: Vec<String>,
+    pub caveats: Vec<ColumnCaveat>,
+}
+
+/// How the output is assembled from the input and a result that begins with the computed columns.
+#[derive(Clone, Debug)]
+pub struct RowLayout {
+    /// For each column of the output, its index in the input, or `None` for the next computed column.
+    pub columns: Vec<Option<usize>>,
+    /// The new names of the input columns that are renamed, by their indexes in the input.
+    pub new_names: BTreeMap<usize, String>,
+    /// Whether the result's last column has the numbers of its rows, from 1. If not, it has all rows in order.
+    pub has_row_numbers: bool,
+}
+
+/// Takes the place of the terminal and of signals.
+#[derive(Default)]
+pub struct CommandHost {
+    pub(crate) options: HostOptions,
+    pub(crate) signals: Signals,
+    pub(crate) progress: watch::Sender<(u64, Option<u64>)>,
+    pub(crate) layout: OnceLock<RowLayout>,
+    /// The job that the command has submitted or asked about.
+    pub(crate) job: OnceLock<JobView>,
+    clusters: Mutex<Vec<Cluster>>,
+    messages: Mutex<Vec<String>>,
+}
+
+impl CommandHost {
+    pub fn new(options: HostOptions) -> Self {
+        Self { options, ..Self::default() }
+    }
+
+    /// Ends the command as Ctrl-C does.
+    pub fn interrupt(&self) {
+        self.signals.interrupt();
+    }
+
+    /// The rows that the current job has done, and all its rows if they are known.
+    pub fn progress(&self) -> (u64, Option<u64>) {
+        *self.progress.borrow()
+    }
+
+    /// Takes the lines that the command would have printed on standard error.
+    pub fn take_messages(&self) -> Vec<String> {
+        std::mem::take(&mut self.messages.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn say(&self, text: String) {
+        self.messages.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+    }
+
+    pub(crate) fn stop_later(&self, cluster: &Cluster) {
+        self.clusters.lock().unwrap_or_else(PoisonError::into_inner).push(cluster.clone());
+    }
+
+    /// Ends the threads of the command's embedded cluster, which a process of its own leaves to its exit.
+    pub(crate) async fn stop_clusters(&self) {
+        let clusters = std::mem::take(&mut *self.clusters.lock().unwrap_or_else(PoisonError::into_inner));
+        for cluster in clusters {
+            cluster.stop().await;
+        }
+    }
+
+    /// Applies the options to a `map` job.
+    pub(crate) fn adapt(&self, spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> Result<(), Failure> {
+        if self.options.is_partition {
+            check_partitionable(spec, has_limit)?;
+        }
+        if self.options.keeps_input
+            && !spec.reduces()
+            && let Some(layout) = omit_inputs(spec, has_limit, limits).map_err(ServiceError::from)?
+        {
+            self.layout.get_or_init(|| layout);
+        }
+        Ok(())
+    }
+}
+
+/// Selects only the computed columns, the sort keys, the renamed columns and the row numbers.
+fn omit_inputs(spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> Result<Option<RowLayout>, CompileError> {
+    let JobKind::Map { schema, condition, .. } = &spec.kind else { return Ok(None) };
+    let program = JobProgram::compile(&JobSpec { sort: Vec::new(), ..spec.clone() }, limits, TierChoice::Auto)?;
+    let layout = program.layout();
+    let input_of = |cell: &OutputCell| if let OutputCell::Input(index) = cell { Some(*index) } else { None };
+    let columns: Vec<Option<usize>> = layout.cells().iter().map(input_of).collect();
+    let mut computed = layout.names().iter();
+    let name = |input: &Option<usize>| input.map(|index| &schema.columns[index].name).or_else(|| computed.next());
+    let names: Vec<&str> = columns.iter().filter_map(name).map(String::as_str).collect();
+    let inputs = || columns.iter().flatten().copied();
+    let new_names = BTreeMap::from_iter(inputs().filter_map(|input| Some((input, layout.new_name(input)?.to_owned()))));
+    let variable = |input: usize| schema.columns[input].variable.clone();
+    let mut select = Vec::from_iter(layout.names().iter().map(|name| spec.old_name(name).to_owned()));
+    if spec.unique.as_ref().is_some_and(Vec::is_empty) {
+        // The whole row is that of the output, which the selection no longer describes.
+        spec.unique = Some(inputs().map(variable).chain(select.iter().cloned()).collect());
+    }
+    let sorted = spec.sort.iter().filter_map(|key| columns[sort_column(key, &names).ok()?]);
+    for variable in sorted.chain(new_names.keys().copied()).map(variable) {
+        if !select.contains(&variable) {
+            select.push(variable);
+        }
+    }
+    (spec.select, spec.drop) = (select, Vec::new());
+    let drops_rows = condition.is_some() || spec.unique.is_some() || has_limit || spec.on_error == OnError::Skip;
+    let keeps_rows = !drops_rows && spec.sort.is_empty();
+    let has_row_numbers = !keeps_rows || spec.select.is_empty();
+    if has_row_numbers {
+        spec.select.push(ROW_NUMBER.into());
+    }
+    Ok(Some(RowLayout { columns, new_names, has_row_numbers }))
+}
+
+/// Refuses a job whose result would depend on the partitioning.
+pub(crate) fn check_partitionable(spec: &JobSpec, has_limit: bool) -> Result<(), Failure> {
+    use Reduction::{Argmax, Argmin, Bottom, First, Last, Top};
+    let spec = &*quipu_calc::result_list::with_complete_groups(spec);
+    let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|one| &one.reduction));
+    let window = unbound_call(spec, &FormulaLimits::CEILING);
+    let feature = match bound_total(spec).or(window.as_deref()) {
+        Some(call) => call,
+        _ if reads_row_number(spec) => ROW_NUMBER,
+        _ if spec.draws.is_some() => "draw",
+        _ if !spec.reduces() && (has_limit || !spec.sort.is_empty()) => "sorting or limiting rows",
+        _ if reductions.any(|one| matches!(one, First | Last | Argmin | Argmax | Top { .. } | Bottom { .. })) => {
+            "each of first, last, argmin, argmax, top and bottom"
+        }
+        _ => return Ok(()),
+    };
+    Err(needs_whole_table(feature))
+}
+
+pub(crate) fn needs_whole_table(feature: &str) -> Failure {
+    Failure::usage(format!("{feature} needs the whole table, and so cannot run on partitions"))
+        .hint("use the engine's own function for it, or a Quipu cluster")
+}

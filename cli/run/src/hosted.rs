@@ -1,0 +1,172 @@
+//! Runs a command within another program, and returns its output as values. It prints nothing and handles no signal.
+
+use crate::failure::{Exit, Failure};
+use crate::host::{CommandHost, RowLayout};
+use crate::output::capture::{Capture, CapturedOutput};
+use crate::waiting::warn_without_workers;
+use crate::workbook::WorkbookCommand;
+use crate::{
+    ClientOptions, Context, EndCommand, OutputOptions, QueryRun, QuerySubmit, Session, Terminal, partitions, runner,
+};
+use arrow_array::RecordBatch;
+use arrow_schema::SchemaRef;
+use futures_util::StreamExt;
+use quipu_api::service::JobView;
+use quipu_dataset::encode::{decode_arrow, reduction_columns};
+use quipu_node::config::ContextUse;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::ids::JobId;
+use quipu_spec::job::{JobSpec, ResultFormat, TableColumn};
+use quipu_spec::query::Query;
+use std::sync::Arc;
+
+/// What a program asks for.
+pub enum HostedCommand {
+    Run(Box<QueryRun>),
+    /// The partial of the aggregates of one partition.
+    Partial(Box<Query>),
+    Workbook(Box<WorkbookCommand>),
+    /// With a command for its end, the job is also awaited.
+    Submit(Box<QuerySubmit>, Option<EndCommand>),
+    Result(JobId, OutputOptions),
+    Show(JobId),
+    Wait(JobId),
+    Cancel(JobId),
+}
+
+/// The output of a command.
+pub enum HostedOutput {
+    /// It has written files.
+    Written,
+    /// Output in the format that its options name, or a partial.
+    Bytes(Vec<u8>),
+    Rows(SchemaRef, Vec<RecordBatch>, Option<RowLayout>),
+    /// The JSON document of aggregates, and the types of those that have one.
+    Aggregates(Vec<u8>, Vec<TableColumn>),
+    Job(Box<JobView>),
+}
+
+impl HostedOutput {
+    pub(crate) fn of_results(spec: &JobSpec, bytes: Vec<u8>, layout: Option<RowLayout>) -> Result<Self, Failure> {
+        if spec.result_format() == ResultFormat::Json {
+            return Ok(Self::Aggregates(bytes, reduction_columns(spec, &FormulaLimits::CEILING)));
+        }
+        let (types, batches) =
+            decode_arrow(bytes).map_err(|error| Failure::new(Exit::Internal, format!("read results: {error}")))?;
+        Ok(Self::Rows(types, batches, layout))
+    }
+}
+
+/// Runs a command on this thread. No thread outlives it for long, so the host may fork afterwards.
+// Only the caller compiles an inline function, and the binary has no use for it.
+#[inline]
+pub fn run(command: HostedCommand, options: &ClientOptions, host: &Arc<CommandHost>) -> Result<HostedOutput, Failure> {
+    let mut context = context_of(options, host)?;
+    if command.may_have_lookups() {
+        context.fit_limits_to_machine();
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::new(Exit::Internal, format!("start the runtime: {error}")))?;
+    let capture = Capture::default();
+    let outcome = runtime.block_on(context.signals.supervise(command.run(&context, host, capture.clone())));
+    runtime.block_on(host.stop_clusters());
+    runtime.shutdown_background();
+    outcome.and_then(|()| context.ui.check_strict())?;
+    match capture.take() {
+        CapturedOutput { bytes: Some(bytes), spec: Some(spec) } => {
+            HostedOutput::of_results(&spec, bytes, host.layout.get().cloned())
+        }
+        CapturedOutput { bytes: Some(bytes), spec: None } => Ok(HostedOutput::Bytes(bytes)),
+        _ => Ok(host.job.get().cloned().map(Box::new).map_or(HostedOutput::Written, HostedOutput::Job)),
+    }
+}
+
+fn context_of(globals: &ClientOptions, host: &Arc<CommandHost>) -> Result<Context, Failure> {
+    let is_remote = host.options.is_remote;
+    let (sources, mut loaded) =
+        globals.load(if is_remote { ContextUse::OrLocal } else { ContextUse::Never }, &|_| {})?;
+    loaded.config.client.cluster.take_if(|_| !is_remote);
+    let ui = Terminal {
+        stdout_terminal: false,
+        stderr_terminal: false,
+        host: Some(Arc::clone(host)),
+        ..Terminal::detect(globals)
+    };
+    loaded.warnings.iter().for_each(|warning| ui.alert(warning));
+    host.options.warnings.iter().for_each(|warning| ui.warn(warning));
+    let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
+    let context = Context { loaded, sources, ui, config_file: None, trace, signals: host.signals.clone() };
+    if is_remote {
+        context.require_cluster()?;
+    }
+    Ok(context)
+}
+
+impl HostedCommand {
+    fn may_have_lookups(&self) -> bool {
+        match self {
+            Self::Run(run) => !run.query.lookups.is_empty(),
+            Self::Partial(query) => !query.lookups.is_empty(),
+            _ => matches!(self, Self::Workbook(_)),
+        }
+    }
+
+    async fn run(self, context: &Context, host: &CommandHost, capture: Capture) -> Result<(), Failure> {
+        let job = match self {
+            Self::Run(mut run) => {
+                run.output.capture = Some(capture);
+                return run.run(context).await;
+            }
+            Self::Partial(query) => {
+                return partitions::partial(*query, context).await.map(|bytes| capture.commit(bytes));
+            }
+            Self::Workbook(mut command) => {
+                command.output.capture = Some(capture);
+                return command.run(context).await;
+            }
+            Self::Result(job, output) => {
+                let output = OutputOptions { capture: Some(capture), ..output };
+                return output.write_result(&Session::open(context).await?, job).await;
+            }
+            Self::Submit(submit, on_end) => submitted(context, *submit, on_end).await?,
+            Self::Show(job) => Session::open(context).await?.service.job(job).await?,
+            Self::Wait(job) => ended(&Session::open(context).await?, job).await?,
+            Self::Cancel(job) => {
+                let session = Session::open(context).await?;
+                session.service.cancel(job).await?;
+                ended(&session, job).await?
+            }
+        };
+        host.job.get_or_init(|| job);
+        Ok(())
+    }
+}
+
+async fn submitted(context: &Context, submit: QuerySubmit, on_end: Option<EndCommand>) -> Result<JobView, Failure> {
+    let (queue, options) = (submit.queue.clone(), submit.job.clone());
+    let (session, spec) = submit.prepare(context).await?;
+    let job = queue.submit(&session, spec, options.key(1), options.no_wait).await?;
+    if let Some(on_end) = on_end {
+        let last = tokio::select! {
+            last = ended(&session, job.id) => last?,
+            never = warn_without_workers(&session, job.id) => match never {},
+        };
+        on_end.run(&session, &last).await;
+        runner::verdict(&session, &last)?;
+    }
+    Ok(job)
+}
+
+/// Waits for the end of a job, and reports its progress.
+async fn ended(session: &Session, job: JobId) -> Result<JobView, Failure> {
+    let mut view = session.service.job(job).await?;
+    while !view.state.is_final() {
+        let mut progress = session.ui.progress(false);
+        let mut views = session.service.watch(job).await?;
+        while let Some(view) = views.next().await {
+            progress.update(&view);
+        }
+        view = session.service.job(job).await?;
+    }
+    Ok(view)
+}

@@ -1,0 +1,165 @@
+//! `--limit`, and `--sort` of rows. The client selects these rows from the job's results; a job limits and sorts its groups.
+
+use crate::failure::{Exit, Failure};
+use crate::output::destination::Destination;
+use crate::output::encoder::Encoder;
+use crate::patience::Patience;
+use crate::runner::{self, JobOptions, OnInterrupt, Submission};
+use crate::signals::Signals;
+use crate::{Session, warnings};
+use quipu_api::service::{JobState, JobView};
+use quipu_calc::program::CompileError;
+use quipu_dataset::encode::{RowWindow, WindowFull};
+use quipu_spec::job::{JobSpec, OnError};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
+
+/// Runs a job until `window` is full, and writes its rows through `encoder`.
+pub(crate) async fn run(
+    session: &Session,
+    (mut spec, window, args): (JobSpec, &RowWindow, &JobOptions),
+    encoder: &mut dyn Encoder,
+    out: &mut Destination,
+) -> Result<JobView, Failure> {
+    warnings::review_sort(session, &spec, &window.sort);
+    // Only this form of the job has the formulas of its sort keys.
+    let mut reviewed = if window.sort.is_empty() { spec.clone() } else { spec.sortable_by(&window.sort) };
+    warnings::review(session, &mut reviewed)?;
+    spec.warnings = reviewed.warnings;
+    let mut attempt = Attempt::run(session, &spec, window, args.key(1), args).await?;
+    // The first failed row may be past the limit, so the rows before it are asked for again.
+    let has_stopped = attempt.is_full || (attempt.failure.is_some() && spec.on_error == OnError::Fail);
+    let may_be_past_limit = has_stopped && window.sort.is_empty();
+    if let Some(error) = attempt.job.row_errors.first().filter(|_| may_be_past_limit) {
+        spec.end_row = Some(error.row);
+        let before = Attempt::run(session, &spec, window, args.key(2), args).await?;
+        if before.is_full {
+            attempt = before;
+        }
+    }
+    let Attempt { mut job, failure, spool, .. } = attempt;
+    failure.map_or(Ok(()), Err)?;
+    job.state = JobState::Succeeded;
+    runner::warn_of_failed_rows(session, &job);
+    session.ui.check_strict()?;
+    let replayed = replay(spool, encoder, out);
+    if session.signals.has_arrived() {
+        return Err(runner::interrupted());
+    }
+    replayed.map_err(|error| out.failure(&error))?;
+    // The encoder may have warned.
+    session.ui.check_strict().map(|()| job)
+}
+
+/// A temporary file that fails after Ctrl-C, which ends a long merge or copy.
+struct Spool {
+    file: File,
+    signals: Signals,
+}
+
+impl Spool {
+    fn file(&mut self) -> io::Result<&mut File> {
+        if self.signals.has_arrived() { Err(io::Error::other("interrupted")) } else { Ok(&mut self.file) }
+    }
+}
+
+impl Read for Spool {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file()?.read(buffer)
+    }
+}
+
+impl Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file()?.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+fn temporary_file_failure(error: &io::Error) -> Failure {
+    let file = format!("a temporary file in {}", std::env::temp_dir().display());
+    Failure::write(error, &file).hint("set TMPDIR to a directory with enough free space")
+}
+
+fn replay(mut spool: Spool, encoder: &mut dyn Encoder, out: &mut Destination) -> io::Result<()> {
+    spool.file.rewind()?;
+    let mut spool = BufReader::with_capacity(1 << 20, spool);
+    while let bytes @ [_, ..] = spool.fill_buf()? {
+        encoder.push(bytes, out)?;
+        spool.consume(spool.buffer().len());
+    }
+    encoder.finish(out)
+}
+
+/// One job, and the rows of the window that it gave.
+struct Attempt {
+    job: JobView,
+    failure: Option<Failure>,
+    is_full: bool,
+    spool: Spool,
+}
+
+impl Attempt {
+    async fn run(
+        session: &Session,
+        spec: &JobSpec,
+        window: &RowWindow,
+        key: String,
+        args: &JobOptions,
+    ) -> Result<Self, Failure> {
+        let (mut spec, full) = (spec.clone(), WindowFull::default());
+        let file = tempfile::tempfile().map_err(|error| temporary_file_failure(&error))?;
+        let spool = Spool { file, signals: session.signals.clone() };
+        let mut spooled =
+            Spooled { window: window.encoder(&mut spec, &full), full, spool, is_full: false, failure: None };
+        let submission = Submission { spec, key, no_wait: args.no_wait };
+        let id = Patience::new(session, args.no_wait).submit(submission.request(session)).await?.id;
+        let (mut unused, progress) = (Destination::open(None)?, session.ui.progress(false));
+        let followed = runner::follow(session, id, &mut spooled, &mut unused, progress, OnInterrupt::Cancel).await;
+        let Spooled { is_full, spool, failure, .. } = spooled;
+        failure.map_or(Ok(()), Err)?;
+        match followed.err().filter(|_| !is_full) {
+            Some(failure) if failure.exit != Exit::Evaluation => Err(failure),
+            failure => Ok(Self { job: session.service.job(id).await?, failure, is_full, spool }),
+        }
+    }
+}
+
+/// Writes a window to a file. Fails once the window is full, which makes the runner cancel the job.
+struct Spooled {
+    window: Box<dyn Encoder>,
+    full: WindowFull,
+    spool: Spool,
+    is_full: bool,
+    /// An error that the runner would wrongly attribute to the results or the output.
+    failure: Option<Failure>,
+}
+
+impl Spooled {
+    fn note_failure(&mut self, error: &io::Error) {
+        self.failure = match error.get_ref() {
+            _ if self.spool.signals.has_arrived() => Some(runner::interrupted()),
+            Some(cause) => cause.is::<CompileError>().then(|| Failure::usage(cause.to_string())),
+            None => Some(temporary_file_failure(error)),
+        };
+    }
+}
+
+impl Encoder for Spooled {
+    fn push(&mut self, bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
+        self.window.push(bytes, &mut self.spool).inspect_err(|error| self.note_failure(error))?;
+        if !self.full.is_set() {
+            return Ok(());
+        }
+        self.window.finish(&mut self.spool)?;
+        self.is_full = true;
+        Err(io::Error::other("the limit is reached"))
+    }
+
+    fn finish(&mut self, _out: &mut dyn Write) -> io::Result<()> {
+        self.window.finish(&mut self.spool).inspect_err(|error| self.note_failure(error))
+    }
+}

@@ -1,0 +1,95 @@
+//! Converts the service's rendering into the output format, piece by piece.
+
+pub use quipu_dataset::encode::{ByLine, Encoder, LineEncoder, Verbatim};
+
+use crate::failure::Failure;
+use crate::output::Format;
+use crate::output::chart::ChartEncoder;
+use quipu_calc::table::columnar::Codec;
+use quipu_dataset::encode::{self, ReductionFormat};
+use quipu_spec::job::ResultFormat;
+
+/// The encoder for rows in this format; the service renders them as [`Format::rows`] says. TSV and xlsx
+/// are made by a further encoder, which the output options choose.
+pub(crate) fn for_rows(format: Format) -> Box<dyn Encoder> {
+    match format {
+        Format::Plain | Format::Csv | Format::Tsv | Format::Xlsx | Format::Ndjson => Box::new(Verbatim),
+        Format::Json => encode::json_array(),
+        Format::Table => encode::text_table(),
+        Format::Chart | Format::Svg => Box::new(ChartEncoder::new(format, ResultFormat::Ndjson)),
+        Format::Parquet => encode::parquet(None),
+        Format::Arrow => encode::arrow(),
+    }
+}
+
+/// The encoder for the JSON document of a job with reductions.
+pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
+    encode::reductions(match format {
+        Format::Chart | Format::Svg => return Box::new(ChartEncoder::new(format, ResultFormat::Json)),
+        Format::Json | Format::Ndjson => ReductionFormat::Json,
+        Format::Plain => ReductionFormat::Plain,
+        Format::Csv | Format::Tsv | Format::Xlsx => ReductionFormat::Csv,
+        // Columnar formats were refused before.
+        Format::Table | Format::Parquet | Format::Arrow => ReductionFormat::Table,
+    })
+}
+
+/// The encoder of a format with a codec, in place of the `plain` one.
+pub fn compressed(plain: Box<dyn Encoder>, format: Format, codec: Option<Codec>) -> Result<Box<dyn Encoder>, Failure> {
+    let refuse = |what: &str| Failure::usage(format!("--compression of {what}"));
+    Ok(match (format, codec) {
+        (Format::Parquet, Some(_)) => encode::parquet(codec),
+        (_, None | Some(Codec::None)) => plain,
+        (Format::Xlsx, Some(_)) => return Err(refuse("xlsx is none, because the format is a ZIP archive")),
+        (Format::Arrow, Some(codec)) => {
+            encode::compressed_arrow(codec).ok_or_else(|| refuse("Arrow is none, lz4 or zstd"))?
+        }
+        (_, Some(codec)) => {
+            encode::compressed_text(plain, codec).ok_or_else(|| refuse("text is none, gzip or zstd"))?
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encoded(format: Format, text: &str, piece: usize) -> String {
+        let mut encoder = for_rows(format);
+        let mut out = Vec::new();
+        for bytes in text.as_bytes().chunks(piece) {
+            encoder.push(bytes, &mut out).unwrap();
+        }
+        encoder.finish(&mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    const ROWS: &str = "{\"x\":1,\"s\":\"a\"}\n{\"x\":20,\"s\":\"b\\nc\"}\n";
+
+    #[test]
+    fn pieces_of_any_size_make_the_same_array() {
+        for piece in [1, 2, 7, 1000] {
+            let json = encoded(Format::Json, ROWS, piece);
+            assert_eq!(json, "[\n{\"x\":1,\"s\":\"a\"},\n{\"x\":20,\"s\":\"b\\nc\"}\n]\n");
+            assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()[1]["x"], 20);
+        }
+    }
+
+    #[test]
+    fn no_rows_are_an_empty_array() {
+        assert_eq!(encoded(Format::Json, "", 1), "[]\n");
+        assert_eq!(encoded(Format::Table, "", 1), "");
+    }
+
+    #[test]
+    fn tables_take_their_columns_from_the_first_row() {
+        assert_eq!(encoded(Format::Table, ROWS, 3), " x  s\n 1  a\n20  b\\nc\n");
+    }
+
+    #[test]
+    fn csv_and_ndjson_pass_unchanged() {
+        for format in [Format::Csv, Format::Ndjson, Format::Plain] {
+            assert_eq!(encoded(format, ROWS, 5), ROWS);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Progress on standard error: a bar on a terminal, else a line every few seconds (`--progress always`).
+
+use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
+use quipu_api::service::JobView;
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::time::{Duration, Instant};
+
+/// Whether progress is shown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ProgressMode {
+    #[default]
+    Auto,
+    Always,
+    Never,
+}
+
+impl ProgressMode {
+    /// Each value with its name and its description.
+    pub const CHOICES: &[(&str, Self, &str)] = &[
+        ("auto", Self::Auto, "On a terminal, unless it would mix with the output"),
+        ("always", Self::Always, "Always; as separate lines if standard error is not a terminal"),
+        ("never", Self::Never, "Never"),
+    ];
+}
+
+/// A job that ends sooner shows no bar.
+const QUIET: Duration = Duration::from_millis(400);
+/// Time between lines.
+const LINE_EVERY: Duration = Duration::from_secs(2);
+
+pub enum ProgressDisplay {
+    Bar {
+        /// Drawn from the first update after [`QUIET`].
+        bar: ProgressBar,
+        started: Instant,
+    },
+    Lines {
+        last: Instant,
+    },
+    /// Sends the rows done, and all rows if they are known.
+    Reported(tokio::sync::watch::Sender<(u64, Option<u64>)>),
+    Off,
+}
+
+impl ProgressDisplay {
+    /// `terminal`: standard error is one; `mixes`: rows go to the same terminal.
+    pub fn new(mode: ProgressMode, quiet: bool, terminal: bool, mixes: bool) -> Self {
+        let wanted = match mode {
+            ProgressMode::Always => true,
+            ProgressMode::Never => false,
+            ProgressMode::Auto => terminal && !mixes && !quiet,
+        };
+        match (wanted, terminal) {
+            (false, _) => Self::Off,
+            (true, false) => Self::Lines { last: Instant::now() },
+            (true, true) => {
+                let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
+                Self::Bar { bar, started: Instant::now() }
+            }
+        }
+    }
+
+    /// Whether any progress is shown: if not, the job need not be watched.
+    pub(crate) fn is_on(&self) -> bool {
+        !matches!(self, Self::Off)
+    }
+
+    pub fn update(&mut self, job: &JobView) {
+        match self {
+            Self::Bar { bar, started } => {
+                if started.elapsed() < QUIET || job.state.is_final() {
+                    return;
+                }
+                let (done, total) = job.completion().map_or((job.rows_done, None), |(done, total)| (done, Some(total)));
+                let stage = job.progress.as_ref().map(ToString::to_string).unwrap_or_default();
+                if bar.is_hidden() || total != bar.length() || stage != bar.message() {
+                    bar.set_style(style(total.is_some(), job.progress.is_some()));
+                    bar.set_message(stage);
+                    total.map_or_else(|| bar.unset_length(), |total| bar.set_length(total));
+                }
+                if bar.is_hidden() {
+                    bar.set_draw_target(ProgressDrawTarget::stderr());
+                    bar.set_elapsed(started.elapsed());
+                }
+                bar.set_position(done);
+            }
+            Self::Lines { last } => {
+                if last.elapsed() >= LINE_EVERY || job.state.is_final() {
+                    *last = Instant::now();
+                    let _ = writeln!(std::io::stderr(), "{}", line(job));
+                }
+            }
+            Self::Reported(sender) => _ = sender.send_replace((job.rows_done, job.rows_total)),
+            Self::Off => {}
+        }
+    }
+
+    pub fn clear(&self) {
+        if let Self::Bar { bar, .. } = self {
+            bar.finish_and_clear();
+        }
+    }
+}
+
+fn style(total_known: bool, has_stages: bool) -> ProgressStyle {
+    let template = if has_stages {
+        "{percent:>3} % [{bar:30}] {msg}  {elapsed}"
+    } else if total_known {
+        "{percent:>3} % [{bar:30}] {rows} of {total} rows  {rate} rows/s  {eta} left"
+    } else {
+        "{spinner} {rows} rows  {rate} rows/s  {elapsed}"
+    };
+    // Only a typing error in the template could fail; the default bar will do.
+    ProgressStyle::with_template(template)
+        .unwrap_or_else(|_| ProgressStyle::default_bar())
+        .with_key("rows", |state: &ProgressState, w: &mut dyn std::fmt::Write| {
+            let _ = write!(w, "{}", HumanCount(state.pos()));
+        })
+        .with_key("total", |state: &ProgressState, w: &mut dyn std::fmt::Write| {
+            let _ = write!(w, "{}", HumanCount(state.len().unwrap_or(0)));
+        })
+        .with_key("rate", |state: &ProgressState, w: &mut dyn std::fmt::Write| {
+            let _ = w.write_str(&rate(state.per_sec()));
+        })
+        .progress_chars("=> ")
+}
+
+/// `1.25 M`, `980`: four digits at most.
+pub fn rate(per_s: f64) -> String {
+    match per_s {
+        r if r >= 1e9 => format!("{:.2} G", r / 1e9),
+        r if r >= 1e6 => format!("{:.2} M", r / 1e6),
+        r if r >= 1e4 => format!("{:.1} k", r / 1e3),
+        // Nothing is +0 here, never -0.
+        r => format!("{:.0}", r + 0.0),
+    }
+}
+
+fn line(job: &JobView) -> String {
+    if let Some(progress) = &job.progress {
+        return format!("progress: {} %, {progress}", progress.permille / 10);
+    }
+    let mut text = format!("progress: {}", job.rows_done);
+    if let Some(total) = job.rows_total {
+        let _ = write!(text, " of {total}");
+    }
+    text.push_str(" rows");
+    if job.elapsed_ms > 0 {
+        let _ = write!(text, ", {} rows/s", rate(job.rows_done as f64 * 1000.0 / job.elapsed_ms as f64));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_have_a_unit() {
+        assert_eq!(rate(12.3), "12");
+        assert_eq!(rate(12_345.0), "12.3 k");
+        assert_eq!(rate(2_500_000.0), "2.50 M");
+        assert_eq!(rate(2.7e9), "2.70 G");
+    }
+
+    #[test]
+    fn shown_only_where_it_does_not_mix() {
+        assert!(ProgressDisplay::new(ProgressMode::Auto, false, true, false).is_on());
+        assert!(!ProgressDisplay::new(ProgressMode::Auto, false, true, true).is_on());
+        assert!(!ProgressDisplay::new(ProgressMode::Auto, true, true, false).is_on());
+        assert!(!ProgressDisplay::new(ProgressMode::Auto, false, false, false).is_on());
+        assert!(!ProgressDisplay::new(ProgressMode::Never, false, true, false).is_on());
+        assert!(matches!(ProgressDisplay::new(ProgressMode::Always, true, false, true), ProgressDisplay::Lines { .. }));
+    }
+
+    #[test]
+    fn line_names_the_stage() {
+        let progress =
+            quipu_api::service::StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
+        let job = JobView { progress: Some(progress), ..crate::harness::view(quipu_spec::ids::JobId(1)) };
+        assert_eq!(line(&job), "progress: 61 %, merge (2 of 3)");
+    }
+
+    #[test]
+    fn templates_parse() {
+        for known in [true, false] {
+            let _ = style(known, false);
+        }
+        assert!(ProgressStyle::with_template("{percent:>3} % [{bar:30}] {rows}").is_ok());
+    }
+}

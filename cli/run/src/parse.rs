@@ -1,0 +1,473 @@
+//! Parses values of options. Syntax that other parts use too (literals, axes, draws, reductions) is parsed in
+//! `quipu-calc`; this file has the rest of the syntax of flags and Python keywords.
+
+use crate::failure::Failure;
+use quipu_calc::formula::{self, ErrorCode, define_module, module_file, split_definitions};
+use quipu_calc::result_list::{ResultEntry, parse_results};
+use quipu_calc::table::TableError;
+use quipu_node::config::{parse_address, parse_ip};
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::job::{Axis, ColumnType, Correlation, Draw, Scalar};
+use quipu_spec::lookup::{LookupJoin, LookupKey};
+use quipu_spec::query::QueryFormula;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const LOOKUP_USAGE: &str = "write it as NAME=FILE:KEY, such as rate=rates.csv:currency";
+
+/// The definitions of a file.
+pub type Definitions = Arc<[String]>;
+
+/// The list of `--vars-only`.
+pub type VarsOnly = Arc<[(String, Option<ColumnType>)]>;
+
+/// One `--reduce`.
+pub type Reductions = Arc<[(QueryFormula, ResultEntry)]>;
+
+/// One `--by`.
+pub type Formulas = Arc<[String]>;
+
+/// One of `choices`, by its name.
+pub fn choice<T: Copy>(choices: &[(&str, T, &str)], text: &str) -> Result<T, String> {
+    let names = || Vec::from_iter(choices.iter().map(|(name, ..)| *name)).join(", ");
+    choices
+        .iter()
+        .find(|(name, ..)| *name == text)
+        .map(|(_, value, _)| *value)
+        .ok_or_else(|| format!("use one of {}", names()))
+}
+
+/// One `--rename`, as one value for clap.
+pub type Renames = Arc<[(String, String)]>;
+
+/// `name=literal`.
+pub fn binding(text: &str) -> Result<(String, Scalar), String> {
+    let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as x=3")?;
+    let name = variable(name)?;
+    let value = quipu_calc::formula::parse_literal(value.trim()).map_err(|error| error.to_string())?;
+    Ok((name, value))
+}
+
+/// `column=value`, where the column may be a header.
+pub fn null_value(text: &str) -> Result<(String, Scalar), String> {
+    let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as price=0")?;
+    null_literal(name, value)
+}
+
+/// The value for the nulls of the column `name`.
+pub fn null_literal(name: &str, value: &str) -> Result<(String, Scalar), String> {
+    let value = quipu_calc::formula::parse_literal(value.trim()).map_err(|error| error.to_string())?;
+    Ok((quipu_calc::syntax::unquoted(name.trim()).unwrap_or_else(|| name.trim().to_owned()), value))
+}
+
+/// `name=formula`.
+pub fn named_formula(text: &str) -> Result<(String, String), String> {
+    let (name, formula) = text.split_once('=').ok_or("write it as NAME=FORMULA, such as 'total=price * qty'")?;
+    match (name.trim(), formula.trim()) {
+        ("", _) => Err("there is no name before the =".into()),
+        (_, "") => Err("there is no formula after the =".into()),
+        (name, formula) => Ok((name.to_owned(), formula.to_owned())),
+    }
+}
+
+/// The formulas of a file of `-f`.
+#[derive(Clone, Debug, Default)]
+pub struct FormulaFile {
+    pub unnamed: Option<String>,
+    pub set: Vec<(String, String)>,
+    pub lets: Vec<(String, String)>,
+}
+
+pub fn formula_file(path: &str) -> Result<FormulaFile, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let mut file = FormulaFile::default();
+    if path.ends_with(".formula") {
+        return Ok(FormulaFile { unnamed: Some(text), ..file });
+    }
+    for entry in formula::split_definitions(&text) {
+        let (name, formula) = named_formula(&entry).map_err(|error| format!("{entry:.60}: {error}"))?;
+        match name.strip_prefix("let ") {
+            Some(name) => file.lets.push((name.trim().to_owned(), formula)),
+            None => file.set.push((name, formula)),
+        }
+    }
+    Ok(file)
+}
+
+/// Formulas by name.
+pub type Named = BTreeMap<String, String>;
+
+/// Returns the formulas of columns and the intermediate ones, with those of `files`. `unnamed` is the column of a formula
+/// without a name.
+pub fn named_formulas(
+    mut set: Vec<(String, String)>,
+    mut lets: Vec<(String, String)>,
+    files: &[FormulaFile],
+    unnamed: &str,
+) -> Result<(Named, Named), Failure> {
+    for file in files {
+        set.extend(file.set.iter().cloned().chain(file.unnamed.clone().map(|text| (unnamed.to_owned(), text))));
+        lets.extend(file.lets.iter().cloned());
+    }
+    let mut seen = BTreeSet::new();
+    if let Some((name, _)) = set.iter().chain(&lets).find(|(name, _)| !seen.insert(name)) {
+        return Err(Failure::usage(format!("the name {name} is given to two formulas")));
+    }
+    Ok((set.into_iter().collect(), lets.into_iter().collect()))
+}
+
+/// An address to listen on, with the usual port if it has none.
+pub fn address<const PORT: u16>(text: &str) -> Result<SocketAddr, String> {
+    parse_address(text, PORT)
+}
+
+/// An IP address, in brackets or not.
+pub fn ip(text: &str) -> Result<IpAddr, String> {
+    parse_ip(text).ok_or_else(|| "write it as 10.0.0.7 or ::1".to_owned())
+}
+
+/// `x=0:10:1`.
+pub fn axis(text: &str) -> Result<Axis, String> {
+    quipu_calc::source::parse_axis(text).map_err(|error| error.to_string())
+}
+
+/// `u=uniform(0,1)`.
+pub fn draw(text: &str) -> Result<Draw, String> {
+    quipu_calc::source::parse_draw(text).map_err(|error| error.to_string())
+}
+
+/// `x,y=0.7`.
+pub fn correlation(text: &str) -> Result<Correlation, String> {
+    quipu_calc::source::parse_correlation(text).map_err(|error| error.to_string())
+}
+
+/// `sum,mean,quantile(0.5)`.
+pub fn reductions(text: &str) -> Result<Reductions, String> {
+    let entries = parse_results(text).map_err(|error| error.to_string())?;
+    let named = |part: &String| {
+        let (name, formula) = quipu_calc::reduce::split_name(part);
+        QueryFormula { name: name.map(str::to_owned), formula: formula.to_owned() }
+    };
+    Ok(formulas(text)?.iter().map(named).zip(entries).collect())
+}
+
+/// `region,year(date)`.
+pub fn formulas(text: &str) -> Result<Formulas, String> {
+    let parts = quipu_calc::reduce::split_list(text).map_err(|error| error.to_string())?;
+    Ok(parts.into_iter().map(str::to_owned).collect())
+}
+
+/// `cost,Unit Price`.
+pub fn names(text: &str) -> Result<Formulas, std::convert::Infallible> {
+    Ok(quipu_calc::column_list::parse_names(text).into())
+}
+
+/// `qty=quantity`.
+pub fn renames(text: &str) -> Result<Renames, String> {
+    quipu_calc::column_list::parse_renames(text).map(Arc::from).map_err(|error| error.to_string())
+}
+
+/// Returns the new names by the old ones, or fails if a column has two.
+pub fn unique_renames(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>, Failure> {
+    let mut renames = BTreeMap::new();
+    for (old, new) in pairs {
+        if renames.insert(old.clone(), new).is_some() {
+            return Err(Failure::usage(format!("{old} is renamed twice")));
+        }
+    }
+    Ok(renames)
+}
+
+/// Returns [`Query::unique`](quipu_spec::query::Query::unique) for these keys, among which `*` stands for the whole row.
+pub fn unique_keys(keys: Vec<String>) -> Result<Option<Vec<String>>, Failure> {
+    match keys.iter().filter(|key| *key == "*").count() {
+        0 => Ok((!keys.is_empty()).then_some(keys)),
+        stars if stars == keys.len() => Ok(Some(Vec::new())),
+        _ => Err(Failure::usage("--unique takes either keys or the whole row")),
+    }
+}
+
+/// The definitions of a file. Files of modules are named as from its folder. Fails where one by itself is wrong; what it
+/// calls may be defined elsewhere.
+pub fn definitions(path: &str) -> Result<Definitions, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let folder = Path::new(path).parent().unwrap_or(Path::new(""));
+    let read = |definition: String| {
+        let begin = definition.lines().next().unwrap_or_default();
+        let line = text.lines().position(|line| line.trim_start_matches('\u{feff}').trim_end() == begin);
+        let wrong = |what: String| format!("line {}: {what}", line.map_or(1, |line| line + 1));
+        let definition = with_module(definition.clone(), folder).map_err(wrong)?;
+        match formula::Definitions::parse(std::slice::from_ref(&definition), &FormulaLimits::default(), &[]) {
+            Err(error) if error.code != ErrorCode::UnknownFunction => Err(wrong(error.to_string())),
+            _ => Ok(definition),
+        }
+    };
+    split_definitions(&text).into_iter().map(read).collect()
+}
+
+/// `bmi(kg, m) = kg / (m * m)`, or `steps(int) -> int = "steps.wasm"`.
+pub fn definition(text: &str) -> Result<String, String> {
+    with_module(text.to_owned(), Path::new(""))
+}
+
+/// Puts the module into a definition that names its file.
+pub fn with_module(definition: String, folder: &Path) -> Result<String, String> {
+    let Some(file) = module_file(&definition) else { return Ok(definition) };
+    let path = folder.join(file);
+    let module = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok(define_module(&definition, &module))
+}
+
+/// `a,b:float`.
+pub fn vars_only(text: &str) -> Result<VarsOnly, String> {
+    let mut list: Vec<(String, Option<ColumnType>)> = Vec::new();
+    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let (name, ty) = match part.split_once(':') {
+            Some((name, ty)) => (variable(name)?, Some(column_type(ty.trim())?)),
+            None => (variable(part)?, None),
+        };
+        if list.iter().any(|(earlier, _)| *earlier == name) {
+            return Err(format!("{name} is named twice"));
+        }
+        list.push((name, ty));
+    }
+    Ok(list.into())
+}
+
+/// The list of `--types`.
+pub type Types = Arc<[(String, ColumnType)]>;
+
+/// `a=float,b=int`.
+pub fn types(text: &str) -> Result<Types, String> {
+    let part = |part: &str| {
+        let (name, ty) = part.split_once('=').ok_or("write it as NAME=TYPE, such as x=float")?;
+        Ok((variable(name)?, column_type(ty.trim())?))
+    };
+    text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(part).collect()
+}
+
+/// The name of a type, such as `float`.
+pub fn column_type(text: &str) -> Result<ColumnType, String> {
+    let name = if text == "bool" { "boolean" } else { text };
+    ColumnType::named(name).ok_or_else(|| {
+        format!("{text:?} is not a type; use int, float, boolean, string, date, timestamp, decimal or decimal(2)")
+    })
+}
+
+/// `rate=rates.csv:currency`.
+pub fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), String> {
+    let parts = text.split_once('=').and_then(|(name, rest)| Some((name, rest.split_once(':')?)));
+    let (name, (file, keys)) = parts.ok_or(LOOKUP_USAGE)?;
+    Ok((name.trim().to_owned(), file.into(), lookup_keys(keys)?))
+}
+
+/// `currency,since<=day`.
+pub fn lookup_keys(keys: &str) -> Result<LookupJoin, String> {
+    let mut join = LookupJoin::default();
+    for key in quipu_calc::reduce::split_list(keys).map_err(|_| LOOKUP_USAGE)?.into_iter().map(LookupKey::parse) {
+        let (from, to) = match (key.column.strip_suffix('<'), key.column.split_once("..")) {
+            (Some(from), _) => (from, None),
+            (None, Some((from, to))) => (from, Some(to.trim().to_owned())),
+            (None, None) => {
+                join.keys.push(key);
+                continue;
+            }
+        };
+        join.to = to;
+        if join.as_of.replace(LookupKey { column: from.trim().to_owned(), on: key.on }).is_some() {
+            return Err("a lookup can have only one as-of or range key".into());
+        }
+    }
+    Ok(join)
+}
+
+/// Reads lists of `NAME=TYPE`.
+pub fn column_types(lists: &[String]) -> Result<Vec<(String, ColumnType)>, TableError> {
+    let parse = |part: &str| {
+        let (name, ty) = part.rsplit_once('=').ok_or_else(|| TableError::BadTypes { part: part.to_owned() })?;
+        let (column, ty) = (name.trim().to_owned(), ty.trim().to_owned());
+        match ColumnType::named(&ty) {
+            Some(ty) => Ok((column, ty)),
+            None => Err(TableError::UnknownType { column, ty }),
+        }
+    };
+    lists.iter().flat_map(|list| list.split(',')).map(str::trim).filter(|part| !part.is_empty()).map(parse).collect()
+}
+
+/// `key=value`.
+pub fn label(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.to_owned())),
+        _ => Err("write it as KEY=VALUE, such as team=pricing".into()),
+    }
+}
+
+/// Labels by their keys; each key has one value.
+pub fn labels(pairs: &[(String, String)]) -> Result<BTreeMap<String, String>, Failure> {
+    let mut labels = BTreeMap::new();
+    for (key, value) in pairs {
+        if labels.insert(key.clone(), value.clone()).is_some_and(|earlier| earlier != *value) {
+            return Err(Failure::usage(format!("label {key} is given twice, with two values")));
+        }
+    }
+    Ok(labels)
+}
+
+/// What `submit --limit` bounds.
+#[derive(Clone, Debug)]
+pub enum SubmitLimit {
+    Rows(u64),
+    /// The number of concurrent jobs with this name.
+    Jobs(String, u32),
+}
+
+/// `10` or `license=5`.
+pub fn limit(text: &str) -> Result<SubmitLimit, String> {
+    let usage = || "write a number of rows, or NAME=JOBS such as license=5".to_owned();
+    let Some((name, jobs)) = text.split_once('=') else {
+        return count(text).map(SubmitLimit::Rows).map_err(|_| usage());
+    };
+    match jobs.trim().parse() {
+        Ok(jobs) if jobs > 0 && !name.trim().is_empty() => Ok(SubmitLimit::Jobs(name.trim().to_owned(), jobs)),
+        _ => Err(usage()),
+    }
+}
+
+/// -100 to 100.
+pub fn priority(text: &str) -> Result<i8, String> {
+    match text.parse::<i8>() {
+        Ok(priority) if (-100..=100).contains(&priority) => Ok(priority),
+        _ => Err("write a whole number from -100 to 100".into()),
+    }
+}
+
+/// A share from 0 to 1, in thousandths: of any share above 0 at least one.
+pub fn permille(text: &str) -> Result<u32, String> {
+    match text.parse::<f64>() {
+        Ok(share) if (0.0..=1.0).contains(&share) => Ok(((share * 1_000.0).round() as u32).max(u32::from(share > 0.0))),
+        _ => Err("write a share from 0 to 1, such as 0.01".into()),
+    }
+}
+
+/// A key that fits a header.
+pub fn idempotency_key(text: &str) -> Result<String, String> {
+    quipu_api::api::check_idempotency_key(text).map(|()| text.to_owned()).map_err(|error| error.message)
+}
+
+/// A name that a formula can use.
+fn variable(text: &str) -> Result<String, String> {
+    let name = text.trim();
+    let starts = name.starts_with(|c: char| c.is_alphabetic() || c == '_');
+    if starts && name.chars().all(|c| c.is_alphanumeric() || c == '_') {
+        Ok(name.to_owned())
+    } else {
+        Err(format!("{name:?} is not a valid variable name; use letters, digits and _"))
+    }
+}
+
+/// Rows: `1000000` or `1_000_000`.
+pub fn count(text: &str) -> Result<u64, String> {
+    let digits = text.replace('_', "");
+    let scientific = || {
+        let number: f64 = digits.parse().ok().filter(|_| digits.contains(['e', 'E']))?;
+        // Up to here, every whole float is exactly the number that was written.
+        (number.fract() == 0.0 && number <= 1e15).then_some(number as u64)
+    };
+    let count = digits.parse().ok().or_else(scientific).filter(|count| *count > 0);
+    count.ok_or_else(|| "write a positive integer, such as 1_000_000 or 1e6".into())
+}
+
+/// `500ms`, `90s`, `5m`, `1h30m`, `2d`; a number alone is seconds.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    const FORM: &str = "write it like 90s, 5m, 1h30m or 500ms";
+    let mut rest = text.trim();
+    if let Ok(seconds) = rest.parse::<u64>() {
+        return positive(Duration::from_secs(seconds));
+    }
+    let mut total = Duration::ZERO;
+    while !rest.is_empty() {
+        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or(FORM)?;
+        let (number, tail) = rest.split_at(digits);
+        let unit_len = tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_len);
+        let unit_s = match unit {
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" | "min" => 60.0,
+            "h" => 3600.0,
+            "d" => 86_400.0,
+            _ => return Err(FORM.into()),
+        };
+        let number: f64 = number.parse().map_err(|_| FORM)?;
+        let part = Duration::try_from_secs_f64(number * unit_s).map_err(|_| FORM)?;
+        total = total.checked_add(part).ok_or(FORM)?;
+        rest = tail;
+    }
+    positive(total)
+}
+
+fn positive(time: Duration) -> Result<Duration, String> {
+    if time.as_millis() == 0 { Err("give at least a millisecond".into()) } else { Ok(time) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_units() {
+        for (text, ms) in [
+            ("90", 90_000),
+            ("90s", 90_000),
+            ("1h30m", 5_400_000),
+            ("500ms", 500),
+            ("1.5s", 1_500),
+            ("2d", 172_800_000),
+        ] {
+            assert_eq!(duration(text).unwrap().as_millis(), ms, "{text}");
+        }
+        for text in ["", "s", "5", "1y", "-1s", "0", "0ms", "1e3s", "1h x", "9999999999999999999999d", "1.2.3s"] {
+            assert_eq!(duration(text).is_ok(), text == "5", "{text}");
+        }
+    }
+
+    #[test]
+    fn labels_have_one_value() {
+        assert_eq!(label("k=v=w"), Ok(("k".into(), "v=w".into())));
+        assert_eq!(label("k="), Ok(("k".into(), String::new())));
+        assert!(label("k").is_err() && label("=v").is_err());
+        let pair = |value: &str| ("k".to_owned(), value.to_owned());
+        assert_eq!(labels(&[pair("v"), pair("v")]).unwrap().len(), 1);
+        assert!(labels(&[pair("v"), pair("w")]).unwrap_err().message.contains("label k"));
+    }
+
+    #[test]
+    fn priorities_are_bounded_and_may_be_negative() {
+        assert_eq!((priority("-100"), priority("-5"), priority("100")), (Ok(-100), Ok(-5), Ok(100)));
+        for text in ["101", "-101", "", "1.5", "high", "999"] {
+            assert!(priority(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn counts_may_be_grouped() {
+        assert_eq!(count("1_000_000"), Ok(1_000_000));
+        assert_eq!(count("2.5e6"), Ok(2_500_000));
+        for text in ["0", "", "-1", "1e-1", "-1e3", "1.5", "99999999999999999999"] {
+            assert!(count(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn vars_only_takes_types() {
+        let list = vars_only("a, b:float").unwrap();
+        assert_eq!(&list[..], [("a".into(), None), ("b".into(), Some(ColumnType::Float))]);
+        assert_eq!(vars_only("").unwrap().len(), 0);
+        for text in ["a,a", "1a", "a:number", "a b"] {
+            assert!(vars_only(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Retries submissions while the cluster is busy. Ctrl-C ends the wait.
+
+use crate::failure::Failure;
+use crate::{Session, runner};
+use quipu_api::service::{Code, CodeText, ErrorKind, JobService, JobView, ServiceError, SubmitRequest};
+use quipu_spec::ids::JobId;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long to wait if the cluster does not say.
+const PAUSE_S: u64 = 1;
+/// The shortest pause, even if the cluster says 0.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// Waits for a busy cluster, and prints each reason once.
+pub struct Patience<'a> {
+    session: &'a Session,
+    no_wait: bool,
+    told: BTreeSet<CodeText>,
+}
+
+impl<'a> Patience<'a> {
+    /// With `no_wait` a busy cluster is a failure at once.
+    pub fn new(session: &'a Session, no_wait: bool) -> Self {
+        Self { session, no_wait, told: BTreeSet::new() }
+    }
+
+    /// Waits as long as the error says; any other error than a busy cluster is a failure.
+    async fn wait(&mut self, error: ServiceError) -> Result<(), Failure> {
+        if error.kind != ErrorKind::Busy || self.no_wait {
+            return Err(error.into());
+        }
+        let seconds = error.retry_after_s.unwrap_or(PAUSE_S);
+        if self.told.insert(error.code.clone()) && !self.session.ui.quiet {
+            let message = &error.message;
+            self.session.ui.say(format_args!("the cluster is busy ({message}); trying again in {seconds} s"));
+        }
+        tokio::select! {
+            biased;
+            () = self.session.signals.first() => Err(runner::interrupted()),
+            () = tokio::time::sleep(Duration::from_secs(seconds).max(PAUSE_MIN)) => Ok(()),
+        }
+    }
+
+    /// Repeats a call until the cluster has time. The call must keep its idempotency key.
+    pub async fn call<T>(
+        &mut self,
+        mut call: impl AsyncFnMut(&dyn JobService) -> Result<T, ServiceError>,
+    ) -> Result<T, Failure> {
+        loop {
+            let answer = tokio::select! {
+                biased;
+                () = self.session.signals.first() => return Err(runner::interrupted()),
+                answer = call(&*self.session.service) => answer,
+            };
+            match answer {
+                Ok(value) => return Ok(value),
+                Err(error) => self.wait(error).await?,
+            }
+        }
+    }
+
+    /// Submits a job. The request must have its key.
+    pub async fn submit(&mut self, request: SubmitRequest) -> Result<JobView, Failure> {
+        if let Some(upload) = self.session.upload.get() {
+            // The outer result is for what may be tried again, which the upload is not.
+            let early = self.call(async |service| match service.submit(request.clone()).await {
+                // This cluster takes the job only when its upload has ended.
+                Err(error) if error.known_code() == Some(Code::UnknownUpload) => Ok(upload.clone().await.map(|_| None)),
+                answer => answer.map(|job| Ok(Some(job))),
+            });
+            if let Some(job) = early.await?? {
+                return Ok(job);
+            }
+        }
+        self.call(async |service| service.submit(request.clone()).await).await
+    }
+
+    /// Submits many jobs; those that the cluster refuses as busy are submitted again until it accepts them. The
+    /// requests must have their keys; the answers are in their order.
+    pub async fn submit_batch(
+        &mut self,
+        requests: Vec<SubmitRequest>,
+    ) -> Result<Vec<Result<JobId, ServiceError>>, Failure> {
+        let mut answers = self.call(async |service| service.submit_batch(requests.clone()).await).await?;
+        let is_busy = |answer: &Result<JobId, ServiceError>| matches!(answer, Err(e) if e.kind == ErrorKind::Busy);
+        while !self.no_wait {
+            let left: Vec<usize> = (0..answers.len()).filter(|&at| is_busy(&answers[at])).collect();
+            let Some(&first) = left.first() else { break };
+            if let Err(error) = answers[first].clone() {
+                self.wait(error).await?;
+            }
+            let again: Vec<SubmitRequest> = left.iter().map(|&at| requests[at].clone()).collect();
+            let new = self.call(async |service| service.submit_batch(again.clone()).await).await?;
+            for (at, answer) in left.into_iter().zip(new) {
+                answers[at] = answer;
+            }
+        }
+        Ok(answers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failure::Exit;
+    use crate::harness::{error, session};
+    use quipu_test_master::TestMaster;
+
+    fn request(key: &str) -> SubmitRequest {
+        let spec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).unwrap();
+        SubmitRequest { spec, traceparent: None, idempotency_key: Some(key.into()), token: None }
+    }
+
+    #[tokio::test]
+    async fn busy_cluster_is_asked_until_it_takes_the_job() {
+        let master = TestMaster::start().await;
+        master.spy.set_busy(2);
+        let (_interrupt, session) = session(&master.spy);
+        let job = Patience::new(&session, false).submit(request("k")).await.unwrap();
+        assert_eq!((job.id, master.spy.busy_left()), (JobId(1), 0));
+        let submitted = master.spy.calls().submissions;
+        assert_eq!(submitted.len(), 3);
+        assert!(submitted.iter().all(|request| request.idempotency_key.as_deref() == Some("k")));
+    }
+
+    #[tokio::test]
+    async fn only_jobs_without_a_place_are_submitted_again() {
+        let master = TestMaster::start().await;
+        master.spy.set_busy(2);
+        let (_interrupt, session) = session(&master.spy);
+        let requests = ["a", "b", "c"].map(request).to_vec();
+        let answers = Patience::new(&session, false).submit_batch(requests).await.unwrap();
+        assert_eq!(answers, [Ok(JobId(2)), Ok(JobId(3)), Ok(JobId(1))]);
+        assert_eq!(master.spy.calls().submissions.len(), 5);
+    }
+
+    #[tokio::test]
+    async fn who_will_not_wait_is_told_at_once() {
+        let master = TestMaster::start().await;
+        master.spy.set_busy(9);
+        let (_interrupt, session) = session(&master.spy);
+        let mut patience = Patience::new(&session, true);
+        assert_eq!(patience.submit(request("k")).await.unwrap_err().exit, Exit::TryAgain);
+        let answers = patience.submit_batch(vec![request("k")]).await.unwrap();
+        assert_eq!(answers[0].as_ref().unwrap_err().kind, ErrorKind::Busy);
+        assert_eq!(master.spy.busy_left(), 7);
+    }
+
+    #[tokio::test]
+    async fn other_errors_are_not_waited_for_and_an_interrupt_ends_it() {
+        let master = TestMaster::start().await;
+        master.spy.set_error(Some(error(ErrorKind::Invalid, "no")));
+        let (_interrupt, refused) = session(&master.spy);
+        assert_eq!(Patience::new(&refused, false).submit(request("k")).await.unwrap_err().exit, Exit::Data);
+        master.spy.set_error(Some(error(ErrorKind::Busy, "full")));
+        let (interrupt, busy) = session(&master.spy);
+        interrupt.send_replace(true);
+        assert_eq!(Patience::new(&busy, false).submit(request("k")).await.unwrap_err().exit, Exit::Interrupted);
+    }
+}

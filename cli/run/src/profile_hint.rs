@@ -1,0 +1,20 @@
+//! Tells the user of an unoptimised build, once, that an optimised one is faster.
+
+use crate::Session;
+use std::convert::Infallible;
+use std::sync::Once;
+use std::time::Duration;
+
+/// A job that runs this long in this process is worth an optimised build.
+const LONG_JOB: Duration = Duration::from_secs(3);
+const HINT: &str = "note: this is an unoptimised build; large jobs run several times faster with `cargo run --release`";
+
+/// Prints the hint when the job has become long, and never returns: the caller drops it when the job ends.
+pub(crate) async fn hint_at_release(session: &Session) -> Infallible {
+    static PRINTED: Once = Once::new();
+    if cfg!(debug_assertions) && !session.remote && !session.ui.quiet && session.ui.host.is_none() {
+        tokio::time::sleep(LONG_JOB).await;
+        PRINTED.call_once(|| session.ui.say(format_args!("{HINT}")));
+    }
+    std::future::pending().await
+}

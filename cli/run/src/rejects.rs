@@ -1,0 +1,97 @@
+//! `--rejects` and `--strict-exit`, and the file, line and hints that are added to the error of a job over a table.
+
+use crate::failure::{Exit, Failure};
+use crate::output::destination::Destination;
+use crate::rows::RowsPlan;
+use crate::runner::JobOptions;
+use crate::signals::blocking;
+use crate::{Session, runner};
+use quipu_dataset::words_of;
+use quipu_plan::{JobTables, OpenTable};
+use quipu_spec::job::{JobSpec, OnError};
+use std::path::PathBuf;
+
+/// What is told of rows that `--on-error` lets pass.
+#[derive(Clone, Debug, Default)]
+pub struct RejectOptions {
+    /// Write failed rows to this CSV file, with their file, line and reason; requires --on-error null or skip.
+    pub rejects: Option<PathBuf>,
+    /// Exit with 1 if a row failed, even with --on-error null or skip; the output is still complete.
+    pub strict_exit: bool,
+}
+
+impl RejectOptions {
+    /// Whether the job's spec is run again over the local table.
+    pub(crate) fn reads_table(&self) -> bool {
+        self.rejects.is_some()
+    }
+
+    pub(crate) fn check(&self, on_error: OnError) -> Result<(), Failure> {
+        match (&self.rejects, on_error) {
+            (Some(_), OnError::Fail) => Err(Failure::usage("--rejects is for jobs that continue after a row fails")
+                .hint("add --on-error skip, or --on-error null")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs a job over a table, and tells of the rows that failed.
+    pub(crate) async fn run(
+        &self,
+        session: &Session,
+        plan: RowsPlan,
+        (spec, tables): (JobSpec, &JobTables),
+        args: &JobOptions,
+    ) -> Result<(), Failure> {
+        let Some(table) = &tables.table else { return plan.run(session, spec, args).await };
+        let out = self.rejects.as_deref().map(|path| Destination::open(Some(path))).transpose()?;
+        session.signals.leftover(out.as_ref().and_then(Destination::temporary));
+        let ended = plan.run_to_end(session, spec.clone(), args).await;
+        // A damaged file is the better explanation of a failure.
+        let has_read = ended
+            .as_ref()
+            .err()
+            .is_none_or(|failure| failure.place.is_none() && matches!(failure.exit, Exit::Evaluation | Exit::Data));
+        if let Some(copy) = table.take_unfinished().filter(|_| has_read) {
+            blocking(&session.signals, move || Ok(copy.finish()?)).await?.iter().for_each(|text| session.ui.warn(text));
+        }
+        let job = match ended {
+            Ok(job) => job,
+            Err(failure) => return Err(explained(session, failure, &spec, table).await),
+        };
+        runner::verdict(session, &job)?;
+        let is_failure = self.strict_exit && job.rows_failed > 0;
+        if let Some(mut out) = out {
+            let (table, limits) = (table.local(&session.planner.config), session.formula_limits.clone());
+            let lookups = session.planner.opener.load_lookups(&spec, tables)?;
+            // The cells of sort keys can fail their rows too. Rejected rows are in input order.
+            let spec = JobSpec { sort: Vec::new(), ..spec.of_shards().into_owned() };
+            let write = move || {
+                let first_failed = job.row_errors.first().map(|error| error.row);
+                table.write_rejects(&spec, &lookups, &limits, first_failed, job.rows_failed, &mut out)?;
+                out.commit()
+            };
+            blocking(&session.signals, write).await?;
+        }
+        if is_failure { Err(Failure::silent(Exit::Evaluation)) } else { Ok(()) }
+    }
+}
+
+/// A failure with what only this side knows of the table: its name, and why a column has its type.
+async fn explained(session: &Session, mut failure: Failure, spec: &JobSpec, table: &OpenTable) -> Failure {
+    if failure.place.is_some() {
+        failure.hint = failure.hint.or_else(|| table.advice.clone());
+    }
+    if failure.place.is_some() || failure.exit == Exit::Evaluation {
+        failure.hint = failure.hint.or_else(|| table.surprise(&words_of(spec)));
+        if failure.message.contains("takes a string") {
+            failure.hint = failure.hint.or_else(|| table.dates_as_text(&words_of(spec)));
+        }
+    }
+    if failure.exit == Exit::Evaluation && table.local_file().is_some() {
+        let (table, message) = (table.local(&session.planner.config), failure.message.clone());
+        if let Ok(Some(message)) = blocking(&session.signals, move || Ok(table.locate_error(&message))).await {
+            failure.message = message;
+        }
+    }
+    failure
+}

@@ -1,0 +1,71 @@
+//! Writes a job's stored result in any output format.
+
+use crate::Session;
+use crate::failure::Failure;
+use crate::output::Format;
+use crate::output::encoder::Encoder;
+use crate::output_options::{OutputOptions, Results};
+use crate::runner::{self, OnInterrupt};
+use quipu_dataset::encode::{self, OUTCOME_CELLS};
+use quipu_spec::ids::JobId;
+use quipu_spec::job::{JobKind, ResultFormat, RowFormat};
+
+impl OutputOptions {
+    /// Waits for a job, and writes its result.
+    pub async fn write_result(&self, session: &Session, id: JobId) -> Result<(), Failure> {
+        let stored = match session.service.job(id).await?.format {
+            ResultFormat::Csv => Format::Csv,
+            ResultFormat::Ndjson => Format::Ndjson,
+            ResultFormat::Plain => Format::Plain,
+            ResultFormat::Json => Format::Json,
+            ResultFormat::Parquet => Format::Parquet,
+            ResultFormat::Arrow => Format::Arrow,
+        };
+        let format = self.format_of_values(stored != Format::Json).unwrap_or(self.format_or_rendered(stored)?);
+        let mut encoder = self.result_encoder(session, id, stored, format).await?;
+        let mut out = self.open(format)?;
+        session.signals.leftover(out.temporary());
+        let progress = session.ui.progress(out.is_stdout());
+        let job = runner::follow(session, id, encoder.as_mut(), &mut out, progress, OnInterrupt::Leave).await?;
+        out.commit_if(|| session.ui.check_strict())?;
+        runner::verdict(session, &job)
+    }
+
+    async fn result_encoder(
+        &self,
+        session: &Session,
+        id: JobId,
+        stored: Format,
+        format: Format,
+    ) -> Result<Box<dyn Encoder>, Failure> {
+        let has_rows = stored != Format::Json;
+        if !has_rows && !format.is_chart() {
+            format.for_text("reductions")?;
+        }
+        let mut results = Results { has_rows, delimiter: b',', spec: None };
+        let converts = has_rows && stored.rows() != format.rows();
+        if !(converts
+            || self.capture.is_some()
+            || format.is_chart()
+            || format == Format::Xlsx
+            || self.rewrites_csv(format))
+        {
+            return self.encoder(session, format, results);
+        }
+        let spec = session.service.job_detail(id).await?.spec;
+        results.spec = Some(&spec);
+        if stored == Format::Csv {
+            results.delimiter = encode::csv_delimiter(&spec);
+        }
+        let encoder = self.encoder(session, format, results)?;
+        let convert = |to| encode::convert(&spec, to, &session.formula_limits).map_err(|error| Failure::from(&error));
+        Ok(match spec.kind {
+            // Each outcome has its own type, which a column of Arrow cannot express.
+            JobKind::Eval { .. } if format == Format::Xlsx => {
+                encode::chain(convert(RowFormat::Csv)?, encode::xlsx_of_csv(OUTCOME_CELLS, self.warn(&session.ui)))
+            }
+            _ if converts => encode::chain(convert(format.rows())?, encoder),
+            _ => encoder,
+        })
+    }
+}

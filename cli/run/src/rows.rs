@@ -1,0 +1,205 @@
+//! Shared by `map`, `sweep` and `sample`: writes rows or their reductions to the output.
+
+use crate::failure::Failure;
+use crate::limit;
+use crate::output::Format;
+use crate::output::destination::Destination;
+use crate::output::encoder::{Encoder, Verbatim};
+use crate::output_options::{OutputOptions, Results, refuse_binary};
+use crate::rejects::RejectOptions;
+use crate::runner::{self, JobOptions, Submission};
+use crate::staged::{DatasetOptions, StagedOutput};
+use crate::{Context, Session, totals, warnings};
+use quipu_api::service::JobView;
+use quipu_calc::table::columnar::drop_row_metadata;
+use quipu_dataset::encode::csv_delimiter;
+use quipu_plan::{JobStart, JobTables, PlanOptions, PreparedJob, limit_rows, take_row_window};
+use quipu_spec::access::Namespace;
+use quipu_spec::job::{JobKind, JobSpec, RowFormat};
+use quipu_spec::query::Query;
+
+/// A `map`, `sweep` or `sample` that this process follows to its end.
+#[derive(Debug, Default)]
+pub struct QueryRun {
+    /// Its `format` and `output` are not used: the options below replace them.
+    pub query: Query,
+    pub job: JobOptions,
+    pub output: OutputOptions,
+    pub dataset: DatasetOptions,
+    pub rejects: RejectOptions,
+    /// Whether the job starts while a text table is still uploading.
+    pub is_pipelined: bool,
+    /// Whether the columns of its table are listed even if standard error is not a terminal.
+    pub is_verbose: bool,
+}
+
+impl QueryRun {
+    /// Plans the query, computes its totals, runs it, and writes its results.
+    pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        let Self { query, job, output, dataset, rejects, is_pipelined, is_verbose } = self;
+        rejects.check(query.on_error)?;
+        let (limit, partition_by) = (query.limit, dataset.partition_by.clone());
+        let plan = RowsPlan::of(context, !query.reduce.is_empty(), !query.by.is_empty(), output)?;
+        let plan = RowsPlan { limit, ..plan }.staged(context, dataset)?;
+        let session = Session::open(context).await?;
+        let start = match session.remote {
+            _ if query.table.is_none() => JobStart::AfterInput,
+            true if is_pipelined => JobStart::DuringUpload,
+            true if !rejects.reads_table() => JobStart::AfterColumns,
+            // These must see the end of the file before anything is written.
+            false if limit.is_none() && !session.ui.is_strict() => JobStart::DuringCopy,
+            _ => JobStart::AfterInput,
+        };
+        let options =
+            PlanOptions { start, partition_by, is_repeatable: job.idempotency_key.is_some(), ..PlanOptions::default() };
+        let query = Query { format: plan.rows(), output: None, ..query };
+        let PreparedJob { mut spec, tables, .. } = session.prepare(&query, &options, is_verbose).await?;
+        totals::bind(&session, &mut spec, job.no_wait).await?;
+        let plan = plan.reading(&tables);
+        if query.table.is_none() {
+            return plan.run(&session, spec, &job).await;
+        }
+        if let Some(host) = &context.ui.host {
+            host.adapt(&mut spec, limit.is_some(), &session.formula_limits)?;
+        }
+        rejects.run(&session, plan, (spec, &tables), &job).await
+    }
+}
+
+pub(crate) struct RowsPlan {
+    format: Format,
+    output: OutputOptions,
+    /// Whether the output is rows, and not one document.
+    has_rows: bool,
+    staged: Option<StagedOutput>,
+    limit: Option<u64>,
+    namespace: Namespace,
+}
+
+impl RowsPlan {
+    pub(crate) fn of(
+        context: &Context,
+        is_reduced: bool,
+        has_groups: bool,
+        output: OutputOptions,
+    ) -> Result<Self, Failure> {
+        let reduced = is_reduced && !has_groups;
+        let otherwise = match (is_reduced, context.ui.stdout_terminal && output.file().is_none()) {
+            (false, _) => Format::Csv,
+            (true, true) => Format::Table,
+            (true, false) if !has_groups => Format::Json,
+            (true, false) => Format::Csv,
+        };
+        let mut format = output.format_of_values(!reduced).unwrap_or(output.format_or(context, otherwise)?);
+        if reduced && !format.is_chart() {
+            format = format.for_text("reductions")?;
+        }
+        if output.file().is_none() && context.ui.stdout_terminal {
+            refuse_binary(format)?;
+        }
+        let namespace = context.config().client.namespace.clone().unwrap_or_default();
+        Ok(Self { format, output, has_rows: !reduced, staged: None, limit: None, namespace })
+    }
+
+    /// Lets the output be a folder, or be in an object store.
+    pub(crate) fn staged(self, context: &Context, args: DatasetOptions) -> Result<Self, Failure> {
+        let rows = self.has_rows.then_some(self.format);
+        Ok(Self { staged: StagedOutput::of(self.output.file(), args, rows, &context.config().limits)?, ..self })
+    }
+
+    /// Keeps only the first rows.
+    pub(crate) fn limited(self, limit: Option<u64>) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// Notes the tables that the job reads.
+    pub(crate) fn reading(mut self, tables: &JobTables) -> Self {
+        self.staged.iter_mut().for_each(|staged| staged.note_read(tables));
+        self
+    }
+
+    /// The format in which the job renders its rows.
+    pub(crate) fn rows(&self) -> RowFormat {
+        self.format.rows()
+    }
+
+    fn keeps_types(&self) -> bool {
+        matches!(self.format, Format::Arrow | Format::Parquet)
+    }
+
+    fn encoder(&self, session: &Session, spec: &JobSpec) -> Result<Box<dyn Encoder>, Failure> {
+        // A spreadsheet and the values of a host program pass through Arrow, but are read without its metadata.
+        let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
+        warnings::of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
+        let results = Results { has_rows: self.has_rows, delimiter: csv_delimiter(spec), spec: Some(spec) };
+        self.output.encoder(session, self.format, results)
+    }
+
+    /// Opens an output that is not staged, for a caller that commits it later.
+    pub(crate) fn open(&self, session: &Session, spec: &JobSpec) -> Result<(Box<dyn Encoder>, Destination), Failure> {
+        warnings::of_columns(session, spec, self.keeps_types())?;
+        let (encoder, out) = (self.encoder(session, spec)?, self.output.open(self.format)?);
+        session.signals.leftover(out.temporary());
+        Ok((encoder, out))
+    }
+
+    pub(crate) async fn run(self, session: &Session, spec: JobSpec, job: &JobOptions) -> Result<(), Failure> {
+        runner::verdict(session, &self.run_to_end(session, spec, job).await?)
+    }
+
+    /// Runs the job. A file of output appears complete or not at all.
+    pub(crate) async fn run_to_end(
+        self,
+        session: &Session,
+        mut spec: JobSpec,
+        job: &JobOptions,
+    ) -> Result<JobView, Failure> {
+        warnings::of_columns(session, &spec, self.keeps_types())?;
+        let mut window = take_row_window(&mut spec, self.limit);
+        let is_direct = self.staged.as_ref().is_some_and(StagedOutput::is_direct);
+        if let JobKind::Map { schema, .. } = &mut spec.kind
+            && (window.is_some() || self.staged.as_ref().is_some_and(StagedOutput::takes_results))
+        {
+            drop_row_metadata(schema);
+        }
+        let mut encoder = self.encoder(session, &spec)?;
+        let Self { format, output, staged, namespace, .. } = self;
+        let reduced = spec.reduces() && spec.by.is_empty();
+        if staged.as_ref().is_some_and(StagedOutput::takes_results) {
+            if output.codec().is_some() && format != Format::Parquet {
+                return Err(Failure::usage("--compression of a directory applies only to Parquet"));
+            }
+            if output.escape_formulas && format == Format::Csv {
+                return Err(Failure::usage("--escape-formulas does not apply to a directory").hint("name a file"));
+            }
+            encoder = Box::new(Verbatim);
+            // The dataset remembers the key by its namespace.
+            spec.queue.namespace = namespace;
+        }
+        let key = job.key(1);
+        let (mut out, staging) = match staged {
+            Some(staged) => staged
+                .start(session, &mut spec, &key, output.codec())
+                .await
+                .map(|(out, staging)| (out, Some(staging)))?,
+            None => (output.open(format)?, None),
+        };
+        session.signals.leftover(out.temporary());
+        if let Some(window) = window.take_if(|_| is_direct) {
+            spec.sort = window.sort;
+            limit_rows(&mut spec, self.limit);
+        }
+        let ran = if let Some(window) = &window {
+            limit::run(session, (spec, window, job), encoder.as_mut(), &mut out).await
+        } else {
+            let progress = session.ui.progress(!reduced && out.is_stdout());
+            let submission = Submission { spec, key, no_wait: job.no_wait };
+            runner::run(session, submission, encoder.as_mut(), &mut out, progress).await
+        };
+        let ran = ran.and_then(|job| out.commit().map(|()| job));
+        match staging {
+            Some(staging) => staging.end(session, ran).await,
+            None => ran,
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! Runs one job to its end: submits it, shows progress and writes results. Cancels the job on Ctrl-C or when the output is
+//! closed.
+
+use crate::failure::{Exit, Failure};
+use crate::output::destination::Destination;
+use crate::output::encoder::Encoder;
+use crate::output::progress::ProgressDisplay;
+use crate::patience::Patience;
+use crate::profile_hint::hint_at_release;
+use crate::waiting::warn_without_workers;
+use crate::{Session, warnings};
+use futures_util::StreamExt;
+use quipu_api::service::{ErrorKind, JobService, JobState, JobView, ServiceError, SubmitRequest};
+use quipu_calc::estimates::estimate_warnings;
+use quipu_net::tasks;
+use quipu_spec::ids::JobId;
+use quipu_spec::job::JobSpec;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long to try to cancel a job that nobody will read.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an interrupted command waits for a master that is away, to cancel its job.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How a command submits its jobs.
+#[derive(Clone, Debug, Default)]
+pub struct JobOptions {
+    pub idempotency_key: Option<String>,
+    /// Whether a busy cluster is a failure at once.
+    pub no_wait: bool,
+}
+
+impl JobOptions {
+    /// The idempotency key of the command's n-th job, counted from 1.
+    pub fn key(&self, number: u64) -> String {
+        match (&self.idempotency_key, number) {
+            (None, _) => uuid::Uuid::new_v4().to_string(),
+            (Some(key), 1) => key.clone(),
+            (Some(key), _) => format!("{key}-{number}"),
+        }
+    }
+}
+
+pub struct Submission {
+    pub spec: JobSpec,
+    /// Its idempotency key.
+    pub key: String,
+    /// Whether a busy cluster is a failure at once.
+    pub no_wait: bool,
+}
+
+impl Submission {
+    pub fn request(self, session: &Session) -> SubmitRequest {
+        let Self { spec, key, no_wait: _ } = self;
+        SubmitRequest { spec, traceparent: Some(session.traceparent.clone()), idempotency_key: Some(key), token: None }
+    }
+}
+
+/// A cluster's results of this size take the master seconds to store and forward.
+const DIRECT_HINT_BYTES_MIN: u64 = 200_000_000;
+
+/// Submits a job, writes its results through `encoder` and returns its final view.
+pub async fn run(
+    session: &Session,
+    mut submission: Submission,
+    encoder: &mut dyn Encoder,
+    out: &mut Destination,
+    progress: ProgressDisplay,
+) -> Result<JobView, Failure> {
+    warnings::review(session, &mut submission.spec)?;
+    let mut patience = Patience::new(session, submission.no_wait);
+    let worker_commits = submission.spec.worker_commits();
+    let request = submission.request(session);
+    let repeat = (worker_commits && !session.signals.has_arrived()).then(|| request.clone());
+    let job = match (patience.submit(request).await, repeat) {
+        // The master may have accepted the job, which would then commit. Its key finds it, so that it can be cancelled.
+        (Err(failure), Some(request)) if failure.exit == Exit::Interrupted => {
+            let repeated = tokio::time::timeout(CANCEL_TIMEOUT, session.service.submit(request)).await;
+            repeated.ok().and_then(Result::ok).ok_or(failure)?.id
+        }
+        (submitted, _) => submitted?.id,
+    };
+    if worker_commits {
+        session.signals.await_outcome();
+    }
+    let mut encoder = Copying { copy: None, encoder: Some(encoder), bytes: 0 };
+    let view = match follow(session, job, &mut encoder, out, progress, OnInterrupt::Cancel).await {
+        Err(failure) if worker_commits && failure.exit == Exit::Interrupted => {
+            unless_committed(session, job, failure).await?
+        }
+        followed => followed?,
+    };
+    if session.remote && encoder.bytes >= DIRECT_HINT_BYTES_MIN && session.ui.takes_notes() {
+        session.planner.advise_direct(encoder.bytes).await;
+    }
+    warn_of_estimates(session, &view);
+    warn_of_failed_rows(session, &view);
+    // Before the caller commits the output.
+    session.ui.check_strict().map(|()| view)
+}
+
+/// Returns the view of an interrupted job if its commit came first, so that the exit code says whether the rows are there.
+async fn unless_committed(session: &Session, job: JobId, interrupted: Failure) -> Result<JobView, Failure> {
+    let Ok(Ok(view)) = tokio::time::timeout(CANCEL_TIMEOUT, session.service.job(job)).await else {
+        return Err(interrupted);
+    };
+    match view.state {
+        JobState::Succeeded => {
+            session.ui.alert(&format!("job {job} was not cancelled, because it had committed its rows"));
+            Ok(view)
+        }
+        state if state.is_final() => Err(interrupted),
+        _ => Err(Failure::new(
+            Exit::Interrupted,
+            format!("interrupted; job {job} has not ended, and may commit its rows"),
+        )
+        .hint(format!("for its outcome: quipu job wait {job}"))),
+    }
+}
+
+/// Runs a job, and appends its results to `output`.
+pub async fn collect(session: &Session, submission: Submission, output: &mut Vec<u8>) -> Result<JobView, Failure> {
+    let job = Patience::new(session, submission.no_wait).submit(submission.request(session)).await?.id;
+    let mut encoder = Copying { copy: Some(output), encoder: None, bytes: 0 };
+    follow(session, job, &mut encoder, &mut Destination::open(None)?, session.ui.progress(false), OnInterrupt::Cancel)
+        .await
+}
+
+/// Keeps a copy of the results, passes them on to an encoder, or both.
+struct Copying<'a> {
+    copy: Option<&'a mut Vec<u8>>,
+    encoder: Option<&'a mut dyn Encoder>,
+    /// The size of the results so far.
+    bytes: u64,
+}
+
+impl Encoder for Copying<'_> {
+    fn push(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+        self.bytes += bytes.len() as u64;
+        self.copy.iter_mut().for_each(|copy| copy.extend_from_slice(bytes));
+        self.encoder.iter_mut().try_for_each(|encoder| encoder.push(bytes, out))
+    }
+
+    fn finish(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        self.encoder.iter_mut().try_for_each(|encoder| encoder.finish(out))
+    }
+}
+
+/// The job's fate after an interrupt, or when the reader of the output has gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnInterrupt {
+    /// This command has started the job: cancel it.
+    Cancel,
+    /// Another command has started the job: let it continue.
+    Leave,
+}
+
+/// Writes the results of a submitted job and returns its final view.
+pub(crate) async fn follow(
+    session: &Session,
+    job: JobId,
+    encoder: &mut dyn Encoder,
+    out: &mut Destination,
+    progress: ProgressDisplay,
+    on_interrupt: OnInterrupt,
+) -> Result<JobView, Failure> {
+    let service = &session.service;
+    let shown = ShownProgress::start(service, job, progress);
+    let result = tokio::select! {
+        result = copy(session, job, encoder, out, on_interrupt) => result,
+        never = warn_without_workers(session, job) => match never {},
+        never = hint_at_release(session) => match never {},
+    };
+    shown.stop().await;
+    match result {
+        Ok(()) => Ok(service.job(job).await?),
+        Err(RunTrouble::Job(failure)) => Err(failure),
+        Err(RunTrouble::Write(error)) => {
+            // Nobody needs the job any more; an error of the cancellation does not matter to the user.
+            if on_interrupt == OnInterrupt::Cancel {
+                let _ = tokio::time::timeout(CANCEL_TIMEOUT, service.cancel(job)).await;
+            }
+            Err(match error.kind() {
+                _ if error.get_ref().is_some_and(|cause| cause.is::<quipu_chart::ChartError>()) => {
+                    Failure::usage(error.to_string())
+                        .hint("draw a sweep of a few thousand points, groups (--by), or --reduce 'histogram(auto,40)'")
+                }
+                io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::Other => {
+                    Failure::new(Exit::Internal, format!("read results of job {job}: {error}"))
+                }
+                _ => out.failure(&error),
+            })
+        }
+    }
+}
+
+enum RunTrouble {
+    /// The job failed, or the service did.
+    Job(Failure),
+    Write(io::Error),
+}
+
+async fn copy(
+    session: &Session,
+    job: JobId,
+    encoder: &mut dyn Encoder,
+    out: &mut Destination,
+    on_interrupt: OnInterrupt,
+) -> Result<(), RunTrouble> {
+    let service = &session.service;
+    let mut cancelled = false;
+    let opened = tokio::select! {
+        biased;
+        () = session.signals.first() => {
+            interrupt(session, job, on_interrupt).await?;
+            return Err(RunTrouble::Job(interrupted()));
+        }
+        opened = service.results(job) => opened,
+    };
+    let mut results = opened.map_err(|error| RunTrouble::Job(error.into()))?;
+    loop {
+        let piece = tokio::select! {
+            biased;
+            () = session.signals.first(), if !cancelled => {
+                interrupt(session, job, on_interrupt).await?;
+                cancelled = true;
+                continue;
+            }
+            piece = results.next() => piece,
+        };
+        match piece {
+            // The job may have succeeded in the same moment, but the user has asked for its end.
+            None | Some(Err(_)) if cancelled => return Err(RunTrouble::Job(interrupted())),
+            Some(Ok(_)) if cancelled => {}
+            Some(Ok(bytes)) => {
+                encoder.push(&bytes, out).map_err(RunTrouble::Write)?;
+                // Rows for a terminal or pipe are written at once.
+                if out.is_stdout() {
+                    out.flush().map_err(RunTrouble::Write)?;
+                }
+            }
+            Some(Err(error)) => return Err(RunTrouble::Job(error.into())),
+            None => return encoder.finish(out).map_err(RunTrouble::Write),
+        }
+    }
+}
+
+/// Cancels the job of an interrupted command. An error means that there is nothing more to wait for.
+async fn interrupt(session: &Session, job: JobId, on_interrupt: OnInterrupt) -> Result<(), RunTrouble> {
+    if on_interrupt == OnInterrupt::Leave {
+        return Err(RunTrouble::Job(interrupted()));
+    }
+    session.note(format_args!("cancelling job {job}; press Ctrl-C again to exit immediately"));
+    // An embedded cluster must remove the job's files before the process ends.
+    let timeout = if session.remote { INTERRUPT_TIMEOUT } else { Duration::MAX };
+    match tokio::time::timeout(timeout, session.service.cancel(job)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(ServiceError { kind: ErrorKind::Unreachable, .. })) | Err(_) => {
+            let message =
+                format!("interrupted; the master does not answer, so job {job} is not cancelled and keeps running");
+            let failure = Failure::new(Exit::Interrupted, message);
+            Err(RunTrouble::Job(failure.hint(format!("once the master is back: quipu job cancel {job}"))))
+        }
+        Ok(Err(_)) => Err(RunTrouble::Job(interrupted())),
+    }
+}
+
+pub fn interrupted() -> Failure {
+    Failure::new(Exit::Interrupted, "interrupted")
+}
+
+/// Shows progress in a task of its own, so that slow readers do not freeze it.
+struct ShownProgress(Option<tokio::task::JoinHandle<()>>);
+
+impl ShownProgress {
+    fn start(service: &Arc<dyn JobService>, job: JobId, progress: ProgressDisplay) -> Self {
+        if !progress.is_on() {
+            return Self(None);
+        }
+        let service = Arc::clone(service);
+        Self(Some(tasks::spawn(async move {
+            /// Removes the bar even if the task is aborted.
+            struct Cleared(ProgressDisplay);
+            impl Drop for Cleared {
+                fn drop(&mut self) {
+                    self.0.clear();
+                }
+            }
+            let mut shown = Cleared(progress);
+            // Without a watch the job still runs, only without progress.
+            if let Ok(mut views) = service.watch(job).await {
+                while let Some(view) = views.next().await {
+                    shown.0.update(&view);
+                }
+            }
+        })))
+    }
+
+    async fn stop(self) {
+        if let Some(task) = self.0 {
+            task.abort();
+            // The task has removed the bar, so further output starts on a clean line.
+            let _ = task.await;
+        }
+    }
+}
+
+/// What a job's end means for the exit code: its state says whether it succeeded. Failed rows that `--on-error` allows are
+/// reported.
+pub fn verdict(session: &Session, job: &JobView) -> Result<(), Failure> {
+    match (job.state, &job.error) {
+        (JobState::Succeeded, _) => {
+            warn_of_estimates(session, job);
+            warn_of_failed_rows(session, job);
+            Ok(())
+        }
+        (JobState::Failed | JobState::Cancelled, Some(error)) => Err(error.clone().into()),
+        (JobState::Cancelled, None) => Err(Failure::new(Exit::Interrupted, format!("job {} was cancelled", job.id))),
+        (JobState::Failed, None) => Err(Failure::new(Exit::Internal, format!("job {} failed", job.id))),
+        (JobState::Scheduled | JobState::Waiting | JobState::Queued | JobState::Running, _) => {
+            Err(Failure::new(Exit::Unavailable, format!("the cluster stopped reporting job {}", job.id)))
+        }
+    }
+}
+
+pub(crate) fn warn_of_estimates(session: &Session, job: &JobView) {
+    estimate_warnings(&job.estimates).iter().for_each(|warning| session.ui.warn(warning));
+}
+
+pub(crate) fn warn_of_failed_rows(session: &Session, job: &JobView) {
+    if job.rows_failed > 0 && job.state == JobState::Succeeded {
+        session.ui.warn(&failed_rows(job));
+    }
+}
+
+fn failed_rows(job: &JobView) -> String {
+    let total = job.rows_total.unwrap_or(job.rows_done);
+    let mut message = format!("{} of {total} rows failed", job.rows_failed);
+    if let Some(first) = job.row_errors.first() {
+        message.push_str(&format!("; first: {first} ({})", first.code));
+    }
+    for error in job.row_errors.iter().skip(1) {
+        message.push_str(&format!("\n  {error} ({})", error.code));
+    }
+    message
+}
+
+#[cfg(test)]
+mod tests;

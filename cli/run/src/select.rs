@@ -1,0 +1,255 @@
+//! Selects the jobs of a command: `17`, `3-9`, `last`, `last:5`, `all`, a name, lists of these, and filters.
+
+use crate::failure::{Exit, Failure};
+use crate::{Session, parse};
+use quipu_api::selection::JobSelection;
+pub use quipu_api::selection::JobSelector as Selector;
+use quipu_api::service::{JobQuery, JobState, JobView};
+use quipu_spec::ids::{JobId, ScheduleId};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Jobs of one request.
+const PAGE: usize = 1_000;
+/// A list of selectors, as one value for clap.
+pub type Selectors = Arc<[JobChoice]>;
+
+/// A selector as people write it.
+#[derive(Clone, Debug)]
+pub enum JobChoice {
+    Numbered(Selector),
+    /// The newest job of this name.
+    Named(String),
+}
+
+/// Returns the schedule with this id, or the only one with this name.
+pub async fn schedule(session: &Session, text: &str) -> Result<ScheduleId, Failure> {
+    if let Ok(number) = text.parse() {
+        return Ok(ScheduleId(number));
+    }
+    let mut named = session.service.schedules(None).await?;
+    named.retain(|view| view.spec.job.name.as_deref() == Some(text));
+    let failure = match &named[..] {
+        [only] => return Ok(only.id),
+        [] => Failure::new(Exit::NoInput, format!("there is no schedule named {text:?}")),
+        several => Failure::usage(format!("{} schedules are named {text:?}", several.len())),
+    };
+    Err(failure.hint("quipu schedule list has their names and numbers"))
+}
+
+/// `17,3-9,last:5,nightly`.
+pub fn selectors(text: &str) -> Result<Selectors, String> {
+    let mut choices = Vec::new();
+    for part in text.split(',').map(str::trim) {
+        match Selector::list(part) {
+            Ok(numbered) => choices.extend(numbered.into_iter().map(JobChoice::Numbered)),
+            Err(_) if part.starts_with(char::is_alphabetic) && !part.starts_with("last:") => {
+                choices.push(JobChoice::Named(part.to_owned()));
+            }
+            Err(problem) => return Err(problem),
+        }
+    }
+    Ok(choices.into())
+}
+
+/// The selectors with a number in the place of each name.
+pub async fn numbered(
+    session: &Session,
+    selections: &[Selectors],
+    filter: &JobFilter,
+) -> Result<Vec<Selector>, Failure> {
+    let mut selectors = Vec::new();
+    for choice in selections.iter().flat_map(|choices| choices.iter()) {
+        selectors.push(match choice {
+            JobChoice::Numbered(selector) => *selector,
+            JobChoice::Named(name) => {
+                let query = JobQuery { name: Some(name.clone()), newest_first: true, ..filter.query(1)? };
+                let newest = session.service.jobs(query).await?.pop();
+                Selector::One(newest.ok_or_else(|| no_job(&format!("named {name:?}"), filter))?.id.0)
+            }
+        });
+    }
+    Ok(selectors)
+}
+
+/// Filters that narrow a selection.
+#[derive(Clone, Debug, Default)]
+pub struct JobFilter {
+    /// Only jobs in these states, separated by commas.
+    pub states: Vec<JobState>,
+    /// Only jobs with this label; if repeated, all labels must match.
+    pub labels: Vec<(String, String)>,
+    /// Only jobs with this name.
+    pub name: Option<String>,
+    /// Only jobs submitted by the schedule with this ID.
+    pub schedule: Option<u64>,
+}
+
+impl JobFilter {
+    pub fn query(&self, limit: usize) -> Result<JobQuery, Failure> {
+        Ok(JobQuery {
+            limit,
+            states: self.states.clone(),
+            labels: parse::labels(&self.labels)?,
+            name: self.name.clone(),
+            schedule: self.schedule.map(ScheduleId),
+            ..JobQuery::default()
+        })
+    }
+
+    /// These jobs, as far as they fit.
+    pub fn selection(&self, jobs: &[Selector]) -> Result<JobSelection, Failure> {
+        let JobQuery { states, labels, name, namespace, schedule, .. } = self.query(0)?;
+        Ok(JobSelection { jobs: jobs.to_vec(), states, labels, name, namespace, schedule })
+    }
+
+    fn is_plain(&self) -> bool {
+        self.states.is_empty() && self.labels.is_empty() && self.name.is_none() && self.schedule.is_none()
+    }
+
+    /// The same with these states, unless the user has chosen states.
+    pub fn or_states(mut self, states: &[JobState]) -> Self {
+        if self.states.is_empty() {
+            self.states = states.to_vec();
+        }
+        self
+    }
+}
+
+/// The selected jobs, each once, in the order of the selectors. Without a filter, a job that is named by its number is
+/// not looked up: the next request reports whether it exists.
+pub async fn resolve(session: &Session, selections: &[Selectors], filter: &JobFilter) -> Result<Vec<JobId>, Failure> {
+    let plain = filter.is_plain();
+    let mut found = Vec::new();
+    let selectors = numbered(session, selections, filter).await?;
+    for selector in &selectors {
+        match *selector {
+            Selector::One(job) if plain => found.push(JobId(job)),
+            Selector::One(job) => {
+                let view = session.service.job(JobId(job)).await?;
+                found.extend(filter.query(1)?.fits(&view).then_some(view.id));
+            }
+            Selector::Range(first, last) => {
+                let mut query = filter.query(usize::MAX)?;
+                query.after = first.checked_sub(1).map(JobId);
+                found.extend(list(session, query, |job| job.id.0 <= last).await?.iter().map(|job| job.id));
+            }
+            Selector::Last(count) => {
+                let query = JobQuery { newest_first: true, ..filter.query(count as usize)? };
+                found.extend(list(session, query, |_| true).await?.iter().rev().map(|job| job.id));
+            }
+            Selector::All => {
+                found.extend(list(session, filter.query(usize::MAX)?, |_| true).await?.iter().map(|job| job.id));
+            }
+        }
+    }
+    let mut seen = HashSet::new();
+    found.retain(|job| seen.insert(*job));
+    if found.is_empty() { none_found(&selectors, filter).map(|()| found) } else { Ok(found) }
+}
+
+/// No job is selected: an error, unless all were meant.
+pub fn none_found(selectors: &[Selector], filter: &JobFilter) -> Result<(), Failure> {
+    if selectors.contains(&Selector::All) {
+        return Ok(());
+    }
+    let names: Vec<String> = selectors.iter().map(ToString::to_string).collect();
+    Err(no_job(&names.join(","), filter))
+}
+
+fn no_job(which: &str, filter: &JobFilter) -> Failure {
+    let problem = format!("there is no job {which}{}", if filter.is_plain() { "" } else { " that fits" });
+    Failure::new(Exit::NoInput, problem).hint("quipu job list names them")
+}
+
+/// The only selected job.
+pub async fn resolve_one(session: &Session, selectors: &Selectors) -> Result<JobId, Failure> {
+    let found = resolve(session, std::slice::from_ref(selectors), &JobFilter::default()).await?;
+    match found[..] {
+        [job] => Ok(job),
+        [] => Err(Failure::new(Exit::NoInput, "there is no job yet")),
+        _ => Err(Failure::usage(format!("{} jobs are named; this command takes one", found.len()))),
+    }
+}
+
+/// The jobs of a query, page by page, as long as the caller wants more.
+pub async fn list(
+    session: &Session,
+    mut query: JobQuery,
+    is_wanted: impl Fn(&JobView) -> bool,
+) -> Result<Vec<JobView>, Failure> {
+    let limit = query.limit;
+    let mut jobs = Vec::new();
+    while jobs.len() < limit {
+        query.limit = PAGE.min(limit - jobs.len());
+        let asked = query.limit;
+        let page = session.service.jobs(query.clone()).await?;
+        let (came, before) = (page.len(), jobs.len());
+        query.after = page.last().map(|job| job.id);
+        jobs.extend(page.into_iter().take_while(|job| is_wanted(job)));
+        if came < asked || jobs.len() - before < came {
+            break;
+        }
+    }
+    Ok(jobs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::{session, with_jobs};
+    use quipu_api::service::Code;
+    use quipu_test_master::{TestMaster, eval_spec};
+
+    fn parsed(texts: &[&str]) -> Vec<Selectors> {
+        texts.iter().map(|text| selectors(text).unwrap()).collect()
+    }
+
+    #[tokio::test]
+    async fn selections_are_resolved_in_their_order_and_once() {
+        let master = TestMaster::start().await;
+        for _ in 1..=6 {
+            master.submit(&eval_spec()).await;
+        }
+        master.add_failed(&eval_spec(), Code::RowFailed).await;
+        master.submit(&eval_spec()).await;
+        let mut with_label = eval_spec();
+        with_label.queue.labels = [("k".into(), "v".into())].into();
+        master.submit(&with_label).await;
+        master.add_queued(&eval_spec(), 2_491).await;
+        let (_interrupt, session) = session(&master.spy);
+        let ids = async |texts: &[&str], filter: JobFilter| {
+            let found = resolve(&session, &parsed(texts), &filter).await;
+            found.map(|jobs| jobs.iter().map(|job| job.0).collect::<Vec<_>>()).map_err(|failure| failure.exit)
+        };
+        let plain = JobFilter::default;
+        assert_eq!(ids(&["9,3-5", "4"], plain()).await, Ok(vec![9, 3, 4, 5]));
+        assert_eq!(ids(&["last"], plain()).await, Ok(vec![2_500]));
+        assert_eq!(ids(&["last:3"], plain()).await, Ok(vec![2_498, 2_499, 2_500]));
+        assert_eq!(ids(&["0-2"], plain()).await, Ok(vec![1, 2]));
+        assert_eq!(ids(&["2499-9999999"], plain()).await, Ok(vec![2_499, 2_500]));
+        assert_eq!(ids(&["all"], plain()).await.unwrap().len(), 2_500);
+        // A named job is not looked up.
+        assert_eq!(ids(&["99999"], plain()).await, Ok(vec![99_999]));
+        assert_eq!(ids(&["9000-9999"], plain()).await, Err(Exit::NoInput));
+        let failed = JobFilter { states: vec![JobState::Failed], ..plain() };
+        assert_eq!(ids(&["all"], failed.clone()).await, Ok(vec![7]));
+        assert_eq!(ids(&["6,7"], failed.clone()).await, Ok(vec![7]));
+        assert_eq!(ids(&["6"], failed.clone()).await, Err(Exit::NoInput));
+        assert_eq!(ids(&["99999"], failed).await, Err(Exit::NoInput));
+        let labelled = JobFilter { labels: vec![("k".into(), "v".into())], ..plain() };
+        assert_eq!(ids(&["last:2"], labelled.clone()).await, Ok(vec![9]));
+        let none = JobFilter { name: Some("nobody".into()), ..labelled };
+        assert_eq!(ids(&["all"], none).await, Ok(vec![]));
+    }
+
+    #[tokio::test]
+    async fn one_job_is_one() {
+        let master = with_jobs(3).await;
+        let (_interrupt, session) = session(&master.spy);
+        let one = async |text: &str| resolve_one(&session, &selectors(text).unwrap()).await.map_err(|f| f.exit);
+        assert_eq!(one("last").await, Ok(JobId(3)));
+        assert_eq!(one("2").await, Ok(JobId(2)));
+        assert_eq!(one("1-2").await, Err(Exit::Usage));
+    }
+}

@@ -1,0 +1,170 @@
+//! What a command runs with: its configuration, and its connection to a cluster.
+
+use crate::failure::Failure;
+use crate::output::progress::ProgressMode;
+use crate::signals::Signals;
+use crate::warnings::PlanReport;
+use crate::{ClientOptions, Sources, Terminal, cluster};
+use quipu_api::service::JobService;
+use quipu_calc::formula::FunctionLibrary;
+use quipu_node::config::{Config, Loaded};
+use quipu_plan::{PlanOptions, PlanStage, Planner, PreparedJob, TableOpener, UploadEnd};
+use quipu_sdk::Cluster;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::query::Query;
+use quipu_spec::trace::TraceParent;
+use std::fmt::Arguments;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+pub struct Context {
+    pub loaded: Loaded,
+    pub sources: Sources,
+    pub ui: Terminal,
+    /// The file of `--config`; nodes that a command starts read it too.
+    pub config_file: Option<PathBuf>,
+    /// The trace of the command's requests and jobs.
+    pub trace: TraceParent,
+    pub signals: Signals,
+}
+
+impl Context {
+    pub fn new(loaded: Loaded, sources: Sources, ui: &Terminal, globals: &ClientOptions) -> Self {
+        let trace = quipu_node::telemetry::new_trace(loaded.config.telemetry.sample_ratio);
+        Self {
+            loaded,
+            sources,
+            ui: ui.clone(),
+            config_file: globals.config.clone(),
+            trace,
+            signals: Signals::default(),
+        }
+    }
+
+    pub fn config(&self) -> &Config {
+        &self.loaded.config
+    }
+
+    /// Without a cluster, lookups may use more of this machine's memory than a shared node allows by default.
+    pub fn fit_limits_to_machine(&mut self) {
+        let is_set = self.loaded.source("limits.formula.lookup_bytes_max") != "default";
+        if self.config().client.cluster.is_none() && !is_set {
+            self.loaded.config.limits.formula.lookup_bytes_max = quipu_sdk::embedded::lookup_bytes_max();
+        }
+    }
+
+    /// Returns an opener of tables that prints their warnings.
+    pub fn table_opener(&self) -> TableOpener {
+        let report = Arc::new(PlanReport { ui: self.ui.clone(), is_verbose: false });
+        TableOpener::for_user(&self.config().limits, self.signals.cancel.clone(), report)
+    }
+
+    /// For commands that need a cluster outside this process: an embedded one has nothing to show.
+    pub fn require_cluster(&self) -> Result<(), Failure> {
+        match self.config().client.cluster {
+            Some(_) => Ok(()),
+            None => Err(Failure::usage("no cluster is given, and the embedded cluster exits with its command")
+                .hint("give --cluster URL, choose one with `quipu context use`, or start one with `quipu up`")),
+        }
+    }
+}
+
+/// A running command: its cluster, its terminal, its interrupts.
+pub struct Session {
+    pub service: Arc<dyn JobService>,
+    /// Keeps an embedded cluster alive.
+    pub(crate) _cluster: Option<Cluster>,
+    pub remote: bool,
+    pub ui: Terminal,
+    pub signals: Signals,
+    pub traceparent: String,
+    /// Under which this side reads formulas.
+    pub(crate) formula_limits: FormulaLimits,
+    pub(crate) planner: Planner,
+    /// Set where the upload of its job's table may not have ended.
+    pub upload: std::sync::OnceLock<UploadEnd>,
+}
+
+impl Session {
+    /// Returns the user-defined functions that a remote cluster has for the command's namespace.
+    pub async fn cluster_functions(&self, context: &Context) -> Result<FunctionLibrary, Failure> {
+        let namespace = context.config().client.namespace.clone().unwrap_or_default();
+        let functions = if self.remote { self.service.functions(Some(&namespace)).await? } else { Vec::new() };
+        Ok(functions.into_iter().map(|function| function.definition).collect())
+    }
+
+    /// Returns a quiet session over `service`, and the sender that interrupts it.
+    pub fn detached(service: Arc<dyn JobService>) -> (watch::Sender<bool>, Self) {
+        let (interrupt, signals) = Signals::silent();
+        let options = ClientOptions { quiet: true, progress: ProgressMode::Never, ..ClientOptions::default() };
+        let ui =
+            Terminal { stdout_terminal: false, stderr_terminal: false, colour: false, ..Terminal::detect(&options) };
+        let report = Arc::new(PlanReport { ui: ui.clone(), is_verbose: false });
+        let opener = TableOpener::for_user(&Default::default(), signals.cancel.clone(), report);
+        let session = Self {
+            planner: Planner { service: Arc::clone(&service), is_remote: false, config: Arc::default(), opener },
+            service,
+            _cluster: None,
+            remote: false,
+            ui,
+            signals,
+            traceparent: quipu_node::telemetry::new_trace(1.0).to_string(),
+            formula_limits: FormulaLimits::default(),
+            upload: Default::default(),
+        };
+        (interrupt, session)
+    }
+
+    pub async fn open(context: &Context) -> Result<Self, Failure> {
+        let signals = match context.ui.host {
+            // Signal handlers belong to the host program.
+            Some(_) => context.signals.clone(),
+            None => context.signals.listen()?,
+        };
+        let cluster = cluster::open(context.config(), context.ui.clone(), context.trace).await?;
+        context.ui.host.iter().for_each(|host| host.stop_later(&cluster));
+        let planner = Planner {
+            service: Arc::clone(cluster.service()),
+            is_remote: context.config().client.cluster.is_some(),
+            config: Arc::new(context.config().clone()),
+            opener: context.table_opener(),
+        };
+        Ok(Self {
+            service: Arc::clone(cluster.service()),
+            _cluster: Some(cluster),
+            remote: context.config().client.cluster.is_some(),
+            ui: context.ui.clone(),
+            signals,
+            traceparent: context.trace.to_string(),
+            planner,
+            upload: Default::default(),
+            formula_limits: context.config().limits.formula.clone(),
+        })
+    }
+
+    /// Plans a query, unless the user interrupts. With `is_verbose`, the columns of its table are always listed.
+    pub(crate) async fn prepare(
+        &self,
+        query: &Query,
+        options: &PlanOptions,
+        is_verbose: bool,
+    ) -> Result<PreparedJob, Failure> {
+        let mut planner = self.planner.clone();
+        planner.opener.observer = Arc::new(PlanReport { ui: self.ui.clone(), is_verbose });
+        let job = self.signals.interruptible(planner.prepare(query, options)).await?;
+        if let Some(upload) = &job.upload {
+            self.upload.get_or_init(|| upload.clone());
+        }
+        Ok(job)
+    }
+
+    /// Returns the stages of a query, unless the user interrupts.
+    pub async fn explain(&self, query: &Query) -> Result<Vec<PlanStage>, Failure> {
+        self.signals.interruptible(self.planner.explain(query)).await
+    }
+
+    pub fn note(&self, text: Arguments<'_>) {
+        self.ui.note(text);
+    }
+}

@@ -1,0 +1,216 @@
+//! Ctrl-C: the first one asks the command to cancel its job and clean up, the second one ends the process at once.
+
+use crate::failure::{Exit, Failure};
+use quipu_dataset::Cancel;
+use quipu_net::tasks;
+use std::future::poll_fn;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::{Duration, Instant};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+
+/// Signals that come together are one request to stop: `timeout` sends one to its command, and one to their group.
+const ONE_REQUEST: Duration = Duration::from_millis(100);
+
+/// Requests to stop, by SIGINT, SIGTERM, and where it is said by SIGHUP.
+pub struct StopRequests {
+    interrupt: Signal,
+    terminate: Signal,
+    hang_up: Option<Signal>,
+    last: Option<Instant>,
+}
+
+impl StopRequests {
+    pub fn listen() -> std::io::Result<Self> {
+        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        Ok(Self { interrupt, terminate, hang_up: None, last: None })
+    }
+
+    /// A terminal that closes sends SIGHUP.
+    pub fn and_hang_up(self) -> std::io::Result<Self> {
+        Ok(Self { hang_up: Some(signal(SignalKind::hangup())?), ..self })
+    }
+
+    pub async fn next(&mut self) {
+        let Self { interrupt, terminate, hang_up, last } = self;
+        loop {
+            let hung_up = async {
+                match hang_up {
+                    Some(hang_up) => hang_up.recv().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                _ = interrupt.recv() => {}
+                _ = terminate.recv() => {}
+                _ = hung_up => {}
+            }
+            if last.is_none_or(|last| last.elapsed() >= ONE_REQUEST) {
+                *last = Some(Instant::now());
+                return;
+            }
+        }
+    }
+}
+
+/// The interrupts of a command. Until [`Self::listen`] is called, a signal has its default effect.
+#[derive(Clone, Default)]
+pub struct Signals {
+    interrupted: watch::Sender<bool>,
+    /// Set once the first signal must not drop the command: it is cleaning up, or may have committed its output.
+    is_handled: Arc<AtomicBool>,
+    pub cancel: Cancel,
+}
+
+impl Signals {
+    /// Installs the signal handlers. Call it at most once.
+    pub fn listen(&self) -> Result<Self, Failure> {
+        let mut requests = StopRequests::listen()
+            .map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
+        let own = self.clone();
+        tasks::spawn(async move {
+            loop {
+                requests.next().await;
+                if own.interrupted.send_replace(true) {
+                    // The command's own task may be stuck in a write to a reader that does not read.
+                    own.cancel.cancel();
+                    std::process::exit(i32::from(Exit::Interrupted as u8));
+                }
+            }
+        });
+        Ok(self.clone())
+    }
+
+    /// Acts like a first signal.
+    pub fn interrupt(&self) {
+        self.interrupted.send_replace(true);
+    }
+
+    /// Signals that come only from the sender, for tests.
+    pub fn silent() -> (watch::Sender<bool>, Self) {
+        let signals = Self::default();
+        (signals.interrupted.clone(), signals)
+    }
+
+    /// Runs a command. The first signal drops it, unless it is waiting in [`Self::first`] in order to clean up.
+    pub async fn supervise(&self, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+        let is_unhandled = async {
+            self.arrival().await;
+            // The command is polled again before this goes on.
+            tokio::task::yield_now().await;
+            !self.is_handled.load(Ordering::Relaxed)
+        };
+        tokio::select! {
+            biased;
+            outcome = command => outcome,
+            true = is_unhandled => Err(super::runner::interrupted()),
+        }
+    }
+
+    /// Waits for the first signal. The caller must then end the command.
+    pub async fn first(&self) {
+        // The channel wakes its receivers one by one, so `supervise` may poll this before it is woken.
+        let mut arrival = pin!(self.arrival());
+        poll_fn(|context| if self.has_arrived() { Poll::Ready(()) } else { arrival.as_mut().poll(context) }).await;
+        self.is_handled.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the command run to its end after a first signal, because its output may be committed from now on, and its exit
+    /// code must say whether it is. [`Self::first`] still returns.
+    pub(crate) fn await_outcome(&self) {
+        self.is_handled.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a signal has come, for work that does not await.
+    pub(crate) fn has_arrived(&self) -> bool {
+        *self.interrupted.borrow()
+    }
+
+    async fn arrival(&self) {
+        // It fails only without a sender, and `self` has one.
+        let _ = self.interrupted.subscribe().wait_for(|came| *came).await;
+    }
+
+    /// Awaits work on files that may block indefinitely, such as reading a pipe, unless the user interrupts.
+    pub(crate) async fn interruptible<T, E: Into<Failure>>(
+        &self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            () = self.first() => {
+                // The process exits before the thread can remove its temporary files.
+                self.cancel.cancel();
+                Err(super::runner::interrupted())
+            }
+            done = work => done.map_err(Into::into),
+        }
+    }
+
+    /// Registers a temporary file that a second signal removes before the process ends. It can stay registered after
+    /// its end, because no other file gets its random name.
+    pub fn leftover(&self, path: Option<PathBuf>) {
+        if let Some(path) = path {
+            self.cancel.remove_on_cancel(path);
+        }
+    }
+}
+
+/// Runs work that may block indefinitely, such as reading a pipe, unless the user interrupts.
+pub async fn blocking<T: Send + 'static>(
+    signals: &Signals,
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let crashed = |error| Failure::new(Exit::Internal, format!("read the table: {error}"));
+    signals.interruptible(async { tasks::spawn_blocking(work).await.map_err(crashed)? }).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn first_signal_ends_a_command_that_waits() {
+        let (interrupt, signals) = Signals::silent();
+        interrupt.send_replace(true);
+        assert_eq!(signals.supervise(std::future::pending()).await.unwrap_err().exit, Exit::Interrupted);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn signal_during_a_commit_keeps_the_outcome() {
+        let (interrupt, signals) = Signals::silent();
+        let command = async {
+            signals.await_outcome();
+            interrupt.send_replace(true);
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            Ok(())
+        };
+        assert!(signals.supervise(command).await.is_ok());
+    }
+
+    #[test]
+    fn waiting_command_sees_a_signal_before_it_is_woken() {
+        let (interrupt, signals) = Signals::silent();
+        let (mut first, mut context) =
+            (pin!(signals.first()), std::task::Context::from_waker(std::task::Waker::noop()));
+        assert!(first.as_mut().poll(&mut context).is_pending());
+        interrupt.send_if_modified(|came| std::mem::replace(came, true));
+        assert!(first.poll(&mut context).is_ready());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn command_that_handles_the_signal_may_finish_its_cleanup() {
+        let (interrupt, signals) = Signals::silent();
+        interrupt.send_replace(true);
+        let command = async {
+            signals.first().await;
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            Err(Failure::usage("cleaned up"))
+        };
+        assert_eq!(signals.supervise(command).await.unwrap_err().exit, Exit::Usage);
+    }
+}

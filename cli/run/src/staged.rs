@@ -1,0 +1,229 @@
+//! Output to an object store or a directory. Results go through a pipe to a thread that stages them, and are committed only
+//! if the job succeeds.
+
+use crate::{Session, runner};
+use crate::failure::{Exit, Failure};
+use crate::output::Format;
+use crate::output::destination::Destination;
+use quipu_calc::estimates::may_estimate;
+use quipu_calc::table::columnar::Codec;
+use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_folder};
+use quipu_node::config::LimitsConfig;
+use quipu_node::objects::is_url;
+use quipu_plan::JobTables;
+use quipu_spec::dataset::CommitMode;
+use quipu_spec::job::{JobSpec, OnError, RowFormat};
+use quipu_spec::query::QueryOutput;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
+
+/// How long an interrupted command waits for the check of its output.
+const CHECK_END_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How rows are written to a directory.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DatasetOptions {
+    /// Partition rows into directories NAME=VALUE by these output columns.
+    pub partition_by: Vec<String>,
+    /// Start new files after N rows; for Parquet, at the end of the row group.
+    pub file_rows: Option<u64>,
+    /// Replace an existing dataset.
+    pub overwrite: bool,
+    /// Replace only the partitions to which the job writes rows.
+    pub overwrite_partitions: bool,
+    /// Append to an existing dataset.
+    pub append: bool,
+    /// Have the workers write the files, merge groups and sort rows, without the master.
+    pub direct: bool,
+    /// Commit without conditional writes, for object storage that lacks them; one of two concurrent runs can be lost.
+    pub unsafe_commit: bool,
+}
+
+impl DatasetOptions {
+    fn target(self, location: &str, limits: &LimitsConfig) -> Result<OutputTarget, DatasetError> {
+        let Self { partition_by, file_rows, overwrite, overwrite_partitions, append, direct, unsafe_commit } = self;
+        let options = WriteOptions { partition_by, file_rows, overwrite, append, direct, unsafe_commit };
+        let target = OutputTarget::new(location, options, limits)?;
+        if overwrite_partitions { target.overwrite_partitions() } else { Ok(target) }
+    }
+}
+
+/// The output of a job that no client follows.
+#[derive(Debug, Default)]
+pub struct DirectOutput {
+    /// The directory in which workers write and commit the rows.
+    pub output: Option<PathBuf>,
+    /// The codec of Parquet files.
+    pub compression: Option<String>,
+    pub dataset: DatasetOptions,
+}
+
+impl DirectOutput {
+    /// Checks the options, and returns the dataset that they name.
+    pub(crate) fn output(&self, format: RowFormat, limits: &LimitsConfig) -> Result<Option<QueryOutput>, Failure> {
+        if self.compression.is_some() && format != RowFormat::Parquet {
+            return Err(
+                Failure::usage("--compression of a directory applies only to Parquet").hint("add --rows-as parquet")
+            );
+        }
+        let target = match self.output.as_deref().filter(|path| is_folder(path)).and_then(Path::to_str) {
+            Some(location) if self.dataset.direct => Some(self.dataset.clone().target(location, limits)?),
+            _ if self.output.is_none() && self.dataset == DatasetOptions::default() => None,
+            _ => {
+                return Err(Failure::usage(
+                    "a submitted job writes files only with -o DIR/ --direct; DIR/ ends with a slash",
+                )
+                .hint("without them, fetch the rows with `quipu job result ID -o FILE`"));
+            }
+        };
+        let DatasetOptions { partition_by, file_rows, unsafe_commit, .. } = self.dataset.clone();
+        let mode = match self.dataset {
+            DatasetOptions { overwrite: true, .. } => CommitMode::Overwrite,
+            DatasetOptions { overwrite_partitions: true, .. } => CommitMode::OverwritePartitions,
+            DatasetOptions { append: true, .. } => CommitMode::Append,
+            _ => CommitMode::Create,
+        };
+        let (directory, compression) = (target.map(|target| target.location().to_owned()), self.compression.clone());
+        Ok(directory.map(|directory| QueryOutput {
+            directory,
+            mode,
+            partition_by,
+            file_rows,
+            compression,
+            unsafe_commit,
+        }))
+    }
+}
+
+/// With `--strict`, makes failed rows and estimates prevent the commit of a job whose workers write its files.
+pub(crate) fn apply_strict(session: &Session, spec: &mut JobSpec) {
+    // Only where it can matter, because older masters reject the field.
+    let is_strict = session.ui.is_strict() && (spec.on_error != OnError::Fail || may_estimate(spec));
+    spec.commit.iter_mut().for_each(|commit| commit.strict = is_strict);
+}
+
+/// An output other than a single local file.
+pub(crate) struct StagedOutput(OutputTarget);
+
+/// The thread that writes an output.
+pub(crate) struct Staging(JoinHandle<Result<PendingCommit, DatasetError>>);
+
+async fn ended<T>(thread: JoinHandle<Result<T, DatasetError>>) -> Result<T, Failure> {
+    let result = thread.await.map_err(|error| Failure::new(Exit::Internal, format!("write the output: {error}")))?;
+    Ok(result?)
+}
+
+impl StagedOutput {
+    /// Returns `None` for a local file or standard output. `rows` is the output format, if the output has rows.
+    pub fn of(
+        output: Option<&Path>,
+        args: DatasetOptions,
+        rows: Option<Format>,
+        limits: &LimitsConfig,
+    ) -> Result<Option<Self>, Failure> {
+        let target = output.and_then(Path::to_str).unwrap_or_default();
+        let is_folder = is_folder(target.as_ref());
+        if !is_folder && args != DatasetOptions::default() {
+            return Err(Failure::usage(
+                "--partition-by, --file-rows, --overwrite, --overwrite-partitions, --append, --direct and --unsafe-commit \
+                 are for a directory",
+            )
+            .hint("end the path with a slash: -o DIR/"));
+        }
+        if is_folder && rows.is_none() {
+            return Err(
+                Failure::usage("a directory takes rows, and --reduce without --by has one result").hint("name a file")
+            );
+        }
+        if is_folder && !matches!(rows, Some(Format::Parquet | Format::Csv | Format::Ndjson)) {
+            return Err(
+                Failure::usage("a directory takes rows as parquet, csv or ndjson").hint("give -O, or name a file")
+            );
+        }
+        if !is_folder && !is_url(target) {
+            return Ok(None);
+        }
+        Ok(Some(Self(args.target(target, limits)?)))
+    }
+
+    /// Notes the tables that the job reads, so that it overwrites no other version of them.
+    pub(crate) fn note_read(&mut self, tables: &JobTables) {
+        self.0.note_read(&Vec::from_iter(tables.versions().cloned()));
+    }
+
+    /// Returns whether it takes results as the service renders them, rather than encoded as one file.
+    pub(crate) fn takes_results(&self) -> bool {
+        is_folder(self.0.location().as_ref())
+    }
+
+    /// Returns whether the workers write the files.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.0.is_direct()
+    }
+
+    /// Checks that the output may be written, and starts its thread. Sets `spec.sink` if workers write the files.
+    pub async fn start(
+        self,
+        session: &Session,
+        spec: &mut JobSpec,
+        key: &str,
+        codec: Option<Codec>,
+    ) -> Result<(Destination, Staging), Failure> {
+        let location = self.0.location();
+        let (mut results, pipe) = io::pipe().map_err(|error| Failure::write(&error, &location))?;
+        let out = Destination::File(OutputFile::from_pipe(pipe, location.into()));
+        if !self.takes_results() {
+            return Ok((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results)))));
+        }
+        // The job of an embedded cluster dies with this process, whose lock tells other writers of that.
+        let claims = self.is_direct() && !session.remote;
+        let (job, target) = (spec.clone(), self.0.with_key(key));
+        let begin = move || {
+            let mut writer = target.begin_run(job, codec)?;
+            if claims && !writer.is_repeat() {
+                writer.claim()?;
+            }
+            Ok(writer)
+        };
+        let mut begun = pin!(ended(spawn_blocking(begin)));
+        let writer = tokio::select! {
+            biased;
+            writer = &mut begun => writer?,
+            () = session.signals.first() => {
+                // The check of an object store removes its probe when it ends.
+                if let Ok(writer) = timeout(CHECK_END_TIMEOUT, begun).await {
+                    let _ = spawn_blocking(move || drop(writer)).await;
+                }
+                return Err(runner::interrupted());
+            }
+        };
+        writer.warnings().iter().for_each(|warning| session.ui.warn(warning));
+        if writer.is_repeat() {
+            session.ui.alert(&format!("the dataset already has the rows of the key {key}, so nothing is added"));
+        }
+        writer.set_sink(spec);
+        apply_strict(session, spec);
+        Ok((out, Staging(spawn_blocking(move || writer.stage(&mut results)))))
+    }
+}
+
+impl Staging {
+    /// Commits the output if the job has succeeded. Its [`Destination`] is gone by now.
+    pub async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
+        let staged = ended(self.0).await;
+        match ran {
+            Ok(ran) => {
+                let staged = staged?;
+                session.signals.await_outcome();
+                ended(spawn_blocking(move || staged.commit())).await.map(|()| ran)
+            }
+            // The pipe breaks when the thread has failed.
+            Err(failure) if failure.exit == Exit::BrokenPipe => Err(staged.err().unwrap_or(failure)),
+            Err(failure) => Err(failure),
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! Runs the passes that compute a job's totals, such as `sum(qty)` in `qty / sum(qty)`.
+
+use crate::failure::Failure;
+use crate::runner::{self, Submission};
+use crate::{Session, warnings};
+use quipu_api::driver::bind_totals_with;
+use quipu_spec::ids::JobId;
+use quipu_spec::job::JobSpec;
+
+/// Binds the totals of `spec`, whose tables the cluster can read.
+pub(crate) async fn bind(session: &Session, spec: &mut JobSpec, no_wait: bool) -> Result<(), Failure> {
+    bind_totals_with(&*session.service, spec, &session.formula_limits, |job| run(session, job, no_wait)).await
+}
+
+/// Runs a job that computes totals, and returns its id and its output.
+pub(crate) async fn run(session: &Session, spec: JobSpec, no_wait: bool) -> Result<(JobId, Vec<u8>), Failure> {
+    // Only this job has the formulas within the totals.
+    warnings::review(session, &mut spec.clone())?;
+    let (submission, mut output) = (Submission { spec, key: uuid::Uuid::new_v4().to_string(), no_wait }, Vec::new());
+    let job = runner::collect(session, submission, &mut output).await?;
+    runner::warn_of_estimates(session, &job);
+    Ok((job.id, output))
+}

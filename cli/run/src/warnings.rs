@@ -1,0 +1,134 @@
+//! Warnings: reasons why a result may not be what the user means. They are printed once, travel with the job, and are errors
+//! under `--strict`.
+
+use crate::failure::{Exit, Failure};
+use crate::{Session, Terminal};
+use quipu_calc::program::{JobProgram, lost_metadata};
+use quipu_dataset::OpenDataset;
+use quipu_plan::{CollectedWarnings, PlanObserver, checkable_jobs, column_warnings, formula_warnings, stored_warnings};
+use quipu_spec::evaluation::TierChoice;
+use quipu_spec::job::{JobKind, JobSpec, RowFormat, SortKey};
+use std::sync::Arc;
+
+/// The most columns that are listed.
+const COLUMNS_SHOWN_MAX: usize = 30;
+
+/// The warnings of one command.
+#[derive(Debug, Default)]
+pub struct Warnings {
+    is_strict: bool,
+    given: CollectedWarnings,
+}
+
+impl Warnings {
+    pub fn new(is_strict: bool) -> Arc<Self> {
+        Arc::new(Self { is_strict, given: CollectedWarnings::default() })
+    }
+}
+
+/// Prints what the planner reports.
+pub(crate) struct PlanReport {
+    pub ui: Terminal,
+    /// Whether the columns of a table are listed even if standard error is not a terminal.
+    pub is_verbose: bool,
+}
+
+impl PlanObserver for PlanReport {
+    fn warn(&self, text: &str) {
+        self.ui.warn(text);
+    }
+
+    fn note(&self, text: &str) {
+        self.ui.note(format_args!("{text}"));
+    }
+
+    fn opened(&self, table: &OpenDataset) {
+        let say = |text: &str| if self.is_verbose { self.ui.say(format_args!("{text}")) } else { self.note(text) };
+        let all = &table.schema.columns;
+        let shown =
+            all.iter().take(COLUMNS_SHOWN_MAX).map(|column| format!("{} {}", column.variable, column.ty.name()));
+        let more = (all.len() > COLUMNS_SHOWN_MAX).then(|| format!("and {} more", all.len() - COLUMNS_SHOWN_MAX));
+        say(&format!("columns: {}", Vec::from_iter(shown.chain(more)).join(", ")));
+        table.notes.iter().filter(|note| !table.warnings.contains(note)).for_each(|note| say(&format!("note: {note}")));
+    }
+}
+
+impl Terminal {
+    /// Warns about a result, once for each text.
+    pub fn warn(&self, text: &str) {
+        if self.warnings.given.insert(text) && !self.warnings.is_strict {
+            self.alert(text);
+        }
+    }
+
+    /// Warns about something that does not affect results, such as a cluster without workers.
+    pub fn alert(&self, text: &str) {
+        self.say_unless_quiet(format_args!("warning: {text}"));
+    }
+
+    pub(crate) fn is_strict(&self) -> bool {
+        self.warnings.is_strict
+    }
+
+    /// Fails under `--strict` if there has been a warning.
+    pub fn check_strict(&self) -> Result<(), Failure> {
+        let given = self.warnings.given.texts();
+        if !self.warnings.is_strict || given.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::new(Exit::Data, given.join("\n  ")).hint("--strict makes warnings errors"))
+    }
+}
+
+/// Warns about the formulas of a job, and records all warnings so far in its spec.
+pub fn review(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
+    warn_of_formulas(session, spec)?;
+    record(session, spec)
+}
+
+/// Like [`review`], for a job whose totals the master computes.
+pub fn review_submitted(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
+    if matches!(spec.kind, JobKind::Eval { .. }) {
+        return review(session, spec);
+    }
+    for job in checkable_jobs(spec, &session.formula_limits) {
+        of_lost_metadata(session, &job, job.format);
+        warn_of_formulas(session, &job)?;
+    }
+    record(session, spec)
+}
+
+fn warn_of_formulas(session: &Session, spec: &JobSpec) -> Result<(), Failure> {
+    of_columns(session, spec, spec.format.is_columnar())?;
+    let warnings = formula_warnings(spec, &session.formula_limits, session.ui.is_strict());
+    warnings.iter().for_each(|warning| session.ui.warn(warning));
+    Ok(())
+}
+
+fn record(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
+    spec.warnings = stored_warnings(&session.ui.warnings.given.texts());
+    session.ui.check_strict()
+}
+
+/// Warns about columns whose meaning a job does not know. `keeps_types` says whether its output has Arrow's types.
+pub(crate) fn of_columns(session: &Session, spec: &JobSpec, keeps_types: bool) -> Result<(), Failure> {
+    let known = session.ui.host.as_ref().map_or(&[][..], |host| &host.options.caveats);
+    let warnings = column_warnings(spec, known, keeps_types, &session.formula_limits)?;
+    warnings.iter().for_each(|warning| session.ui.warn(warning));
+    Ok(())
+}
+
+/// Warns about the window functions of a job whose rows this client sorts by `keys`.
+pub(crate) fn review_sort(session: &Session, spec: &JobSpec, keys: &[SortKey]) {
+    if !keys.is_empty()
+        && let Ok(program) = JobProgram::compile(spec, &session.formula_limits, TierChoice::Auto)
+        && let Some(warning) = program.sort_note(keys)
+    {
+        session.ui.warn(&warning);
+    }
+}
+
+/// Warns about the logical types and the metadata of the job's table that rows in `format` lose.
+pub(crate) fn of_lost_metadata(session: &Session, spec: &JobSpec, format: RowFormat) {
+    lost_metadata(spec, format, &session.formula_limits).iter().for_each(|warning| session.ui.warn(warning));
+}

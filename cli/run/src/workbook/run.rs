@@ -1,0 +1,259 @@
+//! Runs the passes of a workbook and writes its results.
+
+use super::{OpenBook, require_sound, trial};
+use crate::failure::{Exit, Failure};
+use crate::output::destination::Destination;
+use crate::output::encoder::Encoder;
+use crate::rows::RowsPlan;
+use crate::runner::{self, JobOptions, Submission};
+use crate::{Context, DatasetOptions, OutputOptions, RejectOptions, Session, limit, totals};
+use quipu_api::driver::{PassRunner, WorkbookRun};
+use quipu_api::workbook::WorkbookTables;
+use quipu_calc::lookup::check_size;
+use quipu_calc::workbook::{BookPass, REDUCE, ROWS};
+use quipu_plan::{JobTables, take_row_window};
+use quipu_spec::access::Namespace;
+use quipu_spec::ids::JobId;
+use quipu_spec::job::{JobSpec, QueueOptions, RowFormat, Scalar, TableInput};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// A run of a workbook.
+#[derive(Debug, Default)]
+pub struct WorkbookCommand {
+    pub book: PathBuf,
+    /// A table to use instead of the workbook's input.
+    pub inputs: Vec<PathBuf>,
+    /// Values that override variables of the workbook.
+    pub vars: Vec<(String, Scalar)>,
+    /// The only result to compute.
+    pub show: Option<String>,
+    /// Whether the workbook's tests are run instead.
+    pub test: bool,
+    /// Whether the nodes open the input by its path, so that it is not uploaded.
+    pub shared: bool,
+    pub output: OutputOptions,
+    pub dataset: DatasetOptions,
+    pub job: JobOptions,
+    /// The name of each job.
+    pub name: Option<String>,
+    /// The time that all jobs together may take.
+    pub deadline_ms: Option<u64>,
+    pub queue: QueueOptions,
+}
+
+impl WorkbookCommand {
+    pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        let session = Session::open(context).await?;
+        let mut open = OpenBook::read(context, &session, &self.book, &self.vars).await?;
+        let mut jobs = BookJobs { session: &session, args: &self, begun: Instant::now(), count: 0 };
+        if self.test {
+            return trial::run_all(&open, &mut jobs).await;
+        }
+        open.book.input.options.shared |= self.shared;
+        open.partition_by.clone_from(&self.dataset.partition_by);
+        open.open_tables(&session, &self.inputs).await?;
+        let outputs = self.outputs(context, &open)?;
+        let plan = open.plan(&session, Some(outputs.keys().cloned().collect()));
+        require_sound(&session, &plan)?;
+        let tables = open.hand_over(&session).await?;
+        let run = WorkbookRun::start(session.service.clone(), Namespace::default(), &plan, tables).await?;
+        let mut writer = ResultWriter { jobs, outputs, tables: &open.tables, passes: plan.passes.len() };
+        let written = run.run(&plan.passes, &mut writer).await?;
+        written.into_iter().filter_map(|(_, out)| out).try_for_each(|out| out.commit_if(|| session.ui.check_strict()))
+    }
+
+    /// Returns the destination and format of each requested result, by its name.
+    fn outputs(&self, context: &Context, open: &OpenBook) -> Result<BTreeMap<String, RowsPlan>, Failure> {
+        let OutputOptions { output, format, .. } = &self.output;
+        let mut files = BTreeMap::new();
+        let is_chosen = self.show.is_some() || output.is_some() || format.is_some();
+        let is_single = is_chosen || open.book.outputs.is_empty() || self.dataset != DatasetOptions::default();
+        if is_single {
+            files.insert(self.show.clone().unwrap_or_else(|| open.book.results().remove(0)), output.clone());
+        } else {
+            for (result, file) in &open.book.outputs {
+                let path = open.folder.resolve(&file.text).map_err(|error| Failure::new(Exit::Data, error))?;
+                files.insert(result.clone(), Some(path));
+            }
+        }
+        let plan = |(result, output): (String, Option<PathBuf>)| {
+            let mut args = self.output.clone();
+            args.output = output;
+            let plan = RowsPlan::of(context, result != ROWS, result != ROWS && result != REDUCE, args)?;
+            Ok((result, if is_single { plan.staged(context, self.dataset.clone())? } else { plan }))
+        };
+        files.into_iter().map(plan).collect()
+    }
+}
+
+impl OpenBook {
+    async fn hand_over(&self, session: &Session) -> Result<WorkbookTables, Failure> {
+        let Some(input) = &self.tables.table else {
+            return Err(Failure::usage("the workbook names no table").hint("give one as INPUT, or as input.paths"));
+        };
+        let Session { planner, signals, .. } = session;
+        let input = Some(signals.interruptible(planner.hand_over(input)).await?);
+        let mut tables = WorkbookTables { input, ..WorkbookTables::default() };
+        for (name, table) in &self.tables.lookups {
+            tables.lookups.insert(name.clone(), signals.interruptible(planner.hand_over_lookup(table)).await?);
+        }
+        Ok(tables)
+    }
+}
+
+/// Writes the requested results of a workbook. They are committed only after all passes have succeeded.
+struct ResultWriter<'a> {
+    jobs: BookJobs<'a>,
+    outputs: BTreeMap<String, RowsPlan>,
+    tables: &'a JobTables,
+    /// The number of passes in the plan.
+    passes: usize,
+}
+
+impl ResultWriter<'_> {
+    fn take_output(&mut self, pass: &BookPass) -> Result<RowsPlan, Failure> {
+        let unexpected = || Failure::new(Exit::Internal, format!("result {} was not requested", pass.result));
+        self.outputs.remove(&pass.result).ok_or_else(unexpected)
+    }
+
+    /// Runs a job and streams its output to the destination of `output`.
+    async fn write(&mut self, pass: &BookPass, spec: JobSpec, output: &RowsPlan) -> Result<Destination, Failure> {
+        let (mut encoder, mut out) = output.open(self.jobs.session, &spec)?;
+        self.jobs.run(JobSpec { format: output.rows(), ..spec }, pass.limit, encoder.as_mut(), &mut out).await?;
+        Ok(out)
+    }
+}
+
+impl PassRunner for ResultWriter<'_> {
+    /// An output that is not yet committed.
+    type Output = Option<Destination>;
+    type Collected = (JobSpec, Vec<u8>);
+    type Error = Failure;
+
+    fn starting(&mut self, pass: &BookPass) {
+        self.jobs.session.note(format_args!("pass {} of {}: {}", pass.number, self.passes, pass.result));
+    }
+
+    async fn totals(&self, _pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Failure> {
+        self.jobs.totals(spec).await
+    }
+
+    async fn run(&mut self, pass: &BookPass, spec: JobSpec) -> Result<Self::Output, Failure> {
+        let output = self.take_output(pass)?;
+        if pass.number < self.passes {
+            return self.write(pass, spec, &output).await.map(Some);
+        }
+        // No later pass can fail, so the last one runs and commits as `map` does.
+        let spec = self.jobs.with_options(JobSpec { format: output.rows(), ..spec });
+        let options = JobOptions { idempotency_key: Some(self.jobs.next_key()), ..self.jobs.args.job.clone() };
+        let output = output.limited(pass.limit).reading(self.tables);
+        RejectOptions::default().run(self.jobs.session, output, (spec, self.tables), &options).await?;
+        Ok(None)
+    }
+
+    async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>, Self::Collected), Failure> {
+        let (job, bytes) = self.jobs.collect(pass, spec.clone()).await?;
+        Ok((job, bytes.clone(), (spec, bytes)))
+    }
+
+    async fn deliver(
+        &mut self,
+        pass: &BookPass,
+        (spec, bytes): Self::Collected,
+        table: TableInput,
+    ) -> Result<Self::Output, Failure> {
+        let output = self.take_output(pass)?;
+        if pass.result != REDUCE && output.rows() != RowFormat::Ndjson {
+            // A job converts the stored groups to the requested format, without reading the input again.
+            return self.write(pass, pass.copy_job(table), &output).await.map(Some);
+        }
+        let (mut encoder, mut out) = output.open(self.jobs.session, &spec)?;
+        let written = encoder.push(&bytes, &mut out).and_then(|()| encoder.finish(&mut out));
+        written.map_err(|error| out.failure(&error))?;
+        Ok(Some(out))
+    }
+}
+
+/// Runs the jobs of one command, which share its options and its deadline.
+pub(super) struct BookJobs<'a> {
+    pub session: &'a Session,
+    args: &'a WorkbookCommand,
+    begun: Instant,
+    count: u64,
+}
+
+impl BookJobs<'_> {
+    /// Runs a job that computes totals for a pass.
+    pub async fn totals(&self, spec: JobSpec) -> Result<(JobId, Vec<u8>), Failure> {
+        totals::run(self.session, self.with_options(spec), self.args.job.no_wait).await
+    }
+
+    /// Runs the job of a pass whose output is small enough for a lookup.
+    pub async fn collect(&mut self, pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Failure> {
+        let bytes_max = self.session.formula_limits.effective().lookup_bytes_max;
+        let mut collected = CollectedOutput { bytes: Vec::new(), bytes_max };
+        let ran = self.run(spec, pass.limit, &mut collected, &mut Destination::open(None)?).await;
+        collected.check().map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
+        ran.map(|job| (job, collected.bytes))
+    }
+
+    /// Gives a job the options of the command, and the time that is left of its deadline.
+    fn with_options(&self, spec: JobSpec) -> JobSpec {
+        let deadline_ms = self.args.deadline_ms.map(|ms| ms.saturating_sub(self.begun.elapsed().as_millis() as u64));
+        let name = self.args.name.clone().or_else(|| spec.name.clone());
+        JobSpec { deadline_ms, name, queue: self.args.queue.clone(), ..spec }
+    }
+
+    fn next_key(&mut self) -> String {
+        self.count += 1;
+        self.args.job.key(self.count)
+    }
+
+    /// Runs a job, and writes at most `limit` of its rows.
+    async fn run(
+        &mut self,
+        spec: JobSpec,
+        limit: Option<u64>,
+        encoder: &mut dyn Encoder,
+        out: &mut Destination,
+    ) -> Result<JobId, Failure> {
+        let (session, no_wait) = (self.session, self.args.job.no_wait);
+        let (mut spec, key) = (self.with_options(spec), self.next_key());
+        let job = match take_row_window(&mut spec, limit) {
+            Some(window) => {
+                let options = JobOptions { idempotency_key: Some(key), no_wait };
+                limit::run(session, (spec, &window, &options), encoder, out).await?
+            }
+            None => {
+                runner::run(session, Submission { spec, key, no_wait }, encoder, out, session.ui.progress(false))
+                    .await?
+            }
+        };
+        runner::verdict(session, &job).map(|()| job.id)
+    }
+}
+
+struct CollectedOutput {
+    bytes: Vec<u8>,
+    bytes_max: u64,
+}
+
+impl CollectedOutput {
+    fn check(&self) -> io::Result<()> {
+        check_size(self.bytes.len() as u64, self.bytes_max).map_err(io::Error::other)
+    }
+}
+
+impl Encoder for CollectedOutput {
+    fn push(&mut self, bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
+        self.bytes.extend_from_slice(bytes);
+        self.check()
+    }
+
+    fn finish(&mut self, _out: &mut dyn Write) -> io::Result<()> {
+        Ok(())
+    }
+}

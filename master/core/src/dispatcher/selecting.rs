@@ -1,0 +1,138 @@
+//! Sorts and limits the rows of a job without a sink.
+//!
+//! Its shards yield Arrow, which is stored and recorded like the rows of any job, but hidden from readers. Once the
+//! scheduler has ended the job, a background thread passes those outputs through a [`RowSelector`], and the conclusion
+//! replaces them by its result. Nothing else is recorded, so a new leader selects the rows again.
+//!
+//! A job with a limit and no order stops early. When the recorded shards have enough rows, the scheduler is told that a
+//! later row has failed, and so finishes only the rows before it.
+
+use super::ending::{Ending, cancelled};
+use super::reducing::PassEnd;
+use super::{Context, DispatcherMessage};
+use crate::errors::store_error;
+use crate::jobs::entry::JobEntry;
+use crate::jobs::pieces::PieceWriter;
+use crate::jobs::spill::SortSpill;
+use crate::permits::NamespacePermits;
+use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_dataset::encode::{RowSelector, SortSpace, TemporarySpace, WindowFull};
+use quipu_master_store::record::ResultHead;
+use quipu_net::tasks;
+use quipu_net::wire::Lease;
+use quipu_scheduler::JobOutcome;
+use quipu_spec::job::ResultEstimates;
+use quipu_spec::stage::Stage;
+use std::io::{self, Write};
+use std::sync::Arc;
+
+/// The outcome of a selection.
+pub(crate) enum SelectionEnd {
+    Rows {
+        result: ResultHead,
+        /// The lowest failed row, if it is past the limit.
+        ignored_row: Option<u64>,
+    },
+    /// This row has failed, and the rows before it do not reach the limit.
+    FailedRow(u64),
+}
+
+impl SelectionEnd {
+    pub(super) fn into_ending(self, entry: &JobEntry) -> Ending {
+        match self {
+            Self::Rows { result, ignored_row } => Ending {
+                state: JobState::Succeeded,
+                error: None,
+                result: Some(result),
+                only_row: ignored_row,
+                estimates: ResultEstimates::default(),
+            },
+            Self::FailedRow(row) => Ending::of_failed_row(entry, row),
+        }
+    }
+}
+
+/// Returns the row of a completed shard at which the scheduler may end the job. `failed_row` is its lowest failed row.
+pub(super) fn stop_row(ctx: &Context, lease: &Lease, failed_row: Option<u64>) -> Option<u64> {
+    let entry = ctx.job(lease.job).filter(|entry| Stage::of(lease.job).is_none() && entry.admitted.stops_at_limit());
+    let Some(entry) = entry else { return failed_row };
+    let limit = entry.admitted.spec.limit.unwrap_or(u64::MAX);
+    let past_limit = ctx.attempts().first_row_of(lease).filter(|row| entry.results.has_rows_before(*row, limit));
+    past_limit.or(failed_row.filter(|_| entry.admitted.plan.fail_fast))
+}
+
+/// Selects the rows of a job that the scheduler has ended, which comes back as [`DispatcherMessage::PassEnded`]. Returns
+/// false if the job has none to select.
+pub(super) fn begin(
+    ctx: &Context,
+    entry: &Arc<JobEntry>,
+    outcome: &JobOutcome,
+    permits: &Arc<NamespacePermits>,
+) -> bool {
+    let Some(selector) = entry.admitted.selector.clone() else { return false };
+    let stop_row = match outcome {
+        JobOutcome::Succeeded => None,
+        JobOutcome::FailedRow { row } if entry.admitted.stops_at_limit() => Some(*row),
+        _ => return false,
+    };
+    let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
+    let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(permits), ctx.myself.clone());
+    tasks::spawn(async move {
+        // No ledger counts the sorter's memory.
+        let permit = permits.take(Some(&namespace)).await;
+        let Some(entry) = entry.upgrade() else { return };
+        let end = permit.run(move || select(&entry, &selector, stop_row)).await.and_then(|end| end);
+        // A dispatcher that is gone is started again, and finds the rows done.
+        let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end.map(PassEnd::Selected)));
+    });
+    true
+}
+
+/// Makes the job's result of the outputs up to the one that has `stop_row`, or of all. Blocks.
+fn select(entry: &JobEntry, selector: &RowSelector, stop_row: Option<u64>) -> Result<SelectionEnd, ServiceError> {
+    let (mut pieces, mut document) = (PieceWriter::new(&entry.results), Vec::<u8>::new());
+    let disk = entry.results.disk();
+    let written = match disk {
+        Some(disk) => {
+            // An older master would keep the records of the shards beside those of the pieces.
+            disk.store.check_planning().map_err(store_error)?;
+            write_rows(entry, selector, stop_row, Box::new(SortSpill::new(disk)), &mut pieces)
+        }
+        None => write_rows(entry, selector, stop_row, Box::new(TemporarySpace), &mut document),
+    };
+    let full_at = written.map_err(|error| match (error.downcast::<ServiceError>(), disk) {
+        (Ok(error), _) => error,
+        (Err(error), Some(disk)) if error.raw_os_error().is_some() => disk.trouble("sort the rows", &error),
+        (Err(error), _) => ServiceError::new(Code::BadPartial, format!("sort and limit the rows: {error}")),
+    })?;
+    if let (Some(row), None) = (stop_row, full_at) {
+        return Ok(SelectionEnd::FailedRow(row));
+    }
+    // The output of a shard that would fail the job ends before its failed row.
+    let is_past_limit = |row: &u64| full_at.is_some_and(|end| *row >= end || entry.admitted.plan.fail_fast);
+    let ignored_row = entry.recorded().progress.errors.first().map(|error| error.row).filter(is_past_limit);
+    let result = if disk.is_some() { pieces.into_pieces()? } else { ResultHead::Document(document.into()) };
+    Ok(SelectionEnd::Rows { result, ignored_row })
+}
+
+/// Writes the selected rows. Returns the end of the shard with which a job without an order has reached its limit.
+fn write_rows(
+    entry: &JobEntry,
+    selector: &RowSelector,
+    stop_row: Option<u64>,
+    space: Box<dyn SortSpace>,
+    out: &mut dyn Write,
+) -> io::Result<Option<u64>> {
+    let full = WindowFull::default();
+    let mut encoder = selector.begin(space, &full, out)?;
+    let rows_done = entry.recorded().progress.rows();
+    let (mut row, end) = (0, stop_row.map_or(rows_done, |stop_row| stop_row + 1));
+    while row < end && !full.is_set() {
+        if entry.view().state.is_final() {
+            return Err(io::Error::other(cancelled(entry.id)));
+        }
+        row = entry.results.read_output(row, &mut |bytes| encoder.push(bytes, out))?;
+    }
+    encoder.finish(out)?;
+    Ok(full.is_set().then_some(row))
+}

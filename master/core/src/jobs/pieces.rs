@@ -1,0 +1,55 @@
+//! Stores a long result in pieces, as it is made.
+
+use crate::jobs::results::ResultLog;
+use quipu_api::service::ServiceError;
+use quipu_master_store::record::{ResultHead, ResultPiece};
+use std::io::{self, Write};
+
+/// The length of each piece but the last.
+pub const PIECE_BYTES: usize = 4 << 20;
+
+/// Its methods block, and fail as [`ResultLog::put_piece`] does.
+pub struct PieceWriter<'a> {
+    results: &'a ResultLog,
+    pieces: Vec<ResultPiece>,
+    last: Vec<u8>,
+}
+
+impl<'a> PieceWriter<'a> {
+    pub fn new(results: &'a ResultLog) -> Self {
+        Self { results, pieces: Vec::new(), last: Vec::new() }
+    }
+
+    pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), ServiceError> {
+        while let Some(filling) = bytes.split_off(..PIECE_BYTES - self.last.len()) {
+            self.last.extend_from_slice(filling);
+            let piece = std::mem::replace(&mut self.last, Vec::with_capacity(PIECE_BYTES));
+            self.pieces.push(self.results.put_piece(piece.into())?);
+        }
+        self.last.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Returns the result. One that is shorter than a piece is a document.
+    pub fn finish(self) -> Result<ResultHead, ServiceError> {
+        if self.pieces.is_empty() { Ok(ResultHead::Document(self.last.into())) } else { self.into_pieces() }
+    }
+
+    /// Returns the result as pieces, however short it is.
+    pub fn into_pieces(mut self) -> Result<ResultHead, ServiceError> {
+        if !self.last.is_empty() {
+            self.pieces.push(self.results.put_piece(self.last.into())?);
+        }
+        Ok(ResultHead::Pieces(self.pieces))
+    }
+}
+
+impl Write for PieceWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.push(bytes).map(|()| bytes.len()).map_err(io::Error::other)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,168 @@
+//! Plans a job when its turn comes: resolves its shared inputs, and has its totals computed.
+//!
+//! ```text
+//!  queued --resolve--> a total is unbound? --yes--> waiting for the job of that pass --its end--> queued --bind--+
+//!                            | no     ^------------------------------------------------------------------------+
+//!                            v
+//!                          served
+//! ```
+//! Each step is recorded with the spec so far, so a new leader continues with the same files. The spec as it was submitted
+//! stays, and a retry starts from that. A pass is a job of its own, because it may have any stage and take several passes.
+
+use crate::errors::{store_error, unknown_job};
+use crate::jobs::admission::{Admission, AdmittedJob};
+use crate::jobs::opening::{JobOpener, JobOrigin, new_job, to_json};
+use quipu_api::service::{Code, JobState, ServiceError};
+use quipu_calc::estimates::estimate_warnings;
+use quipu_calc::totals::{TotalsPass, unbound_total, with_placeholders};
+use quipu_master_store::command::{Command, CommandOutcome, NewJob, PlanStep};
+use quipu_master_store::reads::Reads;
+use quipu_master_store::record::{JobRecord, ResultHead};
+use quipu_master_store::sequencer::unix_ms;
+use quipu_plan::resolve_shared;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::ids::{Epoch, JobId};
+use quipu_spec::job::{JobSpec, WARNING_BYTES_MAX, WARNINGS_MAX};
+use std::sync::Arc;
+
+/// Returns whether a job cannot run as it is.
+fn needs_planning(spec: &JobSpec, limits: &FormulaLimits) -> bool {
+    spec.is_unresolved() || unbound_total(spec, limits).is_some()
+}
+
+/// A new job that has passed its checks.
+pub struct CheckedJob {
+    pub spec: Arc<JobSpec>,
+    /// Its rows, if they are known.
+    pub(super) rows: Option<u64>,
+    /// `None` if it is planned when its turn comes.
+    pub admitted: Option<AdmittedJob>,
+}
+
+fn rows(admitted: &AdmittedJob) -> Option<u64> {
+    admitted.plan.rows_final.then_some(admitted.plan.rows_known)
+}
+
+/// Adds warnings to a job, or fails if it may not commit with any.
+fn add_warnings(spec: &mut JobSpec, warnings: Vec<String>) -> Result<(), ServiceError> {
+    if !warnings.is_empty() && spec.commit.is_some_and(|commit| commit.strict) {
+        let message = format!("{}; nothing was committed, because --strict makes warnings errors", warnings.join("; "));
+        return Err(ServiceError::new(Code::CommitRefused, message));
+    }
+    for mut warning in warnings {
+        warning.truncate(warning.floor_char_boundary(WARNING_BYTES_MAX));
+        if spec.warnings.len() < WARNINGS_MAX && !spec.warnings.contains(&warning) {
+            spec.warnings.push(warning);
+        }
+    }
+    Ok(())
+}
+
+impl JobOpener {
+    /// Checks a new job, or the job of a schedule, as far as that is possible without computing anything. With
+    /// `resolves_now`, its shared tables are resolved for its first run, which blocks.
+    pub fn check_new(
+        &self,
+        admission: &Admission,
+        spec: &mut JobSpec,
+        resolves_now: bool,
+    ) -> Result<CheckedJob, ServiceError> {
+        admission.complete_new(spec)?;
+        // A store in memory keeps no specs, so nothing can be planned later. Its client binds the totals.
+        let (limits, is_stored) = (&admission.limits.formula, self.store.is_durable());
+        if spec.is_unresolved() && (resolves_now || !is_stored) {
+            let mut sources = spec.sources.clone();
+            self.resolve(admission, spec)?;
+            sources.iter_mut().for_each(|sources| sources.is_resolved = true);
+            spec.sources = sources;
+        }
+        if !is_stored || !needs_planning(spec, limits) {
+            let admitted = admission.admit(spec)?;
+            return Ok(CheckedJob {
+                spec: Arc::clone(&admitted.spec),
+                rows: rows(&admitted),
+                admitted: Some(admitted),
+            });
+        }
+        self.store.check_planning().map_err(store_error)?;
+        let rows = if spec.is_unresolved() {
+            admission.check_unresolved(spec).map(|()| None)?
+        } else {
+            rows(&admission.admit(&with_placeholders(spec, limits)?.0)?)
+        };
+        Ok(CheckedJob { spec: Arc::new(spec.clone()), rows, admitted: None })
+    }
+
+    /// Replaces the sources of a job by the current versions of their files.
+    fn resolve(&self, admission: &Admission, spec: &mut JobSpec) -> Result<(), ServiceError> {
+        let warnings = resolve_shared(spec, &admission.table_access(&spec.queue.namespace))?;
+        self.note_version(spec, JobOrigin::Client)?;
+        add_warnings(spec, warnings)
+    }
+
+    /// Admits a stored job, after any planning that it needs. Returns `None` if it now waits for its totals. Blocks.
+    pub fn plan(&self, job: JobId, epoch: Epoch) -> Result<Option<AdmittedJob>, ServiceError> {
+        let (admission, mut spec) = (self.admission.get(), self.spec(job)?);
+        let limits = &admission.limits.formula;
+        if !needs_planning(&spec, limits) {
+            return admission.admit(&spec).map(Some);
+        }
+        let record = self.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
+        if spec.is_unresolved() {
+            self.resolve(&admission, &mut spec)?;
+        }
+        // The totals fit only these files, so a copy of the planned spec must not be resolved again.
+        spec.sources = None;
+        let computed = record.awaited_totals();
+        if let Some(totals) = computed {
+            self.bind_totals(&mut spec, totals, limits)?;
+        }
+        let (admitted, totals) = match TotalsPass::next(&spec, limits)? {
+            Some(pass) => (None, Some(self.job_of_pass(pass, &record)?)),
+            None => (Some(admission.admit(&spec)?), None),
+        };
+        let step = Command::Plan(Box::new(PlanStep { job, epoch, spec: to_json(&spec)?.into(), totals }));
+        let outcomes = self.store.decide_blocking(vec![step]).map_err(store_error)?;
+        if outcomes != [CommandOutcome::Done] {
+            // The job has ended, or another dispatcher has it.
+            return Err(ServiceError::new(Code::Undecided, format!("the plan of job {job} was not recorded")));
+        }
+        if let Some(totals) = computed {
+            self.forget_totals(totals);
+        }
+        Ok(admitted)
+    }
+
+    /// Binds the results of the job `totals`, or returns its error. If it was forgotten, its pass is still the next one.
+    fn bind_totals(&self, spec: &mut JobSpec, totals: JobId, limits: &FormulaLimits) -> Result<(), ServiceError> {
+        let Some(record) = self.store.job(totals).map_err(store_error)? else { return Ok(()) };
+        if let Some(error) = record.error.filter(|_| record.state != JobState::Succeeded) {
+            return Err(error.into());
+        }
+        let Some(pass) = TotalsPass::next(spec, limits)? else { return Ok(()) };
+        match self.store.result(totals).map_err(store_error)? {
+            Some(ResultHead::Document(output)) => pass.bind(spec, &output, limits)?,
+            Some(_) => return Err(ServiceError::new(Code::TooManyVariables, "the totals of the job are too large")),
+            None => return Ok(()),
+        }
+        add_warnings(spec, estimate_warnings(&record.estimates.unwrap_or_default()))
+    }
+
+    /// The job of a pass reads the same versions of files as its owner, whose deadline and concurrency limits cover it.
+    fn job_of_pass(&self, pass: TotalsPass, owner: &JobRecord) -> Result<NewJob, ServiceError> {
+        let mut spec = JobSpec { deadline_ms: None, ..pass.job };
+        (spec.queue.priority, spec.queue.retries) = (owner.fixed.priority, owner.fixed.retries_max);
+        let rows = rows(&self.admission.get().admit(&spec)?);
+        let mut new = new_job(&spec, spec.symbols.definitions.len(), rows, unix_ms(), 1)?;
+        (new.owner, new.opened_by) = (owner.owner, owner.opened_by);
+        new.facts.traceparent.clone_from(&owner.fixed.traceparent);
+        Ok(new)
+    }
+
+    /// A job that stays expires like any other, so errors are ignored.
+    fn forget_totals(&self, job: JobId) {
+        if self.store.decide_blocking(vec![Command::Forget { job }]).is_ok_and(|done| done == [CommandOutcome::Done]) {
+            self.remove_results(job);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Named concurrency limits (`--limit license=5`): how many of a namespace's jobs with that limit name are served at a
+//! time. The newest unfinished job sets the number.
+
+use quipu_spec::ids::JobId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+#[derive(Debug, Default)]
+struct NamedLimit {
+    /// Jobs with the name that have not ended, and how many each allows.
+    jobs: BTreeMap<JobId, u32>,
+    active: u32,
+    /// Jobs whose turn came while the limit was reached, by their order in the queue.
+    held: BTreeSet<(i16, JobId)>,
+}
+
+impl NamedLimit {
+    fn max(&self) -> u32 {
+        self.jobs.last_key_value().map_or(u32::MAX, |(_, max)| *max)
+    }
+
+    fn has_room(&self) -> bool {
+        self.active < self.max()
+    }
+}
+
+/// A namespace by its number in the index, and a name.
+type LimitKey = (u32, Arc<str>);
+
+#[derive(Debug, Default)]
+pub struct NamedLimits {
+    limits: BTreeMap<LimitKey, NamedLimit>,
+    /// The limits of each job that has any and has not ended.
+    of_job: BTreeMap<JobId, Vec<LimitKey>>,
+    /// Jobs that count although they are not served.
+    reserved: BTreeSet<JobId>,
+}
+
+impl NamedLimits {
+    pub fn insert(&mut self, job: JobId, namespace: u32, limits: &BTreeMap<String, u32>) {
+        if limits.is_empty() || self.of_job.contains_key(&job) {
+            return;
+        }
+        let keys = limits.iter().map(|(name, max)| {
+            let key = (namespace, Arc::from(name.as_str()));
+            self.limits.entry(key.clone()).or_default().jobs.insert(job, *max);
+            key
+        });
+        let keys = keys.collect();
+        self.of_job.insert(job, keys);
+    }
+
+    /// Forgets a job that has ended, and that is neither active nor held. Gives the jobs that may have their turns for it.
+    pub fn remove(&mut self, job: JobId) -> Vec<JobId> {
+        self.reserve(job, false);
+        let next = self.next_for(job);
+        for key in self.of_job.remove(&job).unwrap_or_default() {
+            if let Some(limit) = self.limits.get_mut(&key) {
+                limit.jobs.remove(&job);
+                if limit.jobs.is_empty() {
+                    self.limits.remove(&key);
+                }
+            }
+        }
+        next
+    }
+
+    /// Counts a job that is served from now on, or no more.
+    pub fn count(&mut self, job: JobId, is_active: bool) {
+        for key in self.of_job.get(&job).into_iter().flatten() {
+            if let Some(limit) = self.limits.get_mut(key) {
+                limit.active = if is_active { limit.active + 1 } else { limit.active - 1 };
+            }
+        }
+    }
+
+    /// Lets a job that has begun keep its limits while it waits for its totals, or ends that.
+    pub fn reserve(&mut self, job: JobId, is_reserved: bool) {
+        let has_changed = if is_reserved { self.reserved.insert(job) } else { self.reserved.remove(&job) };
+        if has_changed {
+            self.count(job, is_reserved);
+        }
+    }
+
+    /// Whether a job whose turn has come must wait for one of its limits; it is held there until [`Self::next_for`] gives it
+    /// back.
+    pub fn hold(&mut self, job: JobId, order: i16) -> bool {
+        if self.reserved.contains(&job) {
+            return false;
+        }
+        let keys = self.of_job.get(&job).map_or(&[][..], Vec::as_slice);
+        let reached = keys.iter().find(|key| self.limits.get(key).is_some_and(|limit| !limit.has_room()));
+        let Some(limit) = reached.and_then(|key| self.limits.get_mut(key)) else { return false };
+        limit.held.insert((order, job))
+    }
+
+    /// A held job leaves the queue, or changes its place there.
+    pub fn release(&mut self, job: JobId, order: i16) {
+        for key in self.of_job.get(&job).into_iter().flatten() {
+            if let Some(limit) = self.limits.get_mut(key) {
+                limit.held.remove(&(order, job));
+            }
+        }
+    }
+
+    /// The next held job of each of this job's limits that has room. Whenever one of those takes its turn, ends or is held
+    /// elsewhere, the next one follows, so that one at a time is enough.
+    pub fn next_for(&mut self, job: JobId) -> Vec<JobId> {
+        let keys = self.of_job.get(&job).map_or(&[][..], Vec::as_slice);
+        let mut next = Vec::new();
+        for key in keys {
+            let limit = self.limits.get_mut(key).filter(|limit| limit.has_room());
+            next.extend(limit.and_then(|limit| limit.held.pop_first()).map(|(_, job)| job));
+        }
+        next
+    }
+
+    #[cfg(test)]
+    pub fn is_empty(&self) -> bool {
+        self.limits.is_empty() && self.of_job.is_empty()
+    }
+
+    /// The limit that a job is held by, with its number of jobs.
+    pub fn held_by(&self, job: JobId, order: i16) -> Option<(&str, u32)> {
+        let key = self.of_job.get(&job)?.iter().find(|key| self.limits[*key].held.contains(&(order, job)))?;
+        Some((&key.1, self.limits[key].max()))
+    }
+}

@@ -1,0 +1,153 @@
+//! Reads the keyword arguments of a call, by name and with their types.
+
+use quipu_run::failure::Failure;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::path::PathBuf;
+
+/// The least similarity at which an unknown keyword is taken for a misspelling.
+const SIMILARITY_MIN: f64 = 0.8;
+
+/// One value of a keyword. It has a name if it is an entry of a dict.
+pub(crate) type KeywordValue = (Option<String>, OsString);
+
+/// The keywords of a call. Each is taken once. Errors are kept for [`Self::finish`], so that an unknown keyword is
+/// reported first. Messages spell keywords as flags, which `quipu._errors` translates.
+#[derive(Default)]
+pub(crate) struct Keywords {
+    /// `None` stands for `True`.
+    given: BTreeMap<String, Option<Vec<KeywordValue>>>,
+    known: Vec<&'static str>,
+    error: Option<Failure>,
+}
+
+fn flag_of(keyword: &str) -> String {
+    format!("--{}", keyword.replace('_', "-"))
+}
+
+impl Keywords {
+    pub(crate) fn new(given: BTreeMap<String, Option<Vec<KeywordValue>>>) -> Self {
+        Self { given, ..Self::default() }
+    }
+
+    pub(crate) fn refuse(&mut self, message: String) {
+        self.error.get_or_insert_with(|| Failure::usage(message));
+    }
+
+    /// Returns the value, or keeps the error.
+    pub(crate) fn check<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
+        result.map_err(|error| _ = self.error.get_or_insert(error)).ok()
+    }
+
+    /// Returns whether a keyword is given, and not yet taken.
+    pub(crate) fn has(&self, keyword: &str) -> bool {
+        self.given.contains_key(keyword)
+    }
+
+    /// Refuses `keyword` together with any of `others`. Call it before they are taken.
+    pub(crate) fn exclude(&mut self, keyword: &str, others: &[&str]) {
+        if let Some(other) = others.iter().find(|other| self.has(keyword) && self.has(other)) {
+            self.refuse(format!("{} cannot be used with {}", flag_of(keyword), flag_of(other)));
+        }
+    }
+
+    /// Refuses `keyword` without `other`. Call it before they are taken.
+    pub(crate) fn require(&mut self, keyword: &str, other: &str) {
+        if self.has(keyword) && !self.has(other) {
+            self.refuse(format!("{} needs {}", flag_of(keyword), flag_of(other)));
+        }
+    }
+
+    pub(crate) fn flag(&mut self, keyword: &'static str) -> bool {
+        self.known.push(keyword);
+        let value = self.given.remove(keyword);
+        if matches!(value, Some(Some(_))) {
+            self.refuse(format!("{} takes True or False", flag_of(keyword)));
+        }
+        value.is_some()
+    }
+
+    /// Takes a keyword that is `True`, and leaves one with values.
+    pub(crate) fn take_true(&mut self, keyword: &'static str) -> bool {
+        matches!(self.given.get(keyword), Some(None)) && self.flag(keyword)
+    }
+
+    pub(crate) fn values(&mut self, keyword: &'static str) -> Vec<KeywordValue> {
+        self.known.push(keyword);
+        let values = self.given.remove(keyword);
+        if matches!(values, Some(None)) {
+            self.refuse(format!("{} takes a value, not True", flag_of(keyword)));
+        }
+        values.flatten().unwrap_or_default()
+    }
+
+    /// Parses each value, with its name if it has one.
+    pub(crate) fn entries<T, E: Display>(
+        &mut self,
+        keyword: &'static str,
+        parse: impl Fn(Option<&str>, &str) -> Result<T, E>,
+    ) -> Vec<T> {
+        let mut parsed = Vec::new();
+        for (name, value) in self.values(keyword) {
+            let result = value.to_str().map(|text| parse(name.as_deref(), text).map_err(|error| error.to_string()));
+            match result.unwrap_or_else(|| Err("it is not valid Unicode".into())) {
+                Ok(value) => parsed.push(value),
+                Err(error) => {
+                    self.refuse(format!("invalid value '{}' for {}: {error}", value.display(), flag_of(keyword)));
+                }
+            }
+        }
+        parsed
+    }
+
+    /// Parses each value, for a keyword whose syntax begins with an identifier: an entry of a dict is `NAME=VALUE`.
+    pub(crate) fn all<T, E: Display>(&mut self, keyword: &'static str, parse: impl Fn(&str) -> Result<T, E>) -> Vec<T> {
+        self.entries(keyword, |name, text| match name {
+            Some(name) if name.contains('=') => Err(format!("the name {name:?} must not contain =")),
+            Some(name) => parse(&format!("{name}={text}")).map_err(|error| error.to_string()),
+            None => parse(text).map_err(|error| error.to_string()),
+        })
+    }
+
+    fn only<T>(&mut self, keyword: &str, mut values: Vec<T>) -> Option<T> {
+        if values.len() > 1 {
+            self.refuse(format!("{} takes only one value", flag_of(keyword)));
+        }
+        values.pop()
+    }
+
+    pub(crate) fn one<T, E: Display>(
+        &mut self,
+        keyword: &'static str,
+        parse: impl Fn(&str) -> Result<T, E>,
+    ) -> Option<T> {
+        let values = self.all(keyword, parse);
+        self.only(keyword, values)
+    }
+
+    pub(crate) fn text(&mut self, keyword: &'static str) -> Option<String> {
+        self.one(keyword, str::parse)
+    }
+
+    pub(crate) fn path(&mut self, keyword: &'static str) -> Option<PathBuf> {
+        let values = self.values(keyword);
+        self.only(keyword, values).map(|(_, path)| path.into())
+    }
+
+    /// Takes names, which a text separates by commas.
+    pub(crate) fn names(&mut self, keyword: &'static str) -> Vec<String> {
+        let lists: Vec<String> = self.all(keyword, str::parse);
+        lists.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect()
+    }
+
+    /// Returns the first error. Keywords that were not taken are unknown.
+    pub(crate) fn finish(self) -> Result<(), Failure> {
+        let Some(first) = self.given.keys().next() else { return self.error.map_or(Ok(()), Err) };
+        let scored = self.known.iter().map(|known| (strsim::jaro(first, known), known));
+        let nearest = scored.filter(|(score, _)| *score >= SIMILARITY_MIN).max_by(|a, b| a.0.total_cmp(&b.0));
+        let hint = nearest.map(|(_, known)| format!("did you mean {}?", flag_of(known)));
+        let unknown = Vec::from_iter(self.given.keys().map(|keyword| format!("'{keyword}'")));
+        Err(Failure { hint, ..Failure::usage(format!("unexpected keyword {}", unknown.join(", "))) })
+    }
+}

@@ -1,0 +1,17 @@
+//! The storage that a cluster shares with its clients.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Where the jobs of a namespace may read and write without the client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NamespaceStorage {
+    /// Directories whose files nodes read in place.
+    pub shared_paths: Vec<String>,
+    /// Prefixes of URLs that nodes read.
+    pub shared_urls: Vec<String>,
+    /// Directories in which workers write datasets.
+    pub output_paths: Vec<String>,
+    /// Prefixes of URLs below which workers write datasets.
+    pub output_urls: Vec<String>,
+}

@@ -1,0 +1,93 @@
+//! Parses the lists of `--by`, `--drop` and `--rename`. A name that has a comma or an `=` is written in backticks.
+
+use quipu_kernel::syntax::{leading_quoted, split_with_blanks, unquoted};
+use quipu_reduce::split_name;
+
+/// A list of renames is not of the form `OLD=NEW,..`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write it as OLD=NEW, such as qty=quantity")]
+pub struct RenameSyntaxError;
+
+/// Splits a group key `NAME=FORMULA` into its parts, which keep their blanks. A comparison has no name, and neither has a
+/// chain of assignments.
+pub fn parse_key(text: &str) -> (Option<String>, String) {
+    let split = match leading_quoted(text) {
+        Some((name, length)) => {
+            let rest = text[length..].trim_start().strip_prefix('=').filter(|rest| !rest.starts_with('='));
+            rest.map(|rest| (name, rest))
+        }
+        None => split_name(text).0.and(text.split_once('=')).map(|(name, rest)| (name.to_owned(), rest)),
+    };
+    let has_chain = |formula: &str| formula.split('"').step_by(2).any(|code| code.contains(';'));
+    match split.filter(|(_, formula)| !has_chain(formula)) {
+        Some((name, formula)) => (Some(name), formula.to_owned()),
+        None => (None, text.to_owned()),
+    }
+}
+
+/// Splits at the commas between names. A header may have a parenthesis or a quote that it does not close.
+fn parts(text: &str) -> Vec<&str> {
+    split_with_blanks(text).unwrap_or_else(|_| text.split(',').map(str::trim).collect())
+}
+
+fn bare(name: &str) -> String {
+    unquoted(name.trim()).unwrap_or_else(|| name.trim().to_owned())
+}
+
+/// Reads `NAME,..`.
+pub fn parse_names(text: &str) -> Vec<String> {
+    parts(text).into_iter().map(bare).collect()
+}
+
+/// Reads `OLD=NEW,..`. A text with a single `=` is one rename, whatever commas it has.
+///
+/// # Errors
+/// An entry has no `=`.
+pub fn parse_renames(text: &str) -> Result<Vec<(String, String)>, RenameSyntaxError> {
+    let rename = |part: &str| {
+        let part = part.trim();
+        let (old, new) = match (leading_quoted(part), part.ends_with('`')) {
+            (Some((_, length)), _) => (&part[..length], part[length..].trim_start().strip_prefix('=')?),
+            (None, true) => part.split_once('=')?,
+            (None, false) => part.rsplit_once('=')?,
+        };
+        Some((bare(old), bare(new)))
+    };
+    let entries = if text.matches('=').count() == 1 { vec![text] } else { parts(text) };
+    entries.into_iter().map(rename).collect::<Option<_>>().ok_or(RenameSyntaxError)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_single_equals_sign_names_a_key() {
+        for (text, name, formula) in [
+            ("y=year(d)", Some("y"), "year(d)"),
+            ("big=x == 1", Some("big"), "x == 1"),
+            ("`a=b`=x", Some("a=b"), "x"),
+            ("x == 1", None, "x == 1"),
+            ("x>=1", None, "x>=1"),
+            ("`a=b` == 1", None, "`a=b` == 1"),
+            ("t = x; t", None, "t = x; t"),
+        ] {
+            assert_eq!(parse_key(text), (name.map(String::from), formula.to_owned()), "{text}");
+        }
+    }
+
+    #[test]
+    fn any_header_can_be_renamed() {
+        for (text, expected) in [
+            ("a=b, c=d", vec![("a", "b"), ("c", "d")]),
+            ("Last, First=name", vec![("Last, First", "name")]),
+            ("x>=1=big", vec![("x>=1", "big")]),
+            ("size (\")=inches", vec![("size (\")", "inches")]),
+            ("`a,b`=`c=d`,e=`f=`", vec![("a,b", "c=d"), ("e", "f=")]),
+        ] {
+            let renames = parse_renames(text).unwrap();
+            assert_eq!(Vec::from_iter(renames.iter().map(|(old, new)| (&**old, &**new))), expected, "{text}");
+        }
+        assert_eq!(parse_renames("a"), Err(RenameSyntaxError));
+    }
+}

@@ -1,0 +1,73 @@
+//! The keys of `--sort` and `--order-by`: which column or formula each stands for.
+
+use crate::names::named_formulas;
+use quipu_kernel::syntax::{is_identifier, quoted, unquoted};
+use quipu_spec::job::{JobKind, JobSpec, SortKey};
+
+/// Returns a key without its backticks, if it is one name in backticks.
+pub(crate) fn bare_key(key: &str) -> String {
+    unquoted(key).unwrap_or_else(|| key.to_owned())
+}
+
+fn folded(name: &str) -> String {
+    name.to_lowercase().replace([' ', '_', '`'], "")
+}
+
+/// Returns the index of a name: of the same one, or else of the only one that differs just in letter case and blanks.
+pub(crate) fn position_of(names: &[&str], wanted: &str) -> Option<usize> {
+    names.iter().position(|name| *name == wanted).or_else(|| {
+        let wanted = folded(wanted);
+        let mut similar = (0..names.len()).filter(|index| folded(names[*index]) == wanted);
+        similar.next().filter(|_| similar.next().is_none())
+    })
+}
+
+/// Whether a key has an operator or a call, so that it is more than a name or a literal.
+pub fn is_computation(key: &str) -> bool {
+    unquoted(key).is_none() && key.contains(|c| "(+-*/%^<>=!&|".contains(c))
+}
+
+/// Returns the variable of the input column or named formula that a key of rows names, by its old or its new name.
+pub(crate) fn row_variable<'a>(spec: &'a JobSpec, key: &str) -> Option<&'a str> {
+    variable_named(spec, spec.old_name(&bare_key(key.trim())))
+}
+
+/// Returns the variable of the input column or named formula that is called `wanted`, or has the only similar name.
+pub(crate) fn variable_named<'a>(spec: &'a JobSpec, wanted: &str) -> Option<&'a str> {
+    let columns = if let JobKind::Map { schema, .. } = &spec.kind { &schema.columns[..] } else { &[] };
+    let names = || {
+        let inputs = columns.iter().flat_map(|own| [(&*own.name, &*own.variable), (&*own.variable, &*own.variable)]);
+        named_formulas(spec).map(|(name, _)| (name, name)).chain(inputs).chain(generated(spec).map(|name| (name, name)))
+    };
+    names().find(|(name, _)| *name == wanted).map(|(_, variable)| variable).or_else(|| {
+        let wanted = folded(wanted);
+        let mut similar = names().filter(|(name, _)| folded(name) == wanted).map(|(_, variable)| variable);
+        similar.next().filter(|first| similar.all(|other| other == *first))
+    })
+}
+
+/// The names of the axes and draws that are the input columns of a sweep or a sample.
+pub(crate) fn generated(spec: &JobSpec) -> impl Iterator<Item = &str> {
+    let (axes, draws) = match &spec.kind {
+        JobKind::Sweep { axes, .. } => (&axes[..], &[][..]),
+        JobKind::Sample { draws, .. } => (&spec.over[..], &draws[..]),
+        JobKind::Map { .. } | JobKind::Eval { .. } => (&[][..], &[][..]),
+    };
+    axes.iter().map(|axis| axis.name.as_str()).chain(draws.iter().map(|draw| draw.name.as_str()))
+}
+
+/// Returns the formula that reads a variable.
+pub(crate) fn formula_of(variable: &str) -> String {
+    if is_identifier(variable) { variable.to_owned() } else { quoted(variable) }
+}
+
+/// Returns [`JobSpec::order_by`] with a formula for each key.
+pub(crate) fn window_order(spec: &JobSpec) -> Vec<SortKey> {
+    let formula = |key: &SortKey| {
+        let name = bare_key(&key.column);
+        let is_named = |own: &Option<String>| own.as_deref().map(str::trim) == Some(spec.old_name(&name));
+        let text = spec.by_names.iter().zip(&spec.by).find(|(own, _)| is_named(own)).map_or(&key.column, |(_, by)| by);
+        SortKey { column: row_variable(spec, text).map_or_else(|| text.clone(), formula_of), ..*key }
+    };
+    spec.order_by.iter().map(formula).collect()
+}

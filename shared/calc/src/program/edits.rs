@@ -1,0 +1,102 @@
+//! `drop` and `rename`: the last changes to the columns of an output, whether of rows or of groups.
+
+use super::compile::refuse;
+use super::{CompileError, JobProgram};
+use crate::ordering::position_of;
+use quipu_spec::error::Code;
+use quipu_spec::job::{JobKind, RowFormat, TableFormat};
+use quipu_table::check_name;
+use quipu_table::render::{OutputCell, OutputLayout, own_names};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The changes to a list of columns, by their indexes.
+pub(super) struct ColumnEdits {
+    pub(super) kept: Vec<usize>,
+    pub(super) new_names: BTreeMap<usize, String>,
+}
+
+impl JobProgram {
+    /// Resolves `drop` and `rename` against an output with these columns.
+    pub(super) fn column_edits(&self, names: &[&str]) -> Result<ColumnEdits, CompileError> {
+        let bad_name = refuse(Code::BadName);
+        let find = |name: &str, verb: &str| {
+            let column = self.definitions.name_table().column_named(name);
+            let by_header = || position_of(names, &column?.header);
+            position_of(names, name).or_else(by_header).ok_or_else(|| {
+                let known = names.join(", ");
+                bad_name(&format!("there is no column {name:.80} to {verb}; the output has {known:.400}"))
+            })
+        };
+        let dropped = self.spec.drop.iter().map(|name| find(name, "drop")).collect::<Result<BTreeSet<_>, _>>()?;
+        let kept = Vec::from_iter((0..names.len()).filter(|index| !dropped.contains(index)));
+        if kept.is_empty() && !dropped.is_empty() {
+            return Err(bad_name(&"every column of the output is dropped; keep at least one"));
+        }
+        let mut new_names = BTreeMap::new();
+        for (old, new) in &self.spec.rename {
+            let index = find(old, "rename")?;
+            check_name(new).map_err(|error| bad_name(&error))?;
+            if dropped.contains(&index) {
+                return Err(bad_name(&format!("{old:.80} is both dropped and renamed")));
+            }
+            if new_names.insert(index, new.clone()).is_some() {
+                return Err(bad_name(&format!("{old:.80} is renamed twice")));
+            }
+        }
+        let unchanged = kept.iter().filter(|index| !new_names.contains_key(index));
+        let mut taken = BTreeSet::from_iter(unchanged.map(|index| names[*index]));
+        if let Some(name) = new_names.values().find(|name| !taken.insert(name.as_str())) {
+            let message = format!("two columns of the output would be called {name:.80}; drop or rename the other one");
+            return Err(refuse(Code::RepeatedVariable)(&message));
+        }
+        Ok(ColumnEdits { kept, new_names })
+    }
+
+    /// Returns the names of the columns of an output of rows. No two are equal.
+    pub(super) fn output_names<'a>(&'a self, layout: &'a OutputLayout) -> Vec<&'a str> {
+        let inputs = match &self.spec.kind {
+            JobKind::Map { schema, .. } => own_names(schema),
+            _ => self.variables.iter().map(|(name, _)| name.as_str()).collect(),
+        };
+        layout.headers(|input| inputs[input])
+    }
+
+    /// Returns the indexes of the columns such as `geo.lat` that JSON output has only within their object.
+    fn inner_values(&self, layout: &OutputLayout, names: &[&str]) -> BTreeSet<usize> {
+        let is_json = matches!(&self.spec.kind, JobKind::Map { schema, .. } if schema.format == TableFormat::Ndjson);
+        if !(is_json && self.spec.cell_format() == RowFormat::Ndjson && self.spec.select.is_empty()) {
+            return BTreeSet::new();
+        }
+        let all = BTreeSet::from_iter(names.iter().copied());
+        let is_inner = |index: &usize| {
+            matches!(layout.cells()[*index], OutputCell::Input(_))
+                && names[*index].split_once('.').is_some_and(|(outer, _)| all.contains(outer))
+        };
+        (0..names.len()).filter(is_inner).collect()
+    }
+
+    /// Applies `drop` and `rename` to an output of rows. The formula `witness` is evaluated if no other one is left.
+    pub(super) fn edited(&self, layout: OutputLayout, witness: usize) -> Result<OutputLayout, CompileError> {
+        if self.spec.reduces() || (self.spec.drop.is_empty() && self.spec.rename.is_empty()) {
+            return Ok(layout);
+        }
+        let names = self.output_names(&layout);
+        let ColumnEdits { mut kept, mut new_names } = self.column_edits(&names)?;
+        let inner = self.inner_values(&layout, &names);
+        let layout = layout.with_names(&new_names);
+        new_names.retain(|index, _| matches!(layout.cells()[*index], OutputCell::Input(_)));
+        if kept.len() == layout.cells().len() && new_names.is_empty() {
+            return Ok(layout);
+        }
+        kept.retain(|index| !inner.contains(index) || new_names.contains_key(index));
+        let edited = layout.projected(&kept);
+        let computed = Vec::from_iter(edited.formulas().zip(edited.names().iter().cloned()));
+        Ok(match computed.first() {
+            // This format still shows only the computed columns.
+            Some(_) if layout.keeps_inputs() && self.spec.cell_format() == RowFormat::Plain => {
+                OutputLayout::all(self.own_columns(), computed).with_names(&new_names)
+            }
+            first => edited.with_witness(first.map_or(witness, |(formula, _)| *formula)),
+        })
+    }
+}

@@ -1,0 +1,85 @@
+//! The keys that rows are sorted by. One that is not a column of the output becomes a hidden formula, whose values travel
+//! with the rows until they are sorted.
+
+use super::compile::refuse;
+use super::{CompileError, JobProgram};
+use crate::ordering::{bare_key, is_computation, position_of, row_variable};
+use quipu_reduce::REDUCTIONS_MAX;
+use quipu_spec::error::Code;
+use quipu_spec::job::SortKey;
+
+/// A sort key that is not a column of the output.
+#[derive(Clone, Debug)]
+pub(super) struct HiddenKey {
+    /// The name of its column, by which a sorter finds it.
+    pub(super) name: String,
+    /// Its formula, or the name of one.
+    pub(super) text: String,
+    /// The index of that formula among those of the job.
+    pub(super) formula: usize,
+}
+
+/// Returns the index of the column that a sort key names: exactly, or else regardless of letter case and blanks.
+///
+/// # Errors
+/// There is no such column.
+pub fn sort_column(key: &SortKey, names: &[&str]) -> Result<usize, CompileError> {
+    position_of(names, &bare_key(&key.column)).ok_or_else(|| no_sort_column(key, names))
+}
+
+pub(super) fn no_sort_column(key: &SortKey, names: &[&str]) -> CompileError {
+    let (wanted, known) = (bare_key(&key.column), names.join(", "));
+    refuse(Code::BadName)(&format!("there is no column {wanted:.80} to sort by; the output has {known:.400}"))
+}
+
+pub(super) fn too_many_sort_formulas() -> CompileError {
+    refuse(Code::BadField)(&format!("at most {REDUCTIONS_MAX} sort keys may be missing from the output"))
+}
+
+impl JobProgram {
+    /// Returns the index of the column among the `names` of the output that a sort key of rows stands for.
+    pub(super) fn shown_key(&self, key: &SortKey, names: &[&str]) -> Option<usize> {
+        let name = bare_key(&key.column);
+        // A column that is left out comes before one that only has a similar name.
+        let is_same = |index: &usize| {
+            let variable = |name: &str| row_variable(&self.spec, name);
+            names[*index] == name || variable(&name).is_none_or(|own| Some(own) == variable(names[*index]))
+        };
+        position_of(names, &name).filter(is_same)
+    }
+
+    /// Returns the sort keys that the output lacks. Their formulas have no indexes yet.
+    pub(super) fn find_hidden_keys(&self) -> Result<Vec<HiddenKey>, CompileError> {
+        let (spec, mut hidden) = (&*self.spec, Vec::<HiddenKey>::new());
+        if spec.row_sort_keys().is_empty() {
+            return Ok(hidden);
+        }
+        let names = self.output_names(&self.layout);
+        let is_variable = |name: &str| {
+            self.variables.iter().any(|(own, _)| own == name)
+                || self.definitions.name_table().column_named(name).is_some()
+                || spec.lookups.contains_key(name)
+                || spec.all_draws().any(|draw| draw.name == name)
+        };
+        for key in spec.row_sort_keys().iter().filter(|key| self.shown_key(key, &names).is_none()) {
+            let text = match row_variable(spec, &key.column) {
+                Some(variable) => variable.to_owned(),
+                None if is_computation(&key.column) || is_variable(&key.column) => self.argument(&key.column),
+                None => return Err(no_sort_column(key, &names)),
+            };
+            let name = bare_key(&key.column);
+            if hidden.iter().all(|known| known.name != name) {
+                hidden.push(HiddenKey { name, text, formula: 0 });
+            }
+            if hidden.len() > REDUCTIONS_MAX {
+                return Err(too_many_sort_formulas());
+            }
+        }
+        Ok(hidden)
+    }
+
+    /// The formula and the name of each hidden key.
+    pub(super) fn hidden_columns(&self) -> Vec<(usize, String)> {
+        self.hidden_keys.iter().map(|key| (key.formula, key.name.clone())).collect()
+    }
+}

@@ -1,0 +1,233 @@
+//! The syntax of window functions, and the types of their values.
+
+use super::totals::exact_aggregate;
+use crate::error::CompileError;
+use crate::row_number::{ROW_NUMBER, UNIQUE};
+use arrow_schema::DataType;
+use quipu_formula::FormulaType;
+use quipu_reduce::{NamedResult, result_type, split_list};
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, Reduction, Scalar, SortKey};
+use quipu_table::render::arrow_type;
+
+/// What a window function computes from the rows of its window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "they are named like their functions")]
+pub enum WindowFunction {
+    Lag,
+    Lead,
+    Sum,
+    Mean,
+    Min,
+    Max,
+    FillForward,
+    RowNumber,
+    Rank,
+    DenseRank,
+    Over,
+    /// Whether a row is the first of its group. Formulas cannot call it.
+    Unique,
+}
+
+impl WindowFunction {
+    fn named(name: &str) -> Option<Self> {
+        Some(match name {
+            "lag" => Self::Lag,
+            "lead" => Self::Lead,
+            "cumsum" | "moving_sum" => Self::Sum,
+            "cummin" | "moving_min" => Self::Min,
+            "cummax" | "moving_max" => Self::Max,
+            "moving_mean" => Self::Mean,
+            "fill_forward" => Self::FillForward,
+            "row_number" => Self::RowNumber,
+            "rank" => Self::Rank,
+            "dense_rank" => Self::DenseRank,
+            "over" => Self::Over,
+            _ => return None,
+        })
+    }
+
+    /// Returns the function that `call`, a call of `name`, computes in a scan. [`ROW_NUMBER`] needs no scan.
+    pub(super) fn of_call(name: &str, call: &str) -> Option<Self> {
+        Self::named(name).filter(|_| !call.starts_with(ROW_NUMBER))
+    }
+
+    /// Whether it is `rank` or `dense_rank`.
+    pub fn is_rank(self) -> bool {
+        matches!(self, Self::Rank | Self::DenseRank)
+    }
+}
+
+/// Whether a job has `unique`, or a formula whose text may call a window function.
+pub(crate) fn has_window_call(spec: &JobSpec) -> bool {
+    let has_call = |text: &str| {
+        quipu_table::words(text).any(|word| {
+            let call = &text[word.as_ptr().addr() - text.as_ptr().addr()..];
+            // A comment may precede the parenthesis.
+            WindowFunction::of_call(word, call).is_some() && call[word.len()..].trim_start().starts_with(['(', '/'])
+        })
+    };
+    !matches!(spec.kind, JobKind::Eval { .. })
+        && (spec.unique.is_some() || spec.formulas().any(|text| text.contains('(') && has_call(text)))
+}
+
+/// A call of a window function.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WindowCall {
+    /// As it is written.
+    pub text: String,
+    /// What it computes.
+    pub function: WindowFunction,
+    /// The offset of `lag` and `lead`, or else the length of the window, which ends at the current row.
+    pub rows: usize,
+    /// The aggregate of `over`.
+    pub reduction: Option<Reduction>,
+    /// The formulas whose values it combines: none for those that count rows, and two for some aggregates.
+    pub values: Vec<String>,
+    /// The formulas of its group keys.
+    pub keys: Vec<String>,
+    /// The formulas that order its rows; empty for the order of the input.
+    pub order: Vec<SortKey>,
+}
+
+fn invalid(text: &str, problem: &str) -> CompileError {
+    CompileError::Spec { code: Code::BadReduction, message: format!("{text:.80}: {problem}") }
+}
+
+impl WindowCall {
+    /// A call without arguments, whose window has all earlier rows.
+    pub fn new(text: &str, function: WindowFunction) -> Self {
+        let (values, keys, order) = Default::default();
+        Self { text: text.to_owned(), function, rows: usize::MAX, reduction: None, values, keys, order }
+    }
+
+    /// The call that finds the first row for each value of `keys`.
+    pub(super) fn unique(keys: Vec<String>) -> Result<Self, CompileError> {
+        Self::new(UNIQUE, WindowFunction::Unique).with_keys(keys)
+    }
+
+    /// Parses the `text` of a call. Its number of rows may be one of the `bindings`.
+    pub(super) fn parse(
+        text: &str,
+        function: WindowFunction,
+        bindings: &[(String, Scalar)],
+    ) -> Result<Self, CompileError> {
+        use WindowFunction::{DenseRank, Lag, Lead, Over, Rank, RowNumber};
+        let (name, list) = text.strip_suffix(')').and_then(|text| text.split_once('(')).unwrap_or_default();
+        let is_shift = matches!(function, Lag | Lead);
+        let (has_length, least) = (is_shift || name.starts_with("moving"), usize::from(!is_shift));
+        let usage = || {
+            let advice = match function {
+                RowNumber => "write row_number(), or row_number(KEY, ..) for each group".to_owned(),
+                Over => {
+                    "write over(AGGREGATE, KEY, ..) with one aggregate that gives one value, as in over(sum(x), region)"
+                        .to_owned()
+                }
+                _ if has_length => format!(
+                    "write {name}(X, N), or {name}(X, N, KEY, ..) for each group, where N is an int literal or a --var of \
+                     at least {least}"
+                ),
+                _ => format!("write {name}(X), or {name}(X, KEY, ..) for each group"),
+            };
+            invalid(text, &advice)
+        };
+        let mut call = Self::new(text, function);
+        if function.is_rank() && list.trim().is_empty() {
+            return Ok(call);
+        }
+        let mut arguments = split_list(list).map_err(|_| usage())?.into_iter().map(str::to_owned);
+        if function != RowNumber {
+            let first = arguments.next().ok_or_else(usage)?;
+            match function {
+                Rank | DenseRank => call.order.push(SortKey::parse(&first)),
+                Over => {
+                    let aggregate = exact_aggregate(&first).ok_or_else(usage)?;
+                    call.values.extend(aggregate.counts_rows().then(|| "true".to_owned()));
+                    call.values.extend(aggregate.formulas().cloned());
+                    call.reduction = Some(aggregate.reduction);
+                }
+                _ => call.values.push(first),
+            }
+        }
+        if has_length {
+            let count = |text: String| match bindings.iter().find(|(name, _)| *name == text) {
+                Some((_, Scalar::Int(count))) => usize::try_from(*count).ok(),
+                _ => text.parse().ok(),
+            };
+            let rows = arguments.next().map_or(is_shift.then_some(1), count);
+            call.rows = rows.filter(|rows| *rows >= least).ok_or_else(usage)?;
+        }
+        call.with_keys(arguments.collect())
+    }
+
+    fn with_keys(self, keys: Vec<String>) -> Result<Self, CompileError> {
+        // A number is no key. In SQL, the third argument of `lag` is its default.
+        if let Some(key) = keys.iter().find(|key| quipu_formula::parse_literal(key).is_ok()) {
+            let problem = format!(
+                "the group key {key:.20} is a constant; name a column without quotes, or use coalesce(..) for a default"
+            );
+            return Err(invalid(&self.text, &problem));
+        }
+        Ok(Self { keys, ..self })
+    }
+
+    /// All formulas that it reads.
+    pub fn formulas(&self) -> impl Iterator<Item = &String> {
+        self.values.iter().chain(&self.keys).chain(self.order.iter().map(|key| &key.column))
+    }
+
+    /// Whether its values depend on the order of the rows, and it has no order of its own.
+    pub(super) fn needs_order(&self) -> bool {
+        self.order.is_empty() && matches!(self.reduction, None | Some(Reduction::First | Reduction::Last))
+    }
+
+    /// The same call over rows in this order, if it [needs one](Self::needs_order).
+    pub(super) fn ordered(self, order: &[SortKey]) -> Result<Self, CompileError> {
+        if !self.needs_order() {
+            return Ok(self);
+        }
+        if order.is_empty() && self.function.is_rank() {
+            return Err(invalid(
+                &self.text,
+                "say what is ranked, as in rank(X) or rank(X:desc, KEY), or give --order-by",
+            ));
+        }
+        if let Some(key) = order.iter().find(|key| quipu_formula::parse_literal(&key.column).is_ok()) {
+            return Err(invalid(&self.text, &format!("the key {:.20} of --order-by is a constant", key.column)));
+        }
+        Ok(Self { order: order.to_vec(), ..self })
+    }
+
+    /// Returns the type of its values. `values` and `order` are the types of those formulas.
+    pub(super) fn value_type(&self, values: &[FormulaType], order: &[FormulaType]) -> Result<DataType, CompileError> {
+        use ColumnType::{Boolean, Date, Decimal, Float, Int, String, Timestamp};
+        use WindowFunction::{Mean, Sum, Unique};
+        let wrong = |problem: &str| CompileError::Spec {
+            code: Code::WrongType,
+            message: format!("{:.80}: {problem}", self.text),
+        };
+        let known = |ty: &FormulaType| {
+            ty.in_groups().ok_or_else(|| {
+                wrong("its argument is a tuple, or its type depends on the row; write float(..) or str(..) around it")
+            })
+        };
+        order.iter().try_for_each(|ty| known(ty).map(drop))?;
+        let values = values.iter().map(known).collect::<Result<Vec<_>, _>>()?;
+        if values.contains(&Decimal(None)) && !matches!(self.reduction, Some(Reduction::Count | Reduction::Distinct)) {
+            return Err(wrong("its decimal places depend on the row; write round(X, 2), or read it as decimal(2)"));
+        }
+        Ok(arrow_type(match (self.function, &self.reduction, values.first().copied()) {
+            (_, Some(reduction), Some(ty)) => {
+                let result = NamedResult { name: self.text.clone(), column: 0, reduction: reduction.clone() };
+                let checked = values.iter().try_for_each(|ty| result.check_type(*ty));
+                checked.map_err(|error| CompileError::Spec { code: error.code(), message: error.to_string() })?;
+                result_type(reduction, ty)
+            }
+            (Sum | Mean, _, Some(String | Date | Timestamp)) => return Err(wrong("it takes numbers or booleans")),
+            (Mean, ..) => Float,
+            (Unique, ..) => Boolean,
+            (Sum, _, Some(Boolean)) | (_, _, None) => Int,
+            (_, _, Some(ty)) => ty,
+        }))
+    }
+}

@@ -1,0 +1,155 @@
+//! Totals and window functions within formulas, and the keys that order or compare rows.
+//!
+//! The planner of jobs finds the calls. Each becomes a node that formulas read as a variable, as they do in a job.
+
+use super::cells::{CellGraph, ORDER, UNIQUE, edits_name};
+use super::{BookCellKind, BookSpan, BookText, ROWS};
+use crate::lower::{no_input, no_lookup_table, no_schema};
+use crate::ordering::{formula_of, is_computation, row_variable, variable_named};
+use crate::row_number::{ROW_NUMBER, reads_row_number};
+use crate::totals::{PassCall, calls_of, check_nesting};
+use quipu_formula::FormulaType;
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, JobKind, JobSpec};
+use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
+use std::collections::HashSet;
+
+impl CellGraph<'_> {
+    /// Adds a node for each call. False where nothing more can be said of the formulas.
+    pub(super) fn add_calls(&mut self) -> bool {
+        let job = self.job_of_all_formulas();
+        if let Err(error) = check_nesting(&job, self.limits) {
+            self.refuse(&BookSpan::default(), error.code(), error.to_string());
+            return false;
+        }
+        self.resolve_sort_keys(&job);
+        self.complete_unique(&job);
+        let mut callers: Vec<(usize, BookText)> = Vec::new();
+        for (place, node) in self.nodes.iter().enumerate() {
+            callers.extend(node.texts.iter().filter(|text| text.text.contains('(')).map(|text| (place, text.clone())));
+        }
+        let texts = Vec::from_iter(callers.iter().map(|(_, text)| text.text.as_str()));
+        for ((caller, text), calls) in callers.iter().zip(calls_of(&job, &texts, self.limits)) {
+            calls.into_iter().for_each(|call| self.add_call(*caller, text, call));
+        }
+        if reads_row_number(&job) {
+            let node = self.add(ROW_NUMBER, BookCellKind::Group, &BookSpan::default(), &[]);
+            (node.cell.ty, node.caller) = (Some(ColumnType::Int), Some(0));
+        }
+        true
+    }
+
+    fn add_call(&mut self, caller: usize, text: &BookText, call: PassCall) {
+        if self.by_name.contains_key(&call.text) {
+            return;
+        }
+        let at = self.book.span_within(text, &call.text);
+        let texts = Vec::from_iter(call.formulas.iter().map(|text| BookText { text: text.clone(), at: at.clone() }));
+        let node = self.add(&call.text, BookCellKind::Group, &at, &texts);
+        (node.call, node.caller) = (Some(call), Some(caller));
+    }
+
+    /// Returns a job with every name and row formula of the workbook. It is only examined, and never compiled.
+    fn job_of_all_formulas(&self) -> JobSpec {
+        let (book, schema) = (self.book, self.schemas.input.clone().unwrap_or_else(no_schema));
+        let (formula, name) = (String::new(), String::new());
+        let mut job = JobSpec::new(JobKind::Map { formula, condition: None, name, schema, input: no_input() });
+        job.symbols = book.symbols.clone();
+        job.bindings = book.variables.iter().map(|(name, (_, value))| (name.clone(), value.clone())).collect();
+        job.rename = book.edits.get(ROWS).map(|edits| edits.rename.clone()).unwrap_or_default();
+        for (name, schema) in &self.schemas.lookups {
+            let table = LookupTable { schema: schema.clone(), ..no_lookup_table() };
+            job.lookups.insert(name.clone(), JobLookup { table, join: LookupJoin::default() });
+        }
+        for (place, node) in self.nodes.iter().enumerate() {
+            if let (BookCellKind::Let | BookCellKind::Set, [text]) = (node.cell.kind, &node.texts[..]) {
+                job.lets.insert(node.cell.name.clone(), text.text.clone());
+                continue;
+            }
+            if node.cell.kind == BookCellKind::Reduce {
+                job.lets.insert(node.cell.name.clone(), "true".into());
+            }
+            let texts = node.texts.iter().enumerate();
+            job.lets.extend(texts.map(|(index, text)| (format!("({place} {index})"), text.text.clone())));
+        }
+        job
+    }
+
+    /// Finds the cells that sort keys of rows name, and keeps only formulas as texts. The pass reports an unknown name.
+    fn resolve_sort_keys(&mut self, job: &JobSpec) {
+        for name in [ORDER.to_owned(), edits_name(ROWS)] {
+            let Some(place) = self.by_name.get(&name).copied() else { continue };
+            for key in std::mem::take(&mut self.nodes[place].texts) {
+                match self.by_name.get(row_variable(job, &key.text).unwrap_or(&key.text)) {
+                    Some(cell) => self.nodes[place].reads.push(*cell),
+                    None if is_computation(&key.text) => self.nodes[place].texts.push(key),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    /// Gives a `unique` without keys the columns of the rows, so that every pass drops the same rows.
+    fn complete_unique(&mut self, job: &JobSpec) {
+        let book = self.book;
+        let Some(place) = self.by_name.get(UNIQUE).copied() else { return };
+        if !self.nodes[place].texts.is_empty() {
+            return;
+        }
+        let mut names = Vec::from_iter(book.select.iter().map(|column| column.text.as_str()));
+        if names.is_empty() {
+            let inputs = self.schemas.input.iter().flat_map(|schema| &schema.columns);
+            names.extend(inputs.map(|column| &column.variable).chain(book.set.keys()).map(String::as_str));
+        }
+        let dropped = book.edits.get(ROWS).into_iter().flat_map(|edits| &edits.drop);
+        let dropped: HashSet<&str> = dropped.map(|name| variable_named(job, name).unwrap_or(name)).collect();
+        names.retain(|name| self.by_name.contains_key(*name) && !dropped.contains(name));
+        let node = &mut self.nodes[place];
+        node.texts = names.into_iter().map(|name| BookText { text: formula_of(name), at: node.at.clone() }).collect();
+    }
+
+    /// Lets the window functions that depend on an order read `order_by`, except those that it reads itself.
+    pub(super) fn order_windows(&mut self) {
+        let Some(order) = self.by_name.get(ORDER).copied() else { return };
+        let (mut is_read, mut open) = (vec![false; self.nodes.len()], vec![order]);
+        while let Some(place) = open.pop() {
+            if !std::mem::replace(&mut is_read[place], true) && self.nodes[place].cell.kind != BookCellKind::Reduce {
+                open.extend(&self.nodes[place].reads);
+            }
+        }
+        for (node, is_read) in self.nodes.iter_mut().zip(is_read) {
+            if !is_read && node.call.as_ref().is_some_and(PassCall::needs_order) {
+                node.reads.push(order);
+            }
+        }
+    }
+
+    /// Finds the type of a node that is a call, once its arguments have theirs.
+    pub(super) fn check_call(&mut self, place: usize) {
+        let node = &self.nodes[place];
+        let Some(call) = &node.call else { return };
+        let is_sound = self.errors.is_empty() && self.knows_tables();
+        if node.types.len() != call.formulas.len() || (node.types.contains(&None) && !is_sound) {
+            return;
+        }
+        let types = Vec::from_iter(node.types.iter().map(|ty| ty.map_or(FormulaType::Any, FormulaType::One)));
+        let (ty, at) = (call.value_type(&types), node.at.clone());
+        self.nodes[place].is_untyped = matches!(ty, Ok(None));
+        match ty {
+            Ok(ty) => self.nodes[place].cell.ty = ty,
+            Err(error) => self.refuse(&at, error.code(), error.to_string()),
+        }
+    }
+
+    /// Refuses a call among the keys by which rows are looked up, where a job would not compute it.
+    pub(super) fn refuse_calls_in_keys(&mut self, keys: usize) {
+        let node = &self.nodes[keys];
+        let Some(call) = node.reads.iter().find_map(|read| self.nodes[*read].call.as_ref()) else { return };
+        let message = format!(
+            "{}: {:.80} cannot be part of a key that is looked up; name a total under [reduce], or use over(..)",
+            node.cell.name, call.text
+        );
+        let at = node.at.clone();
+        self.refuse(&at, Code::BadLookup, message);
+    }
+}

@@ -1,0 +1,151 @@
+//! The job of a pass: a [`Query`], lowered like any other, with the schemas of the tables that are already open.
+
+use super::cells::{CellGraph, ORDER, UNIQUE, keys_name};
+use super::passes::{BookPass, PassDraft};
+use super::{BookCellKind, BookSortKey, ROWS};
+use crate::error::CompileError;
+use crate::lookup::GROUP_KEY;
+use crate::lower::lower_without_row_limit;
+use crate::result_list::key_names;
+use quipu_spec::job::{
+    ColumnType, JobKind, JobSpec, RowFormat, SortKey, SymbolPolicy, TableColumn, TableFormat, TableSchema,
+};
+use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable};
+use quipu_spec::query::{Query, QueryFormula, TableSource};
+
+/// Begins the names under which passes read the outputs of earlier ones.
+pub(super) const PASS_PREFIX: &str = "_pass";
+/// The most bytes of a job's name that are kept.
+const NAME_BYTES_MAX: usize = 100;
+
+/// Returns the name of a value that a job reads from an earlier pass over the same table.
+pub fn value_of_earlier_pass(spec: &JobSpec) -> Option<&str> {
+    let is_pass = |lookup: &str| lookup.starts_with(PASS_PREFIX) && spec.lookups.contains_key(lookup);
+    let found = spec.lets.iter().find(|(_, text)| text.split_once('.').is_some_and(|(lookup, _)| is_pass(lookup)));
+    found.map(|(name, _)| name.as_str())
+}
+
+fn sort_keys(keys: &[BookSortKey]) -> Vec<SortKey> {
+    keys.iter().map(|own| own.key.clone()).collect()
+}
+
+/// A lookup whose bytes are not known yet.
+fn lookup(schema: &TableSchema, join: LookupJoin) -> JobLookup {
+    JobLookup { table: LookupTable { schema: schema.clone(), digest: String::new(), bytes: 0, path: None }, join }
+}
+
+impl CellGraph<'_> {
+    /// Returns the job of a pass, without the limit of its rows. `earlier` has the values that it reads, by their passes.
+    pub(super) fn job(
+        &self,
+        input: &TableSchema,
+        draft: &PassDraft,
+        earlier: &[(&BookPass, &[usize])],
+    ) -> Result<JobSpec, CompileError> {
+        let (book, mut query) = (self.book, self.query(input, draft));
+        let mut lookups = Vec::new();
+        for (maker, values) in earlier {
+            let keys = maker.schema.columns.iter().zip(&maker.spec.by);
+            let keys = keys.map(|(column, on)| LookupKey { column: column.variable.clone(), on: on.clone() }).collect();
+            let mut join = LookupJoin { keys, ..LookupJoin::default() };
+            for (cell, column) in values.iter().map(|place| (&self.nodes[*place].cell, self.column_of(*place))) {
+                query.lets.insert(cell.name.clone(), format!("{}.{column}", maker.lookup_name()));
+                join.columns.push(column);
+            }
+            lookups.push((maker.lookup_name(), lookup(&maker.schema, join)));
+        }
+        let mut spec = JobSpec { sources: None, ..lower_without_row_limit(&query)? };
+        if let JobKind::Map { schema, .. } = &mut spec.kind {
+            schema.clone_from(input);
+        }
+        spec.lookups.extend(lookups);
+        for node in draft.needs.iter().map(|place| &self.nodes[*place]) {
+            if node.cell.kind == BookCellKind::Lookup && !spec.lookups.contains_key(node.owner) {
+                let lookup = lookup(&self.schemas.lookups[node.owner], book.lookups[node.owner].join.clone());
+                spec.lookups.insert(node.owner.to_owned(), lookup);
+            }
+        }
+        // In a query, `order_by` may sort the groups instead. Here it must mean the same in every pass.
+        if draft.result != ROWS && self.by_name.get(ORDER).is_some_and(|order| draft.needs.contains(order)) {
+            spec.order_by = sort_keys(&book.order_by);
+        }
+        Ok(spec)
+    }
+
+    fn query(&self, input: &TableSchema, draft: &PassDraft) -> Query {
+        let (book, result) = (self.book, &draft.result);
+        let SymbolPolicy { vars_only, functions, definitions, division } = book.symbols.clone();
+        let name = format!("{}: {result}", book.files[0].0);
+        let unique = self.by_name.get(UNIQUE).map(|place| &self.nodes[*place].texts);
+        let mut query = Query {
+            table: Some(TableSource::new("input")),
+            column: Some(result.clone()),
+            filter: book.condition.as_ref().map(|condition| condition.text.clone()),
+            unique: unique.map(|keys| keys.iter().map(|key| key.text.clone()).collect()),
+            define: definitions,
+            functions,
+            vars_only,
+            division,
+            on_error: book.on_error,
+            format: RowFormat::Ndjson,
+            name: Some(name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned()),
+            ..Query::default()
+        };
+        for cell in draft.needs.iter().map(|place| &self.nodes[*place].cell) {
+            let named = || [(cell.name.clone(), cell.formula.clone())];
+            match cell.kind {
+                BookCellKind::Set if result == ROWS => query.set.extend(named()),
+                BookCellKind::Let | BookCellKind::Set => query.lets.extend(named()),
+                BookCellKind::Var => query.variables.push((cell.name.clone(), book.variables[&cell.name].1.clone())),
+                _ => {}
+            }
+        }
+        if let Some(group) = book.groups.get(result) {
+            let value = |place: usize| QueryFormula {
+                name: Some(self.column_of(place)),
+                formula: self.nodes[place].cell.formula.clone(),
+            };
+            query.reduce = self.made_by(draft).into_iter().map(value).collect();
+            query.by = group.by.iter().map(|key| self.group_key(key)).collect();
+            query.exact = book.exact;
+        } else {
+            query.order_by = sort_keys(&book.order_by);
+            query.select = book.select.iter().map(|column| column.text.clone()).collect();
+            if draft.makes.is_empty() {
+                query.select = input.columns.iter().map(|column| column.variable.clone()).collect();
+            }
+        }
+        if let Some(edits) = book.edits.get(result).filter(|_| draft.is_wanted) {
+            query.having = edits.having.as_ref().map(|having| having.text.clone());
+            (query.sort, query.limit) = (sort_keys(&edits.sort), edits.limit);
+            (query.drop, query.rename) = (edits.drop.clone(), edits.rename.clone());
+        }
+        query
+    }
+
+    /// The name of a value within its result.
+    fn column_of(&self, place: usize) -> String {
+        self.nodes[place].value.as_ref().map(|value| value.name.to_owned()).unwrap_or_default()
+    }
+
+    /// The values that a pass makes, by name, and each after those that it reads.
+    fn made_by(&self, draft: &PassDraft) -> Vec<usize> {
+        let mut places = Vec::from_iter(draft.makes.iter().copied());
+        places.sort_by_key(|place| self.nodes[*place].level);
+        places
+    }
+
+    /// The keys and values of a pass that reduces.
+    pub(super) fn output_schema(&self, spec: &JobSpec, draft: &PassDraft) -> TableSchema {
+        let types = self.by_name.get(&keys_name(&draft.result)).map_or(&[][..], |place| &self.nodes[*place].types);
+        let keys = key_names(spec).into_iter().zip(types).enumerate();
+        let keys = keys.map(|(index, (name, ty))| (name, format!("{GROUP_KEY}{index}"), *ty));
+        let made = if spec.reduces() { self.made_by(draft) } else { Vec::new() };
+        let values =
+            made.into_iter().map(|place| (self.column_of(place), self.column_of(place), self.nodes[place].cell.ty));
+        let columns = keys
+            .chain(values)
+            .map(|(name, variable, ty)| TableColumn::new(name, variable, ty.unwrap_or(ColumnType::String)));
+        TableSchema { format: TableFormat::Ndjson, delimiter: b',', columns: columns.collect(), arrow: None }
+    }
+}

@@ -1,0 +1,180 @@
+//! The values of `[reduce]` and of groups: aggregates, and formulas over aggregates.
+
+use super::cells::{CellGraph, UNKNOWN_MAX, edits_name, keys_name, value_name};
+use super::{BookCellKind, BookGroup, BookText};
+use crate::ordering::bare_key;
+use crate::result_list::aggregates_in;
+use quipu_engine::Plan;
+use quipu_formula::{Formula, NameTable, Symbols};
+use quipu_reduce::{aggregate_name, parse_aggregates, result_type, split_name};
+use quipu_spec::error::Code;
+use quipu_spec::evaluation::TierChoice;
+use quipu_spec::job::{Aggregate, ColumnType, Reduction, SymbolPolicy};
+
+const USAGE: &str = "write one aggregate such as sum(price * qty), or a formula over aggregates";
+
+/// A value of a group.
+#[derive(Clone)]
+pub(super) struct BookValue<'b> {
+    /// Its column in the result.
+    pub(super) name: &'b str,
+    /// The aggregate that it is, or those that its formula reads.
+    aggregates: Vec<Aggregate>,
+    /// Set if it is a formula over aggregates.
+    formula: Option<&'b BookText>,
+}
+
+/// Whether a text is one aggregate without a name.
+pub(super) fn is_one_aggregate(text: &str) -> bool {
+    let Ok(aggregates) = parse_aggregates(text) else { return false };
+    let [one] = &aggregates[..] else { return false };
+    // A name with a parenthesis is none that was given: `avg(x)` is named as it is written.
+    one.name.as_ref().is_none_or(|name| name.contains('(')) && (one.of.is_some() || one.reduction == Reduction::Count)
+}
+
+/// Returns a value with the variables that it reads outside of its aggregates, or why it is invalid.
+fn parse_value<'b>(
+    name: &'b str,
+    text: &'b BookText,
+    group: &BookGroup,
+) -> Result<(BookValue<'b>, Vec<String>), String> {
+    let error = match parse_aggregates(&text.text) {
+        Ok(aggregates) if is_one_aggregate(&text.text) => {
+            return Ok((BookValue { name, aggregates, formula: None }, Vec::new()));
+        }
+        Err(error) if split_name(&text.text).0.is_none() => error,
+        _ => return Err(USAGE.to_owned()),
+    };
+    let is_sibling = |other: &str| other != name && group.values.contains_key(other);
+    let (aggregates, mut variables) = aggregates_in(text.text.trim(), is_sibling);
+    variables.retain(|variable| variable != name);
+    if !aggregates.is_empty() || variables.iter().any(|variable| is_sibling(variable)) {
+        return Ok((BookValue { name, aggregates, formula: Some(text) }, variables));
+    }
+    Err(match name {
+        "sort" | "drop" => format!("write a list, such as {name} = ['{:.80}']", text.text),
+        _ => error.to_string(),
+    })
+}
+
+/// Returns the row formulas within the aggregates of a text.
+fn arguments(aggregates: &[Aggregate], text: &BookText) -> Vec<BookText> {
+    let argument = |formula: &String| BookText { text: formula.clone(), at: text.at.clone() };
+    aggregates.iter().flat_map(Aggregate::formulas).map(argument).collect()
+}
+
+/// The type of a reduction of values of a type; none for one that is more than a value.
+fn reduced_type(aggregate: &Aggregate, of: Option<ColumnType>) -> Option<ColumnType> {
+    let (reduction, of) =
+        (&aggregate.reduction, if aggregate.formulas().next().is_none() { ColumnType::Int } else { of? });
+    // Those are JSON, which is text whatever was reduced.
+    (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, of))
+}
+
+impl<'b> CellGraph<'b> {
+    /// Adds the values of a group, each of which `reads` these cells.
+    pub(super) fn add_values(&mut self, owner: &'b str, group: &'b BookGroup, reads: &[usize]) {
+        let (first, names) = (self.nodes.len(), Vec::from_iter(group.values.keys()));
+        for (name, text) in &group.values {
+            let parsed = parse_value(name, text, group);
+            let parsed = parsed.map_err(|error| self.refuse(&text.at, Code::BadReduction, format!("{name}: {error}")));
+            let (value, variables) = parsed.ok().unzip();
+            let variables = variables.unwrap_or_default();
+            let reads = [reads, &self.variable_cells(&variables)].concat();
+            let texts = value.as_ref().map(|value| arguments(&value.aggregates, text)).unwrap_or_default();
+            let node = self.add(&value_name(owner, name), BookCellKind::Reduce, &text.at, &texts);
+            node.siblings =
+                variables.iter().filter_map(|read| Some(first + names.binary_search(&read).ok()?)).collect();
+            (node.owner, node.value, node.cell.formula, node.reads) = (owner, value, text.text.clone(), reads);
+        }
+    }
+
+    /// Returns the cells of those `names` that are under `[vars]`.
+    fn variable_cells(&self, names: &[String]) -> Vec<usize> {
+        let variables = names.iter().filter(|name| self.book.variables.contains_key(*name));
+        variables.filter_map(|name| self.by_name.get(name).copied()).collect()
+    }
+
+    /// Adds a cell for what `having` and `sort` of each group read. The formulas themselves are checked with their pass.
+    pub(super) fn add_edits_of_groups(&mut self) {
+        let book = self.book;
+        for (result, edits) in book.edits.iter().filter(|(result, _)| book.groups.contains_key(*result)) {
+            let texts = Vec::from_iter(edits.having.iter().cloned().chain(edits.sort.iter().map(|key| key.formula())));
+            if texts.is_empty() {
+                continue;
+            }
+            let (mut of_rows, mut reads) = (Vec::new(), Vec::new());
+            for text in &texts {
+                let (aggregates, variables) = aggregates_in(&text.text, |_| true);
+                of_rows.extend(arguments(&aggregates, text));
+                reads.extend(self.variable_cells(&variables));
+            }
+            let node = self.add(&edits_name(result), BookCellKind::Group, &edits.at, &texts);
+            (node.texts, node.reads) = (of_rows, reads);
+        }
+    }
+
+    /// The aggregates within formulas, which those read as variables.
+    pub(super) fn aggregate_names(&self) -> NameTable {
+        let mut table = NameTable::default();
+        let formulas = self.nodes.iter().flat_map(|node| &node.value).filter(|value| value.formula.is_some());
+        formulas.flat_map(|value| &value.aggregates).for_each(|one| table.add_variable(&aggregate_name(one)));
+        table
+    }
+
+    /// Finds the type of a value, once its row formulas and its siblings have theirs.
+    pub(super) fn check_value(&mut self, place: usize) {
+        let Some(value) = self.nodes[place].value.clone() else { return };
+        let types = self.nodes[place].types.clone();
+        if types.len() != value.aggregates.iter().flat_map(Aggregate::formulas).count() {
+            return;
+        }
+        let (mut columns, mut start) = (Vec::new(), 0);
+        for aggregate in &value.aggregates {
+            columns.push((aggregate_name(aggregate), reduced_type(aggregate, types.get(start).copied().flatten())));
+            start += aggregate.formulas().count();
+        }
+        let (ty, is_sound) = match value.formula {
+            Some(text) => (self.check_result(place, text, columns), self.errors.is_empty() && self.knows_tables()),
+            None => (columns[0].1, self.nodes[place].is_untyped || types.first().is_some_and(Option::is_some)),
+        };
+        (self.nodes[place].cell.ty, self.nodes[place].is_untyped) = (ty, ty.is_none() && is_sound);
+    }
+
+    /// Checks a formula over its `aggregates`, its siblings and the keys of its group, and returns its type.
+    fn check_result(
+        &mut self,
+        place: usize,
+        text: &BookText,
+        aggregates: Vec<(String, Option<ColumnType>)>,
+    ) -> Option<ColumnType> {
+        let parsed = Formula::parse_with(&text.text, self.limits, &self.result_definitions);
+        let formula = parsed.map_err(|error| self.refuse_formula(place, text, &error)).ok()?;
+        self.size += formula.nodes();
+        if !self.fits(self.size, &text.at) {
+            return None;
+        }
+        let (book, node, mut columns) = (self.book, &self.nodes[place], aggregates);
+        for sibling in node.siblings.iter().map(|sibling| &self.nodes[*sibling]) {
+            // An invalid sibling has its own error.
+            columns.push((sibling.value.as_ref()?.name.to_owned(), sibling.cell.ty));
+        }
+        let key_types = self.by_name.get(&keys_name(node.owner)).map_or(&[][..], |keys| &self.nodes[*keys].types);
+        for (index, key) in book.groups[node.owner].by.iter().map(|key| self.group_key(key)).enumerate() {
+            let name = key.name.unwrap_or_else(|| bare_key(&key.formula));
+            columns.push((name, key_types.get(index).copied().flatten()));
+        }
+        columns.retain(|(name, _)| formula.variables().contains(name));
+        let unhidden = formula.variables().iter().filter(|name| columns.iter().all(|(own, _)| own != *name));
+        let bindings =
+            Vec::from_iter(unhidden.filter_map(|name| Some((name.clone(), book.variables.get(name)?.1.clone()))));
+        let policy = SymbolPolicy { functions: book.symbols.functions, ..SymbolPolicy::default() };
+        let mut symbols = Symbols::new(&[], &bindings, &policy);
+        symbols.variables.extend(columns.iter().cloned());
+        let errors = formula.errors(&symbols, UNKNOWN_MAX);
+        errors.iter().for_each(|error| self.refuse_formula(place, text, error));
+        let typed: Option<Vec<_>> = columns.into_iter().map(|(name, ty)| Some((name, ty?))).collect();
+        let typed = typed.filter(|_| errors.is_empty())?;
+        Plan::new(&formula, &typed, &bindings, self.limits, TierChoice::Auto).value_type().in_groups()
+    }
+}

@@ -1,0 +1,147 @@
+//! The state of one call of `over`: an aggregate for each group, which takes all rows before it gives a value.
+
+use super::WindowError;
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Date32Type, Decimal128Type, Float64Type, Int64Type, TimestampMicrosecondType};
+use arrow_array::{Array, ArrayRef, Int64Array};
+use arrow_row::{RowConverter, SortField};
+use arrow_schema::{ArrowError, DataType};
+use foldhash::quality::RandomState;
+use quipu_calc::Decimal;
+use quipu_calc::reduce::{NumberedGroups, ReduceError};
+use quipu_calc::render::ResultColumn;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Column, RowState, Values};
+use quipu_spec::job::{ColumnType, Reduction, Scalar};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// The memory of a distinct value in the hash table, beside its bytes.
+const DISTINCT_VALUE_BYTES: usize = 56;
+
+pub(super) enum AggregateState {
+    /// The states of `--by`. `rows` counts the rows so far, which `first` and `last` compare.
+    Reducing { groups: NumberedGroups, rows: u64 },
+    /// `--by` estimates a large count and warns. A row has no place for that warning, so every value is kept.
+    Distinct { seen: HashSet<Box<[u8]>, RandomState>, counts: Vec<i64>, bytes: usize },
+    /// The value of each group.
+    Complete(ArrayRef),
+}
+
+impl AggregateState {
+    /// For arguments of these types.
+    pub(super) fn new(reduction: &Reduction, types: &[&DataType]) -> Self {
+        if *reduction == Reduction::Distinct {
+            return Self::Distinct { seen: HashSet::default(), counts: Vec::new(), bytes: 0 };
+        }
+        let types = Vec::from_iter(types.iter().map(|ty| column_type(ty).0));
+        Self::Reducing { groups: NumberedGroups::new(std::slice::from_ref(reduction), &types), rows: 0 }
+    }
+
+    /// Whether it takes its arguments as keys, which are equal for equal values.
+    pub(super) fn compares(&self) -> bool {
+        matches!(self, Self::Distinct { .. })
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Reducing { groups, .. } => groups.memory_bytes(),
+            Self::Distinct { counts, bytes, .. } => size_of_val(&**counts) + bytes,
+            Self::Complete(values) => values.get_array_memory_size(),
+        }
+    }
+
+    /// Takes rows with these arguments, which are in the groups `members` of `count` in all.
+    pub(super) fn push(&mut self, arguments: &[ArrayRef], members: &[u32], count: usize) -> Result<(), ArrowError> {
+        match self {
+            Self::Reducing { groups, rows } => {
+                groups.grow(count);
+                for (first, members) in (0..).step_by(BLOCK_ROWS as usize).zip(members.chunks(BLOCK_ROWS as usize)) {
+                    let block = |all: &ArrayRef| values_of(&all.slice(first, members.len()), *rows);
+                    let columns = Vec::from_iter(arguments.iter().map(block));
+                    groups.push(&Vec::from_iter(&columns), Some(members));
+                    *rows += members.len() as u64;
+                }
+            }
+            Self::Distinct { seen, counts, bytes } => {
+                counts.resize(count, 0);
+                let converter = RowConverter::new(vec![SortField::new(arguments[0].data_type().clone())])?;
+                let (values, mut key) = (converter.convert_columns(arguments)?, Vec::new());
+                for (row, group) in members.iter().enumerate().filter(|(row, _)| arguments[0].is_valid(*row)) {
+                    key.clear();
+                    key.extend(group.to_le_bytes());
+                    key.extend(values.row(row).data());
+                    if !seen.contains(&key[..]) {
+                        seen.insert(key[..].into());
+                        counts[*group as usize] += 1;
+                        *bytes += DISTINCT_VALUE_BYTES + key.len();
+                    }
+                }
+            }
+            Self::Complete(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Ends a pass over the rows of `count` groups. Unless it needs another one, it then has their values, of type `ty`.
+    pub(super) fn end_pass(&mut self, call: &str, count: usize, ty: &DataType) -> Result<(), WindowError> {
+        let failed = |error: ReduceError| WindowError::Aggregate(call.to_owned(), error);
+        let values: ArrayRef = match self {
+            Self::Reducing { groups, rows } => {
+                if groups.begin_next_pass().map_err(failed)? {
+                    *rows = 0;
+                    return Ok(());
+                }
+                let results = (0..count).map(|group| groups.result(group, 0)).collect::<Result<Vec<_>, _>>();
+                let results = results.map_err(failed)?;
+                let state = |value: &Scalar| if *value == Scalar::Empty { RowState::Null } else { RowState::Valid };
+                let states = results.iter().map(state).collect();
+                column_type(ty).1.array(&Values { column: Column::Mixed(results), states, ..Values::default() })?
+            }
+            Self::Distinct { counts, .. } => Arc::new(Int64Array::from(std::mem::take(counts))),
+            Self::Complete(_) => return Ok(()),
+        };
+        *self = Self::Complete(values);
+        Ok(())
+    }
+
+    /// The value of each group, once no pass is left.
+    pub(super) fn values(&self) -> Option<&ArrayRef> {
+        if let Self::Complete(values) = self { Some(values) } else { None }
+    }
+}
+
+/// Returns the type of the formula whose values have the Arrow type `ty`.
+fn column_type(ty: &DataType) -> (ColumnType, ResultColumn) {
+    match ty {
+        DataType::Int64 => (ColumnType::Int, ResultColumn::Int),
+        DataType::Float64 => (ColumnType::Float, ResultColumn::Float),
+        DataType::Boolean => (ColumnType::Boolean, ResultColumn::Boolean),
+        DataType::Date32 => (ColumnType::Date, ResultColumn::Date),
+        DataType::Timestamp(..) => (ColumnType::Timestamp, ResultColumn::Timestamp),
+        DataType::Decimal128(_, scale) => {
+            (ColumnType::Decimal(Some(scale.unsigned_abs())), ResultColumn::Decimal(scale.unsigned_abs()))
+        }
+        _ => (ColumnType::String, ResultColumn::Text),
+    }
+}
+
+/// Converts the values of a formula back from Arrow.
+fn values_of(array: &ArrayRef, first_row: u64) -> Values {
+    let column = match column_type(array.data_type()).0 {
+        ColumnType::Int => Column::Int(array.as_primitive::<Int64Type>().values().to_vec()),
+        ColumnType::Float => Column::Float(array.as_primitive::<Float64Type>().values().to_vec()),
+        ColumnType::Boolean => Column::Boolean(array.as_boolean().values().iter().collect()),
+        ColumnType::Date => {
+            Column::Date(array.as_primitive::<Date32Type>().values().iter().map(|days| i64::from(*days)).collect())
+        }
+        ColumnType::Timestamp => Column::Timestamp(array.as_primitive::<TimestampMicrosecondType>().values().to_vec()),
+        ColumnType::Decimal(scale) => {
+            let decimal = |units: &i128| Decimal::new(*units, scale.unwrap_or_default()).unwrap_or(Decimal::ZERO);
+            Column::Decimal(array.as_primitive::<Decimal128Type>().values().iter().map(decimal).collect())
+        }
+        ColumnType::String => Column::String(array.as_string::<i32>().iter().map(Option::unwrap_or_default).collect()),
+    };
+    let states = (0..array.len()).map(|row| if array.is_valid(row) { RowState::Valid } else { RowState::Null });
+    Values { first_row, column, states: states.collect(), errors: Vec::new() }
+}

@@ -1,0 +1,231 @@
+//! Computes the values of one partition.
+//!
+//! In input order, the rows stream through: once for running values, and at least twice for aggregates. In any other order
+//! they are held in memory and sorted.
+
+use super::aggregate::AggregateState;
+use super::order::{SortedPartition, UnsortedPartition};
+use super::state::CallState;
+use super::{ChunkCodec, KeyedChunks, WindowError, group_keys, key_column, key_rows, span_rows};
+use crate::encode::decode_arrow;
+use arrow_array::cast::AsArray;
+use arrow_array::types::Int64Type;
+use arrow_array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow_schema::ArrowError;
+use arrow_select::take::take;
+use foldhash::quality::RandomState;
+use quipu_calc::windows::{WindowPass, WindowScan};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The memory of a group in the hash table, beside its key.
+const GROUP_BYTES: usize = 64;
+
+/// Takes the next chunk of arguments.
+pub type ChunkSink<'a, E> = &'a mut dyn FnMut(&[u8]) -> Result<(), E>;
+
+/// Computes the values of one partition.
+pub struct PartitionScan<'a> {
+    scan: &'a WindowScan,
+    arguments: ChunkCodec,
+    values: ChunkCodec,
+    groups: HashMap<Box<[u8]>, usize, RandomState>,
+    group_bytes: usize,
+    /// A scan has calls of only one of these two kinds.
+    running: Vec<CallState<'a>>,
+    aggregates: Vec<AggregateState>,
+}
+
+impl<'a> PartitionScan<'a> {
+    /// # Errors
+    /// The scan is not one of the pass.
+    pub fn new(pass: &WindowPass, scan: &'a WindowScan) -> Result<Self, WindowError> {
+        let types = pass.argument_types().project(&scan.columns)?;
+        let (mut running, mut aggregates) = (Vec::new(), Vec::new());
+        for (call, values) in scan.calls.iter().zip(&scan.values) {
+            let own = Vec::from_iter(values.clone().map(|index| types.field(index).data_type()));
+            match &call.reduction {
+                Some(reduction) => aggregates.push(AggregateState::new(reduction, &own)),
+                None => running.push(CallState::new(call)),
+            }
+        }
+        let (arguments, values) = (ChunkCodec::new(&types)?, ChunkCodec::new(&scan.types)?);
+        Ok(Self { scan, arguments, values, groups: HashMap::default(), group_bytes: 0, running, aggregates })
+    }
+
+    /// Runs the scan. Each call of `read` gives the partition's chunk of every shard to its sink, in the scan's direction.
+    /// After each step, `write` gets the new values, if any, and the approximate memory that is in use.
+    ///
+    /// # Errors
+    /// Those of `read` and `write`, a value overflows, or a chunk is not one of this scan.
+    pub fn run<E: From<WindowError>>(
+        mut self,
+        read: &dyn Fn(ChunkSink<'_, E>) -> Result<(), E>,
+        write: &mut dyn FnMut(KeyedChunks, u64) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if self.scan.order.is_empty() {
+            while self.is_aggregating() {
+                read(&mut |chunk| {
+                    self.decode(chunk)?.iter().try_for_each(|batch| self.aggregate(batch))?;
+                    write(Vec::new(), self.memory_bytes())
+                })?;
+                self.end_pass()?;
+            }
+            return read(&mut |chunk| write(self.push(chunk)?, self.memory_bytes()));
+        }
+        let mut rows = UnsortedPartition::default();
+        read(&mut |chunk| {
+            self.hold(chunk, &mut rows)?;
+            write(Vec::new(), self.memory_bytes() + rows.memory_bytes() as u64)
+        })?;
+        let rows = rows.sort(self.scan.is_reversed);
+        let mut held = rows.memory_bytes();
+        while self.is_aggregating() {
+            for index in 0..rows.sorted_batches() {
+                self.aggregate(&rows.sorted_batch(index).map_err(WindowError::from)?.0)?;
+                write(Vec::new(), self.memory_bytes() + held as u64)?;
+            }
+            self.end_pass()?;
+        }
+        let mut values = Vec::new();
+        for step in 0..rows.sorted_batches() {
+            let batch = self.compute_sorted(&rows, step)?;
+            held += batch.get_array_memory_size();
+            values.push(batch);
+            write(Vec::new(), self.memory_bytes() + held as u64)?;
+        }
+        if self.scan.is_reversed {
+            values.reverse();
+        }
+        (0..rows.input_batches())
+            .try_for_each(|index| write(self.restore(&rows, &values, index)?, self.memory_bytes() + held as u64))
+    }
+
+    /// The approximate memory of its groups and their states.
+    pub fn memory_bytes(&self) -> u64 {
+        let running = self.running.iter().map(CallState::memory_bytes);
+        let states: usize = running.chain(self.aggregates.iter().map(AggregateState::memory_bytes)).sum();
+        (self.group_bytes + states) as u64
+    }
+
+    fn decode(&self, chunk: &[u8]) -> Result<Option<RecordBatch>, WindowError> {
+        Ok(decode_arrow([&self.arguments.header, chunk].concat())?.1.pop())
+    }
+
+    /// Takes the partition's chunk of the next shard in the scan's direction, and returns the values of its rows.
+    ///
+    /// # Errors
+    /// A sum overflows, the chunk is not one of this scan, or the scan sorts or aggregates, and so needs [`Self::run`].
+    pub fn push(&mut self, chunk: &[u8]) -> Result<KeyedChunks, WindowError> {
+        if !self.scan.order.is_empty() || self.is_aggregating() {
+            return Err(ArrowError::InvalidArgumentError("this scan needs all rows before it has values".into()).into());
+        }
+        let mut spans = self.decode(chunk)?.map(|batch| self.spans(&batch)).unwrap_or_default();
+        if self.scan.is_reversed {
+            spans.reverse();
+        }
+        let encode = |(key, rows): &(u64, RecordBatch)| {
+            let values = self.compute(rows, rows.column(0))?;
+            Ok((*key, self.values.encode(&values)?))
+        };
+        spans.iter().map(encode).collect()
+    }
+
+    fn hold(&self, chunk: &[u8], rows: &mut UnsortedPartition) -> Result<(), WindowError> {
+        if let Some(batch) = self.decode(chunk)? {
+            let keys = key_rows(self.scan, &batch, &self.scan.order)?;
+            rows.push(batch, keys, chunk.len());
+        }
+        Ok(())
+    }
+
+    /// Returns the values of the batch of sorted rows that the scan reads at this step.
+    fn compute_sorted(&mut self, rows: &SortedPartition, step: usize) -> Result<RecordBatch, WindowError> {
+        let (batch, ties) =
+            rows.sorted_batch(if self.scan.is_reversed { rows.sorted_batches() - 1 - step } else { step })?;
+        self.compute(&batch, &(Arc::new(ties) as ArrayRef))
+    }
+
+    /// Returns the values of a batch of the input, given those of all sorted batches.
+    fn restore(
+        &mut self,
+        rows: &SortedPartition,
+        values: &[RecordBatch],
+        index: usize,
+    ) -> Result<KeyedChunks, WindowError> {
+        let spans = self.spans(&rows.in_input_order(values, index)?);
+        spans.iter().map(|(key, values)| Ok((*key, self.values.encode(values)?))).collect()
+    }
+
+    /// Cuts a batch in input order into the rows whose values share a key.
+    fn spans(&self, batch: &RecordBatch) -> Vec<(u64, RecordBatch)> {
+        let (numbers, span) = (batch.column(0).as_primitive::<Int64Type>().values(), span_rows(self.scan));
+        let key_of = |number: &i64| number.unsigned_abs().saturating_sub(1) / span;
+        let (mut spans, mut first) = (Vec::new(), 0);
+        while let Some(key) = numbers.get(first).map(key_of) {
+            let rows = numbers[first..].partition_point(|number| key_of(number) <= key).max(1);
+            spans.push((key, batch.slice(first, rows)));
+            first += rows;
+        }
+        spans
+    }
+
+    fn is_aggregating(&self) -> bool {
+        self.aggregates.iter().any(|state| state.values().is_none())
+    }
+
+    fn aggregate(&mut self, batch: &RecordBatch) -> Result<(), WindowError> {
+        let members = Vec::from_iter(self.groups_of(batch)?.into_iter().map(|group| group as u32));
+        for (state, values) in self.aggregates.iter_mut().zip(&self.scan.values) {
+            let argument = |index| match state.compares() {
+                true => key_column(self.scan, batch, index),
+                false => Arc::clone(batch.column(index)),
+            };
+            let arguments = Vec::from_iter(values.clone().map(argument));
+            state.push(&arguments, &members, self.groups.len())?;
+        }
+        Ok(())
+    }
+
+    fn end_pass(&mut self) -> Result<(), WindowError> {
+        let mut calls = self.aggregates.iter_mut().zip(self.scan.types.fields().iter().skip(1));
+        calls.try_for_each(|(state, field)| state.end_pass(field.name(), self.groups.len(), field.data_type()))
+    }
+
+    /// Returns the values of the next rows. `ties` are equal for rows that have the same place in the order.
+    fn compute(&mut self, batch: &RecordBatch, ties: &ArrayRef) -> Result<RecordBatch, WindowError> {
+        let groups = self.groups_of(batch)?;
+        let (mut columns, mut overflows) = (vec![Arc::clone(batch.column(0))], Vec::new());
+        for values in self.aggregates.iter().filter_map(AggregateState::values) {
+            columns.push(take(values, &UInt32Array::from_iter_values(groups.iter().map(|group| *group as u32)), None)?);
+        }
+        for (index, state) in self.running.iter_mut().enumerate() {
+            let arguments = self.scan.values[index].clone().next().map_or(ties, |column| batch.column(column));
+            match state.compute(arguments, &groups, self.scan.types.field(1 + index).data_type())? {
+                Ok(values) => columns.push(values),
+                Err(row) => overflows.push((row, &self.scan.calls[index].text)),
+            }
+        }
+        // The first row of any call, so that the error does not depend on where batches end.
+        if let Some((index, call)) = overflows.into_iter().min() {
+            return Err(WindowError::Overflow(call.clone(), batch.column(0).as_primitive::<Int64Type>().value(index)));
+        }
+        Ok(RecordBatch::try_new(Arc::clone(&self.scan.types), columns)?)
+    }
+
+    /// Returns the number of each row's group.
+    fn groups_of(&mut self, batch: &RecordBatch) -> Result<Vec<usize>, WindowError> {
+        Ok(match group_keys(self.scan, batch)? {
+            Some(keys) => keys.iter().map(|key| self.group_of(key.data())).collect(),
+            None => vec![self.group_of(&[]); batch.num_rows()],
+        })
+    }
+
+    fn group_of(&mut self, key: &[u8]) -> usize {
+        self.groups.get(key).copied().unwrap_or_else(|| {
+            self.group_bytes += GROUP_BYTES + key.len();
+            self.groups.insert(key.into(), self.groups.len());
+            self.groups.len() - 1
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! Columns whose meaning a job does not know, such as months that pandas stores as ints. A file's schema or the host program
+//! describes them, and only the compiled job tells whether they matter.
+
+use quipu_calc::program::{JobProgram, sort_column};
+use quipu_calc::render::OutputCell;
+use quipu_calc::table::columnar::period_columns;
+use quipu_dataset::words_of;
+use quipu_spec::error::{Code, ErrorKind, ServiceError};
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{JobKind, JobSpec, RowFormat};
+use std::collections::BTreeSet;
+
+/// What to report if a job computes with a column, or groups, joins or sorts by it.
+#[derive(Clone, Debug)]
+pub struct ColumnCaveat {
+    /// The lookup that has the column, or `None` for the job's own table.
+    pub lookup: Option<String>,
+    /// The column's header.
+    pub column: String,
+    /// What is wrong with it, and what to do.
+    pub message: String,
+    /// Whether the job is refused. Otherwise the message is a warning.
+    pub is_error: bool,
+    /// Whether it also applies if the column is copied to an output without Arrow's types, such as CSV.
+    pub applies_to_text: bool,
+}
+
+/// Returns the warnings among `known` and those of the job's schemas that apply to it. `keeps_types` says whether its output
+/// has Arrow's types.
+///
+/// # Errors
+/// A caveat applies that refuses the job.
+pub fn column_warnings(
+    spec: &JobSpec,
+    known: &[ColumnCaveat],
+    keeps_types: bool,
+    limits: &FormulaLimits,
+) -> Result<Vec<String>, ServiceError> {
+    let caveats = [known, &of_schemas(spec)].concat();
+    if caveats.is_empty() {
+        return Ok(Vec::new());
+    }
+    let used = UsedColumns::new(spec, limits).unwrap_or_default();
+    let applies = |caveat: &&ColumnCaveat| match &caveat.lookup {
+        Some(lookup) => reads_lookup_column(spec, lookup, &caveat.column),
+        None => {
+            used.read.contains(&caveat.column)
+                || (caveat.applies_to_text && !keeps_types && used.copied.contains(&caveat.column))
+        }
+    };
+    let warning = |caveat: &ColumnCaveat| match caveat.message.clone() {
+        message if caveat.is_error => Err(ServiceError::new(Code::UnreadableColumn, message).of_kind(ErrorKind::Usage)),
+        message => Ok(message),
+    };
+    caveats.iter().filter(applies).map(warning).collect()
+}
+
+/// Returns the caveats of the job's table and lookups that their schemas reveal.
+fn of_schemas(spec: &JobSpec) -> Vec<ColumnCaveat> {
+    let own = if let JobKind::Map { schema, .. } = &spec.kind { Some((None, schema)) } else { None };
+    let lookups = spec.lookups.iter().map(|(name, lookup)| (Some(name), &lookup.table.schema));
+    let mut caveats = Vec::new();
+    for (lookup, schema) in own.into_iter().chain(lookups) {
+        caveats.extend(period_columns(schema).into_iter().map(|column| ColumnCaveat {
+            lookup: lookup.cloned(),
+            message: format!(
+                "column {column:?} holds periods of pandas, which are read as ints that count from 1970; write the input \
+                 with .astype(str) or .dt.to_timestamp()"
+            ),
+            column,
+            is_error: false,
+            applies_to_text: true,
+        }));
+    }
+    caveats
+}
+
+/// The headers of the columns that a job uses of its own table.
+#[derive(Default)]
+struct UsedColumns {
+    read: BTreeSet<String>,
+    copied: BTreeSet<String>,
+}
+
+impl UsedColumns {
+    /// Returns `None` for a job without a table, and for one that will be refused.
+    fn new(spec: &JobSpec, limits: &FormulaLimits) -> Option<Self> {
+        let JobKind::Map { schema, .. } = &spec.kind else { return None };
+        let unsorted = JobSpec { sort: Vec::new(), ..spec.clone() };
+        let program = JobProgram::compile(&unsorted, limits, TierChoice::Auto).ok()?;
+        let header = |index: &usize| schema.columns.get(*index).map(|column| column.name.clone());
+        let programs = program.window_passes().iter().map(|pass| &pass.arguments).chain([&program]);
+        let mut read: BTreeSet<_> = programs.flat_map(JobProgram::source_columns).filter_map(header).collect();
+        if spec.reduces() {
+            return Some(Self { read, copied: BTreeSet::new() });
+        }
+        let input = |cell: &OutputCell| if let OutputCell::Input(index) = cell { header(index) } else { None };
+        let inputs: Vec<Option<String>> = program.layout().cells().iter().map(input).collect();
+        let mut computed = program.layout().names().iter().map(String::as_str);
+        let names: Vec<&str> = inputs.iter().filter_map(|input| input.as_deref().or_else(|| computed.next())).collect();
+        read.extend(spec.sort.iter().filter_map(|key| inputs[sort_column(key, &names).ok()?].clone()));
+        let has_only_results = spec.format == RowFormat::Plain && spec.select.is_empty();
+        Some(Self { read, copied: inputs.into_iter().flatten().filter(|_| !has_only_results).collect() })
+    }
+}
+
+/// Whether the column is a key of the lookup, or the job names it.
+fn reads_lookup_column(spec: &JobSpec, name: &str, header: &str) -> bool {
+    let Some(lookup) = spec.lookups.get(name) else { return false };
+    let columns = &lookup.table.schema.columns;
+    let Some(column) = columns.iter().find(|column| column.name == header) else { return false };
+    // Names match in any letter case, and with or without blanks and underscores.
+    let folded = |text: &str| text.to_lowercase().replace([' ', '_', '`'], "");
+    let keys = lookup.join.compared().map(|key| &key.column).chain(&lookup.join.to);
+    let keys: BTreeSet<String> = keys.map(|key| folded(key)).collect();
+    let words: BTreeSet<String> = words_of(spec).iter().map(|word| folded(word)).collect();
+    let is_named = |own: &str| keys.contains(&folded(own)) || words.contains(&folded(&format!("{name}.{own}")));
+    let is_only_value = columns.len() == keys.len() + 1;
+    is_named(&column.name) || is_named(&column.variable) || (is_only_value && words.contains(&folded(name)))
+}

@@ -1,0 +1,123 @@
+//! Types for columns that have no value in the sampled rows.
+
+use crate::lookups::OpenLookups;
+use quipu_calc::program::{CompileError, JobProgram};
+use quipu_calc::table::words;
+use quipu_dataset::words_of;
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn};
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, HashSet};
+
+/// The types that are tried, in this order.
+const TYPES: [ColumnType; 6] = [
+    ColumnType::Float,
+    ColumnType::String,
+    ColumnType::Timestamp,
+    ColumnType::Date,
+    ColumnType::Int,
+    ColumnType::Boolean,
+];
+/// The most combinations of types that are compiled. It bounds the time that a job takes to be refused if no types fit.
+const ATTEMPTS_MAX: usize = 2_500;
+/// How often an error recurs before columns that it does not name are changed: once for each pair of types.
+const REPEATS_BEFORE_OTHERS: usize = TYPES.len().pow(2);
+
+/// A column's lookup (`None` for the job's own table), and its index in the schema.
+type EmptyColumn = (Option<String>, usize);
+
+/// If the job does not compile, gives its empty string columns types with which it does. `empty` are those of its own
+/// table, and `lookups` are the open tables of its lookups.
+pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &OpenLookups, limits: &FormulaLimits) {
+    let compile = |spec: &JobSpec| JobProgram::compile(&spec.of_shards(), limits, TierChoice::Auto).map(drop);
+    let mut columns: Vec<EmptyColumn> = empty.iter().map(|place| (None, *place)).collect();
+    for (name, table) in lookups {
+        let is_text = |place: &&usize| table.schema.columns[**place].ty == ColumnType::String;
+        columns.extend(table.empty.iter().filter(is_text).map(|place| (Some(name.clone()), *place)));
+    }
+    if columns.is_empty() || compile(spec).is_ok() {
+        return;
+    }
+    let (job_words, mut other) = (words_of(spec), spec.clone());
+    let is_word = |name: &str| job_words.iter().any(|word| word.eq_ignore_ascii_case(name));
+    let has_null_value = |name: &str| spec.bindings.iter().any(|(own, _)| own == name);
+    let mut used = columns.clone();
+    used.retain(|column| match (&column.0, column_mut(&mut other, column)) {
+        (None, Some(own)) => is_word(&own.variable) || has_null_value(&own.variable),
+        (Some(name), Some(own)) => {
+            let join = &spec.lookups[name].join;
+            let mut keys = join.compared().map(|key| &key.column).chain(&join.to);
+            is_word(name)
+                || is_word(&format!("{name}.{}", own.variable))
+                || keys.any(|key| key.eq_ignore_ascii_case(&own.name) || *key == own.variable)
+        }
+        (_, None) => false,
+    });
+    for column in columns.iter().filter(|(lookup, _)| lookup.is_none()) {
+        if let Some(column) = column_mut(&mut other, column) {
+            column.ty = TYPES[0];
+        }
+    }
+    let names: Vec<_> =
+        used.iter().filter_map(|column| Some(column_mut(&mut other, column)?.variable.clone())).collect();
+    let is_found = search(&names, |types| {
+        for (column, ty) in used.iter().zip(types) {
+            if let Some(column) = column_mut(&mut other, column) {
+                column.ty = TYPES[*ty];
+            }
+        }
+        compile(&other).map_err(|error| match error {
+            CompileError::Formula { text, error } => format!("{text} {:?} {error}", (error.line, error.column)),
+            CompileError::Spec { message, .. } => message,
+        })
+    });
+    if is_found {
+        *spec = other;
+    }
+}
+
+/// Calls `attempt` with an index into [`TYPES`] for each column until it succeeds, and returns whether it did.
+///
+/// This is a best-first search that changes one type at a time. It continues first from errors that it has not seen
+/// before, and with the columns that they name, so the work grows with the number of columns and not with that of their
+/// combinations.
+fn search(names: &[String], mut attempt: impl FnMut(&[usize]) -> Result<(), String>) -> bool {
+    let (mut tried, mut repeats, mut queue) = (HashSet::new(), HashMap::<String, usize>::new(), BinaryHeap::new());
+    let (mut candidates, mut depth) = (vec![vec![0; names.len()]], 0);
+    loop {
+        for types in candidates {
+            if tried.len() == ATTEMPTS_MAX {
+                return false;
+            }
+            if !tried.insert(types.clone()) {
+                continue;
+            }
+            let Err(error) = attempt(&types) else { return true };
+            let mentioned: HashSet<&str> = words(&error).collect();
+            let is_named = |index: &usize| mentioned.contains(names[*index].as_str());
+            let (named, others): (Vec<_>, Vec<_>) = (0..names.len()).partition(is_named);
+            let repeats = repeats.entry(error).or_default();
+            queue.push(Reverse((*repeats, depth, tried.len(), types.clone(), named)));
+            queue.push(Reverse((*repeats + REPEATS_BEFORE_OTHERS, depth, tried.len(), types, others)));
+            *repeats += 1;
+        }
+        let Some(Reverse((_, parent_depth, _, types, columns))) = queue.pop() else { return false };
+        let changed = |(column, ty): (usize, usize)| {
+            let mut types = types.clone();
+            types[column] = ty;
+            types
+        };
+        let changes = columns.into_iter().flat_map(|column| (0..TYPES.len()).map(move |ty| (column, ty)));
+        candidates = changes.take(ATTEMPTS_MAX).map(changed).collect();
+        depth = parent_depth + 1;
+    }
+}
+
+fn column_mut<'s>(spec: &'s mut JobSpec, (lookup, place): &EmptyColumn) -> Option<&'s mut TableColumn> {
+    let schema = match (lookup, &mut spec.kind) {
+        (Some(name), _) => &mut spec.lookups.get_mut(name)?.table.schema,
+        (None, JobKind::Map { schema, .. }) => schema,
+        (None, _) => return None,
+    };
+    schema.columns.get_mut(*place)
+}

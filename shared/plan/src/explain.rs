@@ -1,0 +1,154 @@
+//! Describes the plan of a query without running it.
+
+use crate::prepare::add_definitions;
+use crate::resolve::ResolveHints;
+use crate::{JobTables, PlanError, Planner, job_warnings};
+use quipu_calc::formula::FunctionLibrary;
+use quipu_calc::lower::lower_without_row_limit;
+use quipu_calc::program::JobProgram;
+use quipu_calc::totals::with_placeholders;
+use quipu_calc::windows::{WindowCall, WindowFunction};
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{JobKind, JobSpec, SortKey};
+use quipu_spec::query::{Query, QueryFormula};
+use serde::Serialize;
+
+/// One pass over the rows of a query. It waits for the stages before it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct PlanStage {
+    /// `window`, `totals` or `result`.
+    pub kind: &'static str,
+    /// What it does, in order.
+    pub steps: Vec<PlanOperation>,
+}
+
+/// One operation of a stage.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct PlanOperation {
+    /// Such as `read`, `filter` or `group`.
+    pub operation: &'static str,
+    /// Its table, formula or keys.
+    pub detail: String,
+}
+
+impl PlanStage {
+    fn new(kind: &'static str) -> Self {
+        Self { kind, steps: Vec::new() }
+    }
+
+    /// Adds a step, unless it has no items.
+    fn push(&mut self, operation: &'static str, items: impl IntoIterator<Item = String>) {
+        let detail = Vec::from_iter(items).join(", ");
+        self.steps.extend((!detail.is_empty()).then_some(PlanOperation { operation, detail }));
+    }
+}
+
+impl Planner {
+    /// Returns the stages of a query, and reports its warnings. It lists and samples the tables, but uploads nothing.
+    ///
+    /// # Errors
+    /// The query or one of its tables is invalid.
+    pub async fn explain(&self, query: &Query) -> Result<Vec<PlanStage>, PlanError> {
+        let mut spec = lower_without_row_limit(query)?;
+        add_definitions(&mut spec, &FunctionLibrary::read(&self.config.functions.define));
+        if self.is_remote {
+            self.add_cluster_functions(&mut spec).await?;
+        }
+        let (sources, query) = (spec.sources.take().unwrap_or_default(), query.clone());
+        self.blocking(move |opener| {
+            let (tables, limits) =
+                (opener.resolve(&mut spec, &sources, &ResolveHints::default())?, &opener.limits.formula);
+            let stages = stages(&query, &spec, &tables, limits)?;
+            job_warnings(&spec, limits)?.iter().for_each(|warning| opener.observer.warn(warning));
+            Ok(stages)
+        })
+        .await
+    }
+}
+
+fn stages(
+    query: &Query,
+    spec: &JobSpec,
+    tables: &JobTables,
+    limits: &FormulaLimits,
+) -> Result<Vec<PlanStage>, PlanError> {
+    let (last, passes) = with_placeholders(spec, limits)?;
+    let mut stages = Vec::new();
+    for job in passes.iter().map(|pass| &pass.job) {
+        let mut stage = begin_stage("totals", job, tables, limits, &mut stages)?;
+        stage.push("reduce", job.aggregates.iter().filter_map(|total| total.name.clone()));
+        stages.push(stage);
+    }
+    let mut stage = begin_stage("result", &last, tables, limits, &mut stages)?;
+    let named =
+        |own: &QueryFormula| own.name.as_ref().map_or(own.formula.clone(), |name| format!("{name} = {}", own.formula));
+    stage.push("group", query.by.iter().map(named));
+    stage.push("reduce", query.reduce.iter().map(named));
+    stage.push("having", query.having.clone());
+    stage.push("sort", spec.sort.iter().map(ordered));
+    stage.push("limit", query.limit.map(|rows| rows.to_string()));
+    stage.push("select", query.select.clone());
+    stage.push("drop", query.drop.clone());
+    stage.push("rename", query.rename.iter().map(|(old, new)| format!("{old} to {new}")));
+    stages.push(stage);
+    Ok(stages)
+}
+
+fn ordered(key: &SortKey) -> String {
+    format!("{}{}", key.column, if key.descending { ":desc" } else { "" })
+}
+
+fn scanned(call: &WindowCall) -> String {
+    match call.function {
+        WindowFunction::Unique => format!("first row of ({})", call.keys.join(", ")),
+        _ => call.text.clone(),
+    }
+}
+
+/// Adds the stages of a job's window functions to `earlier`, and returns its own stage up to its row formulas.
+fn begin_stage(
+    kind: &'static str,
+    job: &JobSpec,
+    tables: &JobTables,
+    limits: &FormulaLimits,
+    earlier: &mut Vec<PlanStage>,
+) -> Result<PlanStage, PlanError> {
+    let program = JobProgram::compile(&job.of_shards(), limits, TierChoice::Auto)?;
+    for pass in program.window_passes() {
+        let mut stage = PlanStage::new("window");
+        stage.push("read", [rows(job, &pass.arguments, tables)]);
+        stage.push("order", job.order_by.iter().map(ordered));
+        stage.push("scan", pass.scans.iter().flat_map(|scan| &scan.calls).map(scanned));
+        earlier.push(stage);
+    }
+    let mut stage = PlanStage::new(kind);
+    stage.push("read", [rows(job, &program, tables)]);
+    for (name, table) in &tables.lookups {
+        let keys = job.lookups.get(name).into_iter().flat_map(|lookup| lookup.join.compared());
+        let keys = Vec::from_iter(keys.map(|key| key.column.as_str())).join(", ");
+        stage.push("lookup", [format!("{name}: {} by {keys}", table.name)]);
+    }
+    let (formula, name) = match &job.kind {
+        JobKind::Map { formula, name, condition, .. } => {
+            stage.push("filter", condition.clone());
+            (formula, name)
+        }
+        JobKind::Sweep { formula, name, .. } | JobKind::Sample { formula, name, .. } => (formula, name),
+        JobKind::Eval { .. } => return Ok(stage),
+    };
+    stage.push("unique", job.unique.as_ref().map(|keys| if keys.is_empty() { "*".into() } else { keys.join(", ") }));
+    let formulas = job.lets.iter().chain(&job.set).chain((!formula.is_empty()).then_some((name, formula)));
+    formulas.for_each(|(name, formula)| stage.push("compute", [format!("{name} = {formula}")]));
+    Ok(stage)
+}
+
+/// Describes where the rows of a stage come from.
+fn rows(job: &JobSpec, program: &JobProgram, tables: &JobTables) -> String {
+    let (JobKind::Map { schema, .. }, Some(table)) = (&job.kind, &tables.table) else {
+        return format!("{} rows of a {}", program.rows().unwrap_or(0), job.kind.name());
+    };
+    let parsed = program.source_columns().iter().filter_map(|index| schema.columns.get(*index));
+    let parsed = Vec::from_iter(parsed.map(|column| format!("{} {}", column.variable, column.ty.name())));
+    let columns = if parsed.is_empty() { String::new() } else { format!(": {}", parsed.join(", ")) };
+    format!("{}, {} of {} columns in formulas{columns}", table.name, parsed.len(), schema.columns.len())
+}

@@ -1,0 +1,212 @@
+//! Opens the tables of lookups, and fits their keys to the job's table.
+
+use crate::{JobTables, OpenTable, PlanError, TableOpener};
+use quipu_calc::lookup::{LoadedLookup, check_size, describe_table, with_lookup_options};
+use quipu_calc::table::ColumnRole;
+use quipu_calc::totals::with_placeholders;
+use quipu_dataset::{TableUse, format_of_extension};
+use quipu_node::config::Config;
+use quipu_spec::dataset::PartPlace;
+use quipu_spec::error::Code;
+use quipu_spec::job::{ColumnType, JobSpec, TableFormat};
+use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
+use quipu_spec::query::TableSource;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Larger lookups are not tried on the first rows, because that indexes them a second time.
+const PROBED_BYTES_MAX: u64 = 4 << 20;
+/// Bytes that are sampled to tell whether a lookup is UTF-8.
+const SAMPLED_BYTES_MAX: u64 = 1 << 20;
+
+/// Open tables by the names of their lookups.
+pub(crate) type OpenLookups = BTreeMap<String, OpenTable>;
+
+impl TableOpener {
+    /// Opens these lookups of a job, and sets their schemas. `input` is the job's own table, whose dialect they inherit.
+    pub(crate) fn open_lookups(
+        &self,
+        spec: &mut JobSpec,
+        sources: &BTreeMap<String, TableSource>,
+        input: Option<&TableSource>,
+    ) -> Result<OpenLookups, PlanError> {
+        let mut opened = OpenLookups::new();
+        for (name, source) in sources {
+            let unknown = || PlanError::new(Code::BadLookup, format!("the source {name} belongs to no lookup"));
+            let lookup = spec.lookups.get_mut(name).ok_or_else(unknown)?;
+            let mut table = self.open_lookup(source, input, &lookup.join)?;
+            if input.is_none() {
+                self.warn_of_lookup(name, &table);
+            }
+            if table.empty.len() == table.schema.columns.len() {
+                self.observer.warn(&format!("the table of the lookup {name} has no rows, so nothing finds a match"));
+            }
+            table.type_open_ends(&lookup.join);
+            lookup.table.bytes = self.lookup_file(&table)?.bytes;
+            lookup.table.schema.clone_from(&table.schema);
+            opened.insert(name.clone(), table);
+        }
+        Ok(opened)
+    }
+
+    /// Opens the table of a lookup with its `own` options, and those of the job's `input` that fit it.
+    pub(crate) fn open_lookup(
+        &self,
+        own: &TableSource,
+        input: Option<&TableSource>,
+        join: &LookupJoin,
+    ) -> Result<OpenTable, PlanError> {
+        let usage = TableUse {
+            words: join.compared().map(|key| key.column.clone()).chain(join.to.clone()).collect(),
+            roles: join.keys.iter().map(|key| (key.column.to_lowercase(), [ColumnRole::Key].into())).collect(),
+            types_all: true,
+            ..TableUse::default()
+        };
+        let has_number_format = |source: &TableSource| source.decimal.is_some() || source.thousands.is_some();
+        let source = input.map_or_else(|| own.clone(), |input| self.inheriting(own.clone(), input));
+        let table = self.open(&source, usage.clone()).map_err(|error| error.replacing("--types", "--lookup-types"))?;
+        if has_number_format(own) || !has_number_format(&source) {
+            return Ok(table);
+        }
+        // Tables of rates often come from another source than the job's own.
+        let plain = self.open(&TableSource { decimal: None, thousands: None, ..source }, usage);
+        let fit = |table: &OpenTable| {
+            let columns = &table.schema.columns;
+            (columns.len(), columns.iter().filter(|column| column.ty != ColumnType::String).count())
+        };
+        Ok(plain.ok().filter(|plain| fit(plain) > fit(&table)).unwrap_or(table))
+    }
+
+    fn inheriting(&self, mut own: TableSource, input: &TableSource) -> TableSource {
+        let file = own.paths.first().cloned().unwrap_or_default();
+        let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        let is_csv = name.split('.').skip(1).filter_map(format_of_extension).all(|format| format == TableFormat::Csv);
+        if is_csv && own.format.is_none() {
+            if input.encoding.is_some() && own.encoding.is_none() && !self.starts_as_utf8(&file) {
+                own.encoding.clone_from(&input.encoding);
+            }
+            if own.decimal.is_none() && own.thousands.is_none() {
+                (own.decimal, own.thousands) = (input.decimal, input.thousands);
+            }
+            own.null.extend(input.null.iter().cloned());
+            own.date_order = own.date_order.or(input.date_order);
+            own.trim |= input.trim;
+        }
+        own
+    }
+
+    /// Returns whether the start of a file is UTF-8 that is not plain ASCII, or all of a short file is UTF-8.
+    fn starts_as_utf8(&self, path: &Path) -> bool {
+        let mut bytes = Vec::new();
+        let file = self.storage.folders.open(None, path);
+        let is_read = file.is_ok_and(|file| file.take(SAMPLED_BYTES_MAX).read_to_end(&mut bytes).is_ok());
+        let is_valid = std::str::from_utf8(&bytes).err().is_none_or(|error| error.error_len().is_none());
+        is_read && is_valid && !bytes.contains(&0) && (!bytes.is_ascii() || (bytes.len() as u64) < SAMPLED_BYTES_MAX)
+    }
+
+    pub(crate) fn warn_of_lookup(&self, name: &str, table: &OpenTable) {
+        for warning in &table.warnings {
+            self.observer.warn(&format!("{}: {}", table.name, with_lookup_options(name, warning)));
+        }
+    }
+
+    /// Fits the types of the keys of the `lookups` to those in the job's `table`, and reports the warnings that remain.
+    pub(crate) fn match_keys(&self, spec: &mut JobSpec, table: &OpenTable, lookups: &mut OpenLookups) {
+        for (name, lookup) in &mut spec.lookups {
+            let Some(own) = lookups.get_mut(name) else { continue };
+            for key in lookup.join.keys.iter().filter(|key| !spec.set.contains_key(&key.on)) {
+                own.match_codes(&key.column, table, &key.on);
+            }
+            lookup.table.schema.clone_from(&own.schema);
+            self.warn_of_lookup(name, own);
+        }
+    }
+
+    /// Warns about each lookup in which none of the first rows of the job's table finds a row.
+    pub(crate) fn warn_of_unmatched(
+        &self,
+        spec: &JobSpec,
+        tables: &JobTables,
+        config: &Config,
+    ) -> Result<(), PlanError> {
+        let Some(table) = tables.table.as_ref().filter(|_| !spec.lookups.is_empty()) else { return Ok(()) };
+        let is_small = spec.lookups.values().map(|lookup| lookup.table.bytes).sum::<u64>() <= PROBED_BYTES_MAX;
+        let is_local = table.parts().iter().all(|part| matches!(part.place, PartPlace::Shared { .. }));
+        if !is_small || !is_local || tables.lookups.len() < spec.lookups.len() {
+            return Ok(());
+        }
+        let limits = &self.limits.formula;
+        let Ok((spec, _)) = with_placeholders(spec, limits) else { return Ok(()) };
+        let warnings = table.local(config).unmatched_lookups(&spec, &self.load_lookups(&spec, tables)?, limits);
+        warnings.iter().for_each(|warning| self.observer.warn(warning));
+        Ok(())
+    }
+
+    /// Opens the file of a lookup, unless it is too large for one.
+    pub(crate) fn lookup_file<'t>(&self, table: &'t OpenTable) -> Result<LookupBytes<'t>, PlanError> {
+        let not_one = || PlanError::new(Code::BadLookup, "a lookup table must be a single local file");
+        let path = table.local_file().ok_or_else(not_one)?;
+        let unreadable = |error| PlanError::read(&path.display(), error);
+        let file = self.storage.folders.open(None, path).map_err(|error| unreadable(error.into()))?;
+        let bytes = file.metadata().map_err(unreadable)?.len();
+        check_size(bytes, self.limits.formula.effective().lookup_bytes_max)
+            .map_err(|error| PlanError::new(error.code(), error.to_string()))?;
+        Ok(LookupBytes { path, file, bytes })
+    }
+
+    /// Describes a lookup that the master opens by its path.
+    pub(crate) fn describe_lookup(&self, table: &OpenTable) -> Result<LookupTable, PlanError> {
+        let LookupBytes { path, file, bytes } = self.lookup_file(table)?;
+        let described = describe_table(table.schema.clone(), file.take(bytes));
+        let described = described.map_err(|error| PlanError::read(&path.display(), error))?;
+        Ok(LookupTable { path: Some(path.to_string_lossy().into_owned()), ..described })
+    }
+
+    /// Reads a lookup for use in this process.
+    ///
+    /// # Errors
+    /// It is not one local file, or is too large or unreadable.
+    pub fn load_lookup(&self, table: &OpenTable, join: &LookupJoin) -> Result<Arc<LoadedLookup>, PlanError> {
+        let LookupBytes { path, file, bytes } = self.lookup_file(table)?;
+        let unreadable = |error| PlanError::read(&path.display(), error);
+        let mut contents = Vec::with_capacity(bytes as usize);
+        file.take(bytes).read_to_end(&mut contents).map_err(unreadable)?;
+        let table = describe_table(table.schema.clone(), &contents[..]).map_err(unreadable)?;
+        Ok(Arc::new(LoadedLookup::new(JobLookup { table, join: join.clone() }, contents.into())))
+    }
+
+    /// Reads the lookups of a job for use in this process, in the order of their names.
+    ///
+    /// # Errors
+    /// Those of [`Self::load_lookup`].
+    pub fn load_lookups(&self, spec: &JobSpec, tables: &JobTables) -> Result<Vec<Arc<LoadedLookup>>, PlanError> {
+        let opened = spec.lookups.iter().filter_map(|(name, lookup)| Some((tables.lookups.get(name)?, &lookup.join)));
+        opened.map(|(table, join)| self.load_lookup(table, join)).collect()
+    }
+}
+
+/// The file of a lookup.
+pub(crate) struct LookupBytes<'t> {
+    pub(crate) path: &'t Path,
+    pub(crate) file: File,
+    pub(crate) bytes: u64,
+}
+
+/// Lets the keys of a job stay text where those of its lookups are stored as text too.
+pub(crate) fn keep_text_keys(usage: &mut TableUse, spec: &JobSpec, opened: &OpenLookups) {
+    for (name, lookup) in &spec.lookups {
+        // Of an upload, only the schema is known.
+        let is_string = |key: &str| {
+            let schema = &lookup.table.schema;
+            quipu_calc::table::column_of(schema, key)
+                .is_some_and(|index| schema.columns[index].ty == ColumnType::String)
+        };
+        let is_text = |key: &str| opened.get(name).map_or_else(|| is_string(key), |table| table.stores_as_text(key));
+        for key in lookup.join.keys.iter().filter(|key| is_text(&key.column)) {
+            usage.roles.entry(key.on.trim_matches('`').to_lowercase()).or_default().remove(&ColumnRole::Matched);
+        }
+    }
+}

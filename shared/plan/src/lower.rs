@@ -1,0 +1,85 @@
+//! Lowers a query to a job whose tables are unresolved, and decides where its rows are limited. Nothing here reads a file.
+
+use quipu_calc::lower::lower_without_row_limit;
+use quipu_dataset::encode::RowWindow;
+use quipu_spec::error::ServiceError;
+use quipu_spec::job::JobSpec;
+use quipu_spec::query::Query;
+
+/// Returns the job of a query, for a cluster to run without a client. Its tables are in [`JobSpec::sources`], and its totals
+/// are not bound.
+///
+/// # Errors
+/// Fields of the query exclude each other, or a result does not parse.
+pub fn lower(query: &Query) -> Result<JobSpec, ServiceError> {
+    let mut spec = lower_without_row_limit(query)?;
+    limit_rows(&mut spec, query.limit);
+    Ok(spec)
+}
+
+/// Lets the cluster apply a limit to a job that has its order and its sink.
+pub fn limit_rows(spec: &mut JobSpec, limit: Option<u64>) {
+    let is_prefix = !spec.reduces() && spec.keeps_all_rows() && spec.sort.is_empty();
+    spec.end_row = limit.filter(|_| is_prefix);
+    // Shards write the files of a prefix themselves. Without a sink, it is the limit that stops the job early.
+    spec.limit = limit.filter(|_| !is_prefix || spec.sink.is_none());
+}
+
+/// Takes the order out of a job whose rows a client sorts and limits as they arrive. Returns `None` if it has nothing to do.
+pub fn take_row_window(spec: &mut JobSpec, limit: Option<u64>) -> Option<RowWindow> {
+    let is_needed = !spec.reduces() && (limit.is_some() || !spec.sort.is_empty());
+    is_needed.then(|| RowWindow { limit: limit.unwrap_or(u64::MAX), sort: std::mem::take(&mut spec.sort) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_spec::error::Code;
+
+    fn lowered(json: &str) -> Result<JobSpec, ServiceError> {
+        lower(&serde_json::from_str(json).unwrap())
+    }
+
+    #[test]
+    fn tables_stay_unresolved() {
+        let spec = lowered(r#"{"table": "/a.csv", "lookups": {"r": {"table": "/r.csv", "keys": ["k"]}}}"#).unwrap();
+        assert!(spec.is_unresolved());
+        assert_eq!(spec.uploads().count(), 0);
+    }
+
+    #[test]
+    fn name_of_a_result_is_data() {
+        let spec = lowered(r#"{"table": "/a.csv", "reduce": [{"name": "a=b, (c", "formula": "sum(x)"}]}"#).unwrap();
+        assert_eq!(spec.aggregates[0].name.as_deref(), Some("a=b, (c"));
+    }
+
+    #[test]
+    fn limit_ends_the_input_unless_rows_are_dropped() {
+        assert_eq!(lowered(r#"{"table": "/a.csv", "limit": 2}"#).unwrap().end_row, Some(2));
+        assert_eq!(lowered(r#"{"table": "/a.csv", "limit": 2, "where": "x > 1"}"#).unwrap().end_row, None);
+    }
+
+    #[test]
+    fn unique_keeps_a_limit_from_ending_the_input() {
+        assert_eq!(lowered(r#"{"table": "/a.csv", "limit": 2, "unique": []}"#).unwrap().end_row, None);
+    }
+
+    #[test]
+    fn order_without_windows_is_only_a_sort() {
+        let sorted = lowered(r#"{"table": "/a.csv", "sort": ["x:desc"]}"#).unwrap();
+        assert_eq!(lowered(r#"{"table": "/a.csv", "order_by": ["x:desc"]}"#).unwrap(), sorted);
+    }
+
+    #[test]
+    fn deep_nesting_is_refused_before_the_table_is_resolved() {
+        let formula = format!("{}x{}", "cumsum(".repeat(60), ")".repeat(60));
+        let error = lowered(&format!(r#"{{"table": "/a.csv", "formula": "{formula}"}}"#)).unwrap_err();
+        assert_eq!(error.known_code(), Some(Code::BadReduction));
+    }
+
+    #[test]
+    fn two_origins_of_rows_are_refused() {
+        let error = lowered(r#"{"table": "/a.csv", "rows": 5}"#).unwrap_err();
+        assert_eq!(error.known_code(), Some(Code::BadField));
+    }
+}

@@ -1,0 +1,41 @@
+//! How the planner reports warnings and progress.
+
+use quipu_dataset::OpenDataset;
+use std::sync::{Mutex, PoisonError};
+
+/// Receives what the planner has to say. It is called from any thread.
+pub trait PlanObserver: Send + Sync {
+    /// A reason why the result may not be what the user means. The same text may come again.
+    fn warn(&self, text: &str);
+
+    /// Progress, such as the start of an upload.
+    fn note(&self, _text: &str) {}
+
+    /// The job's own table is open. Its warnings follow.
+    fn opened(&self, _table: &OpenDataset) {}
+}
+
+/// Keeps each warning once, and ignores the rest.
+#[derive(Debug, Default)]
+pub struct CollectedWarnings(Mutex<Vec<String>>);
+
+impl CollectedWarnings {
+    /// Returns the warnings so far, in order.
+    pub fn texts(&self) -> Vec<String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Adds a warning, and returns whether it is new.
+    pub fn insert(&self, text: &str) -> bool {
+        let mut texts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new = texts.iter().all(|earlier| earlier != text);
+        texts.extend(is_new.then(|| text.to_owned()));
+        is_new
+    }
+}
+
+impl PlanObserver for CollectedWarnings {
+    fn warn(&self, text: &str) {
+        self.insert(text);
+    }
+}

@@ -1,0 +1,116 @@
+//! Opens the table that a [`TableSource`] names.
+
+use crate::{PlanError, PlanObserver};
+use quipu_dataset::{Cancel, Dialect, OpenDataset, Quote, ReadOptions, SharedStorage, TableUse, TextEncoding};
+use quipu_node::config::LimitsConfig;
+use quipu_spec::error::Code;
+use quipu_spec::query::{AsciiChar, TableSource};
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+/// Opens tables within some storage. Its methods block.
+#[derive(Clone)]
+pub struct TableOpener {
+    /// What may be read.
+    pub storage: SharedStorage,
+    /// Limits on files, copies and formulas.
+    pub limits: Arc<LimitsConfig>,
+    /// Ends the work, and removes temporary copies.
+    pub cancel: Cancel,
+    /// Receives the warnings.
+    pub observer: Arc<dyn PlanObserver>,
+}
+
+/// An open dataset, and how it reaches the cluster. It may be a temporary copy, so it must outlive its job.
+pub struct OpenTable {
+    dataset: OpenDataset,
+    /// Whether the nodes open its files by path, so that nothing is uploaded.
+    pub(crate) shared: bool,
+}
+
+impl Deref for OpenTable {
+    type Target = OpenDataset;
+
+    fn deref(&self) -> &OpenDataset {
+        &self.dataset
+    }
+}
+
+impl DerefMut for OpenTable {
+    fn deref_mut(&mut self) -> &mut OpenDataset {
+        &mut self.dataset
+    }
+}
+
+impl TableOpener {
+    /// Returns an opener with the rights of this process's user.
+    pub fn for_user(limits: &LimitsConfig, cancel: Cancel, observer: Arc<dyn PlanObserver>) -> Self {
+        Self { storage: SharedStorage::of_user(limits), limits: Arc::new(limits.clone()), cancel, observer }
+    }
+
+    /// Opens a table, without reporting its warnings.
+    ///
+    /// # Errors
+    /// An input is missing, malformed or not allowed, or the options do not fit it.
+    pub fn open(&self, source: &TableSource, usage: TableUse) -> Result<OpenTable, PlanError> {
+        let options = read_options(source, usage, &self.limits)?;
+        let dataset = quipu_dataset::open_within(&source.paths, &options, self.storage.clone(), &self.cancel)?;
+        Ok(OpenTable { dataset, shared: source.shared })
+    }
+
+    /// Opens a table other than the input of a `map`, and reports its warnings with its name.
+    ///
+    /// # Errors
+    /// Those of [`Self::open`].
+    pub fn open_and_warn(&self, source: &TableSource, usage: TableUse) -> Result<OpenTable, PlanError> {
+        let table = self.open(source, usage)?;
+        for warning in table.warnings.iter().chain(&table.untyped_columns(&table.schema)) {
+            self.observer.warn(&format!("{}: {warning}", table.name));
+        }
+        Ok(table)
+    }
+}
+
+/// Returns the encoding that a table names.
+pub(crate) fn encoding(source: &TableSource) -> Result<Option<TextEncoding>, PlanError> {
+    let known = |name: &String| {
+        TextEncoding::for_label(name).ok_or_else(|| {
+            let known = "use one such as auto, latin1, windows-1252, utf-16le or shift_jis";
+            PlanError::new(Code::BadField, format!("{name:?} is not a known encoding; {known}"))
+        })
+    };
+    source.encoding.as_ref().map(known).transpose()
+}
+
+fn read_options(source: &TableSource, usage: TableUse, limits: &LimitsConfig) -> Result<ReadOptions, PlanError> {
+    let byte = |character: Option<AsciiChar>| character.map(|character| character.0);
+    // A header with a comma is named by its variable, because the list of types is split at commas.
+    let column = |name: &str| if name.contains(',') { quipu_calc::table::variable_of(name) } else { name.to_owned() };
+    Ok(ReadOptions {
+        format: source.format,
+        delimiter: byte(source.delimiter),
+        types: source.types.iter().map(|(name, ty)| format!("{}={}", column(name), ty.name())).collect(),
+        dialect: Dialect {
+            no_header: source.no_header,
+            names: source.names.clone(),
+            skip_lines: source.skip_lines,
+            skip_footer: source.skip_footer,
+            comment: byte(source.comment),
+            quote: source.quote.map(|quote| Quote(byte(quote.0))),
+            pad: source.pad,
+            null: source.null.clone(),
+            decimal: byte(source.decimal),
+            thousands: byte(source.thousands),
+            date_order: source.date_order,
+            trim: source.trim,
+            json_key: source.json_key.clone(),
+            encoding: encoding(source)?,
+        },
+        sheet: source.sheet.clone(),
+        file_column: source.file_column.clone(),
+        no_partitions: source.no_partitions,
+        shared: source.shared,
+        usage,
+        limits: limits.clone(),
+    })
+}

@@ -1,0 +1,332 @@
+//! Plans a query on a client: resolves the tables that it must, uploads them, and leaves the rest to the master.
+
+use crate::lower::limit_rows;
+use crate::resolve::ResolveHints;
+use crate::upload::UploadEnd;
+use crate::warnings::job_warnings;
+use crate::{JobTables, PlanError, TableOpener};
+use quipu_api::service::{JobService, NamespaceStorage};
+use quipu_calc::formula::{FunctionLibrary, add_needed};
+use quipu_calc::lookup::describe_file;
+use quipu_calc::lower::lower_without_row_limit;
+use quipu_calc::program::JobProgram;
+use quipu_calc::totals::{has_earlier_pass, with_placeholders};
+use quipu_dataset::SharedStorage;
+use quipu_net::tasks;
+use quipu_node::config::Config;
+use quipu_node::files::SharedFolders;
+use quipu_node::objects::is_url;
+use quipu_spec::access::Namespace;
+use quipu_spec::error::{Code, ErrorKind, ServiceError};
+use quipu_spec::evaluation::{FormulaLimits, TierChoice};
+use quipu_spec::job::{JobKind, JobSpec};
+use quipu_spec::lookup::LookupTable;
+use quipu_spec::query::{JobSources, Query, TableSource};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Plans queries for one cluster.
+#[derive(Clone)]
+pub struct Planner {
+    /// The cluster.
+    pub service: Arc<dyn JobService>,
+    /// Whether it is in another process, and so needs uploads.
+    pub is_remote: bool,
+    /// The client's configuration.
+    pub config: Arc<Config>,
+    /// Opens the client's tables.
+    pub opener: TableOpener,
+}
+
+/// When a job may start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum JobStart {
+    /// After its whole input is ready.
+    #[default]
+    AfterInput,
+    /// After the columns that it reads are uploaded. The spec may then not fit the local table.
+    AfterColumns,
+    /// While its table is being uploaded.
+    DuringUpload,
+    /// While its table is being unpacked or converted.
+    DuringCopy,
+}
+
+/// When the shared tables of a job are resolved. Uploads are always snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Resolution {
+    /// Now, for a client that follows the job. That client binds its totals, and sorts and limits its rows.
+    #[default]
+    Foreground,
+    /// Now, for all runs.
+    Frozen,
+    /// Now for the first run, and again for each retry.
+    FirstRun,
+    /// When the job starts, because the jobs that it waits for may write them.
+    AfterDependencies,
+    /// At the start of each run of a schedule. If they exist now, the job is checked against them.
+    EachRun,
+}
+
+/// How a query is to be run.
+#[derive(Clone, Debug, Default)]
+pub struct PlanOptions {
+    /// When its job may start.
+    pub start: JobStart,
+    /// When its shared tables are resolved.
+    pub resolution: Resolution,
+    /// The columns by which the client partitions the output.
+    pub partition_by: Vec<String>,
+    /// Whether it has an idempotency key, and so must give the same spec every time.
+    pub is_repeatable: bool,
+}
+
+/// A job whose tables the cluster can read. Its totals are not bound.
+pub struct PreparedJob {
+    /// The job.
+    pub spec: JobSpec,
+    /// The tables that this process has opened for it.
+    pub tables: JobTables,
+    /// Set if the upload of its table is still under way.
+    pub upload: Option<UploadEnd>,
+}
+
+impl Planner {
+    /// Returns the job of a query. If the future is dropped, cancel [`TableOpener::cancel`] to end the work on files.
+    ///
+    /// # Errors
+    /// The query is invalid, a table is missing or malformed, or an upload fails.
+    pub async fn prepare(&self, query: &Query, options: &PlanOptions) -> Result<PreparedJob, PlanError> {
+        let mut spec = lower_without_row_limit(query)?;
+        add_definitions(&mut spec, &FunctionLibrary::read(&self.config.functions.define));
+        let sources = spec.sources.take().map(|sources| *sources).unwrap_or_default();
+        let shared = match options.resolution {
+            Resolution::Foreground | Resolution::Frozen => None,
+            _ => self.shared_sources(&spec, &sources).await?,
+        };
+        if options.resolution == Resolution::EachRun {
+            let is_snapshot = |name: &&String| shared.as_ref().is_none_or(|own| !own.lookups.contains_key(*name));
+            for name in sources.lookups.keys().filter(is_snapshot) {
+                self.opener.observer.warn(&format!(
+                    "every run uses today's copy of the lookup {name}; to read it in each run, keep it as plain text, \
+                     Parquet or Arrow in a shared directory and give --shared, or confirm the copy with --frozen"
+                ));
+            }
+        }
+        let mut job = match shared {
+            Some(shared) if options.resolution != Resolution::FirstRun => {
+                self.defer(spec, sources, shared, options.resolution).await?
+            }
+            shared => {
+                let mut job = self.resolve_now(spec, sources, options).await?;
+                job.spec.sources = shared.map(|shared| Box::new(JobSources { is_resolved: true, ..shared }));
+                job
+            }
+        };
+        if options.resolution != Resolution::Foreground {
+            limit_rows(&mut job.spec, query.limit);
+        }
+        Ok(job)
+    }
+
+    /// Runs work on files on a thread that may block.
+    ///
+    /// # Errors
+    /// Those of `work`.
+    pub async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&TableOpener) -> Result<T, PlanError> + Send + 'static,
+    ) -> Result<T, PlanError> {
+        let opener = self.opener.clone();
+        let done = tasks::spawn_blocking(move || work(&opener)).await;
+        done.map_err(|error| PlanError::new(Code::Panic, format!("read the table: {error}")))?
+    }
+
+    pub(crate) fn namespace(&self, spec: &JobSpec) -> Option<Namespace> {
+        Some(spec.queue.namespace.clone()).filter(|own| !own.is_default()).or(self.config.client.namespace.clone())
+    }
+
+    /// Adds the definitions of the cluster's functions that a job calls.
+    pub(crate) async fn add_cluster_functions(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
+        let functions = self.service.functions(Some(&self.namespace(spec).unwrap_or_default())).await?;
+        add_definitions(spec, &functions.into_iter().map(|function| function.definition).collect());
+        Ok(())
+    }
+
+    async fn resolve_now(
+        &self,
+        mut spec: JobSpec,
+        sources: JobSources,
+        options: &PlanOptions,
+    ) -> Result<PreparedJob, PlanError> {
+        let limits = &self.opener.limits.formula;
+        let mut tables = JobTables::default();
+        if sources.tables().next().is_some() {
+            let may_overlap = options.start == JobStart::DuringCopy;
+            let hints = ResolveHints { partition_by: options.partition_by.clone(), may_overlap };
+            let sources = sources.clone();
+            let resolve = move |opener: &TableOpener| Ok((opener.resolve(&mut spec, &sources, &hints)?, spec));
+            (tables, spec) = self.blocking(resolve).await?;
+        }
+        let has_totals = has_earlier_pass(&spec, limits);
+        if self.is_remote && (has_totals || !spec.sort.is_empty()) {
+            // A function of the cluster hides a total or window function of the same name, and a sort needs its type.
+            self.add_cluster_functions(&mut spec).await?;
+        }
+        self.hand_over_lookups(&mut spec, &tables).await?;
+        if !spec.lookups.is_empty() && !sources.is_points {
+            let config = Arc::clone(&self.config);
+            let probe =
+                move |opener: &TableOpener| opener.warn_of_unmatched(&spec, &tables, &config).map(|()| (tables, spec));
+            (tables, spec) = self.blocking(probe).await?;
+        }
+        let mut upload = None;
+        // A detached job keeps a snapshot, and a repeated command must give the same spec.
+        let may_probe = options.resolution == Resolution::Foreground && !options.is_repeatable;
+        if let Some(table) = &tables.table
+            && !(may_probe && self.proves_in_place(table, &spec).await)
+        {
+            if !sources.is_points {
+                self.advise_shared(table, may_probe).await;
+            }
+            let may_project = options.start == JobStart::AfterColumns && !has_totals && !options.is_repeatable;
+            let projected = if may_project { self.hand_over_columns(table, &spec).await? } else { None };
+            if let JobKind::Map { schema, input, .. } = &mut spec.kind {
+                match projected {
+                    Some(projected) => (*input, *schema) = projected,
+                    None if options.start == JobStart::DuringUpload && !has_totals => {
+                        (*input, upload) = self.begin_hand_over(table).await?;
+                    }
+                    None => *input = self.hand_over(table).await?,
+                }
+            }
+        }
+        self.opener.fit_sink(&mut spec, &tables);
+        Ok(PreparedJob { spec, tables, upload })
+    }
+
+    async fn hand_over_lookups(&self, spec: &mut JobSpec, tables: &JobTables) -> Result<(), PlanError> {
+        for (name, lookup) in &mut spec.lookups {
+            let Some(table) = tables.lookups.get(name) else { continue };
+            // Cached results are found by the digest of the table's bytes.
+            let location = if self.is_remote || spec.queue.cache {
+                self.hand_over_lookup(table).await?
+            } else {
+                let path = self.opener.lookup_file(table)?.path;
+                describe_file(table.schema.clone(), path.to_string_lossy().into_owned())
+                    .map_err(|error| PlanError::read(&path.display(), error))?
+            };
+            lookup.table = LookupTable { schema: lookup.table.schema.clone(), ..location };
+        }
+        Ok(())
+    }
+
+    /// Returns those of `sources` that the master can resolve, with absolute paths, or `None` if there are none.
+    async fn shared_sources(&self, spec: &JobSpec, sources: &JobSources) -> Result<Option<JobSources>, PlanError> {
+        let is_table_shared = sources.table.as_ref().map(|table| table.shared);
+        if !self.is_remote || is_table_shared == Some(false) || !sources.tables().any(|table| table.shared) {
+            return Ok(None);
+        }
+        let NamespaceStorage { shared_paths, .. } = self.service.storage(self.namespace(spec).as_ref()).await?;
+        let folders = SharedFolders::Below(shared_paths.into_iter().map(PathBuf::from).collect());
+        let (mut shared, lookups) = (sources.clone(), spec.lookups.clone());
+        let select = move |opener: &TableOpener| {
+            for table in shared.table.iter_mut().chain(shared.lookups.values_mut()) {
+                table.shared |= is_table_shared.is_some();
+                make_absolute(table, &folders)?;
+            }
+            let confined =
+                TableOpener { storage: SharedStorage { folders, ..opener.storage.clone() }, ..opener.clone() };
+            let is_in_place = |name: &String, source: &mut TableSource| {
+                source.shared
+                    && source.paths.iter().all(|path| is_local(path))
+                    && match confined.open_lookup(source, shared.table.as_ref(), &lookups[name].join) {
+                        Ok(table) => table.local_file().is_some(),
+                        Err(error) => error.kind() == ErrorKind::NotFound,
+                    }
+            };
+            shared.lookups.retain(is_in_place);
+            let has_tables = shared.tables().next().is_some();
+            Ok(has_tables.then_some(shared))
+        };
+        self.blocking(select).await
+    }
+
+    /// Uploads the lookups that are not `shared`, and leaves the other tables to the master.
+    async fn defer(
+        &self,
+        mut spec: JobSpec,
+        mut sources: JobSources,
+        shared: JobSources,
+        resolution: Resolution,
+    ) -> Result<PreparedJob, PlanError> {
+        sources.lookups.retain(|name, _| !shared.lookups.contains_key(name));
+        let open = move |opener: &TableOpener| {
+            let lookups = opener.open_lookups(&mut spec, &sources.lookups, sources.table.as_ref())?;
+            lookups.iter().for_each(|(name, table)| opener.warn_of_lookup(name, table));
+            Ok((JobTables { table: None, lookups }, spec))
+        };
+        let (tables, mut spec) = self.blocking(open).await?;
+        if resolution == Resolution::EachRun {
+            let (mut trial, shared) = (spec.clone(), shared.clone());
+            self.add_cluster_functions(&mut trial).await?;
+            self.blocking(move |opener| try_current_files(opener, trial, &shared)).await?;
+        }
+        self.hand_over_lookups(&mut spec, &tables).await?;
+        spec.sources = Some(Box::new(shared));
+        Ok(PreparedJob { spec, tables, upload: None })
+    }
+}
+
+/// Adds the definitions of the functions in `library` that a job calls.
+pub(crate) fn add_definitions(spec: &mut JobSpec, library: &FunctionLibrary) {
+    let mut definitions = std::mem::take(&mut spec.symbols.definitions);
+    add_needed(&mut definitions, &[library], spec.formulas());
+    spec.symbols.definitions = definitions;
+}
+
+/// Reports the errors and warnings that a run of a schedule would have now.
+fn try_current_files(opener: &TableOpener, mut spec: JobSpec, sources: &JobSources) -> Result<(), PlanError> {
+    match opener.resolve(&mut spec, sources, &ResolveHints::default()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            opener.observer.note(&format!("note: the formulas are checked when a run starts: {error}"));
+            return Ok(());
+        }
+        resolved => resolved?,
+    };
+    // The cluster applies its own limits to each run.
+    let limits = &FormulaLimits::CEILING;
+    JobProgram::compile(&with_placeholders(&spec, limits)?.0.of_shards(), limits, TierChoice::Auto)?;
+    job_warnings(&spec, limits)?.iter().for_each(|warning| opener.observer.warn(warning));
+    Ok(())
+}
+
+/// Makes the paths of a table independent of the working directory. Symbolic links that nodes can follow within `folders`
+/// stay, because a later run may find a new target.
+fn make_absolute(table: &mut TableSource, folders: &SharedFolders) -> Result<(), PlanError> {
+    let needs_resolving = |path: &Path| {
+        let is_absolute_link = path.read_link().is_ok_and(|target| target.is_absolute());
+        path.ends_with("..") || is_absolute_link || (path.is_symlink() && folders.folder_of(path).is_err())
+    };
+    let absolute = |path: &Path| -> io::Result<PathBuf> {
+        let whole = std::path::absolute(path)?;
+        let is_configured = |own: &Path| folders.folder_of(own).is_ok_and(|folder| folder == Some(own));
+        let mut ancestors = whole.ancestors().take_while(|ancestor| !is_configured(ancestor));
+        let plain = match ancestors.find(|ancestor| needs_resolving(ancestor)) {
+            Some(last) if last == whole => last.canonicalize()?,
+            Some(link) => link.canonicalize()?.join(whole.strip_prefix(link).map_err(io::Error::other)?),
+            None => whole.clone(),
+        };
+        plain.to_str().map(PathBuf::from).ok_or_else(|| io::ErrorKind::InvalidFilename.into())
+    };
+    for path in table.paths.iter_mut().filter(|path| is_local(path)) {
+        *path = absolute(path).map_err(|error| PlanError::read(&path.display(), error))?;
+    }
+    Ok(())
+}
+
+/// Returns whether an input is neither a URL nor standard input.
+fn is_local(path: &Path) -> bool {
+    path.as_os_str() != "-" && !is_url(&path.to_string_lossy())
+}

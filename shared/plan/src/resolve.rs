@@ -1,0 +1,135 @@
+//! Resolves the tables of a job: opens them, and fits the job to their schemas. Clients and masters run the same code.
+
+use crate::empty::fit_empty_columns;
+use crate::lookups::{OpenLookups, keep_text_keys};
+use crate::{OpenTable, PlanError, TableOpener};
+use quipu_calc::formula::Conjuncts;
+use quipu_calc::totals::has_earlier_pass;
+use quipu_calc::windows::reads_row_number;
+use quipu_dataset::{DatasetVersion, TableUse, copied_group_rows};
+use quipu_spec::error::Code;
+use quipu_spec::job::{JobKind, JobSpec, RowFormat, Scalar, TableFormat, TableSchema};
+use quipu_spec::query::JobSources;
+use std::collections::BTreeMap;
+
+/// The open tables of a job. They may be temporary copies, so they must outlive it.
+#[derive(Default)]
+pub struct JobTables {
+    /// The table of a `map`, or the points of a sweep.
+    pub table: Option<OpenTable>,
+    /// The tables of its lookups, by name.
+    pub lookups: BTreeMap<String, OpenTable>,
+}
+
+impl JobTables {
+    /// Returns the versions of the datasets that they belong to.
+    pub fn versions(&self) -> impl Iterator<Item = &DatasetVersion> {
+        self.table.iter().chain(self.lookups.values()).flat_map(|table| table.versions())
+    }
+}
+
+/// What a spec does not say about the use of its table.
+#[derive(Default)]
+pub(crate) struct ResolveHints {
+    /// The columns by which a client partitions the output.
+    pub(crate) partition_by: Vec<String>,
+    /// Whether the job may start while its table is still being copied.
+    pub(crate) may_overlap: bool,
+}
+
+impl TableOpener {
+    /// Opens `sources`, and gives `spec` their schemas and its table's path. The caller sets the locations of the lookups.
+    pub(crate) fn resolve(
+        &self,
+        spec: &mut JobSpec,
+        sources: &JobSources,
+        hints: &ResolveHints,
+    ) -> Result<JobTables, PlanError> {
+        let input = sources.table.as_ref().filter(|_| !sources.is_points);
+        let points = sources.table.as_ref().filter(|_| sources.is_points);
+        let typed = TableUse { types_all: true, ..TableUse::default() };
+        let mut table = points.map(|points| self.open_and_warn(points, typed)).transpose()?;
+        let mut lookups = self.open_lookups(spec, &sources.lookups, input)?;
+        if let Some(input) = input {
+            let opened = self.open(input, self.table_use(spec, sources, &lookups, hints))?;
+            self.match_keys(spec, &opened, &mut lookups);
+            self.observer.opened(&opened);
+            opened.warnings.iter().for_each(|warning| self.observer.warn(warning));
+            name_replaced_columns(spec, &opened.schema)?;
+            bind_nulls(spec, &opened.schema, &sources.null_as)?;
+            spec.copy_chunks = spec.format == RowFormat::Parquet && opened.schema.format == TableFormat::Parquet;
+            table = Some(opened);
+        }
+        if let (JobKind::Map { schema, input, .. }, Some(table)) = (&mut spec.kind, &table) {
+            (*schema, *input) = (table.schema.clone(), table.input());
+        }
+        let empty = table.as_ref().map_or(&[][..], |table| &table.empty);
+        fit_empty_columns(spec, empty, &lookups, &self.limits.formula);
+        if let (JobKind::Map { schema, .. }, Some(table), Some(_)) = (&spec.kind, &table, input) {
+            table.untyped_columns(schema).iter().for_each(|warning| self.observer.warn(warning));
+        }
+        Ok(JobTables { table, lookups })
+    }
+
+    fn table_use(&self, spec: &JobSpec, sources: &JobSources, lookups: &OpenLookups, hints: &ResolveHints) -> TableUse {
+        let partitions = spec.sink.as_ref().map_or(&hints.partition_by, |sink| &sink.partition_by);
+        let mut usage = TableUse::of_partitioned(spec, partitions, &self.limits);
+        usage.replaced_nulls = sources.null_as.iter().map(|(name, _)| name.clone()).collect();
+        keep_text_keys(&mut usage, spec, lookups);
+        let JobKind::Map { formula, name, condition, .. } = &spec.kind else { return usage };
+        usage.computed.extend((!formula.is_empty()).then(|| name.clone()));
+        let has_totals = has_earlier_pass(spec, &self.limits.formula);
+        let reads_computed =
+            |text: &String| spec.set.keys().any(|name| text.to_lowercase().contains(&name.to_lowercase()));
+        if has_totals || reads_row_number(spec) || condition.as_ref().is_some_and(reads_computed) {
+            // A total may need every file, and a computed column may replace the values of a partition.
+            usage.condition = Conjuncts::default();
+        }
+        usage.may_overlap = hints.may_overlap && !has_totals && spec.lookups.is_empty();
+        usage
+    }
+
+    /// Tells the workers that write a job's output what they need to know of its input.
+    pub(crate) fn fit_sink(&self, spec: &mut JobSpec, tables: &JobTables) {
+        let (Some(sink), folders) = (&spec.sink, &self.storage.folders) else { return };
+        if spec.commit.is_some_and(|commit| commit.mode.replaces_rows()) {
+            spec.output_read = DatasetVersion::oldest_read(tables.versions(), &sink.folder, folders);
+        }
+        spec.copied_group_rows = copied_group_rows(spec, folders, &self.limits.formula);
+    }
+}
+
+/// Lets `--set` name the column that it replaces by its header.
+fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(), PlanError> {
+    for (name, formula) in std::mem::take(&mut spec.set) {
+        let header = quipu_calc::syntax::unquoted(&name).unwrap_or(name);
+        let exact = schema.columns.iter().find(|column| column.name.trim() == header.trim());
+        // A formula that reads its own name can only mean a column, so letter case does not matter there.
+        let reads_itself = quipu_calc::table::words(&formula).any(|word| word == header);
+        let column = exact.or_else(|| {
+            quipu_calc::table::similar_column(schema, &header)
+                .filter(|_| reads_itself)
+                .map(|index| &schema.columns[index])
+        });
+        let name = column.map_or(header, |column| column.variable.clone());
+        if spec.set.insert(name.clone(), formula).is_some() {
+            return Err(PlanError::new(Code::BadName, format!("the name {name} is given to two formulas")));
+        }
+    }
+    Ok(())
+}
+
+/// Binds the values of `null_as`. A value that is bound to a column stands for its nulls.
+fn bind_nulls(spec: &mut JobSpec, schema: &TableSchema, null_as: &[(String, Scalar)]) -> Result<(), PlanError> {
+    let columns = || schema.columns.iter();
+    if let Some((name, _)) = spec.bindings.iter().find(|(name, _)| columns().any(|own| own.variable == *name)) {
+        return Err(PlanError::new(Code::BoundTwice, format!("{name} is a column of the table and given with -v too"))
+            .with_hint("remove one of them; --null-as gives its empty cells a value"));
+    }
+    for (name, value) in null_as {
+        let column = columns().find(|own| own.variable == *name).or_else(|| columns().find(|own| own.name == *name));
+        let unknown = || PlanError::new(Code::BadSchema, format!("--null-as: the table has no column {name}"));
+        spec.bindings.push((column.ok_or_else(unknown)?.variable.clone(), value.clone()));
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! Aggregates of groups that the caller has numbered, with the same states and results as those of `--by`.
+
+use super::ReduceError;
+use super::aggregators::{Accumulators, AggregateResult, PassNeed};
+use quipu_spec::block::{Block, Values};
+use quipu_spec::job::{ColumnType, Reduction, Scalar};
+
+/// Some reductions of one column, or of one pair of columns, for groups that are numbered from 0.
+#[derive(Clone, Debug)]
+pub struct NumberedGroups {
+    states: Accumulators,
+    groups: usize,
+}
+
+impl NumberedGroups {
+    /// No groups yet. Each reduction must take the `types` of the columns, and give one value.
+    pub fn new(reductions: &[Reduction], types: &[ColumnType]) -> Self {
+        let wanted = Vec::from_iter(reductions.iter().map(|reduction| (0, reduction)));
+        Self { states: Accumulators::new(&wanted, types, &[], false), groups: 0 }
+    }
+
+    /// Adds empty groups until there are at least so many.
+    pub fn grow(&mut self, groups: usize) {
+        self.groups = self.groups.max(groups);
+        self.states.resize(self.groups);
+    }
+
+    /// Takes up to a block of rows, which are in these existing groups, or else all in group 0. `first` and `last` order
+    /// rows by [`Values::first_row`].
+    pub fn push(&mut self, columns: &[&Values], groups: Option<&[u32]>) {
+        self.states.push(&Block::default(), columns, groups, None);
+    }
+
+    /// Adds the rows that a clone has taken.
+    ///
+    /// # Errors
+    /// `other` has other reductions.
+    pub fn merge(&mut self, other: &Self) -> Result<(), ReduceError> {
+        self.grow(other.groups);
+        let mut bytes = Vec::new();
+        (0..other.groups).try_for_each(|group| {
+            bytes.clear();
+            other.states.write(group, &mut bytes);
+            self.states.absorb(group, &bytes)
+        })
+    }
+
+    /// Prepares for all rows to be pushed once more, if an exact quantile needs that. Returns whether it does.
+    ///
+    /// # Errors
+    /// A state is damaged.
+    pub fn begin_next_pass(&mut self) -> Result<bool, ReduceError> {
+        let mut bytes = Vec::new();
+        let is_wanted = |group: usize| {
+            bytes.clear();
+            self.states.write_next_pass(group, &mut bytes) == PassNeed::Wanted
+        };
+        if !(self.states.may_take_passes() && (0..self.groups).any(is_wanted)) {
+            return Ok(false);
+        }
+        for group in 0..self.groups {
+            bytes.clear();
+            self.states.write_next_pass(group, &mut bytes);
+            self.states.reset(group);
+            self.states.absorb(group, &bytes)?;
+        }
+        Ok(true)
+    }
+
+    /// Returns a group's result for the reduction at `index`.
+    ///
+    /// # Errors
+    /// The result overflows, or needs a further pass.
+    pub fn result(&self, group: usize, index: usize) -> Result<Scalar, ReduceError> {
+        Ok(match self.states.result(group, index)? {
+            AggregateResult::Scalar(value) => value,
+            AggregateResult::Estimate { value, .. } => Scalar::Float(value),
+            AggregateResult::Json(text) => Scalar::String(text),
+        })
+    }
+
+    /// The approximate memory of all states.
+    pub fn memory_bytes(&self) -> usize {
+        self.states.memory_bytes()
+    }
+}

@@ -1,0 +1,1 @@
+"""Compares the commands for everyday analysis with DuckDB."""

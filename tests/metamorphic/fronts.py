@@ -1,0 +1,240 @@
+"""Sends one job through every front end, and compares their values, errors and warnings."""
+
+import json
+import re
+import shutil
+import tempfile
+import threading
+import warnings
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from functools import partial
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+from tests.releases import grpc
+
+from .commands import Command, command_of, has_table
+from .options import OPTIONS, Job
+from .queries import Call, Json, call_of, keywords_of, query_of
+from .running import Outcome, Trial, Violation, require, write_files
+from .workbooks import workbook_of
+
+# Options that say how a client runs a job and delivers its result. A query has no field for them.
+OF_CLIENTS = (
+    "--output", "--format", "--compression", "--escape-formulas", "--cluster", "--slots", "--quiet", "--strict",
+    "--verbose", "--rejects", "--strict-exit", "--idempotency-key", "--cache", "--no-wait",
+)  # fmt: skip
+COPIED_DIALECT = [name for name, option in OPTIONS.items() if "--shared" in option.excludes]
+# A syntax error, an unknown name, an unknown function, a wrong type, and a row that fails.
+FAULTS = ["{qty} * (", "no_such_column + 1", "no_such_function({qty})", "{price} && true", "1 % ({qty} - {qty})"]
+FAULT_SHARE = 0.25
+EXITS = {"evaluation": 1, "usage": 2, "invalid": 65, "conflict": 65, "too_large": 65, "not_found": 66}
+# The codes that Python gives to errors that have only a kind.
+KINDS_AS_CODES = ("usage", "invalid", "not_found")
+FAILED_ROWS = re.compile(r"(\d+) of \d+ rows failed")
+NEVER = "0 0 29 2 *"
+QUERY_JSON_FIELD, JOB_ID_FIELD = 4, 1
+# The filters of Python's warnings belong to the process.
+PYTHON_LOCK = threading.Lock()
+
+
+@dataclass(frozen=True)
+class Refusal:
+    """An error, as far as a front end tells it: a command has only an exit code."""
+
+    exit: int | None
+    code: str | None
+    message: str
+
+
+@dataclass(frozen=True)
+class Result:
+    # The bytes of rows or groups, or the values of aggregates.
+    values: object
+    warnings: frozenset[str]
+    rows_failed: int
+
+
+Answer = Result | Refusal
+
+
+@dataclass(frozen=True)
+class Case:
+    trial: Trial
+    job: Job
+    call: Call
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether a cluster can read its files as they are."""
+        is_plain = self.job.input in OPTIONS["--shared"].inputs and not self.job.options.intersection(COPIED_DIALECT)
+        return is_plain or not has_table(self.job)
+
+    @property
+    def rows_as(self) -> str:
+        return "csv" if self.job.is_one_result else self.job.output
+
+    def query(self) -> Json:
+        return query_of(self.call) | {"format": self.rows_as}
+
+    def result(self, output: bytes, given: Iterable[str], rows_failed: int = 0) -> Result:
+        # A workbook names the table that a warning is about.
+        texts = [text.split("\n")[0].removeprefix(f"{self.call.table}: ") for text in given]
+        failures = [match for match in map(FAILED_ROWS.match, texts) if match]
+        # Python spells `--on-error null` as `on_error="null"`.
+        words = (re.sub(r"[\W_]", "", text.replace(" -v ", " var ")) for text in texts if not FAILED_ROWS.match(text))
+        values = json.loads(output)["result"] if self.job.is_one_result else output
+        return Result(values, frozenset(words), int(failures[0][1]) if failures else rows_failed)
+
+    def answer(self, outcome: Outcome) -> Answer:
+        if outcome.exit:
+            return Refusal(outcome.exit, None, outcome.stderr)
+        return self.result(outcome.files["-"], outcome.warnings)
+
+    def awaited(self, job: int | str) -> Answer:
+        """Returns the answer of a job on the cluster."""
+        master, path = self.trial.product.master, f"/v1/jobs/{job}"
+        # This stream ends with the job.
+        master.request("GET", f"{path}/events")
+        view = master.get(path)
+        if view["state"] != "succeeded":
+            return refusal_of(view["error"])
+        output = master.request("GET", f"{path}/results").body
+        return self.result(output, master.get(f"{path}/detail").get("warnings", []), view["rows_failed"])
+
+    def submitted(self, *flags: str) -> Outcome:
+        return self.trial.execute(Command(["submit", *self.call.args(), "--rows-as", self.rows_as, *flags]), True)
+
+
+def refusal_of(error: Json) -> Refusal:
+    return Refusal(EXITS.get(error["kind"], -1), error["code"], error.get("message") or error["detail"])
+
+
+def command(case: Case, on_cluster: bool = False) -> Answer:
+    return case.answer(case.trial.execute(Command([*case.call.args(), "--format", case.job.output]), on_cluster))
+
+
+def submit(case: Case) -> Answer:
+    outcome = case.submitted()
+    return case.answer(outcome) if outcome.exit else case.awaited(outcome.stdout.strip())
+
+
+def schedule(case: Case) -> Answer:
+    outcome = case.submitted("--cron", NEVER, "--shared" if case.is_shared and case.call.table else "--frozen")
+    if outcome.exit:
+        return case.answer(outcome)
+    number = outcome.stdout.strip()
+    run = case.trial.execute(Command(["schedule", "run-now", number]), True)
+    case.trial.product.master.request("DELETE", f"/v1/schedules/{number}")
+    return case.answer(run) if run.exit else case.awaited(run.stdout.strip())
+
+
+def http(case: Case) -> Answer | None:
+    if not case.is_shared:
+        return None
+    body = json.loads(case.trial.product.master.request("POST", "/v1/queries", json.dumps(case.query())).body)
+    return case.awaited(body["id"]) if "id" in body else refusal_of(body)
+
+
+def over_grpc(case: Case) -> Answer | None:
+    if not case.is_shared:
+        return None
+    request = grpc.string_field(QUERY_JSON_FIELD, json.dumps(case.query()).encode())
+    job = grpc.Message(grpc.call(case.trial.product.master, "/quipu.v1.Quipu/Submit", request)).numbers[JOB_ID_FIELD]
+    # The client does not decode trailers, which have the code.
+    return case.awaited(job) if job else Refusal(None, None, "Submit is refused")
+
+
+def workbook(case: Case, on_cluster: bool = False) -> Answer | None:
+    written = workbook_of(case.query())
+    if not (written and case.call.table):
+        return None
+    (text, shown), path = written, Path(case.call.table).with_name("book.toml")
+    path.write_text(text)
+    run = Command(["run", str(path), "--show", shown, "--format", case.job.output], {path.name: text.encode()})
+    return case.answer(case.trial.execute(run, on_cluster))
+
+
+def python(case: Case, on_cluster: bool = False) -> Answer | None:
+    if not find_spec("quipu"):
+        return None
+    quipu, call, product = import_module("quipu"), case.call, case.trial.product
+    api: Any = quipu.connect(product.master.ready()["http"], token=product.master.token) if on_cluster else quipu
+    arguments = [call.table, call.formula] if call.table else [call.formula]
+    with PYTHON_LOCK, warnings.catch_warnings(record=True, action="always") as given:
+        try:
+            output = getattr(api, call.command)(*arguments, format=case.job.output, **keywords_of(call))
+        except quipu.Error as error:
+            is_kind = error.code in KINDS_AS_CODES
+            return Refusal(EXITS[error.code] if is_kind else None, None if is_kind else error.code, str(error))
+    return case.result(output, [str(own.message) for own in given if own.category is quipu.QuipuWarning])
+
+
+# Each is compared with the command in one process. It returns None for a job that it cannot express.
+FRONTS: dict[str, Callable[[Case], Answer | None]] = {
+    "cluster": partial(command, on_cluster=True),
+    "submit": submit,
+    "schedule": schedule,
+    "http": http,
+    "grpc": over_grpc,
+    "workbook": workbook,
+    "workbook-cluster": partial(workbook, on_cluster=True),
+    "python": python,
+    "python-cluster": partial(python, on_cluster=True),
+}
+
+
+def as_query(job: Job) -> Job:
+    """Returns the job without the options of a client. Some jobs get a fault, and most become readable in place."""
+    rng = job.random("as query")
+    job = job.without(*OF_CLIENTS, *(COPIED_DIALECT if rng.random() < 0.8 else []))
+    job = replace(job, output="json" if job.is_one_result else rng.choice(["csv", "ndjson"]), target="stdout")
+    if rng.random() >= FAULT_SHARE:
+        return job
+    fault = rng.choice(FAULTS)
+    return job.given("extra aggregate", f"max({fault})") if "--reduce" in job else job.given("extra column", fault)
+
+
+def fronts(trial: Trial, job: Job, names: Iterable[str] = FRONTS) -> None:
+    """Every front end gives the same values, errors and warnings."""
+    job = as_query(job)
+    relative = command_of(job)
+    trial.log.append(relative)
+    directory = Path(tempfile.mkdtemp(dir=trial.product.box.directory / "runs"))
+    write_files(relative, directory)
+    try:
+        case = Case(trial, job, call_of(relative, directory))
+        expected, codes = command(case), {}
+        for name in names:
+            if answer := FRONTS[name](case):
+                require_same(name, expected, answer)
+                codes |= {name: answer.code} if isinstance(answer, Refusal) and answer.code else {}
+        require(len(set(codes.values())) <= 1, f"the error codes differ: {codes}")
+    finally:
+        shutil.rmtree(directory)
+
+
+def require_same(front: str, expected: Answer, answer: Answer) -> None:
+    if isinstance(expected, Refusal) and isinstance(answer, Refusal):
+        require(answer.exit in (None, expected.exit), f"{front} has {answer}, and the command {expected}")
+    elif isinstance(expected, Refusal) or isinstance(answer, Refusal):
+        raise Violation(f"{front} has {answer!s:.250}, and the command {expected!s:.250}")
+    else:
+        require(answer.warnings == expected.warnings, f"{front} warns differently: {differing(expected, answer)}")
+        require(answer.values == expected.values, f"{front} has {first_difference(answer.values, expected.values)}")
+        require(answer.rows_failed == expected.rows_failed, f"{front} has {answer.rows_failed} failed rows")
+
+
+def differing(expected: Result, answer: Result) -> str:
+    added, lacking = answer.warnings - expected.warnings, expected.warnings - answer.warnings
+    return f"it adds {sorted(added)}, and lacks {sorted(lacking)}"
+
+
+def first_difference(values: object, expected: object) -> str:
+    if isinstance(values, bytes) and isinstance(expected, bytes):
+        lines = zip([*values.split(b"\n"), None], [*expected.split(b"\n"), None], strict=False)
+        values, expected = next((own, other) for own, other in lines if own != other)
+    return f"{values!r:.280} in place of {expected!r:.280}"
