@@ -1,10 +1,10 @@
 //! Output to an object store or a directory. Results go through a pipe to a thread that stages them, and are committed only
 //! if the job succeeds.
 
-use crate::{Session, runner};
 use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::destination::Destination;
+use crate::{Session, runner};
 use quipu_calc::estimates::may_estimate;
 use quipu_calc::table::columnar::Codec;
 use quipu_dataset::{DatasetError, OutputFile, OutputTarget, PendingCommit, WriteOptions, is_folder};

@@ -16,7 +16,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use quipu_api::service::{Code, MasterChange, MasterView, ServiceError};
 use quipu_calc::formula::{Definitions, split_definitions};
 use quipu_master::node::{MasterNode, MasterNodeConfig, MasterNodeError};
-use quipu_master_core::eval::{EvalConfig, EvalEngine};
+use quipu_master_eval::{EvalConfig, EvalEngine};
 use quipu_master_replication::{Bootstrap, LogEnd, PeersConfig};
 use quipu_master_server::http::{HttpConfig, HttpError};
 use quipu_master_store::{Layout, StoreError};

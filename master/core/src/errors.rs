@@ -1,20 +1,8 @@
 //! Constructors of the [`ServiceError`]s that several modules return.
 
 use quipu_api::service::{Code, ServiceError};
-use quipu_master_store::StoreError;
+pub use quipu_master_store::store_error;
 use quipu_spec::ids::JobId;
-
-/// Converts an error of the store. Transient errors carry a retry delay.
-pub fn store_error(cause: StoreError) -> ServiceError {
-    match cause {
-        StoreError::Busy { .. } => ServiceError::new(Code::StoreBusy, cause.to_string()).retry_after(1),
-        StoreError::NotLeader { .. } => ServiceError::new(Code::NoLeader, cause.to_string()).retry_after(1),
-        StoreError::Undecided => ServiceError::new(Code::Undecided, cause.to_string()).retry_after(1),
-        StoreError::OlderMaster { .. } => ServiceError::new(Code::OlderMaster, cause.to_string()),
-        StoreError::Stopped(_) => ServiceError::new(Code::StoreStopped, cause.to_string()),
-        cause => ServiceError::new(Code::Store, cause.to_string()),
-    }
-}
 
 /// Returns the error for a job that does not exist or that the caller may not see.
 pub fn unknown_job(job: JobId) -> ServiceError {

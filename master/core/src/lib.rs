@@ -1,22 +1,19 @@
 //! The master's logic: it admits jobs, leases their shards to workers and collects the results.
 //!
 //! [`service`] answers clients. [`jobs`] admits and indexes jobs. [`dispatcher`] is the
-//! actor around the pure scheduler, and [`tree`] supervises it. [`eval`] evaluates formulas synchronously, without a job.
+//! actor around the pure scheduler, and [`tree`] supervises it.
 //!
 //! Sockets, HTTP and Raft do not belong here: an embedded cluster is a [`local`] master and a worker.
 
-pub mod access;
 pub mod calendar;
 pub mod dispatcher;
 pub mod errors;
-pub mod eval;
 pub mod jobs;
+pub mod joined_workers;
 pub mod leadership;
-pub mod library;
 pub mod local;
 pub mod metrics;
 pub mod nodes;
-pub mod permits;
 pub mod rivals;
 pub mod scaling;
 pub mod schedules;

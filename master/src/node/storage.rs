@@ -3,10 +3,10 @@
 use super::config::MasterNodeConfig;
 use super::error::MasterNodeError;
 use quipu_master_access::audit::AuditLog;
-use quipu_master_core::access::tokens::TokenTable;
+use quipu_master_access::tokens::TokenTable;
 use quipu_master_core::jobs::entry::JobTable;
-use quipu_master_core::library::LibraryTable;
 use quipu_master_core::schedules::spec_of;
+use quipu_master_eval::library::LibraryTable;
 use quipu_master_input::uploads::Uploads;
 use quipu_master_replication::LogPeers;
 use quipu_master_replication::raft::{LogMember, go_on_alone};

@@ -1,6 +1,7 @@
 //! The store's errors, with messages for an operator.
 
 use super::record::Table;
+use quipu_api::service::{Code, ServiceError};
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -97,5 +98,17 @@ impl StoreError {
 
     pub fn io(doing: &'static str, path: impl Into<PathBuf>, error: impl std::fmt::Display) -> Self {
         Self::Io { doing, path: path.into(), problem: error.to_string() }
+    }
+}
+
+/// Converts an error of the store. Transient errors carry a retry delay.
+pub fn store_error(cause: StoreError) -> ServiceError {
+    match cause {
+        StoreError::Busy { .. } => ServiceError::new(Code::StoreBusy, cause.to_string()).retry_after(1),
+        StoreError::NotLeader { .. } => ServiceError::new(Code::NoLeader, cause.to_string()).retry_after(1),
+        StoreError::Undecided => ServiceError::new(Code::Undecided, cause.to_string()).retry_after(1),
+        StoreError::OlderMaster { .. } => ServiceError::new(Code::OlderMaster, cause.to_string()),
+        StoreError::Stopped(_) => ServiceError::new(Code::StoreStopped, cause.to_string()),
+        cause => ServiceError::new(Code::Store, cause.to_string()),
     }
 }

@@ -43,7 +43,7 @@ pub mod upload_names;
 pub mod verify;
 pub mod wire;
 
-pub use error::StoreError;
+pub use error::{StoreError, store_error};
 
 use crate::disk_space::DiskWatch;
 use crate::metrics::StoreMetrics;

@@ -5,9 +5,9 @@
 
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
-use crate::permits::NamespacePermits;
 use quipu_api::service::ServiceError;
 use quipu_calc::reduce::CompactedRuns;
+use quipu_master_access::permits::NamespacePermits;
 use quipu_master_stages::partials::{job_error, merge_runs};
 use quipu_master_store::command::{CheckpointPiece, Command, CommandOutcome};
 use quipu_master_store::progress::Progress;

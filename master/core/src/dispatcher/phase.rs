@@ -25,8 +25,8 @@
 //!   opening is part of the [`PendingEnd`].
 
 use super::ending::Ending;
-use crate::permits::NamespacePermit;
 use quipu_api::service::ServiceError;
+use quipu_master_access::permits::NamespacePermit;
 use quipu_scheduler::JobOutcome;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;

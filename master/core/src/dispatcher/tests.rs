@@ -1,12 +1,10 @@
 //! Tests of a real dispatcher with scripted workers.
 
 use super::{DispatcherArgs, DispatcherHandle, DispatcherMessage, WorkerConnection};
-use crate::eval::{EvalConfig, EvalEngine};
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
 use crate::jobs::opening::{JobOpener, ResultStorage};
 use crate::jobs::results::StoredRows;
-use crate::library::LibraryTable;
 use crate::service::MasterService;
 use crate::tree::MasterTree;
 use crate::webhooks::WebhookHosts;
@@ -19,6 +17,8 @@ use quipu_api::service::{
 };
 use quipu_api::statement::{DifferingRows, SignedStatement, Statement};
 use quipu_calc::reduce::{JobReducers, ReducerSet};
+use quipu_master_eval::library::LibraryTable;
+use quipu_master_eval::{EvalConfig, EvalEngine};
 use quipu_master_input::uploads::Uploads;
 use quipu_master_store::command::{Command, CommandOutcome, Completion};
 use quipu_master_store::kv::{Each, Kv, Writes};

@@ -10,18 +10,16 @@ pub use masters::MasterGroup;
 
 pub use schedules::unknown_schedule;
 
-use crate::access::tokens::TokenTable;
-use crate::access::workers::JoinedWorkers;
 use crate::dispatcher::DispatcherHandle;
 use crate::dispatcher::spans::commit;
 use crate::errors::{no_uploads, store_error, unknown_job};
-use crate::eval::{EvalEngine, Payer};
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::{JobEntry, JobTable};
 use crate::jobs::opening::{JobOpener, JobOrigin};
 use crate::jobs::planning::CheckedJob;
 use crate::jobs::results::{ResultLog, in_pieces};
 use crate::jobs::view::{view_of, view_with_progress};
+use crate::joined_workers::JoinedWorkers;
 use crate::nodes::NodeTable;
 use crate::rivals::Rival;
 use crate::scaling::Autoscaler;
@@ -40,6 +38,8 @@ use quipu_api::service::{
 use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
 use quipu_calc::budget::Charge;
 use quipu_calc::workbook::BookPlan;
+use quipu_master_access::tokens::TokenTable;
+use quipu_master_eval::{EvalEngine, Payer};
 use quipu_master_store::Store;
 use quipu_master_store::blobs::Blob;
 use quipu_master_store::command::CommandOutcome;

@@ -6,7 +6,7 @@ use crate::web::refusal::Refusal;
 use axum::http::{HeaderMap, Method, header};
 use quipu_api::service::Code;
 use quipu_master_access::sessions::Credential;
-use quipu_master_core::access::tokens::Token;
+use quipu_master_access::tokens::Token;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::access::{Caller, Namespace};
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use quipu_api::api::{CHECK_PATH, EVAL_PATH, FUNCTIONS_PATH};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalAnswer, EvalRequest, EvalSubject, Evaluated, FunctionList};
 use quipu_api::service::Code;
 use quipu_calc::render::{write_eval_object, write_typed_value};
-use quipu_master_core::eval::failure_error;
+use quipu_master_eval::failure_error;
 use quipu_spec::access::Caller;
 use quipu_spec::job::FunctionSet;
 use serde_json::json;

@@ -10,7 +10,7 @@ use axum::{Extension, Json};
 use quipu_api::api::LIBRARY_PATH;
 use quipu_api::library::{FunctionView, LibraryList, NewFunctions};
 use quipu_api::service::Code;
-use quipu_master_core::library::unknown_function;
+use quipu_master_eval::library::unknown_function;
 use quipu_spec::access::{Caller, Namespace};
 use serde::Deserialize;
 use serde_json::json;

@@ -43,7 +43,7 @@ use axum::response::Response;
 use quipu_api::api::DOCS_PATH;
 use quipu_api::service::{Code, JobService, JobView, NodeView, ServiceError};
 use quipu_master_access::audit::AuditLog;
-use quipu_master_core::permits::NamespacePermits;
+use quipu_master_access::permits::NamespacePermits;
 use quipu_spec::access::Caller;
 use quipu_spec::ids::JobId;
 use std::sync::{Arc, OnceLock};

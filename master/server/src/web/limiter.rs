@@ -17,7 +17,7 @@ use hyper::body::{Frame, SizeHint};
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_access::pool::{InUse, Permit, PermitPool, PermitUsage, client_of};
 use quipu_master_access::shares::Claim;
-use quipu_master_core::access::tokens::TokenTable;
+use quipu_master_access::tokens::TokenTable;
 use quipu_spec::access::{AccessRole, Caller, Namespace};
 use quipu_spec::ids::TokenId;
 use std::fmt;

@@ -161,3 +161,37 @@ impl BatchSink for FirstRows {
         self.full.is_set()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow_array::{ArrayRef, Int64Array};
+    use arrow_ipc::writer::StreamWriter;
+
+    /// Limits two batches of three rows each, of which the second has arrived in part.
+    fn limit_partial_stream(limit: u64) -> io::Result<Vec<u8>> {
+        let column: ArrayRef = Arc::new(Int64Array::from(vec![1, 2, 3]));
+        let batch = RecordBatch::try_from_iter([("x", column)]).unwrap();
+        let mut writer = StreamWriter::try_new(Vec::new(), batch.schema_ref()).unwrap();
+        writer.write(&batch).unwrap();
+        writer.write(&batch).unwrap();
+        let stream = writer.get_ref();
+        let window = RowWindow { limit, sort: Vec::new() };
+        let mut encoder =
+            window.arrow_encoder(RowFormat::Csv, Vec::new(), Box::new(TemporarySpace), &WindowFull::default());
+        let mut out = Vec::new();
+        encoder.push(&stream[..stream.len() - 20], &mut out)?;
+        encoder.finish(&mut out)?;
+        Ok(out)
+    }
+
+    #[test]
+    fn full_window_ignores_partial_batch() {
+        assert_eq!(limit_partial_stream(2).unwrap(), b"x\n1\n2\n");
+    }
+
+    #[test]
+    fn unfilled_window_refuses_partial_batch() {
+        assert!(limit_partial_stream(4).is_err());
+    }
+}

@@ -1,6 +1,6 @@
 use super::*;
 use crate::cmd::harness::session;
-use quipu_master_core::eval::{EvalConfig, EvalEngine};
+use quipu_master_eval::{EvalConfig, EvalEngine};
 use quipu_spec::job::{Dependency, DependencyEnd, JobSpec};
 use quipu_test_master::{JobLog, TestMaster, eval_spec};
 

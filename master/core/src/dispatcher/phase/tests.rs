@@ -2,9 +2,9 @@
 
 use super::{JobPhase, JobPhases};
 use crate::dispatcher::ending::{Ending, cancelled};
-use crate::permits::NamespacePermits;
 use futures_util::FutureExt;
 use quipu_api::service::{Code, ServiceError};
+use quipu_master_access::permits::NamespacePermits;
 use quipu_scheduler::JobOutcome;
 use quipu_spec::ids::JobId;
 use std::time::{Duration, Instant};

@@ -17,7 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use quipu_api::service::{ErrorKind, JobState, ServiceError};
 use quipu_master_access::audit::AuditLog;
 use quipu_master_access::sessions::{Credential, Sessions};
-use quipu_master_core::access::tokens::TokenTable;
+use quipu_master_access::tokens::TokenTable;
 use quipu_master_store::Opened;
 use quipu_master_store::record::TokenRecord;
 use quipu_master_store::sequencer::unix_ms;

@@ -12,7 +12,7 @@ use crate::http::grpc::proto::{
 };
 use futures_util::{StreamExt, stream};
 use quipu_api::service::{self, ErrorKind};
-use quipu_master_core::access::tokens::{TokenTable, digest_of};
+use quipu_master_access::tokens::{TokenTable, digest_of};
 use quipu_master_store::record::TokenRecord;
 use quipu_spec::access::AccessRole;
 use quipu_spec::ids::TokenId;

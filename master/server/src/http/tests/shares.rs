@@ -3,7 +3,7 @@
 use super::access::record;
 use super::raw::{DEADLINE, TOKEN, read_answer, request};
 use super::{Server, start};
-use quipu_master_core::access::tokens::TokenTable;
+use quipu_master_access::tokens::TokenTable;
 use quipu_master_store::record::TokenRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::access::AccessRole;

@@ -3,7 +3,7 @@
 //! The threads are separate from the async runtime, so a formula that takes 35 ms does not delay other requests. Work
 //! runs in time slices and is requeued between them, so a request with many rows delays others by at most one slice.
 
-use crate::access::tokens::Token;
+use quipu_master_access::tokens::Token;
 use quipu_scheduler::fair_queue::FairQueue;
 use quipu_spec::ids::TokenId;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -13,20 +13,23 @@
 //! and a `FairQueue` decides the order in which they serve tokens. Each formula counts against its token's rate limit like
 //! a request, as does the time of expensive ones. Guards and limits are those of jobs and values are bit-identical,
 //! since both use [`quipu_calc::formula`].
+//!
+//! [`library`] holds the user-defined functions of each namespace. Jobs and HTTP do not belong in this crate.
 
 mod cache;
+pub mod library;
 mod pool;
 #[cfg(test)]
 mod tests;
 
-use crate::access::tokens::{Token, TokenTable};
-use crate::permits::NamespacePermits;
 use cache::{Caches, FormulaKey, Notes, ValueKey, outcome_bytes};
 use pool::{Pool, PoolTask};
 use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, EvalSubject, Evaluated, Outcome, VARIABLES_MAX};
 use quipu_api::service::{Code, ErrorKind, Place, ServiceError};
 use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaError, Symbols};
 use quipu_calc::render::EvalFailure;
+use quipu_master_access::permits::NamespacePermits;
+use quipu_master_access::tokens::{Token, TokenTable};
 use quipu_node::config::{LimitsConfig, MasterConfig};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::TokenId;

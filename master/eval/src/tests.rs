@@ -2,10 +2,10 @@
 
 use super::pool::PoolTask;
 use super::{EvalConfig, EvalEngine, Payer, failure_error};
-use crate::access::tokens::TokenTable;
 use quipu_api::eval::{CheckRequest, EvalRequest, Outcome};
 use quipu_api::service::{ErrorKind, ServiceError};
 use quipu_calc::formula::{Evaluator, Formula, FormulaLimits, Symbols, hostile};
+use quipu_master_access::tokens::TokenTable;
 use quipu_master_store::record::TokenRecord;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::AccessRole;

@@ -1,13 +1,13 @@
 //! API tokens. An operator creates a token and sees it once; the job log and the table in memory keep only its digest.
 
-use crate::errors::store_error;
+use crate::rate::UnitRate;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
-use quipu_master_access::rate::UnitRate;
 use quipu_master_store::Store;
 use quipu_master_store::apply::Changes;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::record::TokenRecord;
 use quipu_master_store::sequencer::unix_ms;
+use quipu_master_store::store_error;
 use quipu_net::trust::random_token;
 use quipu_spec::access::{Caller, IssuedToken, Namespace, NewToken, TOKEN_NAME_BYTES_MAX, TokenView};
 use quipu_spec::ids::TokenId;
@@ -185,7 +185,7 @@ impl TokenTable {
     }
 
     /// Makes a token; it is valid once it is durable.
-    pub(crate) async fn issue(&self, store: &Store, new: NewToken) -> Result<IssuedToken, ServiceError> {
+    pub async fn issue(&self, store: &Store, new: NewToken) -> Result<IssuedToken, ServiceError> {
         if !store.is_durable() {
             return Err(ServiceError::new(Code::NoTokens, "an embedded cluster takes no tokens; give --cluster"));
         }
@@ -231,7 +231,7 @@ impl TokenTable {
     }
 
     /// Revokes a token: from the next request on, whether or not that is durable yet.
-    pub(crate) async fn revoke(&self, store: &Store, id: TokenId) -> Result<(), ServiceError> {
+    pub async fn revoke(&self, store: &Store, id: TokenId) -> Result<(), ServiceError> {
         let was_there = self.remove(id);
         let outcome = store.decide(vec![Command::RevokeToken(id)]).await.map_err(store_error)?;
         match (was_there, &outcome[..]) {

@@ -2,15 +2,15 @@
 //! memory for admission. Admission copies the definitions that a job calls into its spec, so later changes do not
 //! affect the job.
 
-use crate::errors::store_error;
-use crate::permits::NamespacePermits;
 use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_calc::formula::{Definitions, FunctionLibrary, add_needed, defined_name};
+use quipu_master_access::permits::NamespacePermits;
 use quipu_master_store::Store;
 use quipu_master_store::apply::Changes;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::record::FunctionRecord;
+use quipu_master_store::store_error;
 use quipu_net::tasks;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::{Caller, Namespace};
