@@ -11,7 +11,7 @@ use quipu_calc::lookup::describe_file;
 use quipu_calc::lower::lower_without_row_limit;
 use quipu_calc::program::JobProgram;
 use quipu_calc::totals::{has_earlier_pass, with_placeholders};
-use quipu_dataset::SharedStorage;
+use quipu_dataset::{SharedStorage, TableUse};
 use quipu_net::tasks;
 use quipu_node::config::Config;
 use quipu_node::files::SharedFolders;
@@ -103,7 +103,7 @@ impl Planner {
         let sources = spec.sources.take().map(|sources| *sources).unwrap_or_default();
         let shared = match options.resolution {
             Resolution::Foreground | Resolution::Frozen => None,
-            _ => self.shared_sources(&spec, &sources).await?,
+            resolution => self.shared_sources(&spec, &self.share_objects(&sources, resolution).await?).await?,
         };
         if options.resolution == Resolution::EachRun {
             let is_snapshot = |name: &&String| shared.as_ref().is_none_or(|own| !own.lookups.contains_key(*name));
@@ -120,6 +120,8 @@ impl Planner {
             }
             shared => {
                 let mut job = self.resolve_now(spec, sources, options).await?;
+                // A copy that the client has made of an object is a snapshot.
+                let shared = shared.filter(|_| !job.tables.table.as_ref().is_some_and(|table| table.has_copies()));
                 job.spec.sources = shared.map(|shared| Box::new(JobSources { is_resolved: true, ..shared }));
                 job
             }
@@ -220,6 +222,26 @@ impl Planner {
             lookup.table = LookupTable { schema: lookup.table.schema.clone(), ..location };
         }
         Ok(())
+    }
+
+    /// Marks the table as shared if it is in an object store, where the cluster reads it in place without being told to.
+    async fn share_objects(&self, sources: &JobSources, resolution: Resolution) -> Result<JobSources, PlanError> {
+        let mut marked = sources.clone();
+        let has_only_urls = |table: &TableSource| table.paths.iter().all(|path| is_url(&path.to_string_lossy()));
+        if let Some(table) =
+            marked.table.as_mut().filter(|table| self.is_remote && !table.shared && has_only_urls(table))
+        {
+            let trial = TableSource { shared: true, ..table.clone() };
+            let needs_no_copy = move |opener: &TableOpener| {
+                Ok(opener
+                    .open(&trial, TableUse::default())
+                    .err()
+                    .is_none_or(|error| error.kind() == ErrorKind::NotFound))
+            };
+            // The first run opens the table in any case, and finds out then.
+            table.shared = resolution == Resolution::FirstRun || self.blocking(needs_no_copy).await?;
+        }
+        Ok(marked)
     }
 
     /// Returns those of `sources` that the master can resolve, with absolute paths, or `None` if there are none.

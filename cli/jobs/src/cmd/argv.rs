@@ -22,6 +22,8 @@ pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap:
         Some(_) => return arguments,
     };
     let Some(command) = parent.find_subcommand(&arguments[at]) else { return arguments };
+    // `explain sample` has the options of `sample`.
+    let command = arguments.get(at + 1).and_then(|next| command.find_subcommand(next)).unwrap_or(command);
     let options = || command.get_arguments().chain(root.get_arguments());
     let is_short = |c: char| c == 'h' || c == 'V' || options().any(|option| option.get_short() == Some(c));
     for argument in arguments[at + 1..].iter_mut().take_while(|a| *a != "--") {

@@ -19,7 +19,7 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError, RowState, Values};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::{EvalTier, TierChoice};
-use quipu_spec::job::{ColumnType, OnError, Scalar, SymbolPolicy};
+use quipu_spec::job::{ColumnType, JobKind, OnError, Scalar, SymbolPolicy};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -325,10 +325,16 @@ impl FormulaSet {
         let (columns, bindings) = (&job.columns, &job.spec.bindings);
         // The name table, which formulas consult, has no axes or draws of a sample.
         let generated = if job.source.is_some() { &job.variables[..] } else { &[] };
-        let named = self
-            .formulas
-            .iter()
-            .map(|formula| (formula.name.as_deref(), &formula.plan, &formula.reads, &formula.variables));
+        // A job's only formula is not named, whether or not it is compiled together with a condition or a total.
+        let is_only = |name: &str| match &job.spec.kind {
+            JobKind::Map { name: own, .. } | JobKind::Sweep { name: own, .. } | JobKind::Sample { name: own, .. } => {
+                own == name && job.spec.set.is_empty() && job.spec.lets.is_empty()
+            }
+            JobKind::Eval { .. } => false,
+        };
+        let named = self.formulas.iter().map(|formula| {
+            (formula.name.as_deref().filter(|name| !is_only(name)), &formula.plan, &formula.reads, &formula.variables)
+        });
         let tested = self.condition.iter().map(|test| (Some("--where"), &test.plan, &test.reads, &test.variables));
         let supplied = self.formulas.iter().filter_map(|formula| formula.supplied.as_deref());
         let mut notes: Vec<String> = supplied.flat_map(Supplied::notes).cloned().collect();
