@@ -24,6 +24,7 @@ from .readers import Violation
 from .report import Tally, history_of
 from .rounds import Player
 from .storage import Storage
+from .swaps import SWAPS, check_swap
 
 STORAGES = ("directory", "s3")
 
@@ -93,6 +94,17 @@ def passes(
     return True
 
 
+def survives_swaps(box: Sandbox, cluster: Cluster, bucket: Bucket) -> bool:
+    failed = 0
+    for swap in SWAPS:
+        try:
+            check_swap(box, cluster, bucket, swap)
+        except (Violation, ScenarioError) as error:
+            print(f"FAILED: exchanged bucket, {swap.name}: {error}", flush=True)
+            failed += 1
+    return failed == 0
+
+
 def main() -> int:
     args, start_s = parse_arguments(), time.monotonic()
     with memory_sandbox(Path(os.environ["QUIPU_BIN"])) as box:
@@ -100,8 +112,14 @@ def main() -> int:
         has_partition_overwrite = "--overwrite-partitions" in box.output("map", "--help")
         plan = Plan(args.seed, faults, (args.storage,) if args.storage else STORAGES, has_partition_overwrite)
         write_input(box)
-        storages = {"directory": Directory(box.directory / "lake"), "s3": Bucket(box)}
+        bucket = Bucket(box)
+        storages = {"directory": Directory(box.directory / "lake"), "s3": bucket}
         cluster = Cluster(box)
+        # A run that selects rounds or faults has only those.
+        has_swaps = "s3" in plan.storages and not args.fault and args.first == 0
+        has_failed_swaps = has_swaps and not survives_swaps(box, cluster, bucket)
+        if has_failed_swaps and not args.keep_going:
+            return 1
 
         first, length = args.first // SERIES_ROUNDS, math.ceil(args.rounds / SERIES_ROUNDS)
         planned = [plan.series(first + index, take) for take in range(args.times) for index in range(length)]
@@ -125,7 +143,7 @@ def main() -> int:
         print(f"below the minimum: {'; '.join(shortfalls)}")
     elapsed_s = time.monotonic() - start_s
     print(f"seed {args.seed}: {passed * SERIES_ROUNDS} rounds passed and {failed} series failed in {elapsed_s:.0f} s")
-    return 1 if failed or shortfalls else 0
+    return 1 if failed or shortfalls or has_failed_swaps else 0
 
 
 sys.exit(main())

@@ -79,6 +79,9 @@ class Proxy(BaseHTTPRequestHandler):
 
 
 class Bucket(Storage):
+    # Given the author and the body of a request, says whether it goes to an empty bucket of the same name.
+    is_diverted: Callable[[str, bytes], bool] | None = None
+
     def __init__(self, box: Sandbox) -> None:
         self._mirror = box.directory / "mirror"
         # Moto's conditional writes are atomic only if it gets one request at a time.
@@ -107,7 +110,8 @@ class Bucket(Storage):
         """Answers a request of Quipu. A fault strikes after a request took effect and before its author learns that."""
         author = re.split("Credential=|/", headers["authorization"])[1]
         path, is_change = unquote(urlsplit(target).path).removeprefix(f"/{SHARED}/"), method not in ("GET", "HEAD")
-        fault = self._broken.get(author)
+        is_diverted = self.is_diverted
+        fault = Fault.MISSING_MOUNT if is_diverted and is_diverted(author, body) else self._broken.get(author)
         if fault == Fault.READ_ONLY_MOUNT and is_change:
             return refusal(HTTPStatus.FORBIDDEN, "AccessDenied")
         if fault in (Fault.MISSING_MOUNT, Fault.STALE_MOUNT):

@@ -1,5 +1,6 @@
 //! The commit and abort stages: add the files of a job to their dataset, or remove them.
 
+use crate::sink::position_of;
 use crate::task::{AttemptFailure, OpenJob, output_without_rows};
 use bytes::Bytes;
 use quipu_calc::estimates::estimates_of_files;
@@ -37,8 +38,30 @@ pub(crate) fn commit(
     storage: &SharedStorage,
 ) -> Result<ProgramOutput, AttemptFailure> {
     check(job, storage)?;
-    let committed = run_of(job, storage)?.commit(file_list)?;
+    let committed = run_of(job, storage)?.commit(file_list).map_err(|error| {
+        let failure = AttemptFailure::from(error);
+        // The files of an embedded cluster cannot have gone to other storage.
+        let may_be_lost = failure.code == Some(Code::CommitRefused) && storage.is_confined();
+        let missing_files = if may_be_lost { missing_positions(job, file_list, storage) } else { None };
+        AttemptFailure { missing_files, ..failure }
+    })?;
     output_of(&ShardFiles { estimates: estimates_of_files(file_list), ..committed }, 1)
+}
+
+/// Returns the positions of the files that are missing, if they are all that prevents the commit.
+fn missing_positions(job: &OpenJob, file_list: &[u8], storage: &SharedStorage) -> Option<Vec<u64>> {
+    let paths = run_of(job, storage).ok()?.missing_files(file_list).ok()?;
+    let mut positions = Vec::from_iter(paths.iter().filter_map(|path| position_of(path)));
+    positions.dedup();
+    (!positions.is_empty()).then_some(positions)
+}
+
+/// Fails if the dataset that this worker sees now lacks the commit that it has made.
+pub(crate) fn confirm(job: &OpenJob, storage: &SharedStorage) -> Result<(), AttemptFailure> {
+    if run_of(job, storage)?.is_committed()? {
+        return Ok(());
+    }
+    Err(AttemptFailure::new("the manifest lacks the run after its commit; the storage has changed".into(), None))
 }
 
 /// Fences the run and removes its files. If the run is committed, the output lists them instead of being empty.

@@ -93,6 +93,7 @@ pub(crate) fn write_rows(
         code: over.is_final().then_some(Code::WorkerMemory),
         lost: None,
         fault: None,
+        missing_files: None,
     })?;
     // In any other job, the shard or the key range has the size of a file.
     let file_rows = match spec.merges_serially() {
@@ -131,6 +132,11 @@ pub(crate) fn write_rows(
     let mut line = serde_json::to_vec(&written).map_err(|error| bad_rows(error.into()))?;
     line.push(b'\n');
     Ok(line.into())
+}
+
+/// Returns the position in the name of a file that [`write_rows`] has written.
+pub(crate) fn position_of(path: &str) -> Option<u64> {
+    u64::from_str_radix(path.rsplit('/').next()?.split('-').nth(2)?, 16).ok()
 }
 
 /// Returns the path of a sorted run that no worker holds.

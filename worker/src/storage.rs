@@ -1,6 +1,10 @@
 //! Guards each attempt against storage that has changed since the master probed it, and tells a fault of this worker's
 //! storage from a fault of the job.
+//!
+//! A directory is recognized by its mount, and a bucket by the worker's mark in it. Looking for the mark takes a request,
+//! so ordinary shards do not: the commit finds out if their files went to another store.
 
+use crate::commit;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
 use quipu_calc::program::{ProgramInput, ProgramOutput};
 use quipu_calc::table::dataset::Pieces;
@@ -18,7 +22,7 @@ pub(crate) fn probed(storage: &SharedStorage) -> ProbedStorage {
     ProbedStorage { inputs, outputs, stores: Arc::clone(&storage.stores), checks_urls: true }
 }
 
-/// Runs an attempt. Its result counts only if the output was on the lease's mount both before and after it.
+/// Runs an attempt. Its result counts only if the output was on the lease's storage both before and after it.
 pub(crate) fn guarded(
     task: &ShardTask,
     storage: &Arc<SharedStorage>,
@@ -32,13 +36,40 @@ pub(crate) fn guarded(
     let sink = task.job.sink.get().filter(|sink| !sink.only_compares);
     let folder = sink.map(|sink| normalized_folder(&sink.dataset.folder));
     let output_fault = |problem| AttemptFailure::storage(StorageFault::Output(problem));
+    let (stage, proof) = (Stage::of(task.lease.job), task.proof.as_deref());
     let check_mount = || match folder.as_ref().map(|folder| own.mount(folder)).transpose() {
-        Ok(Some(mount)) if task.mount.as_deref() != Some(&mount) => Err(output_fault(StorageProblem::Remounted)),
+        Ok(Some(mount)) if proof.is_none_or(|proof| proof.mount != mount) => {
+            Err(output_fault(StorageProblem::Remounted))
+        }
         found => found.map(drop).map_err(output_fault),
     };
+    let has_mark = || match (&folder, proof.and_then(|proof| proof.mark)) {
+        (Some(folder), Some((probe, number))) => own.has_bucket_mark(folder, probe, number),
+        _ => Ok(true),
+    };
+    // A commit and an abort decide the job's state, and lost shards are repeated only a few times.
+    let needs_mark = matches!(stage, Some(Stage::Rows | Stage::Commit | Stage::Abort));
+    let check_mark = || match needs_mark.then(has_mark) {
+        None | Some(Ok(true)) => Ok(()),
+        Some(Ok(false)) => Err(output_fault(StorageProblem::Remounted)),
+        Some(Err(StorageProblem::Io(reason))) => {
+            Err(AttemptFailure::new(format!("check the output's storage: {reason:.400}"), None))
+        }
+        Some(Err(problem)) => Err(output_fault(problem)),
+    };
     check_mount()?;
+    check_mark()?;
     let result = execute();
     check_mount()?;
+    if result.is_ok() {
+        check_mark()?;
+        // The storage may have been exchanged and restored between the two checks.
+        if stage == Some(Stage::Commit) && folder.is_some() {
+            commit::confirm(&task.job, storage)?;
+        }
+    } else if !task.control.is_cancelled() && has_mark() == Ok(false) {
+        return Err(output_fault(StorageProblem::Remounted));
+    }
     let may_be_storage = |failure: &AttemptFailure| {
         let codes = [Code::TableChanged, Code::UnreadableTable, Code::UrlNotAllowed];
         failure.lost.is_none() && !task.control.is_cancelled() && failure.code.is_none_or(|code| codes.contains(&code))

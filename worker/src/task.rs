@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quipu_calc::lookup::LoadedLookup;
 use quipu_calc::program::{CompileError, Fingerprints, JobProgram, ProgramInput, ProgramOutput, RunControl, RunError};
 use quipu_calc::reduce::RunIndex;
-use quipu_net::wire::{FileRange, Lease, RunBytes, RunSource, RunSources};
+use quipu_net::wire::{FileRange, Lease, OutputProof, RunBytes, RunSource, RunSources};
 use quipu_spec::dataset::DatasetSink;
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
@@ -12,7 +12,7 @@ use quipu_spec::evaluation::{EvalTier, TierChoice};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec, TableSchema};
 use quipu_spec::stage::{KeyRange, Stage};
-use quipu_spec::storage::{Mount, StorageFault};
+use quipu_spec::storage::StorageFault;
 use quipu_spec::trace::{TraceParent, trace_id_of};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -127,8 +127,8 @@ pub struct ShardTask {
     pub lookups: Vec<Arc<LoadedLookup>>,
     /// The span of the lease, where it is exported.
     pub trace: Option<TraceParent>,
-    /// The mount on which it may write its job's output.
-    pub mount: Option<Box<Mount>>,
+    /// The storage on which it may write its job's output.
+    pub proof: Option<Box<OutputProof>>,
     pub control: Arc<RunControl>,
     pub run_bytes: Arc<RunByteCounter>,
 }
@@ -171,11 +171,13 @@ pub struct AttemptFailure {
     pub lost: Option<Box<RunSource>>,
     /// Set if this worker's shared storage is the cause.
     pub fault: Option<Box<StorageFault>>,
+    /// Set if the files at these positions must be written again before the commit.
+    pub missing_files: Option<Vec<u64>>,
 }
 
 impl AttemptFailure {
     pub fn new(reason: String, code: Option<Code>) -> Self {
-        Self { reason, code, lost: None, fault: None }
+        Self { reason, code, lost: None, fault: None, missing_files: None }
     }
 
     pub(crate) fn lost(source: &RunSource) -> Self {

@@ -231,7 +231,7 @@ mod tests {
                 runs: Default::default(),
                 deadline_ms: None,
                 trace: None,
-                mount: None,
+                proof: None,
             });
         };
         run(1);

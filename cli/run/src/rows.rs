@@ -131,6 +131,7 @@ impl RowsPlan {
         // A spreadsheet and the values of a host program pass through Arrow, but are read without its metadata.
         let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
         warnings::of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
+        warnings::of_output_file(session, self.output.file().filter(|_| self.staged.is_none()));
         let results = Results { has_rows: self.has_rows, delimiter: csv_delimiter(spec), spec: Some(spec) };
         self.output.encoder(session, self.format, results)
     }

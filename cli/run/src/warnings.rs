@@ -4,10 +4,11 @@
 use crate::failure::{Exit, Failure};
 use crate::{Session, Terminal};
 use quipu_calc::program::{JobProgram, lost_metadata};
-use quipu_dataset::OpenDataset;
+use quipu_dataset::{OpenDataset, output_file_warning};
 use quipu_plan::{CollectedWarnings, PlanObserver, checkable_jobs, column_warnings, formula_warnings, stored_warnings};
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat, SortKey};
+use std::path::Path;
 use std::sync::Arc;
 
 /// The most columns that are listed.
@@ -116,6 +117,13 @@ pub(crate) fn of_columns(session: &Session, spec: &JobSpec, keeps_types: bool) -
     let warnings = column_warnings(spec, known, keeps_types, &session.formula_limits)?;
     warnings.iter().for_each(|warning| session.ui.warn(warning));
     Ok(())
+}
+
+/// Warns if the output is a local file inside a dataset.
+pub(crate) fn of_output_file(session: &Session, file: Option<&Path>) {
+    if let Some(warning) = file.and_then(Path::to_str).and_then(output_file_warning) {
+        session.ui.warn(&warning);
+    }
 }
 
 /// Warns about the window functions of a job whose rows this client sorts by `keys`.

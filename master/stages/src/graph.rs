@@ -8,7 +8,7 @@
 //! runs it again and gets the same ones. The commit is idempotent; [`crate::outputs`] says when it may begin.
 //!
 //! A loss is found when a shard reads the run. The stage that made it then repeats the lost shards, and all later stages
-//! wait. Those shards may find further losses.
+//! wait. Those shards may find further losses. Files that the commit does not find are written again in the same way.
 
 use crate::merge::{MergeStage, PlannedMerge};
 use crate::runs::{HeldRun, HeldRuns};
@@ -37,6 +37,8 @@ const INITIAL_UNITS: u64 = 32;
 const UNITS_MAX: u64 = 256;
 /// How often one run is computed again before its job fails.
 pub(crate) const LOSSES_MAX: u32 = 8;
+/// How often files are written again before their job fails.
+pub(crate) const REWRITES_MAX: u32 = 3;
 
 /// Returns the bytes that a shard of the index stage covers.
 pub fn bytes_of(RowRange { first_row, rows }: RowRange) -> Range<u64> {
@@ -53,8 +55,8 @@ pub struct WindowPlan {
 /// The stage that follows a job's shards.
 pub enum FinalStage {
     Merge(Box<PlannedMerge>),
-    /// With the list of files.
-    Commit(Bytes),
+    /// With the list of files, and the job's shards in row order if they have written the files.
+    Commit(Bytes, Vec<RowRange>),
 }
 
 /// A stage that the caller must give to the scheduler.
@@ -76,7 +78,7 @@ pub struct StageOutput {
 #[derive(Clone, Copy, PartialEq)]
 enum StageProgress {
     Running,
-    /// It had finished, and repeats the shards whose runs are lost.
+    /// It had finished, and repeats the shards whose runs or files are lost.
     Recovering,
     Finished,
 }
@@ -93,6 +95,9 @@ pub struct StageGraph {
     merge: Option<MergeStage>,
     /// The files to commit, and afterwards the same as the manifest lists them.
     file_list: Bytes,
+    /// The shards that have written those files. Empty if the merge stage has.
+    writers: Vec<RowRange>,
+    rewrites: u32,
     /// The error of each stage's lowest unit that has one.
     errors: BTreeMap<Stage, RowError>,
 }
@@ -100,8 +105,21 @@ pub struct StageGraph {
 /// Transitions. After each, the caller starts [`Self::take_starts`], and pauses what [`Self::is_waiting`].
 impl StageGraph {
     pub fn new(plan: JobPlan, windows: Vec<WindowPlan>, worker_commits: bool) -> Self {
-        let (progress, starts, runs, file_list, errors) = Default::default();
-        Self { plan, windows, worker_commits, progress, starts, runs, index: None, merge: None, file_list, errors }
+        let (progress, starts, runs, index, merge, file_list, writers, rewrites, errors) = Default::default();
+        Self {
+            plan,
+            windows,
+            worker_commits,
+            progress,
+            starts,
+            runs,
+            index,
+            merge,
+            file_list,
+            writers,
+            rewrites,
+            errors,
+        }
     }
 
     pub fn take_starts(&mut self) -> Vec<StageStart> {
@@ -152,7 +170,8 @@ impl StageGraph {
                 self.runs.insert(Stage::Rows, runs);
                 self.progress.insert(Stage::Rows, StageProgress::Finished);
             }
-            FinalStage::Commit(file_list) => {
+            FinalStage::Commit(file_list, writers) => {
+                self.writers = writers;
                 // The input that a worker pulls is never empty.
                 self.file_list = [&file_list[..], b"\n"].concat().into();
                 self.start(Stage::Commit, self.units(1, 1));
@@ -172,6 +191,8 @@ impl StageGraph {
         match (stage, self.progress.get(&stage)) {
             _ if self.errors.contains_key(&stage) => {}
             (_, None | Some(StageProgress::Finished)) => {}
+            // Files that are written again have the names that the list has.
+            (Stage::Rows, _) if !self.writers.is_empty() => {}
             // A sorted run that was lost once is in the output's storage.
             (_, Some(StageProgress::Recovering)) => {
                 runs.replace(units, &bytes, made_by.filter(|_| stage != Stage::Rows))?;
@@ -195,10 +216,13 @@ impl StageGraph {
         }
         match (stage, outcome) {
             (Stage::Merge, JobOutcome::Succeeded) => match self.merge.take().map(|merge| merge.file_list()) {
-                Some(file_list) if self.worker_commits => self.begin_final(FinalStage::Commit(file_list)),
+                Some(file_list) if self.worker_commits => self.begin_final(FinalStage::Commit(file_list, Vec::new())),
                 file_list => return Ok(file_list),
             },
             (Stage::Commit, JobOutcome::Succeeded) => return Ok(Some(self.file_list.clone())),
+            (Stage::Rows, JobOutcome::Succeeded) if !self.writers.is_empty() => {
+                self.start(Stage::Commit, self.units(1, 1));
+            }
             (_, JobOutcome::Succeeded) => self.begin_windows(),
             (_, JobOutcome::Poisoned { attempts, .. }) => {
                 let message = format!("{} failed {attempts} times: {reason}", activity(stage));
@@ -252,17 +276,39 @@ impl StageGraph {
             let unneeded = merge.unneeded(lost.iter().map(|units| units.first_row).collect());
             lost.retain(|units| !unneeded.contains(&units.first_row));
         }
+        let made_by = named.holder.clone();
+        self.repeat(stage, &lost, made_by.as_ref());
+        Ok(lost.len())
+    }
+
+    /// Repeats the shards that have written the files at these positions, and then the commit, which must have been stopped.
+    /// If the merge stage has written them, the caller must begin that again. An error ends the job.
+    pub fn lose_files(&mut self, positions: &[u64], reason: String) -> Result<(), ServiceError> {
+        let writer = |row: &u64| self.writers.partition_point(|shard| shard.first_row <= *row).checked_sub(1);
+        let numbers = BTreeSet::from_iter(positions.iter().filter_map(writer));
+        let lost = Vec::from_iter(numbers.into_iter().map(|number| self.writers[number]));
+        if self.rewrites == REWRITES_MAX || (lost.is_empty() && !self.writers.is_empty()) {
+            return Err(ServiceError::new(Code::CommitRefused, reason));
+        }
+        self.rewrites += 1;
+        if !lost.is_empty() {
+            self.repeat(Stage::Rows, &lost, None);
+        }
+        Ok(())
+    }
+
+    /// Runs these shards of a finished stage again. They are in ascending order.
+    fn repeat(&mut self, stage: Stage, shards: &[RowRange], made_by: Option<&NodeId>) {
         let (mut done, mut end) = (Done::default(), 0);
-        for rows in &lost {
+        for rows in shards {
             done.ranges.push(RowRange { first_row: end, rows: rows.first_row - end });
-            done.cut.push(CutShard { rows: *rows, made_by: named.holder.clone() });
+            done.cut.push(CutShard { rows: *rows, made_by: made_by.cloned() });
             end = rows.first_row + rows.rows;
         }
         self.progress.insert(stage, StageProgress::Recovering);
         self.starts.push(StageStart { stage, plan: JobPlan { fail_fast: false, ..self.units(end, u64::MAX) }, done });
         // A new leader has not run them if it found the job's shards done.
         self.begin_windows();
-        Ok(lost.len())
     }
 
     /// Returns the key ranges that a shard merges on `worker`. Those after a range that has failed are left out.

@@ -2,7 +2,7 @@
 //! commit, and meanwhile workers die, lose their runs, and the leader changes. The job may be cancelled at any step,
 //! and workers may execute leases long after they have lost them.
 
-use crate::graph::{FinalStage, LOSSES_MAX, StageGraph, StageOutput, WindowPlan};
+use crate::graph::{FinalStage, LOSSES_MAX, REWRITES_MAX, StageGraph, StageOutput, WindowPlan};
 use crate::merge::MergeInput;
 use crate::outputs::{AbortOutcome, DirectOutputs, HeldEnd, OutputEffect};
 use bytes::Bytes;
@@ -531,4 +531,41 @@ fn cancellation_that_races_the_commit_reports_the_winner() {
     let (succeeded, stopped): (Vec<_>, Vec<_>) = ends.partition(Result::is_ok);
     assert!(stopped.iter().all(|end| *end == Err(cancelled())));
     assert!(succeeded.len() > 30 && stopped.len() > 30, "{} and {}", succeeded.len(), stopped.len());
+}
+
+/// Returns the graph of a job without a merge, whose three shards of eight rows have written their files.
+fn committing() -> StageGraph {
+    let mut graph = StageGraph::new(plan(), Vec::new(), true);
+    let shards = [0, 8, 16].map(|first_row| RowRange { first_row, rows: 8 });
+    graph.begin_final(FinalStage::Commit(Bytes::new(), shards.to_vec()));
+    graph.take_starts();
+    graph
+}
+
+/// Has the commit miss files, and returns the first rows of the shards that write them again.
+fn rewrite(graph: &mut StageGraph, positions: &[u64]) -> Result<Vec<u64>, ServiceError> {
+    assert!(graph.stop(Stage::Commit));
+    graph.lose_files(positions, "a file is not there".into())?;
+    assert_eq!(graph.active(), [Stage::Rows]);
+    let shards = graph.take_starts().remove(0).done.cut;
+    for shard in &shards {
+        graph.add_output(Stage::Rows, shard.rows, StageOutput::default())?;
+    }
+    assert_eq!(graph.end(Stage::Rows, JobOutcome::Succeeded, "")?, None);
+    assert_eq!(graph.take_starts().remove(0).stage, Stage::Commit);
+    Ok(shards.iter().map(|shard| shard.rows.first_row).collect())
+}
+
+#[test]
+fn only_the_shards_of_lost_files_are_repeated() {
+    assert_eq!(rewrite(&mut committing(), &[16, 4, 20]), Ok(vec![0, 16]));
+}
+
+#[test]
+fn job_fails_if_its_files_are_always_lost() {
+    let mut graph = committing();
+    for _ in 0..REWRITES_MAX {
+        rewrite(&mut graph, &[8]).unwrap();
+    }
+    assert_eq!(rewrite(&mut graph, &[8]).unwrap_err().known_code(), Some(Code::CommitRefused));
 }

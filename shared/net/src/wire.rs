@@ -150,8 +150,8 @@ pub enum WorkerCommand {
         deadline_ms: Option<u64>,
         /// The span of the lease, where it is exported.
         trace: Option<TraceParent>,
-        /// The mount on which this worker was found to share the job's output. The attempt counts only on that one.
-        mount: Option<Box<Mount>>,
+        /// Set if the job writes a dataset. The attempt counts only on that storage.
+        proof: Option<Box<OutputProof>>,
     },
     /// Stop an attempt: another one won, or the lease has ended.
     CancelAttempt {
@@ -234,6 +234,14 @@ pub enum ShardInput {
     Unindexed(FileRange),
     /// Groups that are to be merged and written.
     Groups(Vec<KeyRange>),
+}
+
+/// How a worker recognizes the storage on which it was found to share a job's output.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutputProof {
+    pub mount: Mount,
+    /// The round and the number of the worker's mark in a bucket, because two stores may have the same `mount`.
+    pub mark: Option<(ProbeId, u64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -319,6 +327,13 @@ pub enum WorkerEvent {
         lease: Lease,
         fault: StorageFault,
     },
+    /// The attempt at a commit has ended because files of the job are not in the shared storage.
+    FilesLost {
+        lease: Lease,
+        /// The positions in their names: a row of their shard, or their key range.
+        positions: Vec<u64>,
+        reason: String,
+    },
 }
 
 impl WorkerEvent {
@@ -334,6 +349,7 @@ impl WorkerEvent {
             | Self::LookupWanted { lease, .. }
             | Self::RunLost { lease, .. }
             | Self::StorageFailed { lease, .. }
+            | Self::FilesLost { lease, .. }
             | Self::Exchange(ExchangeEvent::RunWanted { lease, .. })
             | Self::OutputDelivered { lease, .. } => std::slice::from_ref(lease),
             Self::DrainStarted { returned } => returned,

@@ -225,3 +225,31 @@ fn concurrent_runs_with_one_key_append_once() {
     });
     assert_eq!((site.rows(), data_files(&site.out).len()), (3, 1));
 }
+
+#[test]
+fn files_that_the_commit_does_not_find_are_written_again() {
+    for order in ["", " --sort x"] {
+        let mut site = OutputCluster::start(1);
+        site.append(&format!("{SMALL} --direct"));
+        let lock = File::open(site.out.join("_quipu/lock")).expect("the dataset's lock");
+        lock.lock().expect("locked");
+        site.append(&format!("submit sweep x --over x=0:10000 --file-rows 4096 --direct{order}"));
+        site.wait_until_explained("committing the files");
+        site.cluster.workers[0].kill();
+        let staged = data_files(&site.out).into_iter().find(|path| path.extension() == Some("staged".as_ref()));
+        fs::remove_file(staged.expect("a staged file")).expect("removed");
+        drop(lock);
+        site.add_worker();
+        site.cluster.output(&["job", "wait", "2"]);
+        assert_eq!(site.rows(), 10_003, "{order}");
+    }
+}
+
+#[test]
+fn job_that_is_refused_in_a_partition_creates_no_directory() {
+    let mut site = OutputCluster::start(1);
+    assert_eq!(site.append(&format!("{SMALL} --as y --partition-by x")), Some(0));
+    site.out.push("x=9");
+    assert_eq!(site.append(&format!("submit {SMALL} --direct --wait")), Some(65));
+    assert!(!site.out.exists());
+}

@@ -338,7 +338,7 @@ impl WorkerCore {
                 self.send(WorkerEvent::ShardAccepted(lease), effects);
                 self.send(WorkerEvent::ShardFailed { lease, reason, code: None }, effects);
             }
-            WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace, mount } => {
+            WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace, proof } => {
                 let deadline = deadline_ms.map(|ms| now + Duration::from_millis(ms));
                 if let Some(Err(reason)) = self.jobs.get(&lease.job).map(|job| self.lookups.check(&job.spec)) {
                     self.send(WorkerEvent::ShardAccepted(lease), effects);
@@ -347,7 +347,7 @@ impl WorkerCore {
                 }
                 match self.accept(lease, first_row, rows, input, deadline) {
                     Ok((task, transfer)) => {
-                        self.queue.push_back(Queued { task: ShardTask { runs, trace, mount, ..task }, transfer });
+                        self.queue.push_back(Queued { task: ShardTask { runs, trace, proof, ..task }, transfer });
                         self.send(WorkerEvent::ShardAccepted(lease), effects);
                         self.pull(lease, effects);
                     }
@@ -490,7 +490,7 @@ impl WorkerCore {
                 runs,
                 lookups: Vec::new(),
                 trace: None,
-                mount: None,
+                proof: None,
                 control,
                 run_bytes: Arc::default(),
             },
@@ -622,6 +622,9 @@ impl WorkerCore {
             }
             Err(AttemptFailure { fault: Some(fault), .. }) => {
                 self.send(WorkerEvent::StorageFailed { lease, fault: *fault }, effects);
+            }
+            Err(AttemptFailure { missing_files: Some(positions), reason, .. }) => {
+                self.send(WorkerEvent::FilesLost { lease, positions, reason }, effects);
             }
             Err(AttemptFailure { reason, code, .. }) => {
                 let code = code.map(Into::into);

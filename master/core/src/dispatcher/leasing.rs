@@ -14,7 +14,7 @@ use quipu_master_stages::graph::{StageGraph, bytes_of};
 use quipu_master_stages::holders::RunHolders;
 use quipu_master_stages::outputs::AbortStage;
 use quipu_master_store::sequencer::unix_ms;
-use quipu_net::wire::{FileRange, Lease, RunSources, ShardInput, WorkerCommand};
+use quipu_net::wire::{FileRange, Lease, OutputProof, RunSources, ShardInput, WorkerCommand};
 use quipu_scheduler::RowRange;
 use quipu_scheduler::storage::StorageChecks;
 use quipu_spec::ids::{JobId, NodeId, WorkerId};
@@ -83,9 +83,9 @@ impl Leasing<'_> {
         let trace = span.as_ref().and_then(|span| span.context());
         self.offer_input(entry, worker, lease, range);
         self.offer_lookups(entry, worker, lease);
-        let mount = self.storage.mount_of(lease.job, worker).cloned().map(Box::new);
+        let proof = self.proof_of(lease.job, worker);
         self.peers
-            .send(worker, WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace, mount });
+            .send(worker, WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms, trace, proof });
         let phase = AttemptPhase::Offered { since: Instant::now() };
         let now_ms = unix_ms();
         self.ctx.attempts().begin(NewAttempt {
@@ -112,9 +112,9 @@ impl Leasing<'_> {
                 .send(worker, WorkerCommand::WriteFiles { job, sink: Box::new(abort.sink), only_compares: false });
         }
         let (first_row, rows, input, runs) = (0, 1, ShardInput::Generated, RunSources::default());
-        let mount = self.storage.mount_of(lease.job, worker).cloned().map(Box::new);
+        let proof = self.proof_of(lease.job, worker);
         let command =
-            WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms: None, trace: None, mount };
+            WorkerCommand::LeaseShard { lease, first_row, rows, input, runs, deadline_ms: None, trace: None, proof };
         self.peers.send(worker, command);
         let (phase, now_ms, span) = (AttemptPhase::Offered { since: Instant::now() }, unix_ms(), None);
         self.ctx.attempts().begin(NewAttempt {
@@ -150,6 +150,11 @@ impl Leasing<'_> {
             span: None,
         });
         self.peers.send(worker, WorkerCommand::AdoptShard { held, lease });
+    }
+
+    fn proof_of(&self, id: JobId, worker: WorkerId) -> Option<Box<OutputProof>> {
+        let mount = self.storage.mount_of(id, worker)?.clone();
+        Some(Box::new(OutputProof { mount, mark: self.storage.mark_of(id, worker) }))
     }
 
     fn offer_lookups(&self, entry: &JobEntry, worker: WorkerId, lease: Lease) {

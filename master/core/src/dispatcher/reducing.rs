@@ -96,12 +96,14 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let groups_max = if spec.reduces() { ctx.args.formula_limits.groups_max as u64 } else { u64::MAX };
     let mut runs = entry.admitted.workers_merge().then(|| MergeInput::new(groups_max).serial(spec.merges_serially()));
     tasks::spawn_blocking(move || {
-        let (mut added, mut file_list) = (Ok(()), Vec::new());
+        let (mut added, mut file_list, mut writers) = (Ok(()), Vec::new(), Vec::new());
         let read = store.shards(job, &mut |first_row, shard| {
             if let OutputRecord::Inline(output) = &shard.output {
+                let rows = RowRange { first_row, rows: shard.rows };
                 added = match &mut runs {
-                    Some(runs) => runs.add(RowRange { first_row, rows: shard.rows }, output, shard.made_by.clone()),
+                    Some(runs) => runs.add(rows, output, shard.made_by.clone()),
                     None => {
+                        writers.push(rows);
                         check_file_list(file_list.len() + output.len()).map(|()| file_list.extend_from_slice(output))
                     }
                 };
@@ -110,7 +112,7 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
         });
         let stage = read.map_err(store_error).and(added).map(|()| match runs {
             Some(runs) => FinalStage::Merge(Box::new(runs.plan(range_groups))),
-            None => FinalStage::Commit(file_list.into()),
+            None => FinalStage::Commit(file_list.into(), writers),
         });
         // A dispatcher that is gone is started again, and finds the rows done.
         let _ = dispatcher.cast(DispatcherMessage::StagePrepared(job, stage));

@@ -66,6 +66,14 @@ pub enum StorageEvent {
     InputsRead {
         job: JobId,
     },
+    /// Comes before the scheduler has the job's commit stage.
+    CommitDue {
+        job: JobId,
+    },
+    /// The commit has not found all files, so a worker may have written to other storage.
+    FilesLost {
+        job: JobId,
+    },
     /// Comes after the scheduler has ended the job.
     JobEnded {
         job: JobId,
@@ -167,6 +175,8 @@ impl StorageChecks {
                 self.jobs.entry(job).and_modify(|state| state.is_paused = is_paused);
             }
             StorageEvent::InputsRead { job } => self.end_reading(job),
+            StorageEvent::CommitDue { job } => self.change_output(job, OutputCheck::commit_due),
+            StorageEvent::FilesLost { job } => self.change_output(job, OutputCheck::files_lost),
             StorageEvent::JobEnded { job } => {
                 if self.forget_job(job) {
                     self.context.schedule(SchedulerEvent::JobUnrestricted { job });
@@ -223,15 +233,18 @@ impl StorageChecks {
     }
 
     fn end_reading(&mut self, job: JobId) {
-        let Some(CheckedJob { input, output: Some(output), .. }) = self.jobs.get_mut(&job) else { return };
-        let (input, output) = (input.take(), *output);
-        if let Some(input) = input {
+        let Some(CheckedJob { input, output: Some(_), .. }) = self.jobs.get_mut(&job) else { return };
+        if let Some(input) = input.take() {
             self.watch(input);
-            self.context.changed.extend(self.context.workers.keys());
+            self.change_output(job, |_, context| context.changed.extend(context.workers.keys()));
         }
+    }
+
+    fn change_output(&mut self, job: JobId, change: impl FnOnce(&mut OutputCheck, &mut ProbeContext)) {
+        let Some(output) = self.jobs.get(&job).and_then(|state| state.output) else { return };
         self.change(output, |check, context| {
             if let Check::Output(check) = check {
-                check.renew(context);
+                change(check, context);
             }
         });
     }
@@ -247,7 +260,7 @@ impl StorageChecks {
         let Some((owner, check)) = self.checks.get_mut(&id) else { return };
         *owner = CheckOwner::Watch { until: self.context.now + WATCH_MS };
         if let Check::Output(check) = check {
-            check.has_job = false;
+            check.job_ended(&mut self.context);
         }
         let (path, is_idle) = (check.path().to_owned(), check.is_idle());
         let watches = self.checks.iter().rev().filter(|(_, (owner, _))| matches!(owner, CheckOwner::Watch { .. }));
@@ -448,6 +461,12 @@ impl StorageChecks {
     /// Returns the mount on which a worker may write the output of a job.
     pub fn mount_of(&self, id: JobId, worker: WorkerId) -> Option<&Mount> {
         self.checks.get(&self.job(id)?.output?)?.1.verdicts().passed.get(&worker)?.as_ref()
+    }
+
+    /// Returns the round and the number of the mark that a worker must see in the bucket of a job's output.
+    pub fn mark_of(&self, id: JobId, worker: WorkerId) -> Option<(ProbeId, u64)> {
+        let (_, Check::Output(check)) = self.checks.get(&self.job(id)?.output?)? else { return None };
+        Some((check.proof_of(worker)?, worker.0))
     }
 
     /// Says which workers a job cannot use, and why.

@@ -5,6 +5,9 @@
 //!                                                    '------- all agree, on a recorded mount -----------^
 //! ```
 //! The names are new in each round, so neither a copy of the directory nor a cache of failed lookups can mislead it.
+//!
+//! Two object stores may have one endpoint name. So in a bucket, the mark with which a worker has passed stays until the job
+//! ends, and the worker's leases name it.
 
 use super::context::{ANSWER_TIMEOUT_MS, CheckFailure, CheckId, ProbeContext, ProbedNode, StorageEffect, Verdicts};
 use super::views::{SharedView, ViewChoice, Views, is_bucket};
@@ -17,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const PHASE_MAX_MS: Millis = 4 * ANSWER_TIMEOUT_MS;
 /// How long a master that has not answered about a bucket delays no other job.
 const BUCKETS_UNREACHABLE_MS: Millis = 60_000;
-/// The age of a round after which a bucket is probed again before the job's last stages.
+/// The age of a round after which a bucket is probed again before the commit. A copy that was made since has its marks.
 const BUCKET_PROOF_MS: Millis = 1_000;
 /// A survey of a configured directory probes this dataset in it, which does not exist.
 const SURVEY_DATASET: &str = "_quipu-survey/";
@@ -105,12 +108,18 @@ pub(super) struct OutputCheck {
     folder: String,
     /// The path that messages name: the dataset, or the directory of a survey.
     pub path: String,
-    pub has_job: bool,
+    has_job: bool,
     rounds: u64,
     last_started_at: Millis,
     round: Option<Round>,
     /// Whether a worker has joined during the round.
     is_outdated: bool,
+    /// The round whose mark each worker that has passed must still see. Only a job in a bucket has any.
+    proofs: BTreeMap<WorkerId, ProbeId>,
+    /// The concluded rounds whose marks remain, and whether each has used the operator's acceptance.
+    uncleaned: Vec<(Round, bool)>,
+    /// Whether files of the job have gone to another store, so that a lone worker's store may be either.
+    needs_second_node: bool,
     pub verdicts: Verdicts,
 }
 
@@ -136,6 +145,9 @@ impl OutputCheck {
             last_started_at: 0,
             round: None,
             is_outdated: false,
+            proofs: BTreeMap::new(),
+            uncleaned: Vec::new(),
+            needs_second_node: false,
             verdicts,
         };
         check.repeat(context);
@@ -163,14 +175,43 @@ impl OutputCheck {
         self.round.insert(round).begin(phase, nodes, &self.folder, context);
     }
 
-    /// Demands a new proof for a bucket. A shard cannot tell whether an endpoint still leads to the same store.
-    pub fn renew(&mut self, context: &mut ProbeContext) {
+    /// Returns the round in which a worker has made the mark that identifies its bucket.
+    pub fn proof_of(&self, worker: WorkerId) -> Option<ProbeId> {
+        self.proofs.get(&worker).copied()
+    }
+
+    pub fn commit_due(&mut self, context: &mut ProbeContext) {
         if is_bucket(&self.folder) && self.last_started_at + BUCKET_PROOF_MS <= context.now {
-            for worker in Vec::from_iter(self.verdicts.passed.keys().copied()) {
-                self.verdicts.forget(worker, context);
-            }
-            self.abandon_round(context);
-            self.repeat(context);
+            self.renew(context);
+        }
+    }
+
+    pub fn files_lost(&mut self, context: &mut ProbeContext) {
+        self.needs_second_node = is_bucket(&self.folder);
+        self.renew(context);
+    }
+
+    pub fn job_ended(&mut self, context: &mut ProbeContext) {
+        (self.has_job, self.needs_second_node) = (false, false);
+        self.proofs.clear();
+        self.remove_unused_marks(context);
+    }
+
+    /// Admits no worker before it has passed a new round.
+    fn renew(&mut self, context: &mut ProbeContext) {
+        for worker in Vec::from_iter(self.verdicts.passed.keys().copied()) {
+            self.verdicts.forget(worker, context);
+        }
+        self.remove_unused_marks(context);
+        self.abandon_round(context);
+        self.repeat(context);
+    }
+
+    fn remove_unused_marks(&mut self, context: &mut ProbeContext) {
+        self.proofs.retain(|worker, _| self.verdicts.has_passed(*worker));
+        let used = BTreeSet::from_iter(self.proofs.values().copied());
+        for (round, is_accepted) in self.uncleaned.extract_if(.., |(round, _)| !used.contains(&round.probe)) {
+            round.clean(is_accepted, context);
         }
     }
 
@@ -266,7 +307,13 @@ impl OutputCheck {
     }
 
     fn conclude(&mut self, round: Round, views: &Views, context: &mut ProbeContext) {
-        let choice = views.choose(context);
+        // A worker that has failed since the last round needs a new mark.
+        self.remove_unused_marks(context);
+        let is_unconfirmed = self.needs_second_node && round.reports.len() == 1;
+        let choice = match views.choose(context) {
+            ViewChoice::Chosen(view) if is_unconfirmed && !view.is_accepted => ViewChoice::Undecided,
+            choice => choice,
+        };
         let chosen = if let ViewChoice::Chosen(view) = choice { Some(view) } else { None };
         let is_quiet = self.path != self.folder && !chosen.is_some_and(SharedView::has_evidence);
         self.verdicts.retry_at = None;
@@ -282,6 +329,10 @@ impl OutputCheck {
                 }
                 None if chosen.is_some() => {
                     self.verdicts.pass(worker, round.reports.get(&node).map(|found| found.mount.clone()), context);
+                    if self.has_job && is_bucket(&self.folder) {
+                        // A running attempt may be about to look for an earlier mark.
+                        self.proofs.entry(worker).or_insert(round.probe);
+                    }
                 }
                 None => {
                     self.verdicts.forget(worker, context);
@@ -302,7 +353,8 @@ impl OutputCheck {
                 context.effects.push(StorageEffect::RecordMounts(list));
             }
         }
-        round.clean(used.is_some_and(|view| view.is_accepted), context);
+        self.uncleaned.push((round, used.is_some_and(|view| view.is_accepted)));
+        self.remove_unused_marks(context);
         if self.is_outdated {
             self.repeat(context);
         }

@@ -49,7 +49,8 @@ impl DatasetWriter {
         if !keeps_rows || self.is_on_worker {
             return None;
         }
-        let (root, old, new) = (&self.folder.root, &manifest.runs.last()?.columns, self.planned_types());
+        let latest = manifest.runs.iter().rfind(|run| !run.files.is_empty())?;
+        let (root, old, new) = (&self.folder.root, &latest.columns, self.planned_types());
         if old.is_empty() || new.is_empty() {
             return None;
         }
@@ -115,8 +116,14 @@ impl DatasetWriter {
             }
             CommitMode::Append | CommitMode::OverwritePartitions => new.remove_files(|file| replaces(&file.path)),
         }
-        self.check_types(&new)?;
         let mut run = self.run.clone();
+        match self.check_types(&new) {
+            // The types of an input without rows may be guesses, so they are dropped together with its empty file.
+            Err(_) if run.files.iter().all(|file| file.rows == 0) => {
+                (run.files, run.types, run.columns) = Default::default();
+            }
+            checked => checked?,
+        }
         if !new.partition_by.is_empty() {
             // A file without rows is in no partition, and other readers fail on it beside files that are.
             if run.files.iter().any(|file| file.rows > 0) {
@@ -164,17 +171,26 @@ impl DatasetWriter {
         self.run.files.iter().filter(|file| private.contains(staged_path(&file.path).as_str())).collect()
     }
 
+    fn missing_files(&self, inventory: &Inventory) -> Vec<&DatasetFile> {
+        // Workers of earlier releases, and those of a job that its client commits, write files under their final names.
+        let staged = self.staged_files(inventory);
+        let published = inventory.published.iter().map(|file| file.path.as_str());
+        let found: HashSet<&str> = staged.iter().map(|file| file.path.as_str()).chain(published).collect();
+        self.run.files.iter().filter(|file| !found.contains(file.path.as_str())).collect()
+    }
+
+    /// Returns the paths of the run's files that a commit would not find.
+    pub(super) fn missing_paths(&self) -> Result<Vec<String>, DatasetError> {
+        Ok(self.missing_files(&self.take_inventory()?).into_iter().map(|file| file.path.clone()).collect())
+    }
+
     /// Checks that the run is not aborted, and that all its files exist and can be published.
     fn prepare(&self, inventory: &Inventory, manifest: &Manifest) -> Result<(), DatasetError> {
         if marked_runs(&inventory.private).contains(&self.run.id) {
             return Err(self.folder.aborted(&self.run.id));
         }
-        // Workers of earlier releases, and those of a job that its client commits, write files under their final names.
-        let staged = self.staged_files(inventory);
-        let published = inventory.published.iter().map(|file| file.path.as_str());
-        let found: HashSet<&str> = staged.iter().map(|file| file.path.as_str()).chain(published).collect();
         // Other machines may see another directory under the same path.
-        if let Some(missing) = self.run.files.iter().find(|file| !found.contains(file.path.as_str())) {
+        if let Some(missing) = self.missing_files(inventory).first() {
             let writer = if self.options.direct { "a worker" } else { "this command" };
             return Err(DatasetError::InvalidData {
                 message: format!("{writer} wrote {}, which is not there", self.folder.at(&missing.path)),
@@ -185,7 +201,7 @@ impl DatasetWriter {
             // Only now are the replaced partitions known.
             self.check_overlap(manifest)?;
         }
-        self.folder.prepare_publication(&staged)
+        self.folder.prepare_publication(&self.staged_files(inventory))
     }
 
     pub(super) fn commit(&mut self) -> Result<(), DatasetError> {

@@ -147,12 +147,27 @@ impl WorkerRun {
         self.committed_files()
     }
 
+    /// Returns the paths in `file_list` whose files must be written again before the run can be committed.
+    ///
+    /// # Errors
+    /// If the commit would be refused even then.
+    pub fn missing_files(mut self, mut file_list: &[u8]) -> Result<Vec<String>, DatasetError> {
+        self.0.read_file_list(&mut file_list)?;
+        self.check()?;
+        let missing = self.0.missing_paths()?;
+        Ok(if self.is_committed()? { Vec::new() } else { missing })
+    }
+
     /// Ends the run of a job that has failed or was cancelled. No attempt can commit it afterwards, and its files are removed.
     /// If it is already committed, completes its publication instead, and returns its files in the dataset.
     ///
     /// # Errors
     /// [`DatasetError::Cleanup`] if the run is committed. After any other error, the call may be repeated.
     pub fn abort(self) -> Result<Option<ShardFiles>, DatasetError> {
+        // No attempt passes the check, and a fence would create directories in the other dataset.
+        if self.0.is_off_limits() {
+            return Ok(None);
+        }
         let DatasetWriter { folder, run, .. } = &self.0;
         let runs = std::slice::from_ref(&run.id);
         if folder.fence(runs)?.has_committed(&run.id) {

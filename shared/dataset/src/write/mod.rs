@@ -12,6 +12,7 @@ pub mod split;
 
 pub use direct::{WorkerRun, copied_group_rows};
 pub use late::RunWatch;
+pub use overlap::output_file_warning;
 
 use crate::error::DatasetError;
 use crate::folder::layout::{PRIVATE_FOLDER, absolute, staged_path};

@@ -3,9 +3,10 @@
 use super::DatasetWriter;
 use crate::error::DatasetError;
 use crate::folder::layout::{MANIFEST, is_final_path, is_hidden, partition_key};
-use crate::folder::{Manifest, Selection, StoredFile};
+use crate::folder::{DatasetFolder, Manifest, Selection, StoredFile};
 use crate::read::format_of_extension;
 use quipu_spec::dataset::{CommitMode, directory_of};
+use std::sync::Arc;
 
 /// How bad an overlap is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +34,27 @@ fn is_table(name: &str) -> bool {
     }
 }
 
+/// Returns the innermost dataset whose readers enter a directory, with the path from there and its manifest.
+fn dataset_above(folder: &DatasetFolder) -> Option<(DatasetFolder, String, Manifest)> {
+    let mut visible = folder.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden));
+    // The user may have no access to the directories above.
+    visible.find_map(|(outer, path)| {
+        let manifest = outer.manifest().ok()?.manifest;
+        manifest.has_dataset().then_some((outer, path, manifest))
+    })
+}
+
+/// Returns a warning if the readers of a dataset would get the rows of the local file `path`. Blocks.
+pub fn output_file_warning(path: &str) -> Option<String> {
+    is_table(&path[directory_of(path).len()..]).then_some(())?;
+    let (outer, ..) = dataset_above(&DatasetFolder::of_user(&format!("{path}/"), &Arc::default()))?;
+    Some(format!(
+        "{path} is inside the dataset in {}, whose readers would get its rows too; write to a file outside it, or add \
+         the rows to that dataset with --append",
+        outer.root
+    ))
+}
+
 impl DatasetWriter {
     /// Fails if readers would get wrong rows after the commit. Returns warnings about lesser overlaps.
     pub(super) fn check_overlap(&self, manifest: &Manifest) -> Result<Vec<String>, DatasetError> {
@@ -42,8 +64,7 @@ impl DatasetWriter {
         if !(is_worker && self.mode == CommitMode::Append) {
             overlaps.extend(self.other_files()?);
         }
-        let refused = if is_worker { Severity::Suspect } else { Severity::Error };
-        match overlaps.iter().find(|overlap| overlap.severity >= refused) {
+        match overlaps.iter().find(|overlap| self.refuses(overlap)) {
             Some(overlap) => {
                 Err(DatasetError::InvalidData { message: overlap.message.clone(), hint: Some(overlap.hint) })
             }
@@ -51,13 +72,19 @@ impl DatasetWriter {
         }
     }
 
+    fn refuses(&self, overlap: &Overlap) -> bool {
+        overlap.severity >= if self.folder.is_confined() { Severity::Suspect } else { Severity::Error }
+    }
+
+    /// Returns whether no run has written here, and none may, because of a dataset above.
+    pub(super) fn is_off_limits(&self) -> bool {
+        let is_used = |file: &StoredFile| file.path == MANIFEST || file.run().is_some();
+        self.folder.list(Selection::Private).is_ok_and(|files| !files.iter().any(is_used))
+            && self.enclosing_dataset(&Manifest::default()).is_some_and(|overlap| self.refuses(&overlap))
+    }
+
     fn enclosing_dataset(&self, own: &Manifest) -> Option<Overlap> {
-        let mut visible = self.folder.ancestors().into_iter().take_while(|(_, path)| !path.split('/').any(is_hidden));
-        // The user may have no access to the directories above.
-        let (outer, path, manifest) = visible.find_map(|(outer, path)| {
-            let manifest = outer.manifest().ok()?.manifest;
-            manifest.has_dataset().then_some((outer, path, manifest))
-        })?;
+        let (outer, path, manifest) = dataset_above(&self.folder)?;
         let (root, key) = (&self.folder.root, partition_key(&path));
         let has_rows_here = manifest.paths().any(|file| partition_key(directory_of(file)).starts_with(&key));
         let is_partition = path.split('/').next().is_some_and(|name| name.contains('='));

@@ -225,7 +225,7 @@ fn commands() -> Vec<WorkerCommand> {
         runs: std::mem::take(&mut runs),
         deadline_ms: Some(5),
         trace: Some(TraceParent { trace_id: 1, parent_id: 2, flags: 1 }),
-        mount: Some(Box::new(mount())),
+        proof: Some(Box::new(OutputProof { mount: mount(), mark: Some((ProbeId(1), 300)) })),
     }));
     commands.extend([
         WorkerCommand::CancelAttempt { lease: LEASE },
@@ -333,6 +333,7 @@ fn events() -> Vec<WorkerEvent> {
         probed(ProbeAnswer::Mark(Ok((1, mount())))),
         probed(ProbeAnswer::Look(Ok(findings))),
         WorkerEvent::StorageFailed { lease: LEASE, fault: StorageFault::Output(StorageProblem::Remounted) },
+        WorkerEvent::FilesLost { lease: LEASE, positions: vec![4_096], reason: "gone".into() },
     ]
 }
 

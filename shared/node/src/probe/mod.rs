@@ -76,6 +76,15 @@ impl ProbedStorage {
         }
     }
 
+    /// Returns whether a mark is in the bucket that this node reaches now.
+    pub fn has_bucket_mark(&self, folder: &str, probe: ProbeId, number: u64) -> Result<bool, StorageProblem> {
+        self.stores.outputs.check(folder, "cluster.output_urls").map_err(object_problem)?;
+        match self.stores.head(&format!("{folder}{PRIVATE_DIRECTORY}{}", mark_name(probe, number))) {
+            Err(ObjectError::NotFound) => Ok(false),
+            found => found.map(|_| true).map_err(object_problem),
+        }
+    }
+
     /// Fails if this node cannot create a file in a dataset.
     pub fn check_writable(&self, folder: &str) -> Result<(), StorageProblem> {
         let (probe, number) = (ProbeId(rand::random()), 0);

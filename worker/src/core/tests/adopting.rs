@@ -52,7 +52,7 @@ fn hello_names_the_store_and_what_is_held_finished_ones_first() {
             deadline_ms: None,
             runs: Default::default(),
             trace: None,
-            mount: None,
+            proof: None,
         });
     }
     bench.finish(1, 1, b"x");

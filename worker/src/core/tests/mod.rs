@@ -79,7 +79,7 @@ impl Bench {
             deadline_ms: None,
             runs: Default::default(),
             trace: None,
-            mount: None,
+            proof: None,
         });
     }
 
@@ -140,7 +140,7 @@ fn lease_of_another_epoch_is_refused() {
         deadline_ms: None,
         runs: Default::default(),
         trace: None,
-        mount: None,
+        proof: None,
     });
     assert!(matches!(&bench.sent()[..], [WorkerEvent::ShardRejected { lease, .. }] if *lease == stale));
     assert!(bench.executed.is_empty());
@@ -438,7 +438,7 @@ fn a_namespace_with_nothing_running_does_not_wait_for_a_long_shard_of_another() 
             deadline_ms: None,
             runs: Default::default(),
             trace: None,
-            mount: None,
+            proof: None,
         });
     };
     bench.lease(0, ShardInput::Generated);

@@ -4,7 +4,7 @@ use super::DispatcherState;
 use crate::dispatcher::ending::Ending;
 use crate::dispatcher::phase::JobPhase;
 use crate::dispatcher::recording::CompletedOutput;
-use crate::dispatcher::serving;
+use crate::dispatcher::{reducing, serving};
 use crate::jobs::entry::JobEntry;
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::ServiceError;
@@ -15,8 +15,9 @@ use quipu_master_stages::graph::{FinalStage, StageGraph, StageOutput, StageStart
 use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::Lease;
+use quipu_scheduler::storage::StorageEvent;
 use quipu_scheduler::{JobOutcome, JobPlan, RowRange, SchedulerEvent};
-use quipu_spec::ids::JobId;
+use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::stage::Stage;
 
 impl DispatcherState {
@@ -90,7 +91,29 @@ impl DispatcherState {
         entry.update(|view| view.estimates = estimates);
         self.outputs.begin_commit(entry.id);
         self.follow_outputs();
+        self.step_storage(StorageEvent::CommitDue { job: entry.id });
         Ok(())
+    }
+
+    /// Has the files that a commit has not found written again, by workers that pass a new check of their storage.
+    pub(super) fn files_lost(&mut self, worker: WorkerId, lease: Lease, positions: &[u64], reason: String) {
+        let job = lease.job.owner();
+        self.attempt_ended(&lease, AttemptOutcome::Returned, Some(&reason));
+        if lease.job == Stage::Commit.id(job)
+            && self.core.wants(&lease)
+            && self.stop_stage(job, Stage::Commit)
+            && let (Some(entry), Some(graph)) = (self.ctx.job(job), self.stages.get_mut(&job))
+        {
+            tracing::warn!(job_id = %job, error = reason, "files of a job are lost");
+            let rewritten = graph.lose_files(positions, reason);
+            self.step_storage(StorageEvent::FilesLost { job });
+            match rewritten {
+                Ok(()) if entry.admitted.workers_merge() => reducing::prepare_stage(&self.ctx, &entry),
+                Ok(()) => self.follow_stages(&entry),
+                Err(error) => self.fail_job(job, error),
+            }
+        }
+        self.step(SchedulerEvent::ShardRejected { worker, lease });
     }
 
     /// Interrupts a stage. Returns false if it was not active.

@@ -72,6 +72,7 @@ impl DispatcherState {
             }
             WorkerEvent::RunLost { lease, source } => self.run_lost(worker, lease, &source),
             WorkerEvent::StorageFailed { lease, fault } => self.storage_failed(worker, lease, fault),
+            WorkerEvent::FilesLost { lease, positions, reason } => self.files_lost(worker, lease, &positions, reason),
             WorkerEvent::StorageProbed { probe, answer } => {
                 self.step_storage(StorageEvent::Answered { from: ProbedNode::Worker(worker), probe, answer });
             }

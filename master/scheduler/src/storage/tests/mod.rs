@@ -5,7 +5,7 @@ mod world;
 
 use super::{ProbedNode, StorageEvent};
 use quipu_spec::error::Code;
-use quipu_spec::ids::JobId;
+use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::storage::{StorageContent, StorageNeeds, StorageProblem};
 use world::{BUCKET, FOLDER, INPUT, SHARED, Site, World};
 
@@ -351,17 +351,71 @@ fn a_master_that_cannot_reach_a_bucket_delays_only_one_job() {
     assert_eq!(world.master_probes, 1);
 }
 
-#[test]
-fn a_bucket_is_probed_again_before_the_commit_of_a_long_job() {
-    let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
+/// Starts the checks of a job that has no shards and never ends, and waits for less than the age of a proof.
+fn start_writing(world: &mut World) -> JobId {
     let job = JobId(7);
     let needs = StorageNeeds { inputs: Vec::new(), output: Some(BUCKET.into()) };
     world.step(StorageEvent::JobStarted { job, needs });
+    world.pass(500);
+    job
+}
+
+fn sees_its_mark(world: &mut World, job: JobId, worker: WorkerId) -> bool {
+    let mark = world.checks.mark_of(job, worker).expect("the worker has passed");
+    let disk = world.sites[&ProbedNode::Worker(worker)].disk;
+    world.disk(disk).marks.contains(&mark)
+}
+
+#[test]
+fn a_bucket_is_probed_again_before_the_commit_of_a_long_job() {
+    let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
+    let job = start_writing(&mut world);
     world.pass(5_000);
     let worker = world.workers()[0];
     world.set(worker, Site::in_store(1));
-    world.step(StorageEvent::InputsRead { job });
+    world.step(StorageEvent::CommitDue { job });
     assert_eq!(world.checks.mount_of(job, worker), None);
     world.pass(500);
+    assert_eq!(blamed(&world), ["w1"]);
+}
+
+#[test]
+fn a_mark_in_a_bucket_outlives_later_rounds_but_not_its_job() {
+    let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
+    let (job, worker) = (start_writing(&mut world), world.workers()[0]);
+    let mark = world.checks.mark_of(job, worker);
+    // The fault of this worker repeats the round.
+    world.join(Site::in_store(1));
+    world.pass(20_000);
+    assert_eq!(world.checks.mark_of(job, worker), mark);
+    assert!(sees_its_mark(&mut world, job, worker));
+    world.step(StorageEvent::JobEnded { job });
+    world.set(world.workers()[2], Site::in_store(SHARED));
+    world.pass(20_000);
+    assert!(world.disk(SHARED).marks.is_empty());
+}
+
+#[test]
+fn lost_files_have_all_workers_probed_again() {
+    let mut world = in_bucket(Site::in_store(SHARED), &[SHARED, SHARED]);
+    let (job, workers) = (start_writing(&mut world), world.workers());
+    world.set(workers[0], Site::in_store(1));
+    world.step(StorageEvent::FilesLost { job });
+    assert_eq!(world.checks.mount_of(job, workers[0]), None);
+    world.pass(500);
+    assert_eq!(blamed(&world), ["w1"]);
+    assert!(sees_its_mark(&mut world, job, workers[1]));
+}
+
+#[test]
+fn a_lone_worker_needs_a_witness_to_write_lost_files_again() {
+    let mut world = in_bucket(Site { stopped_until: 600_000, ..Site::in_store(SHARED) }, &[SHARED]);
+    write(&mut world).unwrap();
+    let (job, worker) = (start_writing(&mut world), world.workers()[0]);
+    assert!(sees_its_mark(&mut world, job, worker));
+    world.set(worker, Site::in_store(1));
+    world.step(StorageEvent::FilesLost { job });
+    world.pass(5_000);
+    assert_eq!(world.checks.mount_of(job, worker), None);
     assert_eq!(blamed(&world), ["w1"]);
 }
