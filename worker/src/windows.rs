@@ -50,6 +50,11 @@ pub(crate) fn lookups(reader: RunReader<'_>, rows: &Range<u64>) -> Result<Vec<Ar
             all.insert(&scan.name, values_of(scan, &read(&own, value_keys(scan, rows))?, &failures)?);
         }
     }
+    if let Stage::Window(level, _) = stage {
+        // The keys of the other lookups may wait for this pass.
+        let needed = &pass_of(task, level)?.arguments.spec().lookups;
+        all.retain(|name, _| needed.contains_key(*name));
+    }
     Ok(all.into_values().collect())
 }
 

@@ -6,20 +6,15 @@ use crate::library::error::Error;
 use crate::library::output::Output;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use quipu_api::driver::{self, EvalRunner, PassRunner, WorkbookRun};
+use quipu_api::driver::{self, EvalRunner};
 use quipu_api::eval::{EvalRequest, Evaluated, Outcome};
 use quipu_api::service::{JobService, JobView, ServiceError, SubmitRequest};
-use quipu_api::workbook::WorkbookRequest;
-use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::render::EvalOutcome;
-use quipu_calc::workbook::BookPass;
 use quipu_node::config::{Config, LimitsConfig, WorkerConfig};
-use quipu_plan::{JobTables, take_row_window};
+use quipu_plan::JobTables;
 use quipu_spec::access::Caller;
-use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
-use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat, TableInput};
-use std::collections::BTreeMap;
+use quipu_spec::job::{JobKind, JobSpec, OnError, RowFormat};
 use std::sync::Arc;
 
 /// A cluster that runs jobs. Cheap to clone.
@@ -106,20 +101,6 @@ impl Cluster {
         Ok(Running { id, service: Arc::clone(&self.service), _tables: None })
     }
 
-    /// Runs the passes of a workbook, and keeps its results in memory by their names.
-    pub async fn run_workbook(&self, request: WorkbookRequest) -> Result<BTreeMap<String, Output>, Error> {
-        let namespace = request.namespace.clone();
-        let functions = self.service.functions(Some(&namespace)).await?;
-        let library: FunctionLibrary = functions.into_iter().map(|function| function.definition).collect();
-        // The cluster holds each pass to its own limits.
-        let (plan, tables) = request.plan(&FormulaLimits::CEILING, |book| {
-            book.complete(|symbols, formulas| add_needed(&mut symbols.definitions, &[&library], formulas));
-        });
-        let run = WorkbookRun::start(Arc::clone(&self.service), namespace, &plan, tables).await?;
-        let results = run.run(&plan.passes, &mut InMemory(self)).await?;
-        Ok(results.into_iter().collect())
-    }
-
     /// Runs a job to its end and keeps its whole output in memory.
     pub async fn run(&self, spec: JobSpec) -> Result<Output, Error> {
         self.submit(spec).await?.output().await
@@ -141,33 +122,6 @@ impl EvalRunner for InMemory<'_> {
         let output = self.0.run(spec).await?;
         let read = |line| serde_json::from_str(line).map_err(|error| Error::Results(format!("{line}: {error}")));
         output.text().lines().map(read).collect()
-    }
-}
-
-impl PassRunner for InMemory<'_> {
-    type Output = Output;
-    type Collected = Output;
-    type Error = Error;
-
-    async fn totals(&self, _pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Error> {
-        let output = self.0.run(spec).await?;
-        Ok((output.job().id, output.text().into()))
-    }
-
-    async fn run(&mut self, pass: &BookPass, mut spec: JobSpec) -> Result<Output, Error> {
-        match take_row_window(&mut spec, pass.limit) {
-            Some(window) => self.0.run_window(spec, &window).await,
-            None => self.0.run(spec).await,
-        }
-    }
-
-    async fn collect(&mut self, _pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>, Output), Error> {
-        let output = self.0.run(spec).await?;
-        Ok((output.job().id, output.text().into(), output))
-    }
-
-    async fn deliver(&mut self, _pass: &BookPass, output: Output, _table: TableInput) -> Result<Output, Error> {
-        Ok(output)
     }
 }
 

@@ -7,3 +7,4 @@ pub mod output;
 mod queries;
 #[cfg(test)]
 mod tests;
+mod workbooks;

@@ -50,10 +50,16 @@ impl Cluster {
         Ok(self.submit(spec).await?.keeping(tables))
     }
 
-    async fn prepare(&self, query: &Query, resolution: Resolution) -> Result<PreparedJob, ServiceError> {
+    /// Returns a planner with the rights of this process, and the warnings that it collects.
+    pub(super) fn planner(&self) -> (Planner, Arc<CollectedWarnings>) {
         let (config, warnings) = (self.config(), Arc::new(CollectedWarnings::default()));
         let opener = TableOpener::for_user(&config.limits, Cancel::default(), warnings.clone());
         let planner = Planner { service: Arc::clone(self.service()), is_remote: !self.is_embedded(), config, opener };
+        (planner, warnings)
+    }
+
+    async fn prepare(&self, query: &Query, resolution: Resolution) -> Result<PreparedJob, ServiceError> {
+        let (planner, warnings) = self.planner();
         let options = PlanOptions { start: JobStart::AfterColumns, resolution, ..PlanOptions::default() };
         let mut job = planner.prepare(query, &options).await?;
         for warning in job_warnings(&job.spec, &planner.config.limits.formula)? {

@@ -74,7 +74,7 @@ pub struct WorkbookTables {
     pub lookups: BTreeMap<String, LookupTable>,
     /// By the name of the lookup; the input has none.
     pub texts: Vec<(Option<String>, TableSchema, String)>,
-    /// About the tables that a master has opened.
+    /// About the tables that were opened by their paths.
     pub warnings: Vec<String>,
 }
 
@@ -96,21 +96,33 @@ impl WorkbookTables {
     }
 }
 
+/// Returns the text of an included file by its path, or why it cannot be read.
+pub type ReadIncluded<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+
 impl WorkbookRequest {
     /// Reads and plans the workbook; `complete` gives it the functions of its namespace.
     pub fn plan(self, limits: &FormulaLimits, complete: impl FnOnce(&mut Workbook)) -> (BookPlan, WorkbookTables) {
-        self.plan_with(limits, complete, |_, _| {})
+        self.plan_with(limits, None, complete, |_, _| {})
     }
 
-    /// The same, where `open` adds the tables that the request does not hold, or records why it cannot.
+    /// The same, where `open` adds the tables that the request does not hold, or records why it cannot. A workbook that lies
+    /// in a directory has `include`, which reads its other files, and no absolute paths.
     pub fn plan_with(
         self,
         limits: &FormulaLimits,
+        include: Option<ReadIncluded<'_>>,
         complete: impl FnOnce(&mut Workbook),
         open: impl FnOnce(&mut Workbook, &mut WorkbookTables),
     ) -> (BookPlan, WorkbookTables) {
-        let read = |path: &str| self.files.get(path).cloned().ok_or_else(|| "it is not among the files".to_owned());
-        let mut book = Workbook::read_for_cluster("workbook", &self.workbook, limits, &read);
+        let read = |path: &str| match (self.files.get(path), include) {
+            (Some(text), _) => Ok(text.clone()),
+            (None, Some(include)) => include(path),
+            (None, None) => Err("it is not among the files".to_owned()),
+        };
+        let mut book = match include {
+            Some(_) => Workbook::read("workbook", &self.workbook, limits, &read),
+            None => Workbook::read_for_cluster("workbook", &self.workbook, limits, &read),
+        };
         complete(&mut book);
         for (name, value) in self.variables.0 {
             if let Err(message) = book.set_variable(&name, value) {

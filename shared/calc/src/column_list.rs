@@ -9,14 +9,17 @@ use quipu_reduce::split_name;
 pub struct RenameSyntaxError;
 
 /// Splits a group key `NAME=FORMULA` into its parts, which keep their blanks. A comparison has no name, and neither has a
-/// chain of assignments.
+/// chain of assignments, or a formula with an `=` in a comment.
 pub fn parse_key(text: &str) -> (Option<String>, String) {
     let split = match leading_quoted(text) {
         Some((name, length)) => {
             let rest = text[length..].trim_start().strip_prefix('=').filter(|rest| !rest.starts_with('='));
             rest.map(|rest| (name, rest))
         }
-        None => split_name(text).0.and(text.split_once('=')).map(|(name, rest)| (name.to_owned(), rest)),
+        None => {
+            let name = split_name(text).0.filter(|name| !name.contains("//") && !name.contains("/*"));
+            name.and(text.split_once('=')).map(|(name, rest)| (name.to_owned(), rest))
+        }
     };
     let has_chain = |formula: &str| formula.split('"').step_by(2).any(|code| code.contains(';'));
     match split.filter(|(_, formula)| !has_chain(formula)) {
@@ -69,6 +72,7 @@ mod tests {
             ("`a=b`=x", Some("a=b"), "x"),
             ("x == 1", None, "x == 1"),
             ("x>=1", None, "x>=1"),
+            ("x // 1=north", None, "x // 1=north"),
             ("`a=b` == 1", None, "`a=b` == 1"),
             ("t = x; t", None, "t = x; t"),
         ] {

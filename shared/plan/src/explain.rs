@@ -124,8 +124,8 @@ fn begin_stage(
     let mut stage = PlanStage::new(kind);
     stage.push("read", [rows(job, &program, tables)]);
     for (name, table) in &tables.lookups {
-        let keys = job.lookups.get(name).into_iter().flat_map(|lookup| lookup.join.compared());
-        let keys = Vec::from_iter(keys.map(|key| key.column.as_str())).join(", ");
+        let Some(lookup) = job.lookups.get(name) else { continue };
+        let keys = Vec::from_iter(lookup.join.compared().map(|key| key.column.as_str())).join(", ");
         stage.push("lookup", [format!("{name}: {} by {keys}", table.name)]);
     }
     let (formula, name) = match &job.kind {

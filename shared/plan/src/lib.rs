@@ -12,6 +12,7 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod advice;
+mod book_folder;
 mod caveats;
 mod empty;
 mod error;
@@ -29,6 +30,7 @@ mod upload;
 mod warnings;
 mod workbook;
 
+pub use book_folder::{BookFolder, read_workbook_text};
 pub use caveats::{ColumnCaveat, column_warnings};
 pub use error::PlanError;
 pub use explain::{PlanOperation, PlanStage};

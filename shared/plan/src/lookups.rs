@@ -3,7 +3,7 @@
 use crate::{JobTables, OpenTable, PlanError, TableOpener};
 use quipu_calc::lookup::{LoadedLookup, check_size, describe_table, with_lookup_options};
 use quipu_calc::table::ColumnRole;
-use quipu_calc::totals::with_placeholders;
+use quipu_calc::totals::{has_call_in_lookup_key, with_placeholders};
 use quipu_dataset::{TableUse, format_of_extension};
 use quipu_node::config::Config;
 use quipu_spec::dataset::PartPlace;
@@ -139,6 +139,10 @@ impl TableOpener {
             return Ok(());
         }
         let limits = &self.limits.formula;
+        if has_call_in_lookup_key(spec, limits) {
+            // The first rows alone do not give such a key.
+            return Ok(());
+        }
         let Ok((spec, _)) = with_placeholders(spec, limits) else { return Ok(()) };
         let warnings = table.local(config).unmatched_lookups(&spec, &self.load_lookups(&spec, tables)?, limits);
         warnings.iter().for_each(|warning| self.observer.warn(warning));

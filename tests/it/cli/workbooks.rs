@@ -257,3 +257,18 @@ fn the_schema_has_the_keys_that_are_read() {
         assert!(error.contains(&format!("known here: {}\n", keys.join(", "))), "{keys:?}: {error}");
     }
 }
+
+#[test]
+fn dialect_options_may_be_lists_or_false() {
+    let options = "input.delimiter = [';']\ninput.null = ['NA,none', '-']\ninput.names = ['a,b', 'c']
+                   input.skip_lines = false\ninput.sheet = false\ninput.pad = []";
+    let desk = Desk::new(&format!("{options}\nreduce = {{ cells = 'count(b)', total = 'sum(b)' }}"));
+    let desk = desk.with("t.csv", "p;1;q\np;NA;q\np;none;q\np;-;q\np;2;q\n");
+    assert_eq!(desk.run("run b.toml -O plain").ok(), "2\n3\n");
+}
+
+#[test]
+fn sum_of_an_empty_column_is_a_number() {
+    let desk = Desk::new("set.y = 'x + sum(extra)'").with("t.csv", "x,extra\n1,\n2,\n");
+    assert_eq!(desk.run("run b.toml").ok(), "x,extra,y\n1,,1\n2,,2\n");
+}

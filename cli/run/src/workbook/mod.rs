@@ -3,60 +3,19 @@
 mod run;
 mod trial;
 
+pub use quipu_plan::BookFolder;
 pub use run::WorkbookCommand;
 
 use crate::failure::{Exit, Failure};
 use crate::{Context, Session};
 use quipu_calc::formula::FunctionLibrary;
 use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable, Workbook};
-use quipu_plan::{JobTables, OpenTable, workbook_table_use};
+use quipu_plan::{JobTables, OpenTable, TableOpener, read_workbook_text, workbook_table_use};
 use quipu_spec::error::Code;
-use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::Scalar;
 use quipu_spec::query::TableSource;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
-
-/// The folder of a workbook, which none of its paths may leave.
-#[derive(Clone)]
-pub struct BookFolder(pub PathBuf);
-
-impl BookFolder {
-    /// Where a path of the workbook is. Its text was checked when the workbook was read; here its links are.
-    pub fn resolve(&self, path: &str) -> Result<PathBuf, String> {
-        if path.contains("://") {
-            return Ok(path.into());
-        }
-        let folder = Path::new(".").join(&self.0).canonicalize().map_err(|error| error.to_string())?;
-        let whole = folder.join(path);
-        // An output need not be there yet.
-        let there = whole.ancestors().find(|part| part.symlink_metadata().is_ok()).unwrap_or(&whole);
-        match there.canonicalize() {
-            // A file of this name is not standard input.
-            Ok(real) if real.starts_with(&folder) => Ok(if path == "-" { whole } else { self.0.join(path) }),
-            _ => Err(format!("{path} follows a symbolic link that leads out of the workbook's directory")),
-        }
-    }
-
-    /// Reads a workbook of this folder from its text.
-    pub fn read(&self, name: &str, text: &str, limits: &FormulaLimits) -> Workbook {
-        let read = |path: &str| read_text(&self.resolve(path)?, limits).map_err(|error| error.to_string());
-        Workbook::read(name, text, limits, &read)
-    }
-}
-
-/// The text of a file, or enough of it to show that it is too long.
-fn read_text(path: &Path, limits: &FormulaLimits) -> io::Result<String> {
-    if !path.metadata()?.is_file() {
-        return Err(io::Error::other("it is not a file"));
-    }
-    let (mut bytes, max) = (Vec::new(), limits.effective().workbook_bytes_max);
-    if File::open(path)?.take(max as u64 + 1).read_to_end(&mut bytes)? > max {
-        return Ok(String::from_utf8_lossy(&bytes).into_owned());
-    }
-    String::from_utf8(bytes).map_err(io::Error::other)
-}
 
 /// A workbook with those of its tables that have been opened.
 pub struct OpenBook {
@@ -76,7 +35,7 @@ impl OpenBook {
         variables: &[(String, Scalar)],
     ) -> Result<Self, Failure> {
         let limits = &session.formula_limits;
-        let text = read_text(path, limits).map_err(|error| Failure::read(&error, &path.display()))?;
+        let text = read_workbook_text(path, limits).map_err(|error| Failure::read(&error, &path.display()))?;
         let folder = BookFolder(path.parent().map(Path::to_owned).unwrap_or_default());
         let mut book = folder.read(&path.file_name().unwrap_or_default().to_string_lossy(), &text, limits);
         let of_cluster = session.cluster_functions(context).await?;
@@ -124,22 +83,16 @@ impl OpenBook {
     }
 
     async fn open_table(&self, session: &Session, table: &BookTable, given: &[PathBuf]) -> Result<OpenTable, Failure> {
-        let paths = match given {
-            [] => table.paths.iter().map(|path| self.folder.resolve(path)).collect(),
-            given => Ok(given.to_vec()),
-        };
-        let source = TableSource { paths: paths.map_err(Failure::usage)?, ..table.options.clone() };
         let usage = workbook_table_use(&self.book, &self.partition_by, &session.formula_limits);
-        let opened = session
-            .signals
-            .interruptible(session.planner.blocking(move |opener| opener.open_and_warn(&source, usage)))
-            .await?;
-        // A folder or a pattern may have links among its files.
-        for name in opened.names().filter(|_| given.is_empty()) {
-            let within = Path::new(name).strip_prefix(&self.folder.0).ok().and_then(Path::to_str);
-            self.folder.resolve(within.unwrap_or(name)).map_err(Failure::usage)?;
-        }
-        Ok(opened)
+        let (folder, table, paths) = (self.folder.clone(), table.clone(), given.to_vec());
+        let open = move |opener: &TableOpener| {
+            if paths.is_empty() {
+                folder.open_table(opener, &table, usage)
+            } else {
+                opener.open_and_warn(&TableSource { paths, ..table.options }, usage)
+            }
+        };
+        session.signals.interruptible(session.planner.blocking(open)).await
     }
 
     /// Reads the lookups, and records their duplicate keys and overlapping ranges as errors of the workbook.

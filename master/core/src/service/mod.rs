@@ -482,6 +482,7 @@ impl JobService for MasterService {
         let plan = move || {
             request.plan_with(
                 &admission.limits.formula,
+                None,
                 |book| book.complete(|symbols, formulas| admission.complete(&namespace, symbols, formulas)),
                 |book, tables| quipu_plan::open_shared_tables(book, tables, &admission.table_access(&namespace)),
             )

@@ -5,7 +5,7 @@ use crate::service::{Code, JobService, ServiceError};
 use crate::workbook::WorkbookTables;
 use futures_util::{StreamExt, stream};
 use quipu_calc::lookup::describe_table;
-use quipu_calc::workbook::{BookPass, BookPlan};
+use quipu_calc::workbook::{BookPass, BookPlan, KeyTotals};
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
@@ -100,16 +100,18 @@ impl WorkbookRun {
         passes: &[BookPass],
         runner: &mut R,
     ) -> Result<Vec<(String, R::Output)>, R::Error> {
-        let (mut results, mut is_pinned) = (Vec::new(), false);
+        let (mut results, mut key_totals, mut is_pinned) = (Vec::new(), KeyTotals::default(), false);
         for pass in passes {
             runner.starting(pass);
             let mut spec = self.job(pass);
+            key_totals.bind(pass, &mut spec);
             let shared = &*runner;
             // The cluster applies its own limits to each job.
             bind_totals_with(&*self.service, &mut spec, &FormulaLimits::CEILING, |job| shared.totals(pass, job))
                 .await?;
             // The planner makes a pass only if it is read or requested.
             let output = if pass.is_read {
+                key_totals.remember(pass, &spec);
                 pin_local_files(&mut spec);
                 let (job, bytes, collected) = runner.collect(pass, spec.clone()).await?;
                 if !std::mem::replace(&mut is_pinned, true) {

@@ -12,8 +12,8 @@ use quipu_spec::stage::WINDOW_LEVELS_MAX;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-/// How deep totals and window functions may be nested together. Each level reads the whole input.
-const LEVELS_MAX: usize = 32;
+/// How deep totals and window functions may be nested together: a job has no more of them. Each level reads the whole input.
+const LEVELS_MAX: usize = quipu_reduce::REDUCTIONS_MAX;
 
 /// The calls around a part of a formula.
 #[derive(Clone, Copy, Default)]
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_call_is_refused_one_level_beyond_its_limit() {
-        for (open, close, limit) in [("cumsum(", ")", 16), ("over(sum(", "), g)", 16), ("mean(x + ", ")", 32)] {
+        for (open, close, limit) in [("cumsum(", ")", 16), ("over(sum(", "), g)", 16), ("mean(x + ", ")", 64)] {
             let nested = |depth: usize| job(format!("{}x{}", open.repeat(depth), close.repeat(depth)));
             assert!(!is_refused(&nested(limit)), "{open}");
             assert!(is_refused(&nested(limit + 1)), "{open}");

@@ -3,7 +3,8 @@
 //! A job cannot compute its own totals. Its client runs a [`TotalsPass`] first, which binds each total as a variable whose
 //! name is the text of the call. Rows are filtered by the condition, and then by `unique`. A total covers the rows that reach the
 //! first filter that reads it, or else those that pass both.
-//! [Window functions](crate::windows) are found and ordered in the same way, but are stages of their job.
+//! [Window functions](crate::windows) are found and ordered in the same way, but are stages of their job. A formula that reads
+//! a lookup also reads its keys, which may have either.
 
 pub use super::nesting::check_nesting;
 use super::nesting::windows_too_deep;
@@ -19,7 +20,7 @@ use quipu_reduce::{REDUCTIONS_MAX, result_type, split_list};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{
-    Aggregate, ColumnType, JobKind, JobSpec, QuantileMethod, QueueOptions, Reduction, RowFormat, SortKey,
+    Aggregate, ColumnType, JobKind, JobSpec, QuantileMethod, QueueOptions, Reduction, RowFormat, Scalar, SortKey,
 };
 use quipu_spec::lookup::JobLookup;
 use quipu_spec::stage::WINDOW_LEVELS_MAX;
@@ -62,6 +63,11 @@ pub fn has_earlier_pass(spec: &JobSpec, limits: &FormulaLimits) -> bool {
     let lacks_schema = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.columns.is_empty());
     let spec = with_complete_groups(spec);
     Finder::new(&spec, limits).and_then(|finder| Finder { lacks_schema, ..finder }.first_call()).is_some()
+}
+
+/// Whether the key of a lookup reads a window function or a total that is not bound.
+pub fn has_call_in_lookup_key(spec: &JobSpec, limits: &FormulaLimits) -> bool {
+    Finder::new(spec, limits).is_some_and(|finder| !finder.reach_of_keys(spec.lookups.values()).totals.is_empty())
 }
 
 /// A job that computes totals for another job.
@@ -107,12 +113,24 @@ impl TotalsPass {
     ) -> Result<(), CompileError> {
         for (name, ty) in JobProgram::compile(&self.job, limits, TierChoice::Auto)?.result_shape().aggregates() {
             let value = &document["result"][name];
-            spec.bindings.push((name.clone(), scalar_of_json(value, *ty)));
-            spec.null_types.extend(ty.filter(|_| value.is_null()).map(|ty| (name.clone(), ty)));
-            spec.symbols.vars_only.iter_mut().for_each(|allowed| allowed.push((name.clone(), None)));
+            let total = self.job.aggregates.iter().find(|total| total.name.as_ref() == Some(name));
+            let ty = ty.map(|ty| total.map_or(ty, |total| total_type(&total.reduction, ty)));
+            bind_total(spec, name, scalar_of_json(value, ty), ty.filter(|_| value.is_null()));
         }
         Ok(())
     }
+}
+
+/// Returns the type of a total whose reduction has this `result` type. An empty column counts as strings, and its sum is 0.
+fn total_type(reduction: &Reduction, result: ColumnType) -> ColumnType {
+    if matches!((reduction, result), (Reduction::Sum, ColumnType::String)) { ColumnType::Int } else { result }
+}
+
+/// Binds the total whose text is `name`. `null_type` is its type if its value is null.
+pub(crate) fn bind_total(spec: &mut JobSpec, name: &str, value: Scalar, null_type: Option<ColumnType>) {
+    spec.bindings.push((name.to_owned(), value));
+    spec.null_types.extend(null_type.map(|ty| (name.to_owned(), ty)));
+    spec.symbols.vars_only.iter_mut().for_each(|allowed| allowed.push((name.to_owned(), None)));
 }
 
 /// Returns `spec` with each unbound total as a null of its type, and the passes that would compute them. Such a job can be
@@ -151,6 +169,10 @@ pub fn bound_total(spec: &JobSpec) -> Option<&str> {
 
 fn condition_of(spec: &JobSpec) -> Option<&str> {
     if let JobKind::Map { condition, .. } = &spec.kind { condition.as_deref() } else { None }
+}
+
+fn lookup_keys(spec: &JobSpec) -> impl Iterator<Item = &str> {
+    spec.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| key.on.as_str())
 }
 
 /// Returns the aggregate that a call of `name` is in a row formula, as far as its text tells.
@@ -201,6 +223,10 @@ impl PassCall {
         Self { text: text.to_owned(), formulas, kind: CallKind::Window(window) }
     }
 
+    pub(crate) fn is_window(&self) -> bool {
+        matches!(self.kind, CallKind::Window(_))
+    }
+
     pub(crate) fn needs_order(&self) -> bool {
         matches!(&self.kind, CallKind::Window(Ok(window)) if window.needs_order())
     }
@@ -211,7 +237,7 @@ impl PassCall {
             CallKind::Total(total) => {
                 let is_count = matches!(total.reduction, Reduction::Count | Reduction::Distinct);
                 let of = if is_count { Some(ColumnType::Int) } else { types.first().and_then(|ty| ty.in_groups()) };
-                Ok(of.map(|of| result_type(&total.reduction, of)))
+                Ok(of.map(|of| total_type(&total.reduction, result_type(&total.reduction, of))))
             }
             CallKind::Window(window) => {
                 let window = window.as_ref().map_err(CompileError::clone)?;
@@ -260,7 +286,7 @@ impl<'a> Finder<'a> {
     fn new(spec: &'a JobSpec, limits: &'a FormulaLimits) -> Option<Self> {
         let named = named_formulas(spec).map(|(_, text)| text);
         let keys = spec.unique.iter().flatten().chain(spec.order_by.iter().map(|key| &key.column)).map(String::as_str);
-        let texts = named.chain(condition_of(spec)).chain(unnamed_formulas(spec)).chain(keys);
+        let texts = named.chain(condition_of(spec)).chain(unnamed_formulas(spec)).chain(keys).chain(lookup_keys(spec));
         let sites = texts
             .filter(|text| text.contains('('))
             .flat_map(|text| call_sites(text, limits).into_iter().map(move |site| (site.name, &text[site.range])));
@@ -285,7 +311,8 @@ impl<'a> Finder<'a> {
 
     /// The formulas of rows, each with its name if it has one.
     fn formulas(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
-        let unnamed = condition_of(self.spec).into_iter().chain(unnamed_formulas(self.spec));
+        let unnamed =
+            condition_of(self.spec).into_iter().chain(unnamed_formulas(self.spec)).chain(lookup_keys(self.spec));
         named_formulas(self.spec).chain(unnamed.map(|text| ("", text)))
     }
 
@@ -405,9 +432,27 @@ impl<'a> Finder<'a> {
                 {
                     pending.push((name, (*text).to_owned()));
                 }
+                if let Some(lookup) = self.lookup_of(&variable) {
+                    pending.extend(lookup.join.compared().map(|key| ("", key.on.clone())));
+                }
             }
         }
         reach
+    }
+
+    /// Returns the lookup whose column `variable` is.
+    fn lookup_of(&self, variable: &str) -> Option<&'a JobLookup> {
+        let spec = self.spec;
+        if let Some((name, column)) = variable.split_once('.') {
+            let lookup = spec.lookups.get(name)?;
+            return lookup.table.schema.columns.iter().any(|own| own.variable == column).then_some(lookup);
+        }
+        let lookup = spec.lookups.get(variable)?;
+        let is_hidden = self.named.contains_key(variable)
+            || self.definitions.name_table().column(variable).is_some()
+            || generated(spec).any(|name| name == variable)
+            || spec.bindings.iter().any(|(name, _)| name == variable);
+        (!is_hidden).then_some(lookup)
     }
 
     fn reach_of_keys<'l>(&self, lookups: impl IntoIterator<Item = &'l JobLookup>) -> Reach<'a> {
@@ -456,9 +501,9 @@ impl<'a> Finder<'a> {
         needed.extend(of_order.named.iter().filter(|_| !order.is_empty()));
         let mut lookups = self.spec.lookups.clone();
         let mut of_keys = self.reach_of_keys(lookups.values());
-        if !totals.is_empty() && !of_keys.totals.is_empty() {
-            // With a key that waits for these totals, their job would need itself as an earlier pass.
-            lookups.retain(|_, lookup| self.reach_of_keys([&*lookup]).totals.iter().all(|(owner, _)| owner.is_empty()));
+        if !of_keys.totals.is_empty() {
+            // This pass reads no lookup whose key still waits for a call, and could not compute that key.
+            lookups.retain(|_, lookup| self.reach_of_keys([&*lookup]).totals.is_empty());
             of_keys = self.reach_of_keys(lookups.values());
         }
         needed.extend(of_keys.named);

@@ -9,7 +9,6 @@ use crate::ordering::{formula_of, is_computation, row_variable, variable_named};
 use crate::row_number::{ROW_NUMBER, reads_row_number};
 use crate::totals::{PassCall, calls_of, check_nesting};
 use quipu_formula::FormulaType;
-use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, JobKind, JobSpec};
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use std::collections::HashSet;
@@ -139,17 +138,5 @@ impl CellGraph<'_> {
             Ok(ty) => self.nodes[place].cell.ty = ty,
             Err(error) => self.refuse(&at, error.code(), error.to_string()),
         }
-    }
-
-    /// Refuses a call among the keys by which rows are looked up, where a job would not compute it.
-    pub(super) fn refuse_calls_in_keys(&mut self, keys: usize) {
-        let node = &self.nodes[keys];
-        let Some(call) = node.reads.iter().find_map(|read| self.nodes[*read].call.as_ref()) else { return };
-        let message = format!(
-            "{}: {:.80} cannot be part of a key that is looked up; name a total under [reduce], or use over(..)",
-            node.cell.name, call.text
-        );
-        let at = node.at.clone();
-        self.refuse(&at, Code::BadLookup, message);
     }
 }

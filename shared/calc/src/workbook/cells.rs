@@ -441,7 +441,6 @@ impl<'b> CellGraph<'b> {
     }
 
     fn check_lookup(&mut self, place: usize) {
-        self.refuse_calls_in_keys(place);
         let node = &self.nodes[place];
         let (owner, at, join) = (node.owner, node.at.clone(), &self.book.lookups[node.owner].join);
         let types: Vec<ColumnType> = node.types.iter().flatten().copied().collect();

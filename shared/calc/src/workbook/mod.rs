@@ -6,14 +6,17 @@
 
 mod calls;
 mod cells;
-mod passes;
+mod key_totals;
+mod plan;
 mod query;
 mod read;
 mod schema;
+mod steps;
 mod values;
 
 pub use cells::{BookCell, BookCellKind};
-pub use passes::{BookPass, BookPlan};
+pub use key_totals::KeyTotals;
+pub use plan::{BookPass, BookPlan};
 pub use query::value_of_earlier_pass;
 pub use schema::json_schema;
 

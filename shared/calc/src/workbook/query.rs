@@ -1,8 +1,8 @@
 //! The job of a pass: a [`Query`], lowered like any other, with the schemas of the tables that are already open.
 
 use super::cells::{CellGraph, ORDER, UNIQUE, keys_name};
-use super::passes::{BookPass, PassDraft};
-use super::{BookCellKind, BookSortKey, ROWS};
+use super::steps::PassDraft;
+use super::{BookCellKind, BookPass, BookSortKey, ROWS};
 use crate::error::CompileError;
 use crate::lookup::GROUP_KEY;
 use crate::lower::lower_without_row_limit;
@@ -11,7 +11,8 @@ use quipu_spec::job::{
     ColumnType, JobKind, JobSpec, RowFormat, SortKey, SymbolPolicy, TableColumn, TableFormat, TableSchema,
 };
 use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable};
-use quipu_spec::query::{Query, QueryFormula, TableSource};
+use quipu_spec::query::{Query, QueryFormula, QueryLookup, TableSource};
+use std::collections::BTreeMap;
 
 /// Begins the names under which passes read the outputs of earlier ones.
 pub(super) const PASS_PREFIX: &str = "_pass";
@@ -34,6 +35,12 @@ fn lookup(schema: &TableSchema, join: LookupJoin) -> JobLookup {
     JobLookup { table: LookupTable { schema: schema.clone(), digest: String::new(), bytes: 0, path: None }, join }
 }
 
+/// The lookup of a query, with its name in place of a path.
+fn query_lookup(name: &str, join: &LookupJoin) -> QueryLookup {
+    let LookupJoin { keys, as_of, to, missing, .. } = join.clone();
+    QueryLookup { table: TableSource::new(name), keys, as_of, to, missing }
+}
+
 impl CellGraph<'_> {
     /// Returns the job of a pass, without the limit of its rows. `earlier` has the values that it reads, by their passes.
     pub(super) fn job(
@@ -43,7 +50,7 @@ impl CellGraph<'_> {
         earlier: &[(&BookPass, &[usize])],
     ) -> Result<JobSpec, CompileError> {
         let (book, mut query) = (self.book, self.query(input, draft));
-        let mut lookups = Vec::new();
+        let mut lookups = BTreeMap::new();
         for (maker, values) in earlier {
             let keys = maker.schema.columns.iter().zip(&maker.spec.by);
             let keys = keys.map(|(column, on)| LookupKey { column: column.variable.clone(), on: on.clone() }).collect();
@@ -52,18 +59,18 @@ impl CellGraph<'_> {
                 query.lets.insert(cell.name.clone(), format!("{}.{column}", maker.lookup_name()));
                 join.columns.push(column);
             }
-            lookups.push((maker.lookup_name(), lookup(&maker.schema, join)));
+            lookups.insert(maker.lookup_name(), lookup(&maker.schema, join));
         }
-        let mut spec = JobSpec { sources: None, ..lower_without_row_limit(&query)? };
+        for node in draft.needs.iter().map(|place| &self.nodes[*place]) {
+            if node.cell.kind == BookCellKind::Lookup && !lookups.contains_key(node.owner) {
+                let lookup = lookup(&self.schemas.lookups[node.owner], book.lookups[node.owner].join.clone());
+                lookups.insert(node.owner.to_owned(), lookup);
+            }
+        }
+        query.lookups = lookups.iter().map(|(name, own)| (name.clone(), query_lookup(name, &own.join))).collect();
+        let mut spec = JobSpec { sources: None, lookups, ..lower_without_row_limit(&query)? };
         if let JobKind::Map { schema, .. } = &mut spec.kind {
             schema.clone_from(input);
-        }
-        spec.lookups.extend(lookups);
-        for node in draft.needs.iter().map(|place| &self.nodes[*place]) {
-            if node.cell.kind == BookCellKind::Lookup && !spec.lookups.contains_key(node.owner) {
-                let lookup = lookup(&self.schemas.lookups[node.owner], book.lookups[node.owner].join.clone());
-                spec.lookups.insert(node.owner.to_owned(), lookup);
-            }
         }
         // In a query, `order_by` may sort the groups instead. Here it must mean the same in every pass.
         if draft.result != ROWS && self.by_name.get(ORDER).is_some_and(|order| draft.needs.contains(order)) {

@@ -15,12 +15,17 @@ use quipu_table::is_identifier;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
 use std::str::FromStr;
-use toml_edit::{ImDocument, Item, TableLike, Value};
+use toml_edit::{Array, ImDocument, Item, TableLike, Value};
 
 const CHARACTER: &str = "one ASCII character, or tab";
 
+/// Returns the text of a string or an integer, which may be the only item of a list.
 fn option_text(entry: &TomlEntry<'_>) -> Option<String> {
-    entry.item.as_str().map(str::to_owned).or_else(|| Some(entry.item.as_integer()?.to_string()))
+    let value = match entry.item.as_array() {
+        Some(list) if list.len() == 1 => list.get(0)?,
+        _ => entry.item.as_value()?,
+    };
+    value.as_str().map(str::to_owned).or_else(|| Some(value.as_integer()?.to_string()))
 }
 
 /// Files of one workbook. Reading recurses over them.
@@ -205,6 +210,10 @@ impl<'a> BookReader<'a> {
             }
             return;
         }
+        let is_off = entry.item.as_bool() == Some(false) || entry.item.as_array().is_some_and(Array::is_empty);
+        if is_off && DIALECT.iter().any(|(key, _)| *key == entry.key) {
+            return;
+        }
         let options = &mut table.options;
         match entry.key {
             "input_format" => options.format = self.option(entry, "csv, ndjson, parquet or arrow"),
@@ -245,12 +254,13 @@ impl<'a> BookReader<'a> {
         self.expect(entry, entry.item.as_bool(), "true or false").unwrap_or(false)
     }
 
-    /// Reads a list of strings, or one string or integer with commas between the items.
+    /// Reads a list of strings, or one string or integer. Commas within a string separate items too.
     fn items(&mut self, entry: &TomlEntry<'_>) -> Vec<String> {
-        match option_text(entry) {
-            Some(text) => text.split(',').map(str::to_owned).collect(),
+        let texts: Vec<String> = match option_text(entry) {
+            Some(text) => vec![text],
             None => self.texts(entry).into_iter().map(|item| item.text).collect(),
-        }
+        };
+        texts.iter().flat_map(|text| text.split(',')).map(str::to_owned).collect()
     }
 
     fn lookup(&mut self, section: &TomlEntry<'_>) {

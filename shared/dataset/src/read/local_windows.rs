@@ -46,6 +46,10 @@ impl<'a> LocalLookups<'a> {
 
     /// Returns the lookups for a shard, in the order of their names.
     pub(super) fn of_rows(&self, rows: &Range<u64>) -> io::Result<Vec<Arc<LoadedLookup>>> {
+        Ok(self.by_name(rows)?.into_values().collect())
+    }
+
+    fn by_name(&self, rows: &Range<u64>) -> io::Result<BTreeMap<&String, Arc<LoadedLookup>>> {
         let read = |chunks: &StoredChunks, keys: Range<u64>| -> io::Result<Vec<Bytes>> {
             chunks.range(keys).flat_map(|(_, all)| all).map(|chunk| self.read(*chunk)).collect()
         };
@@ -58,7 +62,7 @@ impl<'a> LocalLookups<'a> {
                 all.insert(&scan.name, values_of(scan, &chunks, &failures).map_err(io::Error::other)?);
             }
         }
-        Ok(all.into_values().collect())
+        Ok(all)
     }
 
     /// Returns the arguments by partition, and the failed rows by shard.
@@ -69,8 +73,11 @@ impl<'a> LocalLookups<'a> {
             let number = next / LocalTable::SHARD_ROWS;
             let shard = next..rows.min((number + 1) * LocalTable::SHARD_ROWS);
             let input = ProgramInput::Pieces(table.pieces(&shard).map_err(io::Error::other)?);
-            let output =
-                pass.arguments.run_with(shard.clone(), &input, &self.of_rows(&shard)?, &control, &table.memory);
+            let mut lookups = self.by_name(&shard)?;
+            // The keys of the other lookups may wait for this pass.
+            lookups.retain(|name, _| pass.arguments.spec().lookups.contains_key(*name));
+            let lookups = Vec::from_iter(lookups.into_values());
+            let output = pass.arguments.run_with(shard.clone(), &input, &lookups, &control, &table.memory);
             let mut output = output.map_err(io::Error::other)?;
             output.errors.iter_mut().for_each(|error| pass.name_call(error));
             self.write(partition(pass, &output).map_err(io::Error::other)?, &mut arguments)?;

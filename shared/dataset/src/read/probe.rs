@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 impl LocalTable {
     /// Returns a warning for each lookup in which none of the table's first rows finds a row. A job that cannot run has none.
-    /// Stops the index for good.
+    /// No key may read a window function. Stops the index for good.
     pub fn unmatched_lookups(
         &self,
         spec: &JobSpec,

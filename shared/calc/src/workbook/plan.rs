@@ -1,12 +1,9 @@
-//! Assigns the values of groups to passes over the table.
-//!
-//! A pass is a query with one result: the rows, or values of one group, where `[reduce]` is the group without keys. Planning
-//! goes backwards from the results that are wanted. A value that a pass reads is put into a pass of its group that is there
-//! anyway and early enough, and gets a new one only where there is none.
+//! The plan of a workbook: its errors, its cells, and a checked job for each of its [steps](super::steps).
 
-use super::cells::{CellGraph, ORDER, UNIQUE, WHERE, edits_name, keys_name, value_name};
+use super::cells::CellGraph;
 use super::query::PASS_PREFIX;
-use super::{BookCell, BookCellKind, BookError, BookSchemas, BookSpan, REDUCE, ROWS, Workbook};
+use super::steps::PassKey;
+use super::{BookCell, BookError, BookSchemas, BookSpan, REDUCE, ROWS, Workbook};
 use crate::error::CompileError;
 use crate::program::JobProgram;
 use crate::totals::with_placeholders;
@@ -15,11 +12,8 @@ use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, RowFormat, TableInput, TableSchema};
 use quipu_spec::lookup::LookupTable;
 use serde::Serialize;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Passes of one workbook: the last may have a lookup for each of the others.
-const PASSES_MAX: usize = crate::lookup::LOOKUPS_MAX;
 /// The jobs of all passes may take so many times the bytes of a workbook: each has its own functions and schemas.
 const JOBS_FACTOR: usize = 32;
 
@@ -62,6 +56,9 @@ pub struct BookPass {
     /// The bytes of its job as JSON.
     #[serde(skip)]
     pub spec_bytes: usize,
+    /// The texts of its totals that the keys of groups read, where a pass looks those groups up.
+    #[serde(skip)]
+    pub(super) key_totals: Vec<String>,
     /// Its job, without the bytes of tables.
     #[serde(skip)]
     pub(super) spec: JobSpec,
@@ -129,27 +126,6 @@ impl Workbook {
     }
 }
 
-/// Identifies a pass. Passes run in this order.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct PassKey {
-    /// The depth of its deepest value.
-    depth: usize,
-    result: String,
-    /// Whether it filters, sorts or renames its groups, so that other passes cannot look values up in them.
-    is_edited: bool,
-}
-
-#[derive(Default)]
-pub(super) struct PassDraft {
-    pub(super) result: String,
-    pub(super) is_wanted: bool,
-    pub(super) makes: BTreeSet<usize>,
-    /// The cells that it needs for each row.
-    pub(super) needs: BTreeSet<usize>,
-    /// The reduced values that it reads, by the pass that makes them.
-    reads: BTreeMap<PassKey, Vec<usize>>,
-}
-
 impl CellGraph<'_> {
     /// Refuses names of results and of selected columns that are none.
     fn check_results(&mut self, wanted: &[String]) {
@@ -179,15 +155,12 @@ impl CellGraph<'_> {
 
     fn passes(&mut self, input: &TableSchema, wanted: &[String]) -> Option<Vec<BookPass>> {
         let drafts = self.drafts(input, wanted)?;
+        let key_totals = self.totals_in_keys(drafts.values())?;
         let mut passes: BTreeMap<&PassKey, BookPass> = BTreeMap::new();
         let (mut bytes, bytes_max) = (0, JOBS_FACTOR * self.limits.effective().workbook_bytes_max);
         for (key, draft) in &drafts {
             let (number, result) = (passes.len() + 1, key.result.clone());
             let is_read = drafts.values().any(|later| later.reads.contains_key(key));
-            if let Some(keys) = self.by_name.get(&keys_name(&result)).copied().filter(|_| is_read) {
-                self.refuse_calls_in_keys(keys);
-                self.errors.is_empty().then_some(())?;
-            }
             let earlier = Vec::from_iter(draft.reads.iter().map(|(maker, values)| (&passes[maker], &values[..])));
             let spec = self.job(input, draft, &earlier).map_err(|error| self.refuse_pass(&result, &error)).ok()?;
             let at = self.book.groups.get(&result).map(|group| group.at.clone()).unwrap_or_default();
@@ -205,6 +178,7 @@ impl CellGraph<'_> {
                 .and_then(|(job, _)| JobProgram::compile(&job.of_shards(), self.limits, TierChoice::Auto));
             let program = program.map_err(|error| self.refuse_pass(&result, &error)).ok()?;
             draft.needs.union(&draft.makes).for_each(|place| self.nodes[*place].cell.passes.push(number));
+            let own_totals = key_totals.intersection(&draft.needs).map(|place| self.nodes[*place].cell.name.clone());
             let pass = BookPass {
                 number,
                 is_wanted: draft.is_wanted,
@@ -214,6 +188,7 @@ impl CellGraph<'_> {
                 cost_ns: program.row_cost_ns(),
                 schema: self.output_schema(&spec, draft),
                 limit: self.book.edits.get(&result).filter(|_| draft.is_wanted).and_then(|edits| edits.limit),
+                key_totals: own_totals.collect(),
                 result,
                 spec_bytes,
                 spec,
@@ -236,81 +211,5 @@ impl CellGraph<'_> {
         };
         let of_result = edits.map(|edits| &edits.at).or(book.groups.get(result).map(|group| &group.at));
         self.refuse(&of_formula.or(of_result.cloned()).unwrap_or_default(), error.code(), format!("{result}: {error}"));
-    }
-
-    fn drafts(&mut self, input: &TableSchema, wanted: &[String]) -> Option<BTreeMap<PassKey, PassDraft>> {
-        let wanted: BTreeSet<&String> = wanted.iter().collect();
-        let mut open: BTreeMap<PassKey, PassDraft> = wanted.into_iter().map(|result| self.whole(result)).collect();
-        let (mut done, mut size) = (BTreeMap::new(), 0);
-        while let Some((key, mut draft)) = open.pop_last() {
-            draft.result.clone_from(&key.result);
-            let mut made = Vec::from_iter(draft.makes.iter().copied().filter(|_| key.result != ROWS));
-            while let Some(place) = made.pop() {
-                made.extend(self.nodes[place].siblings.iter().filter(|sibling| draft.makes.insert(**sibling)));
-            }
-            draft.needs = self.needs(&draft);
-            let mut values: Vec<usize> = draft.needs.iter().copied().filter(|place| self.is_reduced(*place)).collect();
-            values.sort_by_key(|place| Reverse(self.nodes[*place].depth));
-            for value in values {
-                let (depth, group) = (self.nodes[value].depth, self.nodes[value].owner);
-                let mut others = open.keys().filter(|other| other.result == group && !other.is_edited);
-                let there = others.find(|other| (depth..key.depth).contains(&other.depth)).cloned();
-                let maker = there.unwrap_or_else(|| PassKey { depth, result: group.to_owned(), is_edited: false });
-                open.entry(maker.clone()).or_default().makes.insert(value);
-                draft.reads.entry(maker).or_default().push(value);
-                if open.len() > PASSES_MAX {
-                    break;
-                }
-            }
-            size += draft.needs.union(&draft.makes).map(|place| self.nodes[*place].size).sum::<usize>();
-            // Each pass has a copy of the schema.
-            size += input.columns.len();
-            done.insert(key, draft);
-            if done.len() + open.len() > PASSES_MAX {
-                let message = format!("the workbook needs more than {PASSES_MAX} passes over its table");
-                self.refuse(&BookSpan::default(), Code::BadWorkbook, message);
-                return None;
-            }
-            self.fits(size, &BookSpan::default()).then_some(())?;
-        }
-        Some(done)
-    }
-
-    fn is_reduced(&self, place: usize) -> bool {
-        self.nodes[place].cell.kind == BookCellKind::Reduce
-    }
-
-    /// The pass that makes all of a result.
-    fn whole(&self, result: &str) -> (PassKey, PassDraft) {
-        let names: Vec<String> = match self.book.groups.get(result) {
-            Some(group) => group.values.keys().map(|value| value_name(result, value)).collect(),
-            None if self.book.select.is_empty() => self.book.set.keys().cloned().collect(),
-            None => self.book.select.iter().map(|column| column.text.clone()).collect(),
-        };
-        let makes: BTreeSet<usize> = names.iter().map(|name| self.by_name[name]).collect();
-        let of_edits = self.by_name.get(&edits_name(result)).map(|place| self.nodes[*place].depth + 1);
-        let depth = makes.iter().map(|place| self.nodes[*place].depth).chain(of_edits).max().filter(|_| result != ROWS);
-        let is_edited = self.book.edits.contains_key(result);
-        let key = PassKey { depth: depth.unwrap_or(usize::MAX), result: result.to_owned(), is_edited };
-        (key, PassDraft { is_wanted: true, makes, ..PassDraft::default() })
-    }
-
-    /// What a pass needs for each row. Of a reduced value it needs the keys, by which it is looked up.
-    fn needs(&self, draft: &PassDraft) -> BTreeSet<usize> {
-        let of_rows = [WHERE, UNIQUE, ORDER].into_iter().filter_map(|name| self.by_name.get(name));
-        let mut open: Vec<usize> = match draft.result.as_str() {
-            ROWS => draft.makes.iter().chain(of_rows).copied().collect(),
-            _ => draft.makes.iter().flat_map(|place| &self.nodes[*place].reads).copied().collect(),
-        };
-        open.extend(self.by_name.get(&edits_name(&draft.result)).filter(|_| draft.is_wanted));
-        let mut needs = BTreeSet::new();
-        while let Some(place) = open.pop() {
-            match (needs.insert(place), self.is_reduced(place)) {
-                (true, true) => open.extend(self.by_name.get(&keys_name(self.nodes[place].owner))),
-                (true, false) => open.extend(&self.nodes[place].reads),
-                (false, _) => {}
-            }
-        }
-        needs
     }
 }

@@ -1,0 +1,164 @@
+//! Runs a workbook on a [`Cluster`].
+
+use crate::library::cluster::Cluster;
+use crate::library::error::Error;
+use crate::library::output::Output;
+use quipu_api::driver::{PassRunner, WorkbookRun};
+use quipu_api::service::ServiceError;
+use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
+use quipu_calc::formula::{FunctionLibrary, add_needed};
+use quipu_calc::workbook::{BookPass, BookPlan, Workbook};
+use quipu_plan::{BookFolder, JobTables, TableOpener, stored_warnings, take_row_window};
+use quipu_spec::access::Namespace;
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::ids::JobId;
+use quipu_spec::job::{JobSpec, TableInput};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+impl Cluster {
+    /// Runs the passes of a workbook, and keeps its results in memory by their names. No path in it is opened.
+    pub async fn run_workbook(&self, request: WorkbookRequest) -> Result<BTreeMap<String, Output>, Error> {
+        let namespace = request.namespace.clone();
+        let library = self.function_library(&namespace).await?;
+        // The cluster holds each pass to its own limits.
+        let (plan, tables) = request.plan(&FormulaLimits::CEILING, |book| add_functions(book, &library));
+        self.run_passes(namespace, &plan, tables).await
+    }
+
+    /// The same, but reads the tables and included files that the request does not hold from `directory`, as `quipu run` does.
+    ///
+    /// Paths cannot leave the directory, but the input may be a URL. A remote cluster gets the tables as uploads, unless the
+    /// input is `shared`. No file is written.
+    pub async fn run_workbook_in(
+        &self,
+        directory: impl Into<PathBuf>,
+        request: WorkbookRequest,
+    ) -> Result<BTreeMap<String, Output>, Error> {
+        let (folder, namespace) = (BookFolder(directory.into()), request.namespace.clone());
+        let library = self.function_library(&namespace).await?;
+        let (planner, warnings) = self.planner();
+        let open = move |opener: &TableOpener| {
+            let (limits, mut opened) = (FormulaLimits::CEILING, JobTables::default());
+            let include = |path: &str| folder.read_included(path, &limits);
+            let (plan, tables) = request.plan_with(
+                &limits,
+                Some(&include),
+                |book| add_functions(book, &library),
+                |book, tables| opened = folder.open_missing(opener, book, &mut tables.schemas),
+            );
+            Ok((plan, tables, opened))
+        };
+        // `opened` owns the temporary copies of tables, so it lives until the last pass has ended.
+        let (plan, mut tables, opened) = planner.blocking(open).await.map_err(ServiceError::from)?;
+        if !plan.passes.is_empty() {
+            if let Some(table) = &opened.table {
+                tables.input = Some(planner.hand_over(table).await.map_err(ServiceError::from)?);
+            }
+            for (name, table) in &opened.lookups {
+                let lookup = planner.hand_over_lookup(table).await.map_err(ServiceError::from)?;
+                tables.lookups.insert(name.clone(), lookup);
+            }
+        }
+        tables.warnings = stored_warnings(&warnings.texts());
+        self.run_passes(namespace, &plan, tables).await
+    }
+
+    async fn function_library(&self, namespace: &Namespace) -> Result<FunctionLibrary, ServiceError> {
+        let functions = self.service().functions(Some(namespace)).await?;
+        Ok(functions.into_iter().map(|function| function.definition).collect())
+    }
+
+    async fn run_passes(
+        &self,
+        namespace: Namespace,
+        plan: &BookPlan,
+        tables: WorkbookTables,
+    ) -> Result<BTreeMap<String, Output>, Error> {
+        let run = WorkbookRun::start(Arc::clone(self.service()), namespace, plan, tables).await?;
+        let results = run.run(&plan.passes, &mut InMemoryPasses(self)).await?;
+        Ok(results.into_iter().collect())
+    }
+}
+
+fn add_functions(book: &mut Workbook, library: &FunctionLibrary) {
+    book.complete(|symbols, formulas| add_needed(&mut symbols.definitions, &[library], formulas));
+}
+
+/// Runs the jobs of a workbook, and keeps their output in memory.
+struct InMemoryPasses<'a>(&'a Cluster);
+
+impl PassRunner for InMemoryPasses<'_> {
+    type Output = Output;
+    type Collected = Output;
+    type Error = Error;
+
+    async fn totals(&self, _pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>), Error> {
+        let output = self.0.run(spec).await?;
+        Ok((output.job().id, output.text().into()))
+    }
+
+    async fn run(&mut self, pass: &BookPass, mut spec: JobSpec) -> Result<Output, Error> {
+        match take_row_window(&mut spec, pass.limit) {
+            Some(window) => self.0.run_window(spec, &window).await,
+            None => self.0.run(spec).await,
+        }
+    }
+
+    async fn collect(&mut self, _pass: &BookPass, spec: JobSpec) -> Result<(JobId, Vec<u8>, Output), Error> {
+        let output = self.0.run(spec).await?;
+        Ok((output.job().id, output.text().into(), output))
+    }
+
+    async fn deliver(&mut self, _pass: &BookPass, output: Output, _table: TableInput) -> Result<Output, Error> {
+        Ok(output)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Cluster, WorkbookRequest};
+    use serde_json::{Value, json};
+
+    const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/workbook");
+
+    fn request(workbook: &str) -> WorkbookRequest {
+        WorkbookRequest { workbook: workbook.into(), ..WorkbookRequest::default() }
+    }
+
+    async fn revenues(request: WorkbookRequest) -> Value {
+        let results = Cluster::embedded(1).await.unwrap().run_workbook_in(EXAMPLE, request).await.unwrap();
+        results["rows"].rows().map(|row| row.unwrap()["revenue"].clone()).collect()
+    }
+
+    #[tokio::test]
+    async fn directory_has_includes_tables_and_lookups() {
+        assert_eq!(revenues(request("include = 'sales.toml'")).await, json!([12.5, 62.5, 50.0, 125.0]));
+    }
+
+    #[tokio::test]
+    async fn files_of_the_request_hide_those_of_the_directory() {
+        let files = [("rates.csv".into(), "currency,rate\nEUR,2.0\nGBP,2.5\n".into())].into();
+        let doubled = WorkbookRequest { files, ..request("include = 'sales.toml'") };
+        assert_eq!(revenues(doubled).await, json!([25.0, 125.0, 100.0, 250.0]));
+    }
+
+    #[tokio::test]
+    async fn paths_cannot_leave_the_directory() {
+        let cluster = Cluster::embedded(1).await.unwrap();
+        for path in ["../README.md".to_owned(), format!("{EXAMPLE}/../README.md")] {
+            let outcome = cluster.run_workbook_in(EXAMPLE, request(&format!("input.paths = '{path}'"))).await;
+            let error = outcome.err().unwrap().to_string();
+            assert!(error.contains("not in the directory"), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn without_a_directory_no_path_is_opened() {
+        let cluster = Cluster::embedded(1).await.unwrap();
+        let outcome = cluster.run_workbook(request(&format!("input.paths = '{EXAMPLE}/sales.csv'"))).await;
+        let error = outcome.err().unwrap().to_string();
+        assert!(error.contains("is not given"), "{error}");
+    }
+}

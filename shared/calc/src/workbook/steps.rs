@@ -1,0 +1,119 @@
+//! Orders the steps of a workbook by the dependencies between its cells. A step is one query, which users know as a pass.
+//!
+//! It has one result: the rows, or values of one group, where `[reduce]` is the group without keys. Ordering goes backwards
+//! from the results that are wanted. A value that a step reads is put into a step of its group that exists anyway and is
+//! early enough, and gets a new one only if there is none. Totals and window functions are left to the planner of jobs.
+
+use super::cells::{CellGraph, ORDER, UNIQUE, WHERE, edits_name, keys_name, value_name};
+use super::{BookCellKind, BookSpan, ROWS};
+use quipu_spec::error::Code;
+use quipu_spec::job::TableSchema;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Passes of one workbook: the last may have a lookup for each of the others.
+const PASSES_MAX: usize = crate::lookup::LOOKUPS_MAX;
+
+/// Identifies a pass. Passes run in this order.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PassKey {
+    /// The depth of its deepest value.
+    depth: usize,
+    pub(super) result: String,
+    /// Whether it filters, sorts or renames its groups, so that other passes cannot look values up in them.
+    is_edited: bool,
+}
+
+#[derive(Default)]
+pub(super) struct PassDraft {
+    pub(super) result: String,
+    pub(super) is_wanted: bool,
+    pub(super) makes: BTreeSet<usize>,
+    /// The cells that it needs for each row.
+    pub(super) needs: BTreeSet<usize>,
+    /// The reduced values that it reads, by the pass that makes them.
+    pub(super) reads: BTreeMap<PassKey, Vec<usize>>,
+}
+
+impl CellGraph<'_> {
+    pub(super) fn drafts(&mut self, input: &TableSchema, wanted: &[String]) -> Option<BTreeMap<PassKey, PassDraft>> {
+        let wanted: BTreeSet<&String> = wanted.iter().collect();
+        let mut open: BTreeMap<PassKey, PassDraft> = wanted.into_iter().map(|result| self.whole(result)).collect();
+        let (mut done, mut size) = (BTreeMap::new(), 0);
+        while let Some((key, mut draft)) = open.pop_last() {
+            draft.result.clone_from(&key.result);
+            let mut made = Vec::from_iter(draft.makes.iter().copied().filter(|_| key.result != ROWS));
+            while let Some(place) = made.pop() {
+                made.extend(self.nodes[place].siblings.iter().filter(|sibling| draft.makes.insert(**sibling)));
+            }
+            draft.needs = self.needs(&draft);
+            let mut values: Vec<usize> = draft.needs.iter().copied().filter(|place| self.is_reduced(*place)).collect();
+            values.sort_by_key(|place| Reverse(self.nodes[*place].depth));
+            for value in values {
+                let (depth, group) = (self.nodes[value].depth, self.nodes[value].owner);
+                let mut others = open.keys().filter(|other| other.result == group && !other.is_edited);
+                let there = others.find(|other| (depth..key.depth).contains(&other.depth)).cloned();
+                let maker = there.unwrap_or_else(|| PassKey { depth, result: group.to_owned(), is_edited: false });
+                open.entry(maker.clone()).or_default().makes.insert(value);
+                draft.reads.entry(maker).or_default().push(value);
+                if open.len() > PASSES_MAX {
+                    break;
+                }
+            }
+            size += draft.needs.union(&draft.makes).map(|place| self.nodes[*place].size).sum::<usize>();
+            // Each pass has a copy of the schema.
+            size += input.columns.len();
+            done.insert(key, draft);
+            if done.len() + open.len() > PASSES_MAX {
+                let message = format!("the workbook needs more than {PASSES_MAX} passes over its table");
+                self.refuse(&BookSpan::default(), Code::BadWorkbook, message);
+                return None;
+            }
+            self.fits(size, &BookSpan::default()).then_some(())?;
+        }
+        Some(done)
+    }
+
+    fn is_reduced(&self, place: usize) -> bool {
+        self.nodes[place].cell.kind == BookCellKind::Reduce
+    }
+
+    /// The pass that makes all of a result.
+    fn whole(&self, result: &str) -> (PassKey, PassDraft) {
+        let names: Vec<String> = match self.book.groups.get(result) {
+            Some(group) => group.values.keys().map(|value| value_name(result, value)).collect(),
+            None if self.book.select.is_empty() => self.book.set.keys().cloned().collect(),
+            None => self.book.select.iter().map(|column| column.text.clone()).collect(),
+        };
+        let makes: BTreeSet<usize> = names.iter().map(|name| self.by_name[name]).collect();
+        let of_edits = self.by_name.get(&edits_name(result)).map(|place| self.nodes[*place].depth + 1);
+        let depth = makes.iter().map(|place| self.nodes[*place].depth).chain(of_edits).max().filter(|_| result != ROWS);
+        let is_edited = self.book.edits.contains_key(result);
+        let key = PassKey { depth: depth.unwrap_or(usize::MAX), result: result.to_owned(), is_edited };
+        (key, PassDraft { is_wanted: true, makes, ..PassDraft::default() })
+    }
+
+    /// What a pass needs for each row. Of a reduced value it needs the keys, by which it is looked up.
+    fn needs(&self, draft: &PassDraft) -> BTreeSet<usize> {
+        let of_rows = [WHERE, UNIQUE, ORDER].into_iter().filter_map(|name| self.by_name.get(name));
+        let mut open: Vec<usize> = match draft.result.as_str() {
+            ROWS => draft.makes.iter().chain(of_rows).copied().collect(),
+            _ => draft.makes.iter().flat_map(|place| &self.nodes[*place].reads).copied().collect(),
+        };
+        open.extend(self.by_name.get(&edits_name(&draft.result)).filter(|_| draft.is_wanted));
+        self.reachable_from(open)
+    }
+
+    /// Returns these cells, and all that they read in each row.
+    pub(super) fn reachable_from(&self, mut open: Vec<usize>) -> BTreeSet<usize> {
+        let mut needs = BTreeSet::new();
+        while let Some(place) = open.pop() {
+            match (needs.insert(place), self.is_reduced(place)) {
+                (true, true) => open.extend(self.by_name.get(&keys_name(self.nodes[place].owner))),
+                (true, false) => open.extend(&self.nodes[place].reads),
+                (false, _) => {}
+            }
+        }
+        needs
+    }
+}

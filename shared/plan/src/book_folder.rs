@@ -1,0 +1,104 @@
+//! Opens the files of a workbook within its directory, for the command line and the library.
+
+use crate::{JobTables, OpenTable, PlanError, TableOpener, workbook_table_use};
+use quipu_calc::workbook::{BookSchemas, BookTable, Workbook};
+use quipu_dataset::TableUse;
+use quipu_spec::error::{Code, ServiceError};
+use quipu_spec::evaluation::FormulaLimits;
+use quipu_spec::query::TableSource;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+/// The directory of a workbook, which none of its paths may leave. Its methods block.
+#[derive(Clone)]
+pub struct BookFolder(pub PathBuf);
+
+impl BookFolder {
+    /// Returns the location of a path of the workbook, whose text was checked when the workbook was read.
+    ///
+    /// # Errors
+    /// The directory is missing, or a symbolic link leads out of it.
+    pub fn resolve(&self, path: &str) -> Result<PathBuf, String> {
+        if path.contains("://") {
+            return Ok(path.into());
+        }
+        let folder = Path::new(".").join(&self.0).canonicalize().map_err(|error| error.to_string())?;
+        let whole = folder.join(path);
+        // An output need not exist yet.
+        let there = whole.ancestors().find(|part| part.symlink_metadata().is_ok()).unwrap_or(&whole);
+        match there.canonicalize() {
+            // A file of this name is not standard input.
+            Ok(real) if real.starts_with(&folder) => Ok(if path == "-" { whole } else { self.0.join(path) }),
+            _ => Err(format!("{path} follows a symbolic link that leads out of the workbook's directory")),
+        }
+    }
+
+    /// Reads a workbook of this directory from its text.
+    pub fn read(&self, name: &str, text: &str, limits: &FormulaLimits) -> Workbook {
+        Workbook::read(name, text, limits, &|path| self.read_included(path, limits))
+    }
+
+    /// Returns the text of a file that a workbook includes.
+    ///
+    /// # Errors
+    /// Those of [`Self::resolve`] and [`read_workbook_text`].
+    pub fn read_included(&self, path: &str, limits: &FormulaLimits) -> Result<String, String> {
+        read_workbook_text(&self.resolve(path)?, limits).map_err(|error| error.to_string())
+    }
+
+    /// Opens a table of a workbook, and reports its warnings.
+    ///
+    /// # Errors
+    /// Those of [`TableOpener::open`], or one of its files is outside the directory.
+    pub fn open_table(&self, opener: &TableOpener, table: &BookTable, usage: TableUse) -> Result<OpenTable, PlanError> {
+        let resolve = |path: &str| self.resolve(path).map_err(|message| PlanError::new(Code::BadField, message));
+        let paths = table.paths.iter().map(|path| resolve(path)).collect::<Result<_, _>>()?;
+        let opened = opener.open_and_warn(&TableSource { paths, ..table.options.clone() }, usage)?;
+        // A directory or a pattern may have links among its files.
+        for name in opened.names() {
+            let within = Path::new(name).strip_prefix(&self.0).ok().and_then(Path::to_str);
+            resolve(within.unwrap_or(name))?;
+        }
+        Ok(opened)
+    }
+
+    /// Opens the tables that `schemas` lacks, and adds theirs. One that cannot be opened becomes an error of the workbook.
+    pub fn open_missing(&self, opener: &TableOpener, book: &mut Workbook, schemas: &mut BookSchemas) -> JobTables {
+        let (mut tables, usage) = (JobTables::default(), workbook_table_use(book, &[], &opener.limits.formula));
+        for (name, table) in book.tables() {
+            let is_given = name.as_ref().map_or(schemas.input.is_some(), |name| schemas.lookups.contains_key(name));
+            if is_given || table.paths.is_empty() {
+                continue;
+            }
+            match (self.open_table(opener, &table, usage.clone()), name) {
+                (Ok(mut opened), Some(name)) => {
+                    opened.type_open_ends(&book.lookups[&name].join);
+                    schemas.lookups.insert(name.clone(), opened.schema.clone());
+                    tables.lookups.insert(name, opened);
+                }
+                (Ok(opened), None) => {
+                    schemas.input = Some(opened.schema.clone());
+                    tables.table = Some(opened);
+                }
+                (Err(error), _) => book.refuse(&table.at, Code::UnreadableTable, ServiceError::from(error).message),
+            }
+        }
+        tables
+    }
+}
+
+/// Returns the text of a file of a workbook, or enough of it to show that it is too long. Blocks.
+///
+/// # Errors
+/// It is not a readable file of UTF-8.
+pub fn read_workbook_text(path: &Path, limits: &FormulaLimits) -> io::Result<String> {
+    if !path.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a file"));
+    }
+    let (mut bytes, max) = (Vec::new(), limits.effective().workbook_bytes_max);
+    if File::open(path)?.take(max as u64 + 1).read_to_end(&mut bytes)? > max {
+        return Ok(String::from_utf8_lossy(&bytes).into_owned());
+    }
+    String::from_utf8(bytes).map_err(io::Error::other)
+}
