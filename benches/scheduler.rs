@@ -65,6 +65,7 @@ fn sweep(rows: u64) -> JobPlan {
         shard_rows_max: u64::MAX,
         time_factor: 1,
         prefetches: true,
+        straggler_min_ms: 0,
         fail_fast: true,
         deadline_at: None,
         up_to_row: u64::MAX,

@@ -37,7 +37,7 @@ pub(crate) fn commit(
     file_list: &[u8],
     storage: &SharedStorage,
 ) -> Result<ProgramOutput, AttemptFailure> {
-    check(job, storage)?;
+    run_of(job, storage)?.recheck(file_list)?;
     let committed = run_of(job, storage)?.commit(file_list).map_err(|error| {
         let failure = AttemptFailure::from(error);
         // The files of an embedded cluster cannot have gone to other storage.

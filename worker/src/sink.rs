@@ -251,8 +251,7 @@ impl ByteRanges for WrittenFile {
 
 fn put_object(stores: &Arc<ObjectStores>, url: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
     stores.outputs.check(url, OUTPUT_URLS).map_err(|error| final_failure(Code::UrlNotAllowed, error.to_string()))?;
-    let put = stores.stage(url, bytes).and_then(|staged| Ok(staged.finish()?));
-    put.map_err(|error| {
+    stores.put(url, bytes).map_err(|error| {
         // An unreachable store may recover by the next attempt. Jobs that cannot succeed must not count against
         // workers.
         let code = match error.get_ref().and_then(|cause| cause.downcast_ref()) {

@@ -453,14 +453,14 @@ impl Job {
             return None;
         }
         let rate = self.rates.get(&worker).or(self.rate.as_ref());
-        Some(context.now + straggler_timeout_ms(config, rate, shard.rows))
+        Some(context.now + straggler_timeout_ms(config, &self.plan, rate, shard.rows))
     }
 }
 
 /// How long an attempt may run before it is a straggler.
-fn straggler_timeout_ms(config: &SchedulerConfig, rate: Option<&Rate>, rows: u64) -> Millis {
+fn straggler_timeout_ms(config: &SchedulerConfig, plan: &JobPlan, rate: Option<&Rate>, rows: u64) -> Millis {
     let expected_ms = rate.map_or(0, |rate| rate.us_for(rows) / 1_000);
-    expected_ms.saturating_mul(config.straggler_factor).max(config.straggler_min_ms).max(1)
+    expected_ms.saturating_mul(config.straggler_factor).max(config.straggler_min_ms).max(plan.straggler_min_ms).max(1)
 }
 
 /// Stragglers of which the next one is chosen; of more, those that have waited longest.
@@ -652,7 +652,7 @@ impl Jobs {
         let Some(job) = self.table.get(&id) else { return };
         let postponed = Vec::from_iter(job.shards.values().filter_map(|shard| {
             let ShardState::Leased { attempt, straggler_at: Some(at) } = shard.state else { return None };
-            let timeout_ms = |rate| straggler_timeout_ms(&context.config, rate, shard.rows);
+            let timeout_ms = |rate| straggler_timeout_ms(&context.config, &job.plan, rate, shard.rows);
             let straggler_at = Some(at.saturating_add(timeout_ms(job.rate.as_ref()) - timeout_ms(None)));
             Some((shard.first_row, ShardState::Leased { attempt, straggler_at }))
         }));

@@ -101,6 +101,8 @@ pub struct JobPlan {
     pub time_factor: u64,
     /// Whether shards are leased before a slot is idle. That hides transfers, but a shard may wait behind a slow one.
     pub prefetches: bool,
+    /// Raises [`SchedulerConfig::straggler_min_ms`] for shards that a duplicate would only slow down.
+    pub straggler_min_ms: u64,
     /// Whether the lowest failing row ends the job (`--on-error fail`).
     pub fail_fast: bool,
     pub deadline_at: Option<Millis>,

@@ -16,6 +16,10 @@ const SHARD_RANGES_MAX: u64 = 16;
 const LEASE_RUNS_MAX: u64 = 2048;
 /// The list of a job's files is one record of the job log.
 const FILE_LIST_BYTES_MAX: usize = 32 << 20;
+/// The groups in a range whose file is an object, if all runs together are small enough for any worker's memory. The requests
+/// for smaller objects take longer than their merge.
+const OBJECT_RANGE_GROUPS: u64 = 1 << 18;
+const SMALL_RUNS_BYTES_MAX: u64 = 32 << 20;
 
 /// Refuses a list of files that is too long for the job log.
 pub fn check_file_list(bytes: usize) -> Result<(), ServiceError> {
@@ -29,16 +33,28 @@ pub struct MergeInput {
     runs: HeldRuns,
     groups_max: u64,
     is_serial: bool,
+    prefers_few_files: bool,
 }
 
 impl MergeInput {
     pub fn new(groups_max: u64) -> Self {
-        Self { samples: KeySamples::new(groups_max), runs: HeldRuns::default(), groups_max, is_serial: false }
+        Self {
+            samples: KeySamples::new(groups_max),
+            runs: HeldRuns::default(),
+            groups_max,
+            is_serial: false,
+            prefers_few_files: false,
+        }
     }
 
     /// With `is_serial`, the stage has one unit, which stands for all ranges and lists their files in one line.
     pub fn serial(self, is_serial: bool) -> Self {
         Self { is_serial, ..self }
+    }
+
+    /// With `prefers_few_files`, small runs are cut into larger ranges by default. That suits groups in an object store.
+    pub fn few_files(self, prefers_few_files: bool) -> Self {
+        Self { prefers_few_files, ..self }
     }
 
     pub fn add(&mut self, rows: RowRange, output: &[u8], made_by: Option<NodeId>) -> Result<(), ServiceError> {
@@ -48,6 +64,9 @@ impl MergeInput {
 
     /// Cuts the keys into ranges of about `range_groups` groups.
     pub fn plan(self, range_groups: Option<u64>) -> PlannedMerge {
+        let run_bytes = self.runs.0.values().fold(0, |bytes: u64, held| bytes.saturating_add(held.run.bytes));
+        let has_large_ranges = self.prefers_few_files && !self.is_serial && run_bytes <= SMALL_RUNS_BYTES_MAX;
+        let range_groups = range_groups.or(has_large_ranges.then_some(OBJECT_RANGE_GROUPS));
         let (ranges, mut unassigned) = (self.samples.into_ranges(range_groups), BTreeMap::<_, VecDeque<_>>::new());
         for number in 0..ranges.count() {
             let holder = ranges.main_run(number).and_then(|first_row| self.runs.0.get(&first_row)?.holder.clone());
@@ -143,5 +162,37 @@ impl MergeStage {
     /// Returns the job's result: the files of all ranges, in key order.
     pub fn file_list(&self) -> Bytes {
         self.lines.values().flatten().copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quipu_calc::reduce::{row_file, write_entry};
+
+    /// Returns the number of ranges for a run of 150,000 keys that is said to have `bytes`.
+    fn ranges(prefers_few_files: bool, bytes: u64, range_groups: Option<u64>) -> u64 {
+        let mut entries = Vec::new();
+        (0..150_000_u64).for_each(|key| write_entry(&mut entries, &key.to_be_bytes(), &[]));
+        let (_, mut summary) = row_file(entries, 0).unwrap().unwrap();
+        summary.file.bytes = bytes;
+        let mut input = MergeInput::new(u64::MAX).few_files(prefers_few_files);
+        input.add(RowRange { first_row: 0, rows: 1 }, &summary.to_bytes(), None).unwrap();
+        input.plan(range_groups).0.units()
+    }
+
+    #[test]
+    fn small_runs_make_fewer_objects() {
+        assert!(ranges(true, SMALL_RUNS_BYTES_MAX, None) < ranges(false, SMALL_RUNS_BYTES_MAX, None));
+    }
+
+    #[test]
+    fn large_runs_keep_their_ranges() {
+        assert_eq!(ranges(true, SMALL_RUNS_BYTES_MAX + 1, None), ranges(false, SMALL_RUNS_BYTES_MAX + 1, None));
+    }
+
+    #[test]
+    fn chosen_range_size_is_kept() {
+        assert_eq!(ranges(true, 1 << 20, Some(10_000)), ranges(false, 1 << 20, Some(10_000)));
     }
 }

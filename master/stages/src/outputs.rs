@@ -273,6 +273,7 @@ impl AbortStage {
             shard_rows_max: 1,
             time_factor: 1,
             prefetches: false,
+            straggler_min_ms: 0,
             fail_fast: true,
             deadline_at: None,
             up_to_row: u64::MAX,

@@ -37,6 +37,7 @@ fn plan() -> JobPlan {
         shard_rows_max: 5,
         time_factor: 1,
         prefetches: false,
+        straggler_min_ms: 0,
         fail_fast: true,
         deadline_at: None,
         up_to_row: u64::MAX,

@@ -149,7 +149,7 @@ impl DatasetFolder {
     pub(crate) fn put(&self, path: &str, bytes: &[u8], run: &str) -> Result<(), DatasetError> {
         let whole = self.at(path);
         let written = if is_url(&whole) {
-            self.stores.stage(&whole, bytes).and_then(|staged| Ok(staged.finish()?))
+            self.stores.put(&whole, bytes)
         } else {
             let temporary = self.local_path(&private_path(run, &format!("{}.tmp", Uuid::new_v4())));
             temporary.and_then(|temporary| self.on_disk(path, |folders, path| folders.write(path, &temporary, bytes)))

@@ -22,6 +22,7 @@ use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::COUNTED_RESULT_BYTES_MAX;
 use quipu_net::tasks;
+use quipu_node::objects::is_url;
 use quipu_scheduler::RowRange;
 use std::sync::Arc;
 
@@ -94,7 +95,9 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
         (true, false) => Some(u64::MAX),
     };
     let groups_max = if spec.reduces() { ctx.args.formula_limits.groups_max as u64 } else { u64::MAX };
-    let mut runs = entry.admitted.workers_merge().then(|| MergeInput::new(groups_max).serial(spec.merges_serially()));
+    let prefers_few_files = spec.reduces() && spec.sink.as_ref().is_some_and(|sink| is_url(&sink.folder));
+    let input = MergeInput::new(groups_max).serial(spec.merges_serially()).few_files(prefers_few_files);
+    let mut runs = entry.admitted.workers_merge().then_some(input);
     tasks::spawn_blocking(move || {
         let (mut added, mut file_list, mut writers) = (Ok(()), Vec::new(), Vec::new());
         let read = store.shards(job, &mut |first_row, shard| {

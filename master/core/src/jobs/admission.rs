@@ -730,6 +730,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
             _ => 1,
         },
         prefetches: true,
+        straggler_min_ms: 0,
         fail_fast: spec.on_error == OnError::Fail && !matches!(spec.kind, JobKind::Eval { .. }),
         deadline_at: None,
         up_to_row: u64::MAX,

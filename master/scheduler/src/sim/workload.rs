@@ -65,6 +65,7 @@ fn job(chance: &mut Chance, rows: u64, submitted_at: Millis) -> JobTruth {
             shard_rows_max: u64::MAX,
             time_factor: 1,
             prefetches: true,
+            straggler_min_ms: 0,
             fail_fast: chance.permille(500),
             deadline_at: chance.permille(100).then(|| submitted_at + chance.within(500..40_000)),
             up_to_row: window_rows.unwrap_or(u64::MAX),

@@ -204,6 +204,16 @@ fn straggler_gets_one_speculative_attempt_on_another_worker() {
 }
 
 #[test]
+fn plan_postpones_a_speculative_attempt() {
+    let mut fixture = Fixture::new();
+    fixture.submit(JobPlan { straggler_min_ms: 3_000, ..plan(10) });
+    fixture.join(1, 1, 1);
+    fixture.join(2, 1, 1);
+    assert_eq!(leases(&fixture.timer(2_900)), []);
+    assert_eq!(leases(&fixture.timer(3_000)).len(), 1);
+}
+
+#[test]
 fn straggler_is_judged_by_the_rate_of_its_worker() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });

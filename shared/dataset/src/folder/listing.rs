@@ -4,7 +4,7 @@ use super::DatasetFolder;
 use super::layout::{MANIFEST, PRIVATE_FOLDER, is_final_path, is_hidden};
 use crate::error::DatasetError;
 use quipu_node::files::revalidate;
-use quipu_node::objects::{ObjectError, is_url};
+use quipu_node::objects::{ListScope, ObjectError, is_url};
 use quipu_spec::dataset::{PinnedObject, directory_of, run_of};
 use std::io::{self, ErrorKind};
 use std::time::{Duration, SystemTime};
@@ -65,6 +65,11 @@ impl StoredFile {
 impl DatasetFolder {
     /// Lists files in any order. A missing directory has none.
     pub(crate) fn list(&self, selection: Selection) -> Result<Vec<StoredFile>, DatasetError> {
+        self.list_within(selection, &ListScope::default())
+    }
+
+    /// Like [`Self::list`], but an object store is asked only for the keys within `scope`.
+    pub(super) fn list_within(&self, selection: Selection, scope: &ListScope) -> Result<Vec<StoredFile>, DatasetError> {
         let start = self.at(if selection == Selection::Private { PRIVATE_FOLDER } else { "" });
         let count_max = if selection == Selection::Visible { VISIBLE_FILES_MAX } else { usize::MAX };
         if !is_url(&start) {
@@ -72,7 +77,7 @@ impl DatasetFolder {
         }
         let root = self.root.clone();
         let is_wanted = move |url: &str| url.strip_prefix(&root).is_some_and(|path| selection.takes(path));
-        let listed = match self.stores.list(&start, count_max, is_wanted) {
+        let listed = match self.stores.list_within(&start, scope, count_max, Box::new(is_wanted)) {
             Err(ObjectError::UnreadableKey(_)) if selection == Selection::Visible => Vec::new(),
             listed => listed.map_err(|error| DatasetError::object(&start, error))?,
         };

@@ -112,9 +112,14 @@ impl Manifest {
         self.aborted.extend(new);
     }
 
+    /// Returns how many overwritten runs it no longer has to remember, once their files are gone.
+    pub(crate) fn excess_replaced(&self) -> usize {
+        self.replaced.len().saturating_sub(ENDED_RUNS_MAX)
+    }
+
     /// Forgets the oldest overwritten runs, except those that still have files to remove.
     pub(crate) fn forget_replaced(&mut self, has_files: impl Fn(&str) -> bool) {
-        let excess = self.replaced.len().saturating_sub(ENDED_RUNS_MAX);
+        let excess = self.excess_replaced();
         self.replaced.extract_if(..excess, |id| !has_files(id)).for_each(drop);
     }
 

@@ -8,7 +8,7 @@ use super::{DatasetFolder, Manifest, Selection, StoredFile};
 use crate::error::DatasetError;
 use quipu_calc::run_ids::identity_of;
 use quipu_calc::table::dataset::in_parallel;
-use quipu_node::objects::{ObjectError, is_url};
+use quipu_node::objects::{ListScope, ObjectError, is_url};
 use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
@@ -150,7 +150,8 @@ impl DatasetFolder {
             let (from, to) = urls(file);
             self.stores.copy(&from, &to)
         });
-        let published = self.list(Selection::Published)?;
+        let stem = files.iter().map(|file| file.path.as_str()).reduce(common_prefix).unwrap_or_default().to_owned();
+        let published = self.list_within(Selection::Published, &ListScope { stem, is_shallow: false })?;
         let sizes: HashMap<&str, u64> = published.iter().map(|file| (file.path.as_str(), file.bytes)).collect();
         let is_short = |index: &usize| sizes.get(files[*index].path.as_str()) != Some(&files[*index].bytes);
         let short = Vec::from_iter((0..files.len()).filter(|index| copies[*index].is_ok()).filter(is_short));
@@ -176,4 +177,19 @@ impl DatasetFolder {
 
 fn one_per_directory<'f>(files: &[&'f DatasetFile]) -> BTreeMap<&'f str, &'f str> {
     files.iter().map(|file| (directory_of(&file.path), file.path.as_str())).collect()
+}
+
+fn common_prefix<'a>(one: &'a str, other: &'a str) -> &'a str {
+    let common = one.chars().zip(other.chars()).take_while(|(left, right)| left == right);
+    &one[..common.map(|(left, _)| left.len_utf8()).sum::<usize>()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn common_prefix_ends_between_characters() {
+        assert_eq!(common_prefix("k=äö/a", "k=äü/a"), "k=ä");
+    }
 }

@@ -17,7 +17,7 @@ const UNANSWERED_WRITES_MAX: usize = 3;
 /// The files in the directory before a commit.
 struct Inventory {
     private: Vec<StoredFile>,
-    /// Listed only if the commit needs them.
+    /// Listed only if some files of the run are not staged.
     published: Vec<StoredFile>,
 }
 
@@ -31,6 +31,14 @@ impl DatasetWriter {
         self.manifest_after(&manifest)?;
         let mut warnings = self.check_overlap(&manifest)?;
         warnings.extend(self.column_warning(&manifest));
+        self.check_conditions()?;
+        // The run does not depend on it, and `quipu dataset clean` reports its errors.
+        let _ = self.folder.reclaim();
+        Ok(warnings)
+    }
+
+    /// Fails if the commit needs conditional writes, and the store has none.
+    pub(super) fn check_conditions(&self) -> Result<(), DatasetError> {
         // Another attempt that commits the run removes the object of the probe.
         if let Err(error) = self.folder.probe(&self.run.id)
             && (matches!(error, DatasetError::Object { error: ObjectError::Unavailable(_), .. })
@@ -38,9 +46,7 @@ impl DatasetWriter {
         {
             return Err(error);
         }
-        // The run does not depend on it, and `quipu dataset clean` reports its errors.
-        let _ = self.folder.reclaim();
-        Ok(warnings)
+        Ok(())
     }
 
     /// Warns if the run's columns or partition values differ from those of the latest run, beside which its rows will be.
@@ -160,7 +166,7 @@ impl DatasetWriter {
             self.folder.mark(&commit_marker(&self.run.id))?;
         }
         let mut inventory = Inventory { private: self.folder.list(Selection::Private)?, published: Vec::new() };
-        if self.mode.replaces_rows() || self.staged_files(&inventory).len() < self.run.files.len() {
+        if self.staged_files(&inventory).len() < self.run.files.len() {
             inventory.published = self.folder.list(Selection::Published)?;
         }
         Ok(inventory)
@@ -197,8 +203,8 @@ impl DatasetWriter {
                 hint: Some("nothing was committed; --direct needs a directory that this machine and all workers share"),
             });
         }
-        if self.mode.replaces_rows() {
-            // Only now are the replaced partitions known.
+        // Only now are the replaced partitions known. In an object store, `WorkerRun::recheck` relies on this.
+        if self.mode.replaces_rows() || (self.is_on_worker && is_url(&self.folder.root)) {
             self.check_overlap(manifest)?;
         }
         self.folder.prepare_publication(&self.staged_files(inventory))
@@ -229,8 +235,9 @@ impl DatasetWriter {
                 self.prepare(&inventory, &seen.manifest)?;
             }
             new.abort(&marked_runs(&inventory.private));
-            if self.mode.replaces_rows() {
-                let stored = inventory.private.iter().chain(&inventory.published).filter_map(StoredFile::run);
+            if self.mode.replaces_rows() && new.excess_replaced() > 0 {
+                let published = self.folder.list(Selection::Published).map_err(|error| self.in_doubt(error))?;
+                let stored = inventory.private.iter().chain(&published).filter_map(StoredFile::run);
                 let stored: HashSet<&str> = stored.chain(seen.manifest.paths().filter_map(run_of)).collect();
                 new.forget_replaced(|run| stored.contains(run));
             }

@@ -8,6 +8,7 @@ use crate::storage::SharedStorage;
 use quipu_calc::program::JobProgram;
 use quipu_calc::table::columnar::{Codec, ColumnarFile, Source};
 use quipu_node::files::SharedFolders;
+use quipu_node::objects::is_url;
 use quipu_spec::dataset::{CommitMode, DatasetCommit, DatasetSink, ShardFiles, run_of};
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
@@ -128,13 +129,24 @@ impl WorkerRun {
         self.0.check().map(drop)
     }
 
+    /// Repeats [`Self::check`] before the commit of `file_list`. In an object store it omits what the commit checks itself, if
+    /// the writer of a file has passed the whole check.
+    pub fn recheck(&self, file_list: &[u8]) -> Result<(), DatasetError> {
+        let mut shards =
+            serde_json::Deserializer::from_slice(file_list).into_iter::<ShardFiles>().map_while(Result::ok);
+        if is_url(&self.0.folder.root) && shards.any(|shard| !shard.files.is_empty()) {
+            return self.0.check_conditions();
+        }
+        self.check()
+    }
+
     /// Returns whether an attempt has committed the run, or a run that it repeats.
     pub fn is_committed(&self) -> Result<bool, DatasetError> {
         self.0.is_in(&self.0.folder.manifest()?.manifest)
     }
 
     /// Commits and publishes the files in `file_list`, which has one [`ShardFiles`] per line. Returns the run's files in the
-    /// dataset. The run must have passed [`Self::check`].
+    /// dataset. The run must have passed [`Self::check`] or [`Self::recheck`].
     pub fn commit(mut self, mut file_list: &[u8]) -> Result<ShardFiles, DatasetError> {
         if self.is_committed()? {
             self.0.publish(&Manifest::default())?;

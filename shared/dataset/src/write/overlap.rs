@@ -62,7 +62,7 @@ impl DatasetWriter {
         let mut overlaps = Vec::from_iter(self.enclosing_dataset(manifest));
         // Other files give an append only warnings.
         if !(is_worker && self.mode == CommitMode::Append) {
-            overlaps.extend(self.other_files()?);
+            overlaps.extend(self.other_files(manifest)?);
         }
         match overlaps.iter().find(|overlap| self.refuses(overlap)) {
             Some(overlap) => {
@@ -103,9 +103,10 @@ impl DatasetWriter {
     }
 
     /// Returns the worst overlap with tables below the directory that its manifest does not know.
-    fn other_files(&self) -> Result<Option<Overlap>, DatasetError> {
-        let files = self.folder.list(Selection::Visible)?;
-        if files.is_empty() {
+    fn other_files(&self, earlier: &Manifest) -> Result<Option<Overlap>, DatasetError> {
+        let (files, ended) = (self.folder.list(Selection::Visible)?, earlier.ended_runs());
+        let is_own = |file: &StoredFile| is_final_path(&file.path) && file.run().is_some_and(|run| ended.contains(run));
+        if files.iter().all(|file| file.path == MANIFEST || is_own(file)) {
             return Ok(None);
         }
         // It is read after the listing, so it has the runs of all published files.

@@ -103,17 +103,8 @@ impl Listing {
 }
 
 impl ObjectStores {
-    /// Returns up to `count_max` objects below a prefix whose URLs are wanted, in any order.
-    pub fn list(
-        &self,
-        prefix: &str,
-        count_max: usize,
-        is_wanted: impl Fn(&str) -> bool + Send + 'static,
-    ) -> Result<Vec<ListedObject>, ObjectError> {
-        self.list_within(prefix, &ListScope::default(), count_max, Box::new(is_wanted))
-    }
-
-    /// Like [`Self::list`], but requests only the keys within `scope`.
+    /// Returns up to `count_max` objects below a prefix whose URLs are wanted, in any order. Requests only the keys within
+    /// `scope`.
     pub fn list_within(
         &self,
         prefix: &str,

@@ -77,6 +77,8 @@ struct Client {
     needs_equal_parts: bool,
     /// Whether the bucket has passed the test of conditional writes.
     keeps_conditions: Arc<AtomicBool>,
+    /// Set for a bucket of S3 whose uploads need no hash.
+    unsigned: Option<Arc<aws::UnsignedUploads>>,
 }
 
 impl Client {
@@ -87,6 +89,7 @@ impl Client {
             store,
             needs_equal_parts: false,
             keeps_conditions: Arc::default(),
+            unsigned: None,
         }
     }
 }
@@ -159,10 +162,11 @@ impl ObjectStores {
         let retry = RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: self.retry_for };
         Ok(match root.split_once("://") {
             Some(("s3", _)) => {
-                let builder = aws::builder()?;
+                let builder = aws::builder()?.with_url(root).with_retry(retry);
                 let is_r2 = aws::endpoint(&builder).is_some_and(|url| url.contains(".r2.cloudflarestorage.com"));
-                let store = builder.with_url(root).with_retry(retry).build()?;
-                Client { needs_equal_parts: is_r2, ..Client::of_bucket(store) }
+                let store = builder.clone().build()?;
+                let unsigned = aws::UnsignedUploads::new(builder, &store).map(Arc::new);
+                Client { needs_equal_parts: is_r2, unsigned, ..Client::of_bucket(store) }
             }
             Some(("gs", _)) => {
                 let builder = GoogleCloudStorageBuilder::from_env().with_http_connector(Connector::default());
@@ -188,6 +192,7 @@ impl ObjectStores {
                     lister: None,
                     needs_equal_parts: false,
                     keeps_conditions: Arc::default(),
+                    unsigned: None,
                 }
             }
         })

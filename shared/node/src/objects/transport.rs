@@ -38,6 +38,11 @@ pub(super) enum ObjectRead {
     Google,
 }
 
+/// A request extension that marks a request with features that the store may lack. Any refusal of it becomes
+/// [`ObjectError::Denied`], and is not retried.
+#[derive(Clone, Debug)]
+pub(super) struct TentativeRequest;
+
 /// Creates the HTTP clients of one store.
 #[derive(Debug, Default)]
 pub(super) struct Connector {
@@ -93,6 +98,7 @@ impl HttpService for Transport {
         }
         let is_conditional_write = request.method() == Method::PUT
             && CONDITION_HEADERS.iter().any(|name| request.headers().contains_key(*name));
+        let is_tentative = request.extensions().get::<TentativeRequest>().is_some();
         let (mut head, mut body) = self.send(request).await?.into_parts();
         if is_conditional_write && head.status == StatusCode::NOT_IMPLEMENTED {
             // Unlike a server error, this kind is not retried.
@@ -117,6 +123,9 @@ impl HttpService for Transport {
         } else if let Some(unreadable) = listing.filter(|_| head.status.is_success()) {
             // Read here, a body that is cut off fails the request, which is then retried.
             body = unreadable.take_from(&read_text(body).await?).into();
+        }
+        if is_tentative && [StatusCode::BAD_REQUEST, StatusCode::NOT_IMPLEMENTED].contains(&head.status) {
+            head.status = StatusCode::FORBIDDEN;
         }
         Ok(HttpResponse::from_parts(head, body))
     }

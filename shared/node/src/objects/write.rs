@@ -1,9 +1,10 @@
 //! Writes objects: whole, in parts, and on a condition.
 
+use super::transport::TentativeRequest;
 use super::{ObjectError, ObjectStores, ObjectUrl, wait};
 use futures_util::{StreamExt, stream};
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStoreExt, PutMode, UpdateVersion};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion};
 use std::collections::HashSet;
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -13,6 +14,8 @@ const SMALL_PART_BYTES: u64 = 8 * 1024 * 1024;
 const LARGE_PART_BYTES: u64 = 80 * 1024 * 1024;
 /// Stores accept 10,000 parts. The first half are small to save memory, and the rest raise the limit to 429 GiB.
 const SMALL_PARTS: u64 = 5000;
+/// The largest object in memory that is sent in one request. A retry sends all of it again.
+const WHOLE_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Returns the size of a part of an upload, by its number from 0.
 fn part_bytes(number: u64, needs_equal_parts: bool) -> u64 {
@@ -50,6 +53,29 @@ impl ObjectStores {
             wait(url, async { Ok(sent.await?) })?;
         }
         Ok(staged)
+    }
+
+    /// Writes an object that is in memory. Most take one request, and so leave no parts behind if this process dies.
+    pub fn put(self: &Arc<Self>, url: &str, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > WHOLE_BYTES_MAX {
+            return Ok(self.stage(url, bytes)?.finish()?);
+        }
+        let payload = PutPayload::from(bytes.to_vec());
+        let unsigned = self.client(&ObjectUrl::parse(url)?)?.unsigned;
+        let Some((store, unsigned)) = unsigned.and_then(|unsigned| Some((unsigned.store_for(bytes.len())?, unsigned)))
+        else {
+            return Ok(self.put_signed(url, payload)?);
+        };
+        let (mut options, body) = (PutOptions::default(), payload.clone());
+        options.extensions.insert(TentativeRequest);
+        match self.ask(url, |_, key| async move { Ok(store.put_opts(&key, body, options).await.map(drop)?) }) {
+            Err(ObjectError::Denied(_)) => Ok(self.put_signed(url, payload).inspect(|()| unsigned.disable())?),
+            written => Ok(written?),
+        }
+    }
+
+    fn put_signed(&self, url: &str, payload: PutPayload) -> Result<(), ObjectError> {
+        self.ask(url, |store, key| async move { Ok(store.put(&key, payload).await.map(drop)?) })
     }
 
     /// A small object with its version.
@@ -114,7 +140,7 @@ impl ObjectStores {
     /// Copies an object of `bytes` bytes by downloading and uploading it.
     pub fn copy_through_memory(&self, from: &str, to: &str, bytes: u64) -> Result<(), ObjectError> {
         let (content, _) = self.get(from, bytes)?;
-        self.ask(to, |store, key| async move { Ok(store.put(&key, content.into()).await.map(drop)?) })
+        self.put_signed(to, content.into())
     }
 
     /// Returns whether the store accepts the writes of [`Self::put_if`] whose condition holds, and refuses the others. `url`

@@ -8,10 +8,11 @@ unsupported   a conditional write gets 501
 mismatch      a write with If-Match gets 412
 denied        a copy gets 403
 empty         a copy is taken for the upload of an empty object
+unsigned-N    an upload whose body is not signed gets the status N
 slow-commit   the command in $MEANWHILE runs before a write of the manifest arrives
 slow-copy     that command runs after a copy has read its source
 
-The file $KEYS lists the objects.
+The file $KEYS lists the objects, and $REQUESTS has a line for each request.
 """
 
 import os
@@ -56,9 +57,16 @@ class Store(BaseHTTPRequestHandler):
     def body(self) -> bytes:
         return self.rfile.read(int(self.headers.get("Content-Length", 0)))
 
+    def body_check(self) -> str:
+        if self.headers.get("x-amz-content-sha256") != "UNSIGNED-PAYLOAD":
+            return "signed"
+        return "crc" if "x-amz-checksum-crc64nvme" in self.headers else "unchecked"
+
     def answer(self, status: int, body: bytes = b"", content_range: str | None = None) -> None:
         with listing:
             Path(environment["KEYS"]).write_text("".join(f"{key}\n" for key in sorted(objects)))
+            with Path(environment["REQUESTS"]).open("a") as requests:
+                print(status, self.command, self.path, self.body_check(), file=requests)
         self.send_response(status)
         headers = {"Content-Length": str(len(body)), "ETag": etag(self.key()), "Content-Range": content_range}
         for name, value in (headers | {"Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}).items():
@@ -71,6 +79,8 @@ class Store(BaseHTTPRequestHandler):
         key, body = self.key(), self.body()
         if "x-amz-copy-source" in self.headers and not strikes("empty"):
             return self.copy()
+        if self.body_check() != "signed" and strikes("unsigned-400", "unsigned-403", "unsigned-501"):
+            return self.answer(int(FAULT.removeprefix("unsigned-")))
         if ("If-None-Match" in self.headers or "If-Match" in self.headers) and strikes("unsupported"):
             return self.answer(501)
         if "If-Match" in self.headers and strikes("mismatch"):
@@ -139,6 +149,7 @@ if __name__ == "__main__":
     threading.Thread(target=server.serve_forever, daemon=True).start()
     settings = {"ENDPOINT": f"http://127.0.0.1:{server.server_port}", "ALLOW_HTTP": "true", "REGION": "us-east-1"}
     settings |= {"ACCESS_KEY_ID": "dummy", "SECRET_ACCESS_KEY": "dummy"}
-    with tempfile.NamedTemporaryFile() as keys:
-        environment |= {f"AWS_{name}": value for name, value in settings.items()} | {"KEYS": keys.name}
+    with tempfile.NamedTemporaryFile() as keys, tempfile.NamedTemporaryFile() as requests:
+        environment |= {f"AWS_{name}": value for name, value in settings.items()}
+        environment |= {"KEYS": keys.name, "REQUESTS": requests.name}
         sys.exit(shell(COMMAND))

@@ -16,9 +16,13 @@ use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::Lease;
 use quipu_scheduler::storage::StorageEvent;
+use quipu_node::objects::is_url;
 use quipu_scheduler::{JobOutcome, JobPlan, RowRange, SchedulerEvent};
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::stage::Stage;
+
+/// A commit in an object store mostly waits for copies, which a speculative attempt would request again.
+const OBJECT_COMMIT_STRAGGLER_MS: u64 = 30_000;
 
 impl DispatcherState {
     pub(super) fn graph(&mut self, JobEntry { id, admitted, .. }: &JobEntry) -> &mut StageGraph {
@@ -74,6 +78,9 @@ impl DispatcherState {
             }
             let mut plan = JobPlan { priority, is_paused: is_paused || self.is_waiting(entry.id, stage), ..plan };
             plan.verification.permille = if stage == Stage::Commit { 0 } else { self.verified_permille(entry) };
+            if stage == Stage::Commit && entry.admitted.spec.sink.as_ref().is_some_and(|sink| is_url(&sink.folder)) {
+                plan.straggler_min_ms = OBJECT_COMMIT_STRAGGLER_MS;
+            }
             // An earlier step may have failed the job.
             if self.stages.contains_key(&entry.id) {
                 self.step(SchedulerEvent::JobRecovered { job: stage.id(entry.id), plan, done });

@@ -6,6 +6,9 @@
 
 mod profiles;
 mod temporary;
+mod unsigned;
+
+pub(super) use unsigned::UnsignedUploads;
 
 use super::ObjectError;
 use super::reason::AWS_REMEDY;

@@ -1,0 +1,76 @@
+//! Uploads to S3 whose signature covers a CRC of the body instead of its SHA-256, which can cost as much CPU time as
+//! computing the file. A CRC detects damage but not tampering, so the connection must prevent that.
+
+use super::{endpoint, is_set, is_true};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use reqwest::Url;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// Smaller bodies are not worth a second client.
+const BODY_BYTES_MIN: usize = 256 * 1024;
+
+/// A second client of a bucket, which is built for the first large upload.
+pub(crate) struct UnsignedUploads {
+    builder: AmazonS3Builder,
+    store: OnceLock<Option<AmazonS3>>,
+    is_refused: AtomicBool,
+}
+
+impl UnsignedUploads {
+    /// Takes the bucket's usual client with its builder. Returns `None` if the connection is not protected, or the user has
+    /// chosen how bodies are checked.
+    pub(crate) fn new(builder: AmazonS3Builder, signed: &AmazonS3) -> Option<Self> {
+        let has_choice = is_set("AWS_UNSIGNED_PAYLOAD") || is_set("AWS_CHECKSUM_ALGORITHM");
+        if has_choice || is_true("AWS_SKIP_SIGNATURE") || !endpoint(&builder).is_none_or(|url| is_protected(&url)) {
+            return None;
+        }
+        let builder = builder
+            .with_credentials(Arc::clone(signed.credentials()))
+            .with_unsigned_payload(true)
+            .with_checksum_algorithm(Checksum::CRC64NVME);
+        Some(Self { builder, store: OnceLock::new(), is_refused: AtomicBool::new(false) })
+    }
+
+    /// Returns the client, unless a body of this size is to be signed.
+    pub(crate) fn store_for(&self, bytes: usize) -> Option<AmazonS3> {
+        if bytes < BODY_BYTES_MIN || self.is_refused.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.store.get_or_init(|| self.builder.clone().build().ok()).clone()
+    }
+
+    /// Has all further bodies signed. A bucket's policy may require that, and some stores do not know the checksum.
+    pub(crate) fn disable(&self) {
+        self.is_refused.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Returns whether requests to an endpoint use TLS or stay on this machine.
+fn is_protected(endpoint: &str) -> bool {
+    let is_loopback = |host: &str| {
+        host == "localhost"
+            || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    };
+    Url::parse(endpoint).is_ok_and(|url| url.scheme() == "https" || url.host_str().is_some_and(is_loopback))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tls_and_loopback_are_protected() {
+        for url in ["https://s3.example.com", "http://127.0.0.1:9000", "http://[::1]:9000", "http://localhost"] {
+            assert!(is_protected(url), "{url}");
+        }
+    }
+
+    #[test]
+    fn plain_http_to_another_machine_is_not_protected() {
+        for url in ["http://minio:9000", "http://192.0.2.1", "http://localhost.example.com", "localhost:9000"] {
+            assert!(!is_protected(url), "{url}");
+        }
+    }
+}
