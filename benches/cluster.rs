@@ -1,4 +1,5 @@
-//! What a cluster costs and keeps: `scripts/bench cluster [hostile overhead formulas kill bits map]`.
+//! Measures the overhead of a cluster, and checks its results:
+//! `scripts/bench cluster [hostile overhead formulas kill bits map]`.
 //!
 //! Everything runs on this machine, side by side in one run; figures are printed and never fail anything.
 
@@ -49,7 +50,7 @@ fn median(mut seconds: Vec<f64>) -> f64 {
     seconds[seconds.len() / 2]
 }
 
-/// The same sweep on two executors in one process, and on two workers of one slot, in turns.
+/// Runs the same sweep alternately on two executors in one process, and on two workers of one slot each.
 fn overhead() {
     let args = sweep(FORMULA, 2_000_000_000, "sum,mean,max");
     let cluster = Cluster::start(2);
@@ -65,7 +66,7 @@ fn overhead() {
     println!("overhead/sweep/2e9: embedded {here:.2} s, two workers {there:.2} s, ratio {:.3}", there / here);
 }
 
-/// 100,000 distinct small formulas.
+/// Evaluates 100,000 distinct small formulas.
 fn formulas() {
     const COUNT: u32 = 100_000;
     let cluster = Cluster::start(2);
@@ -95,7 +96,7 @@ fn formulas() {
     }
 }
 
-/// What a worker that is killed in the middle costs beyond its share of the work.
+/// Measures what killing a worker mid-job costs, beyond the loss of its share of the work.
 fn kill() {
     let args = sweep(FORMULA, 2_000_000_000, "sum,mean,max");
     let mut cluster = Cluster::start(2);
@@ -117,14 +118,14 @@ fn kill() {
     );
 }
 
-/// Time and memory of each hostile formula from process start to end.
+/// Measures the time and memory of each hostile formula, from process start to exit.
 fn hostile_formulas() {
     let mut worst = (0.0, String::new());
     for (name, formula) in hostile::cases() {
         let mut command = quipu();
         command.args(["eval", "--", &formula]).stderr(Stdio::null());
         let (seconds, _) = if formula.len() > 100_000 {
-            // Longer than an argument may be: by standard input.
+            // Too long for a command-line argument, so pass it in a file.
             let path = std::env::temp_dir().join(format!("quipu-hostile-{}", std::process::id()));
             fs::write(&path, &formula).expect("formula");
             let mut command = quipu();
@@ -149,7 +150,8 @@ fn hostile_formulas() {
     );
 }
 
-/// 10^10 points: embedded on one and two executors, on one, two and four workers, with a worker killed.
+/// Checks that a sweep of 10^10 points is bit-identical on one and two embedded executors, on one, two and four
+/// workers, and with a worker killed.
 fn bits() {
     let args = sweep(CHEAP, 10_000_000_000, "sum,mean,max");
     let (seconds, expected) = timed(embedded(&args, "1"));
@@ -177,7 +179,7 @@ fn bits() {
     println!("bits/sweep/1e10: four workers, one of them killed: the same bits");
 }
 
-/// Peak memory of a child that runs to its end, in bytes.
+/// Runs a command to its end. Returns its duration in seconds and its peak memory in bytes.
 fn peak_memory(mut command: Command) -> (f64, u64) {
     let start = Instant::now();
     let mut child = command.spawn().expect("runs");
@@ -193,7 +195,7 @@ fn peak_memory(mut command: Command) -> (f64, u64) {
     }
 }
 
-/// A CSV of 1 GB, embedded and on two workers: time, memory, and the same output.
+/// Maps a CSV of 1 GB embedded and on two workers, and compares time, memory and output.
 fn map() {
     let cluster = Cluster::start(2);
     let folder = cluster.folder.path();
@@ -221,7 +223,7 @@ fn map() {
     let nodes: Vec<u64> =
         [&cluster.master].into_iter().chain(&cluster.workers).map(|node| node.peak_memory() >> 20).collect();
     println!("map/csv/1 GB: two workers {seconds:.1} s; client {} MB, master and workers {nodes:?} MB", memory >> 20);
-    // Another digest, so that the master does not have the table yet.
+    // Change the digest, so that the master does not have the table yet.
     writeln!(fs::File::options().append(true).open(&input).expect("file")).expect("written");
     let (seconds, _) = peak_memory(cluster.client(&[&refs(&args(&there))[..], &["--pipelined"]].concat()));
     println!("map/csv/1 GB: two workers, pipelined {seconds:.1} s");
@@ -231,7 +233,7 @@ fn map() {
 
 fn main() {
     let benches: [(&str, fn()); 6] = [
-        // First, since the largest child so far is what it measures.
+        // This must run first, because it measures the peak memory of all child processes so far.
         ("hostile", hostile_formulas),
         ("overhead", overhead),
         ("formulas", formulas),

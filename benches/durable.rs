@@ -1,11 +1,11 @@
-//! What durable jobs cost when there are many of them: `scripts/bench durable [queued bulk restart stopped]`.
+//! Measures the cost of many durable jobs: `scripts/bench durable [queued bulk restart stopped]`.
 //!
-//! - `queued`: a million small jobs waiting, and what they take of the master's memory; then a restart over them.
-//! - `bulk`: a look at 100,000 waiting jobs, their cancellation and their removal, by one command each.
+//! - `queued`: the master's memory with a million small queued jobs; then a restart with them.
+//! - `bulk`: the status, cancellation and removal of 100,000 queued jobs, by one command each.
 //! - `restart`: 100,000 jobs waiting and one of about 100,000 shards half done; the master is killed and started again.
 //! - `stopped`: a worker that is stopped (SIGSTOP) while the master has shards for it.
 //!
-//! Figures are printed and never fail anything; what must hold (nothing lost, nothing done again) is asserted.
+//! Figures are printed and never fail anything; the invariants (nothing lost, nothing repeated) are asserted.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -45,7 +45,7 @@ fn last_job(cluster: &Cluster) -> u64 {
     list[0]["id"].as_u64().expect("a job")
 }
 
-/// Kills the master and starts it again; gives the seconds until it says that it serves.
+/// Kills and restarts the master. Returns the seconds until it reports that it is serving.
 fn restart(cluster: &mut Cluster) -> f64 {
     cluster.master.kill();
     let start = Instant::now();
@@ -85,7 +85,7 @@ fn job(cluster: &Cluster, id: u64) -> serde_json::Value {
 
 fn half_done() {
     const SHARDS: u64 = 100_000;
-    /// About what a shard of [`small_shards`] has on a machine of today.
+    /// Approximate rows per shard under [`small_shards`] on current hardware.
     const SHARD_ROWS: u64 = 160_000;
     let mut cluster = Cluster::master_on("127.0.0.1:0", small_shards);
     for _ in 0..2 {
@@ -125,7 +125,7 @@ fn half_done() {
     );
 }
 
-/// Shards of a few milliseconds, so that there are many.
+/// Configures shards of a few milliseconds, so that there are many.
 fn small_shards(mut command: Command) -> Command {
     command.env("QUIPU_SCHEDULER__SHARD_TARGET_MS", "1").args(["--log-level", "warn"]);
     command

@@ -1,9 +1,9 @@
 //! How fast formulas are evaluated: `scripts/bench engine [columns sweep decimals] [alone]`.
 //!
-//! `columns`: four formulas over 10^7 rows in memory, results written to memory, on one and on two threads: a loop by
-//! hand with the same functions and checks, each tier, plain evalexpr, and (where Python has them) numexpr, DuckDB,
-//! polars, numpy and numba over the same columns (not with `alone`). `sweep`: generated rows, evaluated and summed in
-//! cache. `decimals`: blocks of amounts in cache.
+//! `columns`: four formulas over 10^7 rows in memory, results written to memory, on one and on two threads: a
+//! hand-written loop with the same functions and checks, each tier, plain evalexpr, and (if Python has them) numexpr,
+//! DuckDB, polars, numpy and numba over the same columns (not with `alone`). `sweep`: generated rows, evaluated and
+//! summed in cache. `decimals`: blocks of amounts in cache.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -63,7 +63,7 @@ fn data() -> Vec<Column> {
         .collect()
 }
 
-/// The data in blocks, as sources give them.
+/// Splits the data into blocks, as sources produce them.
 fn blocks(data: &[Column]) -> Vec<Block> {
     (0..ROWS)
         .step_by(BLOCK_ROWS as usize)
@@ -141,7 +141,7 @@ fn integers(i: &[i64], j: &[i64], k: &[i64], n: &[i64], out: &mut [i64]) -> bool
     failed
 }
 
-/// The loop by hand, over whole columns.
+/// Runs the hand-written loop over whole columns.
 fn by_hand(name: &str, data: &[Column], out: &mut [f64], int_out: &mut [i64], start: usize) {
     let end = start + out.len().max(int_out.len());
     let f = |at: usize| &floats(&data[at])[start..end];
@@ -154,7 +154,7 @@ fn by_hand(name: &str, data: &[Column], out: &mut [f64], int_out: &mut [i64], st
     }
 }
 
-/// Rows a second, the best of five.
+/// Returns rows per second, the best of five runs.
 fn rate(rows: usize, mut run: impl FnMut()) -> f64 {
     let seconds = (0..5).map(|_| {
         let start = Instant::now();
@@ -327,7 +327,7 @@ fn sweep_by_hand(rows: u64, start: f64, step: f64) -> f64 {
     total
 }
 
-/// Generated rows, evaluated and summed.
+/// Measures generating, evaluating and summing rows.
 fn sweep() {
     const POINTS: u64 = 4096 * 5000;
     let limits = FormulaLimits::default();
@@ -380,7 +380,7 @@ fn sweep() {
     }
 }
 
-/// Amounts with two decimal places and rates with four, a block at a time.
+/// Measures formulas over amounts with two decimal places and rates with four, one block at a time.
 fn decimals() {
     const TIMES: usize = 2_000;
     let of = |scale: u8, most: i128| {

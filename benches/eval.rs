@@ -1,5 +1,5 @@
-//! Formulas evaluated at once over HTTP, beside a bare axum handler around evalexpr and a FastAPI handler around
-//! simpleeval, in one run, in turns: `scripts/bench eval [--quick]`.
+//! Compares synchronous evaluation over HTTP with a bare axum handler around evalexpr and a FastAPI handler around
+//! simpleeval, alternating within one run: `scripts/bench eval [--quick]`.
 //!
 //! Three loads, each on keep-alive connections of one client thread that shares the cores with the server: a closed loop
 //! (every connection sends its next request when it has its answer), an open loop (requests are due at fixed times; the
@@ -35,7 +35,7 @@ struct Target {
 }
 
 impl Target {
-    /// The request of a number: its values differ, so that nothing but the formula can be kept.
+    /// Returns the request with this number. The values vary, so that only the formula can be cached.
     fn request(&self, number: usize) -> Vec<u8> {
         let body = format!(
             r#"{{"formula":"price * qty * (1.0 - discount)","variables":{{"price":{}.5,"qty":3.0,"discount":0.1}}}}"#,
@@ -51,7 +51,7 @@ impl Target {
     }
 }
 
-/// Status and length of the answer at the start of a buffer; `None` where more must come.
+/// Returns the status and length of the response at the start of `buffer`, or `None` if it is incomplete.
 fn answer(buffer: &[u8]) -> anyhow::Result<Option<(u16, usize)>> {
     let Some(head) = buffer.windows(4).position(|end| end == b"\r\n\r\n").map(|at| at + 4) else { return Ok(None) };
     let text = std::str::from_utf8(&buffer[..head])?;
@@ -73,13 +73,13 @@ fn answer(buffer: &[u8]) -> anyhow::Result<Option<(u16, usize)>> {
     Ok(Some((status, whole)))
 }
 
-/// What a load has shown.
+/// The results of one load test.
 #[derive(Default)]
 struct Load {
     seconds: f64,
     answered: usize,
     busy: usize,
-    /// Of answers with a value.
+    /// The latencies of the responses that have a value.
     latencies: Vec<Duration>,
     errors: Vec<String>,
 }
@@ -114,7 +114,7 @@ impl Load {
     }
 }
 
-/// Every connection sends its next request once it has its answer.
+/// Runs a closed loop: every connection sends its next request once it has the response.
 async fn closed_loop(target: &Target, connections: usize, time: Duration) -> Load {
     let load = RefCell::new(Load::default());
     let begin = Instant::now();
@@ -179,7 +179,7 @@ impl Idle {
     }
 }
 
-/// Requests are due at fixed times, whatever became of those before.
+/// Runs an open loop: requests are due at fixed times, regardless of earlier responses.
 async fn open_loop(target: &Target, connections: usize, rate_per_s: u64, time: Duration) -> anyhow::Result<Load> {
     let idle = Arc::new(Idle::default());
     let due_of = Arc::new(Mutex::new(vec![Instant::now(); connections]));
@@ -217,7 +217,7 @@ async fn open_loop(target: &Target, connections: usize, rate_per_s: u64, time: D
             }
         }));
     }
-    // A thread of its own: the runtime's timers count in milliseconds.
+    // Send from a dedicated thread, because the runtime's timers have only millisecond resolution.
     let target = target.clone();
     let sender = std::thread::spawn(move || {
         let begin = Instant::now();
@@ -231,7 +231,7 @@ async fn open_loop(target: &Target, connections: usize, rate_per_s: u64, time: D
             due_of.lock().expect("unpoisoned")[connection] = due;
             writers[connection].write_all(&target.request(number as usize))?;
         }
-        // What is under way comes to its end before the connections do.
+        // Wait for the requests in flight before closing the connections.
         for _ in 0..writers.len() {
             idle.take();
         }
@@ -263,7 +263,7 @@ fn free_port() -> anyhow::Result<SocketAddr> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
 }
 
-/// Starts a peer and waits until it takes connections.
+/// Starts a peer and waits until it accepts connections.
 fn peer(name: &str, host: SocketAddr, command: &mut Command) -> anyhow::Result<(Peer, Target)> {
     let mut child = Peer(command.stdin(Stdio::null()).spawn().with_context(|| format!("start {name}"))?);
     let started = wait_for(&format!("{name} at {host}"), START_PATIENCE, || {
@@ -274,7 +274,7 @@ fn peer(name: &str, host: SocketAddr, command: &mut Command) -> anyhow::Result<(
     Ok((child, Target { host, authorization: String::new() }))
 }
 
-/// The bare handler: what axum and evalexpr cost with nothing around them.
+/// The baseline: axum and evalexpr with nothing around them.
 mod bare {
     use axum::extract::Json;
     use axum::http::StatusCode;
@@ -355,7 +355,7 @@ async fn run(time: Duration) -> anyhow::Result<()> {
     }
     let mut base = None;
     for (name, target) in &targets {
-        // The slowest peer would not come to an end.
+        // The slowest peer would never catch up at the full rate.
         let rate_per_s = if *name == "fastapi" { OPEN_RATE_PER_S / 5 } else { OPEN_RATE_PER_S };
         match open_loop(target, 2 * CLOSED_CONNECTIONS, rate_per_s, time).await {
             Ok(mut load) => load.print(&format!("open/{rate_per_s} a second/{name}"), &mut base),

@@ -1,6 +1,6 @@
-//! Files to files, and aggregates of files: `scripts/bench files [csv parquet gzip many sums]`.
+//! Measures file-to-file jobs and aggregates over files: `scripts/bench files [csv parquet gzip many sums]`.
 //!
-//! Beside it, in turns: DuckDB's `COPY (SELECT ..) TO`, polars' streaming sinks, and awk for CSV. All with two threads.
+//! Runs alternate with DuckDB's `COPY (SELECT ..) TO`, polars' streaming sinks, and awk for CSV. All use two threads.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -18,7 +18,7 @@ const THREADS: &str = "2";
 const TURNS: usize = 3;
 const FORMULA: &str = "price * qty * (1.0 - discount)";
 
-/// Orders: a number, a price, a quantity, a discount, a quoted note.
+/// Writes a CSV of orders (id, price, quantity, discount, quoted note), and returns the number of rows.
 fn write_csv(path: &Path) -> u64 {
     let mut file = BufWriter::new(File::create(path).expect("file"));
     writeln!(file, "id,price,qty,discount,note").expect("written");
@@ -45,7 +45,7 @@ fn quipu(input: &Path, output: &Path, slots: &str) -> Option<f64> {
     seconds(&mut command)
 }
 
-/// As the peer measures it: without the start of Python.
+/// Returns the seconds that the peer measures itself, which exclude Python's startup.
 fn peer(name: &str, input: &Path, output: &Path) -> Option<f64> {
     peer_of("files.py", &[name, THREADS, input.to_str()?], output)
 }
@@ -91,7 +91,7 @@ fn compare(what: &str, rows: u64, input: &Path, folder: &Path, with_awk: bool) {
     println!("{what}: outputs of one and two threads are {}", if same { "the same bytes" } else { "DIFFERENT" });
 }
 
-/// The same rows in 1,000 files and in one: summed, and mapped.
+/// Compares the same rows in 1,000 files and in one, both summed and mapped.
 fn many_files(folder: &Path) {
     let run = |words: &[&str]| {
         let mut command = Command::new(support::environment::binary());
@@ -126,7 +126,7 @@ fn many_files(folder: &Path) {
     }
 }
 
-/// Sums over two columns of floats, for each kind of page and two sizes of row groups.
+/// Measures sums over two float columns, for each kind of page and two sizes of row groups.
 fn sums(folder: &Path) {
     let path = folder.join("sums.parquet");
     println!("| sum over 20 million rows of Parquet | Quipu | DuckDB | polars |\n|---|---|---|---|");
@@ -148,7 +148,7 @@ fn sums(folder: &Path) {
     }
 }
 
-/// A sum over CSV in gzip, beside the time that Quipu's inflater takes alone, and gzip's.
+/// Compares a sum over gzipped CSV with the time of Quipu's inflater alone, and of gzip.
 fn packed(csv: &Path) {
     let path = csv.with_extension("csv.gz");
     let gzip = |options: &str, input: &Path, out: Stdio| {
@@ -172,7 +172,7 @@ fn packed(csv: &Path) {
     );
 }
 
-/// The seconds that a script prints.
+/// Runs a peer's script, and returns the seconds that it prints.
 fn peer_of(script: &str, arguments: &[&str], file: &Path) -> Option<f64> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("peers").join(script);
     let output = Command::new("python3").arg(script).args(arguments).arg(file).stderr(Stdio::null()).output().ok()?;

@@ -1,8 +1,8 @@
-//! What a flood of bad requests costs a job that runs meanwhile: `scripts/bench flood [--quick]`.
+//! Measures how much a flood of bad requests slows a running job: `scripts/bench flood [--quick]`.
 //!
-//! One master, one worker of one slot, and the flood from a process of the least priority, on this machine: 64
-//! connections that ask again as soon as they are answered. Each kind of bad request has its turns, between turns without
-//! one, and the medians are compared. Figures are printed and never fail anything.
+//! One master, one worker of one slot, and a flooding process at the lowest priority run on this machine. The flood has
+//! 64 connections that repeat their request as soon as it is answered. For each kind of bad request, flooded runs
+//! alternate with quiet ones, and the medians are compared. Figures are printed and never fail anything.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 const CONNECTIONS: usize = 64;
-/// Runs with and without a flood of each kind, in turns: one alone differs from the next by a tenth.
+/// Pairs of runs with and without each kind of flood. Single runs vary by about a tenth.
 const PAIRS: usize = 7;
 const FORMULA: &str = "if(x > 0.5, math::sin(x) / (x + 1.0), x * x - 0.25)";
 
@@ -31,7 +31,7 @@ fn kinds(token: &str) -> Vec<(&'static str, Vec<u8>)> {
     };
     let bearer = format!("Authorization: Bearer {token}\r\n");
     let json = format!("{bearer}Content-Type: application/json\r\n");
-    // Formulas of an eval fail one by one; the one formula of a sweep is looked at when it is submitted.
+    // Use a sweep, whose formula is checked at submission; the formulas of an eval job only fail individually.
     let axes = r#"[{"name":"x","values":{"list":[{"int":1}]}}]"#;
     let deep = format!(r#"{{"kind":{{"sweep":{{"formula":"{}x","name":"y","axes":{axes}}}}}}}"#, "(".repeat(4000));
     vec![
@@ -53,7 +53,7 @@ fn throughput(cluster: &Cluster, rows: u64) -> anyhow::Result<f64> {
     Ok(rows as f64 / begun.elapsed().as_secs_f64())
 }
 
-/// Sends the same request again and again; a connection that is closed is made anew.
+/// Sends the same request repeatedly, and reconnects whenever the connection closes.
 async fn flood(address: String, request: Arc<Vec<u8>>, stop: Arc<AtomicBool>, answered: Arc<AtomicU64>) {
     let mut buffer = vec![0; 4096];
     while !stop.load(Ordering::Relaxed) {
@@ -75,8 +75,8 @@ fn median(mut figures: Vec<f64>) -> f64 {
     figures[figures.len() / 2]
 }
 
-/// The flood: another process, which gives way to everybody, since an attacker brings a machine of their own. It tells how
-/// many answers it got when its standard input ends.
+/// Runs the flood. It is a separate process at the lowest priority, because a real attacker would use another machine.
+/// Prints the number of responses when its standard input closes.
 fn attack(address: &str, kind: usize) -> anyhow::Result<()> {
     let mut token = String::new();
     std::io::stdin().read_line(&mut token)?;
@@ -106,7 +106,7 @@ fn main() -> anyhow::Result<()> {
     let rows = if args.iter().any(|arg| arg == "--quick") { 100_000_000 } else { 600_000_000 };
     let cluster = Cluster::start(1);
     let address = cluster.master.address("http").trim_start_matches("http://").to_owned();
-    // What an operator would give to somebody, with the rate that tokens have unless it is said.
+    // A typical user's token, with the default rate limit.
     let token = cluster.output(&["token", "new", "flood", "--role", "submit"]);
     throughput(&cluster, rows).context("the first run")?;
     println!("{:<28} {:>12} {:>12} {:>8}", "flood of", "answers/s", "Mrows/s", "ratio");

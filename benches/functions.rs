@@ -1,7 +1,7 @@
 //! Every function of numbers, dates and nulls, with decimals and WebAssembly, on one thread: `scripts/bench functions`.
 //!
-//! Prints a table in Markdown. Beside the engine: Quipu's walk over the tree, evalexpr's own where it has the function, and
-//! DuckDB and polars where Python has them. `peers/functions.txt` has each call in the words of all three.
+//! Prints a Markdown table that compares the engine with Quipu's tree walker, with evalexpr if it has the function, and
+//! with DuckDB and polars if Python has them. `peers/functions.txt` has each call in all three syntaxes.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -30,7 +30,7 @@ const MODULE: &str = r#"(module (memory 17) (global $calls (mut i64) (i64.const 
         (i64.store (i32.const 8) (i64.add (i64.load (i32.const 8)) (global.get $calls)))
         (i64.add (local.get 0) (i64.load (i32.const 8)))))"#;
 
-/// The columns of [`NAMES`].
+/// Returns a block with the columns of [`NAMES`].
 fn block() -> Block {
     let ints = || (0..ROWS as i64).map(|row| row * row * 7919 % 100_003);
     let columns = vec![
@@ -47,7 +47,7 @@ fn block() -> Block {
     Block { first_row: 0, len: ROWS, columns, nulls, bad_rows: Vec::new() }
 }
 
-/// Nanoseconds a row in the best run of a block.
+/// Returns the nanoseconds per row of the fastest run over a block.
 fn best(mut run: impl FnMut()) -> f64 {
     run();
     let (begun, mut best) = (Instant::now(), Duration::MAX);
@@ -90,7 +90,7 @@ fn plain_evalexpr(formula: &Formula, block: &Block) -> Option<f64> {
     Some(best(|| (0..ROWS).for_each(|row| drop(black_box(evaluate(row))))))
 }
 
-/// The time of each call; none where the peer is not there.
+/// Returns the peer's time for each call; empty if the peer is not installed.
 fn peer(name: &str) -> Vec<Option<f64>> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/functions.py");
     let output = Command::new("python3").args([script, name]).stderr(Stdio::inherit()).output();
@@ -115,7 +115,7 @@ fn main() {
     );
     for (line, call) in CALLS.lines().filter_map(|line| line.split(';').next()).enumerate() {
         let formula = Formula::parse_with(call, &limits, &definitions).expect(call);
-        // The tier of a long run.
+        // The JIT is the tier that a long run uses.
         let ours = quipu(&formula, &block, TierChoice::Jit);
         let walkers = [Some(quipu(&formula, &block, TierChoice::Evalexpr)), plain_evalexpr(&formula, &block)];
         let others = walkers.into_iter().chain(peers.iter().map(|times| times.get(line).copied().flatten()));

@@ -1,7 +1,7 @@
-//! What one evaluation through the library costs, beside other evaluators: `scripts/bench library`.
+//! Compares the cost of one evaluation through the library with other evaluators: `scripts/bench library`.
 //!
-//! Each figure is the best of some rounds, in nanoseconds an evaluation (or a row, for slices), with the values of the row
-//! handed in anew each time. The others have no limits; fasteval and exmex have floats only.
+//! Each figure is the best of several rounds, in nanoseconds per evaluation (or per row, for slices), with the row's
+//! values passed in each time. The other evaluators enforce no limits; fasteval and exmex have only floats.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const ROWS: usize = 1024;
 const ROUNDS: usize = 40;
-/// Evaluations of a round.
+/// Evaluations per round.
 const EVALUATIONS: usize = 100 * ROWS;
 const SLICE_ROWS: usize = 1_000_000;
 
@@ -22,7 +22,7 @@ const FLOATS: &str = "price * qty * (1.0 - discount) + shipping";
 const INTS: &str = "(a + b) * c - d / 7";
 const RULE: &str = "country == \"NL\" && total > 100.0 && !blocked";
 
-/// Nanoseconds of one call of `each`, which gets the number of a row.
+/// Returns the nanoseconds per call of `each`, which gets the number of a row.
 fn measure(mut each: impl FnMut(usize)) -> f64 {
     let mut best = Duration::MAX;
     for _ in 0..ROUNDS {
@@ -88,7 +88,7 @@ fn of_floats() {
         let _ = black_box(compiled.eval(&slab, &mut values));
     });
     let flat = FlatEx::<f64>::parse(FLOATS).expect("the formula compiles");
-    // Its variables are in the order of the alphabet.
+    // exmex takes its variables in alphabetical order.
     let exmex = measure(|row| {
         let [price, qty, discount, shipping] = *black_box(&rows[row]);
         let _ = black_box(flat.eval(&[discount, price, qty, shipping]));

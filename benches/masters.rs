@@ -1,8 +1,9 @@
-//! Three masters beside three nodes of etcd, on the same disk, one after the other:
+//! Compares three masters with three etcd nodes, one after the other on the same disk:
 //! `scripts/bench masters [failover] [submit] [join] [alone] [--rounds N] [--seconds N] [--state-mb N]`.
 //!
-//! `QUIPU_BIN` names the binary under test, and `QUIPU_OTHER_BIN` the one that `alone` compares it with. Quipu is asked over
-//! TLS; etcd (Debian's `etcd-server`) in the clear, through its JSON gateway. Figures are printed and never fail anything.
+//! `QUIPU_BIN` names the binary under test, and `QUIPU_OTHER_BIN` the one that `alone` compares it with. Requests reach
+//! Quipu over TLS, and etcd (Debian's `etcd-server`) in plaintext through its JSON gateway. Figures are printed and
+//! never fail anything.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -23,25 +24,25 @@ use support::{Node, START_PATIENCE, free_ports, quipu, wait_for};
 
 const CLIENTS: usize = 64;
 const BATCH_JOBS: usize = 1_000;
-/// What etcd takes in one transaction at its defaults.
+/// The most puts that etcd accepts in one transaction by default.
 const TXN_PUTS: usize = 128;
 const SPEC: &str = r#"{"kind":{"eval":{"formulas":["1+2"]}}}"#;
 const JSON: (&str, &str) = ("content-type", "application/json");
-/// After a kill a write is begun this often: one that was passed on to the dead leader may wait for long.
+/// Interval between writes after a kill, because a write forwarded to the dead leader may wait for a long time.
 const PROBE_PERIOD: Duration = Duration::from_millis(25);
 
 #[derive(Parser)]
 struct Options {
-    /// All of them, unless some are named
+    /// Parts to run; all if none is named
     #[arg(value_parser = ["failover", "submit", "join", "alone"])]
     parts: Vec<String>,
-    /// Leaders that are killed
+    /// Number of leaders to kill
     #[arg(long, default_value_t = 100)]
     rounds: usize,
-    /// Of each load
+    /// Duration of each load
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Of the jobs that a new master gets
+    /// Total size of the jobs that a new master receives
     #[arg(long, default_value_t = 1_000)]
     state_mb: usize,
     #[arg(long, hide = true)]
@@ -53,7 +54,7 @@ fn key() -> String {
     format!("00000000-0000-4000-8000-{:012x}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Stores so many items with one request; true if all were acknowledged.
+/// Stores the given number of items with one request. Returns true if all were acknowledged.
 type Write = fn(&mut Client, usize) -> bool;
 
 fn submit(client: &mut Client, jobs: usize) -> bool {
@@ -80,7 +81,7 @@ fn put(client: &mut Client, puts: usize) -> bool {
 
 struct EtcdNodes {
     nodes: [Option<Node>; MASTERS],
-    /// For clients, and then for each other.
+    /// The client ports, followed by the peer ports.
     ports: [u16; 2 * MASTERS],
     folder: tempfile::TempDir,
 }
@@ -97,7 +98,7 @@ impl EtcdNodes {
         Some(etcd)
     }
 
-    /// Starts what does not run, and waits until each takes writes.
+    /// Starts the nodes that are not running, and waits until each accepts writes.
     fn heal(&mut self) {
         let urls = self.ports.map(|port| format!("http://127.0.0.1:{port}"));
         let all: Vec<String> = (0..MASTERS).map(|node| format!("{node}={}", urls[MASTERS + node])).collect();
@@ -143,9 +144,9 @@ fn print_times(subject: &str, times: &[Duration], more: &str) {
     println!("masters/{subject:<30} p50 {p50:>8.2} ms  p99 {p99:>8.2} ms  max {max:>8.2} ms  {more}");
 }
 
-/// Lets clients write, each with one request in flight, until `meanwhile` returns. Gives items a second.
+/// Runs clients that each keep one write in flight until `meanwhile` returns. Returns items per second.
 fn load(subject: &str, client: &Client, write: Write, [clients, items]: [usize; 2], meanwhile: impl FnOnce()) -> f64 {
-    /// Ends the clients, also after a panic.
+    /// Stops the clients when dropped, even after a panic.
     struct Over<'a>(&'a AtomicBool);
     impl Drop for Over<'_> {
         fn drop(&mut self) {
@@ -157,9 +158,10 @@ fn load(subject: &str, client: &Client, write: Write, [clients, items]: [usize; 
         let (mut client, mut times) = (client.another(), Vec::new());
         while !is_over.load(Ordering::Relaxed) {
             let sent = Instant::now();
-            match write(&mut client, items) {
-                true => times.push(sent.elapsed()),
-                false => drop(refused.fetch_add(1, Ordering::Relaxed)),
+            if write(&mut client, items) {
+                times.push(sent.elapsed());
+            } else {
+                refused.fetch_add(1, Ordering::Relaxed);
             }
         }
         times
@@ -175,7 +177,7 @@ fn load(subject: &str, client: &Client, write: Write, [clients, items]: [usize; 
     rate
 }
 
-/// The time from a kill until a write is acknowledged.
+/// Returns the time from a kill until a write is acknowledged.
 fn first_write(killed: Instant, client: &Client, write: Write) -> Duration {
     let (acknowledged, first) = std::sync::mpsc::channel();
     wait_for("a write", START_PATIENCE, || {
@@ -201,7 +203,7 @@ fn failover(rounds: usize) {
         accepted.push(first_write(killed, &client, submit));
         let found = wait_for("the job", START_PATIENCE, || done(&mut client));
         repeated += before.saturating_sub(found);
-        // The first two may be those that the worker has kept.
+        // The first two completions may be shards that the worker held across the failover.
         wait_for("a new shard", START_PATIENCE, || done(&mut client).filter(|done| *done > found + 2));
         busy.push(killed.elapsed());
         ensemble.start_all(1);
@@ -236,7 +238,7 @@ fn submits(time: Duration) {
     println!("masters/submit: {single:.2} times etcd's rate one by one, {batched:.2} times in batches");
 }
 
-/// A job of 100 kB that does not compress.
+/// Returns the spec of an incompressible job of 100 kB.
 fn large_spec() -> String {
     let mut bytes = vec![0; 75_000];
     blake3::Hasher::new().update(key().as_bytes()).finalize_xof().fill(&mut bytes);
@@ -267,7 +269,7 @@ fn join(state_mb: usize, time: Duration) {
     println!("masters/join: {} times a master began to lead", ensemble.leads());
 }
 
-/// One master of this build and of another one, in turns.
+/// Compares a single master of this build with one of another build, in alternating runs.
 fn alone(time: Duration) {
     let Some(other) = std::env::var_os("QUIPU_OTHER_BIN") else {
         return println!("masters/alone is left out: QUIPU_OTHER_BIN names the build to compare with");

@@ -1,7 +1,6 @@
-//! What one value of each math function costs, in a block and alone, beside libm's function of one value.
+//! Measures each math function per value, in a block and alone, and compares it with libm's scalar function.
 //!
-//! `scripts/bench math` prints nanoseconds a value, one thread, blocks in the second-level cache. Timing never
-//! fails it.
+//! `scripts/bench math` prints nanoseconds per value, on one thread with blocks in the L2 cache. Timing never fails it.
 #![allow(clippy::print_stdout, reason = "figures go to stdout")]
 
 use quipu_calc::math::{Argument, Function1, Function2};
@@ -9,7 +8,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 const VALUES: usize = 4096;
-/// Rounds are short, so that some of them run without being put aside by the system; the fastest one counts.
+/// Rounds are short, so that some run without being preempted; the fastest one counts.
 const ROUNDS: usize = 300;
 
 fn main() {
@@ -54,7 +53,7 @@ fn two(function: Function2) {
     row(&format!("{function:?}"), block, Some(all), alone, Some(libm));
 }
 
-/// Arguments of the size that the function usually gets.
+/// Returns the range of typical arguments of the function.
 fn usual(function: Function1) -> (f64, f64) {
     match function {
         Function1::Sin | Function1::Cos | Function1::Tan => (-100.0, 100.0),
@@ -66,7 +65,7 @@ fn usual(function: Function1) -> (f64, f64) {
     }
 }
 
-/// Values spread evenly, in an order that no branch predictor knows.
+/// Returns evenly spread values, in an order that defeats branch prediction.
 fn spread(from: f64, to: f64, step: f64) -> Vec<f64> {
     (1..=VALUES).map(|i| from + (to - from) * (i as f64 * step).fract()).collect()
 }
@@ -87,7 +86,7 @@ fn row(name: &str, block: f64, all: Option<f64>, alone: f64, libm: Option<f64>) 
     println!("{name:<9} {block:>9.2} {all:>9} {alone:>9.2} {libm}");
 }
 
-/// None for functions that libm does not have.
+/// Returns libm's equivalent of the function, if it has one.
 fn libm_one(function: Function1) -> Option<fn(f64) -> f64> {
     Some(match function {
         Function1::Cbrt => libm::cbrt,

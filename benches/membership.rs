@@ -1,7 +1,7 @@
-//! How fast real processes find each other, and miss each other, at the default settings of gossip.
+//! Measures how fast real processes discover each other and detect failures, at the default gossip settings.
 //!
-//! `scripts/bench membership` starts five processes on loopback, kills one with SIGKILL in each round, and prints
-//! how long the first and the last survivor took to say so. Timing never fails it.
+//! `scripts/bench membership` starts five processes on loopback, kills one with SIGKILL in each round, and prints how
+//! long the first and the last survivor took to report it. Timing never fails it.
 #![allow(clippy::print_stdout, reason = "figures go to stdout")]
 
 use anyhow::{Context, bail};
@@ -16,9 +16,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const NODES: usize = 5;
 const ROUNDS: usize = 5;
-/// After this something is broken, not slow.
+/// A wait this long means that something is broken, not slow.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Makes this program a node: its name and its seed.
+/// If set, this program runs as a node. The value is the node's name and its seed.
 const NODE_VARIABLE: &str = "QUIPU_BENCH_NODE";
 
 fn main() -> anyhow::Result<()> {
@@ -95,7 +95,7 @@ struct Node {
     process: Child,
 }
 
-/// Ends what was started, on errors too.
+/// Kills the node's process, even after an error.
 impl Drop for Node {
     fn drop(&mut self) {
         let _ = self.process.kill();
@@ -123,7 +123,7 @@ fn start(name: String, seeds: &str, said: &Sender<Said>) -> anyhow::Result<Node>
     Ok(Node { name, address, process })
 }
 
-/// Waits until `wanted` lines were said, in any order; gives the times of the first and the last.
+/// Waits until the nodes have printed all `wanted` lines, in any order. Returns the times of the first and the last.
 fn hear(
     heard: &Receiver<Said>,
     mut wanted: Vec<(String, String)>,
@@ -164,7 +164,7 @@ fn measure() -> anyhow::Result<()> {
 
     let mut worst = Duration::ZERO;
     for round in 0..ROUNDS {
-        // Never the first: the later ones join through it.
+        // Never kill the first node, which is the seed of the others.
         let mut victim = nodes.remove(1 + round % (NODES - 1));
         let since = Instant::now();
         victim.process.kill()?;

@@ -1,5 +1,5 @@
-//! What counting costs where work is done, and what a scrape costs: `scripts/bench metrics`. Figures are printed and
-//! never fail anything.
+//! Measures the cost of updating metrics on hot paths, and of a scrape: `scripts/bench metrics`. Figures are printed
+//! and never fail anything.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 

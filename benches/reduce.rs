@@ -1,7 +1,7 @@
-//! What each reduction costs an element, and each source of rows a row, in one thread and in cache.
+//! Measures each reduction per element, and each source of rows per row, on one thread and in cache.
 //!
 //! `scripts/bench reduce` prints nanoseconds: `reduce/NAME/4096` for blocks of 4,096 rows that all have a value,
-//! `source/NAME/4096` for making them. A word after `--` keeps the lines that contain it. Timing never fails it.
+//! `source/NAME/4096` for generating them. A word after `--` keeps the lines that contain it. Timing never fails it.
 #![allow(clippy::print_stdout, reason = "figures go to stdout")]
 
 use anyhow::Context;
@@ -12,9 +12,9 @@ use quipu_spec::block::{Block, Column, RowState, Values};
 use std::hint::black_box;
 use std::time::Instant;
 
-/// Blocks of one measurement: short beside what a busy machine gives to one thread at a time.
+/// Blocks per measurement, few enough to fit in one time slice on a busy machine.
 const BLOCKS: u64 = 300;
-/// The best of these is what the machine can do.
+/// Number of measurements; the fastest one counts.
 const ROUNDS: usize = 25;
 
 fn main() -> anyhow::Result<()> {
@@ -90,7 +90,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A block of values: floats of one magnitude, floats of many, integers, floats with holes, or booleans.
+/// Returns a block of values: floats of one magnitude, floats of many, integers, floats with holes, or booleans.
 fn values(data: &str) -> Values {
     let mut state = 1_u64;
     let mut next = || {
@@ -109,7 +109,7 @@ fn values(data: &str) -> Values {
     Values { first_row: 0, column, states, errors: Vec::new() }
 }
 
-/// Nanoseconds an element.
+/// Returns nanoseconds per element.
 fn reduce(reductions: &str, exact: bool, mut values: Values) -> anyhow::Result<f64> {
     let reductions = parse_reductions(reductions)?;
     let block = Block::default();
@@ -136,7 +136,7 @@ fn fill(source: &dyn RowSource) -> f64 {
     best.unwrap_or(f64::NAN)
 }
 
-/// Nanoseconds a row of a sweep whose points are added up.
+/// Returns nanoseconds per row of a sweep whose points are summed.
 fn sweep_and_sum() -> anyhow::Result<f64> {
     let source = SweepSource::new(&[parse_axis("x=0.0:1.0/100000001")?])?;
     let reductions = parse_reductions("sum")?;

@@ -1,7 +1,8 @@
-//! Many answers from one pass: `scripts/bench several`. With `-- parquet` or `-- csv`, the formulas over that form alone.
+//! Measures several results from one pass: `scripts/bench several`. With `-- parquet` or `-- csv`, only the formulas
+//! over that format run.
 //!
-//! One formula, ten that share a term, and ten that share no more than their columns, over 10^7 rows of Parquet and of CSV;
-//! then sums and means by group. Beside them, in turns, DuckDB and polars where Python has them. All with two threads.
+//! One formula, ten that share a term, and ten that share only their columns, over 10^7 rows of Parquet and of CSV;
+//! then sums and means by group. Runs alternate with DuckDB and polars, if Python has them. All use two threads.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -16,7 +17,7 @@ const ROWS: &str = "10000000";
 const THREADS: &str = "2";
 const TURNS: usize = 3;
 const TERM: &str = "math::sqrt(a * a + b * b) * math::sin(a)";
-/// With nothing in common but `a` and `b`.
+/// Formulas that share nothing but `a` and `b`.
 const APART: [&str; 10] = [
     TERM,
     "a * b + 1.0",
@@ -39,7 +40,7 @@ fn seconds(arguments: &[String]) -> Option<f64> {
     status.success().then(|| start.elapsed().as_secs_f64())
 }
 
-/// The least time of a peer for the same question, without the start of Python.
+/// Returns a peer's best time for the same query, excluding Python's startup.
 fn peer(name: &str, table: &Path, question: &str) -> Option<f64> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/several.py");
     let mut command = Command::new("python3");
@@ -88,9 +89,11 @@ fn main() {
         let one = compare(&format!("{ending}, one formula"), &table, &map(&table, &shared[..1], None), "one", None);
         compare(&format!("{ending}, ten that share"), &table, &map(&table, &shared, None), "shared", Some(one));
         compare(&format!("{ending}, ten apart"), &table, &map(&table, &apart, None), "apart", Some(one));
-        for groups in GROUPS.iter().filter(|_| ending == "parquet" && only.is_none()) {
-            let arguments = map(&table, &[], Some(&format!("k % {groups}")));
-            compare(&format!("{groups} groups"), &table, &arguments, groups, None);
+        if ending == "parquet" && only.is_none() {
+            for groups in GROUPS {
+                let arguments = map(&table, &[], Some(&format!("k % {groups}")));
+                compare(&format!("{groups} groups"), &table, &arguments, groups, None);
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How long one short formula takes from the start of a process to its end, beside other calculators.
+//! Compares the time of one short formula, from process start to exit, with other calculators.
 //!
 //! `scripts/bench start` prints the median of 200 runs of `quipu eval '1+1'` and of each peer that is installed,
 //! and how many times as long as `awk` it took. They take turns, so that a change of the machine's speed affects all.
@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const RUNS: usize = 200;
-/// The first run of a turn finds the caches filled by another program.
+/// Consecutive runs per program, because the first finds the caches filled by another program.
 const RUNS_PER_TURN: usize = 10;
 
 const PEERS: [(&str, &[&str]); 5] = [

@@ -1,4 +1,4 @@
-//! Durable submits beside Redis (`appendfsync always`) and etcd, on the same disk, in one run, in turns:
+//! Compares durable submits with Redis (`appendfsync always`) and etcd, alternating within one run on the same disk:
 //! `scripts/bench submit [--quick]`.
 //!
 //! Batches from one client, and single submits of 64 clients that wait for each answer. Every request carries the same
@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 
 const CLIENTS: usize = 64;
 const BATCH_JOBS: usize = 5000;
-/// What etcd takes in one transaction at its defaults.
+/// The most puts that etcd accepts in one transaction by default.
 const TXN_PUTS: usize = 128;
 const SPEC: &str = r#"{"kind":{"eval":{"formulas":["1+2"]}}}"#;
 
@@ -37,12 +37,12 @@ impl Drop for Peer {
     }
 }
 
-/// What one request looks like and when its answer is complete.
+/// How a store encodes requests and acknowledges them.
 trait Protocol {
-    /// The request that stores the items of these numbers.
+    /// Returns the request that stores the items with these numbers.
     fn request(&self, items: std::ops::Range<usize>) -> Vec<u8>;
-    /// Bytes of the complete answer at the start of `buffer`, or `None` where more must come; an error if it is not the
-    /// acknowledgement of so many items.
+    /// Returns the length of the response at the start of `buffer`, or `None` if it is incomplete. Fails unless the
+    /// response acknowledges exactly `items` items.
     fn acknowledged(&self, buffer: &[u8], items: usize) -> anyhow::Result<Option<usize>>;
 }
 
@@ -54,16 +54,19 @@ fn line(item: usize) -> String {
     format!(r#"{{"spec":{SPEC},"idempotency_key":"{}"}}"#, key(item))
 }
 
-/// Head and body of a complete HTTP response with 2xx, and its length.
+/// Returns the body and total length of an HTTP response, or `None` if it is incomplete. Fails unless it is 2xx.
 fn response(buffer: &[u8]) -> anyhow::Result<Option<(&[u8], usize)>> {
     let Some(head) = buffer.windows(4).position(|end| end == b"\r\n\r\n").map(|at| at + 4) else { return Ok(None) };
     let text = std::str::from_utf8(&buffer[..head])?.to_ascii_lowercase();
     let length = match text.split("content-length:").nth(1).and_then(|rest| rest.split("\r\n").next()) {
         Some(length) => head + length.trim().parse::<usize>()?,
-        None if text.contains("transfer-encoding: chunked") => match buffer[head..].ends_with(b"0\r\n\r\n") {
-            true => buffer.len(),
-            false => return Ok(None),
-        },
+        None if text.contains("transfer-encoding: chunked") => {
+            if buffer[head..].ends_with(b"0\r\n\r\n") {
+                buffer.len()
+            } else {
+                return Ok(None);
+            }
+        }
         None => bail!("a response without a length: {text}"),
     };
     if buffer.len() < length {
@@ -159,7 +162,7 @@ impl Protocol for Etcd {
     }
 }
 
-/// What a load has shown.
+/// The results of one load test.
 struct Load {
     items_per_s: f64,
     latencies: Vec<Duration>,
@@ -172,7 +175,7 @@ impl Load {
     }
 }
 
-/// `connections` clients, each with one request of `items` in flight, for so long.
+/// Runs `connections` clients for `time`, each with one request of `items` items in flight.
 async fn closed_loop(
     host: SocketAddr,
     protocol: &impl Protocol,
@@ -210,7 +213,7 @@ fn free_port() -> anyhow::Result<SocketAddr> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
 }
 
-/// Starts a peer and waits until it takes connections; `None`, with a line that says so, where it is not installed.
+/// Starts a peer and waits until it accepts connections. If it is not installed, prints a note and returns `None`.
 fn peer(program: &str, package: &str, host: SocketAddr, args: &[String], log: &Path) -> anyhow::Result<Option<Peer>> {
     let log = File::create(log)?;
     let mut command = Command::new(program);
@@ -251,7 +254,7 @@ fn etcd(folder: &Path) -> anyhow::Result<Option<(Peer, SocketAddr)>> {
     let args: Vec<String> = args.into_iter().flat_map(|(name, value)| [name.to_owned(), value]).collect();
     let peer = peer("etcd", "etcd-server", host, &args, &folder.join("etcd.log"))?;
     if peer.is_some() {
-        // It listens before it has elected itself.
+        // etcd listens before it has elected a leader.
         let health = || Command::new("etcdctl").args(["--endpoints", &host.to_string(), "endpoint", "health"]).output();
         wait_for("etcd's health, by etcdctl of etcd-client", START_PATIENCE, || {
             health().is_ok_and(|output| output.status.success()).then_some(())
@@ -319,7 +322,7 @@ async fn run(time: Duration) -> anyhow::Result<()> {
         let what = |store, items| format!("batch/{store}/{items} x {in_flight}");
         let load = closed_loop(host, &master(true), in_flight, BATCH_JOBS, time, &next).await;
         if load.is_err() {
-            // Without quipu's figure there is nothing to be a ratio of.
+            // Without Quipu's figure, the ratios have no baseline.
             base = Some(f64::NAN);
         }
         print(&what("quipu", BATCH_JOBS), load, &mut base);

@@ -1,7 +1,7 @@
-//! What those who watch cost: `scripts/bench watchers [watchers] [pairs]`.
+//! Measures the cost of event stream watchers: `scripts/bench watchers [watchers] [pairs]`.
 //!
-//! A sweep on two workers of this machine, in turns with nobody and with a thousand watchers of `GET /v1/events`, which
-//! are read by one thread of this process: what reading costs is counted in, since it takes the same cores.
+//! A sweep runs on two local workers, alternately without watchers and with a thousand watchers of `GET /v1/events`.
+//! One thread of this process reads the streams, so the figures include that cost, since it uses the same cores.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -20,7 +20,7 @@ const FORMULA: &str = "math::sin(x) * math::exp(-x * x / 50.0) + x / (x * x + 1.
 const POINTS: &str = "x=-20.0:20.0/600000000";
 const READ_BYTES: usize = 16 << 10;
 
-/// Watchers, and what they have read.
+/// A group of watchers, and the number of bytes that they have read.
 struct Crowd {
     stop: watch::Sender<bool>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -28,7 +28,7 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// Opens so many streams, and returns when each has had its first event.
+    /// Opens `count` streams, and returns when each has received its first event.
     fn open(address: &str, token: &str, count: usize) -> Self {
         let (stop, stopped) = watch::channel(false);
         let bytes = Arc::new(AtomicU64::new(0));
@@ -45,7 +45,7 @@ impl Crowd {
                 barrier.wait().await;
                 ready.send(()).expect("somebody waits");
                 let mut stopped = stopped;
-                // Dropped is stopped, too.
+                // A dropped sender also means stop.
                 let _ = stopped.wait_for(|stop| *stop).await;
             });
         });
@@ -82,11 +82,11 @@ async fn watcher(address: String, token: String, barrier: Arc<Barrier>, bytes: A
     }
 }
 
-/// Time of all cores that a process has used.
+/// Returns the CPU time that a process has used on all cores.
 fn cpu_seconds(pid: nix::unistd::Pid) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("a live process");
     let fields: Vec<&str> = stat.rsplit(") ").next().expect("fields behind the name").split(' ').collect();
-    // Hundredths of seconds, of the process and of the system for it.
+    // User and system time, in hundredths of a second.
     [11, 12].iter().map(|&at| fields[at].parse::<f64>().expect("a number")).sum::<f64>() / 100.0
 }
 

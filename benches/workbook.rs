@@ -1,6 +1,7 @@
 //! Workbooks and lookups: `scripts/bench workbook`.
 //!
-//! The whole commands `quipu check` and `quipu explain` on a workbook of 1,000 cells in two passes, and what a lookup adds to a row.
+//! Measures the commands `quipu check` and `quipu explain` on a workbook of 1,000 cells in two passes, and the cost of
+//! a lookup per row.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
@@ -15,7 +16,7 @@ use std::time::Instant;
 const CELLS: usize = 1_000;
 const ROWS: u32 = 10_000_000;
 
-/// The median of some runs of a command.
+/// Returns the median seconds of `turns` runs of a command.
 fn seconds(folder: &Path, line: &str, turns: usize) -> f64 {
     let once = |_| {
         let mut command = Command::new(support::environment::binary());

@@ -1,4 +1,4 @@
-//! Any bytes as two files of a table, in any form.
+//! Reads arbitrary bytes as two files of a table, in any format.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes as a file that is opened without options.
+//! Opens arbitrary bytes as a file, without options.
 //!
 //! Detection must not panic, the index and the reader must agree on the rows, and a detected spelling must read every
 //! cell that it was detected from.

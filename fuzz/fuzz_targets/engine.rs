@@ -1,4 +1,4 @@
-//! A fuzzer's bytes decide formula and columns; the tiers must agree with evalexpr's evaluator.
+//! The fuzzer's bytes choose a formula; every tier must agree with evalexpr's evaluator.
 
 #![no_main]
 
@@ -7,7 +7,7 @@ mod formulas;
 
 use formulas::{Choices, block, compare};
 
-/// Rows of a case: few, so that many formulas are tried; more than the engine leaves to evalexpr.
+/// Rows per case: few, so that many formulas are tried, but more than the engine leaves to evalexpr.
 const ROWS: usize = 64;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

@@ -1,4 +1,4 @@
-//! Any text: parsing, checking, typing and evaluating it neither panics, nor hangs, nor grows.
+//! Parsing, checking, typing and evaluating arbitrary text must not panic, hang or exhaust memory.
 
 #![no_main]
 

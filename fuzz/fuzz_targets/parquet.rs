@@ -1,4 +1,4 @@
-//! Any bytes as a Parquet file. Our own page decoder must not panic, and must give the values of the Arrow reader.
+//! Reads arbitrary bytes as Parquet. Our page decoder must not panic, and must give the values of the Arrow reader.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes as a workbook.
+//! Reads arbitrary bytes as a spreadsheet.
 
 #![no_main]
 

@@ -17,19 +17,19 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::sync::mpsc;
 
-/// Files that are kept beside the current one.
+/// Number of rotated files kept beside the current one.
 const FILES_KEPT: usize = 7;
-/// Entries that wait for the writer.
+/// Capacity of the writer's queue, in entries.
 const QUEUE: usize = 1024;
-/// How much of the file's end is read for its latest entries.
+/// Bytes read from the end of the file to find the latest entries.
 const LATEST_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct AuditEntry {
     pub at_ms: u64,
-    /// Name of the caller's token; null where there was no valid one.
+    /// Name of the caller's token; null if the request had no valid token.
     pub caller: Option<String>,
-    /// Its id; null for the cluster's own token.
+    /// Id of the caller's token; null for the cluster's own token.
     pub token: Option<u64>,
     pub role: Option<AccessRole>,
     /// The namespace that the caller is limited to; null for all.
@@ -39,14 +39,14 @@ pub struct AuditEntry {
     /// Path of the request, or the name of the procedure.
     pub path: String,
     pub status: u16,
-    /// The address of what was made, if anything was.
+    /// Location of the resource that the request created, if any.
     pub location: Option<String>,
     /// The jobs that a request has selected, and how many of them were changed.
     #[serde(flatten)]
     pub selected: Option<AuditedSelection>,
 }
 
-/// The changes that a request has made to selected jobs. Its handler puts it among the extensions of the response.
+/// The changes that a request made to selected jobs. The handler adds this to the response's extensions.
 #[derive(Clone, Debug, Serialize)]
 pub struct AuditedSelection {
     pub selection: JobSelection,
@@ -54,7 +54,7 @@ pub struct AuditedSelection {
 }
 
 impl AuditEntry {
-    /// An entry of this moment; the caller is taken from their token.
+    /// Creates an entry with the current time.
     pub fn new(caller: Option<&Caller>, method: &str, path: &str, status: u16) -> Self {
         Self {
             at_ms: quipu_master_store::sequencer::unix_ms(),
@@ -79,7 +79,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Writes to `path`, and begins another file after `bytes_max`. Fails where the thread can't be started or the file
+    /// Opens the log at `path`, and rotates it after `bytes_max`. Fails if the thread can't be started or the file
     /// can't be written.
     pub fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let mut options = std::fs::OpenOptions::new();
@@ -102,14 +102,14 @@ impl AuditLog {
         Ok(Self { sender, path: path.into() })
     }
 
-    /// The last entries of the current file, the newest first.
+    /// Returns the last `max` entries of the current file, newest first.
     pub async fn latest(&self, max: usize) -> io::Result<Vec<serde_json::Value>> {
         let mut file = tokio::fs::File::open(&self.path).await?;
         let start = file.metadata().await?.len().saturating_sub(LATEST_BYTES_MAX);
         file.seek(io::SeekFrom::Start(start)).await?;
         let mut tail = Vec::new();
         file.take(LATEST_BYTES_MAX).read_to_end(&mut tail).await?;
-        // A line that is cut, at either end, is no JSON.
+        // A line truncated at either end is not valid JSON, and is skipped.
         Ok(tail.rsplit(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok()).take(max).collect())
     }
 
@@ -126,7 +126,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn entries_are_lines_and_full_files_make_room() {
+    fn full_log_file_is_rotated() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("audit.ndjson");
         let log = AuditLog::open(&path, 1_000).unwrap();
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_not_there_is_an_error() {
+    fn open_fails_without_directory() {
         assert!(AuditLog::open(Path::new("/nowhere/audit.ndjson"), 1).is_err());
     }
 }

@@ -4,33 +4,33 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Longest time that a debt is paid off: one expensive request must not lock its token out for the rest of the day.
+/// Upper bound on the debt, so that one expensive request cannot lock its token out for the rest of the day.
 const DEBT_MAX: Duration = Duration::from_secs(60);
 
-/// A limit of units a second, all of which may come at once.
+/// A limit in units per second, with a burst of one second's units.
 #[derive(Debug)]
 pub struct UnitRate {
     begun: Instant,
     /// Time for one unit.
     interval_ns: u64,
-    /// The time, from `begun`, up to which everything that was used is paid. Ahead of now by a second, the rate is used
-    /// up.
+    /// Time since `begun` up to which all used units are paid for. The budget is spent when this is one second ahead of
+    /// the clock.
     paid_ns: AtomicU64,
 }
 
 impl UnitRate {
-    /// The rate is at least one.
+    /// Creates a limiter. A rate of zero is treated as one.
     pub fn per_second(units: u32) -> Self {
         let interval_ns = SECOND_NS / u64::from(units.max(1));
         Self { begun: Instant::now(), interval_ns: interval_ns.max(1), paid_ns: AtomicU64::new(0) }
     }
 
-    /// Takes a unit. Errors: How long to wait, where the rate is used up.
+    /// Takes one unit. If the budget is spent, returns the time to wait as the error.
     pub fn take_one(&self) -> Result<(), Duration> {
         self.take_one_at(self.now_ns())
     }
 
-    /// Takes what was used already, whatever is left.
+    /// Charges units that were already used, even if that exceeds the budget.
     pub fn charge(&self, units: u64) {
         self.charge_at(units, self.now_ns());
     }
@@ -49,7 +49,7 @@ impl UnitRate {
 
     fn charge_at(&self, units: u64, now_ns: u64) {
         let most_ns = now_ns + SECOND_NS + DEBT_MAX.as_nanos() as u64;
-        // It always has an answer.
+        // The closure always returns `Some`, so the update cannot fail.
         let _ = self.paid_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |paid_ns| {
             let after_ns = paid_ns.max(now_ns).saturating_add(units.saturating_mul(self.interval_ns));
             Some(after_ns.min(most_ns.max(paid_ns)))
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_of_units_may_come_at_once_and_the_rest_waits() {
+    fn burst_is_limited_to_one_second() {
         let rate = UnitRate::per_second(4);
         (0..4).for_each(|_| assert_eq!(rate.take_one_at(0), Ok(())));
         assert_eq!(rate.take_one_at(0), Err(Duration::from_millis(250)));
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_used_is_paid_off_in_bounded_time() {
+    fn debt_is_repaid_in_bounded_time() {
         let rate = UnitRate::per_second(10);
         rate.charge_at(20, 0);
         assert_eq!(rate.take_one_at(0), Err(Duration::from_millis(1_100)));

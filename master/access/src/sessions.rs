@@ -10,7 +10,7 @@ use quipu_node::live::Live;
 use quipu_spec::ids::TokenId;
 use std::sync::Arc;
 
-/// A cookie is sealed anew when this part of its time is over, so that a browser that asks for something stays logged in.
+/// A cookie is renewed after `1 / RENEWALS` of the idle timeout, so that an active browser stays logged in.
 const RENEWALS: u64 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,23 +21,23 @@ pub enum Credential {
 
 pub struct Sessions {
     pub keys: Live<SessionKeys>,
-    /// Where ended sessions are recorded. Without it, a session ends with its cookie alone.
+    /// The store that records logouts. Without a store, a logout only deletes the cookie.
     pub store: Option<Arc<Store>>,
     /// How long a session lasts without a request.
     pub idle_ms: u64,
-    /// Ended sessions of one credential that are remembered.
+    /// Maximum number of logouts remembered per credential.
     pub logouts_max: u32,
 }
 
 #[derive(Clone, Copy)]
 struct Session {
     id: SessionId,
-    /// When its cookie was sealed.
+    /// Unix time at which the cookie was sealed.
     sealed_at_ms: u64,
 }
 
 impl Sessions {
-    /// Opens a session; gives its cookie. Fails where there are no random bytes.
+    /// Opens a session and returns its cookie. Fails if no random bytes are available.
     pub fn open(&self, credential: Credential, now_ms: u64) -> Result<String, SecretError> {
         let token = match credential {
             Credential::Cluster => None,
@@ -53,7 +53,7 @@ impl Sessions {
         self.keys.get().seal(plain)
     }
 
-    /// The session of a cookie, unless it has ended.
+    /// Returns the session of a cookie, unless the session has ended.
     fn session(&self, cookie: &str, now_ms: u64) -> Option<Session> {
         let plain: [u8; 32] = self.keys.get().open(cookie)?;
         let (id, sealed_at_ms) = plain.split_first_chunk::<24>()?;
@@ -71,24 +71,24 @@ impl Sessions {
         }
     }
 
-    /// The credential of a session that has not ended.
+    /// Returns the credential of a session that has not ended.
     pub fn find(&self, cookie: &str, now_ms: u64) -> Option<Credential> {
         let token = self.session(cookie, now_ms)?.id.token;
         Some(token.map_or(Credential::Cluster, Credential::Token))
     }
 
-    /// Another cookie for a session whose present one is old.
+    /// Returns a fresh cookie for the session if `cookie` is due for renewal.
     pub fn renewed(&self, cookie: &str, now_ms: u64) -> Option<String> {
         let session = self.session(cookie, now_ms)?;
         let is_old = now_ms.saturating_sub(session.sealed_at_ms) >= self.idle_ms / RENEWALS;
-        // Without random bytes it keeps the one that it has.
+        // If sealing fails for lack of random bytes, the browser keeps its current cookie.
         is_old.then(|| self.seal(Session { sealed_at_ms: now_ms, ..session }).ok()).flatten()
     }
 
-    /// Ends a session, for all masters, once this is durable.
+    /// Ends a session on all masters. Returns once the logout is durable.
     pub async fn close(&self, cookie: &str, now_ms: u64) -> Result<(), StoreError> {
         let (Some(session), Some(store)) = (self.session(cookie, now_ms), &self.store) else { return Ok(()) };
-        // A copy of it may have been sealed anew a moment ago, and by a master whose clock is another one.
+        // A copy of the cookie may just have been renewed, by a master whose clock differs from ours.
         let ends_at_ms = now_ms.saturating_add(self.idle_ms.saturating_mul(2));
         let logout = Logout { session: session.id, ends_at_ms, kept_max: self.logouts_max };
         store.decide(vec![Command::LogOut(Box::new(logout))]).await.map(drop)
@@ -103,7 +103,7 @@ mod tests {
     const IDLE_MS: u64 = 60_000;
     const CREDENTIAL: Credential = Credential::Token(TokenId(7));
 
-    /// Of one of several masters with the same secret and the same log.
+    /// Returns the sessions of one master. All masters share the secret and the job log.
     fn sessions(store: &Arc<Store>) -> Sessions {
         let keys = Live::new(SessionKeys::new(&[[7; 32]]));
         Sessions { keys, store: Some(Arc::clone(store)), idle_ms: IDLE_MS, logouts_max: 2 }
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn any_master_knows_a_session_and_its_end() {
+    async fn logout_applies_to_all_masters() {
         let store = store();
         let cookie = sessions(&store).open(CREDENTIAL, 1_000).unwrap();
         let copy = sessions(&store).renewed(&cookie, 1_000 + IDLE_MS / 2).unwrap();
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_lasts_while_it_is_used() {
+    fn active_session_does_not_expire() {
         let sessions = sessions(&store());
         let mut cookie = sessions.open(CREDENTIAL, 0).unwrap();
         assert_eq!(sessions.renewed(&cookie, IDLE_MS / 8 - 1), None);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_logs_out_often_revives_no_session_of_others() {
+    async fn logout_limit_is_per_credential() {
         let store = store();
         let sessions = sessions(&store);
         let person = sessions.open(Credential::Cluster, 1_000).unwrap();

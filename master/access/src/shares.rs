@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_one_tenant_share_likewise() {
+    fn clients_of_one_tenant_share_fairly() {
         let mut shares = Test::new(3);
         for name in 0..3 {
             acquire(&mut shares, ("team", 1), Claim::Share, name, name.into());
@@ -311,7 +311,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a plain list that is searched as a whole.
+        /// The reference model is a plain list with linear search.
         #[test]
         fn eviction_matches_linear_search(
             permits_max in 1..12usize,

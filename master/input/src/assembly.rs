@@ -17,24 +17,24 @@ const FILE_BYTES_MIN: u64 = 256 << 10;
 #[derive(Debug, PartialEq, Eq)]
 pub struct NeedsSequentialPass;
 
-/// The index of a table as far as all its ranges have arrived.
+/// The index of a table, up to the first range that has not arrived.
 #[derive(Clone, Debug, Default)]
 pub struct IndexAssembly {
-    /// The key under which it is cached once it is complete.
+    /// The cache key of the complete index.
     pub(crate) identity: Option<blake3::Hash>,
     files: Vec<Range<u64>>,
-    /// Ranges that follow a missing one, by the start that was asked for, with the end that was asked for.
+    /// Ranges that follow a missing one: the requested end and the output, by requested start.
     waiting: BTreeMap<u64, (u64, Option<Vec<RangeIndex>>)>,
-    /// The end of the joined ranges as it was asked for.
+    /// The requested end of the joined ranges.
     asked_end: u64,
-    /// The offset and line at which they were cut, in the last file of `parts`.
+    /// The offset and line at which the joined ranges really end, in the last file of `parts`.
     end: (u64, u64),
     parts: Vec<JoinedPart>,
     blocks: Vec<BlockStart>,
 }
 
 impl IndexAssembly {
-    /// For files of these lengths. Returns `None` if their sum is out of range.
+    /// Creates an empty index for files of these lengths. Returns `None` if their sum is out of range.
     pub(crate) fn new(lengths: &[u64], identity: Option<blake3::Hash>) -> Option<Self> {
         let (mut files, mut start) = (Vec::new(), 0_u64);
         for &bytes in lengths {
@@ -45,12 +45,12 @@ impl IndexAssembly {
         Some(Self { identity, files, ..Self::default() })
     }
 
-    /// The end of the bytes to ask for.
+    /// Returns the end of the byte range that workers must index.
     pub fn bytes(&self) -> u64 {
         self.files.last().map_or(0, |last| last.end.max(last.start + 1))
     }
 
-    /// Returns the number of each file within `asked`, with its own bytes there.
+    /// Returns the number of each file that overlaps `asked`, with the overlap as offsets within that file.
     pub fn ranges(&self, asked: Range<u64>) -> Vec<(usize, Range<u64>)> {
         let first = self.files.partition_point(|file| file.start < asked.start && file.end <= asked.start);
         let files = self.files.iter().enumerate().skip(first).take_while(|(_, file)| file.start < asked.end);
@@ -107,22 +107,22 @@ impl IndexAssembly {
         fits(&self.blocks, bytes.end).then_some(())
     }
 
-    /// The files that are known to begin.
+    /// Returns the files whose start has been joined.
     pub(crate) fn parts(&self) -> &[JoinedPart] {
         &self.parts
     }
 
-    /// The blocks that are known to begin.
+    /// Returns the block starts found so far.
     pub(crate) fn blocks(&self) -> &[BlockStart] {
         &self.blocks
     }
 
-    /// The number of rows, once all ranges are joined.
+    /// Returns the number of rows, once all ranges are joined.
     pub(crate) fn rows(&self) -> Option<u64> {
-        self.parts.last().filter(|_| self.asked_end >= self.bytes()).map(|last| last.rows.end)
+        if self.asked_end >= self.bytes() { self.parts.last().map(|last| last.rows.end) } else { None }
     }
 
-    /// Its size in memory at most, once it is complete.
+    /// Returns an upper bound on the memory that the complete index uses.
     pub(crate) fn memory_bytes(&self) -> u64 {
         let layouts = self.parts.iter().filter_map(|part| part.layout.as_deref()).map(CsvLayout::memory_bytes);
         let lists = size_of_val(&*self.files) + size_of_val(&*self.parts) + size_of_val(&*self.blocks);
@@ -134,7 +134,7 @@ impl IndexAssembly {
 mod tests {
     use super::*;
 
-    /// The output for records of one line and ten bytes each, given the first and end row within each file.
+    /// Returns a worker's output for one-line records of ten bytes, given the first and end row in each file.
     fn output(files: &[(u64, u64)]) -> Vec<u8> {
         let index = |&(first, end): &(u64, u64)| {
             let records = end - first;
@@ -144,7 +144,7 @@ mod tests {
         postcard::to_stdvec(&Some(Vec::from_iter(files.iter().map(index)))).unwrap()
     }
 
-    /// The row within its file at which each block begins.
+    /// Returns the first row of each block, counted within its file.
     fn block_rows(assembly: &IndexAssembly) -> Vec<u64> {
         assert!(assembly.blocks().iter().all(|start| start.line == start.offset / 10 + 1));
         assembly.blocks().iter().map(|start| start.offset / 10 + u64::from(start.records_after)).collect()
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_and_invalid_outputs_are_refused() {
+    fn invalid_range_needs_sequential_pass() {
         let wrong = [&[(11, 20)][..], &[(10, 19)], &[(10, 21)], &[]].map(output);
         for second in wrong.into_iter().chain([vec![0], vec![1, 0xff]]) {
             let mut assembly = IndexAssembly::new(&[200], None).unwrap();

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 const BATCH_BYTES: usize = 512 << 10;
 /// A short chunk may keep a much larger buffer alive.
 const BATCH_CHUNKS_MAX: usize = 32;
-/// How long bytes wait for more. A job may be reading the upload as it arrives.
+/// Maximum wait for a batch to fill, because a job may be reading the upload as it arrives.
 const DELAY_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub(crate) struct UploadBatch {
 }
 
 impl UploadBatch {
-    /// Adds the next bytes of a fused stream. It adds none only at the end.
+    /// Appends the next bytes of a fused stream. Appends nothing only at the end of the stream.
     pub(crate) async fn read(&mut self, body: &mut (impl Stream<Item = io::Result<Bytes>> + Unpin)) -> io::Result<()> {
         self.fill(body, 1).await?;
         timeout(DELAY_MAX, self.fill(body, BATCH_BYTES)).await.unwrap_or(Ok(()))
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn short_write_is_an_error() {
+    fn short_write_fails_batch() {
         let batch = UploadBatch { chunks: vec!["ab".into(), "cd".into()], bytes: 4 };
         assert!(batch.store(&mut blake3::Hasher::new(), &mut &mut [0; 3][..]).is_err());
     }

@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 /// A shorter table is indexed by the master in less time than a stage takes.
 const WORKERS_BYTES_MIN: u64 = 4 << 20;
-/// The objects that are checked while a client waits, with one request each.
+/// Maximum number of objects checked while a client waits. Each takes one request.
 const OBJECTS_CHECKED_MAX: usize = 100;
 
-/// [`TableIndex`] documents the methods that it shares.
+/// The row index of a file or a dataset. [`TableIndex`] documents the methods of the same names.
 #[derive(Debug)]
 pub enum RowIndex {
     File(Box<TableIndex>),
@@ -72,7 +72,7 @@ impl RowIndex {
         }
     }
 
-    /// The length of each file, if all are text that workers can open.
+    /// Returns the length of each file, if all are text files that workers can open.
     fn shared_text_bytes(&self) -> Option<Vec<u64>> {
         let (parts, schema, _) = match self {
             Self::File(index) => return Some(vec![index.shared_text_bytes()?]),
@@ -87,8 +87,8 @@ impl RowIndex {
         parts.iter().map(bytes).collect()
     }
 
-    /// Returns an empty index if workers should build it: the table is shared text, long enough, and neither indexed nor
-    /// cached. Otherwise [`Self::build`] does what is left. Blocks.
+    /// Returns an empty index if workers should build it: the table is shared text, long enough, and neither indexed
+    /// nor cached. Otherwise [`Self::build`] does the remaining work. Blocks.
     pub fn assembly_for_workers(&self) -> Result<Option<IndexAssembly>, ServiceError> {
         let lengths = self.shared_text_bytes().unwrap_or_default();
         if self.is_built() || lengths.iter().copied().fold(0, u64::saturating_add) < WORKERS_BYTES_MIN {
@@ -112,13 +112,15 @@ impl RowIndex {
         }
     }
 
-    /// Takes the blocks that workers have found so far, and caches them once they are all.
+    /// Adopts the blocks that workers have found so far, and caches the index once it is complete.
     pub fn adopt(&self, assembly: &IndexAssembly) -> IndexProgress {
         self.take_blocks(assembly);
-        if let Some(identity) = assembly.identity.filter(|_| assembly.rows().is_some()) {
+        if let Some(identity) = assembly.identity
+            && assembly.rows().is_some()
+        {
             INDEXES.insert(identity, Arc::new(assembly.clone()));
         }
-        // In this order, because a sequential pass may end in between.
+        // Read `last` before the rows, because a sequential pass may end between the two calls.
         let last = self.is_built();
         IndexProgress { rows: self.rows_known(), last }
     }
@@ -171,10 +173,10 @@ pub fn changed_object<'a>(stores: &ObjectStores, dataset: &'a Dataset) -> Option
     None
 }
 
-/// Opens the parts of a job that is admitted.
+/// Opens the parts of an admitted job.
 #[derive(Debug)]
 pub struct AdmittedParts {
-    /// Those of its namespace.
+    /// The shared directories of the job's namespace.
     pub folders: SharedFolders,
     pub stores: Arc<ObjectStores>,
     pub upload: Option<Arc<TableFile>>,
@@ -268,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn footers_are_read_again_only_after_a_change() {
+    fn footers_are_reread_only_after_change() {
         let (opened, progress, input) = index_objects(["1", "2"]);
         assert!(opened == 2 && progress.last && progress.rows > 0);
         assert_eq!(index_objects(["1", "2"]), (0, progress, input));

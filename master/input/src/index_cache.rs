@@ -29,7 +29,8 @@ pub(crate) fn file_identity(file: &TableFile, schema: &TableSchema) -> Option<bl
     Some(blake3::hash(&postcard::to_stdvec(&identity).ok()?))
 }
 
-/// The same for a dataset, whose index also has the position of each column in each file.
+/// Returns the equivalent of [`file_identity`] for a dataset. It includes the column names, because a dataset's index
+/// stores the position of each column in each file.
 pub(crate) fn dataset_identity(index: &DatasetIndex) -> Option<blake3::Hash> {
     let ((parts, schema, opener), mut hasher) = (index.table(), blake3::Hasher::new());
     let names = Vec::from_iter(schema.columns.iter().map(|column| &column.name));
@@ -60,7 +61,7 @@ impl Weighter<blake3::Hash, Arc<[JoinedPart]>> for IndexWeight {
     }
 }
 
-/// A small estimate of the number of items keeps the cache in one shard, which then has room for a large index.
+/// A low estimate of the item count keeps the cache in one shard, whose capacity then fits a large index.
 pub(crate) static INDEXES: LazyLock<Cache<blake3::Hash, Arc<IndexAssembly>, IndexWeight>> =
     LazyLock::new(|| Cache::with_weighter(32, CACHE_BYTES_MAX, IndexWeight));
 

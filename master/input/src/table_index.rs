@@ -22,14 +22,14 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
-/// Pause before more bytes of an upload or a growing file are looked for.
+/// Polling interval for more bytes of an upload or a growing file.
 const ARRIVAL_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexProgress {
-    /// Rows whose bytes are known.
+    /// Number of rows whose byte range is known.
     pub rows: u64,
-    /// Whether these are all.
+    /// Whether the whole table is indexed.
     pub last: bool,
 }
 
@@ -37,9 +37,9 @@ pub struct IndexProgress {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TablePlace {
     pub path: PathBuf,
-    /// The folder that it must not leave by a link.
+    /// The directory that the path must not escape through a symbolic link.
     pub folder: Option<PathBuf>,
-    /// The version that the job is for, where others may write to the file.
+    /// The version that the job was submitted with, if other processes may write to the file.
     pub version: Option<FileVersion>,
 }
 
@@ -75,7 +75,7 @@ pub struct PulledShard {
     first_row: u64,
     rows: u64,
     columns: Arc<ShardColumns>,
-    /// Kept for all chunks, since finding it reads the whole footer.
+    /// Cached across chunks, because computing the packing reads the whole footer.
     packing: OnceLock<Packing>,
 }
 
@@ -98,12 +98,12 @@ pub struct TableIndex {
     place: TablePlace,
     schema: TableSchema,
     blocks: RwLock<Blocks>,
-    /// For a table in columns: its file, whose footer has the number of rows.
+    /// The open file of a columnar table. Its footer has the number of rows.
     file: OnceLock<ColumnarFile>,
-    /// Memory that its footer takes, once that is measured.
+    /// Memory used by the footer, once [`Self::measure`] has run.
     footer_bytes: AtomicU64,
     stopped: AtomicBool,
-    /// Read in the place of the file, where the job began before its upload had ended.
+    /// The upload to read instead of the file, if the job started before the upload ended.
     arriving: Option<EarlyTable>,
 }
 
@@ -112,7 +112,7 @@ struct Blocks {
     starts: Vec<BlockStart>,
     /// First byte past the last record, once known.
     end: Option<u64>,
-    /// Rows in all, once the end is known.
+    /// Total number of rows, once the end is known.
     rows: u64,
 }
 
@@ -121,7 +121,7 @@ fn exactly_at(offset: &u64) -> BlockStart {
 }
 
 impl TableIndex {
-    /// An index of a file that is still to be read.
+    /// Creates an empty index; [`Self::build`] reads the file.
     pub fn new(place: TablePlace, schema: TableSchema) -> Self {
         let (blocks, file) = (RwLock::default(), OnceLock::new());
         Self {
@@ -135,7 +135,7 @@ impl TableIndex {
         }
     }
 
-    /// The same for an upload of text that is still coming.
+    /// Creates an empty index for a text upload that is still arriving.
     pub fn of_arriving(upload: EarlyTable, schema: TableSchema) -> Self {
         let path = upload.path.clone();
         Self { arriving: Some(upload), ..Self::new(TablePlace { path, folder: None, version: None }, schema) }
@@ -145,8 +145,8 @@ impl TableIndex {
         &self.place
     }
 
-    /// Finds out how much memory [`Self::build`] takes at once; the rest of it comes bit by bit. Where the file can't be
-    /// read, that says so.
+    /// Measures the memory that [`Self::build`] allocates up front; the rest grows gradually. Read errors are ignored
+    /// here, because `build` reports them.
     pub fn measure(&self) {
         if self.schema.format.is_columnar() {
             self.footer_bytes.store(self.opened_bytes().unwrap_or(0), Ordering::Relaxed);
@@ -158,13 +158,13 @@ impl TableIndex {
         ColumnarFile::opened_bytes(self.schema.format, &source).ok()
     }
 
-    /// About the bytes of memory that it takes.
+    /// Returns the approximate memory use of the index.
     pub fn memory_bytes(&self) -> u64 {
         let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
         size_of_val(&*blocks.starts) as u64 + self.footer_bytes.load(Ordering::Relaxed)
     }
 
-    /// Rows whose places are known.
+    /// Returns the number of rows whose offsets are known.
     pub fn rows_known(&self) -> u64 {
         if let Some(file) = self.file.get() {
             return file.rows();
@@ -181,18 +181,19 @@ impl TableIndex {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Reads the file and reports rows as their offsets become known; blocks. Fails where the file can't be read, or a
-    /// record is over the limit; the message names the file and the row. What was read to its end is not read again.
+    /// Reads the file and reports rows as their offsets become known. Blocks. Fails if the file can't be read or a
+    /// record exceeds the limit; the message names the file and the row. A fully indexed file is not read again.
     pub fn build(&self, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
         if let Some(upload) = &self.arriving {
             return self.follow(upload, report);
         }
         let table = self.place.open()?;
-        let built = match self.schema.format.is_columnar() {
-            true => self.open_columns(&table, report),
-            false => self.read_file(&table, report),
+        let built = if self.schema.format.is_columnar() {
+            self.open_columns(&table, report)
+        } else {
+            self.read_file(&table, report)
         };
-        // What looks like damage may be the work of somebody who writes to the file.
+        // A concurrent write can look like corruption, so a changed file is reported first.
         table.check().and(built).map_err(|error| table_error(table.path(), &error))
     }
 
@@ -201,9 +202,9 @@ impl TableIndex {
         self.blocks.read().unwrap_or_else(PoisonError::into_inner).end.is_some()
     }
 
-    /// The length of the file, if it is shared text.
+    /// Returns the length of the file, if it is a shared text file.
     pub(crate) fn shared_text_bytes(&self) -> Option<u64> {
-        self.place.version.filter(|_| !self.schema.format.is_columnar()).map(|version| version.bytes)
+        if self.schema.format.is_columnar() { None } else { self.place.version.map(|version| version.bytes) }
     }
 
     /// Checks the header, and returns the file's key in the cache of indexes. Blocks.
@@ -255,7 +256,7 @@ impl TableIndex {
         built.map_err(|error| broken.unwrap_or_else(|| table_error(&name_of(&self.place.path), &error)))
     }
 
-    /// `read` gives the next bytes: 0 at the end, and `None` where it is to be asked again.
+    /// Indexes the bytes that `read` supplies. `read` returns their number: 0 at the end, or `None` to be called again.
     fn read_rows(
         &self,
         mut read: impl FnMut(&mut [u8]) -> Result<Option<usize>, TableError>,
@@ -287,7 +288,7 @@ impl TableIndex {
             let whole = (found.len() as u64).saturating_sub(1) * BLOCK_ROWS;
             if whole > known {
                 let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
-                // Another pass may have come further: one begins after a hold, and for a new dispatcher.
+                // Another pass may be further ahead: a new one starts after a hold, and with each new dispatcher.
                 if let Some(new) = found.get(blocks.starts.len()..) {
                     blocks.starts.extend(new.iter().map(exactly_at));
                 }
@@ -299,7 +300,7 @@ impl TableIndex {
         Ok(())
     }
 
-    /// Reads the footer of a table in columns, which has the number of its rows.
+    /// Reads the footer of a columnar table, which has the number of rows.
     fn open_columns(&self, table: &TableFile, mut report: impl FnMut(IndexProgress)) -> Result<(), TableError> {
         let file = ColumnarFile::open(self.schema.format, Source::file(table.file().try_clone()?)?)?;
         file.check(&self.schema)?;
@@ -308,8 +309,8 @@ impl TableIndex {
         Ok(())
     }
 
-    /// The number of bytes that a worker pulls for these rows if it can't open the file; see [`Self::range`] for the
-    /// rows.
+    /// Returns the number of bytes that a worker pulls for `shard` if it can't open the file. The shard's rows must be
+    /// aligned as for [`Self::range`].
     pub fn pulled_bytes(&self, shard: &PulledShard) -> Option<u64> {
         match self.file.get() {
             Some(file) => Some(shard.packing(file).bytes()),
@@ -317,8 +318,8 @@ impl TableIndex {
         }
     }
 
-    /// Reads up to `len` of those bytes, from `offset` on; blocks. Fails where the file can't be read, or the rows'
-    /// offset is not known.
+    /// Reads up to `len` bytes of the shard's input, starting at `offset`. Blocks. Fails if the file can't be read, or
+    /// the rows' offset is not known.
     pub fn read_pulled(&self, shard: &PulledShard, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         if let Some(file) = self.file.get() {
             return shard.packing(file).read(file.source(), offset, len);
@@ -335,8 +336,8 @@ impl TableIndex {
         Ok(out)
     }
 
-    /// The start and the end of these rows; `first_row` is a multiple of [`BLOCK_ROWS`], and so is its end, or it is
-    /// the end of the file. For a table in columns, the whole file.
+    /// Returns the start and end of these rows. Both must be multiples of [`BLOCK_ROWS`], unless the rows end with the
+    /// file. Returns the whole file for a columnar table.
     pub fn range(&self, first_row: u64, rows: u64) -> Option<[BlockStart; 2]> {
         if self.schema.format.is_columnar() {
             // The worker finds the rows in the file.
@@ -353,7 +354,7 @@ impl TableIndex {
     }
 }
 
-/// A table as messages name it. Where the master has an upload is no tenant's business: its digest is its name.
+/// Returns the table's name for messages. An upload is named by its digest, to hide the master's paths from tenants.
 fn name_of(path: &Path) -> String {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     if is_upload_name(name) { format!("the upload {name}") } else { path.display().to_string() }
@@ -365,7 +366,7 @@ mod tests {
     use quipu_spec::job::{ColumnType, TableColumn, TableFormat};
 
     #[test]
-    fn file_may_be_read_again() {
+    fn index_can_be_built_repeatedly() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let rows = 3 * READ_BYTES as u64 / 2;
         std::fs::write(file.path(), "x\n".to_owned() + &"1\n".repeat(rows as usize)).expect("written");

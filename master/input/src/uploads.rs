@@ -25,11 +25,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
-/// Unused uploads are looked for this often.
+/// Interval between sweeps for unused uploads.
 pub const SWEEP_PERIOD: Duration = Duration::from_secs(600);
-/// An upload without a job is kept this long: its job may be on its way.
+/// Minimum lifetime of an upload without a job, because the job may be about to be submitted.
 pub const UPLOAD_KEPT_MIN: Duration = Duration::from_secs(3600);
-/// Uploads that may be read while they come, in all and of one namespace. Each has a thread waiting for it.
+/// Maximum number of uploads that may be read as they arrive, in total and per namespace. Each occupies a thread.
 const ARRIVING_MAX: usize = 32;
 const NAMESPACE_ARRIVING_MAX: usize = 4;
 
@@ -38,27 +38,27 @@ pub struct Uploads {
     folder: PathBuf,
     bytes_max: u64,
     ledger: Arc<ByteLedger>,
-    /// By digest and owner: what it counts there.
+    /// The quota charge of each upload, by digest and owner.
     owned: Mutex<BTreeMap<(String, Namespace), Option<Charge>>>,
     arriving: Mutex<ArrivingUploads>,
 }
 
-/// By digest and sender; each is there until a job takes it.
+/// Arriving uploads by digest and sender. A value becomes `None` when a job takes it.
 type ArrivingUploads = BTreeMap<(String, Namespace), Option<Arc<ArrivingUpload>>>;
 
-/// The bytes of an upload that have come so far. Only its end tells that they have their digest and are on the disk, so a job that
-/// reads them can't succeed before that, and fails if the upload does.
+/// The bytes of an upload received so far. The digest and durability are confirmed only when the upload ends, so a job
+/// that reads it can't succeed earlier, and fails if the upload does.
 #[derive(Debug)]
 struct ArrivingUpload {
     file: File,
     end: OnceLock<Result<(), ServiceError>>,
 }
 
-/// An upload that is still coming, as its job has it.
+/// A job's handle on an upload that is still arriving.
 #[derive(Debug)]
 pub struct EarlyTable {
     upload: Arc<ArrivingUpload>,
-    /// Where it will be.
+    /// The path that the finished upload will have.
     pub path: PathBuf,
     mark: PathBuf,
 }
@@ -68,20 +68,21 @@ impl EarlyTable {
         &self.upload.file
     }
 
-    /// Reads bytes at a place: 0 at the end of the whole upload, and `None` where they have not come yet.
+    /// Reads bytes at `offset`. Returns 0 at the end of the finished upload, and `None` if the bytes have not arrived
+    /// yet.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<Option<usize>, ServiceError> {
         let is_whole = self.upload.end.get().cloned().transpose()?.is_some();
         let read = self.file().read_at(bytes, offset);
         let len = read.map_err(|error| ServiceError::new(Code::SpoolRead, format!("read the upload: {error}")))?;
         if is_whole && len == 0 {
-            // If it stays, the job fails at a restart that it could have outlived.
+            // If the marker can't be removed, a restart fails the job unnecessarily.
             let _ = std::fs::remove_file(&self.mark);
         }
         Ok((len > 0 || is_whole).then_some(len))
     }
 }
 
-/// Keeps an upload among those that arrive. If it is dropped before the end, the upload has broken off.
+/// Registers an upload as arriving. Dropping this guard before the upload ends marks the upload as interrupted.
 struct Announcement<'a> {
     uploads: &'a Uploads,
     key: (String, Namespace),
@@ -98,8 +99,8 @@ impl Drop for Announcement<'_> {
 }
 
 impl Uploads {
-    /// Uses `folder`, which is created where it is missing; one upload has at most `bytes_max`. Fails where the folder
-    /// can't be created.
+    /// Opens the uploads in `folder`, creating the directory if needed. `bytes_max` limits the size of one upload.
+    /// Fails if the directory can't be created.
     pub fn open(folder: PathBuf, bytes_max: u64, ledger: Arc<ByteLedger>) -> std::io::Result<Self> {
         std::fs::create_dir_all(&folder)?;
         let mut owned = BTreeMap::new();
@@ -122,12 +123,13 @@ impl Uploads {
         self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a namespace is sending these bytes, and no job reads them yet.
+    /// Whether the namespace is sending this upload, and no job has taken it yet.
     pub fn is_arriving(&self, digest: &str, namespace: &Namespace) -> bool {
         self.arriving().get(&(digest.to_owned(), namespace.clone())).is_some_and(Option::is_some)
     }
 
-    /// Such an upload, for the one job that may read it; blocks. Fails for a job that was reading one before.
+    /// Takes an arriving upload for the one job that may read it. Blocks. Fails if the job was interrupted while
+    /// reading the upload earlier.
     pub fn take_arriving(
         &self,
         digest: &str,
@@ -140,9 +142,11 @@ impl Uploads {
                 format!("job {job} was interrupted before the upload of its table had ended; submit it again");
             return Err(ServiceError::new(Code::UploadBroken, message));
         }
-        let is_owned = self.is_owned(digest, namespace);
+        if self.is_owned(digest, namespace) {
+            return Ok(None);
+        }
         let key = (digest.to_owned(), namespace.clone());
-        let upload = self.arriving().get_mut(&key).filter(|_| !is_owned).and_then(Option::take);
+        let upload = self.arriving().get_mut(&key).and_then(Option::take);
         let Some(upload) = upload else { return Ok(None) };
         let marked = File::create(&mark).and_then(|_| files::sync_folder(&self.folder));
         marked
@@ -150,7 +154,7 @@ impl Uploads {
         Ok(Some(EarlyTable { upload, path: self.folder.join(digest), mark }))
     }
 
-    /// Lets a job read this file while it is written, unless too many do so.
+    /// Lets a job read this file while it is written, unless too many uploads are already arriving.
     fn announce(&self, digest: &str, namespace: &Namespace, file: File) -> Option<Announcement<'_>> {
         let (key, mut arriving) = ((digest.to_owned(), namespace.clone()), self.arriving());
         let own = arriving.keys().filter(|(_, sender)| sender == namespace).count();
@@ -163,20 +167,20 @@ impl Uploads {
         Some(Announcement { uploads: self, key, upload })
     }
 
-    /// The file of an upload, if it exists. `digest` is checked to be one, so that the path can't leave the folder.
+    /// Returns the file of an upload, if it exists. Validates `digest`, so that the path can't escape the directory.
     pub fn path(&self, digest: &str) -> Option<PathBuf> {
         let path = self.folder.join(digest);
         (matches!(parse_name(digest), Some((_, None))) && path.is_file()).then_some(path)
     }
 
-    /// Up to `max` uploads of a namespace or of all, each with its Unix time and its owner, the newest first. Blocks on the
-    /// disk.
+    /// Returns up to `max` uploads of one namespace or of all, each with its Unix time and owner, newest first. Blocks
+    /// on the disk.
     pub fn list(&self, namespace: Option<&Namespace>, max: usize) -> Vec<(u64, Namespace, Upload)> {
         let is_asked = |(_, owner): &&(String, Namespace)| namespace.is_none_or(|namespace| namespace == owner);
         let owned: Vec<_> = self.owned().keys().filter(is_asked).take(max).cloned().collect();
         let described = |(digest, owner): (String, Namespace)| {
             let bytes = std::fs::metadata(self.folder.join(&digest)).ok()?.len();
-            // The time of the bytes would tell when another namespace has sent the same ones.
+            // Use the owner marker's time: the data file's would reveal when another namespace sent the same bytes.
             let sent = std::fs::metadata(self.folder.join(owner_name(&digest, &owner))).ok()?.modified().ok()?;
             Some((sent.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs() * 1000, owner, Upload { digest, bytes }))
         };
@@ -194,19 +198,19 @@ impl Uploads {
         self.owned().contains_key(&(digest.to_owned(), namespace.clone()))
     }
 
-    /// Removes uploads that are older than `kept_min` and not in use, and what broken ones have left. `is_used` says
-    /// whether jobs read a digest: those of one namespace, or any.
+    /// Removes unused uploads older than `kept_min`, and the remains of interrupted ones. `is_used` returns whether
+    /// jobs of the given namespace, or of any for `None`, read a digest.
     pub fn sweep(&self, kept_min: Duration, is_used: impl Fn(&str, Option<&Namespace>) -> bool) {
         let Ok(files) = std::fs::read_dir(&self.folder) else { return };
         let mut names: Vec<String> = files.flatten().filter_map(|file| file.file_name().into_string().ok()).collect();
-        // Owners before the bytes that they own.
+        // Visit owner markers, whose names are longer, before their data file.
         names.sort_by_key(|name| std::cmp::Reverse(name.len()));
         for name in names {
             let path = self.folder.join(&name);
             let age = std::fs::metadata(&path).and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
             let mut owned = self.owned();
             let is_kept = parse_name(&name).is_some_and(|(digest, owner)| {
-                // The owners of a digest stand together, so one of them is next to this place.
+                // The owners of a digest are adjacent in the map, so one of them, if any, is next to this key.
                 let at = (digest.to_owned(), Namespace::default());
                 let has_owner = || {
                     let before = owned.range::<(String, Namespace), _>(..&at).next_back();
@@ -230,8 +234,8 @@ impl Uploads {
         }
     }
 
-    /// Takes bytes of a namespace as they come; the file appears under its digest when it is whole. Fails where the
-    /// stream breaks, there are too many bytes, or no room for them: on the disk, or in the namespace's quota.
+    /// Receives an upload of a namespace. The file appears under its digest once it is complete. Fails if the stream
+    /// breaks, or the upload exceeds the size limit, the free disk space or the namespace's quota.
     pub async fn receive(
         &self,
         namespace: &Namespace,
@@ -240,7 +244,8 @@ impl Uploads {
         self.write(self.new_part()?, namespace, None, bytes).await
     }
 
-    /// The same for bytes that must have this digest; if `is_read_early`, a job may read them while they come.
+    /// Like [`Self::receive`], but the bytes must match `digest`. If `is_read_early`, a job may read them as they
+    /// arrive.
     pub async fn receive_announced(
         &self,
         namespace: &Namespace,
@@ -249,7 +254,7 @@ impl Uploads {
         bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError> {
         let part = self.new_part()?;
-        let file = part.reopen().ok().filter(|_| is_read_early);
+        let file = if is_read_early { part.reopen().ok() } else { None };
         let announcement = file.and_then(|file| self.announce(digest, namespace, file));
         let received = self.write(part, namespace, Some(digest), bytes).await;
         if let Some(announcement) = &announcement {
@@ -308,7 +313,7 @@ impl Uploads {
         let target = self.folder.join(&digest);
         let mark = self.folder.join(owner_name(&digest, namespace));
         {
-            // Under this lock, nothing is swept between the storing of the bytes and of their owner.
+            // The lock keeps a sweep from running between storing the data file and its owner marker.
             let mut owned = self.owned();
             part.persist(&target).map_err(|error| disk("name the upload", &target, &error.error))?;
             File::create(&mark).map_err(|error| disk("mark the upload's owner", &mark, &error))?;
@@ -390,7 +395,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn uploads_that_no_job_reads_are_removed_in_time() {
+    async fn sweep_removes_old_unused_uploads() {
         let folder = tempfile::tempdir().expect("folder");
         let uploads = open(folder.path(), 100);
         let namespace = Namespace::default();
@@ -403,7 +408,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_job_of_its_namespace_reads_an_announced_upload_and_hears_of_its_end() {
+    async fn early_reader_sees_upload_outcome() {
         use futures_util::FutureExt;
         let folder = tempfile::tempdir().expect("folder");
         let (uploads, namespace) = (open(folder.path(), 100), Namespace::default());
@@ -439,7 +444,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn too_large_an_upload_leaves_nothing_and_counts_nothing() {
+    async fn oversized_upload_leaves_no_trace() {
         let folder = tempfile::tempdir().expect("folder");
         let uploads = open(folder.path(), 5);
         let error = uploads.receive(&Namespace::default(), chunks(&["123", "456"])).await.expect_err("too large");
@@ -449,7 +454,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_upload_that_has_begun_ends_where_the_room_does() {
+    async fn upload_fails_when_storage_runs_out() {
         use quipu_master_store::disk_space::DiskWatch;
         let folder = tempfile::tempdir().expect("folder");
         let limits = quipu_node::config::LimitsConfig { namespace_upload_bytes_max: 5, ..Default::default() };

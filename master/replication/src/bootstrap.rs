@@ -25,13 +25,13 @@ const QUIET_WAIT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 struct SeenMaster {
     name: NodeId,
-    /// `None` if it does not replicate its store.
+    /// The master's member id, or `None` if it does not replicate its store.
     member: Option<MemberId>,
-    /// Whether it announces a store.
+    /// Whether the master announces a store.
     has_store: bool,
-    /// The term in which it announces that it leads.
+    /// The term in which the master claims to lead.
     leads: Option<u64>,
-    /// `None` if it has not answered, or has an older version.
+    /// The master's report, or `None` if it has not answered or runs an older version.
     report: Option<ReplicaReport>,
 }
 
@@ -49,12 +49,12 @@ impl SeenMaster {
 enum BootstrapStep {
     Join(MemberId),
     Found,
-    /// A log exists, and this master has a store of its own.
+    /// A log exists, but this master has its own store and cannot join.
     Refuse,
     Wait(String),
 }
 
-/// The masters that would found a log together.
+/// Returns the masters that would found a log together.
 fn candidates(me: MemberId, seen: &[SeenMaster]) -> BTreeSet<MemberId> {
     seen.iter().filter(|master| master.report.is_some()).filter_map(|master| master.member).chain([me]).collect()
 }
@@ -62,7 +62,7 @@ fn candidates(me: MemberId, seen: &[SeenMaster]) -> BTreeSet<MemberId> {
 /// Decides the next step of a master that has no vote. `expects` is `None` if it may not found a log.
 fn decide(me: MemberId, expects: Option<u16>, has_own_store: bool, seen: &[SeenMaster]) -> BootstrapStep {
     if let Some(member) = seen.iter().find(|master| master.has_log()) {
-        // Of rival logs, the one with data wins.
+        // Among rival logs, the one with data wins.
         let rank = |master: &SeenMaster| match &master.report {
             Some(report) => Some((report.is_used, report.members.len(), report.leads?, master.member?)),
             None => Some((true, 0, master.leads?, master.member?)),
@@ -127,7 +127,7 @@ async fn look_around(members: &Members, gossip: &GossipHandle) -> Vec<SeenMaster
     join_all(gossip.members().into_iter().filter(|member| member.identity.role == Role::Master).map(look)).await
 }
 
-/// Asks a leader to take this master in.
+/// Asks a leader to add this master to the log.
 pub(crate) async fn ask_to_join(members: &Members, leader: MemberId, me: &Candidate) -> std::io::Result<()> {
     members.repair.replicas.network.ask(leader, LogCall::Join, me, JOIN_PATIENCE).await
 }
@@ -138,10 +138,10 @@ pub(crate) async fn enter(members: &Members, gossip: &GossipHandle, me: &Candida
     let (begun, mut logged) = (Instant::now(), (String::new(), false));
     while !me.is_taken_in(log) {
         let seen = look_around(members, gossip).await;
-        // Read before `belongs`: a received state has commands too.
+        // Read this before `belongs`, because a snapshot installed in between also has commands.
         let has_commands = store.has_jobs().map_err(|error| LogEnd::Failed(error.to_string()))?;
         let is_outside = !members.belongs() && log.term() == 0;
-        let expects = me.expects.filter(|_| is_outside);
+        let expects = if is_outside { me.expects } else { None };
         members.monitor.set_candidates(expects.map(|_| candidates(log.id, &seen)).unwrap_or_default());
         let problem = match decide(log.id, expects, has_commands && is_outside, &seen) {
             BootstrapStep::Join(leader) => ask_to_join(members, leader, me).await.err().map(|error| error.to_string()),
@@ -182,7 +182,7 @@ pub(crate) async fn displaced(members: &Members, gossip: &GossipHandle) -> LogEn
         }
         if is_disposable()
             && let Some(better) = look_around(members, gossip).await.into_iter().find(is_better)
-            // A master that has joined this log meanwhile reports its members.
+            // Check again: another master may have joined this log meanwhile, and then looks better.
             && is_disposable()
         {
             return LogEnd::GaveWay(better.name);
@@ -220,7 +220,7 @@ mod tests {
 
     /// Five masters that expect three, with every possible set of links between them.
     #[test]
-    fn no_view_of_the_network_has_two_founders() {
+    fn no_partition_has_two_founders() {
         let pairs: Vec<(u64, u64)> = (0..5).flat_map(|a| (0..a).map(move |b| (a, b))).collect();
         for links in 0..1_u32 << pairs.len() {
             let is_linked = |a: u64, b: u64| {
@@ -240,19 +240,19 @@ mod tests {
     }
 
     #[test]
-    fn too_few_masters_found_nothing() {
+    fn too_few_masters_do_not_found() {
         assert!(waits(&decide(1, Some(3), false, &[empty(2, &[1, 2])])));
     }
 
     #[test]
-    fn masters_that_expect_other_numbers_found_nothing() {
+    fn mismatched_expect_prevents_founding() {
         let other = with(empty(2, &[1, 2]), |own| own.expects = Some(5));
         let reason = "m2 was not started with --expect 2, as this master was";
         assert_eq!(decide(1, Some(2), false, &[other]), BootstrapStep::Wait(reason.into()));
     }
 
     #[test]
-    fn any_sign_of_a_store_prevents_founding() {
+    fn any_existing_store_prevents_founding() {
         let all = [1, 2, 3];
         let member = with(empty(4, &all), |own| own.members = [4, 5, 6].into());
         let silent = SeenMaster { has_store: true, report: None, ..empty(4, &all) };
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_master_with_data_founds() {
+    fn only_master_with_data_founds() {
         let all = [1, 2, 3];
         let with_data = |member| with(empty(member, &all), |own| own.has_commands = true);
         assert_eq!(decide(3, Some(3), true, &[empty(1, &all), empty(2, &all)]), BootstrapStep::Found);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_with_data_is_joined() {
+    fn log_with_data_is_preferred() {
         assert_eq!(decide(1, None, false, &[leader(2, 9, false), leader(3, 1, true)]), BootstrapStep::Join(3));
         assert_eq!(decide(1, Some(3), true, &[leader(3, 1, true)]), BootstrapStep::Refuse);
     }

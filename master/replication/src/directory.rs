@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A master that shares its log as gossip knew it last.
+/// A replicating master, as gossip last reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownMaster {
     pub node_id: NodeId,
-    /// Where it talks with the others.
+    /// The address of the master's replication port.
     pub address: SocketAddr,
     pub http: Option<SocketAddr>,
     pub rpc: Option<SocketAddr>,
-    /// The term in which it says that it leads.
+    /// The term in which the master claims to lead.
     pub leads: Option<u64>,
 }
 
@@ -35,7 +35,7 @@ impl Directory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Follows gossip until that ends.
+    /// Updates the directory from gossip, until gossip ends.
     pub async fn follow(self, gossip: GossipHandle) {
         let told = |event| match event {
             None => self.lock().values_mut().for_each(|known| known.leads = None),
@@ -44,13 +44,13 @@ impl Directory {
             ) => {
                 self.add(&member);
             }
-            // Its addresses stay: gossip is a hint, and the log may well reach it.
+            // Keep the master's addresses: gossip is only a hint, and Raft may still reach it.
             Some(MemberEvent::Down(member, _)) => {
                 self.lock()
                     .values_mut()
                     .filter(|known| known.node_id == *member.id())
                     .for_each(|known| known.leads = None);
-                // A refused clone had displaced its original.
+                // If this was a refused clone, restore the entry of the original that it displaced.
                 let id_of = |master: &Member| master.identity.log.map(|log| log.member);
                 gossip.members().iter().filter(|live| id_of(live) == id_of(&member)).for_each(|live| self.add(live));
             }
@@ -70,7 +70,7 @@ impl Directory {
             leads: facts.leads,
         };
         let mut masters = self.lock();
-        // Whoever has another data folder now is another member.
+        // A node with a new data directory is a new member, so drop its old entry.
         masters.retain(|other, known| *other == member || known.node_id != facts.node_id);
         masters.insert(member, known);
     }
@@ -79,7 +79,7 @@ impl Directory {
         self.lock().get(&member).cloned()
     }
 
-    /// Who says that it leads, in the highest term.
+    /// Returns the master that claims to lead in the highest term.
     pub fn leading(&self) -> Option<(MemberId, KnownMaster)> {
         let masters = self.lock();
         let leading = masters.iter().filter(|(_, known)| known.leads.is_some()).max_by_key(|(_, known)| known.leads);
@@ -90,12 +90,13 @@ impl Directory {
 /// The separator between a master's name and its address in the log.
 const AT: &str = " at ";
 
-/// A master as the log has it: for people, and for those that gossip has not told yet.
+/// Returns a master's entry in the Raft membership. It serves display, and as a fallback until gossip knows the
+/// address.
 pub fn entry(node_id: &NodeId, address: SocketAddr) -> BasicNode {
     BasicNode::new(format!("{node_id}{AT}{address}"))
 }
 
-/// The name and the address of [`entry`].
+/// Parses the name and the address of an [`entry`].
 pub fn read_entry(node: &BasicNode) -> Option<(&str, SocketAddr)> {
     let (name, address) = node.addr.rsplit_once(AT)?;
     Some((name, address.parse().ok()?))

@@ -21,13 +21,13 @@ pub struct Observation {
     pub promises_at_start: u64,
     pub uptime: Duration,
     pub now_ms: u64,
-    /// Two sets while the membership changes.
+    /// The sets of voters: two during a membership change.
     pub voters: Vec<BTreeSet<MemberId>>,
-    /// Whether it has the place in the log that it asked for: a vote, or that of a standby.
+    /// Whether this master has the role that it asked for: voter or standby.
     pub is_member: bool,
     pub applied: Option<u64>,
     pub raft_leader: Option<MemberId>,
-    /// Whether it is the Raft leader and a quorum answers it.
+    /// Whether this master is the Raft leader and a quorum answers it.
     pub has_lease: bool,
     pub peers: Vec<PeerHealth>,
 }
@@ -36,23 +36,23 @@ pub struct Observation {
 pub struct Fitness {
     /// Whether a quorum has had the chance to report a rollback.
     has_met_quorum: bool,
-    /// Another master has seen writes that this data directory lacks.
+    /// Whether another master has seen writes that this data directory lacks.
     is_rolled_back: bool,
     is_current: bool,
     is_member: bool,
     was_member: bool,
     is_removed: bool,
-    /// An entry that the leader has applied, and since when this master lacks it.
+    /// An entry that the leader has applied, and the uptime since which this master has lacked it.
     target: Option<(Option<u64>, Duration)>,
     is_lagging: bool,
-    /// The Unix time of the start by the clock that a quorum last agreed with.
+    /// Unix time of the process's start, by the clock that a quorum last agreed with.
     verified_start_ms: Option<u64>,
     is_clock_trusted: bool,
     is_clock_disputed: bool,
 }
 
 impl Fitness {
-    /// For a master whose own log says that it was removed.
+    /// Returns the fitness of a master whose own log says that it was removed.
     pub fn removed() -> Self {
         Self { was_member: true, is_removed: true, ..Self::default() }
     }
@@ -83,7 +83,8 @@ impl Fitness {
             _ if now.has_lease || now.peers.iter().any(is_older_version) => Some(now.applied),
             leader => leader.map(|leader| leader.applied),
         };
-        self.target = self.target.filter(|_| !now.has_lease).or(leaders_entry.map(|entry| (entry, now.uptime)));
+        let pending = if now.has_lease { None } else { self.target };
+        self.target = pending.or(leaders_entry.map(|entry| (entry, now.uptime)));
         if self.target.take_if(|(entry, _)| now.applied >= *entry).is_some() {
             self.is_current = true;
         }
@@ -110,13 +111,13 @@ impl Fitness {
         self.is_clock_disputed = !self.is_clock_trusted && !disagreeing.is_empty();
     }
 
-    /// Returns whether it may grant votes and stand for election. The wait for a quorum is bounded, because its own list
-    /// of members may be out of date.
+    /// Returns whether this master may grant votes and stand for election. The wait for a quorum is bounded, because
+    /// its list of members may be out of date.
     pub fn may_vote(&self, uptime: Duration) -> bool {
         (self.has_met_quorum || uptime > SILENCE_MAX) && !self.is_rolled_back
     }
 
-    /// Returns whether it may act as the leader if it is elected: delete, schedule and accept jobs.
+    /// Returns whether this master may act as the leader if elected: delete, schedule and accept jobs.
     pub fn may_lead(&self) -> bool {
         self.is_clock_trusted
     }
@@ -138,7 +139,7 @@ impl Fitness {
         }
     }
 
-    /// Why it should not lead, for operators.
+    /// Returns why this master should not lead, as a message for operators.
     pub fn trouble(&self) -> Option<&'static str> {
         match self {
             Self { is_removed: true, .. } => Some(
@@ -177,7 +178,7 @@ mod tests {
         peer(2, NOW_MS, ReplicaReport { leads: Some(1), applied: Some(applied), members, ..ReplicaReport::default() })
     }
 
-    /// Master 1 of three.
+    /// Returns an observation by master 1 of three.
     fn with(peers: Vec<PeerHealth>) -> Observation {
         let (boot, voters) = (Uuid::from_u128(2), vec![BTreeSet::from([1, 2, 3])]);
         let base = Observation { promises_at_start: 10, is_member: true, applied: Some(5), ..Observation::default() };
@@ -190,7 +191,7 @@ mod tests {
         fitness
     }
 
-    /// A follower that has seen master 1 with these promises, each in another process.
+    /// Returns a follower that has seen master 1 report these promises, each from a different process.
     fn witness(promises: &[u64]) -> PeerHealth {
         let report = |(boot, promises): (u128, &u64)| ReplicaReport {
             boot: Uuid::from_u128(boot),
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn no_vote_before_a_quorum_has_reported() {
+    fn no_vote_before_quorum_has_reported() {
         assert!(!after(&[with(vec![])]).may_vote(Duration::ZERO));
         assert!(after(&[with(vec![])]).may_vote(2 * SILENCE_MAX));
         assert!(after(&[with(vec![witness(&[10])])]).may_vote(Duration::ZERO));
@@ -218,12 +219,12 @@ mod tests {
     }
 
     #[test]
-    fn own_later_promises_are_no_rollback() {
+    fn own_later_promises_are_not_rollback() {
         assert_eq!(after(&[with(vec![witness(&[10, 50])])]).trouble(), None);
     }
 
     #[test]
-    fn leading_needs_a_quorum_of_clocks() {
+    fn leading_needs_quorum_of_clocks() {
         assert!(!after(&[with(vec![])]).may_lead());
         assert!(!after(&[with(vec![follower(2, NOW_MS + HOUR_MS)])]).may_lead());
         assert!(after(&[with(vec![follower(2, NOW_MS + HOUR_MS), follower(3, NOW_MS + 900)])]).may_lead());
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn verified_clock_is_trusted_until_it_jumps_or_is_outvoted() {
+    fn clock_is_trusted_until_jump_or_outvote() {
         let verified = with(vec![follower(2, NOW_MS)]);
         let may_lead = |next: Observation| after(&[verified.clone(), next]).may_lead();
         assert!(may_lead(with(vec![follower(2, NOW_MS + HOUR_MS)])));
@@ -240,14 +241,14 @@ mod tests {
     }
 
     #[test]
-    fn master_that_the_leader_does_not_list_is_removed() {
+    fn master_unlisted_by_leader_is_removed() {
         let removed = [with(vec![leader(5, &[2, 3])]), with(vec![])];
         assert_eq!(after(&removed).state(), ReplicaState::Removed);
         assert_eq!(after(&[Observation { is_member: false, ..removed[0].clone() }]).state(), ReplicaState::Joining);
     }
 
     #[test]
-    fn follower_that_stays_behind_is_degraded() {
+    fn lagging_follower_is_degraded() {
         let behind = with(vec![leader(9, &[1, 2, 3])]);
         assert_eq!(after(std::slice::from_ref(&behind)).state(), ReplicaState::CatchingUp);
         let later = Observation { uptime: 2 * LAG_MAX, ..behind.clone() };

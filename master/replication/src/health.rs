@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// How often the others are asked.
+/// Polling interval for the other masters' health.
 pub const PERIOD: Duration = Duration::from_millis(500);
 /// A master that has not answered for this long is unreachable.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -18,14 +18,14 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct MasterHealth {
     pub version: String,
-    /// As [`FEATURE_LEVEL`](quipu_master_store::wire::FEATURE_LEVEL).
+    /// The master's [`FEATURE_LEVEL`](quipu_master_store::wire::FEATURE_LEVEL).
     pub feature_level: u32,
     pub now_ms: u64,
-    /// Outputs and uploads that it lacks.
+    /// Number of outputs and uploads that the master lacks.
     pub missing: u64,
-    /// Why it should not lead.
+    /// The reason why the master should not lead, if any.
     pub trouble: Option<String>,
-    /// Release 4b189849 does not send it.
+    /// The state of the master's log. Release 4b189849 does not send it.
     #[serde(deserialize_with = "default_at_end")]
     pub replica: Option<ReplicaReport>,
 }
@@ -37,22 +37,22 @@ pub struct ReplicaReport {
     /// Identifies this start of the process.
     pub boot: Uuid,
     pub uptime_ms: u64,
-    /// As [`Vitals::promises`](crate::raft::vitals::Vitals::promises).
+    /// The master's [`Vitals::promises`](crate::raft::vitals::Vitals::promises).
     pub promises: u64,
-    /// Whether it has caught up with a leader since its start.
+    /// Whether the master has caught up with a leader since its start.
     pub is_current: bool,
     pub applied: Option<u64>,
-    /// The term in which it is the Raft leader and a quorum answers it.
+    /// The term in which the master is the Raft leader and a quorum answers it.
     pub leads: Option<u64>,
-    /// Empty if it belongs to no log.
+    /// The members of the master's log. Empty if it belongs to none.
     pub members: BTreeSet<MemberId>,
-    /// Whether its store has applied a command, so that another state cannot replace it.
+    /// Whether the master's store has applied a command, so that another state cannot replace it.
     pub has_commands: bool,
-    /// Whether its store has ever held a job, schedule, token or function.
+    /// Whether the master's store has ever held a job, schedule, token or function.
     pub is_used: bool,
-    /// While it waits to found a log: the masters that it sees, including itself.
+    /// The masters that this one sees while it waits to found a log, including itself.
     pub candidates: BTreeSet<MemberId>,
-    /// Its `--expect`.
+    /// The master's `--expect`.
     pub expects: Option<u16>,
     pub witnessed: BTreeMap<MemberId, Witnessed>,
 }
@@ -61,9 +61,9 @@ pub struct ReplicaReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witnessed {
     boot: Uuid,
-    /// In the process `boot`.
+    /// The promises last reported by the process `boot`.
     latest: u64,
-    /// The most in earlier processes, until `boot` has caught up.
+    /// The highest count reported by earlier processes. Reset once `boot` has caught up.
     earlier: u64,
 }
 
@@ -93,7 +93,7 @@ struct Heard {
     witnessed: Witnessed,
 }
 
-/// The last reports of the others.
+/// The latest reports of the other masters.
 #[derive(Default)]
 pub struct HealthTable(Mutex<BTreeMap<MemberId, Heard>>);
 
@@ -113,7 +113,7 @@ impl HealthTable {
         self.lock().retain(|member, _| belongs(*member));
     }
 
-    /// `None` for a master that is unreachable.
+    /// Returns a master's latest report, or `None` if it is unreachable.
     pub fn get(&self, member: MemberId) -> Option<MasterHealth> {
         self.lock().get(&member).filter(|heard| heard.at.elapsed() < SILENCE_MAX).map(|heard| heard.health.clone())
     }
@@ -131,7 +131,8 @@ impl HealthTable {
         self.lock().iter().map(|(member, heard)| (*member, heard.witnessed)).collect()
     }
 
-    /// The lowest of all that have ever answered: an unreachable master may return with its old version.
+    /// Returns the lowest feature level of all masters that have ever answered, since an unreachable one may return
+    /// with its old version.
     pub fn feature_level(&self) -> Option<u32> {
         self.lock().values().map(|heard| heard.health.feature_level).min()
     }
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn report_of_an_older_version_decodes() {
+    fn report_of_older_version_decodes() {
         let old = postcard::to_stdvec(&("0.1.0", 4_u32, 5_u64, 0_u64, None::<String>)).unwrap();
         let health: MasterHealth = postcard::from_bytes(&old).unwrap();
         assert_eq!((health.now_ms, health.replica.is_none()), (5, true));

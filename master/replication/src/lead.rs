@@ -16,9 +16,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// How often this is looked at, beside every change of the vote.
+/// Polling interval for the leadership, which is also checked on every change of the vote.
 pub const PERIOD: Duration = Duration::from_millis(100);
-/// The same while nobody leads.
+/// Polling interval while there is no leader.
 const ELECTION_PERIOD: Duration = Duration::from_millis(10);
 
 /// How long a leader outside the preferred zone keeps its term, so that an unstable zone causes few elections.
@@ -29,9 +29,9 @@ struct LogView {
     me: MemberId,
     term: u64,
     leader: Option<MemberId>,
-    /// Whether this master leads, and most of the others have answered it lately.
+    /// Whether this master leads, and a quorum has answered it recently.
     has_lease: bool,
-    /// Whether this master has a vote. Otherwise it may not hear of a new leader.
+    /// Whether this master is a voter. Otherwise it may not learn of a new leader.
     votes: bool,
 }
 
@@ -50,10 +50,10 @@ impl Forming {
 }
 
 impl LogView {
-    /// A leader that most of the others have not answered for `lease` leads no more, and neither does one that has been
-    /// `silent` toward this master for so long.
+    /// Derives the view from Raft's metrics. A leader counts as deposed once no quorum has answered it for `lease`, or
+    /// once `silent`, the time since this master heard from it, reaches `lease`.
     fn of(now: &RaftMetrics<Types>, lease: Duration, silent: Duration) -> Self {
-        // Before that its tables may lack what the last leader has acknowledged.
+        // Until an entry of this term is applied, the tables may lack what the previous leader acknowledged.
         let has_applied = now.last_applied.is_some_and(|last| last.leader_id.term == now.current_term);
         let mut voters = now.membership_config.voter_ids();
         let is_alone = voters.by_ref().take(2).eq([now.id]);
@@ -80,7 +80,8 @@ impl LogView {
     }
 }
 
-/// Keeps `lead` up to date, and tells gossip when this master begins or ceases to lead. Ends with the log, and says why.
+/// Keeps `lead` up to date, and announces by gossip when this master starts or stops leading. Returns the reason when
+/// the log ends.
 pub async fn follow(
     members: Arc<Members>,
     lease: Duration,
@@ -124,7 +125,7 @@ pub async fn follow(
             }
         }
         if announced != Some((has_store, term)) {
-            // Before it has a vote, it may not have the others' store yet.
+            // Until this master votes, it may not have received the cluster's store.
             gossip.announce(has_store.then(|| store.id()), term).await;
             announced = Some((has_store, term));
         }
@@ -156,7 +157,7 @@ async fn role_changed(
     Ok(())
 }
 
-/// For a master outside the preferred zone: transfers leadership to a healthy voter inside it.
+/// Transfers leadership to a healthy voter in the preferred zone whenever this master, which is outside it, leads.
 pub async fn yield_to_zone(members: Arc<Members>, leadership: Leadership, gossip: GossipHandle, zone: String) {
     loop {
         let term = leadership.won().await;
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leads_is_what_the_log_says_and_gossip_knows_where() {
+    fn raft_names_leader_gossip_locates_it() {
         let directory = Directory::default();
         let view = LogView { me: 1, term: 7, leader: Some(1), has_lease: true, votes: true };
         assert_eq!(view.lead(&directory), Lead::Here { term: 7 });

@@ -56,13 +56,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// How long a master that stops waits for another one to lead.
+/// How long a stopping leader waits for another master to take over.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// What a master does if its data directory belongs to no log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// Founds a log, with the jobs that it has.
+    /// Founds a log with the master's existing jobs.
     Found,
     /// Joins an existing log.
     Join,
@@ -70,13 +70,13 @@ pub enum Bootstrap {
     Expect(u16),
 }
 
-/// For a master that shares its job log.
+/// The settings of a master that replicates its job log.
 #[derive(Clone, Debug)]
 pub struct PeersConfig {
     /// The address for the other masters; port 0 picks a free one.
     pub bind: SocketAddr,
     pub bootstrap: Bootstrap,
-    /// This and the following are as in the section `master` of the configuration.
+    /// This field and the following ones mirror the `master` section of the configuration.
     pub standby: bool,
     pub replace: Option<NodeId>,
     pub leader_zone: Option<String>,
@@ -113,7 +113,7 @@ pub enum LogEnd {
     Cloned(NodeId),
 }
 
-/// The means of a master to reach the others, before it opens its store.
+/// A master's port and client for replication, created before it opens its store.
 pub struct LogPeers {
     config: PeersConfig,
     listener: TcpListener,
@@ -125,7 +125,7 @@ pub struct LogPeers {
 }
 
 impl LogPeers {
-    /// Binds the port for the others.
+    /// Binds the port on which other masters connect.
     pub fn bind(config: PeersConfig, trust: &Arc<NodeTrust>) -> Result<Self, PeersError> {
         let failed = |source| PeersError::Listen { address: config.bind, source };
         let (listener, address) = LogPort::bind(config.bind).map_err(failed)?;
@@ -136,7 +136,7 @@ impl LogPeers {
         Ok(Self { config, listener, address, channel, directory, network, vitals })
     }
 
-    /// Answers the others from now on, and begins a log where there is none to go on with or to join.
+    /// Starts serving the other masters, and founds a log if there is none to resume or to join.
     pub async fn take_part(
         self,
         member: LogMember,
@@ -158,7 +158,7 @@ impl LogPeers {
             replaces: config.replace.clone(),
             expects,
         };
-        // The metrics have the members of the log once Raft has answered a request.
+        // Raft's metrics list the members only after it has answered a request.
         member.raft.is_initialized().await.map_err(|error| StoreError::Stopped(error.to_string()))?;
         let members = Arc::new(Members::new(Arc::new(Repair::new(replicas, jobs, notes)), directory, me.clone()));
         let state = members.assess(None).state();
@@ -172,7 +172,7 @@ impl LogPeers {
             Bootstrap::Found => true,
             Bootstrap::Join if has_own_store => return Err(LogEnd::HasStore.into()),
             Bootstrap::Join => false,
-            // It resumes an interrupted founding.
+            // Resume an interrupted founding.
             Bootstrap::Expect(_) => members.belongs(),
         };
         if founds && members.is_founding() {
@@ -195,14 +195,14 @@ impl LogPeers {
     }
 }
 
-/// This master's part in a log that several share.
+/// This master's membership in a replicated log.
 pub struct SharedLog {
     member: LogMember,
     pub members: Arc<Members>,
     me: Candidate,
-    /// Whether it has to found a log, or ask the others to take it in.
+    /// Whether this master still has to found a log or join one.
     joins: bool,
-    /// Whether it started with a store that belongs to no log.
+    /// Whether this master started with a store that belongs to no log.
     has_own_store: bool,
     config: PeersConfig,
     lead: watch::Sender<Lead>,
@@ -217,7 +217,7 @@ impl SharedLog {
         self.replica.subscribe()
     }
 
-    /// Whether other masters belong to its log.
+    /// Returns whether other masters belong to the log.
     pub fn has_peers(&self) -> bool {
         !self.member.others().is_empty()
     }
@@ -226,19 +226,19 @@ impl SharedLog {
         LogAddress { member: self.me.member, address: self.me.address }
     }
 
-    /// About how long an election takes.
+    /// Returns the approximate duration of an election.
     pub fn election(&self) -> Duration {
         Duration::from_millis(self.config.election_ms)
     }
 
-    /// Whether this master's store is that of its log.
+    /// Returns whether this master's store holds the state of its log.
     pub fn has_store(&self) -> bool {
         votes(&self.member)
     }
 
-    /// Follows the log and gossip, and joins the others where that is wanted.
+    /// Starts the tasks that follow the log and gossip, and that join the other masters if necessary.
     pub fn follow(&self, gossip: &GossipHandle) -> Vec<JoinHandle<()>> {
-        // Gossip has made it an address that others reach.
+        // Prefer the address that gossip announces, which the other masters can reach.
         let address = gossip.me().identity.log.map_or(self.me.address, |log| log.address);
         let (me, repair) = (Candidate { address, ..self.me.clone() }, &self.members.repair);
         let (members, lease) = (Arc::clone(&self.members), self.election() * 2);
@@ -288,16 +288,16 @@ impl SharedLog {
         }
     }
 
-    /// Lets another master lead, if this one does and there is one that can: that takes less time than to elect one.
+    /// Transfers leadership if this master leads and another one can. That is faster than an election.
     pub async fn hand_over(&self) {
         let lead = self.leadership.now();
         if lead.term().is_some() && self.members.hand_over().await.is_ok() {
-            // Requests that are under way are passed on to the next one.
+            // Wait for the change, so that requests in flight are forwarded to the new leader.
             let _ = timeout(HAND_OVER_PATIENCE, self.leadership.over(&lead)).await;
         }
     }
 
-    /// Resolves with the reason when this master stops taking part in the log; never if there is none.
+    /// Waits until this master stops taking part in the log, and returns the reason. Never returns without a log.
     pub async fn ended(log: Option<&Self>) -> LogEnd {
         if let Some(log) = log {
             let end = log.end.subscribe().wait_for(Option::is_some).await.ok().and_then(|end| end.clone());

@@ -23,22 +23,22 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a new master may take to get the state, before it asks again.
+/// How long a joining master may take to receive the state, before it asks again.
 pub(crate) const JOIN_PATIENCE: Duration = Duration::from_secs(600);
-/// How long another master may take to lead, once it was asked to.
+/// How long the target of a leadership transfer may take to become the leader.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
 
-/// A master that wants to take part.
+/// A master that asks to join the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Candidate {
     pub member: MemberId,
     pub node_id: NodeId,
     pub address: SocketAddr,
-    /// Whether it only follows, without a vote.
+    /// Whether the master only follows, without a vote.
     pub standby: bool,
-    /// The master whose place it takes.
+    /// The master that this one replaces.
     pub replaces: Option<NodeId>,
-    /// The number of masters that it expects. If set, it takes the place of its former self.
+    /// The master's `--expect`. If set, the master replaces its own former member.
     #[serde(deserialize_with = "default_at_end")]
     pub expects: Option<u16>,
 }
@@ -114,24 +114,24 @@ impl MasterGroup for Members {
     }
 }
 
-/// Raft refuses a change while another one is in progress, and until a new leader has committed an entry. Clients and
-/// joining masters retry.
+/// Wraps an error of Raft, which refuses a change while another one is in progress, and until a new leader has
+/// committed an entry. Clients and joining masters retry.
 fn refused(error: impl Display) -> ChangeError {
     ChangeError::Refused(error.to_string())
 }
 
-/// A master as the log has it.
+/// A master in the Raft membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedMaster {
     pub member: MemberId,
     pub name: String,
     pub address: Option<SocketAddr>,
     pub votes: bool,
-    /// The last entry that it is known to have; only a leader knows that of others.
+    /// Index of the last entry that the master is known to have. Only a leader knows it for other masters.
     pub has: Option<u64>,
 }
 
-/// Changes who belongs to the log; only the leader can.
+/// Changes the membership of the log, which only the leader can do.
 pub struct Members {
     log: LogMember,
     pub(crate) directory: Directory,
@@ -139,7 +139,7 @@ pub struct Members {
     pub(crate) monitor: Monitor,
     /// When a leader last sent entries or a heartbeat.
     leader_heard_at: Mutex<Option<Instant>>,
-    /// One change at a time: the next one needs the decision about the last.
+    /// Serialises membership changes, since each needs the previous one to be committed.
     changing: tokio::sync::Mutex<()>,
 }
 
@@ -172,19 +172,19 @@ impl Members {
         &self.log.raft
     }
 
-    /// Whether this master belongs to a log, or has belonged to one.
+    /// Returns whether this master belongs to a log, or has belonged to one.
     pub fn belongs(&self) -> bool {
         self.raft().metrics().borrow_watched().membership_config.nodes().next().is_some()
     }
 
-    /// Whether there is no log yet, or its only master has not finished to write down its state.
+    /// Returns whether there is no log yet, or its only master has not finished its first snapshot.
     pub fn is_founding(&self) -> bool {
         let metrics = self.raft().metrics();
         let now = metrics.borrow_watched();
         now.purged.is_none() && now.membership_config.nodes().all(|(member, _)| *member == self.me())
     }
 
-    /// Lets a master follow the log, and vote as soon as it has all of it.
+    /// Adds a master as a learner and, unless it is a standby, makes it a voter once it has caught up.
     pub async fn take_in(&self, new: Candidate) -> Result<(), ChangeError> {
         let (same, others): (Vec<_>, Vec<_>) = self.list().into_iter().partition(|master| master.member == new.member);
         if same.iter().any(|master| master.votes) {
@@ -195,7 +195,8 @@ impl Members {
             (None, Some(expected)) => self.former_self(&new, expected, &others).await?,
             (None, None) => None,
         };
-        // Its disk was swapped: beside its dead self it would be one more vote to win, and none more to count on.
+        // The master's disk was replaced. Adding it beside its dead former member would enlarge the quorum without
+        // adding a live voter.
         if replaced.is_none() && others.iter().any(|old| old.votes && old.name == new.node_id.as_str()) {
             return Err(ChangeError::NameTaken(new.node_id.to_string()));
         }
@@ -207,14 +208,11 @@ impl Members {
             tracing::info!(node_id = %new.node_id, address = %new.address, "a master joins the log");
             self.raft().add_learner(new.member, entry(&new.node_id, new.address), false).await.map_err(refused)?;
         }
-        match new.standby {
-            true => Ok(()),
-            false => self.promote(new.member, new.node_id.as_str(), replaced).await,
-        }
+        if new.standby { Ok(()) } else { self.promote(new.member, new.node_id.as_str(), replaced).await }
     }
 
-    /// Returns the voter whose place a master with an empty directory takes: the one with its name, or else, if the log is
-    /// complete, the one that had its address. Removes learners that earlier attempts have left.
+    /// Returns the voter that a master with an empty directory replaces: the one with its name or, if the log has all
+    /// expected voters, the one that had its address. Removes learners left by earlier attempts.
     async fn former_self(
         &self,
         new: &Candidate,
@@ -245,14 +243,14 @@ impl Members {
         Ok(former)
     }
 
-    /// Gives a vote to a master that stands by.
+    /// Makes a standby master a voter.
     pub async fn add(&self, name: &str) -> Result<(), ChangeError> {
         let member = find(&self.list(), name)?.member;
         self.promote(member, name, None).await
     }
 
     async fn promote(&self, new: MemberId, name: &str, replaced: Option<MemberId>) -> Result<(), ChangeError> {
-        // The first time may take long; the second one is for what came meanwhile.
+        // The first wait may be long. The second covers what arrived meanwhile.
         for _ in 0..2 {
             self.wait_for(new, name).await?;
         }
@@ -262,17 +260,18 @@ impl Members {
         Ok(())
     }
 
-    /// Waits until a master has all entries, outputs and uploads that there are now.
+    /// Waits until a master has all current entries, outputs and uploads.
     async fn wait_for(&self, member: MemberId, name: &str) -> Result<(), ChangeError> {
         let applied = self.raft().metrics().borrow_watched().last_applied.map(|last| last.index);
-        let caught_up = match member == self.me() {
-            true => self.catch_up(applied).await,
-            false => self.peer(member, LogCall::CatchUp).call(LogCall::CatchUp, &applied, JOIN_PATIENCE).await,
+        let caught_up = if member == self.me() {
+            self.catch_up(applied).await
+        } else {
+            self.peer(member, LogCall::CatchUp).call(LogCall::CatchUp, &applied, JOIN_PATIENCE).await
         };
         caught_up.map_err(|error| ChangeError::Behind(name.to_owned(), error))
     }
 
-    /// The other side of that.
+    /// Waits until this master has applied entry `index`, and fetches its missing blobs. Serves [`LogCall::CatchUp`].
     pub async fn catch_up(&self, index: Option<u64>) -> io::Result<()> {
         self.raft()
             .wait(Some(JOIN_PATIENCE))
@@ -286,7 +285,7 @@ impl Members {
         self.repair.replicas.network.member(&self.log, member, call)
     }
 
-    /// Takes a master out of the log, dead or alive. Its data folder is of no more use to the others.
+    /// Removes a master from the log, whether or not it is running. The others no longer use its data directory.
     pub async fn remove(&self, name: &str) -> Result<(), ChangeError> {
         let _one = self.changing.lock().await;
         let masters = self.list();
@@ -301,7 +300,7 @@ impl Members {
         }
         if gone.member == self.me() {
             self.hand_over().await?;
-            // The client asks again, and so the next leader.
+            // The client's retry reaches the new leader.
             return Err(refused(format!("{name} has handed over, and the next leader can remove it")));
         }
         let change = if gone.votes { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
@@ -310,7 +309,8 @@ impl Members {
         Ok(())
     }
 
-    /// Sees to it that most of these voters are there, and have everything: the one that goes takes its copies along.
+    /// Checks that a quorum of the remaining voters is reachable and has all data, since the removed master's copies
+    /// are lost.
     async fn check_left(&self, left: &[&ListedMaster]) -> Result<(), ChangeError> {
         let mut complete = 0;
         for master in left {
@@ -322,7 +322,7 @@ impl Members {
         if complete * 2 > left.len() { Ok(()) } else { Err(ChangeError::NoQuorum) }
     }
 
-    /// Lets another master lead.
+    /// Transfers leadership to the master `name`.
     pub async fn transfer(&self, name: &str) -> Result<(), ChangeError> {
         self.transfer_to(find(&self.list(), name)?).await
     }
@@ -345,7 +345,7 @@ impl Members {
         led.map(drop).map_err(|_| refused(format!("{} has not been elected", next.name)))
     }
 
-    /// Lets the voter lead that has most of the log, of those that are well.
+    /// Transfers leadership to the healthy voter with the longest log.
     pub async fn hand_over(&self) -> Result<(), ChangeError> {
         let mut others = self.list();
         others.retain(|master| {
@@ -361,16 +361,17 @@ impl Members {
         Err(ChangeError::NoQuorum)
     }
 
-    /// Writes down the names and addresses that masters were started with last. Also completes a change that the last
-    /// leader has left half done, during which both the old and the new voters have to agree.
+    /// Records the masters' current names and addresses in the membership. Also completes a joint membership left by
+    /// the previous leader, during which both the old and the new voters must agree.
     pub(crate) async fn update_members(&self, me: &Candidate) -> Result<(), ChangeError> {
         let _one = self.changing.try_lock().map_err(refused)?;
         let members = self.log.members();
         let mut changed = BTreeMap::new();
         for (&member, written) in members.nodes() {
-            let now = match member == me.member {
-                true => Some(entry(&me.node_id, me.address)),
-                false => self.directory.get(member).map(|known| entry(&known.node_id, known.address)),
+            let now = if member == me.member {
+                Some(entry(&me.node_id, me.address))
+            } else {
+                self.directory.get(member).map(|known| entry(&known.node_id, known.address))
             };
             changed.extend(now.filter(|now| now != written).map(|now| (member, now)));
         }
@@ -401,8 +402,8 @@ impl Members {
     }
 }
 
-/// Makes a learner a voter. Adding a learner keeps a joint membership that an earlier leader has left, so the change
-/// applies to its newer voters: those that it was removing stay removed.
+/// Returns the change that makes a learner a voter. Adding a learner keeps a joint membership left by an earlier
+/// leader, so the change applies to its newer voters: those that it was removing stay removed.
 fn promotion(new: MemberId, replaced: Option<MemberId>) -> MemberChange {
     let replaced = replaced.into_iter().collect();
     ChangeMembers::Batch(vec![ChangeMembers::AddVoterIds(BTreeSet::from([new])), ChangeMembers::RemoveVoters(replaced)])
@@ -410,17 +411,17 @@ fn promotion(new: MemberId, replaced: Option<MemberId>) -> MemberChange {
 
 fn find<'a>(masters: &'a [ListedMaster], name: &str) -> Result<&'a ListedMaster, ChangeError> {
     let is_meant = |master: &&ListedMaster| master.name == name || format!("{:016x}", master.member) == name;
-    // A master that has joined anew under its old name is there twice, and the one that has stayed behind is meant.
+    // A master that rejoined under its old name is listed twice. The name means the member that is further behind.
     masters.iter().filter(is_meant).min_by_key(|master| master.has).ok_or_else(|| ChangeError::Unknown(name.to_owned()))
 }
 
-/// Whether a master has a vote in its log.
+/// Returns whether a master has a vote in its log.
 pub fn votes(log: &LogMember) -> bool {
     log.raft.metrics().borrow_watched().membership_config.voter_ids().any(|voter| voter == log.id)
 }
 
 impl Candidate {
-    /// Whether it has become what it wants to be.
+    /// Returns whether this master has the role that it asked for: voter or standby.
     pub fn is_taken_in(&self, log: &LogMember) -> bool {
         votes(log) || self.standby && log.members().membership().get_node(&self.member).is_some()
     }
@@ -442,12 +443,12 @@ mod tests {
     }
 
     #[test]
-    fn promotion_removes_the_replaced_master() {
+    fn promotion_removes_replaced_master() {
         assert_eq!(promoted(&[[1, 2, 3]], 4, Some(3)), only(&[1, 2, 4]));
     }
 
     #[test]
-    fn promotion_completes_an_interrupted_replacement() {
+    fn promotion_completes_interrupted_replacement() {
         assert_eq!(promoted(&[[1, 2, 3], [1, 2, 4]], 5, None), only(&[1, 2, 4, 5]));
     }
 }

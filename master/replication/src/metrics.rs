@@ -7,7 +7,7 @@ use quipu_master_core::metrics::collect::{gauge, gauges};
 use std::fmt;
 use std::sync::Weak;
 
-/// Of nobody where a master has its log for itself.
+/// Collects the metrics of the members. The reference is empty if the log is not replicated.
 #[derive(Debug)]
 pub struct MastersCollector(pub Weak<Members>);
 

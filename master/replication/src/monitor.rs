@@ -20,9 +20,9 @@ use uuid::Uuid;
 
 /// How long another master may take to report.
 pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The interval of polls until this master has caught up, which its readiness waits for.
+/// Polling interval until this master has caught up, which its readiness depends on.
 const STARTUP_PERIOD: Duration = Duration::from_millis(100);
-/// The interval while this master is healthy and all others answer. It is shorter than that of idle pings.
+/// Polling interval while this master is healthy and all others answer. It is shorter than the interval of idle pings.
 const HEALTHY_PERIOD: Duration = Duration::from_millis(900);
 
 pub(crate) struct Monitor {
@@ -36,10 +36,10 @@ pub(crate) struct Monitor {
 struct OwnState {
     fitness: Fitness,
     leads: Option<u64>,
-    /// Whether Raft was last told to start elections. Telling it wakes its task.
+    /// Whether Raft's elections were last enabled. Cached, because setting it wakes Raft's task.
     elects: Option<bool>,
     candidates: BTreeSet<MemberId>,
-    /// Why it has not joined.
+    /// The reason why this master has not joined yet.
     obstacle: Option<String>,
 }
 
@@ -71,8 +71,8 @@ impl Members {
         self.monitor.own().fitness
     }
 
-    /// Updates this master's fitness, and enables its elections accordingly. `leads` is the term in which it is the Raft
-    /// leader and a quorum answers it.
+    /// Updates this master's fitness, and enables its elections accordingly. `leads` is the term in which it is the
+    /// Raft leader and a quorum answers it.
     pub(crate) fn assess(&self, leads: Option<u64>) -> Fitness {
         let (log, monitor) = (self.log(), &self.monitor);
         let (applied, raft_leader) = {
@@ -132,7 +132,7 @@ impl Members {
             applied,
             leads,
             members: log.members().nodes().map(|(member, _)| *member).collect(),
-            // A store that cannot be read is not offered for replacement.
+            // Report an unreadable store as used, so that it is never replaced.
             has_commands: store.has_jobs().unwrap_or(true),
             is_used: store.is_used().unwrap_or(true),
             candidates,
@@ -159,14 +159,15 @@ impl Members {
             || self.report_of(member).await.map(|health| self.monitor.health.heard(member, health)).is_some()
     }
 
-    /// Returns the name of an older process that runs with this master's identity, at the address that gossip or the log
-    /// has for it. A master cannot connect to itself.
+    /// Returns the name of an older process that runs with this master's identity, at the address that gossip or the
+    /// log has for it. A master cannot connect to itself.
     pub(crate) async fn original(&self) -> Option<NodeId> {
         let other = self.report_of(self.me()).await?.replica?;
-        other.node_id.filter(|_| u128::from(other.uptime_ms) > self.log().vitals.uptime().as_millis())
+        let is_older = u128::from(other.uptime_ms) > self.log().vitals.uptime().as_millis();
+        if is_older { other.node_id } else { None }
     }
 
-    /// Polls the others until it is aborted. A degraded leader transfers leadership.
+    /// Polls the other masters until the task is aborted. A degraded leader transfers leadership.
     pub async fn watch(self: Arc<Self>, me: Candidate) {
         let (table, mut logged) = (&self.monitor.health, None);
         loop {
@@ -195,7 +196,7 @@ impl Members {
         }
     }
 
-    /// The masters for clients.
+    /// Returns the masters as clients see them.
     pub fn views(&self) -> Vec<MasterView> {
         let (mut masters, me) = (self.list(), self.me());
         let is_removed = self.fitness().state() == ReplicaState::Removed;
@@ -208,7 +209,7 @@ impl Members {
         let health = |member| if member == me { Some(self.own_health()) } else { self.monitor.health.get(member) };
         let up: BTreeSet<MemberId> =
             masters.iter().map(|master| master.member).filter(|member| health(*member).is_some()).collect();
-        // In these states, its own Raft does not hear of a new leader.
+        // A removed master, or one with a hung disk, does not learn of a new leader through Raft.
         let leader = if is_removed || self.log().vitals.is_disk_hung() {
             let leads = |member: &MemberId| Some((self.monitor.health.get(*member)?.replica?.leads?, *member));
             up.iter().filter_map(leads).max().map(|(_, member)| member)
@@ -216,7 +217,7 @@ impl Members {
             let leader = self.raft().metrics().borrow_watched().current_leader;
             leader.filter(|leader| up.contains(leader) && self.log().is_quorum(&up))
         };
-        let last = masters.iter().filter_map(|master| master.has).max().filter(|_| leader == Some(me));
+        let last = if leader == Some(me) { masters.iter().filter_map(|master| master.has).max() } else { None };
         let view = |master: ListedMaster| {
             let health = health(master.member);
             MasterView {

@@ -35,18 +35,18 @@ use tokio::time::timeout;
 /// The protocol between the masters of a log (ALPN).
 pub const PROTOCOL: &[u8] = b"quipu-log/1";
 
-/// Bytes of a message at most. An entry can have a single large command; whatever clients may send is smaller.
+/// Maximum size of a message. An entry may hold one large command, but anything that a client may send is smaller.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Bytes on their way of one message, and of a connection.
+/// HTTP/2 flow-control window of a stream, and of a connection.
 pub const WINDOW_BYTES: u32 = 4 << 20;
-/// How long the answer to entries may take: the other one syncs its disk for it.
+/// Timeout for appending entries, which includes the follower's disk sync.
 const APPEND_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a master that has installed a state may take to get the entries after it.
+/// How long the log keeps the entries after a snapshot, for the master that has installed it.
 const CATCH_UP: Duration = Duration::from_secs(10);
 const DIAL_PATIENCE: Duration = Duration::from_secs(2);
-/// Without an answer to a ping for this long, a connection is given up and another one is opened.
+/// Ping timeout, after which a connection is closed and dialled again.
 const PING_PATIENCE: Duration = Duration::from_secs(2);
-/// The same where a ping waits behind megabytes of a state or of blobs.
+/// Ping timeout on connections where a ping may wait behind megabytes of a snapshot or of blobs.
 const BULK_PING_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The requests that a [`LogPort`](super::port::LogPort) answers, by their paths.
@@ -59,7 +59,7 @@ pub enum LogCall {
     Snapshot,
     Join,
     Health,
-    /// Answered once the master has applied an entry, and has the blobs that the log names up to there.
+    /// Answered once the master has applied a given entry, and has the blobs that the log refers to up to it.
     CatchUp,
     PutBlob,
     HasBlobs,
@@ -91,10 +91,10 @@ enum Purpose {
     Blobs,
 }
 
-/// An open connection; taken by whoever dials.
+/// An open connection, if any. The task that dials holds the lock.
 type Slot = Arc<tokio::sync::Mutex<Option<SendRequest<Body>>>>;
 
-/// Reaches the other masters.
+/// The client for connections to the other masters.
 #[derive(Clone)]
 pub struct LogNetwork {
     channel: PeerChannel,
@@ -116,7 +116,7 @@ impl LogNetwork {
         LogPeer { channel, directory, vitals, member, fallback, slot, purpose }
     }
 
-    /// A master of this log, over the connection for a call that is no message of the log.
+    /// Returns a member of this log, on the connection that suits `call`, which must not be a Raft message.
     pub fn member(&self, log: &LogMember, member: MemberId, call: LogCall) -> LogPeer {
         let purpose = match call {
             LogCall::PutBlob | LogCall::GetBlob => Purpose::Blobs,
@@ -126,7 +126,7 @@ impl LogNetwork {
         self.peer(member, log.members().membership().get_node(&member), purpose)
     }
 
-    /// Asks another master for something that is no message of the log.
+    /// Sends another master a request that is not a Raft message, and returns its answer.
     pub async fn ask<A: DeserializeOwned>(
         &self,
         member: MemberId,
@@ -141,7 +141,7 @@ impl LogNetwork {
 impl RaftNetworkFactory<Types> for LogNetwork {
     type Network = LogPeer;
 
-    /// For votes and entries.
+    /// Returns the client for votes and entries.
     async fn new_client(&mut self, target: MemberId, node: &BasicNode) -> LogPeer {
         self.peer(target, Some(node), Purpose::Entries)
     }
@@ -162,15 +162,15 @@ pub struct LogPeer {
     directory: Directory,
     vitals: Arc<Vitals>,
     member: MemberId,
-    /// Where the log says that it is.
+    /// The address in the Raft membership, used if gossip has none.
     fallback: Option<SocketAddr>,
     slot: Slot,
     purpose: Purpose,
 }
 
 impl LogPeer {
-    /// The open connection, or a new one. Dialing goes on when the caller gives up: heartbeats wait for less time than it may
-    /// take, and the next one finds it done.
+    /// Returns the open connection, or dials a new one. Dialling continues if the caller gives up: a heartbeat may time
+    /// out first, and the next one then finds the connection open.
     async fn connection(&self) -> io::Result<SendRequest<Body>> {
         let mut slot = Arc::clone(&self.slot).lock_owned().await;
         if let Some(open) = slot.as_ref().filter(|open| !open.is_closed()) {
@@ -192,7 +192,8 @@ impl LogPeer {
         to_bytes(self.stream(call, body).await?, MESSAGE_BYTES_MAX).await.map_err(io::Error::other)
     }
 
-    /// Gives the answer as it comes. Fails with [`io::ErrorKind::NotFound`] where the other one lacks what is asked for.
+    /// Sends a request, and returns the answer as a stream. Fails with [`io::ErrorKind::NotFound`] if the other master
+    /// lacks the requested data.
     pub async fn stream(&self, call: LogCall, body: Body) -> io::Result<Body> {
         let mut connection = self.connection().await?;
         let uri = format!("https://masters/{:016x}/{}", self.member, call.name());
@@ -224,7 +225,7 @@ impl LogPeer {
         postcard::from_bytes(&answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??).map_err(io::Error::other)
     }
 
-    /// The same for openraft, which waits for a while before it asks again.
+    /// Sends a request like [`Self::call`], but reports any failure as unreachable, so that openraft backs off.
     async fn tell<A: DeserializeOwned>(
         &self,
         call: LogCall,
@@ -299,7 +300,7 @@ impl RaftNetworkV2<Types> for LogPeer {
         self.tell(LogCall::TransferLeader, &request, option.soft_ttl()).await
     }
 
-    /// Takes as long as it takes: pings tell whether the other one lives.
+    /// Sends a snapshot without a timeout. Pings detect a dead receiver.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -328,13 +329,13 @@ impl RaftNetworkV2<Types> for LogPeer {
     }
 }
 
-/// A head with its length, and then bytes as [`read_body`] gives them.
+/// Returns a body of a length-prefixed `head`, followed by `bytes` as [`read_body`] streams them.
 pub fn headed_body(head: &impl Serialize, bytes: impl Read + Send + 'static) -> io::Result<Body> {
     let head = postcard::to_stdvec(head).map_err(io::Error::other)?;
     Ok(read_body(io::Cursor::new([&(head.len() as u32).to_le_bytes()[..], &head].concat()).chain(bytes)))
 }
 
-/// Bytes that are read while they are sent. No thread waits for a slow receiver.
+/// Returns a body that reads `bytes` as they are sent. No thread waits for a slow receiver.
 pub fn read_body(bytes: impl Read + Send + 'static) -> Body {
     Body::from_stream(stream::try_unfold(bytes, |mut bytes| async move {
         let read = move || {

@@ -34,26 +34,26 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_util::sync::CancellationToken;
 
-/// Connections that have not proved yet to be another master's.
+/// Maximum number of connections that are not yet authenticated as another master's.
 const HANDSHAKES_MAX: usize = 32;
-/// Longer than the interval of the other side's pings, which make these unnecessary.
+/// Interval of the server's pings. It is longer than that of the client's pings, which make these unnecessary.
 const PING_PERIOD: Duration = Duration::from_secs(6);
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(3);
 /// Pause after a failed accept: the process has no free descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Pieces of a state that wait to be written.
+/// Maximum number of received chunks that wait to be written.
 const PIECES_MAX: usize = 4;
-/// Bytes of what stands before a state: its place in the log, and who belongs to that.
+/// Maximum size of a snapshot's header, which holds its position in the log and the membership.
 const STATE_HEAD_BYTES_MAX: usize = 1 << 20;
 
-/// Serves until it is dropped.
+/// The replication server. It runs until it is dropped.
 pub struct LogPort {
     stop: CancellationToken,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Drop for LogPort {
-    /// Waits for the thread, so that nothing there uses the store any more.
+    /// Stops the server and joins its thread, so that the thread no longer uses the store.
     fn drop(&mut self) {
         self.stop.cancel();
         if let Some(thread) = self.thread.take() {
@@ -63,7 +63,7 @@ impl Drop for LogPort {
     }
 }
 
-/// Why a request is not answered.
+/// The status and message of a refused request.
 struct Refused(StatusCode, String);
 
 impl LogPort {
@@ -86,7 +86,7 @@ impl LogPort {
                     () = accept(listener, channel, members) => {}
                 }
             });
-            // A state that is being written ends with its stream.
+            // Do not wait for a snapshot that is being written: it ends with its stream.
             runtime.shutdown_background();
         })?;
         Ok(Self { stop, thread: Some(thread) })
@@ -147,7 +147,7 @@ async fn serve(stream: impl Stream, members: Arc<Members>) {
     });
     let served = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
-        // A transfer of a master that has gone must not keep its thread and its room.
+        // A transfer from a dead master must not hold its thread and its disk reservation.
         .keep_alive_interval(PING_PERIOD)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
@@ -162,7 +162,7 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, R
     let (member, call) = called(request.uri().path())
         .ok_or_else(|| Refused(StatusCode::NOT_FOUND, format!("there is no {}", request.uri().path())))?;
     if member != members.me() {
-        // An address that belonged to another one before.
+        // This address belonged to another master before.
         let why = format!("this is master {:016x}, not {member:016x}", members.me());
         return Err(Refused(StatusCode::MISDIRECTED_REQUEST, why));
     }
@@ -196,7 +196,7 @@ async fn answer(members: &Members, request: Request<Incoming>) -> Result<Body, R
 }
 
 async fn append(members: &Members, request: AppendEntriesRequest<Types>) -> Result<Body, Refused> {
-    // A write that finds no room would end this master. So it falls behind, and catches up when there is room.
+    // A write to a full disk would stop this master. Instead it falls behind, and catches up once there is space.
     if !request.entries.is_empty() && !members.repair.replicas.local.ledger.disk().has_log_room() {
         return Err(failed("the disk of its data directory is full"));
     }
@@ -243,7 +243,7 @@ fn reply<T: Serialize>(answer: Result<T, impl Display>) -> Result<Body, Refused>
 
 type ReceivedState = Snapshot<LeaderId, MemberConfig, crate::raft::snapshot::SnapshotData>;
 
-/// Writes the state that another master sends beside this one's, while it comes.
+/// Writes a snapshot from another master beside this master's state, as it arrives.
 async fn receive(members: &Members, body: Body) -> Result<(Vote, ReceivedState), Refused> {
     let ((vote, meta), state) =
         read_head::<(Vote, SnapshotMeta<LeaderId, MemberConfig>)>(body).await.map_err(malformed)?;
@@ -253,7 +253,7 @@ async fn receive(members: &Members, body: Body) -> Result<(Vote, ReceivedState),
     Ok((vote, Snapshot { meta, snapshot }))
 }
 
-/// Takes apart what [`headed_body`](super::network::headed_body) has made.
+/// Splits a body made by [`headed_body`](super::network::headed_body) into its head and the rest.
 pub async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)> {
     let (mut body, mut read) = (body.into_data_stream(), BytesMut::new());
     while read.len() <= STATE_HEAD_BYTES_MAX
@@ -268,20 +268,20 @@ pub async fn read_head<T: DeserializeOwned>(body: Body) -> io::Result<(T, Body)>
     Err(io::Error::other("its header is truncated or too long"))
 }
 
-/// A body for a reader that blocks.
+/// Adapts a streamed body to a blocking reader.
 pub struct Arriving {
     pieces: mpsc::Receiver<io::Result<Bytes>>,
     piece: Bytes,
 }
 
 impl Arriving {
-    /// Lets a thread that may block read a body while it comes.
+    /// Runs `reader` on a blocking thread, and feeds it the body as it arrives.
     pub async fn feed<T: Send + 'static>(body: Body, reader: impl FnOnce(Self) -> T + Send + 'static) -> io::Result<T> {
         let (pieces, arrived) = mpsc::channel(PIECES_MAX);
         let read = tasks::spawn_blocking(move || reader(Self { pieces: arrived, piece: Bytes::new() }));
         let mut body = body.into_data_stream();
         while let Some(piece) = body.next().await {
-            // Without a receiver the reader has failed, and says why.
+            // If the receiver is gone, the reader has failed and returns the reason.
             if pieces.send(piece.map_err(io::Error::other)).await.is_err() {
                 break;
             }

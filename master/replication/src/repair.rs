@@ -25,9 +25,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 const PERIOD: Duration = Duration::from_millis(500);
-/// Pause after a pass that has left something missing.
+/// Pause after a pass that left blobs missing.
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
-/// Changes that are remembered between two passes; after more, everything is looked at.
+/// Maximum number of changes noted between two passes. Beyond it, the next pass checks everything.
 const NOTED_MAX: usize = 100_000;
 
 /// What has changed since the last pass.
@@ -46,7 +46,7 @@ impl Noted {
     }
 }
 
-/// Hears of the log's changes for [`Repair`], which is started later than the log.
+/// Collects the log's changes for [`Repair`], which starts later than the log.
 #[derive(Clone, Default)]
 pub struct RepairNotes(Arc<Mutex<Noted>>);
 
@@ -73,7 +73,7 @@ pub struct Repair {
     pub replicas: Arc<Replicas>,
     jobs: Arc<JobTable>,
     notes: RepairNotes,
-    /// What is still to be fetched; held during a pass.
+    /// The blobs still to fetch. The lock is held during a pass.
     missing: tokio::sync::Mutex<BTreeSet<Blob>>,
     missing_count: AtomicU64,
 }
@@ -84,19 +84,19 @@ impl Repair {
         Self { replicas, jobs, notes, missing: tokio::sync::Mutex::default(), missing_count: AtomicU64::new(0) }
     }
 
-    /// Blobs that the log names and this master lacks.
+    /// Returns the number of blobs that the log refers to and this master lacks.
     pub fn missing(&self) -> u64 {
         self.missing_count.load(Ordering::Relaxed)
     }
 
-    /// A blob has come, which may be after the tombstone of its job.
+    /// Notes a received blob for collection, since it may have arrived after the tombstone of its job.
     pub fn received(&self, blob: &Blob) {
         if let Blob::Output(output) = blob {
             self.notes.lock().jobs.insert(output.job);
         }
     }
 
-    /// Repairs until it is aborted.
+    /// Repairs until the task is aborted.
     pub async fn run(self: Arc<Self>, leadership: Leadership) {
         let (mut swept_at, mut has_failed) = (Instant::now(), false);
         loop {
@@ -117,7 +117,7 @@ impl Repair {
         }
     }
 
-    /// Holds every blob against its digest, once in a period, until it is aborted.
+    /// Verifies every blob against its digest once per `period`, until the task is aborted.
     pub async fn scrub(self: Arc<Self>, period: Duration) {
         loop {
             sleep(period).await;
@@ -126,12 +126,12 @@ impl Repair {
                 blobs::all_outputs(&repair.replicas.local.store, &mut |output| named.push(Blob::Output(output)))?;
                 Ok(named)
             });
-            // The next pass meets the same error of the store, and tells of it.
+            // Ignore an error of the store: the next pass meets it too, and reports it.
             for blob in named.await.unwrap_or_default() {
                 let (local, read) = (self.replicas.local.clone(), blob.clone());
                 let is_damaged = move || local.locate(&read).is_some() && !matches!(local.verified(&read), Ok(Some(_)));
                 if spawn_blocking(is_damaged).await.unwrap_or(false) {
-                    // What can't be fetched now is missing at the next pass.
+                    // The next pass reports a blob that cannot be fetched now as missing.
                     let _ = self.replicas.fetch(blob).await;
                 }
             }
@@ -139,9 +139,10 @@ impl Repair {
         }
     }
 
-    /// Fetches everything that the applied entries name and another master has. Fails where some of that did not come.
+    /// Fetches every blob that the applied entries refer to and another master has. Fails if any of those did not
+    /// arrive.
     pub async fn pass(self: &Arc<Self>) -> io::Result<()> {
-        // A task of its own, because a pass that is dropped would lose what it has taken of the notes.
+        // Run in a separate task, because dropping a pass would lose the notes that it has taken.
         let repair = Arc::clone(self);
         tasks::spawn(async move { repair.compare_and_fetch().await }).await?
     }
@@ -187,7 +188,7 @@ impl Repair {
         spawn_blocking(move || work(&repair)).await?.map_err(io::Error::other)
     }
 
-    /// Removes what is superfluous, and returns what is missing.
+    /// Removes unreferenced files, and returns the missing blobs.
     fn compare(&self, mut noted: Noted, before: BTreeSet<Blob>) -> Result<BTreeSet<Blob>, StoreError> {
         let local = &self.replicas.local;
         let mut missing = BTreeSet::new();
@@ -203,7 +204,7 @@ impl Repair {
             blobs::all_outputs(&local.store, &mut |output| look(Blob::Output(output)))?;
         }
         for OutputBlob { job, first_row, .. } in noted.outputs {
-            // Its job may have gone since.
+            // Read the record again, since the job may have been removed meanwhile.
             let Some(first_row) = first_row else { continue };
             let recorded =
                 local.store.output(job, first_row)?.and_then(|output| OutputBlob::of(job, first_row, &output));
@@ -216,10 +217,10 @@ impl Repair {
         Ok(missing)
     }
 
-    /// Removes the files of a job that no record will ever name, and counts the others against its namespace.
+    /// Removes the files of a job that no record will ever refer to, and charges the others to its namespace.
     fn collect(&self, job: JobId) -> Result<(), StoreError> {
         let local = &self.replicas.local;
-        // Read before the record: a job that is applied in between would look like one that has gone.
+        // Read the head before the record. Otherwise a job applied in between would look like a removed one.
         let is_known = local.store.meta()?.is_some_and(|meta| job.0 <= meta.last_job);
         let record = local.store.job(job)?;
         if !is_known || record.as_ref().is_some_and(|record| !record.state.is_final()) {
@@ -227,7 +228,8 @@ impl Repair {
         }
         let named: BTreeSet<_> =
             blobs::outputs(&local.store, job)?.iter().map(|blob| blob.path(&local.results)).collect();
-        let removed = match record.filter(|_| !named.is_empty()) {
+        let kept = if named.is_empty() { None } else { record };
+        let removed = match kept {
             None => blobs::remove(&local.results, job).map(|()| local.ledger.results_removed(job)),
             Some(record) => {
                 let files = std::fs::read_dir(blobs::folder(&local.results, job)).into_iter().flatten().flatten();
@@ -247,7 +249,7 @@ impl Repair {
         Ok(())
     }
 
-    /// The uploads that jobs and schedules read.
+    /// Returns the uploads that jobs and schedules read.
     fn uploads(&self) -> Result<Vec<Blob>, StoreError> {
         let mut read = self.jobs.index(|index| index.used_uploads());
         read.extend(self.scheduled()?.into_all());

@@ -26,23 +26,23 @@ use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
-/// For this long a blob is sent again to a master that has not taken it; well within a lease of its shard.
+/// How long a failed transfer of a blob is retried. This is well within the lease of its shard.
 const RESEND_PATIENCE: Duration = Duration::from_secs(2);
 const RESEND_PAUSE: Duration = Duration::from_millis(200);
-/// How long the slower masters may take once most have a blob. After that they fetch it themselves.
+/// How long the slower masters may take once a quorum has a blob. After that they fetch it themselves.
 const STRAGGLER_PATIENCE: Duration = Duration::from_secs(2);
-/// For the answer to which blobs a master has.
+/// Timeout for asking a master which blobs it has.
 const ASK_PATIENCE: Duration = Duration::from_secs(3);
-/// For a transfer, beside a second for each MiB of it.
+/// Base timeout of a transfer, which gets one more second per MiB.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(30);
-/// Blobs that are asked about at once.
+/// Maximum number of blobs per query.
 pub const ASKED_MAX: usize = 1_024;
 
-/// What a master keeps beside its log.
+/// A master's local storage of blobs.
 #[derive(Clone)]
 pub struct LocalBlobs {
     pub store: Arc<Store>,
-    /// The folder of results.
+    /// The directory of results.
     pub results: PathBuf,
     pub uploads: Arc<Uploads>,
     pub ledger: Arc<ByteLedger>,
@@ -53,13 +53,17 @@ impl LocalBlobs {
         match blob {
             Blob::Output(output) => blobs::locate(&*self.store, &self.results, output),
             Blob::Upload { digest, owner } => {
-                let path = self.uploads.path(digest).filter(|_| self.uploads.is_owned(digest, owner))?;
+                let path = self.uploads.path(digest)?;
+                if !self.uploads.is_owned(digest, owner) {
+                    return None;
+                }
                 Some(BlobRange { len: path.metadata().ok()?.len(), path: path.into(), offset: 0 })
             }
         }
     }
 
-    /// Like [`Self::locate`], but reads the blob, and removes a file that does not have its digest; blocks.
+    /// Locates a blob like [`Self::locate`], but also reads it, and removes a file that does not match its digest.
+    /// Blocks.
     pub fn verified(&self, blob: &Blob) -> io::Result<Option<BlobRange>> {
         let Some(range) = self.locate(blob) else { return Ok(None) };
         let (is_sound, is_own_file) = match blob {
@@ -75,7 +79,7 @@ impl LocalBlobs {
         Ok(is_sound.then_some(range))
     }
 
-    /// Stores a blob durably as it comes.
+    /// Stores a blob durably as it arrives.
     async fn write(&self, blob: &Blob, body: Body) -> io::Result<()> {
         match blob {
             &Blob::Output(output) => {
@@ -86,28 +90,30 @@ impl LocalBlobs {
             Blob::Upload { digest, owner } => {
                 let bytes = body.into_data_stream().map_err(io::Error::other).boxed();
                 let upload = self.uploads.receive(owner, bytes).await.map_err(io::Error::other)?;
-                match upload.digest == *digest {
-                    true => Ok(()),
-                    false => Err(io::Error::other("the bytes do not match their digest")),
+                if upload.digest == *digest {
+                    Ok(())
+                } else {
+                    Err(io::Error::other("the bytes do not match their digest"))
                 }
             }
         }
     }
 }
 
-/// What stands before the bytes of a blob that is sent.
+/// The header that precedes the bytes of a transferred blob.
 #[derive(Serialize, Deserialize)]
 pub(super) struct BlobHead {
-    /// Of the sender. A master that knows a later one refuses the blob, so a deposed leader acknowledges no upload.
+    /// The sender's term. A master that knows a later term refuses the blob, so a deposed leader acknowledges no
+    /// upload.
     pub term: u64,
     pub blob: Blob,
 }
 
-/// Who has some blobs.
+/// The masters that hold a list of blobs.
 pub struct Holders {
-    /// In the order of the blobs; not every master that has one.
+    /// One holder per blob, if any was found, in the order of the blobs.
     pub of_blobs: Vec<Option<MemberId>>,
-    /// Whether most voters have answered, this master included.
+    /// Whether a quorum has answered, counting this master.
     pub is_sure: bool,
 }
 
@@ -129,7 +135,7 @@ fn too_few(message: String) -> ServiceError {
 }
 
 impl Replicas {
-    /// Stores what the leader sends, and says what that was.
+    /// Stores a blob that the leader sends, and returns its identity.
     pub async fn receive(&self, body: Body) -> io::Result<Blob> {
         let (BlobHead { term, blob }, bytes) = read_head(body).await?;
         let known = self.log.term();
@@ -139,13 +145,13 @@ impl Replicas {
         self.local.write(&blob, bytes).await.map(|()| blob)
     }
 
-    /// Which of these blobs this master has.
+    /// Returns, for each of `blobs`, whether this master has it.
     pub async fn has(&self, blobs: Vec<Blob>) -> io::Result<Vec<bool>> {
         let local = self.local.clone();
         Ok(spawn_blocking(move || blobs.iter().map(|blob| local.locate(blob).is_some()).collect()).await?)
     }
 
-    /// The bytes of a blob for another master, if they are here and sound.
+    /// Returns the bytes of a blob for another master, if this master has an intact copy.
     pub async fn read(&self, blob: Blob) -> io::Result<Option<Body>> {
         let local = self.local.clone();
         spawn_blocking(move || local.verified(&blob)?.map(|range| range.open().map(read_body)).transpose()).await?
@@ -157,7 +163,7 @@ impl Replicas {
         timeout(patience_for(range.len), peer.stream(LogCall::PutBlob, body)).await?.map(drop)
     }
 
-    /// Sends a blob to one master, for a while.
+    /// Sends a blob to one master, and retries for up to `RESEND_PATIENCE`.
     async fn insist(self, to: MemberId, head: BlobHead, range: BlobRange) -> io::Result<MemberId> {
         let begun = Instant::now();
         loop {
@@ -168,7 +174,7 @@ impl Replicas {
         }
     }
 
-    /// Asks the other masters, but those of `lacking`, until each blob is found or all have answered.
+    /// Asks the other masters, except those in `lacking`, until each blob is found or all have answered.
     pub async fn holders(&self, blobs: &[Blob], lacking: &BTreeSet<MemberId>) -> Holders {
         let mut answers = FuturesUnordered::new();
         for &member in self.log.others().difference(lacking) {
@@ -190,7 +196,7 @@ impl Replicas {
         Holders { of_blobs, is_sure: self.log.is_quorum(&answered) }
     }
 
-    /// Copies a blob of one master. Fails with [`io::ErrorKind::NotFound`] where that has no sound one.
+    /// Copies a blob from `holder`. Fails with [`io::ErrorKind::NotFound`] if that master has no intact copy.
     pub async fn fetch_from(&self, holder: MemberId, blob: &Blob) -> io::Result<()> {
         let len = match blob {
             Blob::Output(output) => output.len,

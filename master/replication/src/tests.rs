@@ -45,7 +45,7 @@ async fn start(folder: &Path, name: &str, join: bool) -> Result<Master, PeersErr
 }
 
 impl Master {
-    /// What gossip would say of it.
+    /// Returns this master as gossip would report it.
     fn gossiped(&self, leads: Option<u64>) -> Member {
         let identity = Identity {
             node_id: self.log.me.node_id.clone(),
@@ -75,7 +75,7 @@ impl Master {
         timeout(LONG, joined).await.expect("it votes");
     }
 
-    /// Asks again while nobody leads.
+    /// Proposes a command, and retries while this master is not the leader.
     async fn decide(&self, command: Command) -> CommandOutcome {
         let decided = async {
             loop {
@@ -99,10 +99,10 @@ impl Master {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_takes_others_in_and_hands_over_to_one_of_them() {
+async fn membership_changes_keep_jobs() {
     let folders: [TempDir; 3] = std::array::from_fn(|_| tempfile::tempdir().expect("folder"));
     {
-        // What it was before it shared its log.
+        // Start from a standalone store with one job.
         let store = open(folders[0].path());
         lead(&store);
         store.decide(vec![submit(new_job(Some("before")))]).await.expect("decided");
@@ -132,14 +132,14 @@ async fn a_master_takes_others_in_and_hands_over_to_one_of_them() {
     let unknown = second.log.members.remove("master-3").await.expect_err("gone").to_string();
     assert!(unknown.contains("quipu master list"), "{unknown}");
 
-    // The one that was removed does not come back by itself.
+    // A removed master does not rejoin by itself.
     drop(third);
     let again = start(folders[2].path(), "master-3", true).await.expect("starts");
     assert!(!again.log.joins);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_with_jobs_joins_nobody_and_one_of_several_does_not_go_on_alone() {
+async fn used_store_founds_log_but_cannot_join() {
     let folder = tempfile::tempdir().expect("folder");
     lead(&open(folder.path()));
     let refused = start(folder.path(), "master-1", true).await.err().expect("refused").to_string();
@@ -148,14 +148,14 @@ async fn a_master_with_jobs_joins_nobody_and_one_of_several_does_not_go_on_alone
     let is_shared = || quipu_master_store::Opened::on_disk(folder.path()).expect("opens").is_shared().expect("read");
     assert!(is_shared());
 
-    // Unless the others are gone for good.
+    // Recovery makes the store standalone, for when the other masters are gone permanently.
     crate::raft::recover(folder.path()).expect("recovers");
     assert!(!is_shared());
     assert_eq!(lead(&open(folder.path())).0, 2, "it goes on with what it had");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn late_acts_of_a_deposed_leader_are_refused() {
+async fn deposed_leader_is_refused() {
     let folders: [TempDir; 2] = std::array::from_fn(|_| tempfile::tempdir().expect("folder"));
     let first = start(folders[0].path(), "master-1", false).await.expect("starts");
     let second = start(folders[1].path(), "master-2", true).await.expect("starts");
@@ -176,7 +176,7 @@ async fn late_acts_of_a_deposed_leader_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_proposed_that_an_older_master_could_not_apply() {
+async fn command_above_agreed_level_is_refused() {
     let folder = tempfile::tempdir().expect("folder");
     let master = start(folder.path(), "master-1", false).await.expect("starts");
     let newer = Command::RemoveFunction { namespace: Namespace::default(), name: "f".into() };

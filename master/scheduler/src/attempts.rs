@@ -14,7 +14,7 @@ pub(super) enum AttemptEnd {
     Completed,
     /// Another attempt of its shard was first.
     Superseded,
-    /// Its job has ended, or a lower row has failed.
+    /// The attempt's job has ended, or a lower row has failed.
     Unwanted,
     /// The lease expired: the worker reported no progress for `lease_ttl_ms`.
     Expired,
@@ -36,14 +36,15 @@ pub(super) struct Attempt {
     pub granted_at: Millis,
     pub renewed_at: Millis,
     pub accepted: bool,
-    /// Rows done, once it has reported any progress.
+    /// Rows done, once the attempt has reported progress.
     pub progress: Option<u64>,
-    /// When it first did.
+    /// Time of the first progress report.
     running_since: Option<Millis>,
     pub cost: AttemptCost,
-    /// When its lease ended; until then it is live. An ended attempt still takes its credit until its worker reports.
+    /// Time at which the lease ended, or `None` while it is live. An ended attempt holds its credit until its worker
+    /// reports.
     pub ended_at: Option<Millis>,
-    /// Its entry among the timers.
+    /// Due time of the attempt's timer.
     timer_at: Millis,
 }
 
@@ -52,18 +53,18 @@ impl Attempt {
         self.ended_at.is_none()
     }
 
-    /// How long it has run, as far as its reports tell.
+    /// Returns the time since the attempt's first progress report.
     fn running_us(&self, now: Millis) -> u64 {
         self.running_since.map_or(0, |since| now.saturating_sub(since) * 1_000)
     }
 
-    /// How long it ran, where its worker does not say so: no longer than since its lease.
+    /// Estimates the running time of an attempt whose worker reported none. It is at most the age of the lease.
     pub fn ran_us(&self, now: Millis) -> u64 {
         let expected_us = self.cost.charged_us / self.cost.slots;
         self.running_us(now).max(expected_us).min(now.saturating_sub(self.granted_at) * 1_000)
     }
 
-    /// Whether this end counts as a death of the shard. An attempt that never arrived cannot have died of its shard.
+    /// Returns whether `end` counts as a death of the shard. A shard cannot have killed an attempt that never arrived.
     pub fn counts_as_death(&self, end: AttemptEnd) -> bool {
         match end {
             AttemptEnd::Failed | AttemptEnd::Lost => true,
@@ -81,7 +82,7 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// An id that was never used in this epoch.
+    /// Returns an id that was never used in this epoch.
     pub fn next_id(&mut self) -> AttemptId {
         self.last += 1;
         AttemptId(self.last)
@@ -124,7 +125,7 @@ impl Attempts {
         self.table.get(&lease.attempt).filter(|attempt| attempt.lease == *lease)
     }
 
-    /// Notes a message about an attempt from its worker; false if the worker has no such attempt.
+    /// Renews an attempt on a message from its worker. Returns false if the worker has no such attempt.
     pub fn renew(&mut self, worker: WorkerId, lease: &Lease, progress: Option<u64>, now: Millis) -> bool {
         let found = self.table.get_mut(&lease.attempt);
         let Some(attempt) = found.filter(|attempt| attempt.lease == *lease && attempt.worker == worker) else {
@@ -139,7 +140,7 @@ impl Attempts {
         true
     }
 
-    /// Charges an attempt to its group that runs for longer than was expected.
+    /// Charges the group for the time by which a running attempt has exceeded its estimate.
     pub fn charge_running(&mut self, id: AttemptId, groups: &mut Groups, now: Millis) {
         let Some(attempt) = self.table.get_mut(&id) else { return };
         let charged_us = attempt.running_us(now) * attempt.cost.slots;
@@ -235,7 +236,7 @@ impl AttemptCounts {
         self.speculative += u64::from(is_speculative);
     }
 
-    /// Counts the end of an attempt, once: an attempt whose lease had ended before has its outcome.
+    /// Counts the outcome of an attempt, unless it was already counted when its lease ended.
     pub(super) fn end(&mut self, attempt: &Attempt, end: AttemptEnd) {
         if !attempt.is_live() {
             return;

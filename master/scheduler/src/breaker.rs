@@ -16,7 +16,7 @@ use super::types::{Millis, SchedulerConfig};
 use quipu_spec::ids::AttemptId;
 use quipu_spec::scheduling::BreakerState;
 
-/// Openings after which the time does not grow any more.
+/// Number of openings after which the open time stops doubling.
 const DOUBLINGS_MAX: u32 = 16;
 
 /// The state of a breaker.
@@ -25,12 +25,12 @@ pub(super) enum Circuit {
     Closed,
     Open {
         since: Millis,
-        /// Its timer is set.
+        /// Time at which the breaker half-opens. A timer is set for it.
         until: Millis,
     },
     HalfOpen {
         since: Millis,
-        /// The attempt that is to show whether the node works again.
+        /// The attempt that tests whether the node works again.
         probe: Option<AttemptId>,
     },
 }
@@ -38,11 +38,11 @@ pub(super) enum Circuit {
 #[derive(Clone, Debug)]
 pub(super) struct Breaker {
     pub circuit: Circuit,
-    /// Failures since its last completion.
+    /// Failures since the node's last completion.
     pub failures: u32,
-    /// How often it has opened since it was last closed.
+    /// Number of openings since the breaker was last closed.
     openings: u32,
-    /// Whether it has made a result that another node's contradicts.
+    /// Whether another node has contradicted a result of this node.
     is_distrusted: bool,
 }
 
@@ -55,7 +55,7 @@ impl Default for Breaker {
 impl Breaker {
     pub const CLOSED: Self = Self { circuit: Circuit::Closed, failures: 0, openings: 0, is_distrusted: false };
 
-    /// How long the node still gets no work.
+    /// Returns the time until the breaker half-opens, or 0 if it is not open.
     pub fn open_ms(&self, now: Millis) -> Millis {
         match self.circuit {
             Circuit::Open { until, .. } => until.saturating_sub(now),
@@ -63,7 +63,7 @@ impl Breaker {
         }
     }
 
-    /// Whether the node may get work.
+    /// Returns whether the node may get work.
     pub fn lets_through(&self) -> bool {
         matches!(self.circuit, Circuit::Closed | Circuit::HalfOpen { probe: None, .. })
     }
@@ -80,7 +80,7 @@ impl Breaker {
         matches!(self.circuit, Circuit::HalfOpen { .. })
     }
 
-    /// Whether the breaker is as new, so that it need not be kept.
+    /// Returns whether the breaker is in its initial state, and so need not be kept.
     pub fn is_plain(&self) -> bool {
         self.is_closed() && self.failures == 0
     }
@@ -93,8 +93,8 @@ impl Breaker {
         }
     }
 
-    /// Counts a failure: it opens a closed breaker where it is the last of enough, and a half-open one at once, unless the
-    /// attempt was leased before.
+    /// Counts a failure. A closed breaker opens at the failure limit. A half-open one opens immediately, unless the
+    /// attempt was leased before it half-opened.
     pub fn fail(&mut self, leased_at: Millis, now: Millis, config: &SchedulerConfig) {
         self.failures = self.failures.saturating_add(1);
         if matches!(self.circuit, Circuit::HalfOpen { since, .. } if since <= leased_at) {
@@ -103,21 +103,22 @@ impl Breaker {
         self.judge(now, config);
     }
 
-    /// A completion closes it, unless it is open because results can't be trusted: what the node had before proves nothing.
+    /// Closes the breaker after a completion, unless it is open for a wrong result: completing an earlier lease does
+    /// not restore trust.
     pub fn complete(&mut self) {
         if !(self.is_open() && self.is_distrusted) {
             *self = Self::CLOSED;
         }
     }
 
-    /// Opens for as long as can be: the node's results can't be trusted.
+    /// Opens the breaker for the maximum time, because the node's results cannot be trusted.
     pub fn distrust(&mut self, now: Millis, config: &SchedulerConfig) {
         self.openings = self.openings.max(DOUBLINGS_MAX);
         self.is_distrusted = true;
         self.open(now, config);
     }
 
-    /// Opens a closed breaker that has enough failures: the limit may have changed.
+    /// Opens a closed breaker that has reached the failure limit, which may have changed.
     pub fn judge(&mut self, now: Millis, config: &SchedulerConfig) {
         if self.is_closed() && self.failures >= config.settings.breaker_failures {
             self.open(now, config);

@@ -6,14 +6,14 @@ use super::workers::NodeKey;
 use quipu_spec::ids::{AttemptId, JobId, WorkerId};
 use std::collections::BTreeSet;
 
-/// A time at which something is due.
+/// Identifies what is due when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TimerKey {
-    /// The lease expires, or its end is announced again.
+    /// The lease expires, or its cancellation is sent again.
     Attempt(AttemptId),
     /// The worker may be tried again after a rejection.
     Backoff(WorkerId),
-    /// The node's time in quarantine is over.
+    /// The node's open breaker half-opens.
     Breaker(NodeKey),
     Deadline(JobId),
     /// The group may be leased rows again.
@@ -27,7 +27,7 @@ pub(super) enum TimerKey {
 pub(super) struct Timers {
     due: BTreeSet<(Millis, TimerKey)>,
     armed_at: Option<Millis>,
-    /// When this master last woke from a pause of its own; silence of workers is counted from here.
+    /// Time at which the master last resumed after a pause of its process. Workers' silence counts from here.
     pub awake_since: Millis,
 }
 
@@ -50,7 +50,7 @@ impl Timers {
         Some(key)
     }
 
-    /// The shell's timer has fired.
+    /// Records that the shell's timer has fired.
     pub fn disarm(&mut self) {
         self.armed_at = None;
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// Time that a payer may use after a pause before it counts like the others.
 const CREDIT: Duration = Duration::from_millis(100);
-/// Payers that are remembered before the idle ones are looked through: as many as there are tokens at most by default.
+/// Number of accounts kept before idle ones are swept. Equals the default limit on tokens.
 const ACCOUNTS_KEPT: usize = 10_000;
 
 /// Items by payer.
@@ -21,12 +21,12 @@ pub struct FairQueue<K, T> {
     taken: usize,
     /// The time used by the payer that was served last, when it was served; it never decreases.
     now: Duration,
-    /// The most that any payer has used.
+    /// The highest usage of any payer.
     latest: Duration,
     accounts: BTreeMap<K, Account<T>>,
-    /// Payers with items that wait, by what they have used.
+    /// Payers with waiting items, ordered by usage.
     order: BTreeSet<(Duration, K)>,
-    /// Idle accounts are dropped when there are so many.
+    /// Number of accounts above which idle ones are dropped.
     sweep_at: usize,
 }
 
@@ -44,15 +44,15 @@ impl<T> Account<T> {
 }
 
 impl<K: Ord + Clone, T> FairQueue<K, T> {
-    /// For at most `max` items.
+    /// Creates a queue for at most `max` items.
     pub fn new(max: usize) -> Self {
         let (accounts, order) = (BTreeMap::new(), BTreeSet::new());
         let (now, latest) = (Duration::ZERO, Duration::ZERO);
         Self { max, count: 0, taken: 0, now, latest, accounts, order, sweep_at: ACCOUNTS_KEPT }
     }
 
-    /// Adds an item. Where there is no room, the payer with the most items has one too many, and its last one is given
-    /// back: that may be this one.
+    /// Adds an item. If the queue is full, evicts and returns the newest item of the payer with the most items, which
+    /// may be `item` itself.
     pub fn push(&mut self, payer: &K, item: T) -> Option<T> {
         let mut refused = None;
         if self.count >= self.max {
@@ -75,7 +75,7 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
         refused
     }
 
-    /// Takes the next item. [`Self::give_back`] must be told what became of it.
+    /// Takes the next item. The caller must report its cost to [`Self::give_back`].
     pub fn take(&mut self) -> Option<(K, T)> {
         let (used, payer) = self.order.pop_first()?;
         let account = self.accounts.get_mut(&payer)?;
@@ -90,7 +90,7 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
         Some((payer, item))
     }
 
-    /// An item that was taken has cost so much, and waits again where it is not done.
+    /// Charges `cost` to `payer` for a taken item, and requeues `item` if it is unfinished.
     pub fn give_back(&mut self, payer: &K, cost: Duration, item: Option<T>) {
         let Some(account) = self.accounts.get_mut(payer) else { return };
         self.order.remove(&(account.used, payer.clone()));
@@ -106,11 +106,11 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
             self.order.insert((account.used, payer.clone()));
         }
         if self.count == 0 && self.taken == 0 {
-            // With an empty queue, nobody has an advance.
+            // The queue is empty, so forgive every payer's lead in usage.
             self.now = self.latest;
         }
         if self.accounts.len() > self.sweep_at {
-            // They lose their credit, and nothing else.
+            // A dropped account loses only its credit.
             self.accounts.retain(|_, account| !account.is_idle() || account.used > self.now);
             self.sweep_at = self.accounts.len() * 2 + ACCOUNTS_KEPT;
         }
@@ -122,10 +122,10 @@ mod tests {
     use super::*;
 
     const SLICE: Duration = Duration::from_millis(9);
-    /// Its requests are cheap. Where it is level with others, they go first.
+    /// A payer with cheap requests. Its id is the highest, so it loses every tie.
     const BYSTANDER: u32 = u32::MAX;
 
-    /// One thread. Each payer but the bystander always has requests that are not done.
+    /// Models one thread. Every payer but the bystander always has unfinished requests.
     struct Pool {
         queue: FairQueue<u32, u32>,
         time: Duration,
@@ -141,7 +141,7 @@ mod tests {
             Self { queue, time: Duration::ZERO, used: BTreeMap::new() }
         }
 
-        /// Serves the next slice, and says whose it was.
+        /// Serves the next slice, and returns its payer.
         fn serve(&mut self) -> u32 {
             let (payer, item) = self.queue.take().expect("somebody waits");
             let is_done = payer == BYSTANDER;
@@ -160,10 +160,10 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_little_waits_for_nothing_but_what_is_under_way() {
+    fn light_payer_is_served_next() {
         for attackers in [1, 4, 32, 500] {
             let mut pool = Pool::new(attackers, |_| 4);
-            // Each begins once.
+            // Serve each attacker once.
             pool.serve_many(attackers);
             for pause in 0..200 {
                 pool.serve_many(pause % 7);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn many_that_come_at_once_do_not_go_before_who_has_used_little() {
+    fn new_payers_do_not_overtake_light_payer() {
         let mut pool = Pool::new(1, |_| 1);
         assert!(pool.queue.push(&BYSTANDER, 0).is_none());
         pool.serve_many(50);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_equal_whatever_the_number_of_requests() {
+    fn shares_ignore_request_count() {
         let mut pool = Pool::new(4, |payer| [0, 1, 3, 50, 200][payer as usize]);
         pool.serve_many(4_000);
         for (payer, used) in &pool.used {
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_saves_up_no_more_than_the_credit() {
+    fn pause_saves_at_most_credit() {
         let mut pool = Pool::new(2, |_| 1);
         let (payer, _) = pool.queue.take().expect("both wait");
         pool.queue.give_back(&payer, SLICE, None);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_has_room_for_who_has_less_in_it() {
+    fn full_queue_evicts_from_largest_payer() {
         let mut queue = FairQueue::new(4);
         (0..4).for_each(|number| assert_eq!(queue.push(&"many", number), None));
         assert_eq!(queue.push(&"many", 4), Some(4), "it has the most itself");
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn payers_that_are_gone_are_forgotten() {
+    fn idle_accounts_are_swept() {
         let mut queue = FairQueue::new(10);
         for payer in 0..100_000 {
             assert_eq!(queue.push(&payer, ()), None);

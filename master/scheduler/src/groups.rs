@@ -23,19 +23,19 @@ use std::sync::Arc;
 
 /// Size of a bucket, as a time: long enough for shards of a useful size, short enough to keep to the rate.
 pub(super) const BUCKET_MS: u64 = 1_000;
-/// A group that was in debt continues once its bucket is full to one in so many: with less, its jobs would stop and
-/// start with every shard.
+/// A group in debt resumes once its bucket holds its capacity divided by this. With less, its jobs would stop and start
+/// with every shard.
 const RESUME_DIVISOR: i128 = 4;
-/// A row in the units of a bucket.
+/// Bucket units per row.
 const MILLIROWS: i128 = 1_000;
 
-/// How far ahead of the others a group may be whose shard in quarantine gets a worker for itself, in microseconds of an
-/// executor. It takes a while to empty a worker, and in that time the group's place in the order changes with every lease.
+/// Maximum lead in pass, in executor microseconds, at which a group may still reserve a worker for a quarantined shard.
+/// Emptying a worker takes time, during which every lease changes the order of the groups.
 const QUARANTINE_LEAD_US: u64 = 1_000_000;
-/// Unused groups that are forgotten at a time: more than can be new, and few enough for any step.
+/// Maximum number of unused groups dropped at a time: more than one call can add, and few enough to stay cheap.
 const FORGOTTEN_MAX: usize = 2;
 
-/// The number of a group in this scheduler; it is not used again.
+/// Identifies a group within this scheduler. Keys are never reused.
 pub(super) type GroupKey = u32;
 
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ impl Bucket {
         bucket
     }
 
-    /// At least one row, or the bucket would never leave its debt.
+    /// Returns the capacity in millirows: at least one row, or the bucket would never leave its debt.
     fn capacity(&self) -> i128 {
         (i128::from(self.rows_per_s) * i128::from(BUCKET_MS)).max(MILLIROWS)
     }
@@ -66,7 +66,7 @@ impl Bucket {
         self.filled_at = self.filled_at.max(now);
     }
 
-    /// When a bucket in debt has enough to continue.
+    /// Returns the time at which a bucket in debt has refilled enough to resume.
     fn resumes_at(&self) -> Millis {
         let missing = (self.capacity() / RESUME_DIVISOR - self.millirows).max(1);
         let rate = i128::from(self.rows_per_s.max(1));
@@ -78,23 +78,23 @@ impl Bucket {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AttemptCost {
     pub group: GroupKey,
-    /// Executors that it takes: those of the whole worker where it has that for itself.
+    /// Number of slots that the attempt occupies: all of its worker's if it runs alone.
     pub slots: u64,
-    /// Microseconds of executors that the group was charged so far.
+    /// Executor microseconds charged to the group so far.
     pub charged_us: u64,
-    /// Its least cost: its credit is of no use to others for a round trip, and neither is a worker that is emptied.
+    /// The minimum charge, since the attempt blocks a credit for a round trip, or a whole worker if it runs alone.
     pub least_us: u64,
 }
 
-/// A namespace, as far as the schedule knows it.
+/// The scheduler's state of one namespace.
 #[derive(Clone, Debug)]
 struct Group {
     name: Arc<str>,
     weight: u32,
-    /// Microseconds of executors that its attempts have taken, divided by its weight.
+    /// Executor microseconds used by the group's attempts, divided by its weight.
     pass: u64,
     bucket: Option<Bucket>,
-    /// Until when the group's jobs wait; its timer is set.
+    /// Time until which the rate limit suspends the group's jobs. A timer is set for it.
     waits_until: Option<Millis>,
     /// Jobs that have not ended.
     jobs: usize,
@@ -104,22 +104,22 @@ struct Group {
     ready: BTreeSet<(ReadyKey, JobId)>,
     /// Jobs with a shard in quarantine that may be leased, by priority.
     quarantines: BTreeSet<(Reverse<i8>, JobId)>,
-    /// Failed attempts of its open shards, by node: nobody knows yet whose fault they are.
+    /// Failed attempts of the group's open shards, by node. It is not yet known whether shard or node is at fault.
     failures: BTreeMap<NodeKey, u32>,
 }
 
 /// The work that is served before a job.
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
-    /// Jobs of its group with a higher priority, in their order.
+    /// Jobs of the same group with a higher priority, in the order in which they are served.
     pub jobs: Vec<(JobId, i8)>,
-    /// Others of its priority, which take turns with it.
+    /// Number of other jobs of equal priority, which take turns with the job.
     pub equals: usize,
-    /// Groups that have had less.
+    /// Number of ready groups that are served first.
     pub groups: usize,
 }
 
-/// In which of the sets of groups one stands.
+/// A group's membership in each set of `Groups`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct GroupSets {
     ready: bool,
@@ -146,7 +146,7 @@ impl Group {
 
     fn sets(&self) -> GroupSets {
         let served = self.ready.first().map(|&((priority, _), _)| priority);
-        // None empties a worker that a job of a higher priority could use.
+        // A quarantined shard must not empty a worker that a job of higher priority could use.
         let is_first = |&(priority, _): &(Reverse<i8>, JobId)| served.is_none_or(|served| priority <= served);
         let may_lease = self.waits_until.is_none();
         GroupSets {
@@ -164,7 +164,7 @@ impl Group {
     }
 }
 
-/// Every group with a job, an attempt or terms of its own, and those that have had more than the others.
+/// Every group that has a job, an attempt, non-default terms, or a pass ahead of the others.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Groups {
     keys: BTreeMap<Arc<str>, GroupKey>,
@@ -172,18 +172,18 @@ pub(super) struct Groups {
     next_key: GroupKey,
     /// Groups with something to lease outside quarantine, by pass.
     ready: BTreeSet<(u64, GroupKey)>,
-    /// Those of them without an attempt.
+    /// Ready groups without an attempt, by pass.
     unserved: BTreeSet<(u64, GroupKey)>,
     /// Groups whose next shard is one in quarantine, by pass.
     quarantined: BTreeSet<(u64, GroupKey)>,
-    /// Groups that are known for their pass alone.
+    /// Groups that are kept only for their pass.
     unused: BTreeSet<(u64, GroupKey)>,
     /// The highest pass at which a group was served.
     pass: u64,
 }
 
 impl Groups {
-    /// The only place where a group changes, and with it every set in which it stands.
+    /// Applies `change` to a group, and updates every set that contains it.
     fn change(&mut self, key: GroupKey, change: impl FnOnce(&mut Group)) {
         let Some(group) = self.groups.get_mut(&key) else { return };
         let (entry, before) = ((group.pass, key), group.sets());
@@ -224,7 +224,7 @@ impl Groups {
         key
     }
 
-    /// A job is there.
+    /// Counts a new job in the group `name`, and returns the group's key.
     pub fn enter(&mut self, name: &Arc<str>) -> GroupKey {
         let key = self.key(name);
         self.change(key, |group| group.jobs += 1);
@@ -237,7 +237,7 @@ impl Groups {
         self.forget_unused();
     }
 
-    /// Other things of a job can be leased than before.
+    /// Updates the group's queues after a change in what a job can lease.
     pub fn queue(&mut self, key: GroupKey, job: JobId, before: Leasable, now: Leasable) {
         self.change(key, |group| {
             if let Some(key) = before.ready {
@@ -251,7 +251,7 @@ impl Groups {
         });
     }
 
-    /// Forgets groups of which nothing is known but that they have had no more than others.
+    /// Drops unused groups whose pass is not ahead of the others.
     fn forget_unused(&mut self) {
         for _ in 0..FORGOTTEN_MAX {
             let Some(&(pass, key)) = self.unused.first().filter(|(pass, _)| *pass <= self.pass) else { return };
@@ -264,13 +264,13 @@ impl Groups {
 
     // Turns.
 
-    /// The next job of each group with something to lease, in the order in which groups are served. A job that
-    /// `may_be_overtaken` is followed by the next one of its group.
+    /// Returns the next job of each ready group, in the order in which groups are served. A job that `may_be_overtaken`
+    /// is followed by the next one of its group.
     pub fn next_ready(&self, may_be_overtaken: impl Fn(JobId) -> bool + Copy) -> impl Iterator<Item = JobId> {
         self.next_of(&self.ready, may_be_overtaken)
     }
 
-    /// The same of groups that have nothing running.
+    /// Returns the jobs of [`Self::next_ready`] whose groups have nothing running.
     pub fn next_unserved(&self, may_be_overtaken: impl Fn(JobId) -> bool + Copy) -> impl Iterator<Item = JobId> {
         self.next_of(&self.unserved, may_be_overtaken)
     }
@@ -282,11 +282,14 @@ impl Groups {
     ) -> impl Iterator<Item = JobId> {
         groups.iter().filter_map(|(_, key)| self.groups.get(key)).flat_map(move |group| {
             let mut jobs = group.ready.iter().map(|&(_, job)| job);
-            std::iter::successors(jobs.next(), move |&job| jobs.next().filter(|_| may_be_overtaken(job)))
+            std::iter::successors(jobs.next(), move |&job| {
+                let next = jobs.next()?;
+                may_be_overtaken(job).then_some(next)
+            })
         })
     }
 
-    /// The work that is served before a job of this priority that has something to lease.
+    /// Returns the work that is served before a job of this priority that has something to lease.
     pub fn ahead_of(&self, key: GroupKey, priority: i8) -> Ahead {
         let Some(group) = self.groups.get(&key) else { return Ahead::default() };
         let first_equal = ((Reverse(priority), 0), JobId(0));
@@ -298,25 +301,26 @@ impl Groups {
         }
     }
 
-    /// How much a group may have had for a shard of it to be leased out of turn.
+    /// Returns the highest pass at which a group's shard may be leased out of turn.
     fn lead(&self) -> u64 {
         self.ready.first().map_or(u64::MAX, |&(pass, _)| pass.saturating_add(QUARANTINE_LEAD_US))
     }
 
-    /// Whether a shard of this group may be leased out of turn.
+    /// Returns whether a shard of this group may be leased out of turn.
     pub fn may_lead(&self, key: GroupKey) -> bool {
         !self.waits(key) && self.pass(key) <= self.lead()
     }
 
-    /// The job whose shard in quarantine is leased next.
+    /// Returns the job whose shard in quarantine is leased next.
     pub fn next_quarantined(&self) -> Option<JobId> {
         let (_, key) = self.quarantined.first().filter(|(pass, _)| *pass <= self.lead())?;
         self.groups.get(key)?.quarantines.first().map(|&(_, job)| job)
     }
 
-    /// An attempt takes a credit.
+    /// Charges a new attempt to its group.
     pub fn begin_attempt(&mut self, cost: &AttemptCost) {
-        // A newcomer begins at the pass of the group that is served: the first one, but for shards in quarantine.
+        // Advance the pass at which new groups start. The served group is the first ready one, unless the shard is
+        // quarantined.
         let served = self.ready.first().map_or(u64::MAX, |&(pass, _)| pass).min(self.pass(cost.group));
         self.pass = self.pass.max(served);
         self.change(cost.group, |group| {
@@ -326,7 +330,7 @@ impl Groups {
         self.forget_unused();
     }
 
-    /// An attempt takes another time than it was charged.
+    /// Replaces the time charged for an attempt by `busy_us`.
     pub fn correct(&mut self, cost: &AttemptCost, busy_us: u64) {
         self.change(cost.group, |group| {
             let owed = group.share_of(busy_us.max(cost.least_us));
@@ -334,13 +338,13 @@ impl Groups {
         });
     }
 
-    /// An attempt gives its credit back, and has run for so long.
+    /// Charges the final running time of an attempt, and removes it from its group's count.
     pub fn end_attempt(&mut self, cost: &AttemptCost, ran_us: u64) {
         self.correct(cost, ran_us.saturating_mul(cost.slots));
         self.change(cost.group, |group| group.attempts -= 1);
     }
 
-    /// How much a group has had, by its weight.
+    /// Returns a group's executor time divided by its weight.
     pub fn pass(&self, key: GroupKey) -> u64 {
         self.groups.get(&key).map_or(0, |group| group.pass)
     }
@@ -351,12 +355,12 @@ impl Groups {
 
     // Failures.
 
-    /// An attempt of an open shard has failed.
+    /// Counts a failed attempt of an open shard against `node`.
     pub fn add_failure(&mut self, key: GroupKey, node: NodeKey) {
         self.change(key, |group| *group.failures.entry(node).or_default() += 1);
     }
 
-    /// Its shard is open no more.
+    /// Removes a failure counted by `add_failure`, once its shard is no longer open.
     pub fn forget_failure(&mut self, key: GroupKey, node: NodeKey) {
         self.change(key, |group| {
             if let Some(count) = group.failures.get_mut(&node) {
@@ -366,7 +370,7 @@ impl Groups {
         });
     }
 
-    /// Nodes on which so many attempts of a group's open shards have failed.
+    /// Returns the nodes with at least `failures_min` failed attempts of the group's open shards.
     pub fn failed_on(&self, key: GroupKey, failures_min: u32) -> Vec<NodeKey> {
         let failures = self.groups.get(&key).into_iter().flat_map(|group| &group.failures);
         failures.filter(|(_, count)| **count >= failures_min).map(|(&node, _)| node).collect()
@@ -374,7 +378,7 @@ impl Groups {
 
     // Rates.
 
-    /// Whether the jobs of this group have to wait.
+    /// Returns whether the jobs of this group have to wait.
     pub fn waits(&self, key: GroupKey) -> bool {
         self.waits_until(key).is_some()
     }
@@ -383,7 +387,7 @@ impl Groups {
         self.groups.get(&key).and_then(|group| group.waits_until)
     }
 
-    /// Rows of the largest shard of a job in this group, where it has a rate.
+    /// Returns the maximum rows per shard under the group's rate limit, or `u64::MAX` without one.
     pub fn shard_rows_max(&self, key: GroupKey) -> u64 {
         self.rows_per_s(key).map_or(u64::MAX, |rows_per_s| rows_per_s.saturating_mul(BUCKET_MS) / 1_000)
     }
@@ -392,7 +396,7 @@ impl Groups {
         self.groups.get(&key).and_then(|group| group.bucket.as_ref()).map(|bucket| bucket.rows_per_s)
     }
 
-    /// A lease takes its rows out of its group's bucket.
+    /// Takes the rows of a lease from the group's bucket, and suspends the group if that empties it.
     pub fn take_rows(&mut self, key: GroupKey, rows: u64, context: &mut SchedulerContext) {
         let Some(group) = self.groups.get_mut(&key) else { return };
         let Some(bucket) = &mut group.bucket else { return };
@@ -403,7 +407,7 @@ impl Groups {
         }
     }
 
-    /// Lets the group's jobs wait until its bucket is out of debt.
+    /// Suspends the group's jobs until its bucket is out of debt.
     fn suspend(&mut self, key: GroupKey, context: &mut SchedulerContext) {
         self.change(key, |group| {
             let Some(bucket) = &group.bucket else { return };
@@ -413,7 +417,7 @@ impl Groups {
         });
     }
 
-    /// The timer of a waiting group has fired.
+    /// Resumes a suspended group whose timer has fired, unless it is still in debt.
     pub fn resume(&mut self, key: GroupKey, context: &mut SchedulerContext) {
         let mut is_in_debt = false;
         self.change(key, |group| {
@@ -428,7 +432,7 @@ impl Groups {
         }
     }
 
-    /// A group has other terms from now on. A debt stays, and what was saved up is cut to the new bucket.
+    /// Changes a group's terms. A debt carries over, and savings are capped at the new bucket's capacity.
     pub fn change_terms(&mut self, name: &Arc<str>, terms: GroupTerms, context: &mut SchedulerContext) {
         let key = self.key(name);
         let mut is_in_debt = false;
@@ -456,12 +460,12 @@ impl Groups {
 
 #[cfg(test)]
 impl Groups {
-    /// Whether a group waits for its rate.
+    /// Returns whether a group waits for its rate.
     pub fn is_waiting(&self, name: &str) -> bool {
         self.keys.get(name).is_some_and(|&key| self.waits(key))
     }
 
-    /// Jobs with something to lease, by group, each in the order in which they are served.
+    /// Returns the ready jobs of each group, in the order in which they are served.
     pub fn ready_jobs(&self) -> impl Iterator<Item = (&str, ReadyKey, JobId)> {
         self.groups.values().flat_map(|group| group.ready.iter().map(|&(key, job)| (&*group.name, key, job)))
     }
@@ -472,12 +476,12 @@ impl Groups {
             .flat_map(|group| group.quarantines.iter().map(|&(priority, job)| (&*group.name, priority, job)))
     }
 
-    /// Jobs and attempts that are counted.
+    /// Returns the total of all groups' job and attempt counts.
     pub fn uses(&self) -> usize {
         self.groups.values().map(|group| group.jobs + group.attempts).sum()
     }
 
-    /// Failed attempts of open shards.
+    /// Returns the number of pairs of a group and a node with failed attempts of open shards.
     pub fn failures(&self) -> usize {
         self.groups.values().map(|group| group.failures.len()).sum()
     }
@@ -486,7 +490,7 @@ impl Groups {
         self.groups.len()
     }
 
-    /// Whether each group stands where it belongs.
+    /// Returns whether the sets of groups agree with each group's state.
     pub fn indices_hold(&self) -> bool {
         let in_set = |is_in: fn(GroupSets) -> bool| -> BTreeSet<(u64, GroupKey)> {
             let groups = self.groups.iter().filter(|(_, group)| is_in(group.sets()));

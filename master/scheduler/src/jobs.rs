@@ -25,21 +25,21 @@ use std::collections::{BTreeMap, BTreeSet};
 ///                 +- died too often -> Quarantined
 /// ```
 ///
-/// A completion takes a shard out from any state, as do a failing row below it and the end of its job. So does the death
-/// that makes it poison, with its job. Only where a shard is verified, the first completion leaves it `Unconfirmed`, from
-/// where it is leased again.
+/// A shard is removed, in any state, by its completion, by a failing row below it, or by the end of its job. The death
+/// that poisons it removes it with its job. A verified shard is the exception: its first completion leaves it
+/// `Unconfirmed`, and it is leased again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ShardState {
     /// Waits to be leased.
     Queued,
-    /// Its last attempt failed: it is not leased before its timer at `until`, because the cause may be gone then.
+    /// The last attempt failed. The shard is not leased before `until`, since the cause may be transient.
     Paused { until: Millis },
-    /// It died so often that it is only leased to a worker that has nothing else.
+    /// The shard died so often that it is leased only to an empty worker.
     Quarantined,
-    /// It has a result, and waits for a worker of another node to confirm it.
+    /// The shard has a result, and waits for another node to confirm it.
     Unconfirmed,
-    /// One live attempt. `straggler_at` is its entry among the possible stragglers; a shard that is suspected of killing
-    /// its workers has none.
+    /// One live attempt. `straggler_at` is the shard's key in the set of stragglers, or `None` if the shard is
+    /// suspected of killing its workers.
     Leased { attempt: AttemptId, straggler_at: Option<Millis> },
     /// Two live attempts on different workers, of which the first completion wins.
     Speculated { first: AttemptId, second: AttemptId },
@@ -55,7 +55,8 @@ impl ShardState {
         first.into_iter().chain(second)
     }
 
-    /// The arrows of the diagram. (A leased shard may be leased again with another time in `straggler_at`.)
+    /// Returns whether the diagram allows the transition to `next`. `Leased` may also repeat, with a new
+    /// `straggler_at`.
     fn may_become(&self, next: &Self) -> bool {
         match self {
             Self::Queued => matches!(next, Self::Leased { .. } | Self::Unconfirmed),
@@ -75,13 +76,13 @@ pub(super) struct Shard {
     pub rows: u64,
     pub state: ShardState,
     pub deaths: u32,
-    /// Every attempt of this epoch with its node: a result of any of them is good, from there.
+    /// Every attempt of this epoch, with its node. The result of any of them is accepted from that node.
     pub issued: Vec<(AttemptId, NodeKey)>,
     pub failed_on: Vec<NodeKey>,
-    /// Nodes that have reported a failed attempt of it, and when that was leased: theirs is the fault if another one can do
-    /// it.
+    /// Nodes that reported a failed attempt, with the time of its lease. They are at fault if another node completes
+    /// the shard.
     pub failures: Vec<(NodeKey, Millis)>,
-    /// Its results so far that are not confirmed.
+    /// Results that are not confirmed yet.
     pub results: Vec<ShardResult>,
 }
 
@@ -100,7 +101,7 @@ impl Shard {
     }
 }
 
-/// Shards among which one is looked for that another node has made.
+/// Number of queued shards searched for one that the node has not run before.
 const CUT_SEEN_MAX: usize = 256;
 
 /// The order in which jobs of a group are served: by priority, then those with the fewest live attempts.
@@ -109,22 +110,22 @@ pub(super) type ReadyKey = (Reverse<i8>, u64);
 /// A job's shards that can be leased now, as entered in its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Leasable {
-    /// The place of a job with something outside quarantine.
+    /// The job's key in the ready queue, if it can lease a non-quarantined shard.
     pub ready: Option<ReadyKey>,
-    /// The priority of a job with a shard in quarantine.
+    /// The job's priority, if it can lease a quarantined shard.
     pub quarantined: Option<Reverse<i8>>,
 }
 
 /// A job that has not ended.
 ///
-/// Rows below `cursor` are done, or in an open shard; rows from it on are uncut, but for `taken_ahead`.
+/// Rows below `cursor` are done or in an open shard. Rows from `cursor` on are uncut, except for `taken_ahead`.
 #[derive(Clone, Debug)]
 pub(super) struct Job {
     pub plan: JobPlan,
     pub rows_known: u64,
     pub rows_final: bool,
     pub window: u64,
-    /// The lowest row that is known to fail, where that ends the job.
+    /// The lowest row known to fail, if a failing row ends the job.
     pub failing: Option<u64>,
     pub cursor: u64,
     /// Ranges from `cursor` on that are done (recovered) or in an open shard (adopted): first row to end, disjoint.
@@ -133,7 +134,7 @@ pub(super) struct Job {
     /// Open shards by first row.
     shards: BTreeMap<u64, Shard>,
     first_row_of: BTreeMap<ShardId, u64>,
-    /// First rows of the queued shards, and of those in quarantine.
+    /// First rows of the queued shards. `quarantined` holds those of the quarantined shards.
     queued: BTreeSet<u64>,
     quarantined: BTreeSet<u64>,
     next_shard: u64,
@@ -144,16 +145,16 @@ pub(super) struct Job {
     pub rows_done: u64,
     pub retried: u64,
     pub speculative: u64,
-    /// Measured over all workers.
+    /// The rate over all workers.
     rate: Option<Rate>,
-    /// Measured for each worker that has completed a shard of this job.
+    /// The rate of each worker that has completed a shard of this job.
     rates: BTreeMap<WorkerId, Rate>,
-    /// Its entries in its group.
+    /// The job's entries in its group's queues.
     leasable: Leasable,
     pub group: GroupKey,
-    /// A shard has two different results: nothing new is leased before a third one.
+    /// Whether a shard has two different results. Nothing new is leased until a third arrives.
     pub is_disputed: bool,
-    /// Its shards were given, with who has made them before.
+    /// Whether the caller fixed the job's shards, as [`CutShard`]s.
     is_cut: bool,
 }
 
@@ -164,7 +165,7 @@ impl Job {
             rows_known: plan.rows_known,
             rows_final: plan.rows_final,
             window: plan.up_to_row,
-            failing: done.failed_row.filter(|_| plan.fail_fast),
+            failing: if plan.fail_fast { done.failed_row } else { None },
             cursor: 0,
             taken_ahead: done
                 .ranges
@@ -215,12 +216,12 @@ impl Job {
         }
     }
 
-    /// Rows known and not cut; includes rows above a failed one, which are no longer needed.
+    /// Returns the number of known rows that are not cut, including those above a failed row.
     pub fn uncut_rows(&self) -> u64 {
         self.rows_known.saturating_sub(self.cursor).saturating_sub(self.taken_ahead_rows)
     }
 
-    /// The row before which cutting ends for now.
+    /// Returns the exclusive upper bound of the rows that may be cut now.
     fn end_row(&self) -> u64 {
         self.rows_known.min(self.failing.unwrap_or(u64::MAX))
     }
@@ -236,7 +237,7 @@ impl Job {
         }
     }
 
-    /// Whether a queued shard may be leased: it ends within the window, or is the lowest and begins there.
+    /// Returns whether a queued shard may be leased: it ends within the window, or is the lowest and begins there.
     fn is_open(&self, first_row: u64) -> bool {
         let Some(shard) = self.shards.get(&first_row) else { return false };
         // Below an adopted shard ahead of the cursor there may be rows that are not cut yet.
@@ -245,13 +246,13 @@ impl Job {
         shard.end_row() <= self.window || (first_row < self.window && is_lowest())
     }
 
-    /// Rows that a shard cut now may have at most.
+    /// Returns the maximum row count of a shard that is cut now.
     fn cuttable_rows(&self) -> u64 {
         let gap_end = self.taken_ahead.keys().next().map_or(self.end_row(), |&next| next.min(self.end_row()));
         let granule = self.plan.granule;
         let mut rows = gap_end.saturating_sub(self.cursor);
         if gap_end == self.rows_known && !self.rows_final {
-            // Rows at the end that do not fill a granule: more may come.
+            // Leave a trailing partial granule uncut, since more rows may arrive.
             rows -= rows % granule;
         }
         let room = self.window.saturating_sub(self.cursor);
@@ -264,7 +265,7 @@ impl Job {
         rows
     }
 
-    /// Whether anything outside quarantine can be leased.
+    /// Returns whether anything outside quarantine can be leased.
     pub fn is_ready(&self) -> bool {
         // Ranges are disjoint, so if the lowest queued shard ends beyond the window, all do.
         !self.is_disputed
@@ -272,27 +273,30 @@ impl Job {
             && (self.queued.first().is_some_and(|&row| self.is_open(row)) || self.cuttable_rows() > 0)
     }
 
-    /// The queued shard that is leased next, if there is one.
+    /// Returns the queued shard to lease next, if any.
     pub fn next_queued(&self) -> Option<&Shard> {
         self.queued.first().filter(|&&row| self.is_open(row)).and_then(|row| self.shards.get(row))
     }
 
-    /// The first row of the shard that a node gets next, if its shards were given: one that another node has made, where
-    /// there is one.
+    /// Returns the first row of the shard to lease to `node`, if the caller fixed the job's shards. Prefers a shard
+    /// that the node has not run before.
     pub fn next_cut(&self, node: NodeKey) -> Option<u64> {
-        let first = self.next_queued().filter(|_| self.is_cut)?;
+        if !self.is_cut {
+            return None;
+        }
+        let first = self.next_queued()?;
         let queued = self.queued.iter().take(CUT_SEEN_MAX).filter_map(|row| self.shards.get(row));
         let others = queued.into_iter().find(|shard| !shard.failed_on.contains(&node));
         Some(others.unwrap_or(first).first_row)
     }
 
-    /// The shard in quarantine that is leased next, if there is one.
+    /// Returns the quarantined shard to lease next, if any.
     pub fn next_quarantined(&self) -> Option<&Shard> {
         let may_lease = |&&row: &&u64| !self.plan.is_paused && self.is_open(row);
         self.quarantined.first().filter(may_lease).and_then(|row| self.shards.get(row))
     }
 
-    /// The first row of the shard to lease next, cut for this worker if none is queued.
+    /// Returns the first row of the shard to lease next. Cuts one for `worker` if none is queued.
     pub fn next_shard(&mut self, config: &SchedulerConfig, worker: WorkerId, slots: u64, rows_max: u64) -> Option<u64> {
         if let Some(shard) = self.next_queued() {
             return Some(shard.first_row);
@@ -301,9 +305,10 @@ impl Job {
         let rows_max = (rows_max / granule * granule).max(granule).min(self.plan.shard_rows_max);
         let rate = self.rates.get(&worker);
         let rows_total = self.rows_final.then_some(self.rows_known);
-        let wanted = match rate.is_none() && self.rows_final && !self.plan.prefetches {
-            true => even_rows(&self.plan, self.uncut_rows(), slots.saturating_sub(self.leased)),
-            false => shard_rows(config, &self.plan, rate, rows_total, self.uncut_rows(), slots),
+        let wanted = if rate.is_none() && self.rows_final && !self.plan.prefetches {
+            even_rows(&self.plan, self.uncut_rows(), slots.saturating_sub(self.leased))
+        } else {
+            shard_rows(config, &self.plan, rate, rows_total, self.uncut_rows(), slots)
         };
         let rows = self.cuttable_rows().min(wanted).min(rows_max);
         if rows == 0 {
@@ -335,18 +340,21 @@ impl Job {
         self.queued.insert(first_row);
     }
 
-    /// Opens a new shard for the rows that the result of a shard does not cover. Shards that are cut later are no larger
-    /// than the covered part.
+    /// Opens a new shard for the rows that the result of a shard does not cover. Shards that are cut later are no
+    /// larger than the covered part.
     pub fn open_rest(&mut self, shard: &Shard, covered: u64) {
         self.open(shard.first_row + covered, shard.rows - covered);
         let granule = self.plan.granule;
         self.plan.shard_rows_max = (covered / granule * granule).max(granule).min(self.plan.shard_rows_max);
     }
 
-    /// Opens a shard for rows that an attempt of an older epoch has; false if the rows are not whole granules, or are
-    /// taken.
+    /// Opens a shard for the rows of an attempt from an older epoch. Returns false if the rows are not whole granules,
+    /// or are already taken.
     pub fn adopt(&mut self, first_row: u64, rows: u64) -> bool {
-        let Some(end_row) = first_row.checked_add(rows).filter(|_| rows > 0) else { return false };
+        if rows == 0 {
+            return false;
+        }
+        let Some(end_row) = first_row.checked_add(rows) else { return false };
         let granule = self.plan.granule;
         let is_last = self.rows_final && end_row == self.rows_known;
         let is_whole = first_row.is_multiple_of(granule) && (end_row.is_multiple_of(granule) || is_last);
@@ -389,13 +397,13 @@ impl Job {
         self.quarantined.len()
     }
 
-    /// Open shards with a live attempt, and those without.
+    /// Returns the numbers of open shards with and without a live attempt.
     pub fn leased_and_waiting(&self) -> (u64, u64) {
         let leased = self.leased - self.speculated;
         (leased, self.shards.len() as u64 - leased)
     }
 
-    /// Notes a failed row; returns the first rows of the open shards above it, which are no longer needed.
+    /// Records a failed row. Returns the first rows of the open shards above it, which are no longer needed.
     fn fail_row(&mut self, row: u64) -> Vec<u64> {
         if self.failing.is_some_and(|lowest| lowest <= row) {
             return Vec::new();
@@ -418,7 +426,7 @@ impl Job {
         self.rate.is_some()
     }
 
-    /// Adds a measurement; `worker` is `None` if it is gone.
+    /// Adds the measurement of a completed shard. `worker` is `None` if the worker has disconnected.
     pub fn measure(&mut self, worker: Option<WorkerId>, rows: u64, busy_us: u64) {
         self.shards_done += 1;
         self.rows_done += rows;
@@ -439,14 +447,14 @@ impl Job {
         self.rates.keys().copied()
     }
 
-    /// How long a shard is expected to take a worker, in microseconds.
+    /// Returns the expected time of `rows` rows on `worker`, in microseconds.
     pub fn expected_us(&self, rows: u64, worker: WorkerId, config: &SchedulerConfig) -> u64 {
         let rate = self.rates.get(&worker).or(self.rate.as_ref());
         rate.map_or(config.settings.shard_target_ms * 1_000, |rate| rate.us_for(rows))
     }
 
-    /// When a shard that is leased to this worker now becomes a straggler. A shard that is suspected of killing its
-    /// workers is never duplicated.
+    /// Returns the time at which a shard leased to `worker` now becomes a straggler. Returns `None` for a shard that is
+    /// suspected of killing its workers, which is never duplicated.
     fn straggler_at(&self, shard: &Shard, worker: WorkerId, context: &SchedulerContext) -> Option<Millis> {
         let config = &context.config;
         if shard.deaths >= config.quarantine_deaths {
@@ -457,13 +465,13 @@ impl Job {
     }
 }
 
-/// How long an attempt may run before it is a straggler.
+/// Returns how long an attempt may run before it is a straggler.
 fn straggler_timeout_ms(config: &SchedulerConfig, plan: &JobPlan, rate: Option<&Rate>, rows: u64) -> Millis {
     let expected_ms = rate.map_or(0, |rate| rate.us_for(rows) / 1_000);
     expected_ms.saturating_mul(config.straggler_factor).max(config.straggler_min_ms).max(plan.straggler_min_ms).max(1)
 }
 
-/// Stragglers of which the next one is chosen; of more, those that have waited longest.
+/// Number of the longest-overdue stragglers among which the next one is chosen.
 const STRAGGLERS_COMPARED_MAX: usize = 16;
 
 /// When a shard becomes a straggler, its job and its first row.
@@ -472,9 +480,9 @@ pub(super) type Straggler = (Millis, JobId, u64);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Jobs {
     table: CountedTable<JobId, Job>,
-    /// Leased shards that may be duplicated from a time on.
+    /// Leased shards, ordered by the time from which they may be duplicated.
     stragglers: BTreeSet<Straggler>,
-    /// Shards that wait for a second result, but for those of paused jobs.
+    /// Shards that wait for a second result, except those of paused jobs.
     unconfirmed: BTreeSet<(JobId, u64)>,
 }
 
@@ -516,15 +524,16 @@ impl Jobs {
         self.table.insert(id, job);
     }
 
-    /// Pauses or resumes a job, or gives it another priority. Its entry in its group is left to [`Self::refresh`].
+    /// Pauses or resumes a job, or changes its priority. The caller must update its group with [`Self::refresh`].
     pub fn change(&mut self, id: JobId, priority: i8, is_paused: bool) {
         let Some(job) = self.table.get_mut(&id) else { return };
         (job.plan.priority, job.plan.is_paused) = (priority, is_paused);
         for shard in job.shards.values().filter(|shard| shard.state == ShardState::Unconfirmed) {
-            match is_paused {
-                true => self.unconfirmed.remove(&(id, shard.first_row)),
-                false => self.unconfirmed.insert((id, shard.first_row)),
-            };
+            if is_paused {
+                self.unconfirmed.remove(&(id, shard.first_row));
+            } else {
+                self.unconfirmed.insert((id, shard.first_row));
+            }
         }
     }
 
@@ -577,7 +586,7 @@ impl Jobs {
         }
     }
 
-    /// The only function that changes a shard's state, and with it every index that depends on it.
+    /// Changes a shard's state, and every index that depends on it. No other function may change the state.
     fn set_state(&mut self, id: JobId, first_row: u64, next: ShardState, context: &mut SchedulerContext) {
         let Some(job) = self.table.get_mut(&id) else { return };
         let Some(shard) = job.shards.get_mut(&first_row) else { return };
@@ -632,7 +641,7 @@ impl Jobs {
         self.set_state(id, first_row, next, context);
     }
 
-    /// The shard has one live attempt, and becomes a straggler if that takes too long from now on.
+    /// Makes `attempt` the shard's only live attempt, and restarts the shard's straggler timeout.
     pub fn watch_shard(
         &mut self,
         id: JobId,
@@ -647,7 +656,8 @@ impl Jobs {
         self.set_state(id, first_row, next, context);
     }
 
-    /// Applies a job's first measured rate to the shards that were leased without one, and so with the shortest timeout.
+    /// Applies a job's first measured rate to the shards that were leased without one, and so with the shortest
+    /// timeout.
     pub fn postpone_stragglers(&mut self, id: JobId, context: &mut SchedulerContext) {
         let Some(job) = self.table.get(&id) else { return };
         let postponed = Vec::from_iter(job.shards.values().filter_map(|shard| {
@@ -682,7 +692,7 @@ impl Jobs {
         self.set_state(id, first_row, next, context);
     }
 
-    /// A shard has a result that does not count yet; whatever runs of it goes on.
+    /// Stores an unconfirmed result of a shard. Other running attempts of the shard continue.
     pub fn await_result(&mut self, id: JobId, first_row: u64, result: ShardResult, context: &mut SchedulerContext) {
         let Some(shard) = self.table.get_mut(&id).and_then(|job| job.shards.get_mut(&first_row)) else { return };
         shard.results.push(result);
@@ -694,12 +704,12 @@ impl Jobs {
         }
     }
 
-    /// Shards that wait for a second result, or for a third.
+    /// Returns the shards that wait for a second or third result.
     pub fn unconfirmed(&self) -> impl Iterator<Item = (JobId, u64)> {
         self.unconfirmed.iter().copied()
     }
 
-    /// Lets a job's group know what of it can be leased now.
+    /// Updates the queues of a job's group with what the job can lease now.
     pub fn refresh(&mut self, id: JobId, groups: &mut Groups) {
         let Some(job) = self.table.get_mut(&id) else { return };
         let priority = Reverse(job.plan.priority);
@@ -713,12 +723,12 @@ impl Jobs {
         }
     }
 
-    /// When the next shard becomes a straggler.
+    /// Returns the time at which the next shard becomes a straggler.
     pub fn first_straggler_at(&self) -> Option<Millis> {
         self.stragglers.first().map(|&(at, ..)| at)
     }
 
-    /// Takes out a straggler whose time has come: of the group that has had the least, that of the highest priority.
+    /// Removes and returns a due straggler. Prefers the group with the lowest pass, then the highest priority.
     pub fn pop_straggler(&mut self, now: Millis, groups: &Groups) -> Option<(JobId, u64)> {
         let due = self.stragglers.iter().take_while(|(at, ..)| *at <= now).take(STRAGGLERS_COMPARED_MAX);
         let order = |&(at, id, first_row): &Straggler| {
@@ -736,7 +746,7 @@ impl Jobs {
         self.stragglers.iter().copied()
     }
 
-    /// For tests: whether the sets of a job's shards agree with the shards' states.
+    /// Returns whether the sets of a job's shards agree with the shards' states.
     #[cfg(test)]
     pub fn indices_hold(job: &Job) -> bool {
         let of_state = |state| -> BTreeSet<u64> {
@@ -750,8 +760,8 @@ impl Jobs {
     }
 }
 
-/// How long a shard pauses after so many deaths: twice as long each time, and spread by half either way, so that shards
-/// that failed together do not return together.
+/// Returns a failed shard's backoff. It doubles with each death and has a jitter of 50 % in either direction, so that
+/// shards that failed together are not retried together.
 fn retry_pause_ms(config: &SchedulerConfig, job: JobId, shard: &Shard) -> Millis {
     let doublings = shard.deaths.saturating_sub(1).min(16);
     let pause_ms = (config.retry_backoff_ms << doublings).min(config.retry_backoff_max_ms);
@@ -759,7 +769,7 @@ fn retry_pause_ms(config: &SchedulerConfig, job: JobId, shard: &Shard) -> Millis
     pause_ms / 2 + seed % (pause_ms + 1)
 }
 
-/// The finaliser of SplitMix64: the core has no random source, and equal histories must stay equal.
+/// Applies the finaliser of SplitMix64. It replaces a random source, so that equal histories give equal results.
 pub(super) fn mix(seed: u64) -> u64 {
     let mut z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -15,12 +15,12 @@
 //!      |-----> failed                       the shard backs off and then waits again; one more death is counted
 //!      |-----> worker lost                  the shard waits again; one more death is counted
 //!      +-----> ended (expired, or another attempt won, or the job ended)
-//!                 the worker is told and its credit stays taken until it reports: a paused worker is not
+//!                 the worker is notified, and the credit stays taken until it reports: a paused worker is not
 //!                 oversubscribed. It is asked again each lease time, and one that never answers is closed.
 //! ```
 //!
-//! Recovery is `Scheduler::new(epoch + 1)` and [`SchedulerEvent::JobRecovered`]; attempts that workers still have from
-//! before are adopted as they join, so that no work is lost. For the shell:
+//! Recovery is `Scheduler::new(epoch + 1)` and [`SchedulerEvent::JobRecovered`]. Attempts that workers still hold from
+//! an earlier epoch are adopted as they join, so no work is lost. The shell must follow these rules:
 //! - Execute effects in order. A record may be committed later, but then every [`Effect::AcknowledgeShard`] waits until
 //!   all that was proposed before it is committed.
 //! - Feed [`SchedulerEvent::JobSubmitted`] once the job is committed: after a crash its id may otherwise be given to
@@ -84,7 +84,7 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// An empty scheduler. `epoch` must be higher than that of every master before.
+    /// Creates an empty scheduler. `epoch` must be higher than that of every earlier master.
     pub fn new(epoch: Epoch, config: SchedulerConfig) -> Self {
         Self {
             epoch,
@@ -97,7 +97,7 @@ impl Scheduler {
         }
     }
 
-    /// The sole entry point: state, time and event determine the effects, which are appended in order.
+    /// Applies `event` at time `now`, and appends the resulting effects in order. This is the only entry point.
     pub fn step(&mut self, now: Millis, event: SchedulerEvent, effects: &mut Vec<Effect>) {
         std::mem::swap(&mut self.context.effects, effects);
         self.context.now = self.context.now.max(now);
@@ -108,7 +108,7 @@ impl Scheduler {
         self.handle(event);
         self.workers.keep_live(&mut self.context);
         self.dispatch();
-        let straggler_at = self.jobs.first_straggler_at().filter(|_| self.workers.has_idle_slot());
+        let straggler_at = if self.workers.has_idle_slot() { self.jobs.first_straggler_at() } else { None };
         self.context.arm_timer(straggler_at);
         std::mem::swap(&mut self.context.effects, effects);
     }
@@ -231,7 +231,8 @@ impl Scheduler {
         self.context.emit(Effect::EndJob { job, outcome });
     }
 
-    /// Ends the live attempts of a shard that was removed. Where a node has done it, others that had failed are at fault.
+    /// Ends the live attempts of a removed shard. If the node `done_on` completed the shard, each failure on another
+    /// node counts against that node.
     fn end_shard(&mut self, group: GroupKey, shard: &Shard, end: AttemptEnd, done_on: Option<NodeKey>) {
         for attempt in shard.state.attempts() {
             self.attempts.end(attempt, end, &mut self.context);
@@ -261,7 +262,7 @@ impl Scheduler {
             return;
         }
         if self.is_of_another_node(worker, &lease) {
-            // It may keep this to itself; whoever was given the shard goes on.
+            // The shard was leased to another node. Discard this output, and let that node's attempt continue.
             self.context.emit(Effect::AcknowledgeShard { worker, lease });
             return;
         }
@@ -272,7 +273,7 @@ impl Scheduler {
         {
             self.attempts.counts.end(&released, AttemptEnd::Completed);
         }
-        let found = self.jobs.get(lease.job).filter(|_| wanted).and_then(|job| job.shard(lease.shard));
+        let found = if wanted { self.jobs.get(lease.job).and_then(|job| job.shard(lease.shard)) } else { None };
         let first_row = found.map(|shard| shard.first_row);
         let first_row = first_row.filter(|&first_row| self.is_confirmed(worker, &lease, first_row, digest));
         let taken = first_row.and_then(|row| self.jobs.remove_shard(lease.job, row, &mut self.context));
@@ -307,7 +308,7 @@ impl Scheduler {
         self.settle(lease.job);
     }
 
-    /// The worker has reported an attempt that continues.
+    /// Renews the lease of an attempt that its worker reports as still queued or running.
     fn renew(&mut self, worker: WorkerId, lease: Lease, progress: Option<u64>) {
         self.workers.hear(worker, self.context.now);
         if self.attempts.renew(worker, &lease, progress, self.context.now) {
@@ -316,19 +317,19 @@ impl Scheduler {
                 self.workers.has_accepted(worker);
             }
         } else if lease.epoch <= self.epoch && !self.wants(&lease) {
-            // It runs without a lease, after a reconnect or a lost message, and its result is not needed. (A needed one
-            // may continue.)
+            // The attempt runs without a lease, after a reconnect or a lost message, and its result is not needed. An
+            // attempt whose result is needed may continue.
             self.context.emit(Effect::CancelAttempt { worker, lease });
         }
     }
 
-    /// Takes an attempt that its worker reports as over.
+    /// Releases and returns an attempt that its worker reports as ended.
     fn report(&mut self, worker: WorkerId, lease: Lease) -> Option<Attempt> {
         let is_there = self.attempts.find(&lease).is_some_and(|attempt| attempt.worker == worker);
         is_there.then(|| self.release(lease.attempt, None)).flatten()
     }
 
-    /// Gives the credit of an attempt back. How long it was executed is known of one that has completed.
+    /// Removes an attempt and returns its credit to the worker. `busy_us` is known only for a completed attempt.
     fn release(&mut self, id: AttemptId, busy_us: Option<u64>) -> Option<Attempt> {
         let attempt = self.attempts.remove(id, &mut self.context)?;
         self.workers.give_back(&attempt);
@@ -336,7 +337,7 @@ impl Scheduler {
         Some(attempt)
     }
 
-    /// Takes an attempt without a result from its shard, which is queued again or is poison.
+    /// Detaches an attempt that ended without a result from its shard, which is then requeued or poisons its job.
     fn detach(&mut self, attempt: &Attempt, end: AttemptEnd) {
         self.attempts.counts.end(attempt, end);
         let (id, job, first_row) = (attempt.lease.attempt, attempt.lease.job, attempt.first_row);
@@ -461,7 +462,7 @@ impl Scheduler {
 
     // Leasing.
 
-    /// Leases all that can be leased: of the group that has had the least, the job that comes first in it.
+    /// Leases as many shards as possible, each from the first job of the group with the lowest pass.
     fn dispatch(&mut self) {
         self.lease_unconfirmed();
         self.lease_quarantined();
@@ -470,7 +471,8 @@ impl Scheduler {
             while self.lease_ready() {
                 let next = self.groups.next_quarantined();
                 if next != waiting {
-                    // A lower priority or another group has its turn. Or nobody has, and who was kept is there for everybody.
+                    // The turn passed to a lower priority or another group. If no quarantined shard is waiting now,
+                    // this releases the reserved worker.
                     self.lease_quarantined();
                     waiting = self.groups.next_quarantined();
                 }
@@ -486,7 +488,8 @@ impl Scheduler {
             if self.groups.next_quarantined() == waiting {
                 break;
             }
-            // A second attempt has used up the rate of its group: no worker is kept for a shard that has to wait, too.
+            // A speculative attempt exhausted its group's rate limit. Release a worker reserved for a shard that must
+            // now wait.
             self.lease_quarantined();
             waiting = self.groups.next_quarantined();
         }
@@ -496,24 +499,24 @@ impl Scheduler {
         self.admitted.get(&job).or_else(|| self.admitted.get(&job.owner()))
     }
 
-    /// The workers that may run a job.
+    /// Returns the workers that may run a job.
     fn pool(&self, job: JobId) -> WorkerPool<'_> {
         WorkerPool::new(&self.workers, self.admitted_to(job))
     }
 
-    /// The same without the nodes that the job's group avoids for now: so many of its attempts have failed there that
-    /// other nodes must first show whether they can do better.
+    /// Returns the workers that may run a job, except those on nodes where its group has too many failed attempts.
+    /// Other nodes must first show whether the job or the node is at fault.
     fn pool_for_new_work(&self, job: JobId, state: &Job) -> WorkerPool<'_> {
         self.pool(job).avoiding(&self.groups.failed_on(state.group, self.context.config.settings.breaker_failures))
     }
 
-    /// The workers that may get the next shard of a job.
+    /// Returns the workers that may get the next shard of a job.
     fn pool_for_next_shard(&self, job: JobId, state: &Job) -> WorkerPool<'_> {
         let failures = state.next_queued().map_or(&[][..], |shard| &shard.failures);
         self.pool_for_new_work(job, state).retrying(&Vec::from_iter(failures.iter().map(|(node, _)| *node)))
     }
 
-    /// The job that is served next, and the worker that gets its shard.
+    /// Returns the job that is served next, and the worker that gets its shard.
     fn next_placement(&self) -> Option<(JobId, WorkerId)> {
         if !self.workers.is_anyone_free() {
             return None;
@@ -524,26 +527,26 @@ impl Scheduler {
             let state = self.jobs.get(job)?;
             let pool = self.pool_for_next_shard(job, state);
             let worker = placement::place(policy, state, &self.workers, &self.attempts, &pool)?;
-            // With several jobs all of them prefetch, or those that do would take every slot.
+            // With several jobs, all of them prefetch. Otherwise the prefetching jobs would take every slot.
             let waits_for_slot = self.jobs.len() == 1 && !state.plan.prefetches;
             (!waits_for_slot || pool.free().any(|(_, worker)| worker.has_idle_slot())).then_some((job, worker))
         })
     }
 
-    /// Leases a shard outside quarantine to a worker with room; false if there is no such shard or worker.
+    /// Leases a non-quarantined shard to a worker with a free credit. Returns false if there is no such pair.
     fn lease_ready(&mut self) -> bool {
         self.next_placement().is_some_and(|(job, worker)| self.lease_next(job, worker))
     }
 
-    /// Where nobody is free, each group that has nothing running gets one lease beyond the credits: it would else wait for
-    /// as long as the shards of others take.
+    /// Grants one lease beyond the credits to each group that has nothing running, if no worker is free. The group
+    /// would otherwise wait until the shards of other groups end.
     fn lease_spare(&mut self) {
         while let Some((job, worker)) = self.next_spare()
             && self.lease_next(job, worker)
         {}
     }
 
-    /// The job of a group that has nothing running, and the worker that gets its shard beyond its credits.
+    /// Returns the job of a group that has nothing running, and the worker that gets its shard beyond its credits.
     fn next_spare(&self) -> Option<(JobId, WorkerId)> {
         if !self.workers.is_only_spare_left() {
             return None;
@@ -554,7 +557,7 @@ impl Scheduler {
         })
     }
 
-    /// Leases the shard of a job that comes next for a worker; false if it has none.
+    /// Leases the job's next shard to `worker`. Returns false if the job has none.
     fn lease_next(&mut self, job: JobId, worker: WorkerId) -> bool {
         let Some(state) = self.jobs.get_mut(job) else { return false };
         let config = &self.context.config;
@@ -567,7 +570,7 @@ impl Scheduler {
         true
     }
 
-    /// Leases shards in quarantine: each runs alone on its worker, which gets no other shards until then.
+    /// Leases quarantined shards. Each runs alone on its worker, which is reserved until it is empty.
     fn lease_quarantined(&mut self) {
         while let Some(job) = self.groups.next_quarantined()
             && let Some(state) = self.jobs.get(job)
@@ -597,7 +600,7 @@ impl Scheduler {
 
     /// Gives stragglers of jobs with nothing left to lease a second attempt on idle slots.
     fn speculate(&mut self) {
-        // Ready shards were offered to all workers with room, so an idle slot means that nothing is ready.
+        // Ready shards were offered to all workers with a free credit, so an idle slot means that none is ready.
         while self.workers.has_idle_slot()
             && let Some((job, first_row)) = self.jobs.pop_straggler(self.context.now, &self.groups)
         {
@@ -612,7 +615,7 @@ impl Scheduler {
                     && shard.results.iter().all(|result| result.node != worker.node)
             };
             let may_lease = !state.plan.is_paused && !self.groups.waits(state.group);
-            let other = self.workers.idle_where(may_be).filter(|_| may_lease);
+            let other = if may_lease { self.workers.idle_where(may_be) } else { None };
             match other {
                 Some(worker) => {
                     self.grant(worker, job, first_row, None);
@@ -623,7 +626,7 @@ impl Scheduler {
         }
     }
 
-    /// Leases an open shard, or adopts what the worker holds of it under an older lease.
+    /// Leases an open shard, or adopts the attempt that the worker holds under the older lease `held`.
     fn grant(&mut self, worker: WorkerId, job: JobId, first_row: u64, held: Option<Lease>) -> AttemptId {
         let id = self.attempts.next_id();
         let Some(state) = self.jobs.get_mut(job) else { return id };
@@ -634,7 +637,8 @@ impl Scheduler {
         state.retried += u64::from(retried);
         state.speculative += u64::from(speculative);
         let config = &self.context.config;
-        let slots = self.workers.get(worker).filter(|_| is_alone).map_or(1, |worker| u64::from(worker.facts.slots));
+        let slots =
+            if is_alone { self.workers.get(worker).map_or(1, |worker| u64::from(worker.facts.slots)) } else { 1 };
         let least_ms = if is_alone { config.settings.shard_target_ms * slots } else { config.shard_min_ms };
         let least_us = least_ms * 1_000;
         let charged_us = (state.expected_us(rows, worker, config).saturating_mul(slots)).max(least_us);

@@ -1,4 +1,5 @@
-//! Decides when the master merges, spills and checkpoints a job's runs of groups: a state machine with no clock and no I/O.
+//! Decides when the master merges, spills and checkpoints a job's runs of groups: a state machine with no clock and no
+//! I/O.
 //!
 //! A job whose runs exceed its namespace's memory limit is *behind*: none of its shards is leased until the runs are
 //! compacted, and only then is it known whether the job fits. The partials of shards that are still running count
@@ -7,7 +8,7 @@
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The surplus of all jobs. Beyond it the dispatcher compacts runs itself, and so takes no more partials.
+/// Limit on the surplus of all jobs. Beyond it the dispatcher compacts runs itself, and takes no partials meanwhile.
 pub(crate) const SURPLUS_BYTES_MAX: u64 = 64 << 20;
 
 /// The present state of a job's runs.
@@ -17,7 +18,7 @@ pub struct RunStatus {
     /// Whether there are several runs.
     pub can_compact: bool,
     pub is_compaction_due: bool,
-    /// Whether some are in memory, and the master has a disk.
+    /// Whether some runs are in memory, and the master has a disk.
     pub can_spill: bool,
     pub is_spill_due: bool,
     pub has_files: bool,
@@ -40,19 +41,19 @@ impl RunStatus {
 pub enum DiskSpace {
     #[default]
     Ample,
-    /// Less than the job's stored partials take.
+    /// Less free space than the job's stored partials take.
     Low,
-    /// Also less than a file of all its runs takes.
+    /// As `Low`, and also too little for a file of all the job's runs.
     Exhausted,
 }
 
-/// Which runs of a job become one, and where.
+/// Which runs of a job to merge, and where to put the result.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum MergeGoal {
-    /// In a file if it is large.
+    /// All runs, into a file if the result is large.
     All,
     AllInMemory,
-    /// Those in memory, in a file.
+    /// The runs in memory, into a file.
     Spill,
 }
 
@@ -60,12 +61,13 @@ pub enum MergeGoal {
 pub struct MergeState {
     compacting: BTreeSet<JobId>,
     checkpointing: BTreeSet<JobId>,
-    /// With each job's part of the surplus.
+    /// The jobs that are behind, with each one's bytes of the surplus.
     behind: BTreeMap<JobId, u64>,
 }
 
 impl MergeState {
-    /// Notes that the runs have changed, and grown by `new_bytes`. Returns false if the caller must make them fit at once.
+    /// Notes that the runs have changed, and grown by `new_bytes`. Returns false if the caller must make them fit at
+    /// once.
     pub fn admit(&mut self, job: JobId, runs: RunStatus, new_bytes: u64) -> bool {
         let may_shrink = runs.can_compact || runs.can_spill;
         if runs.exceeds_memory && may_shrink && new_bytes <= SURPLUS_BYTES_MAX - self.behind.values().sum::<u64>() {
@@ -83,15 +85,19 @@ impl MergeState {
         let can_merge = runs.can_compact && !(runs.has_files && runs.disk == DiskSpace::Exhausted);
         let is_due = runs.is_compaction_due || (is_low && can_merge && !self.checkpointing.contains(&job));
         let is_wanted = self.is_behind(job) || is_due || (runs.is_spill_due && !is_low);
-        (is_wanted && self.compacting.insert(job)).then_some(match runs.can_compact && !runs.has_files {
-            true if is_low => MergeGoal::AllInMemory,
-            false if runs.can_spill && !is_due => MergeGoal::Spill,
+        let can_merge_in_memory = runs.can_compact && !runs.has_files;
+        let goal = if can_merge_in_memory && is_low {
+            MergeGoal::AllInMemory
+        } else if !can_merge_in_memory && runs.can_spill && !is_due {
+            MergeGoal::Spill
+        } else {
             // Before the first file, the runs may merge to one that fits.
-            _ => MergeGoal::All,
-        })
+            MergeGoal::All
+        };
+        (is_wanted && self.compacting.insert(job)).then_some(goal)
     }
 
-    /// Returns false if the job has ended meanwhile.
+    /// Ends a job's compaction. Returns false if the job has ended meanwhile.
     pub fn end_compaction(&mut self, job: JobId) -> bool {
         self.compacting.remove(&job)
     }
@@ -102,7 +108,7 @@ impl MergeState {
         stored_bytes > compacted_bytes + saving_min && self.checkpointing.insert(job)
     }
 
-    /// Returns false if the job has ended meanwhile.
+    /// Ends a job's checkpoint. Returns false if the job has ended meanwhile.
     pub fn end_checkpoint(&mut self, job: JobId) -> bool {
         self.checkpointing.remove(&job)
     }

@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 #[derive(Clone)]
 pub(super) struct WorkerPool<'a> {
     workers: &'a Workers,
-    /// `None` if every worker may run the job.
+    /// The workers that may run the job, or `None` for all.
     admitted: Option<&'a BTreeSet<WorkerId>>,
     excluded: Vec<NodeKey>,
-    /// Whether its workers under pressure are used, because it has no other.
+    /// Whether workers under host pressure are used, because the pool has no others.
     ignores_strain: bool,
 }
 
@@ -42,7 +42,7 @@ impl<'a> WorkerPool<'a> {
         if smaller.members().any(will_take) { smaller } else { self }
     }
 
-    /// Uses its workers under pressure too, if a shard has failed on all others.
+    /// Admits workers under host pressure too, if the shard has failed on all others.
     pub fn preferring_other_than(mut self, failed_on: &[NodeKey]) -> Self {
         if !self.without(failed_on).has_eligible() {
             self.ignores_strain |= Self { ignores_strain: true, ..self.without(failed_on) }.has_eligible();
@@ -73,12 +73,12 @@ impl<'a> WorkerPool<'a> {
         self.members().any(|(id, worker)| is_wanted(worker.node) && self.is_eligible(id, worker))
     }
 
-    /// Whether a worker will get work of this pool sooner or later.
+    /// Returns whether a worker will get work of this pool sooner or later.
     pub fn is_eligible(&self, id: WorkerId, worker: &Worker) -> bool {
         self.contains(id, worker) && self.workers.is_available(worker) && self.tolerates(worker)
     }
 
-    /// Whether a member may get work now, its load aside.
+    /// Returns whether a member may get work now, its load aside.
     pub fn is_willing(&self, worker: &Worker) -> bool {
         self.workers.takes_leases(worker) && self.tolerates(worker)
     }
@@ -87,7 +87,7 @@ impl<'a> WorkerPool<'a> {
         self.ignores_strain || !self.workers.is_spared(worker)
     }
 
-    /// The workers with a free credit, least loaded first.
+    /// Returns the workers with a free credit, least loaded first.
     pub fn free(&self) -> impl Iterator<Item = (WorkerId, &'a Worker)> {
         let mut spared = Vec::new();
         if self.ignores_strain {
@@ -104,10 +104,10 @@ impl<'a> WorkerPool<'a> {
         free.filter(|&(id, worker)| self.contains(id, worker)).chain(spared)
     }
 
-    /// Chooses the worker for a quarantined shard that has failed on the nodes `failed_on`; it gets the shard once it is
-    /// idle. Order of preference: a node where the shard has not failed, a worker without recent failures, an idle or
-    /// already reserved worker. Other open shards have failed on the `suspects`.
-    /// Returns `None` if the best choice must not be given work now.
+    /// Chooses the worker for a quarantined shard that has failed on the nodes `failed_on`; it gets the shard once it
+    /// is idle. Order of preference: a node where the shard has not failed, a worker without recent failures, an idle
+    /// or already reserved worker. Other open shards have failed on the `suspects`. Returns `None` if the best choice
+    /// must not be given work now.
     pub fn for_quarantined(&self, failed_on: &[NodeKey], suspects: &[NodeKey]) -> Option<WorkerId> {
         let breaker = |worker: &Worker| self.workers.breaker(worker);
         let failures = |worker: &Worker| failed_on.iter().filter(|node| **node == worker.node).count();

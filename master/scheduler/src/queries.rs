@@ -9,13 +9,13 @@ use quipu_spec::ids::{Epoch, JobId, WorkerId};
 use quipu_spec::scheduling::Lease;
 use quipu_spec::scheduling::{NO_WORKER, ShardCounts};
 
-/// Attempts and pausing shards that [`Scheduler::explain`] names at most.
+/// Maximum number of attempts, and of paused shards, that [`Scheduler::explain`] lists.
 const ATTEMPTS_EXPLAINED_MAX: usize = 5;
 
-/// Jobs that [`name_jobs`] names.
+/// Maximum number of jobs that [`name_jobs`] lists.
 pub const JOBS_NAMED_MAX: usize = 5;
 
-/// Names the first of so many jobs with their priorities.
+/// Lists the first of `count` jobs with their priorities, and counts the rest.
 pub fn name_jobs(first: &[(JobId, i8)], count: usize) -> String {
     let first = &first[..first.len().min(JOBS_NAMED_MAX)];
     let names: Vec<String> =
@@ -29,7 +29,7 @@ impl Scheduler {
         self.epoch
     }
 
-    /// Whether a completion of this attempt would be recorded now: if not, its output need not be fetched.
+    /// Returns whether a completion of this attempt would be recorded now: if not, its output need not be fetched.
     pub fn wants(&self, lease: &Lease) -> bool {
         lease.epoch == self.epoch
             && self.jobs.get(lease.job).and_then(|job| job.shard(lease.shard)).is_some_and(|shard| {
@@ -38,18 +38,22 @@ impl Scheduler {
             })
     }
 
-    /// The longest time for which an attempt can have been executed, microseconds. One that was begun under an older lease
-    /// counts as a usual shard.
+    /// Returns an upper bound of an attempt's execution time, in microseconds. It is at least the target time of a
+    /// shard, because the attempt may have begun under an older lease.
     pub fn busy_us_max(&self, lease: &Lease, now: Millis) -> u64 {
         let held_ms = self.attempts.find(lease).map_or(0, |attempt| now.saturating_sub(attempt.granted_at));
         held_ms.max(self.context.config.settings.shard_target_ms).saturating_mul(1_000)
     }
 
-    /// Whether a worker speaks of an attempt that another node was given. Its own node may have had it on an earlier
-    /// connection; of an attempt that is over, nobody's word changes anything.
+    /// Returns whether `lease` was granted to a node other than that of `worker`. An earlier connection of the same
+    /// node is not another node. Returns false for an attempt that is no longer known, since a report of it has no
+    /// effect.
     pub fn is_of_another_node(&self, worker: WorkerId, lease: &Lease) -> bool {
         let of_shard = || {
-            let shard = self.jobs.get(lease.job).filter(|_| lease.epoch == self.epoch)?.shard(lease.shard)?;
+            if lease.epoch != self.epoch {
+                return None;
+            }
+            let shard = self.jobs.get(lease.job)?.shard(lease.shard)?;
             shard.issued.iter().find(|(attempt, _)| *attempt == lease.attempt).map(|(_, node)| *node)
         };
         let owner = self.attempts.find(lease).map(|attempt| attempt.node).or_else(of_shard);
@@ -57,7 +61,7 @@ impl Scheduler {
         owner.zip(speaker).is_some_and(|(owner, speaker)| owner != speaker)
     }
 
-    /// Whether a part of a job's shards is verified.
+    /// Returns whether some of a job's shards are verified.
     pub fn verifies(&self, job: JobId) -> bool {
         self.jobs.get(job).is_some_and(|job| job.plan.verification.permille > 0)
     }
@@ -76,7 +80,7 @@ impl Scheduler {
         })
     }
 
-    /// Rows done of a job that has not ended, and rows known so far.
+    /// Returns the rows done and the rows known so far, for a job that has not ended.
     pub fn job_rows(&self, job: JobId) -> Option<(u64, u64)> {
         self.jobs.get(job).map(|job| (job.rows_done, job.rows_known))
     }
@@ -89,7 +93,7 @@ impl Scheduler {
         self.workers.load(worker)
     }
 
-    /// Explains the state of a job, in lines for people; empty once it has ended.
+    /// Describes the state of a job for users, one line per fact. Returns no lines once the job has ended.
     pub fn explain(&self, job: JobId) -> Vec<String> {
         let Some(state) = self.jobs.get(job) else { return Vec::new() };
         let more = if state.rows_final { "" } else { " known so far" };
@@ -167,7 +171,7 @@ impl Scheduler {
         lines
     }
 
-    /// Names what is served before a job that has something to lease. Of other groups nothing is told but their number.
+    /// Describes what is served before a ready job. Reveals nothing about other groups but their number.
     fn explain_order(&self, state: &Job) -> Vec<String> {
         let ahead = self.groups.ahead_of(state.group, state.plan.priority);
         let mut lines = Vec::new();

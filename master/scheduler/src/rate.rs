@@ -4,16 +4,16 @@ use super::types::{JobPlan, SchedulerConfig};
 
 /// Weight of the newest measurement: follows a change within a few shards, and one bad shard costs 30 %.
 const RATE_WEIGHT: f64 = 0.3;
-/// Before a rate is known, shards at the end of a job are at least this part of the first ones.
+/// Before a rate is known, a shard at the end of a job has at least `initial_rows` divided by this.
 const INITIAL_ROWS_DIVISOR_MAX: u64 = 8;
-/// The last shards of a short job shrink to this part of a slot's rows, so that its slots end together.
+/// The last shards of a short job shrink to a slot's rows divided by this, so that its slots finish together.
 const SLOT_SHARDS_MIN: u64 = 8;
 
 /// A moving average over completed shards.
 #[derive(Clone, Debug)]
 pub(super) struct Rate {
     pub rows_per_us: f64,
-    /// Rows of the largest shard behind the measurement.
+    /// Rows of the largest measured shard.
     proven_rows: u64,
 }
 
@@ -28,7 +28,7 @@ impl Rate {
         self.proven_rows = self.proven_rows.max(rows);
     }
 
-    /// Adds a measurement; the first one makes the rate.
+    /// Adds a measurement to `rate`, or initialises it with the first one.
     pub fn measure(rate: &mut Option<Self>, rows: u64, busy_us: u64) {
         match rate {
             Some(rate) => rate.update(rows, busy_us),
@@ -36,18 +36,18 @@ impl Rate {
         }
     }
 
-    /// Rows that take this long; saturates.
+    /// Returns the number of rows computed in `ms` milliseconds, saturating.
     fn rows_in_ms(&self, ms: u64) -> u64 {
         (self.rows_per_us * ms as f64 * 1_000.0) as u64
     }
 
-    /// Time that these rows take; saturates.
+    /// Returns the microseconds needed for `rows` rows, saturating.
     pub fn us_for(&self, rows: u64) -> u64 {
         (rows as f64 / self.rows_per_us.max(f64::MIN_POSITIVE)) as u64
     }
 }
 
-/// Rows of the next shard: a multiple of `granule`, at least one, not yet limited by the rows that exist.
+/// Returns the row count of the next shard: a positive multiple of the granule, not yet limited to the rows that exist.
 pub(super) fn shard_rows(
     config: &SchedulerConfig,
     plan: &JobPlan,
@@ -77,8 +77,8 @@ pub(super) fn shard_rows(
     (rows / plan.granule * plan.granule).max(plan.granule)
 }
 
-/// Rows of a worker's first shard of a job without prefetching. Each of its shards ends with a synced file, which costs
-/// more than uneven ends do, so a short job is divided evenly among the idle slots.
+/// Returns the row count of a worker's first shard of a job without prefetching. Each such shard ends with a synced
+/// file, which costs more than an uneven finish, so a short job is divided evenly among the idle slots.
 pub(super) fn even_rows(plan: &JobPlan, uncut_rows: u64, idle_slots: u64) -> u64 {
     let share = uncut_rows.div_ceil(idle_slots.max(1)).next_multiple_of(plan.granule);
     let rows = share.clamp(plan.initial_rows / INITIAL_ROWS_DIVISOR_MAX, plan.initial_rows);

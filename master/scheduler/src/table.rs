@@ -1,5 +1,5 @@
-//! A map that counts how many of its entries are read, so that tests can bound it: the cost of a step must not grow with the number of
-//! jobs, workers or attempts.
+//! A map that counts the entries that are read, so that tests can check that the cost of a step does not grow with the
+//! number of jobs, workers or attempts.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -8,7 +8,7 @@ thread_local! {
     static VISITS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
-/// Entries looked at by this thread so far.
+/// Returns the number of entries that this thread has visited.
 pub fn visits() -> u64 {
     VISITS.get()
 }

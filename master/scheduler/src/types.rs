@@ -11,8 +11,7 @@ use std::sync::Arc;
 /// Milliseconds on the caller's monotonic clock.
 pub type Millis = u64;
 
-/// Limits and tunables of the scheduler: those of the configuration, and those that nobody has to set, each with its
-/// reason.
+/// Limits and tunables of the scheduler: the configured settings, and internal constants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchedulerConfig {
     pub settings: SchedulerSettings,
@@ -20,27 +19,27 @@ pub struct SchedulerConfig {
     /// the last resort against a credit that never comes back, and far longer than every interruption that ends by
     /// itself.
     pub answer_ttl_ms: u64,
-    /// Execution time below which a shard is not cut at the end of a job: under it, the round trip dominates.
+    /// Minimum execution time of a shard at the end of a job. Below it, the round trip dominates.
     pub shard_min_ms: u64,
     /// Replaces `shard_min_ms` for a job of only a few such shards per slot, unless the job has a time factor.
     pub short_job_shard_min_ms: u64,
     /// Upper bound of the next shard, as a multiple of the largest measured one: one early measurement can be far off.
     pub shard_growth_max: u64,
-    /// Deaths after which a shard gets a worker for itself, so that the cause of the next death is certain and no other
-    /// shard dies with it. At most `attempts_max - 1` to have an effect.
+    /// Number of deaths after which a shard runs alone on a worker, so that the cause of the next death is certain and
+    /// no other shard dies with it. Has an effect only up to `attempts_max - 1`.
     pub quarantine_deaths: u32,
-    /// A shard is a straggler once it takes this many times the time that its size lets expect.
+    /// Multiple of its expected time after which a shard is a straggler.
     pub straggler_factor: u64,
-    /// No shard is a straggler before this: short shards vary a lot, and a duplicate costs a slot.
+    /// Minimum running time of a straggler: short shards vary a lot, and a duplicate costs a slot.
     pub straggler_min_ms: u64,
-    /// First pause in leasing to a worker that rejected a shard; doubles with each further one.
+    /// Initial backoff of a worker that rejected a shard. Doubles with each further rejection.
     pub reject_backoff_ms: u64,
-    /// Longest such pause.
+    /// Upper bound of the backoff after a rejection.
     pub reject_backoff_max_ms: u64,
-    /// First pause of a shard whose attempt failed: the cause (a file, memory) may be gone by then. Doubles with each
-    /// death.
+    /// Initial backoff of a shard whose attempt failed, since the cause (a file, memory) may be transient. Doubles with
+    /// each death.
     pub retry_backoff_ms: u64,
-    /// Longest such pause, before it is spread by half of itself either way.
+    /// Upper bound of the backoff after a failure, before a jitter of 50 % in either direction.
     pub retry_backoff_max_ms: u64,
     /// Leases a worker may hold for each of its slots: one runs and one waits. More would only wait in its queue.
     pub credits_per_slot_max: u32,
@@ -49,7 +48,7 @@ pub struct SchedulerConfig {
 }
 
 impl SchedulerConfig {
-    /// Whether a host is under more pressure than a worker may be; the limits themselves are allowed.
+    /// Returns whether a host exceeds a limit on CPU or memory. A value equal to its limit is allowed.
     pub fn is_strained_by(&self, host: &HostLoad) -> bool {
         let least = self.settings.memory_available_min_bytes;
         host.cpu_pressure > self.settings.cpu_pressure_max
@@ -91,13 +90,13 @@ pub struct JobPlan {
     pub granule: u64,
     /// Rows that exist so far.
     pub rows_known: u64,
-    /// Whether there will be no more than these.
+    /// Whether `rows_known` is the final row count.
     pub rows_final: bool,
     /// Rows of a worker's first shards of this job, before its rate is measured.
     pub initial_rows: u64,
-    /// Rows of the largest shard, a multiple of the granule: bounds what one shard reads and gives.
+    /// Rows of the largest shard, a multiple of the granule. Bounds a shard's input and output.
     pub shard_rows_max: u64,
-    /// Its shards are cut for so many times the usual time, since each has a cost of its own.
+    /// Multiplier of the target shard time, for jobs whose shards have a high fixed cost.
     pub time_factor: u64,
     /// Whether shards are leased before a slot is idle. That hides transfers, but a shard may wait behind a slow one.
     pub prefetches: bool,
@@ -110,33 +109,33 @@ pub struct JobPlan {
     pub up_to_row: u64,
     /// Within a group, jobs of a higher priority are leased first, and jobs of equal priority get equal shares.
     pub priority: i8,
-    /// Whether nothing of it is leased until it is resumed; what runs goes on.
+    /// Whether the job gets no new leases until it is resumed. Running attempts continue.
     pub is_paused: bool,
     /// Equal for jobs whose workers can share compiled code or caches: `PlacementPolicy::ConsistentHash` chooses a
     /// worker by it.
     pub affinity: u64,
-    /// The zone of its input. Of the workers with capacity, the nearest are preferred.
+    /// The zone of the job's input. Among workers with capacity, the nearest are preferred.
     pub data_zone: Option<Arc<str>>,
-    /// The jobs with which it shares what its namespace may have.
+    /// The group of jobs that share one namespace's weight and rate limit.
     pub group: Arc<str>,
-    /// Which of its shards are verified.
+    /// The selection of shards to verify.
     pub verification: Verification,
 }
 
-/// BLAKE3 of what a shard made: equal wherever it was executed.
+/// The BLAKE3 digest of a shard's result. It does not depend on where the shard ran.
 pub type ResultDigest = [u8; 32];
 
-/// A part of a job's shards is executed twice, on different nodes, and counts where both results are the same.
+/// Selects the shards of a job that run twice, on different nodes, and count only if both results are equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verification {
-    /// How many shards of a thousand.
+    /// Verified shards per thousand.
     pub permille: u32,
-    /// Known to nobody else, so that no worker can tell which shards these are.
+    /// A secret key, so that no worker can predict which shards are verified.
     pub key: u64,
 }
 
 impl Verification {
-    /// Whether the shard that begins with this row is verified.
+    /// Returns whether the shard that begins with this row is verified.
     pub fn chooses(&self, first_row: u64) -> bool {
         mix(self.key ^ mix(first_row)) % 1_000 < u64::from(self.permille)
     }
@@ -145,9 +144,9 @@ impl Verification {
 /// The common limits of a group's jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupTerms {
-    /// Its share of the executors' time, in proportion to those of other groups with work to do; at least 1.
+    /// The group's share of executor time, relative to the other groups that have work. At least 1.
     pub weight: u32,
-    /// Rows a second that are leased; none for as many as there are.
+    /// The limit on leased rows per second, if any.
     pub rows_per_s: Option<u64>,
 }
 
@@ -159,35 +158,35 @@ impl Default for GroupTerms {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerFacts {
-    /// Its node, which stays the same over its connections.
+    /// The worker's node id, which is stable across connections.
     pub node: NodeId,
     pub slots: u32,
     pub credits: u32,
     pub zone: String,
-    /// Its share, under `PlacementPolicy::Weighted`.
+    /// The worker's share under `PlacementPolicy::Weighted`.
     pub weight: u32,
 }
 
-/// A shard whose rows are given, and not chosen by the scheduler.
+/// A shard whose row range is fixed by the caller, not by the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutShard {
     pub rows: RowRange,
-    /// The node that has made it before: it gets the shard again only where no other is free.
+    /// The node that ran the shard before. It gets the shard again only if no other node is free.
     pub made_by: Option<NodeId>,
 }
 
 /// The durable progress of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Done {
-    /// Rows, as disjoint ranges in any order.
+    /// Completed rows, as disjoint ranges in any order.
     pub ranges: Vec<RowRange>,
-    /// The number of shards that made them.
+    /// The number of completed shards.
     pub shards: u64,
     /// The first shard id that was never used.
     pub next_shard: u64,
     /// The lowest failed row that is recorded.
     pub failed_row: Option<u64>,
-    /// Shards that are cut already; of rows that are not done.
+    /// Unfinished shards whose boundaries are already fixed.
     pub cut: Vec<CutShard>,
 }
 
@@ -216,7 +215,7 @@ pub enum SchedulerEvent {
         job: JobId,
         /// Rows that exist now.
         rows: u64,
-        /// Whether these are all.
+        /// Whether `rows` is the final row count.
         last: bool,
     },
     /// Back-pressure: no shard that ends beyond this row may be leased, except the lowest unfinished one if it
@@ -236,8 +235,8 @@ pub enum SchedulerEvent {
     JobCancelled {
         job: JobId,
     },
-    /// From now on, the job gets leases only on workers that are admitted to it, and none is yet. That holds for its
-    /// stages too, unless they are restricted themselves. It may come before the job.
+    /// From now on, the job is leased only to admitted workers, initially none. This also applies to its stages, unless
+    /// they have their own restriction. The event may precede the job's submission.
     JobRestricted {
         job: JobId,
     },
@@ -254,16 +253,16 @@ pub enum SchedulerEvent {
     WorkerJoined {
         worker: WorkerId,
         facts: WorkerFacts,
-        /// Its attempts of older epochs of this store, running or finished. Each is adopted, or ended.
+        /// The worker's running or finished attempts from older epochs of this store. Each is adopted or ended.
         held: Vec<HeldShard>,
     },
     WorkerLost {
         worker: WorkerId,
     },
-    /// The worker takes nothing new and leaves when it is done.
+    /// The worker accepts no new leases, and leaves when its running attempts end.
     WorkerDraining {
         worker: WorkerId,
-        /// Leases that it has not begun and hands back.
+        /// Leases that the worker hands back unstarted.
         returned: Vec<Lease>,
     },
     ShardAccepted {
@@ -288,7 +287,7 @@ pub enum SchedulerEvent {
         lease: Lease,
         /// Execution time, for the rate.
         busy_us: u64,
-        /// Its lowest failed row, if any row failed.
+        /// The shard's lowest failed row, if any.
         failed_row: Option<u64>,
         /// Digest of the result; ignored if the shard is not verified.
         digest: ResultDigest,
@@ -304,7 +303,7 @@ pub enum SchedulerEvent {
         worker: WorkerId,
         host: HostLoad,
     },
-    /// The jobs of a group may have this together from now on.
+    /// The limits of a group have changed.
     GroupChanged {
         group: Arc<str>,
         terms: GroupTerms,
@@ -318,7 +317,7 @@ pub enum SchedulerEvent {
 }
 
 impl SchedulerEvent {
-    /// The worker that it is about, whose leases it may end.
+    /// Returns the worker that the event concerns, and whose leases it may end.
     pub fn worker(&self) -> Option<WorkerId> {
         match self {
             Self::WorkerJoined { worker, .. }
@@ -346,10 +345,10 @@ impl SchedulerEvent {
     }
 }
 
-/// Orders to the shell, to be carried out in this order.
+/// Commands for the shell, which must execute them in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Append durably; comes before the acknowledgement, and nothing after it may happen unless it succeeds.
+    /// Record the completion durably. Precedes the acknowledgement; no later effect may run unless it succeeds.
     RecordCompletion { job: JobId, shard: ShardId, lease: Lease, first_row: u64, rows: u64 },
     /// Tell the worker that it may drop the output.
     AcknowledgeShard { worker: WorkerId, lease: Lease },
@@ -370,20 +369,20 @@ pub enum Effect {
     CancelAttempt { worker: WorkerId, lease: Lease },
     /// Close the connection of a worker that does not answer; the scheduler counts it as lost already.
     CloseWorker { worker: WorkerId },
-    /// Show people that a worker is in quarantine, is being tried, or is out of it.
+    /// Report a change in the state of a worker's circuit breaker.
     ShowBreaker {
         worker: WorkerId,
         state: BreakerState,
-        /// How long it gets no work, where it is in quarantine.
+        /// Time until the worker gets work again, if the breaker is open.
         open_ms: Millis,
     },
-    /// Let people know that a shard had the same result twice.
+    /// Report that two attempts of a shard had the same result.
     ShowVerified {
         job: JobId,
-        /// Whether one node made both, as there was no other.
+        /// Whether both attempts ran on one node, because there was no other.
         is_alone: bool,
     },
-    /// The job has ended; its last effect.
+    /// The job has ended. This is the job's last effect.
     EndJob { job: JobId, outcome: JobOutcome },
     /// Send [`SchedulerEvent::TimerFired`] at this time; replaces the earlier one.
     ArmTimer(Millis),
@@ -409,7 +408,7 @@ pub enum JobOutcome {
         rows: u64,
         /// The workers of the first two results.
         workers: (WorkerId, WorkerId),
-        /// Which of them is wrong, where a third worker agreed with the other one.
+        /// The worker with the wrong result, if a third worker agreed with the other one.
         wrong: Option<WorkerId>,
     },
     DeadlinePassed,

@@ -15,14 +15,14 @@ use super::workers::NodeKey;
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::scheduling::Lease;
 
-/// Shards without a second result that are leased in a step; the others have their turn when these are gone.
+/// Maximum number of unconfirmed shards leased in one step. The rest wait for later steps.
 const UNCONFIRMED_TRIED_MAX: usize = 4;
-/// Shards from which these are chosen: those of a namespace that has to wait stand in nobody's way.
+/// Number of unconfirmed shards scanned in one step, so that those of a waiting namespace do not block the others.
 const UNCONFIRMED_SEEN_MAX: usize = 64;
 
 impl Scheduler {
-    /// Whether a result is to be recorded. One that has to be confirmed is kept as its digest, and one that settles a
-    /// dispute ends its job.
+    /// Returns whether a result may be recorded. A result that needs confirmation is kept as its digest, and one that
+    /// settles a dispute ends its job.
     pub(super) fn is_confirmed(
         &mut self,
         worker: WorkerId,
@@ -31,9 +31,10 @@ impl Scheduler {
         digest: ResultDigest,
     ) -> bool {
         let Some(job) = self.jobs.get(lease.job) else { return false };
-        let Some(shard) = job.shard_at(first_row).filter(|_| job.plan.verification.chooses(first_row)) else {
+        let Some(shard) = job.shard_at(first_row) else { return true };
+        if !job.plan.verification.chooses(first_row) {
             return true;
-        };
+        }
         let node = self.workers.get(worker).map_or(0, |worker| worker.node);
         let result = ShardResult { attempt: lease.attempt, worker, node, digest };
         let (rows, results) = (shard.rows, shard.results.clone());
@@ -82,7 +83,7 @@ impl Scheduler {
         let (mine, others): (Vec<_>, Vec<_>) =
             attempts.into_iter().flatten().partition(|attempt| *attempt == result.attempt);
         if let ([_], [other]) = (&mine[..], &others[..]) {
-            // The speculative attempt runs elsewhere: it confirms this one.
+            // The shard's other attempt is still running, and will confirm this result.
             let on = self.attempts.get(*other).map_or(result.worker, |other| other.worker);
             self.jobs.watch_shard(job, first_row, *other, on, &mut self.context);
         }
@@ -90,7 +91,7 @@ impl Scheduler {
         self.jobs.refresh(job, &mut self.groups);
     }
 
-    /// Leases shards that wait for another result, to nodes that have not made one yet.
+    /// Leases shards that need another result, to nodes that have not produced one yet.
     pub(super) fn lease_unconfirmed(&mut self) {
         let may_lead =
             |&(job, _): &(JobId, u64)| self.jobs.get(job).is_some_and(|state| self.groups.may_lead(state.group));

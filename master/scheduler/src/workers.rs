@@ -15,20 +15,20 @@ use quipu_spec::ids::{AttemptId, JobId, NodeId, WorkerId};
 use quipu_spec::scheduling::HostLoad;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Nodes without a connection whose breakers are remembered.
+/// Maximum number of disconnected nodes whose breakers are kept.
 const NODES_GONE_MAX: usize = 4_096;
-/// Load at which every slot has something to do.
+/// Load at which every slot is busy.
 const LOAD_FULL_PERMILLE: u64 = 1_000;
-/// Virtual time of one lease at weight 1; the largest weight still moves it by many steps.
+/// Virtual time of one lease at weight 1. It is large enough to divide precisely by the largest weight.
 const STRIDE: u64 = 1 << 20;
 
-/// How far a lease moves the virtual time of a worker of this weight.
+/// Returns the virtual time by which one lease advances a worker of this weight.
 pub(super) fn stride(weight: u32) -> u64 {
     STRIDE / u64::from(weight.max(1))
 }
 
-/// A node's name as a number: equal for equal names, on every master. Workers may choose their names, and none must find
-/// one with the number of another: hence the first half of a BLAKE3 digest.
+/// A hash of a node's name, equal on every master. It is the first half of a BLAKE3 digest, because workers choose
+/// their names and must not be able to find a collision.
 pub(super) type NodeKey = u128;
 
 pub(super) fn node_key(node: &NodeId) -> NodeKey {
@@ -36,12 +36,12 @@ pub(super) fn node_key(node: &NodeId) -> NodeKey {
     digest.as_bytes().first_chunk().map_or(0, |half| u128::from_be_bytes(*half))
 }
 
-/// A node is kept without a connection as long as its breaker has failures to remember: otherwise a node that crashes
-/// with each attempt would always be a new one.
+/// A node's breaker and connections. A disconnected node is kept while its breaker has failures. Otherwise a node that
+/// crashes with each attempt would always look new.
 #[derive(Clone, Debug, Default)]
 struct Node {
     breaker: Breaker,
-    /// More than one if a worker is back before the loss of its old connection was noticed.
+    /// The node's connections. There are several if it reconnects before the loss of the old one is noticed.
     connections: BTreeSet<WorkerId>,
 }
 
@@ -49,41 +49,41 @@ struct Node {
 pub(super) struct Worker {
     pub facts: WorkerFacts,
     pub node: NodeKey,
-    /// From its facts, with an upper limit.
+    /// The credits that the worker announced, capped per slot.
     pub credits: u32,
-    /// Leases beyond these, each for a group that has no other.
+    /// Leases allowed beyond `credits`, each for a group that has no other lease.
     spare_credits: u32,
-    /// Attempts that take a credit: live ones, and ended ones that it has not yet reported.
+    /// Attempts that hold a credit: live ones, and ended ones that the worker has not reported yet.
     pub held: BTreeSet<AttemptId>,
     pub draining: bool,
-    /// A lease of it expired and no message came since.
+    /// Whether a lease expired and the worker has sent no message since.
     pub suspect: bool,
-    /// It holds a shard in quarantine, and so gets no other.
+    /// The attempt of a quarantined shard, during which the worker gets no other.
     pub exclusive: Option<AttemptId>,
-    /// Until when it gets no work; its timer is set.
+    /// End of the worker's backoff after a rejection. A timer is set for it.
     pub backoff_until: Option<Millis>,
-    /// Rejections since it last accepted anything.
+    /// Rejections since the worker last accepted a lease.
     rejections: u32,
     pub heard_at: Millis,
-    /// Over all jobs, shown to people.
+    /// The rate over all jobs, for display.
     rate: Option<Rate>,
-    /// Jobs that keep a rate of it.
+    /// Jobs that store a rate for this worker.
     measured: BTreeSet<JobId>,
     shards_done: u64,
     host: HostLoad,
-    /// Whether its host is under more pressure than allowed.
+    /// Whether the worker's host exceeds a pressure limit.
     pub strained: bool,
-    /// Its latest attempt, for the round-robin placement.
+    /// The latest attempt, for round-robin placement.
     pub last_granted: AttemptId,
-    /// Its virtual time, for the weighted placement.
+    /// Virtual time, for weighted placement.
     pub pass: u64,
-    /// Its entry in the set of workers with room.
+    /// The worker's key in `Workers::free`, if it is in that set.
     free_key: Option<FreeKey>,
-    /// Its part in the count of workers.
+    /// The worker's contribution to `Workers::census`.
     part: Census,
 }
 
-/// Whether only spare credits are left, and the load.
+/// The sort key of a free worker: whether it has only spare credits left, then its load.
 type FreeKey = (bool, u64);
 
 impl Worker {
@@ -115,7 +115,7 @@ impl Worker {
         }
     }
 
-    /// Whether the worker will get work, now or later.
+    /// Returns whether the worker will get work, now or later.
     pub fn is_present(&self) -> bool {
         !self.draining && !self.suspect
     }
@@ -133,7 +133,7 @@ impl Worker {
         self.load_permille() < LOAD_FULL_PERMILLE
     }
 
-    /// Leases for each thousand slots: below 1,000 a slot is idle.
+    /// Returns the leases per thousand slots. Below 1,000, a slot is idle.
     pub fn load_permille(&self) -> u64 {
         self.held.len() as u64 * 1_000 / u64::from(self.facts.slots)
     }
@@ -148,9 +148,9 @@ pub(super) struct Census {
     pub fit: u64,
     /// Present, with an open breaker.
     pub open: u64,
-    /// Slots of all that are not draining.
+    /// Slots of all workers that are not draining.
     pub slots: u64,
-    /// Slots and leases of the present.
+    /// Slots of the present workers. `present_held` counts their leases.
     pub present_slots: u64,
     pub present_held: u64,
 }
@@ -193,12 +193,12 @@ pub(super) struct Workers {
     nodes: BTreeMap<NodeKey, Node>,
     /// Nodes without a connection.
     nodes_gone: BTreeSet<NodeKey>,
-    /// Workers that may get work, least loaded first, and behind them those with spare credits alone.
+    /// Workers that may get work, least loaded first, followed by those with only spare credits.
     free: BTreeSet<(FreeKey, WorkerId)>,
     /// The worker that is being emptied for a shard in quarantine.
     reserved: Option<WorkerId>,
     pub census: Census,
-    /// Whether workers under pressure get work all the same, because no other worker can.
+    /// Whether workers under pressure get work anyway, because no other worker can.
     strain_ignored: bool,
     /// Virtual time, for the weighted placement.
     pass: u64,
@@ -241,23 +241,23 @@ impl Workers {
         self.free.first().is_some_and(|((is_full, _), _)| !is_full)
     }
 
-    /// Whether nobody is free, and somebody takes a lease beyond its credits.
+    /// Returns whether no worker has a free credit, but some worker has a spare one.
     pub fn is_only_spare_left(&self) -> bool {
         self.free.first().is_some_and(|((is_full, _), _)| *is_full)
     }
 
-    /// The worker that gets a lease beyond its credits, where nobody is free.
+    /// Returns the first worker with a free or spare credit that satisfies `may_be`.
     pub fn with_spare_credit(&self, may_be: impl Fn(WorkerId, &Worker) -> bool) -> Option<WorkerId> {
         let is_fit = |id: &WorkerId| self.get(*id).is_some_and(|worker| may_be(*id, worker));
         self.free.iter().map(|&(_, id)| id).find(is_fit)
     }
 
-    /// Whether a worker that may get work has an idle executor.
+    /// Returns whether a worker that may get work has an idle executor.
     pub fn has_idle_slot(&self) -> bool {
         self.free.first().is_some_and(|&((is_full, load), _)| !is_full && load < LOAD_FULL_PERMILLE)
     }
 
-    /// A worker with an idle slot, of those that may be chosen.
+    /// Returns a worker with an idle slot that satisfies `may_be`.
     pub fn idle_where(&self, may_be: impl Fn(WorkerId, &Worker) -> bool) -> Option<WorkerId> {
         let idle = self.free.iter().take_while(|&&((is_full, load), _)| !is_full && load < LOAD_FULL_PERMILLE);
         idle.map(|&(_, worker)| worker).find(|&id| self.get(id).is_some_and(|worker| may_be(id, worker)))
@@ -268,12 +268,12 @@ impl Workers {
         self.nodes.get(&worker.node).map_or(CLOSED, |node| &node.breaker)
     }
 
-    /// Whether a worker may get work, its load aside.
+    /// Returns whether a worker may get work, regardless of its load.
     pub fn is_willing(&self, worker: &Worker) -> bool {
         self.takes_leases(worker) && !self.is_spared(worker)
     }
 
-    /// The same, its host's pressure aside too.
+    /// Returns whether a worker may get work, regardless of its load and of its host's pressure.
     pub fn takes_leases(&self, worker: &Worker) -> bool {
         worker.is_present()
             && worker.exclusive.is_none()
@@ -281,12 +281,12 @@ impl Workers {
             && self.breaker(worker).lets_through()
     }
 
-    /// Whether a worker can get work sooner or later, its host's pressure aside.
+    /// Returns whether a worker can eventually get work, regardless of its host's pressure.
     pub fn is_available(&self, worker: &Worker) -> bool {
         worker.is_present() && !self.breaker(worker).is_open()
     }
 
-    /// Whether a worker gets no work that a healthy one can do, because its host is under pressure.
+    /// Returns whether a worker gets no work that a healthy one can do, because its host is under pressure.
     pub fn is_spared(&self, worker: &Worker) -> bool {
         worker.strained && !self.strain_ignored
     }
@@ -295,7 +295,7 @@ impl Workers {
         self.strain_ignored
     }
 
-    // Coming and going.
+    // Joining and leaving.
 
     pub fn join(&mut self, id: WorkerId, facts: WorkerFacts, context: &mut SchedulerContext) {
         let worker = Worker::new(context.now, facts, &context.config);
@@ -306,7 +306,7 @@ impl Workers {
         node.connections.insert(id);
         node.breaker.judge(context.now, &context.config);
         if let Circuit::HalfOpen { probe, .. } = &mut node.breaker.circuit {
-            // An attempt of another connection, which may be long dead.
+            // The probe was leased on another connection, which may be long dead.
             *probe = None;
         }
         if !node.breaker.is_closed() {
@@ -334,7 +334,8 @@ impl Workers {
         Some(worker)
     }
 
-    /// Keeps only the breaker of a node without a connection. With too many of them, any one is removed.
+    /// Drops a disconnected node, unless its breaker has failures. Beyond `NODES_GONE_MAX` kept nodes, evicts an
+    /// arbitrary one.
     fn forget_node(&mut self, key: NodeKey, context: &mut SchedulerContext) {
         let Some(node) = self.nodes.get(&key).filter(|node| node.connections.is_empty()) else { return };
         if node.breaker.is_plain() {
@@ -356,9 +357,9 @@ impl Workers {
         self.change(id, |worker| worker.draining = true);
     }
 
-    // What was heard.
+    // Reports from workers.
 
-    /// The worker has sent a message about its work.
+    /// Records a message from the worker about one of its attempts.
     pub fn hear(&mut self, id: WorkerId, now: Millis) {
         if let Some(worker) = self.table.get_mut(&id) {
             worker.heard_at = now;
@@ -366,14 +367,14 @@ impl Workers {
         self.trust_again(id);
     }
 
-    /// The worker is alive. That says nothing of the leases in its queue, which may never have arrived.
+    /// Clears the worker's `suspect` flag. Does not renew its queued leases, which may never have arrived.
     pub fn trust_again(&mut self, id: WorkerId) {
         if self.table.get_mut(&id).is_some_and(|worker| std::mem::take(&mut worker.suspect)) {
             self.refresh(id);
         }
     }
 
-    /// A lease of the worker has expired; false if it was silent, draining or gone before.
+    /// Marks a worker as suspect after a lease expired. Returns false if it was already suspect, draining or gone.
     pub fn suspect(&mut self, id: WorkerId) -> bool {
         let is_new = self.table.get(&id).is_some_and(|worker| worker.is_present());
         self.change(id, |worker| worker.suspect = true);
@@ -387,7 +388,7 @@ impl Workers {
         });
     }
 
-    /// The worker has rejected a lease: it gets no work for a while.
+    /// Suspends leasing to a worker that has rejected a lease, with exponential backoff.
     pub fn back_off(&mut self, id: WorkerId, context: &mut SchedulerContext) {
         let Some(worker) = self.table.get_mut(&id) else { return };
         let config = &context.config;
@@ -411,7 +412,7 @@ impl Workers {
         }
     }
 
-    /// The worker has completed a shard. False if it is gone.
+    /// Records a completed shard. Returns false if the worker is gone.
     pub fn has_completed(
         &mut self,
         id: WorkerId,
@@ -430,7 +431,7 @@ impl Workers {
         true
     }
 
-    /// A job that knows the rate of this worker has ended.
+    /// Removes an ended job from those that store a rate for this worker.
     pub fn forget_job(&mut self, id: WorkerId, job: JobId) {
         if let Some(worker) = self.table.get_mut(&id) {
             worker.measured.remove(&job);
@@ -470,7 +471,7 @@ impl Workers {
         self.refresh(attempt.worker);
     }
 
-    /// The worker gets no work beside this attempt.
+    /// Gives the worker no other work while it holds `attempt`.
     pub fn make_exclusive(&mut self, id: WorkerId, attempt: AttemptId) {
         self.change(id, |worker| worker.exclusive = Some(attempt));
     }
@@ -495,14 +496,15 @@ impl Workers {
 
     // Breakers.
 
-    /// Counts a failure against a node: of an attempt that was leased at this time, or of the node itself, now.
+    /// Counts a failure against a node. `leased_at` is the time of the failed attempt's lease, or the current time if
+    /// the node itself failed.
     pub fn has_failed(&mut self, node: NodeKey, leased_at: Millis, context: &mut SchedulerContext) {
         self.nodes.entry(node).or_default();
         self.change_breaker(node, context, |breaker, context| breaker.fail(leased_at, context.now, &context.config));
         self.forget_node(node, context);
     }
 
-    /// The node has made a result that differs from another one's.
+    /// Opens the breaker of a node whose result differs from another node's.
     pub fn distrust(&mut self, node: NodeKey, context: &mut SchedulerContext) {
         self.change_breaker(node, context, |breaker, context| breaker.distrust(context.now, &context.config));
     }
@@ -515,7 +517,7 @@ impl Workers {
         });
     }
 
-    /// Changes a breaker and everything that depends on it, and shows the change to people.
+    /// Changes a breaker, updates everything that depends on it, and reports a new state.
     fn change_breaker(
         &mut self,
         key: NodeKey,
@@ -543,7 +545,7 @@ impl Workers {
         self.refresh_node(key);
     }
 
-    // The rules that hold over all workers.
+    // Rules that span all workers.
 
     pub fn reconfigure(&mut self, context: &mut SchedulerContext) {
         for worker in self.table.values_mut() {
@@ -557,7 +559,7 @@ impl Workers {
         }
     }
 
-    /// Called after each event, before anything is leased: makes sure that at least one present worker may get work.
+    /// Ensures that at least one present worker may get work. Called after each event, before anything is leased.
     pub fn keep_live(&mut self, context: &mut SchedulerContext) {
         if self.census.present > 0 && self.census.open == self.census.present {
             let opened_at = |worker: &Worker| match self.breaker(worker).circuit {
@@ -592,12 +594,12 @@ impl Workers {
         }
     }
 
-    /// Updates the set of workers with room, and the counts.
+    /// Updates a worker's entry in `free`, and its part of the census.
     fn refresh(&mut self, id: WorkerId) {
         let Some(worker) = self.table.get(&id) else { return };
         let part = Census::of(worker, self.breaker(worker));
         let may_get = self.is_willing(worker) && self.reserved != Some(id);
-        let key = worker.room().filter(|_| may_get);
+        let key = if may_get { worker.room() } else { None };
         let Some(worker) = self.table.get_mut(&id) else { return };
         self.census.subtract(std::mem::replace(&mut worker.part, part));
         self.census.add(part);
@@ -609,7 +611,7 @@ impl Workers {
         }
     }
 
-    // For people.
+    // Queries for display.
 
     pub fn load(&self, id: WorkerId) -> Option<WorkerLoad> {
         self.table.get(&id).map(|worker| WorkerLoad {
@@ -631,16 +633,16 @@ impl Workers {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct WorkerLoad {
     pub slots: u32,
-    /// Leases that it may hold.
+    /// Leases that the worker may hold.
     pub credits: u32,
-    /// Leases that it holds, including ended ones that it has not reported.
+    /// Leases that the worker holds, including ended ones that it has not reported.
     pub leased: u32,
     pub draining: bool,
-    /// Whether a lease of it expired and no message came since.
+    /// Whether a lease expired and the worker has sent no message since.
     pub suspect: bool,
-    /// Rows a second of one executor over its last shards; 0 before the first.
+    /// Rows per second of one executor over the latest shards, or 0 before the first.
     pub rows_per_s: f64,
-    /// Shards that it completed on this connection.
+    /// Shards completed on this connection.
     pub shards_done: u64,
 }
 
@@ -663,7 +665,7 @@ impl Workers {
         pauses.chain(breakers).collect()
     }
 
-    /// For tests: whether the sets and counts agree with the workers.
+    /// Returns whether the sets and counts agree with the workers.
     pub fn indices_hold(&self) -> bool {
         let may_be_given = |id, worker: &Worker| self.is_willing(worker) && self.reserved != Some(id);
         let free = self.iter().filter(|(id, worker)| may_be_given(*id, worker));
@@ -673,8 +675,7 @@ impl Workers {
             && census == self.census
     }
 
-    /// For tests: whether every worker is a connection of its node, and only nodes with something to remember have
-    /// none.
+    /// Returns whether each node lists exactly its workers, and every disconnected node has a breaker worth keeping.
     pub fn nodes_hold(&self) -> bool {
         let of_workers: BTreeSet<_> = self.iter().map(|(id, worker)| (worker.node, id)).collect();
         let of_nodes = self.nodes.iter().flat_map(|(&key, node)| node.connections.iter().map(move |&id| (key, id)));

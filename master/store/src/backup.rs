@@ -23,14 +23,14 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes of records that are committed at once.
+/// Bytes of records per commit during an import.
 const COMMIT_BYTES: usize = 8 << 20;
-/// Bytes of the manifest, and of the digests, which may be those of millions of files.
+/// Maximum size of the manifest, and of the digests, which may cover millions of files.
 const JSON_BYTES_MAX: u64 = 1 << 30;
-/// Begins the name of the folder in which an import is made.
+/// Name prefix of the staging directory of an import.
 pub(super) const STAGING_PREFIX: &str = ".import-";
 
-/// The same of the folder that keeps the files of a [`LiveBackup`].
+/// Name prefix of the directory that holds the hard links of a [`LiveBackup`].
 pub(super) const LINKS_PREFIX: &str = ".backup-";
 const TAR_BLOCK_BYTES: u64 = 512;
 
@@ -46,12 +46,12 @@ struct Manifest {
 pub struct Transferred {
     pub records: u64,
     pub files: u64,
-    /// Bytes of all of these.
+    /// Total bytes of the records and files.
     pub bytes: u64,
 }
 
-/// Writes a data folder that no master uses to a new file. Fails where the folder can't be read or the file can't be
-/// written; no incomplete file is left.
+/// Exports a data directory that no master is using to a new file. Fails if the directory cannot be read or the file
+/// cannot be written, and then leaves no partial file.
 pub fn export(data_dir: &Path, target: &Path) -> Result<Transferred, StoreError> {
     let opened = Opened::existing(data_dir)?.checked(data_dir)?;
     let failed = |error: io::Error| StoreError::io("write the backup", target, error);
@@ -71,8 +71,8 @@ pub fn export(data_dir: &Path, target: &Path) -> Result<Transferred, StoreError>
     Ok(done)
 }
 
-/// The data folder of a running master at one moment: a view of its tables, and second names for its files, which keep them
-/// when their jobs are forgotten. Nothing is copied.
+/// A snapshot of a running master's data directory: a view of its tables, and hard links that keep its files even if
+/// their jobs are forgotten. Nothing is copied.
 pub struct LiveBackup {
     view: Arc<dyn View>,
     data_dir: PathBuf,
@@ -89,7 +89,7 @@ impl LiveBackup {
     }
 
     pub fn write(self, out: impl Write) -> io::Result<Transferred> {
-        // Once more, for the files that came between the first links and the view.
+        // Link again, for files created between the first links and the view.
         link_files(&self.data_dir, self.links.path())?;
         write_archive(&*self.view, self.links.path(), out)
     }
@@ -115,10 +115,10 @@ fn link_files(data_dir: &Path, links: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes these tables, and the results and uploads below `folder`.
+/// Writes an archive of the tables in `view`, and of the results and uploads below `folder`.
 fn write_archive(view: &dyn View, folder: &Path, out: impl Write) -> io::Result<Transferred> {
     let (mut tar, mut digests) = (tar::Builder::new(out), BTreeMap::new());
-    // The records are read twice, because their length stands before them.
+    // The records are read twice, because the tar header needs their total length.
     let (mut done, mut meta, mut hasher) = (Transferred::default(), Meta::default(), blake3::Hasher::new());
     each_record(view, |table, key, value| {
         done.records += 1;
@@ -155,7 +155,7 @@ fn write_archive(view: &dyn View, folder: &Path, out: impl Write) -> io::Result<
 }
 
 fn each_record(view: &dyn View, mut each: impl FnMut(Table, &[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
-    // A store that is made of a backup is a new one, so that nobody has promised anything there.
+    // Skip the Raft log: an imported store is new, and has made no promises.
     for table in Table::ALL.into_iter().filter(|table| !table.is_raft_log()) {
         let mut outcome = Ok(());
         let scanned = view.scan(table, &[], &[0xff; 300], &mut |key, value| {
@@ -188,7 +188,7 @@ fn add_file(
     Ok(len)
 }
 
-/// The results and uploads of a data folder, as paths from it.
+/// Returns the relative paths of the results and uploads in a data directory.
 fn file_names(data_dir: &Path) -> io::Result<Vec<String>> {
     let (mut names, mut folders) = (Vec::new(), vec!["results".to_owned(), "uploads".to_owned()]);
     while let Some(folder) = folders.pop() {
@@ -210,7 +210,7 @@ fn file_names(data_dir: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Names that the master gives. Others stay out, and can't lead anywhere.
+/// Returns whether `name` is a path that a master creates. Rejecting all others prevents path traversal.
 fn is_file_name(name: &str) -> bool {
     match name.split('/').collect::<Vec<_>>()[..] {
         ["results", job] => blobs::job_of(job).is_some(),
@@ -220,21 +220,21 @@ fn is_file_name(name: &str) -> bool {
     }
 }
 
-/// Makes a data folder of a backup; the folder must not have a store. Fails where the backup is damaged or of another
-/// version, or the folder can't be written; nothing is left of it then.
+/// Creates a data directory from a backup. The directory must not have a store. Fails if the backup is damaged or of
+/// another version, or the directory cannot be written, and then leaves nothing behind.
 pub fn import(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError> {
     let is_new = !data_dir.exists();
     let _lock = FolderLock::take(data_dir)?;
     let imported = import_locked(source, data_dir);
     if imported.is_err() && is_new {
-        // The folder holds only the lock file; failing to remove it has no effect.
+        // The directory holds only the lock file, so a failure to remove it is harmless.
         let _ = fs::remove_file(data_dir.join("lock")).and_then(|()| fs::remove_dir(data_dir));
     }
     imported
 }
 
-/// Imports into a staging folder, and then moves everything to its place: the store last, since without it there is no
-/// data folder.
+/// Imports into a staging directory, and then moves its contents into the data directory. The store moves last, since a
+/// data directory does not count without it.
 fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError> {
     let failed = |error: io::Error| StoreError::io("make a data directory", data_dir, error);
     let folders = |data_dir: &Path| {
@@ -252,14 +252,14 @@ fn import_locked(source: &Path, data_dir: &Path) -> Result<Transferred, StoreErr
     for file in fs::read_dir(data_dir).map_err(failed)? {
         let file = file.map_err(failed)?;
         if file.file_name().to_string_lossy().starts_with(STAGING_PREFIX) {
-            // Left by an import that was killed: the lock shows that none runs.
+            // A killed import left this behind. Holding the lock proves that none is running.
             fs::remove_dir_all(file.path()).map_err(failed)?;
         }
     }
     let staging = tempfile::Builder::new().prefix(STAGING_PREFIX).tempdir_in(data_dir).map_err(failed)?;
     let imported = import_into(source, staging.path())?;
     for (from, to) in folders(staging.path()).into_iter().zip(folders(data_dir)) {
-        // An empty folder is replaced.
+        // Renaming replaces an empty directory.
         fs::rename(from, to).map_err(failed)?;
     }
     sync_folder(data_dir).map_err(failed)?;
@@ -303,10 +303,8 @@ fn import_into(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError
                 let folder = target.parent().unwrap_or(data_dir);
                 fs::create_dir_all(folder).map_err(failed)?;
                 let mut file = File::create_new(&target).map_err(failed)?;
-                done.bytes += copy(&mut reader, &mut file).map_err(|(reads, error)| match reads {
-                    true => damaged(error),
-                    false => failed(error),
-                })?;
+                done.bytes += copy(&mut reader, &mut file)
+                    .map_err(|(reads, error)| if reads { damaged(error) } else { failed(error) })?;
                 file.sync_all().and_then(|()| sync_folder(folder)).map_err(failed)?;
                 done.files += 1;
             }
@@ -343,7 +341,7 @@ fn json<T: DeserializeOwned>(reader: &mut impl Read) -> Result<T, String> {
     serde_json::from_slice(&text).map_err(|error| error.to_string())
 }
 
-/// Copies; an error comes with `true` if reading failed, not writing.
+/// Copies `reader` to `file`. An error is paired with `true` if it came from reading, and `false` if from writing.
 fn copy(reader: &mut impl Read, file: &mut File) -> Result<u64, (bool, io::Error)> {
     let (mut buffer, mut copied) = (vec![0; 64 << 10], 0);
     loop {

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const FOLDER_SUFFIX: &str = ".blobs";
-/// Bytes of a blob that are read or written at once.
+/// Size of the chunks in which a blob is read or written.
 pub const PIECE_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ impl OutputBlob {
         folder(results, self.job).join(hex::encode(self.digest))
     }
 
-    /// The error for one that nobody has.
+    /// Returns the error for an output that no master has.
     pub fn lost(&self) -> ServiceError {
         let (job, row) = (self.job, self.first_row.unwrap_or(0));
         let message = format!(
@@ -44,15 +44,16 @@ impl OutputBlob {
     }
 }
 
-/// Where blobs are kept beside this master's disk. Another kind of storage for results implements this.
+/// Storage for copies of blobs outside this master's disk. Implement it to add another kind of storage for results.
 #[async_trait]
 pub trait BlobReplicas: Send + Sync {
-    /// Returns once a blob of this master would outlive it. Errors: [`Code::TooFewCopies`]
+    /// Copies a local blob, and returns once it would survive the loss of this master. Fails with
+    /// [`Code::TooFewCopies`].
     async fn replicate(&self, blob: Blob) -> Result<(), ServiceError>;
-    /// Brings a blob to this master; false where most masters say that they lack it, and none has it. Errors:
-    /// [`Code::TooFewCopies`] where it may be there later.
+    /// Fetches a blob to this master. Returns false if a quorum reports it missing and no master has it. Fails with
+    /// [`Code::TooFewCopies`] if it may become available later.
     async fn fetch(&self, blob: Blob) -> Result<bool, ServiceError>;
-    /// Those of these blobs that most masters say that they lack, and none has.
+    /// Returns those of `blobs` that a quorum reports missing and that no master has.
     async fn lost(&self, blobs: Vec<Blob>) -> Vec<Blob>;
 }
 
@@ -61,12 +62,12 @@ pub fn wait_for<T: Send + 'static>(
     work: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
 ) -> Result<T, ServiceError> {
     let (sender, done) = std::sync::mpsc::sync_channel(1);
-    // A task ends with its runtime, whereas the timers of a future that is polled here would panic then.
+    // Spawn a task, which ends with its runtime. The timers of a future polled here would panic at shutdown.
     tokio::spawn(async move { drop(sender.send(work.await)) });
     done.recv().unwrap_or_else(|_| Err(ServiceError::new(Code::TooFewCopies, "the master is stopping")))
 }
 
-/// Bytes of a file.
+/// A byte range of a file.
 #[derive(Clone, Debug)]
 pub struct BlobRange {
     pub path: Arc<Path>,
@@ -92,29 +93,29 @@ impl BlobRange {
         Ok(file.take(self.len))
     }
 
-    /// Reads all of it.
+    /// Reads the whole range, and returns its BLAKE3 digest.
     pub fn digest(&self) -> io::Result<blake3::Hash> {
         Ok(blake3::Hasher::new().update_reader(self.open()?)?.finalize())
     }
 }
 
-/// The folder with the blobs of a job.
+/// Returns the directory of a job's blobs.
 pub fn folder(results: &Path, job: JobId) -> PathBuf {
     results.join(format!("{job}{FOLDER_SUFFIX}"))
 }
 
-/// The job that a file or folder of `results` belongs to.
+/// Returns the job that owns the entry `name` of the `results` directory.
 pub fn job_of(name: &str) -> Option<JobId> {
     let number = name.strip_suffix(FOLDER_SUFFIX).unwrap_or(name);
-    number.parse().ok().filter(|_| number.bytes().all(|byte| byte.is_ascii_digit())).map(JobId)
+    if number.bytes().all(|byte| byte.is_ascii_digit()) { number.parse().ok().map(JobId) } else { None }
 }
 
-/// The jobs that have anything in `results`; some may come twice.
+/// Returns the jobs that have an entry in `results`, possibly with duplicates.
 pub fn jobs(results: &Path) -> impl Iterator<Item = JobId> + use<> {
     fs::read_dir(results).into_iter().flatten().flatten().filter_map(|file| job_of(file.file_name().to_str()?))
 }
 
-/// Bytes that the results of a job take here.
+/// Returns the size of a job's results on this master's disk.
 pub fn stored_bytes(results: &Path, job: JobId) -> u64 {
     let blobs = fs::read_dir(folder(results, job)).into_iter().flatten().flatten().map(|file| file.metadata());
     blobs.chain([fs::metadata(results.join(job.to_string()))]).flatten().map(|file| file.len()).sum()
@@ -130,7 +131,7 @@ pub fn remove(results: &Path, job: JobId) -> io::Result<()> {
         .map_or(Ok(()), Err)
 }
 
-/// Where this master has an output, if it has it. Its bytes are not read.
+/// Returns the location of an output on this master, if it is there. Does not read its bytes.
 pub fn locate(store: &impl Reads, results: &Path, blob: &OutputBlob) -> Option<BlobRange> {
     let within = |path: PathBuf, offset: u64| {
         let is_there = fs::metadata(&path).is_ok_and(|file| file.len() >= offset.saturating_add(blob.len));
@@ -139,7 +140,7 @@ pub fn locate(store: &impl Reads, results: &Path, blob: &OutputBlob) -> Option<B
     within(blob.path(results), 0).or_else(|| within(results.join(blob.job.to_string()), offset(store, blob)?))
 }
 
-/// Where an output is in the one file of its job.
+/// Returns the offset of an output in its job's result file.
 fn offset(store: &impl Reads, blob: &OutputBlob) -> Option<u64> {
     let first_row = blob.first_row?;
     if let Some(place) = store.kv().get(Table::Places, &pair_key(blob.job, first_row)).ok()? {
@@ -151,7 +152,7 @@ fn offset(store: &impl Reads, blob: &OutputBlob) -> Option<u64> {
     }
 }
 
-/// Stores an output durably. It has its name only once it is whole, and has the digest that it should have.
+/// Stores an output durably. The file gets its final name only once it is complete and matches its digest.
 pub fn write(results: &Path, blob: &OutputBlob, bytes: impl Read) -> io::Result<()> {
     let folder = folder(results, blob.job);
     fs::create_dir_all(&folder)?;

@@ -13,19 +13,19 @@ use quipu_spec::job::ResultEstimates;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Commands applied at once. With the state before it, it is all that the state after it depends on, so that whoever
-/// applies the same entries has the same state.
+/// Commands that are applied atomically. The next state depends only on the previous state and the entry, so all
+/// masters that apply the same entries have the same state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogEntry {
-    /// When it was proposed, by the clock of whoever did. What its commands do has this time, or that of the entry before it
-    /// where the clock is behind.
+    /// Unix time of the proposal, by the proposer's clock. The commands take effect at this time, or at that of the
+    /// previous entry if the clock is behind.
     pub now_ms: u64,
     pub commands: Vec<Command>,
 }
 
-/// A change, complete in itself: applying it reads no clock and draws no random number. Its form in an entry is that of
-/// `tests/entries.txt`: a variant is its position here, so new ones are added at the end; whoever adds one, or a member that
-/// changes an effect, raises [`FEATURE_LEVEL`](super::wire::FEATURE_LEVEL).
+/// A self-contained change: applying it reads no clock and draws no random number. `tests/entries.txt` pins its
+/// encoding. A variant is encoded as its position, so add new ones at the end. A new variant, or a new field that
+/// changes an effect, must raise [`FEATURE_LEVEL`](super::wire::FEATURE_LEVEL).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// A master begins to lead; commands of earlier epochs are refused from now on.
@@ -33,16 +33,16 @@ pub enum Command {
     Submit(Box<NewJob>),
     Complete(Box<Completion>),
     Conclude(Box<Conclusion>),
-    /// A job failed for a reason that is not its own, and is tried again.
+    /// Schedule a retry of a job that failed for an external reason.
     Postpone {
         job: JobId,
         /// The proposer's epoch; commands of earlier ones are refused.
         epoch: Epoch,
-        /// Unix time before which it does not run.
+        /// Unix time before which the job does not run.
         not_before_ms: u64,
         error: ErrorRecord,
     },
-    /// A scheduled job's time has come.
+    /// Release a scheduled job that is due.
     Release {
         job: JobId,
     },
@@ -61,7 +61,7 @@ pub enum Command {
         namespace: Option<Namespace>,
         paused: bool,
     },
-    /// The end of this job was told to its URL, or nobody wants to hear.
+    /// Remove a job's pending webhook, which was delivered or is no longer wanted.
     DropNotice {
         job: JobId,
     },
@@ -70,16 +70,16 @@ pub enum Command {
         job: JobId,
     },
     AddSchedule {
-        /// Its spec as JSON.
+        /// The schedule's spec as JSON.
         spec: Bytes,
         /// The client's key and the digest of what was submitted.
         key: Option<(String, [u8; 32])>,
     },
     EditSchedule {
         schedule: ScheduleId,
-        /// Its new spec as JSON.
+        /// The new spec as JSON.
         spec: Bytes,
-        /// Runs up to this time are decided, where the new pattern has others.
+        /// Unix time up to which runs count as decided, if the new pattern has different run times.
         decided_ms: Option<u64>,
     },
     ChangeSchedule {
@@ -89,47 +89,47 @@ pub enum Command {
         change: ScheduleChange,
     },
     AddToken(Box<TokenRecord>),
-    /// Revoke a token, whether of clients or for joining.
+    /// Revoke a client token or a join token.
     RevokeToken(TokenId),
     AddJoinToken(Box<JoinTokenRecord>),
-    /// Take a worker without the secret into the cluster.
+    /// Admit a worker that has a join token instead of the cluster secret.
     Join(Box<JoinCommand>),
-    /// A worker without the secret gets another certificate.
+    /// Record a new certificate for a worker that joined with a token.
     RenewWorker {
         node_id: NodeId,
         number: u64,
         expires_at_ms: u64,
     },
-    /// Expel a worker without the secret, and end the token that it joined with.
+    /// Expel a worker that joined with a token, and revoke that token.
     RevokeWorker(NodeId),
-    /// Leave out runs of a schedule.
+    /// Skip runs of a schedule.
     SkipRuns {
         schedule: ScheduleId,
-        /// Up to this time.
+        /// Unix time up to which runs are skipped.
         up_to_ms: u64,
         runs: u64,
         reason: LeftOut,
     },
-    /// End a session of a browser.
+    /// End a browser session.
     LogOut(Box<Logout>),
-    /// Give a namespace a function, or another definition of one. Version and time are set when it is applied.
+    /// Add a function to a namespace, or redefine one. Its version and time are set when the command is applied.
     AddFunction(Box<FunctionRecord>),
     RemoveFunction {
         namespace: Namespace,
         name: String,
     },
-    /// The outputs of shards are at no master any more: their rows run again.
+    /// Run the rows of shards again whose outputs no master has any more.
     RunAgain {
         job: JobId,
         /// The proposer's epoch; commands of earlier ones are refused.
         epoch: Epoch,
-        /// By their first rows.
+        /// The first rows of the lost shards.
         shards: Vec<u64>,
     },
     AddPiece(Box<CheckpointPiece>),
     /// Replace the list of the mounts on which workers have written datasets.
     RecordMounts(Vec<MountRecord>),
-    /// Set [`JobRecord::output`](super::record::JobRecord::output). That of an ended job can only be cleared.
+    /// Set [`JobRecord::output`](super::record::JobRecord::output). For an ended job, it can only be cleared.
     SetOutput {
         job: JobId,
         /// The proposer's epoch; commands of earlier ones are refused.
@@ -147,7 +147,7 @@ pub struct PlanStep {
     pub epoch: Epoch,
     /// The job's spec as JSON, with its inputs resolved and the totals so far bound.
     pub spec: Bytes,
-    /// The job that computes its next totals, for which it then waits.
+    /// The job that computes the next totals, for which this job then waits.
     pub totals: Option<NewJob>,
 }
 
@@ -159,13 +159,13 @@ pub struct CheckpointPiece {
     pub epoch: Epoch,
     /// The rows whose groups the checkpoint has, as in [`Progress::ranges`](super::progress::Progress::ranges).
     pub ranges: Vec<(u64, u64)>,
-    /// From 0 on.
+    /// The chunk's index in the checkpoint, from 0.
     pub number: u64,
     pub is_last: bool,
     pub partial: Bytes,
 }
 
-/// Why runs of a schedule are left out.
+/// Why runs of a schedule are skipped.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeftOut {
     /// No master ran when they were due, or the schedule was paused.
@@ -179,22 +179,22 @@ pub enum LeftOut {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewJob {
     pub facts: JobFacts,
-    /// Unix time before which it does not run.
+    /// Unix time before which the job does not run.
     pub not_before_ms: Option<u64>,
-    /// Its spec as JSON; empty where the store is in memory, whose master keeps the spec itself.
+    /// The spec as JSON. Empty for an in-memory store, whose master keeps the spec itself.
     pub spec: Bytes,
-    /// BLAKE3 of the spec: the same key with another one is refused.
+    /// BLAKE3 of the spec. Reusing an idempotency key with a different digest is refused.
     pub digest: [u8; 32],
     /// When the run was due, if a schedule submits the job.
     pub due_ms: Option<u64>,
     /// Largest number of jobs that may wait for the same one.
     pub dependents_max: u32,
-    /// Set where it executes shards of another job again.
+    /// Set if this job verifies another job by running its shards again.
     pub recheck: Option<RecheckRecord>,
     pub limits: BTreeMap<String, u32>,
     /// As in [`JobRecord::opened_by`](super::record::JobRecord::opened_by).
     pub opened_by: Option<u64>,
-    /// The URL that is told of its end.
+    /// The webhook to call when the job ends.
     pub notify: Option<String>,
     /// As in [`JobRecord::owner`](super::record::JobRecord::owner). Older entries end before it.
     #[serde(deserialize_with = "crate::appended::default_at_end")]
@@ -204,22 +204,22 @@ pub struct NewJob {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Logout {
     pub session: SessionId,
-    /// When the last cookie of it would have ended.
+    /// Unix time at which the session's last cookie expires.
     pub ends_at_ms: u64,
-    /// Ended sessions of one token that are remembered.
+    /// Maximum number of logged-out sessions remembered per token.
     pub kept_max: u32,
 }
 
-/// A worker that joins with a token whose secret was right.
+/// A request of a worker to join, with a token whose secret was already verified.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinCommand {
     pub token: TokenId,
     pub node_id: NodeId,
-    /// BLAKE3 of its certificate request: the same one again is the same joining.
+    /// BLAKE3 of the certificate request. Repeating the same request is idempotent.
     pub request: [u8; 32],
-    /// Workers without the secret at most.
+    /// Maximum number of workers that have joined with tokens.
     pub workers_max: u32,
-    /// When its first certificate ends.
+    /// Unix time at which the worker's first certificate expires.
     pub expires_at_ms: u64,
 }
 
@@ -236,9 +236,9 @@ pub struct Completion {
     #[serde(with = "form::row_errors")]
     pub errors: Vec<RowError>,
     pub output: OutputRecord,
-    /// The node that made it.
+    /// The node that computed the shard.
     pub made_by: Option<NodeId>,
-    /// Where the output is in its job's file, at a master that has its log for itself; so it does not travel.
+    /// The output's offset in its job's result file. It is not serialised, since only an unreplicated log has it.
     #[serde(skip)]
     pub place: Option<PlaceRecord>,
 }
@@ -251,7 +251,8 @@ pub struct Conclusion {
     #[serde(with = "form::StateForm")]
     pub state: JobState,
     pub error: Option<ErrorRecord>,
-    /// Set where only the lowest failed row is reported. If the job has succeeded, that row is past its limit, and none is.
+    /// The lowest failed row, if only that row is reported. If the job succeeded, the row is past its limit, and no row
+    /// is reported.
     pub only_row: Option<u64>,
     pub result: Option<super::record::ResultHead>,
     /// Shards that were verified meanwhile, of this job or of another one.
@@ -266,7 +267,7 @@ pub struct Conclusion {
 pub struct VerifiedCounts {
     pub job: JobId,
     pub shards: u64,
-    /// Those of them that one worker has made alone.
+    /// How many of `shards` ran twice on the same worker.
     pub alone: u64,
 }
 
@@ -278,16 +279,16 @@ pub enum CommandOutcome {
     Accepted(JobId),
     Scheduled(ScheduleId),
     TokenAdded(TokenId),
-    /// A worker belongs to the cluster.
+    /// The worker is now a member of the cluster.
     Joined {
         number: u64,
         zone: String,
     },
     /// Another worker has joined under this id.
     NodeTaken,
-    /// The largest number of workers has joined.
+    /// The limit on joined workers is reached.
     TooManyWorkers,
-    /// The key was used for the same thing before.
+    /// The idempotency key was used before for the same spec, by the job or schedule with this id.
     Known(u64),
     /// The key was used for another spec.
     KeyReused(u64),
@@ -301,6 +302,6 @@ pub enum CommandOutcome {
     /// The job has ended.
     Ended,
     TooManyDependents(JobId),
-    /// A job is to be tried again, and this one, which it waits for, did not succeed.
+    /// A retry is refused, because this dependency did not succeed.
     Hopeless(JobId),
 }

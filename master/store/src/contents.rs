@@ -9,13 +9,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 impl Store {
-    /// Returns whether it has ever had a job, schedule or token, or has a function.
+    /// Returns whether the store has ever had a job, schedule or token, or has a function.
     pub fn is_used(&self) -> Result<bool, StoreError> {
         let has_issued_ids = self.meta()?.is_some_and(|meta| meta.last_job + meta.last_schedule + meta.last_token > 0);
         Ok(has_issued_ids || !self.functions()?.is_empty())
     }
 
-    /// Describes its contents for an operator who must choose between stores.
+    /// Describes the store's contents for an operator who must choose between stores.
     pub fn contents(&self) -> Result<String, StoreError> {
         let mut jobs = 0_u64;
         self.jobs(&mut |_, _| {
@@ -54,8 +54,8 @@ impl DirectoryBefore {
         Self { layout: Layout::new(data_dir), entries: entries_of(data_dir).ok() }
     }
 
-    /// Removes a store that was never used, with all else that its master created. The store must take no more commands.
-    /// Returns false, and changes nothing, if it was used or has an upload.
+    /// Removes a store that was never used, and everything else that its master created. The store must take no more
+    /// commands. Returns false, and changes nothing, if it was used or has an upload.
     pub fn discard_unused(&self, store: &Store) -> Result<bool, StoreError> {
         let Layout { data_dir } = &self.layout;
         let failed = |error| StoreError::io("remove an unused store", data_dir, error);
@@ -72,7 +72,7 @@ impl DirectoryBefore {
             }
         }
         if self.entries.is_none() {
-            // It stays if another program has put a file there.
+            // The directory stays if another program has put a file there.
             let _ = fs::remove_dir(data_dir);
         }
         Ok(true)

@@ -18,33 +18,33 @@ use std::thread::JoinHandle;
 
 /// Bytes of a table that are kept in memory before they are written as a sorted file.
 const MEMTABLE_BYTES: u64 = 8 << 20;
-/// Bytes of the journals, which a start has to replay at most.
+/// Maximum size of the journals, which bounds the replay at start-up.
 const JOURNAL_BYTES: u64 = 64 << 20;
 /// Size of the cache for reads.
 const CACHE_BYTES: u64 = 32 << 20;
 /// The file with the format's version.
 const FORMAT_FILE: &str = "format";
-/// The key in [`Table::Member`] that has the number of the present state, if it was received.
+/// The key in [`Table::Member`] that holds the generation of the current state, if that came from a snapshot.
 pub const GENERATION_KEY: &[u8] = b"generation";
 
 pub struct DiskKv {
     database: Database,
     keyspaces: RwLock<Keyspaces>,
-    /// The last [`Keyspaces::generation`] that was taken.
+    /// The last [`Keyspaces::generation`] that was allocated.
     last_generation: AtomicU64,
     folder: PathBuf,
     disk: DiskWatch,
-    /// The thread that has last been started to win back room.
+    /// The most recently started garbage collection thread.
     collector: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// A state has keyspaces of its own: one that takes its place is written beside it.
+/// The keyspaces of one generation of the state. A received snapshot is written to new keyspaces beside these.
 #[derive(Clone)]
 struct Keyspaces {
     generation: u64,
-    /// In the order of [`Table::ALL`].
+    /// One keyspace per table, in the order of [`Table::ALL`].
     of_tables: Vec<Keyspace>,
-    /// Of the tables with large values.
+    /// Garbage counters for the tables with large values.
     garbage: Arc<[(Table, TableGarbage); 2]>,
 }
 
@@ -90,8 +90,8 @@ fn keyspace_name(table: Table, generation: u64) -> String {
 }
 
 impl DiskKv {
-    /// Opens the tables in `folder`, which is created where it is missing. The caller holds the data folder's lock.
-    /// Fails where the folder can't be used, or was written by another version.
+    /// Opens the tables in `folder`, creating it if necessary. The caller must hold the data directory's lock. Fails if
+    /// the directory cannot be used, or was written by another version.
     pub fn open(folder: &Path) -> Result<Self, StoreError> {
         fs::create_dir_all(folder).map_err(|error| StoreError::io("make the store's directory", folder, error))?;
         check_format(folder)?;
@@ -125,12 +125,12 @@ impl DiskKv {
         error_mapper(&self.folder, doing)
     }
 
-    /// Bytes on the disk, journals included.
+    /// Returns the bytes on disk, including the journals.
     pub fn disk_bytes(&self) -> Result<u64, StoreError> {
         self.database.disk_space().map_err(self.error_mapper("measure the store"))
     }
 
-    /// Bytes of the journals on the disk, which a start replays.
+    /// Returns the bytes of the journals, which are replayed at start-up.
     pub fn journal_bytes(&self) -> Result<u64, StoreError> {
         self.database.journal_disk_space().map_err(self.error_mapper("measure the store's journals"))
     }
@@ -203,10 +203,10 @@ impl LogKv for DiskKv {
     }
 }
 
-/// A state in keyspaces of its own.
+/// A received state, in its own keyspaces.
 struct DiskState {
     kv: Arc<DiskKv>,
-    /// After it was installed, those whose place it took.
+    /// The received keyspaces or, after installation, the ones that they replaced.
     keyspaces: Keyspaces,
 }
 
@@ -215,7 +215,7 @@ impl Received for DiskState {
         let kv = Arc::clone(&self.kv);
         let mut present = kv.keyspaces.write().unwrap_or_else(PoisonError::into_inner);
         let mut batch = kv.database.batch().durability(Some(durability()));
-        // Their files are there by now.
+        // Recreate the garbage counters, now that the files of the keyspaces exist.
         self.keyspaces = Keyspaces::new(self.keyspaces.generation, self.keyspaces.of_tables.clone());
         self.keyspaces.add(&mut batch, writes);
         batch.insert(self.keyspaces.of(Table::Member), GENERATION_KEY, self.keyspaces.generation.to_be_bytes());
@@ -227,7 +227,7 @@ impl Received for DiskState {
 
 impl Drop for DiskState {
     fn drop(&mut self) {
-        // Whoever still reads them has their files until then.
+        // Readers that still use these keyspaces keep their files until they finish.
         let over = self.keyspaces.generation;
         if let Err(error) = remove_generations(&self.kv.database, |found| found == over) {
             tracing::warn!(error = %problem(&error), "remove an obsolete state; the next start will retry");
@@ -246,7 +246,7 @@ impl DiskKv {
         Ok(())
     }
 
-    /// Begins to win back room, if that is due and not under way.
+    /// Starts garbage collection if it is due and not running. `is_awaited` means that a writer is waiting for space.
     pub(super) fn collect_garbage(&self, is_awaited: bool) {
         let garbage = Arc::clone(&self.keyspaces().garbage);
         let mut collector = self.collector.lock().unwrap_or_else(PoisonError::into_inner);
@@ -255,7 +255,7 @@ impl DiskKv {
         }
     }
 
-    /// Waits until the room that is being won back is.
+    /// Waits for a running garbage collection to finish.
     pub(super) fn finish_collecting(&self) {
         let collector = self.collector.lock().unwrap_or_else(PoisonError::into_inner).take();
         // A panic of the thread was logged where it happened.
@@ -292,14 +292,14 @@ fn scan(range: fjall::Iter, each: Each<'_>, map_error: impl Fn(fjall::Error) -> 
     Ok(())
 }
 
-/// Removes the keyspaces of states that are none any more, or not yet.
+/// Removes the keyspaces of the generations that `is_over` selects: obsolete states, or ones never installed.
 fn remove_generations(database: &Database, is_over: impl Fn(u64) -> bool) -> fjall::Result<()> {
     for name in database.list_keyspace_names() {
         let (table, generation) = match name.split_once('.') {
             Some((table, generation)) => (table, generation.parse().ok()),
             None => (&*name, Some(0)),
         };
-        // Others may belong to a later version.
+        // Keep unknown keyspaces, which may belong to a later version.
         let is_ours = Table::ALL.into_iter().any(|known| known.name() == table && !known.is_own());
         if is_ours && generation.is_some_and(&is_over) {
             database.delete_keyspace(open_keyspace(database, &name)?)?;
@@ -308,7 +308,7 @@ fn remove_generations(database: &Database, is_over: impl Fn(u64) -> bool) -> fja
     Ok(())
 }
 
-/// fjall syncs the contents of its folders, but not the names of the folders that it makes for its keyspaces.
+/// Syncs the directory entries of the keyspaces. fjall syncs only the contents of those directories.
 fn sync_names(folder: &Path) -> Result<(), StoreError> {
     for made in [folder.join("tables/keyspaces"), folder.join("tables")] {
         super::files::sync_folder(&made)
@@ -328,13 +328,13 @@ fn error_mapper(folder: &Path, doing: &'static str) -> impl Fn(fjall::Error) -> 
     }
 }
 
-/// How far a commit goes before it is acknowledged: onto the disk. The tests with power cuts also build a version with
-/// the feature `unsafe-no-sync`, which must lose data.
+/// Returns the persist mode of a commit, which is synced before it is acknowledged. The power-failure tests also build
+/// a version with the feature `unsafe-no-sync`, which must lose data.
 fn durability() -> PersistMode {
     if cfg!(feature = "unsafe-no-sync") { PersistMode::Buffer } else { PersistMode::SyncData }
 }
 
-/// Refuses a folder of another format, and writes the version into a new one.
+/// Refuses a directory of another format version, and writes the version into a new one.
 fn check_format(folder: &Path) -> Result<(), StoreError> {
     let path = folder.join(FORMAT_FILE);
     let ours = format!("quipu store {FORMAT_VERSION}\n");
@@ -373,15 +373,15 @@ fn problem(error: &fjall::Error) -> String {
     }
 }
 
-/// The lock on a data folder; it is released with the value, or with the process.
+/// The lock on a data directory. It is released on drop, or when the process ends.
 #[derive(Debug)]
 pub struct FolderLock {
     _file: File,
 }
 
 impl FolderLock {
-    /// Takes the lock, and creates the folder where it is missing. Fails with [`StoreError::Locked`] where another
-    /// process has it.
+    /// Takes the lock, creating the directory if necessary. Fails with [`StoreError::Locked`] if another process holds
+    /// it.
     pub fn take(data_dir: &Path) -> Result<Self, StoreError> {
         own_folder(data_dir, Layout::has)
             .map_err(|error| StoreError::Open { path: data_dir.to_owned(), problem: error.to_string() })?;

@@ -12,18 +12,18 @@ use quipu_api::service::{Code, ServiceError};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// New jobs may take all but one part in so many of the space that must stay free.
+/// New jobs are refused once the free space is below the reserve divided by this.
 const RECORDS_PART: u64 = 2;
-/// And the job log writes nothing where less than one part in so many of it is free: it would stop for good if a commit
-/// found no room.
+/// The job log waits once the free space is below the reserve divided by this, because a commit that hit a full disk
+/// would stop it permanently.
 const LOG_PART: u64 = 16;
-/// A namespace may have so many times as much on the disk as it leaves to others: however much one of them stores, there
-/// is room for the next.
+/// A namespace may store at most this multiple of the space that it leaves free, so that some is always left for the
+/// next namespace.
 const NAMESPACE_SHARE: u64 = 16;
 
 #[derive(Clone, Debug, Default)]
 pub struct DiskWatch {
-    /// An embedded master has none.
+    /// The watched directory, or `None` for an embedded master.
     watched: Option<Arc<Watched>>,
 }
 
@@ -31,7 +31,7 @@ pub struct DiskWatch {
 struct Watched {
     data_dir: PathBuf,
     free_min_bytes: u64,
-    /// Bytes that somebody is about to write.
+    /// Bytes reserved for writes that have not happened yet.
     promised: Mutex<u64>,
 }
 
@@ -41,7 +41,7 @@ pub struct Room {
     pub free_min_bytes: u64,
 }
 
-/// Bytes on the disk that its holder may write. It ends when they are written, for then the disk itself counts them.
+/// A reservation of disk space. Drop it once the bytes are written, since the free space then reflects them.
 #[derive(Debug, Default)]
 pub struct DiskPromise {
     on: Option<Arc<Watched>>,
@@ -57,12 +57,12 @@ impl Drop for DiskPromise {
 }
 
 impl DiskWatch {
-    /// `free_min_bytes` must stay free in the file system of `data_dir`.
+    /// Creates a watch that keeps `free_min_bytes` free in the file system of `data_dir`.
     pub fn new(data_dir: PathBuf, free_min_bytes: u64) -> Self {
         Self { watched: Some(Arc::new(Watched { data_dir, free_min_bytes, promised: Mutex::default() })) }
     }
 
-    /// Free bytes and the required minimum. `None` if no folder is watched or the file system gives no figure.
+    /// Returns the free bytes and the required minimum, or `None` if no directory is watched or the query fails.
     pub fn room(&self) -> Option<Room> {
         let disk = self.watched.as_ref()?;
         let stat = nix::sys::statvfs::statvfs(&disk.data_dir).ok()?;
@@ -71,10 +71,9 @@ impl DiskWatch {
         Some(Room { free_bytes, free_min_bytes: disk.free_min_bytes })
     }
 
-    /// Whether there is room for the records of anything new. Errors: [`Code::DiskFull`]; it passes when there is room
-    /// again.
+    /// Checks that there is space for the records of new work. Fails with [`Code::DiskFull`] until space is freed.
     pub fn check(&self) -> Result<(), ServiceError> {
-        // If the file system gives no figure, writing will show whether it is full.
+        // If the free space is unknown, writing will show whether the disk is full.
         match self.room() {
             Some(room) if room.free_bytes < room.free_min_bytes / RECORDS_PART => Err(full(
                 "the master's free disk space is below the reserve for accepted jobs (limits.disk_free_min_bytes); \
@@ -84,13 +83,13 @@ impl DiskWatch {
         }
     }
 
-    /// Whether the job log may write: below this it waits.
+    /// Returns whether the job log has enough free space to write. Otherwise it waits.
     pub fn has_log_room(&self) -> bool {
         self.room().is_none_or(|room| room.free_bytes >= room.free_min_bytes / LOG_PART)
     }
 
-    /// Promises room for results or uploads to a namespace that has `held` bytes there already. Errors:
-    /// [`Code::DiskFull`]; it passes when there is room again.
+    /// Reserves space for results or uploads of a namespace that already stores `held` bytes. Fails with
+    /// [`Code::DiskFull`] until space is freed.
     pub fn promise(&self, bytes: u64, held: u64) -> Result<DiskPromise, ServiceError> {
         let Some(disk) = &self.watched else { return Ok(DiskPromise::default()) };
         let mut promised = disk.promised.lock().unwrap_or_else(PoisonError::into_inner);
@@ -112,7 +111,7 @@ impl DiskWatch {
         Ok(DiskPromise { on: Some(Arc::clone(disk)), bytes })
     }
 
-    /// Keeps so many bytes from results and uploads, whether they are free or not.
+    /// Reserves `bytes` unconditionally, even if they are not free, so that results and uploads cannot use them.
     pub fn set_aside(&self, bytes: u64) -> DiskPromise {
         let Some(disk) = &self.watched else { return DiskPromise::default() };
         *disk.promised.lock().unwrap_or_else(PoisonError::into_inner) += bytes;
@@ -130,7 +129,7 @@ mod tests {
     use quipu_api::service::ErrorKind;
 
     #[test]
-    fn a_disk_without_room_takes_nothing_new() {
+    fn full_disk_rejects_new_work() {
         let folder = tempfile::tempdir().expect("folder");
         assert!(DiskWatch::default().check().is_ok());
         assert!(DiskWatch::new(folder.path().to_owned(), 1).check().is_ok());
@@ -140,11 +139,11 @@ mod tests {
     }
 
     #[test]
-    fn room_is_promised_once_and_some_of_it_is_left_to_others() {
+    fn reservations_leave_space_for_others() {
         let folder = tempfile::tempdir().expect("folder");
         let free = DiskWatch::new(folder.path().to_owned(), 1).room().expect("a disk").free_bytes;
         let disk = DiskWatch::new(folder.path().to_owned(), free / 2);
-        // Others write to this disk, too: a tenth of it is far more than they do meanwhile.
+        // Other processes write to this disk too, so leave a margin of a tenth of its free space.
         let first = disk.promise(free / 10 * 3, 0).expect("room");
         assert!(disk.promise(free / 10 * 3, 0).is_err(), "it is promised already");
         assert!(disk.promise(free / 100, free * 4).is_err(), "who has so much gets nothing");

@@ -55,7 +55,7 @@ pub enum StoreError {
          (`quipu master list` has their versions)"
     )]
     OlderMaster { needed: u32, agreed: u32 },
-    /// Nothing was proposed.
+    /// This master is not the leader, so nothing was proposed.
     #[error(
         "this master does not lead{}; try again",
         leader.as_ref().map_or_else(|| ", and there is no leader now".to_owned(), |leader| format!(", {leader} does"))

@@ -19,7 +19,7 @@ pub fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     written.map_err(|error: std::io::Error| StoreError::io("write a file of the store", path, error))
 }
 
-/// Makes the names in a folder durable.
+/// Makes the entries of a directory durable.
 pub fn sync_folder(folder: &Path) -> std::io::Result<()> {
     File::open(folder)?.sync_all()
 }
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mark_survives_a_torn_write() {
+    fn mark_survives_torn_write() {
         let folder = tempfile::tempdir().expect("folder");
         let path = folder.path().join("mark");
         let (mut mark, found) = HighWater::open(path.clone()).expect("opens");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_whole() {
+    fn file_is_replaced_atomically() {
         let folder = tempfile::tempdir().expect("folder");
         let path = folder.path().join("file");
         for text in ["old", "new"] {

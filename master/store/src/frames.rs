@@ -3,7 +3,7 @@
 use super::record::Table;
 use std::io::{self, Read, Write};
 
-/// Bytes of a key or value at most; a longer one means that something is damaged.
+/// Maximum size of a key or value. A longer one indicates corruption.
 const FRAME_BYTES_MAX: u32 = 1 << 30;
 
 pub type Frame = (Table, Vec<u8>, Vec<u8>);
@@ -14,7 +14,7 @@ pub fn write_frame(out: &mut impl Write, table: Table, key: &[u8], value: &[u8])
     parts.into_iter().try_for_each(|part| out.write_all(part))
 }
 
-/// `None` at the end. Fails with what is wrong.
+/// Reads the next frame, or returns `None` at the end of the input. An error describes the damage.
 pub fn read_frame(reader: &mut impl Read) -> Result<Option<Frame>, String> {
     let text = |error: io::Error| error.to_string();
     let mut head = [0; 9];

@@ -9,22 +9,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Less is left to fjall.
+/// Minimum garbage worth a compaction. Less is left to fjall.
 const GARBAGE_BYTES_MIN: u64 = 32 << 20;
-/// More than a record takes in a file beside its value.
+/// Upper bound of a record's overhead in a file, beyond its value.
 const RECORD_BYTES: u64 = 64;
-/// A smaller value hardly ever takes the place of a large one, and finding that out would cost each commit a read.
+/// Size above which a write looks up the value that it replaces. A smaller value rarely replaces a large one, and
+/// checking would cost each commit a read.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
 const FLUSH_PATIENCE: Duration = Duration::from_secs(10);
-/// No record has a key of one byte.
+/// A key that no record has, since none is one byte long.
 const NO_KEY: [u8; 1] = [0xff];
 
-/// What is known of the bytes in the files of a table.
+/// Estimates of the live and the removed bytes in the files of a table.
 pub(super) struct TableGarbage {
     keyspace: Keyspace,
-    /// At least those of its records.
+    /// Upper bound of the bytes of live records.
     live: AtomicU64,
-    /// Those of the values that were removed since it was last compacted.
+    /// Bytes of the values removed since the last compaction.
     removed: AtomicU64,
 }
 
@@ -43,8 +44,8 @@ impl TableGarbage {
         self.live.update(Ordering::Relaxed, Ordering::Relaxed, |live| (live + new).saturating_sub(old));
     }
 
-    /// Begins to compact the table if most of it is garbage, and the disk has room for a copy of the rest. Where somebody
-    /// waits for room, a large value that was removed is enough.
+    /// Starts to compact the table if most of it is garbage, and the disk has space for a copy of the rest. If a writer
+    /// is waiting for space (`is_awaited`), one large removed value is enough.
     pub(super) fn collect(&self, disk: &DiskWatch, is_awaited: bool) -> Option<JoinHandle<()>> {
         let (live, removed) = (self.live.load(Ordering::Relaxed), self.removed.load(Ordering::Relaxed));
         let is_most = || self.keyspace.disk_space().saturating_sub(live) >= live.max(GARBAGE_BYTES_MIN);
@@ -67,13 +68,13 @@ fn compact(keyspace: &Keyspace) -> fjall::Result<()> {
     flush(keyspace)
 }
 
-/// Writes what is in memory to a file. fjall lets go of old values and files then, of those that are older than its last two
-/// writes.
+/// Flushes the memtable to a file. fjall then releases obsolete values and files, but only those older than its last
+/// two writes.
 fn flush(keyspace: &Keyspace) -> fjall::Result<()> {
     keyspace.remove(NO_KEY)?;
     keyspace.remove(NO_KEY)?;
     keyspace.rotate_memtable()?;
-    // fjall's own wait has no end where a write has failed.
+    // Poll with a timeout, because fjall's own wait never returns after a failed write.
     let begun = Instant::now();
     while keyspace.sealed_memtable_count() > 0 && begun.elapsed() < FLUSH_PATIENCE {
         std::thread::sleep(Duration::from_millis(10));
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_removed_values_are_gone_and_others_stay() {
+    fn only_removed_values_are_reclaimed() {
         let folder = tempfile::tempdir().expect("a folder");
         let kv = DiskKv::open(folder.path()).expect("opens");
         let value = Bytes::from(vec![7; VALUE_BYTES]);

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Nanoseconds of a second; durations are exported in seconds.
 const NS_PER_S: u64 = 1_000_000_000;
 
-/// Upper bounds of buckets, in the observed unit, and how many of these make one exported unit.
+/// Upper bounds of buckets in the observed unit, and the number of observed units per exported unit.
 #[derive(Clone, Copy, Debug)]
 pub struct Buckets {
     bounds: &'static [u64],
@@ -72,7 +72,7 @@ impl Buckets {
 #[derive(Debug)]
 struct HistogramCounts {
     buckets: Buckets,
-    /// One for each bound, and one above the last.
+    /// One count per bound, and one for values above the last.
     counts: Box<[AtomicU64]>,
     sum: AtomicU64,
 }
@@ -129,7 +129,7 @@ mod tests {
     use prometheus_client::registry::Registry;
 
     #[test]
-    fn values_stand_in_the_first_bucket_that_holds_them() {
+    fn value_counts_in_first_matching_bucket() {
         let histogram = AtomicHistogram::new(Buckets::LATENCY);
         for ns in [0, 10_000, 10_001, u64::MAX / 2] {
             histogram.observe(ns);

@@ -28,7 +28,7 @@ impl fmt::Display for ScopedKey<'_> {
     }
 }
 
-/// The text under which a client's key is stored.
+/// Returns the text under which a client's key is stored.
 pub fn scoped_key(owner: KeyOwner, namespace: &str, key: &str) -> String {
     ScopedKey { owner, namespace, key }.to_string()
 }
@@ -42,8 +42,8 @@ impl<'a> ScopedKey<'a> {
         Some(Self { owner, namespace, key })
     }
 
-    /// The text under which earlier versions stored the same key. It is ambiguous, because a key may have a slash: an
-    /// entry that is found there belongs to this key only if its owner's record says so.
+    /// Returns the text under which earlier versions stored the same key. It is ambiguous, because a key may contain a
+    /// slash: an entry found there belongs to this key only if its owner's record confirms it.
     pub fn earlier_text(&self) -> String {
         match self.owner {
             KeyOwner::Job if self.namespace != quipu_spec::access::DEFAULT_NAMESPACE => {
@@ -54,8 +54,9 @@ impl<'a> ScopedKey<'a> {
     }
 }
 
-/// Whether another version has stored this very request. Keys go by the digest of a request's JSON, which changes when a
-/// version adds a member with a default. `read` gives the stored JSON, of `stored_bytes`; it is not called for a far smaller request.
+/// Returns whether another version stored this same request. Keys are matched by the digest of a request's JSON, which
+/// changes when a version adds a field with a default. `read` returns the stored JSON, whose size is `stored_bytes`. It
+/// is not called if the request is far smaller.
 pub fn is_of_another_version<T: SpecJson>(
     request: &T,
     stored_bytes: u64,
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn different_keys_have_different_texts_which_read_back() {
+    fn scoped_keys_round_trip_without_collisions() {
         let mut seen = std::collections::BTreeSet::new();
         for owner in KeyOwner::ALL {
             for (namespace, key) in [("default", "k"), ("default", "n/k"), ("n", "k"), ("n", "default k")] {
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_earlier_versions_are_none_of_ours() {
+    fn legacy_keys_do_not_parse_as_scoped() {
         for text in ["k", "n/k", "job", "other n k", ""] {
             assert_eq!(ScopedKey::parse(text), None, "{text}");
         }

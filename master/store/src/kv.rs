@@ -17,54 +17,53 @@ pub type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool, StoreError>;
 pub trait Kv: Send + Sync {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Calls `each` for the keys from `from` up to, but without, `to`, in their order. Also fails with any error of
-    /// `each`.
+    /// Calls `each` for the keys in `from..to`, in order. Also fails with any error of `each`.
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError>;
 
     /// Makes all of these writes durable, or none. After an error it is not known whether a restart will find them.
     fn commit(&self, writes: Writes) -> Result<(), StoreError>;
 }
 
-/// Tables that a shared log and the state that follows from it have in common. All writes are in one order, so that a power
-/// cut leaves those up to some point, and none after it: there is no state without the entries that it follows from.
+/// Tables that hold both a replicated log and the state derived from it. All writes are totally ordered, so a power
+/// failure preserves a prefix of them: no state survives without the entries that produced it.
 pub trait LogKv: Kv {
-    /// Like [`Kv::commit`], but durable only after the next [`Self::sync`].
+    /// Writes like [`Kv::commit`], but durably only after the next [`Self::sync`].
     fn write(&self, writes: Writes) -> Result<(), StoreError>;
 
-    /// Makes all writes durable that are done.
+    /// Makes all completed writes durable.
     fn sync(&self) -> Result<(), StoreError>;
 
-    /// All tables as they are now. Nothing is copied.
+    /// Returns a snapshot of all tables, without copying them.
     fn view(&self) -> Arc<dyn View>;
 
-    /// Writes another state beside this one. `next` gives its records in the order of tables and keys, without those tables
-    /// that are a machine's own ([`Table::is_own`]).
+    /// Writes another state beside the current one. `next` yields its records sorted by table and key, without the
+    /// tables that are local to a master ([`Table::is_own`]).
     fn receive(
         self: Arc<Self>,
         next: &mut dyn FnMut() -> Result<Option<Frame>, StoreError>,
     ) -> Result<Box<dyn Received>, StoreError>;
 }
 
-/// Tables as they were at some time.
+/// A read-only snapshot of the tables.
 pub trait View: Send + Sync {
-    /// Like [`Kv::scan`].
+    /// Scans the snapshot like [`Kv::scan`].
     fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError>;
 }
 
-/// A state that may take the place of the present one. It is gone when it is dropped.
+/// A received state that can replace the current one. Dropping it discards it.
 pub trait Received: Send {
-    /// Takes its place at once and durably, along with `writes`.
+    /// Replaces the current state atomically and durably, together with `writes`.
     fn install(self: Box<Self>, writes: Writes) -> Result<(), StoreError>;
 }
 
-/// The order in which a state's records come, which readers rely on.
+/// Checks that the records of a received state are sorted, which readers rely on.
 #[derive(Default)]
 pub struct FrameOrder {
     last: Option<(Table, Vec<u8>)>,
 }
 
 impl FrameOrder {
-    /// Fails where a record is not above the one before it, or belongs to a table that is no part of a state.
+    /// Fails if a record does not sort after the previous one, or belongs to a table that is local to a master.
     pub fn check(&mut self, table: Table, key: &[u8]) -> Result<(), StoreError> {
         let is_above = self.last.as_ref().is_none_or(|(last, last_key)| (*last, &last_key[..]) < (table, key));
         if table.is_own() || !is_above {
@@ -141,12 +140,12 @@ impl<'a> Draft<'a> {
         self.writes.insert((table, key.to_vec()), None);
     }
 
-    /// The keys of [`Self::pairs`].
+    /// Returns the keys of [`Self::pairs`].
     pub fn keys(&self, table: Table, from: &[u8], to: &[u8]) -> Result<Vec<Vec<u8>>, StoreError> {
         Ok(self.read_range(table, from, to, |_| Bytes::new())?.into_keys().collect())
     }
 
-    /// Keys and values from `from` up to, but without, `to`, with the uncommitted writes; all in memory.
+    /// Reads the keys and values in `from..to` into memory, including the uncommitted writes.
     pub fn pairs(&self, table: Table, from: &[u8], to: &[u8]) -> Result<BTreeMap<Vec<u8>, Bytes>, StoreError> {
         self.read_range(table, from, to, Bytes::copy_from_slice)
     }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The job log writes a record to its journal and to its tables.
+/// Copies of a record on disk: the job log writes it to its journal and to its tables.
 pub const RECORD_COPIES: u64 = 2;
 
 /// Kinds of stored data that count against a namespace.
@@ -38,7 +38,7 @@ impl StoredKind {
         }
     }
 
-    /// The key of its limit for namespaces without a quota of their own.
+    /// Returns the configuration key of the limit for namespaces without their own quota.
     fn limit(self) -> &'static str {
         match self {
             Self::Results => "limits.namespace_result_bytes_max",
@@ -59,9 +59,9 @@ pub struct ByteLedger {
 struct LedgerState {
     quotas: Quotas,
     accounts: BTreeMap<Namespace, Account>,
-    /// Files of results.
+    /// Charges for the result files of jobs.
     results: BTreeMap<JobId, Charge>,
-    /// Results of reductions, and before them large partials, which are records of the job log.
+    /// Charges for large records in the job log: the partials of a reduction, and later its result.
     documents: BTreeMap<JobId, StorageRoom>,
     schedules: BTreeMap<ScheduleId, (Namespace, Charge)>,
 }
@@ -69,7 +69,7 @@ struct LedgerState {
 /// Limits of the bytes that namespaces store.
 #[derive(Debug, Default)]
 struct Quotas {
-    /// The limits of namespaces that are not named, in the order of [`StoredKind::ALL`].
+    /// The limits of namespaces that are not configured by name, in the order of [`StoredKind::ALL`].
     unnamed: [u64; StoredKind::ALL.len()],
     named: BTreeMap<Namespace, NamespaceQuota>,
 }
@@ -78,18 +78,19 @@ struct Quotas {
 #[derive(Debug)]
 struct Account {
     all: Arc<ByteBudget>,
-    /// Parts of it, in the order of [`StoredKind::ALL`].
+    /// The parts of `all`, in the order of [`StoredKind::ALL`].
     kinds: [Arc<ByteBudget>; StoredKind::ALL.len()],
 }
 
 impl Account {
-    /// Whether there is a charge, which then holds its budget, too. An empty one may still take over others.
+    /// Returns whether any charge refers to one of the budgets. Even an empty charge counts, since it may absorb
+    /// others.
     fn is_charged(&self) -> bool {
         self.kinds.iter().any(|kind| Arc::strong_count(kind) > 1)
     }
 }
 
-/// Room on the disk for bytes that are about to be written.
+/// A reservation of disk space and quota for bytes that are about to be written.
 #[derive(Debug, Default)]
 pub struct StorageRoom {
     _promise: DiskPromise,
@@ -97,12 +98,13 @@ pub struct StorageRoom {
 }
 
 impl StorageRoom {
-    /// Whether it is room for a file: what goes into the job log has none there.
+    /// Returns whether the reservation is for a file. Output that goes into the job log has no charge.
     pub fn is_charged(&self) -> bool {
         self.charge.is_some()
     }
 
-    /// The bytes are written: from now on the disk itself counts them, and this does for their namespace.
+    /// Releases the disk reservation once the bytes are written. Returns the charge, which keeps counting them against
+    /// their namespace.
     pub fn written(self) -> Option<Charge> {
         self.charge
     }
@@ -122,7 +124,7 @@ impl Quotas {
 impl LedgerState {
     fn account(&mut self, namespace: &Namespace) -> &Account {
         if !self.accounts.contains_key(namespace) {
-            // Namespaces come and go: those that store nothing any more make room for the new one.
+            // Drop the accounts of namespaces that store nothing, so that the map does not grow without bound.
             self.accounts.retain(|_, account| account.is_charged());
             let all = ByteBudget::new("limits.disk_free_min_bytes", u64::MAX);
             let kinds = StoredKind::ALL.map(|kind| all.part(kind.limit(), self.quotas.max(namespace, kind)));
@@ -133,7 +135,7 @@ impl LedgerState {
 }
 
 impl ByteLedger {
-    /// An empty ledger.
+    /// Creates an empty ledger.
     pub fn new(disk: DiskWatch, limits: &LimitsConfig, namespaces: &BTreeMap<Namespace, NamespaceQuota>) -> Self {
         let ledger = Self { disk, memory: Arc::new(MemoryLedger::from(limits)), inner: Mutex::default() };
         ledger.set_quotas(limits, namespaces);
@@ -152,7 +154,7 @@ impl ByteLedger {
         &self.memory
     }
 
-    /// From now on namespaces may store so much. What they have stays.
+    /// Sets the quotas of all namespaces. Bytes already stored stay, even beyond a new quota.
     pub fn set_quotas(&self, limits: &LimitsConfig, namespaces: &BTreeMap<Namespace, NamespaceQuota>) {
         let LedgerState { quotas, accounts, .. } = &mut *self.lock();
         let unnamed =
@@ -165,8 +167,9 @@ impl ByteLedger {
         }
     }
 
-    /// Takes room for bytes of a namespace, before they are fetched and written. Errors: [`Code::NamespaceStorage`]
-    /// over the quota; [`Code::DiskFull`] where only the disk has no room, which passes.
+    /// Reserves space for a namespace's bytes, before they are fetched and written. Fails with
+    /// [`Code::NamespaceStorage`] over the quota, and with the transient [`Code::DiskFull`] if only the disk lacks
+    /// space.
     pub fn room(&self, namespace: &Namespace, kind: StoredKind, bytes: u64) -> Result<StorageRoom, ServiceError> {
         let mut inner = self.lock();
         let account = inner.account(namespace);
@@ -186,7 +189,7 @@ impl ByteLedger {
         Ok(StorageRoom { _promise: promise, charge: Some(charge) })
     }
 
-    /// Counts what was there when the master was started, whatever the quota is now.
+    /// Charges bytes that are already stored, such as those found at start-up, regardless of the quota.
     pub fn found(&self, namespace: &Namespace, kind: StoredKind, bytes: u64) -> Option<Charge> {
         let mut inner = self.lock();
         let budget = &inner.account(namespace).kinds[kind as usize];
@@ -197,7 +200,7 @@ impl ByteLedger {
         charge.ok()
     }
 
-    /// Bytes of a job's results are in its file: they count until that is removed.
+    /// Adds a charge for bytes written to a job's result file. It lasts until the file is removed.
     pub fn results_written(&self, job: JobId, charge: Charge) {
         match self.lock().results.entry(job) {
             Entry::Occupied(mut file) => file.get_mut().absorb(charge),
@@ -205,14 +208,14 @@ impl ByteLedger {
         }
     }
 
-    /// The file of a job's results was cut to this length.
+    /// Shrinks the charge of a job's result file, which was truncated to `bytes`.
     pub fn results_cut(&self, job: JobId, bytes: u64) {
         if let Some(file) = self.lock().results.get_mut(&job) {
             file.shrink_to(bytes);
         }
     }
 
-    /// The results of a job take so many bytes, whatever was counted before.
+    /// Replaces the charge of a job's results by `bytes`, regardless of the quota.
     pub fn results_found(&self, job: JobId, namespace: &Namespace, bytes: u64) {
         self.results_removed(job);
         if let Some(charge) = self.found(namespace, StoredKind::Results, bytes) {
@@ -220,26 +223,26 @@ impl ByteLedger {
         }
     }
 
-    /// The file of a job's results is gone.
+    /// Releases the charge of a job's removed result file.
     pub fn results_removed(&self, job: JobId) {
         self.lock().results.remove(&job);
     }
 
-    /// Whether there is room for a large record of the job log. Errors: as [`Self::room`].
+    /// Checks that there is space for a large record of the job log. Fails like [`Self::room`].
     pub fn check_record(&self, namespace: &Namespace, bytes: u64) -> Result<(), ServiceError> {
         let _charged = self.room(namespace, StoredKind::Results, bytes)?;
         self.disk.promise((RECORD_COPIES - 1) * bytes, 0).map(drop)
     }
 
-    /// A job's records in the job log take so many bytes, whatever was counted before; they count until it is forgotten.
-    /// As much room is kept for the copy that the log makes when it compacts them.
+    /// Replaces the charge of a job's records in the job log by `bytes`, until the job is forgotten. Also reserves that
+    /// much disk space for the copy that compaction makes.
     pub fn document_found(&self, job: JobId, namespace: &Namespace, bytes: u64) {
         self.document_removed(job);
         let charge = self.found(namespace, StoredKind::Results, bytes);
         self.lock().documents.insert(job, StorageRoom { _promise: self.disk.set_aside(bytes), charge });
     }
 
-    /// The bytes of such a record; 0 for one that is too small to count.
+    /// Returns the bytes charged for a job's records in the job log, or 0 if they are too small to count.
     pub fn document_bytes(&self, job: JobId) -> u64 {
         self.lock().documents.get(&job).and_then(|room| room.charge.as_ref()).map_or(0, Charge::bytes)
     }
@@ -248,12 +251,12 @@ impl ByteLedger {
         self.lock().documents.remove(&job);
     }
 
-    /// The jobs that have one.
+    /// Returns the jobs whose records in the job log are charged.
     pub fn documents(&self) -> Vec<JobId> {
         self.lock().documents.keys().copied().collect()
     }
 
-    /// A schedule is in the job log: it counts until it is removed.
+    /// Keeps the charge of a recorded schedule until the schedule is removed.
     pub fn schedule_added(&self, schedule: ScheduleId, namespace: Namespace, charge: Charge) {
         self.lock().schedules.entry(schedule).or_insert((namespace, charge));
     }
@@ -268,7 +271,7 @@ impl ByteLedger {
         seen.map(|(schedule, _)| *schedule).collect()
     }
 
-    /// Bytes that each namespace stores, in the order of [`StoredKind::ALL`].
+    /// Returns the bytes that each namespace stores, in the order of [`StoredKind::ALL`].
     pub fn stored(&self) -> Vec<(Namespace, [u64; StoredKind::ALL.len()])> {
         let inner = self.lock();
         let accounts = inner.accounts.iter();
@@ -277,7 +280,7 @@ impl ByteLedger {
 }
 
 impl Default for ByteLedger {
-    /// The ledger of an embedded master, which stores nothing.
+    /// Returns the ledger of an embedded master, which stores nothing.
     fn default() -> Self {
         let ledger = Self::new(DiskWatch::default(), &LimitsConfig::default(), &BTreeMap::new());
         Self { memory: Arc::default(), ..ledger }
@@ -289,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namespace_keeps_to_its_quota_and_what_was_found_counts() {
+    fn namespace_quota_covers_existing_bytes() {
         let [small, other] = ["small", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
         let quota = |bytes| NamespaceQuota { result_bytes_max: Some(bytes), ..NamespaceQuota::default() };
         let limits = LimitsConfig { namespace_upload_bytes_max: 50, ..LimitsConfig::default() };

@@ -58,13 +58,13 @@ use sequencer::{Decided, GroupCommit, Immediate, Observer, Sequencer, State, uni
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-/// Bytes of commands that may wait to be written; clients that bring more are told to try again.
+/// Limit on the bytes of commands waiting to be written. Beyond it, clients must retry.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// With a number, the name of a further master's folder in that of the first, where `quipu up` keeps several.
+/// Name prefix of the data directories of additional masters, which `quipu up` numbers and keeps in the first one's.
 pub const FURTHER_MASTER: &str = "master-";
 
-/// The paths in a data folder.
+/// The paths in a data directory.
 #[derive(Clone, Debug)]
 pub struct Layout {
     pub data_dir: PathBuf,
@@ -75,14 +75,14 @@ impl Layout {
         Self { data_dir: data_dir.into() }
     }
 
-    /// Whether something in a data folder is a master's, by its name.
+    /// Returns whether the entry `name` of a data directory belongs to a master.
     fn has(name: &str) -> bool {
         let names = ["store", "results", "uploads", "lock", "secret"];
         let prefixes = ["audit.ndjson", backup::STAGING_PREFIX, backup::LINKS_PREFIX, FURTHER_MASTER];
         names.contains(&name) || prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 
-    /// The store: tables, format, mark.
+    /// Returns the directory of the tables, the format file and the high-water mark.
     pub fn store(&self) -> PathBuf {
         self.data_dir.join("store")
     }
@@ -91,12 +91,12 @@ impl Layout {
         self.store().join("acknowledged")
     }
 
-    /// How many promises this master has given to others; beside [`Self::mark`].
+    /// Returns the file beside [`Self::mark`] that counts this master's promises to other masters.
     pub fn promises(&self) -> PathBuf {
         self.store().join("promised")
     }
 
-    /// Files of results, one for each job.
+    /// Returns the directory of result files, one per job.
     pub fn results(&self) -> PathBuf {
         self.data_dir.join("results")
     }
@@ -105,7 +105,7 @@ impl Layout {
         self.data_dir.join("audit.ndjson")
     }
 
-    /// Uploaded tables, by digest.
+    /// Returns the directory of uploaded tables, which are named by digest.
     pub fn uploads(&self) -> PathBuf {
         self.data_dir.join("uploads")
     }
@@ -115,11 +115,11 @@ pub struct Store {
     kv: Arc<dyn Kv>,
     disk: Option<Arc<DiskKv>>,
     id: uuid::Uuid,
-    /// Whether it follows a log of its own, and so keeps its id.
+    /// Whether the log is not replicated, so that `id` never changes.
     is_alone: bool,
     replicas: OnceLock<Weak<dyn BlobReplicas>>,
     sequencer: Box<dyn Sequencer>,
-    /// Last, so that the lock is released after the tables are closed.
+    /// Declared last, so that the lock is released after the tables are closed.
     _lock: Option<FolderLock>,
 }
 
@@ -131,13 +131,13 @@ pub struct Opened {
     disk: Option<Arc<DiskKv>>,
     meta: Meta,
     mark: Option<HighWater>,
-    /// The number of acknowledged commands, as the mark has it.
+    /// The number of acknowledged commands, according to the high-water mark.
     acknowledged: u64,
     lock: Option<FolderLock>,
     metrics: StoreMetrics,
-    /// Commits wait while it is full.
+    /// The disk's free space. Commits wait while the disk is full.
     room: DiskWatch,
-    /// Unix time of this machine.
+    /// Returns the system's Unix time in milliseconds.
     machine_ms: Box<dyn Fn() -> u64 + Send + Sync>,
 }
 
@@ -163,8 +163,8 @@ impl Opened {
         }
     }
 
-    /// Opens the store of a data folder, and creates it where there is none. Fails where the folder is in use, damaged,
-    /// or of another version.
+    /// Opens the store of a data directory, creating it if necessary. Fails if the directory is in use, damaged, or of
+    /// another version.
     pub fn on_disk(data_dir: &Path) -> Result<Self, StoreError> {
         let opened = Self::on_disk_unchecked(data_dir)?.checked(data_dir)?;
         migrate::assign_upload_owners(&opened, &Layout::new(data_dir))?;
@@ -180,7 +180,7 @@ impl Opened {
         Self::on_disk_unchecked(data_dir)
     }
 
-    /// Like [`Self::on_disk`] without the check of [`Self::checked`].
+    /// Opens a store like [`Self::on_disk`], but without the check of [`Self::checked`].
     fn on_disk_unchecked(data_dir: &Path) -> Result<Self, StoreError> {
         let layout = Layout::new(data_dir);
         let lock = FolderLock::take(data_dir)?;
@@ -192,7 +192,7 @@ impl Opened {
         }
         let disk = Arc::new(DiskKv::open(&layout.store())?);
         let (mark, acknowledged) = HighWater::open(layout.mark())?;
-        // A commit is lost if the name of its folder is not durable.
+        // A commit is lost unless the entries of its directories are durable.
         for folder in [&layout.store(), data_dir, data_dir.parent().unwrap_or(data_dir)] {
             let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
             files::sync_folder(folder).map_err(|error| StoreError::io("sync a directory", folder, error))?;
@@ -217,10 +217,13 @@ impl Opened {
         Ok(self)
     }
 
-    /// Refuses a master that has lost what it has promised the others with whom it shares its log: nobody but them has it.
+    /// Refuses a replicated store that has lost promises made to other masters, which alone have the lost state.
     fn check_promises(&self, data_dir: &Path) -> Result<(), StoreError> {
         let path = Layout::new(data_dir).promises();
-        let Some(disk) = self.disk.as_ref().filter(|_| path.exists()) else { return Ok(()) };
+        let Some(disk) = &self.disk else { return Ok(()) };
+        if !path.exists() {
+            return Ok(());
+        }
         let ((_, promised), found) = (HighWater::open(path)?, shared::promises(&**disk)?);
         if found < promised {
             return Err(StoreError::Forgotten { path: data_dir.to_owned(), found, promised });
@@ -228,14 +231,14 @@ impl Opened {
         Ok(())
     }
 
-    /// Wraps its tables, for tests that count or break accesses.
+    /// Wraps the tables, for tests that count accesses or inject failures.
     #[doc(hidden)]
     pub fn through(mut self, through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>) -> Self {
         self.kv = through(self.kv);
         self
     }
 
-    /// Goes by another clock than the machine's.
+    /// Replaces the system clock, for tests.
     #[doc(hidden)]
     pub fn by_clock(mut self, machine_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         self.machine_ms = Box::new(machine_ms);
@@ -247,18 +250,18 @@ impl Opened {
         self
     }
 
-    /// Lets commits wait while this disk is full.
+    /// Makes commits wait while the watched disk is full.
     pub fn waiting_for(mut self, room: DiskWatch) -> Self {
         self.room = room;
         self
     }
 
-    /// Whether it follows a log that several masters share, and must not go on without them.
+    /// Returns whether the log is replicated, so that this master must not run without the others.
     pub fn is_shared(&self) -> Result<bool, StoreError> {
         Ok(self.disk.as_ref().map_or(Ok(0), |disk| shared::promises(&**disk))? > 0)
     }
 
-    /// Starts to take commands; `observer` is called with every change. Fails where the thread can't be started.
+    /// Starts accepting commands, and calls `observer` with every change. Fails if the commit thread cannot be started.
     pub fn start(self, observer: Observer) -> Result<Store, StoreError> {
         let Self { kv, disk, meta, mark, acknowledged: _, lock, metrics, room, machine_ms } = self;
         let state = State { kv: Arc::clone(&kv), meta, machine_ms, mark, observer, metrics, disk: room };
@@ -274,27 +277,24 @@ impl Opened {
 }
 
 impl Store {
-    /// The id that tells it from other stores. All masters of one log have the same, which a new one takes over with their state.
+    /// Returns the store's unique id. All masters of one log share it, and a new master adopts it with their state.
     pub fn id(&self) -> uuid::Uuid {
-        match self.is_alone {
-            true => self.id,
-            false => self.meta().ok().flatten().map_or(self.id, |meta| meta.id),
-        }
+        if self.is_alone { self.id } else { self.meta().ok().flatten().map_or(self.id, |meta| meta.id) }
     }
 
-    /// Wraps its sequencer, for tests that refuse commands.
+    /// Wraps the sequencer, for tests that refuse commands.
     #[doc(hidden)]
     pub fn through(mut self, through: impl FnOnce(Box<dyn Sequencer>) -> Box<dyn Sequencer>) -> Self {
         self.sequencer = through(self.sequencer);
         self
     }
 
-    /// Whether it follows a log that several masters share.
+    /// Returns whether the log is replicated among several masters.
     pub fn is_shared(&self) -> bool {
         !self.is_alone
     }
 
-    /// Where outputs and uploads are kept beside this master's disk, if anywhere.
+    /// Returns the replicas of outputs and uploads outside this master's disk, if any.
     pub fn replicas(&self) -> Option<Arc<dyn BlobReplicas>> {
         self.replicas.get()?.upgrade()
     }
@@ -303,22 +303,22 @@ impl Store {
         self.replicas.get_or_init(|| replicas);
     }
 
-    /// Returns once most masters have confirmed that this one still leads, and it has applied all that they have decided. What
-    /// is read after that is the present, and what is done after that outside the log is not the act of a leader that was
-    /// deposed before. Fails with [`StoreError::NotLeader`].
+    /// Waits until a quorum has confirmed that this master still leads, and it has applied every committed command.
+    /// Later reads are then current, and later actions outside the log do not come from an already deposed leader.
+    /// Fails with [`StoreError::NotLeader`].
     pub async fn confirm_lead(&self) -> Result<(), StoreError> {
         self.sequencer.confirm_lead().await
     }
 
-    /// From now on commands are refused that need more than this [`FEATURE_LEVEL`](wire::FEATURE_LEVEL).
+    /// Refuses later commands that need a [`FEATURE_LEVEL`](wire::FEATURE_LEVEL) above `level`.
     pub fn limit_features(&self, level: u32) {
         self.sequencer.limit_features(level);
     }
 
-    /// Whether a partial is to be recorded as an [`OutputRecord::Run`](record::OutputRecord::Run), where those
-    /// of its job take `job_bytes` so far: small ones may add up to many groups.
+    /// Returns whether to record a partial as an [`OutputRecord::Run`](record::OutputRecord::Run). `job_bytes` is the
+    /// size of the job's partials so far, since small ones may add up to many groups.
     pub fn takes_as_run(&self, partial: &[u8], job_bytes: u64) -> bool {
-        /// Above what piles up of a job with few groups before the dispatcher compacts it.
+        /// More than a job with few groups accumulates before the dispatcher compacts it.
         const MERGED_BYTES_MAX: u64 = 24 << 20;
         (partial.len() > apply::UNMERGED_BYTES_MAX || job_bytes > MERGED_BYTES_MAX)
             && quipu_calc::reduce::JobReducers::has_groups(partial)
@@ -326,24 +326,24 @@ impl Store {
             && self.sequencer.feature_level() >= wire::RUNS_LEVEL
     }
 
-    /// Whether a result may be [`ResultHead::Pieces`](record::ResultHead::Pieces).
+    /// Returns whether a result may be [`ResultHead::Pieces`](record::ResultHead::Pieces).
     pub fn takes_pieces(&self) -> bool {
         self.is_durable() && self.sequencer.feature_level() >= wire::PIECES_LEVEL
     }
 
-    /// Fails while a master of the cluster cannot plan a job at its start, follow a schedule that waits for another, or
-    /// replace the rows of a job by their sorted pieces.
+    /// Fails while some master is too old to plan a job at its start, to follow a schedule that waits for another, or
+    /// to replace the rows of a job by their sorted chunks.
     pub fn check_planning(&self) -> Result<(), StoreError> {
         let (needed, agreed) = (wire::PLANNING_LEVEL, self.sequencer.feature_level());
         if agreed < needed { Err(StoreError::OlderMaster { needed, agreed }) } else { Ok(()) }
     }
 
-    /// Whether anything was ever done in it.
+    /// Returns whether any command was ever applied.
     pub fn has_jobs(&self) -> Result<bool, StoreError> {
         Ok(self.meta()?.is_some_and(|meta| meta.last_applied > 0))
     }
 
-    /// Whether it outlives the process.
+    /// Returns whether the store outlives the process.
     pub fn is_durable(&self) -> bool {
         self.disk.is_some()
     }
@@ -353,28 +353,28 @@ impl Store {
         self.sequencer.propose(commands, decided);
     }
 
-    /// Proposes commands and waits for their outcomes. Fails where the store has stopped.
+    /// Proposes commands and waits for their outcomes. Fails if the store has stopped.
     pub async fn decide(&self, commands: Vec<Command>) -> Result<Vec<CommandOutcome>, StoreError> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.propose(
             commands,
             Box::new(move |decided| {
-                // The caller may be gone; the commands are valid all the same.
+                // The caller may be gone, but the commands remain valid.
                 let _ = sender.send(decided);
             }),
         );
         receiver.await.unwrap_or_else(|_| Err(StoreError::Stopped("its thread ended".into())))
     }
 
-    /// The same on a thread that may block.
+    /// Proposes commands like [`Self::decide`], but blocks the thread.
     pub fn decide_blocking(&self, commands: Vec<Command>) -> Result<Vec<CommandOutcome>, StoreError> {
         let (sender, decided) = std::sync::mpsc::sync_channel(1);
         self.propose(commands, Box::new(move |outcomes| drop(sender.send(outcomes))));
         decided.recv().unwrap_or_else(|_| Err(StoreError::Stopped("its thread ended".into())))
     }
 
-    /// Whether clients may propose more; the master's own commands are limited by credits and need not ask. Fails with
-    /// [`StoreError::Busy`], or with the reason why the store has stopped.
+    /// Checks that clients may propose more commands. The master's own are limited by credits and skip this check.
+    /// Fails with [`StoreError::Busy`], or with the reason why the store has stopped.
     pub fn check_room(&self) -> Result<(), StoreError> {
         if let Some(failure) = self.sequencer.failure() {
             return Err(failure);
@@ -385,23 +385,23 @@ impl Store {
         }
     }
 
-    /// Bytes of commands that are not decided yet.
+    /// Returns the bytes of commands that are not decided yet.
     pub fn waiting_bytes(&self) -> usize {
         self.sequencer.waiting_bytes()
     }
 
-    /// Somebody waits for room on the disk: begins to win back that of removed records.
+    /// Starts to reclaim the disk space of removed records, because a writer is waiting for space.
     pub fn free_room(&self) {
         self.disk.iter().for_each(|disk| disk.collect_garbage(true));
     }
 
-    /// Its size on the disk; `None` in memory, or where it can't be measured.
+    /// Returns the store's size on disk, or `None` if it is in memory or cannot be measured.
     pub fn disk_use(&self) -> Option<DiskUse> {
         let disk = self.disk.as_ref()?;
         Some(DiskUse { bytes: disk.disk_bytes().ok()?, journal_bytes: disk.journal_bytes().ok()? })
     }
 
-    /// Why the store has stopped, if it has.
+    /// Returns the reason why the store has stopped, if it has.
     pub fn failure(&self) -> Option<StoreError> {
         self.sequencer.failure()
     }

@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// One namespace gets at most this part of the memory for bodies and jobs, so that it leaves some to others.
+/// A namespace gets at most the memory for bodies and jobs divided by this, so that some is left for others.
 const NAMESPACE_PART: u64 = 2;
-/// The unit in which outputs take their memory.
+/// Bytes of output memory per semaphore permit.
 const PERMIT_BYTES: u64 = 1 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,14 +55,14 @@ type Account = [Arc<ByteBudget>; HeldKind::ALL.len()];
 #[derive(Debug)]
 pub struct MemoryLedger {
     all: Account,
-    /// Callers who see all namespaces have one together.
+    /// Accounts by namespace. Callers with access to all namespaces share the key `None`.
     accounts: Mutex<BTreeMap<Option<Namespace>, Account>>,
-    /// Gives outputs their memory in the order in which they ask.
+    /// Grants memory to outputs in the order of their requests.
     outputs: Arc<Semaphore>,
     output_permits: u32,
 }
 
-/// Memory for an output, until it is dropped.
+/// A reservation of memory for an output, released on drop.
 #[derive(Debug)]
 pub struct OutputRoom {
     _permits: Option<OwnedSemaphorePermit>,
@@ -70,12 +70,12 @@ pub struct OutputRoom {
 }
 
 impl MemoryLedger {
-    /// A ledger with so many bytes for each kind, in the order of [`HeldKind::ALL`].
+    /// Creates a ledger with `max` bytes for each kind, in the order of [`HeldKind::ALL`].
     pub fn new(max: [u64; HeldKind::ALL.len()]) -> Self {
         let permits = (max[HeldKind::Outputs as usize] / PERMIT_BYTES)
             .clamp(1, (Semaphore::MAX_PERMITS as u64).min(u32::MAX.into()));
         let all = HeldKind::ALL.map(|kind| match kind {
-            // Their permits hold them to it; one that is larger than all of it comes alone.
+            // The semaphore limits outputs instead. An output larger than the limit takes all permits.
             HeldKind::Outputs => ByteBudget::new(kind.limit(), u64::MAX),
             kind => ByteBudget::new(kind.limit(), max[kind as usize]),
         });
@@ -91,14 +91,14 @@ impl MemoryLedger {
         self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The budget of a namespace; without one, that of callers who see all of them.
+    /// Returns the budget of a namespace or, for `None`, that of callers with access to all namespaces.
     pub fn budget(&self, kind: HeldKind, namespace: Option<&Namespace>) -> Arc<ByteBudget> {
         let mut accounts = self.lock();
         let owner = namespace.cloned();
         if let Some(account) = accounts.get(&owner) {
             return Arc::clone(&account[kind as usize]);
         }
-        // Namespaces come and go: those that hold nothing any more make room for the new one.
+        // Drop the accounts of namespaces that hold nothing, so that the map does not grow without bound.
         accounts.retain(|_, account| account.iter().any(|budget| Arc::strong_count(budget) > 1));
         let account = HeldKind::ALL.map(|kind| {
             let all = &self.all[kind as usize];
@@ -110,7 +110,7 @@ impl MemoryLedger {
         budget
     }
 
-    /// Sets the bytes of a kind, before anything is charged.
+    /// Sets the limit of a kind. Call this before anything is charged.
     pub fn set_max(&self, kind: HeldKind, max: u64) {
         self.all[kind as usize].set_max(max);
     }
@@ -120,7 +120,7 @@ impl MemoryLedger {
         self.budget(kind, namespace).charge(bytes)
     }
 
-    /// Memory for an output that is about to be fetched; waits for those before it.
+    /// Reserves memory for an output that is about to be fetched, after all earlier requests.
     pub async fn output(&self, namespace: &Namespace, bytes: u64) -> OutputRoom {
         let permits = u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX).min(self.output_permits);
         // The semaphore is never closed.
@@ -128,7 +128,8 @@ impl MemoryLedger {
         OutputRoom { _permits: permits, _charge: self.charge(HeldKind::Outputs, Some(namespace), bytes).ok() }
     }
 
-    /// Bytes that each namespace holds, in the order of [`HeldKind::ALL`]; without a name, callers of all of them.
+    /// Returns the bytes that each namespace holds, in the order of [`HeldKind::ALL`]. `None` stands for callers with
+    /// access to all namespaces.
     pub fn held(&self) -> Vec<(Option<Namespace>, [u64; HeldKind::ALL.len()])> {
         let accounts = self.lock();
         accounts.iter().map(|(name, account)| (name.clone(), account.each_ref().map(|budget| budget.used()))).collect()
@@ -142,13 +143,13 @@ impl From<&LimitsConfig> for MemoryLedger {
 }
 
 impl Default for MemoryLedger {
-    /// The ledger of an embedded master: its only client is its own process.
+    /// Returns the unlimited ledger of an embedded master, whose only client is its own process.
     fn default() -> Self {
         Self::new([u64::MAX; HeldKind::ALL.len()])
     }
 }
 
-/// Bytes that keep their charge until their last copy is dropped.
+/// Wraps `bytes` so that `charge` is held until their last copy is dropped.
 pub fn charged_bytes(bytes: Bytes, charge: Charge) -> Bytes {
     struct Charged(Bytes, #[expect(dead_code, reason = "it is held, not read")] Charge);
     impl AsRef<[u8]> for Charged {
@@ -165,7 +166,7 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn namespace_leaves_memory_to_others_and_is_forgotten_when_it_holds_nothing() {
+    fn namespace_gets_at_most_half_of_memory() {
         let ledger = MemoryLedger::new([100, 0, 100]);
         let [greedy, other] = ["greedy", "other"].map(|name| name.parse::<Namespace>().expect("a name"));
         let bodies = |namespace, bytes| ledger.charge(HeldKind::Bodies, namespace, bytes);
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn outputs_get_memory_in_their_order_and_one_that_is_larger_comes_alone() {
+    fn outputs_get_memory_in_request_order() {
         let ledger = MemoryLedger::new([0, 10 * PERMIT_BYTES, 0]);
         let namespace = Namespace::default();
         let output = |permits| ledger.output(&namespace, permits * PERMIT_BYTES);

@@ -31,7 +31,7 @@ pub struct Progress {
     pub partial: Option<Bytes>,
     /// Shards whose partials are in [`Table::Shards`] until they are merged.
     pub unmerged: u32,
-    /// Set from the first [`OutputRecord::Run`] of a pass on. Other records end before it.
+    /// Set from the first [`OutputRecord::Run`] of a pass onwards. If `None`, the field is not stored.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "runs_at_end")]
     pub runs: Option<StoredRuns>,
 }
@@ -51,19 +51,19 @@ fn runs_at_end<'de, D: Deserializer<'de>>(from: D) -> Result<Option<StoredRuns>,
 
 /// The state of a job whose partials are too large to merge in the store, where every other command would wait.
 ///
-/// The dispatcher merges them on another thread, and periodically records the result as a *checkpoint*, in pieces that
-/// interleave with other commands. With its last piece a checkpoint replaces the previous one and the partials of its
+/// The dispatcher merges them on another thread, and periodically records the result as a *checkpoint*, in chunks that
+/// interleave with other commands. With its last chunk a checkpoint replaces the previous one and the partials of its
 /// rows; until then it is ignored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredRuns {
     pub present: Checkpoint,
-    /// The incomplete checkpoint. Its pieces directly follow those of `present`.
+    /// The incomplete checkpoint. Its chunks directly follow those of `present`.
     pub coming: Checkpoint,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// Rows are only added during a pass, so two checkpoints with the same count are equal.
+    /// Number of rows covered. Rows are only added during a pass, so two checkpoints with the same count are equal.
     pub rows: u64,
     pub pieces: Range<PieceId>,
 }
@@ -79,7 +79,8 @@ impl Checkpoint {
 }
 
 impl Progress {
-    /// Returns true if the record of [`Table::Shards`] at this position is a shard, or a piece of the present checkpoint.
+    /// Returns whether the record of [`Table::Shards`] at this position is a shard, or a chunk of the current
+    /// checkpoint.
     pub fn counts(&self, position: u64) -> bool {
         match ShardKey::at(position) {
             ShardKey::Shard { .. } => true,
@@ -87,7 +88,7 @@ impl Progress {
         }
     }
 
-    /// How many passes over the rows came before this one.
+    /// Returns the number of passes over the rows before the current one.
     pub fn pass(&self) -> u8 {
         self.partial.as_deref().map_or(0, JobReducers::pass_of)
     }
@@ -123,12 +124,12 @@ impl Progress {
         true
     }
 
-    /// All rows are to be done again, by shards with new ids.
+    /// Starts a new pass, in which all rows run again in shards with new ids.
     pub fn begin_pass(&mut self) {
         *self = Self { shards: self.shards, next_shard: self.next_shard, ..Self::default() };
     }
 
-    /// Takes back a shard without failed rows, whose output is lost.
+    /// Reverts the completion of a shard whose output is lost. The shard must have no failed rows.
     pub fn take_back(&mut self, first_row: u64, end_row: u64) {
         let left = |&(first, end): &(u64, u64)| [(first, end.min(first_row)), (first.max(end_row), end)];
         self.ranges = self.ranges.iter().flat_map(left).filter(|(first, end)| first < end).collect();
@@ -150,8 +151,8 @@ impl Progress {
     }
 }
 
-/// Merges the partial of one more shard, in its form for the wire. Merging is exact, so the order does not matter.
-/// Fails where the bytes are no partial, or belong to other reductions.
+/// Merges one more serialised partial into `merged`. Merging is exact, so the order does not matter. Fails if the bytes
+/// are not a partial, or belong to other reductions.
 pub fn merge_partial(merged: &mut Option<JobReducers>, bytes: &[u8]) -> Result<(), ReduceError> {
     let partial = JobReducers::from_bytes(bytes)?;
     match merged {
@@ -172,7 +173,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_are_disjoint_and_as_few_as_can_be(order in proptest::sample::subsequence((0..64_u64).collect::<Vec<_>>(), 0..64)) {
+        fn adjacent_ranges_are_merged(order in proptest::sample::subsequence((0..64_u64).collect::<Vec<_>>(), 0..64)) {
             let mut progress = Progress::default();
             let mut rows = std::collections::BTreeSet::new();
             for row in order.into_iter().map(|n| (n * 37) % 64) {
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_a_lost_shard_are_not_done() {
+    fn lost_shard_rows_are_reverted() {
         let mut progress = Progress { ranges: vec![(0, 10), (20, 30)], shards: 4, ..Progress::default() };
         for (shard, left) in [
             ((3, 5), vec![(0, 3), (5, 10), (20, 30)]),
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_counts_once() {
+    fn shard_is_counted_once() {
         let errors = (4..9).map(|row| RowError::new(row, Code::IntOverflow, "m")).collect();
         let (output, place) = (OutputRecord::Partial(Bytes::new()), None);
         let (job, epoch, shard) = (JobId(1), Epoch(1), ShardId(7));

@@ -20,7 +20,7 @@ const ABOVE_ALL: [u8; 9] = [0xff; 9];
 pub trait Reads {
     fn kv(&self) -> &dyn Kv;
 
-    /// The store's head; `None` before the first command.
+    /// Returns the store's head, or `None` before the first command.
     fn meta(&self) -> Result<Option<Meta>, StoreError> {
         read(self.kv(), Table::Meta, META_KEY)
     }
@@ -46,7 +46,7 @@ pub trait Reads {
         read(self.kv(), Table::Results, &job_key(job))
     }
 
-    /// The jobs whose records of results are longer than `bytes_min`, with these lengths.
+    /// Returns the jobs whose result records are longer than `bytes_min`, with those lengths.
     fn result_lengths(&self, bytes_min: usize) -> Result<Vec<(JobId, u64)>, StoreError> {
         let mut lengths = Vec::new();
         self.kv().scan(Table::Results, &[], &ABOVE_ALL, &mut |key, value| {
@@ -56,7 +56,7 @@ pub trait Reads {
         Ok(lengths)
     }
 
-    /// The jobs with partials that the store does not merge, and the bytes of these.
+    /// Returns the jobs with partials that the store does not merge, with the bytes of those partials.
     fn run_lengths(&self) -> Result<Vec<(JobId, u64)>, StoreError> {
         let mut lengths = Vec::new();
         self.kv().scan(Table::Progress, &[], &ABOVE_ALL, &mut |key, value| {
@@ -78,8 +78,8 @@ pub trait Reads {
         Ok(record.map(|record| record.output))
     }
 
-    /// Calls `each` with a job's recorded shards and their first rows, in row order, until it returns false.
-    /// The pieces of its checkpoints follow; [`ShardKey::at`] tells them apart.
+    /// Calls `each` with a job's recorded shards and their first rows, in row order, until it returns false. The chunks
+    /// of its checkpoints follow; [`ShardKey::at`] tells them apart.
     fn shards(&self, job: JobId, each: &mut dyn FnMut(u64, ShardRecord) -> bool) -> Result<(), StoreError> {
         let (from, to) = ShardKey::bounds(job);
         self.kv().scan(Table::Shards, &from, &to, &mut |key, value| {
@@ -87,7 +87,7 @@ pub trait Reads {
         })
     }
 
-    /// Where this master has a job's outputs in the file, by first row.
+    /// Returns the offsets of a job's outputs in this master's result file, by first row.
     fn places(&self, job: JobId) -> Result<BTreeMap<u64, PlaceRecord>, StoreError> {
         let (mut places, from, to) = (BTreeMap::new(), pair_key(job, 0), job_key(JobId(job.0 + 1)));
         self.kv().scan(Table::Places, &from, &to, &mut |key, value| {
@@ -117,7 +117,7 @@ pub trait Reads {
         Ok(schedules)
     }
 
-    /// The paused namespaces, and whether the whole queue is paused.
+    /// Returns the paused namespaces, and whether the whole queue is paused.
     fn pauses(&self) -> Result<(BTreeSet<Namespace>, bool), StoreError> {
         let (mut namespaces, mut is_all) = (BTreeSet::new(), false);
         self.kv().scan(Table::Pauses, &[], &ABOVE_ALL, &mut |key, _| {
@@ -128,18 +128,18 @@ pub trait Reads {
         Ok((namespaces, is_all))
     }
 
-    /// The mounts on which workers have written datasets, oldest first.
+    /// Returns the mounts on which workers have written datasets, oldest first.
     fn mounts(&self) -> Result<Vec<MountRecord>, StoreError> {
         Ok(read(self.kv(), Table::Pauses, MOUNTS_KEY)?.unwrap_or_default())
     }
 
-    /// The URL that is to be told of a job's end.
+    /// Returns the URL of a job's pending webhook.
     fn notice(&self, job: JobId) -> Result<Option<String>, StoreError> {
         let record: Option<NoticeRecord> = read(self.kv(), Table::Notices, &job_key(job))?;
         Ok(record.map(|record| record.url))
     }
 
-    /// Calls `each` with the jobs after this one that have such a URL.
+    /// Calls `each` with every job after `after` that has a pending webhook.
     fn notices(&self, after: JobId, each: &mut dyn FnMut(JobId)) -> Result<(), StoreError> {
         self.kv().scan(Table::Notices, &job_key(JobId(after.0 + 1)), &ABOVE_ALL, &mut |key, _| {
             each(JobId(last_number(key)));
@@ -173,18 +173,18 @@ pub trait Reads {
         Ok(tokens)
     }
 
-    /// Whether a session of a browser was ended.
+    /// Returns whether a browser session was logged out.
     fn has_logged_out(&self, session: SessionId) -> Result<bool, StoreError> {
         Ok(self.kv().get(Table::Logouts, &session.key())?.is_some())
     }
 
-    /// A worker without the secret, if it belongs to the cluster.
+    /// Returns the record of a worker that joined with a token, if it is still a member.
     fn joined_worker(&self, node_id: &NodeId) -> Result<Option<JoinedRecord>, StoreError> {
         read(self.kv(), Table::JoinedWorkers, node_id.as_str().as_bytes())
     }
 }
 
-/// The functions of every namespace.
+/// Returns the functions of every namespace.
 pub fn functions(kv: &dyn Kv) -> Result<Vec<FunctionRecord>, StoreError> {
     let mut functions = Vec::new();
     kv.scan(Table::Functions, &[], &[0xff], &mut |_, value| {

@@ -1,5 +1,5 @@
-//! The stored records. Their format belongs to the store: types that clients also see have a separate stored form in
-//! [`form`], so a change to such a type does not compile here until its stored form is decided. Ids are stored as
+//! The stored records. Their format belongs to the store: types that clients also see have a separate stored
+//! representation in [`form`], so a change to such a type does not compile until that is updated. Ids are stored as
 //! numbers and namespaces as names. Each record starts with its format version; `tests/golden.txt` pins the bytes.
 
 use super::StoreError;
@@ -40,7 +40,7 @@ pub enum Table {
     Schedules,
     /// [`TokenRecord`] by token.
     Tokens,
-    /// [`JoinTokenRecord`] by token; they are numbered with the others.
+    /// [`JoinTokenRecord`] by token. Join tokens and client tokens share one counter.
     JoinTokens,
     /// [`JoinedRecord`] by the worker's node id.
     JoinedWorkers,
@@ -104,7 +104,7 @@ pub const PAUSED_QUEUE_KEY: &[u8] = b"*";
 /// but would refuse a snapshot or a backup with another table.
 pub const MOUNTS_KEY: &[u8] = b"*mounts";
 
-/// The stored form of [`UsedMount`].
+/// The stored representation of [`UsedMount`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MountRecord {
     pub folder: String,
@@ -129,7 +129,7 @@ pub fn job_key(job: JobId) -> [u8; 8] {
     job.0.to_be_bytes()
 }
 
-/// Key of something that belongs to a job: a shard by its first row, or a job that waits for it.
+/// Returns a key made of a job and a second number, such as a shard's first row or the id of a dependent job.
 pub fn pair_key(job: JobId, second: u64) -> [u8; 16] {
     let mut key = [0; 16];
     key[..8].copy_from_slice(&job.0.to_be_bytes());
@@ -137,12 +137,12 @@ pub fn pair_key(job: JobId, second: u64) -> [u8; 16] {
     key
 }
 
-/// Key of the spec of a job that was planned at its start.
+/// Returns the key of the spec of a job that was planned at its start.
 pub fn planned_spec_key(job: JobId) -> [u8; 16] {
     pair_key(job, 0)
 }
 
-/// The number in the last eight bytes of a key.
+/// Returns the number in the last eight bytes of a key.
 pub fn last_number(key: &[u8]) -> u64 {
     key.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
@@ -165,8 +165,8 @@ pub struct Meta {
 }
 
 impl Meta {
-    /// Returns the head of a copy of this store that may lack later commands. It has a new id, and its counters skip more
-    /// ids than the original can have issued since its last command.
+    /// Returns the head of a copy of this store that may lack later commands. It has a new id, and its counters skip
+    /// more ids than the original can have issued since its last command.
     pub fn restored(self, now_ms: u64) -> Self {
         const SKIPPED_MIN: u64 = 1_000_000;
         /// Above the rate at which a master accepts jobs. Ids stay exact in JSON for 2,800 years.
@@ -190,16 +190,16 @@ pub struct JobRecord {
     #[serde(with = "form::StateForm")]
     pub state: JobState,
     pub fixed: JobFacts,
-    /// Unix time before which it does not run; moved by each retry.
+    /// Unix time before which the job does not run. Each retry moves it.
     pub not_before_ms: Option<u64>,
     /// Retries so far.
     pub retries: u32,
-    /// Why it failed, or why it is retried.
+    /// The reason why the job failed, or is being retried.
     pub error: Option<ErrorRecord>,
     pub ended_at_ms: Option<u64>,
     /// Total rows, once known.
     pub rows_total: Option<u64>,
-    /// Completed rows, set at its end like the following counts.
+    /// Completed rows. This count and the following ones are set when the job ends.
     pub rows_done: u64,
     pub rows_failed: u64,
     #[serde(with = "form::row_errors")]
@@ -213,13 +213,14 @@ pub struct JobRecord {
     /// Concurrency limits by name, shared with other jobs that use the name. Fixed at submission.
     #[serde(deserialize_with = "default_at_end")]
     pub limits: BTreeMap<String, u32>,
-    /// The token that is charged for opening its namespace, unless an operator configured that; 0 is the cluster token.
+    /// The token charged for opening the job's namespace, unless an operator configured the namespace. 0 is the cluster
+    /// token.
     #[serde(deserialize_with = "default_at_end")]
     pub opened_by: Option<u64>,
-    /// The token that submitted it; `None` for the cluster token and for a schedule.
+    /// The token that submitted the job; `None` for the cluster token and for a schedule.
     #[serde(deserialize_with = "default_at_end")]
     pub owner: Option<TokenId>,
-    /// Its results that are estimates, if any.
+    /// The results that are estimates, if any.
     #[serde(deserialize_with = "default_at_end")]
     pub estimates: Option<ResultEstimates>,
     /// Set while workers may have written files that are neither committed nor removed, also after the job's end.
@@ -232,20 +233,20 @@ pub struct JobRecord {
 /// Ties a job to the one that computes a pass of its totals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TotalsLink {
-    /// The results of that job are not bound yet.
+    /// This job waits for the given job, whose results it has not bound yet.
     Awaits(JobId),
-    /// This job is a stage of that one, and is not listed.
+    /// This job is a stage of the given job, and is not listed.
     ComputesFor(JobId),
 }
 
-/// How far the files of a job that a worker commits have come.
+/// The state of a job's output files, which a worker commits.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OutputState {
     /// Workers may have written files. No commit was leased.
     Staged,
     /// A commit may have been leased.
     Committing,
-    /// The job ends with `error`, unless the abort of its run finds that committed.
+    /// The job ends with `error`, unless the abort finds that its run was already committed.
     Aborting { error: ErrorRecord, may_be_committed: bool },
 }
 
@@ -255,7 +256,7 @@ impl JobRecord {
         if let Some(TotalsLink::Awaits(job)) = self.totals { Some(job) } else { None }
     }
 
-    /// Set if this job verifies another job by running its shards again.
+    /// Returns the shards to run again, if this job verifies another job.
     pub fn recheck(&self) -> Option<RecheckRecord> {
         self.verified.and_then(|verified| verified.recheck)
     }
@@ -292,9 +293,9 @@ pub struct JobFacts {
     pub namespace: Namespace,
     #[serde(with = "form::FormatForm")]
     pub format: ResultFormat,
-    /// Unix time of its acceptance.
+    /// Unix time at which the job was accepted.
     pub submitted_at_ms: u64,
-    /// Unix time of its deadline.
+    /// Unix time of the job's deadline.
     pub deadline_at_ms: Option<u64>,
     /// W3C trace context.
     pub traceparent: Option<String>,
@@ -305,16 +306,16 @@ pub struct JobFacts {
     pub after: Vec<Dependency>,
     /// Retries allowed.
     pub retries_max: u32,
-    /// How long it is kept after its end.
+    /// How long the job is kept after its end.
     pub retention_ms: Option<u64>,
     pub idempotency_key: Option<String>,
-    /// Includes those of its planned spec, once it has one.
+    /// Size of the spec, plus that of the planned spec once there is one.
     pub spec_bytes: u64,
     /// Total rows, where that is known from the start.
     pub rows_total: Option<u64>,
-    /// Digests of the uploads that it reads, separated by spaces.
+    /// Digests of the uploads that the job reads, separated by spaces.
     pub upload: Option<String>,
-    /// The job whose spec it repeats.
+    /// The job whose spec this one repeats.
     pub retry_of: Option<JobId>,
     pub schedule: Option<ScheduleId>,
 }
@@ -337,7 +338,7 @@ pub struct ShardRecord {
     pub shard: ShardId,
     pub rows: u64,
     pub output: OutputRecord,
-    /// The node that computed it. Older records end here.
+    /// The node that computed the shard. Older records end here.
     #[serde(deserialize_with = "default_at_end")]
     pub made_by: Option<NodeId>,
 }
@@ -355,7 +356,7 @@ pub enum OutputRecord {
         len: u64,
         digest: [u8; 32],
     },
-    /// Rendered rows in the job's file of results; [`Table::Places`] says where.
+    /// Rendered rows in the job's result file, at the offset in [`Table::Places`].
     Filed {
         len: u64,
         digest: [u8; 32],
@@ -374,7 +375,7 @@ impl OutputRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OutputBlob {
     pub job: JobId,
-    /// None before its shard is recorded.
+    /// The shard's first row, or `None` before the shard is recorded.
     pub first_row: Option<u64>,
     pub len: u64,
     pub digest: [u8; 32],
@@ -408,7 +409,7 @@ pub enum ResultHead {
         rows: u64,
     },
     Document(Bytes),
-    /// A long document. Its pieces are kept like the outputs of shards, as rows 0, 1 and so on.
+    /// A long document. Its chunks are stored like the outputs of shards, as rows 0, 1 and so on.
     Pieces(Vec<ResultPiece>),
 }
 
@@ -423,7 +424,7 @@ pub struct ResultPiece {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduleRecord {
     pub spec: Bytes,
-    /// Unix time of its acceptance.
+    /// Unix time at which the schedule was accepted.
     pub created_at_ms: u64,
     pub paused: bool,
     /// The last time up to which its runs are decided: submitted, or skipped.
@@ -435,27 +436,27 @@ pub struct ScheduleRecord {
     /// Runs skipped.
     pub missed: u64,
     pub idempotency_key: Option<String>,
-    /// The last run that was refused, by the time at which it was due, until a later one is submitted. Older records
-    /// end before it.
+    /// The due time and error of the last refused run, until a later run is submitted. Older records end before it.
     #[serde(deserialize_with = "default_at_end")]
     pub refused: Option<(u64, ErrorRecord)>,
-    /// Older records end before it, too.
+    /// The outcomes of past runs. Older records end before it.
     #[serde(deserialize_with = "default_at_end")]
     pub history: RunHistory,
 }
 
-/// A clock that was set back by more than this was wrong before.
+/// How far `decided_ms` may be in the future before the clock that set it is taken to have been wrong.
 const CLOCK_OFF_MS: u64 = 86_400_000;
 /// A run that is due is decided within this time.
 const DECIDED_WITHIN_MS: u64 = 60_000;
 
 impl ScheduleRecord {
-    /// The time up to which runs are decided, as of `now_ms`. If that is far in the future, a clock was wrong when they were
-    /// decided, and the schedule does not wait for its time.
+    /// Returns the time up to which runs are decided, as of `now_ms`. A time far in the future came from a wrong clock,
+    /// and the schedule does not wait for it.
     pub fn decided_at(&self, now_ms: u64) -> u64 {
-        match self.decided_ms > now_ms.saturating_add(CLOCK_OFF_MS) {
-            true => now_ms.saturating_sub(DECIDED_WITHIN_MS),
-            false => self.decided_ms,
+        if self.decided_ms > now_ms.saturating_add(CLOCK_OFF_MS) {
+            now_ms.saturating_sub(DECIDED_WITHIN_MS)
+        } else {
+            self.decided_ms
         }
     }
 }
@@ -507,13 +508,13 @@ pub struct TokenRecord {
     #[serde(with = "form::RoleForm")]
     pub role: AccessRole,
     pub namespace: Option<Namespace>,
-    /// BLAKE3 of its text, which has 256 random bits: a salt or a slow hash would add no security.
+    /// BLAKE3 of the token's text, which has 256 random bits: a salt or a slow hash would add no security.
     pub digest: [u8; 32],
-    /// Unix time of its creation.
+    /// Unix time of the token's creation.
     pub created_at_ms: u64,
-    /// Unix time at which it expires.
+    /// Unix time at which the token expires.
     pub expires_at_ms: Option<u64>,
-    /// Its own limit of requests per second, if any.
+    /// The token's own limit of requests per second, if any.
     pub requests_per_s: Option<u32>,
 }
 
@@ -522,7 +523,7 @@ pub struct TokenRecord {
 pub struct FunctionRecord {
     pub namespace: Namespace,
     pub name: String,
-    /// Counts its definitions.
+    /// The number of times that the function was defined.
     pub version: u64,
     pub definition: String,
     /// A free-text description.
@@ -534,23 +535,23 @@ pub struct FunctionRecord {
 }
 
 impl FunctionRecord {
-    /// A namespace has no space in its name, so that two functions never have the same key.
+    /// Returns the key of a function. It is unique, because a namespace's name contains no space.
     pub fn key(namespace: &Namespace, name: &str) -> Vec<u8> {
         format!("{namespace} {name}").into_bytes()
     }
 }
 
-/// A session of a browser.
+/// Identifies a browser session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionId {
-    /// The token that it was opened with; `None` for the cluster token.
+    /// The token that opened the session; `None` for the cluster token.
     pub token: Option<TokenId>,
-    /// Drawn at random.
+    /// A random number.
     pub number: [u8; 16],
 }
 
 impl SessionId {
-    /// Sessions of one token have adjacent keys. No token has the number 0.
+    /// Returns the session's key. Sessions of one token have adjacent keys, and 0 stands for the cluster token.
     pub fn key(self) -> [u8; 24] {
         let mut key = [0; 24];
         key[..8].copy_from_slice(&self.token.map_or(0, |token| token.0).to_be_bytes());
@@ -569,35 +570,35 @@ impl SessionId {
 /// A logged-out session whose cookie has not expired yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogoutRecord {
-    /// Unix time at which its last cookie expires.
+    /// Unix time at which the session's last cookie expires.
     pub ends_at_ms: u64,
 }
 
 /// The right to join as a worker without the cluster's secret.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinTokenRecord {
-    /// BLAKE3 of its secret, which has 256 random bits.
+    /// BLAKE3 of the token's secret, which has 256 random bits.
     pub digest: [u8; 32],
-    /// The zone of workers that join with it.
+    /// The zone of workers that join with the token.
     pub zone: String,
-    /// Workers that may still join with it.
+    /// Number of workers that may still join with the token.
     pub uses_left: u32,
-    /// Unix time of its creation.
+    /// Unix time of the token's creation.
     pub created_at_ms: u64,
-    /// Unix time at which it expires.
+    /// Unix time at which the token expires.
     pub expires_at_ms: u64,
 }
 
 /// A worker that used a join token. It is a member of the cluster while this record exists.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JoinedRecord {
-    /// Number of the command by which it joined. Certificates of an earlier join under the same id are invalid.
+    /// Number of the command by which the worker joined. Certificates of an earlier join under the same id are invalid.
     pub number: u64,
     pub token: TokenId,
     pub zone: String,
-    /// BLAKE3 of the request that it joined with.
+    /// BLAKE3 of the worker's certificate request.
     pub request: [u8; 32],
-    /// Unix time at which its last certificate expires, and it stops counting against the limit of workers.
+    /// Unix time at which the worker's last certificate expires, and it stops counting against the limit of workers.
     pub expires_at_ms: u64,
 }
 
@@ -631,8 +632,8 @@ impl From<ErrorRecord> for ServiceError {
     }
 }
 
-/// The stored forms of types of other crates. A variant is stored as its position in these lists: new ones are added at
-/// the end, and none is removed.
+/// The stored representations of other crates' types. A variant is stored as its position in these lists, so add new
+/// ones at the end, and never remove one.
 pub(super) mod form {
     use quipu_api::service::{CodeText, ErrorKind, JobState, ScheduleChange};
     use quipu_spec::access::AccessRole;
@@ -721,7 +722,7 @@ pub(super) mod form {
         message: String,
     }
 
-    /// Declares the stored forms of an enum's variants.
+    /// Declares a serde module for a list of items that have a stored representation here.
     macro_rules! list {
         ($name:ident, $item:ident, $form:literal) => {
             pub mod $name {
@@ -751,7 +752,7 @@ pub fn encode<T: Serialize>(record: &T) -> Vec<u8> {
     postcard::to_extend(record, vec![FORMAT_VERSION]).unwrap_or_default()
 }
 
-/// Fails with [`StoreError::Corrupt`], which names the table.
+/// Decodes a record. Fails with [`StoreError::Corrupt`], which names the table.
 pub fn decode<T: DeserializeOwned>(table: Table, bytes: &[u8]) -> Result<T, StoreError> {
     match bytes.split_first() {
         Some((&FORMAT_VERSION, rest)) => {
@@ -767,7 +768,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_of_another_version_is_refused_by_name() {
+    fn wrong_record_version_error_names_table() {
         let mut bytes = encode(&KeyRecord { id: 1, digest: [7; 32] });
         assert_eq!(decode::<KeyRecord>(Table::Keys, &bytes).expect("as written").id, 1);
         bytes[0] = FORMAT_VERSION + 1;

@@ -16,33 +16,33 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Commands of one commit at most; others wait for the next one.
+/// Maximum number of commands per commit. The rest wait for the next commit.
 const GROUP_COMMANDS_MAX: usize = 20_000;
-/// Bytes of one commit at most, unless a single command is larger.
+/// Maximum bytes per commit, unless a single proposal is larger.
 const GROUP_BYTES_MAX: usize = 16 << 20;
-/// How often the disk is looked at while a commit waits for room.
+/// Polling interval for free disk space while a commit waits for it.
 const ROOM_PERIOD: Duration = Duration::from_millis(200);
 
 /// Called with the outcomes of proposed commands, in their order. It must not propose anything itself.
 pub type Decided = Box<dyn FnOnce(Result<Vec<CommandOutcome>, StoreError>) + Send>;
 
-/// Called with changes after they are durable and before their proposers are told.
+/// Called with changes after they are durable, and before their proposers are notified.
 pub type Observer = Arc<dyn Fn(&Changes) + Send + Sync>;
 
 pub trait Sequencer: Send + Sync {
     /// Proposes commands, which are decided in their order and made durable together.
     fn propose(&self, commands: Vec<Command>, decided: Decided);
-    /// Bytes of commands that are not decided yet.
+    /// Returns the bytes of commands that are not decided yet.
     fn waiting_bytes(&self) -> usize;
-    /// Why the sequencer has stopped, if it has.
+    /// Returns the reason why the sequencer has stopped, if it has.
     fn failure(&self) -> Option<StoreError>;
-    /// As [`Store::confirm_lead`](super::Store::confirm_lead). The only master always leads.
+    /// Implements [`Store::confirm_lead`](super::Store::confirm_lead). A single master always leads.
     fn confirm_lead(&self) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async { Ok(()) })
     }
-    /// As [`Store::limit_features`](super::Store::limit_features).
+    /// Implements [`Store::limit_features`](super::Store::limit_features).
     fn limit_features(&self, _level: u32) {}
-    /// The level that commands may need.
+    /// Returns the highest feature level that commands may need.
     fn feature_level(&self) -> u32 {
         super::wire::FEATURE_LEVEL
     }
@@ -51,9 +51,9 @@ pub trait Sequencer: Send + Sync {
 pub(super) struct State {
     pub kv: Arc<dyn Kv>,
     pub meta: Meta,
-    /// Unix time of this machine.
+    /// Returns the system's Unix time in milliseconds.
     pub machine_ms: Box<dyn Fn() -> u64 + Send + Sync>,
-    /// Set where commits must outlive the process.
+    /// The high-water mark, if commits must outlive the process.
     pub mark: Option<HighWater>,
     pub observer: Observer,
     pub metrics: StoreMetrics,
@@ -61,7 +61,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Makes an entry of what was proposed, and further ones of what follows from it: applying an entry makes none.
+    /// Appends the proposals as one entry, and then the entries that settle dependents, since `apply` appends none.
     fn decide(&mut self, proposals: Vec<Vec<Command>>) -> Result<Vec<Vec<CommandOutcome>>, StoreError> {
         let counts: Vec<usize> = proposals.iter().map(Vec::len).collect();
         let (outcomes, mut to_settle) = self.append(proposals.into_iter().flatten().collect())?;
@@ -94,7 +94,7 @@ impl State {
     }
 }
 
-/// Decides at once, on the caller's thread: for a store in memory.
+/// The sequencer of an in-memory store, which decides immediately on the caller's thread.
 pub(super) struct Immediate {
     pub state: Mutex<State>,
 }
@@ -114,7 +114,7 @@ impl Sequencer for Immediate {
     }
 }
 
-/// Decides on a thread of its own: commands that arrive while a commit is being synced wait for the next one.
+/// A sequencer with its own thread. Commands that arrive during the sync of a commit share the next commit.
 pub(super) struct GroupCommit {
     shared: Arc<CommitQueue>,
     thread: Option<JoinHandle<()>>,
@@ -129,7 +129,7 @@ struct CommitQueue {
 #[derive(Default)]
 struct Queue {
     proposals: VecDeque<(Vec<Command>, usize, Decided)>,
-    /// Bytes of the proposals, and of those that are being committed.
+    /// Bytes of the queued proposals, and of those being committed.
     bytes: usize,
     closed: bool,
     failure: Option<StoreError>,
@@ -220,7 +220,7 @@ fn run(shared: &CommitQueue, mut state: State) {
     }
 }
 
-/// Waits until a commit has room, or the store is closed. Whoever proposed it hears nothing until it is durable.
+/// Waits until the disk has space for a commit, or the store is closed. Proposers get no answer until then.
 fn wait_for_room(shared: &CommitQueue, disk: &DiskWatch) {
     if disk.has_log_room() {
         return;
@@ -256,10 +256,11 @@ fn next_group(shared: &CommitQueue) -> Option<CommitGroup> {
     Some(group)
 }
 
-/// A larger result waits with a permit of its namespace. Were it counted whole, it would keep everybody's submissions out.
+/// Maximum bytes counted for one result. A larger result holds a permit of its namespace while it waits, and counting
+/// all of it would block the submissions of every namespace.
 pub const COUNTED_RESULT_BYTES_MAX: usize = 1 << 20;
 
-/// The approximate memory of a command.
+/// Returns the approximate memory size of a command, in bytes.
 pub fn bytes_of(command: &Command) -> usize {
     use super::record::{OutputRecord, ResultHead};
     const BASE: usize = 256;

@@ -1,20 +1,20 @@
-//! The keys of the `Shards` table, which holds both the shards of a job and the pieces of its checkpoints.
+//! The keys of the `Shards` table, which holds both the shards of a job and the chunks of its checkpoints.
 //!
 //! A key is the job's id and a *position*, each as eight big-endian bytes. Positions below 2^63 are the first rows of
-//! shards; the others are pieces. A scan of one job therefore yields its shards in row order, and then its pieces.
+//! shards; the others are chunks. A scan of one job therefore yields its shards in row order, and then its chunks.
 
 use super::record::{job_key, last_number, pair_key};
 use quipu_spec::ids::JobId;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Identifies a piece among all checkpoints of one job. It is stored as its position.
+/// Identifies a chunk among all checkpoints of one job. It is stored as its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PieceId(pub(crate) u64);
 
 impl PieceId {
-    /// The first piece of a job's first checkpoint.
+    /// The first chunk of a job's first checkpoint.
     pub const FIRST: Self = Self(1 << 63);
 
     pub fn next(self) -> Self {
@@ -27,7 +27,7 @@ impl PieceId {
 pub enum ShardKey {
     /// The output of the shard that starts at this row.
     Shard { first_row: u64 },
-    /// A piece of a checkpoint.
+    /// A chunk of a checkpoint.
     Piece(PieceId),
 }
 
@@ -37,7 +37,7 @@ impl ShardKey {
         if position < PieceId::FIRST.0 { Self::Shard { first_row: position } } else { Self::Piece(PieceId(position)) }
     }
 
-    /// Returns the keys of a range of pieces, in order.
+    /// Returns the keys of a range of chunks, in order.
     pub fn pieces(range: Range<PieceId>) -> impl Iterator<Item = Self> {
         (range.start.0..range.end.0).map(|position| Self::Piece(PieceId(position)))
     }
@@ -53,12 +53,12 @@ impl ShardKey {
         }
     }
 
-    /// Returns the start and the exclusive end of a scan over all shards and pieces of a job.
+    /// Returns the start and the exclusive end of a scan over all shards and chunks of a job.
     pub fn bounds(job: JobId) -> ([u8; 16], [u8; 8]) {
         (pair_key(job, 0), job_key(JobId(job.0 + 1)))
     }
 
-    /// Returns the start and the exclusive end of a scan over the shards of a job, without its pieces.
+    /// Returns the start and the exclusive end of a scan over the shards of a job, without its chunks.
     pub fn shard_bounds(job: JobId) -> ([u8; 16], [u8; 16]) {
         (pair_key(job, 0), pair_key(job, PieceId::FIRST.0))
     }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_at_the_boundary_round_trip() {
+    fn boundary_keys_round_trip() {
         for key in [ShardKey::Shard { first_row: (1 << 63) - 1 }, ShardKey::Piece(PieceId::FIRST)] {
             assert_eq!(ShardKey::decode(&key.encode(JobId(7))), key);
         }

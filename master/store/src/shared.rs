@@ -17,24 +17,24 @@ pub fn promises(kv: &dyn Kv) -> Result<u64, StoreError> {
 }
 
 impl Store {
-    /// Returns its tables, unless it is in memory.
+    /// Returns the on-disk tables, or `None` for an in-memory store.
     pub fn disk(&self) -> Option<Arc<DiskKv>> {
         self.disk.clone()
     }
 }
 
 impl Opened {
-    /// Returns its tables, unless it is in memory.
+    /// Returns the on-disk tables, or `None` for an in-memory store.
     pub fn disk(&self) -> Option<Arc<DiskKv>> {
         self.disk.clone()
     }
 
-    /// Returns the head of its state.
+    /// Returns the head of the store's state.
     pub fn head(&self) -> Meta {
         self.meta
     }
 
-    /// Replaces the head of its state, after entries of a replicated log were applied to its tables.
+    /// Replaces the head of the state, after entries of a replicated log were applied to the tables.
     pub fn set_head(&mut self, meta: Meta) {
         self.meta = meta;
     }

@@ -1,5 +1,5 @@
-//! Commands, records and stores for the tests of this crate and of those above it. They are always compiled, so that tests
-//! and the product are built with the same features.
+//! Commands, records and stores for the tests of this crate and of those above it. They are always compiled, so that
+//! tests and the product are built with the same features.
 
 use crate::command::{Command, CommandOutcome, Completion, Conclusion, NewJob};
 use crate::record::{JobFacts, JobRecord, OutputRecord, ResultHead};
@@ -149,12 +149,12 @@ pub fn journal(folder: &Path) -> std::path::PathBuf {
     files.filter(|path| path.extension().is_some_and(|ending| ending == "jnl")).max().expect("a journal")
 }
 
-/// Where the last written byte of a journal is: it is made longer than it needs to be.
+/// Returns the written length of a journal, without its preallocated zeros.
 pub fn written_len(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }
 
-/// Leaves the first half of what was written.
+/// Truncates the journal to the first half of its written bytes.
 pub fn cut_journal(folder: &Path) {
     let path = journal(folder);
     let bytes = fs::read(&path).expect("read");

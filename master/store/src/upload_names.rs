@@ -2,7 +2,7 @@
 
 use quipu_spec::access::Namespace;
 
-/// Digest and owner in a file's name; a file of bytes has no owner.
+/// Parses a file name into digest and owner. The file that holds the bytes has no owner.
 pub fn parse_name(name: &str) -> Option<(&str, Option<Namespace>)> {
     let (digest, owner) = match name.split_once('.') {
         Some((digest, owner)) => (digest, Some(owner.parse().ok()?)),
@@ -12,13 +12,13 @@ pub fn parse_name(name: &str) -> Option<(&str, Option<Namespace>)> {
     is_digest.then_some((digest, owner))
 }
 
-/// The digest in the name of the mark of a job that reads unchecked bytes.
+/// Returns the digest in the name of a marker file, which records that a job reads an upload not yet verified.
 pub fn early_digest(name: &str) -> Option<&str> {
     let (digest, job) = name.strip_prefix("early-")?.split_once('-')?;
     (matches!(parse_name(digest), Some((_, None))) && job.parse::<u64>().is_ok()).then_some(digest)
 }
 
-/// Whether a name is one of this folder's files: an upload, or a mark.
+/// Returns whether `name` is that of an upload, an owner file or a marker file.
 pub fn is_upload_name(name: &str) -> bool {
     parse_name(name).is_some() || early_digest(name).is_some()
 }

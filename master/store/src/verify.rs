@@ -22,20 +22,20 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-/// Problems that are reported; further ones are only counted.
+/// Maximum number of problems listed. Further ones are only counted.
 const PROBLEMS_MAX: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct StoreReport {
     pub store: String,
-    /// Version of its records' form.
+    /// Version of the record format.
     pub format: u8,
     pub last_applied: u64,
-    /// Number of the last acknowledged command, as the mark has it.
+    /// Number of the last acknowledged command, according to the high-water mark.
     pub acknowledged: u64,
     /// Acknowledged commands that are missing.
     pub lost: u64,
-    /// Number of the command with which the last master began.
+    /// Number of the last leader's first command.
     pub epoch: u64,
     /// Jobs by durable state.
     pub jobs: BTreeMap<&'static str, u64>,
@@ -61,21 +61,21 @@ impl StoreReport {
     }
 }
 
-/// Counts the records of a data folder that no master uses.
+/// Counts the records of a data directory that no master is using.
 pub fn stats(data_dir: &Path) -> Result<StoreReport, StoreError> {
     let opened = Opened::existing(data_dir)?;
     let acknowledged = opened.acknowledged;
     count(&opened, acknowledged, data_dir, &mut |_, _| {})
 }
 
-/// Reads everything in a data folder that no master uses, results and uploads included, and reports problems. With
-/// `accept_loss` a store that has lost acknowledged commands is accepted as it is and gets a new id, since epochs may
-/// be used a second time.
+/// Reads everything in a data directory that no master is using, including results and uploads, and reports problems.
+/// With `accept_loss`, a store that has lost acknowledged commands is accepted as it is. It gets a new id, since epochs
+/// may be reused.
 pub fn verify(data_dir: &Path, accept_loss: bool) -> Result<StoreReport, StoreError> {
     let mut opened = Opened::existing(data_dir)?;
     let (acknowledged, promises) = (opened.acknowledged, opened.check_promises(data_dir));
     if accept_loss {
-        // The other masters count on them.
+        // Lost promises cannot be accepted, because the other masters rely on them.
         promises.clone()?;
     }
     let mut jobs = BTreeMap::new();
@@ -113,8 +113,8 @@ pub fn verify(data_dir: &Path, accept_loss: bool) -> Result<StoreReport, StoreEr
     Ok(report)
 }
 
-/// Gives the store a new id, and sets its mark to what exists. The id is changed first: until the mark follows, the
-/// loss is still noticed.
+/// Gives the store a new id, and resets its high-water mark to the last existing command. The id changes first, so that
+/// after a crash in between the loss is still detected.
 fn accept(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreError> {
     opened.meta = opened.meta.restored(crate::sequencer::unix_ms());
     let head = Bytes::from(encode(&opened.meta));
@@ -127,7 +127,7 @@ fn accept(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Counts the records, and returns every job that can be read.
+/// Counts the records, and calls `each` with every readable job.
 fn count(
     opened: &Opened,
     acknowledged: u64,
@@ -174,7 +174,7 @@ fn count(
     Ok(report)
 }
 
-/// The digest in the name of an upload's file; `None` for other files.
+/// Returns the digest that names an upload's file, or `None` for other files.
 fn upload_digest(path: &Path) -> Option<String> {
     let name = path.file_name()?.to_str()?;
     (name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| name.to_owned())
@@ -354,7 +354,7 @@ pub struct Compacted {
     pub bytes_after: u64,
 }
 
-/// Rewrites the tables of a data folder that no master uses in order, and drops overwritten values.
+/// Compacts the tables of a data directory that no master is using, and drops overwritten values.
 pub fn compact(data_dir: &Path) -> Result<Compacted, StoreError> {
     let opened = Opened::existing(data_dir)?;
     let Some(disk) = &opened.disk else { return Ok(Compacted { bytes_before: 0, bytes_after: 0 }) };

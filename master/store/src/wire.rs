@@ -7,20 +7,20 @@ use super::record::{OutputRecord, ResultHead};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Version of the form itself.
+/// Version of the entry encoding.
 const ENTRY_VERSION: u8 = 1;
 
-/// The level that this version can apply. Entries that need more are refused, so that no master goes on with another state. The next
-/// level comes with the next kind of command, and only entries with such a one need it.
+/// The highest feature level that this version can apply. Entries that need more are refused, so that no master
+/// continues with a diverged state. A new kind of command adds a level, which only entries with that command need.
 pub const FEATURE_LEVEL: u32 = 5;
-/// The first one that leaves large partials of groups to the dispatcher.
+/// The first level that leaves large partials of groups to the dispatcher.
 pub(super) const RUNS_LEVEL: u32 = 3;
-/// The first one that keeps long results of groups in pieces.
+/// The first level that stores long results of groups in chunks.
 pub(super) const PIECES_LEVEL: u32 = 4;
-/// The first one that plans jobs when they start.
+/// The first level that plans jobs when they start.
 pub(super) const PLANNING_LEVEL: u32 = 5;
 
-/// The first level that can apply a command.
+/// Returns the lowest feature level that can apply a command.
 pub fn level_of(command: &Command) -> u32 {
     match command {
         Command::AddFunction(_) | Command::RemoveFunction { .. } | Command::RunAgain { .. } => 2,
@@ -50,7 +50,7 @@ impl LogEntry {
         postcard::to_extend(&form, vec![ENTRY_VERSION]).unwrap_or_default()
     }
 
-    /// Fails with [`StoreError::Entry`] where another version wrote it, or it is damaged.
+    /// Decodes an entry. Fails with [`StoreError::Entry`] if it is damaged, or an incompatible version wrote it.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, StoreError> {
         let refuse = |error: postcard::Error| StoreError::Entry(format!("it can't be decoded: {error}"));
         let rest = match bytes.split_first() {
@@ -58,7 +58,7 @@ impl LogEntry {
             Some((version, _)) => return Err(StoreError::Entry(format!("it has version {version}"))),
             None => return Err(StoreError::Entry("it is empty".into())),
         };
-        // Of one that needs more the commands may not read.
+        // Check the level first, since the commands of a higher level may not decode.
         let (level, _): (u32, _) = postcard::take_from_bytes(rest).map_err(refuse)?;
         if level > FEATURE_LEVEL {
             return Err(StoreError::Entry(format!(

@@ -8,7 +8,7 @@
 use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 
-/// The length of a nonce, which is enough for random ones.
+/// Bytes of a nonce, which is long enough to be chosen at random.
 pub const NONCE_BYTES: usize = 24;
 /// The length of an authentication tag.
 pub const TAG_BYTES: usize = 16;

@@ -1,4 +1,4 @@
-//! Which charts fit a result.
+//! Chooses the charts that suit a result.
 
 use super::ticks::short_labels;
 use super::{Chart, ChartAxis, ChartError, ChartLine, ChartShape, ChartValue, DAY_SECONDS, SERIES_MAX, clipped};
@@ -7,13 +7,13 @@ use serde_json::{Map, Value};
 use std::collections::HashMap;
 
 const BARS_MAX: usize = 200;
-/// So few groups are bars even where their keys are numbers.
+/// Up to this many groups are drawn as bars, even if their keys are numbers.
 const FEW_GROUPS: usize = 24;
 const CELLS_MAX: usize = 40_000;
 const COLUMNS_MAX: usize = 256;
 const LETTERS_MAX: usize = 80;
 
-/// The columns that the others are drawn over. Without any, that is the first one.
+/// The columns that the others are plotted against. If there are none, the first column is used.
 #[derive(Clone, Debug, Default)]
 pub struct ChartKeys {
     names: Vec<String>,
@@ -21,7 +21,7 @@ pub struct ChartKeys {
 }
 
 impl ChartKeys {
-    /// The keys of a job's groups, or the axes of a sweep.
+    /// Returns the keys of a job's groups, or the axes of a sweep.
     pub fn of(spec: &JobSpec) -> Self {
         let key_name = |(index, key): (usize, &String)| {
             spec.by_names.get(index).and_then(Option::as_ref).unwrap_or(key).trim().to_owned()
@@ -36,7 +36,7 @@ impl ChartKeys {
     }
 }
 
-/// The charts of a job's whole result; at least one.
+/// Returns at least one chart of a job's whole result.
 pub fn charts_of(result: &[u8], format: ResultFormat, keys: &ChartKeys) -> Result<Vec<Chart>, ChartError> {
     let charts = match format {
         ResultFormat::Json => of_document(&serde_json::from_slice(result).unwrap_or_default()),
@@ -47,10 +47,11 @@ pub fn charts_of(result: &[u8], format: ResultFormat, keys: &ChartKeys) -> Resul
     if charts.is_empty() { Err(ChartError::NoNumbers) } else { Ok(charts) }
 }
 
-/// Each histogram with marks for the quantiles beside it; without one, a bar for each number.
+/// Charts each histogram of a result document, with marks for its quantiles. Without a histogram, each number is a bar.
 fn of_document(document: &Value) -> Vec<Chart> {
     let results = || document["result"].as_object().into_iter().flatten();
-    // `histogram(x)` has the marks of `median(x)` and `quantile(x,0.9)`, and `histogram` those that name no formula.
+    // `histogram(x)` gets marks for `median(x)` and `quantile(x,0.9)`, and plain `histogram` for quantiles without a
+    // formula.
     let subject = |name: &str| {
         let arguments = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or_default();
         let first = quipu_calc::reduce::split_list(arguments).ok()?.first()?.to_string();
@@ -59,7 +60,10 @@ fn of_document(document: &Value) -> Vec<Chart> {
     let histogram = |(name, value): (&String, &Value)| {
         let edges: Vec<f64> = value["edges"].as_array()?.iter().filter_map(Value::as_f64).collect();
         let counts: Vec<u64> = value["counts"].as_array()?.iter().filter_map(Value::as_u64).collect();
-        let x = ChartAxis::around(edges.iter().copied()).filter(|_| edges.len() == counts.len() + 1)?;
+        if edges.len() != counts.len() + 1 {
+            return None;
+        }
+        let x = ChartAxis::around(edges.iter().copied())?;
         let y = ChartAxis::around(counts.iter().map(|count| *count as f64).chain([0.0, 1.0]))?;
         let is_mark = |other: &str| {
             let is_same = subject(other) == subject(name) || (other == "median(estimate)" && subject(name).is_none());
@@ -82,7 +86,10 @@ fn of_document(document: &Value) -> Vec<Chart> {
 
 fn bar_chart(name: &str, over: &str, bars: Vec<(String, ChartValue)>) -> Option<Chart> {
     let numbers = || bars.iter().map(|(_, value)| value.number);
-    let axis = ChartAxis::around(numbers().chain([0.0])).filter(|_| numbers().any(f64::is_finite))?;
+    if !numbers().any(f64::is_finite) {
+        return None;
+    }
+    let axis = ChartAxis::around(numbers().chain([0.0]))?;
     Some(Chart { name: name.into(), over: over.into(), shape: ChartShape::Bars { axis, bars } })
 }
 
@@ -108,14 +115,14 @@ impl TextColumn {
         self.cells.iter().map(|cell| value_of(cell, read)).collect()
     }
 
-    /// Its values on an axis, if they are numbers or times.
+    /// Returns an axis with the column's values, if they are numbers or times.
     fn along(&self) -> Option<(ChartAxis, Vec<ChartValue>)> {
         let numbers = self.values(|text| text.parse().ok());
         let (is_time, values) = (numbers.is_none(), numbers.or_else(|| self.values(days))?);
         Some((ChartAxis { is_time, ..ChartAxis::around(values.iter().map(|value| value.number))? }, values))
     }
 
-    /// Its different values in their order, and the place of each cell among them.
+    /// Returns the column's distinct values in sorted order, and each cell's index among them.
     fn levels(&self) -> (Vec<String>, Vec<usize>) {
         let mut levels: Vec<(f64, &str)> =
             self.cells.iter().map(|cell| (number(cell).unwrap_or(f64::NAN), &**cell)).collect();
@@ -230,7 +237,7 @@ fn line_chart(name: String, over: &TextColumn, x: ChartAxis, mut lines: Vec<Char
     Some(Chart { name, over: over.title(), shape: ChartShape::Lines { x, y, lines } })
 }
 
-/// A line for each series.
+/// Returns a chart with one line per series.
 fn lines(over: &TextColumn, (x, along): &(ChartAxis, Vec<ChartValue>), series: &[Series]) -> Option<Chart> {
     let line = |(name, values): &Series| ChartLine {
         name: name.clone(),
@@ -241,10 +248,13 @@ fn lines(over: &TextColumn, (x, along): &(ChartAxis, Vec<ChartValue>), series: &
     line_chart(name, over, *x, series.iter().map(line).collect())
 }
 
-/// For each series a chart with a line for each value of `by`, if these are few.
+/// Returns one chart per series, with a line for each value of `by`, if it has few enough values.
 fn lines_by(by: &TextColumn, over: &TextColumn, series: &[Series]) -> Option<Vec<Chart>> {
     let (levels, places) = by.levels();
-    let (x, along) = over.along().filter(|_| levels.len() <= SERIES_MAX)?;
+    if levels.len() > SERIES_MAX {
+        return None;
+    }
+    let (x, along) = over.along()?;
     let labels = short_labels(&levels);
     let named = |level: &String| format!("{} = {level}", by.title());
     let chart = |(name, values): &Series| {

@@ -10,9 +10,9 @@ mod ticks;
 pub use choice::{ChartKeys, charts_of};
 pub use svg::svg_document;
 
-/// Bytes of results that are drawn; a picture could not show more.
+/// Most bytes of a result that are charted. An image could not show more.
 pub const CHART_BYTES_MAX: usize = 8 << 20;
-/// Lines of a chart, and charts of a result.
+/// Most lines of a chart, and most charts of a result.
 const SERIES_MAX: usize = 6;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,7 +27,7 @@ pub enum ChartError {
 
 #[derive(Debug)]
 pub struct Chart {
-    /// What is shown, and what it is shown over.
+    /// The name of the plotted value. `over` names what it is plotted against.
     name: String,
     over: String,
     shape: ChartShape,
@@ -51,7 +51,7 @@ enum ChartShape {
         counts: Vec<u64>,
         marks: Vec<(String, f64)>,
     },
-    /// A cell is its column, its row and its value.
+    /// A heat map. Each cell has its column, row and value.
     Heat {
         axis: ChartAxis,
         down: String,
@@ -69,7 +69,7 @@ struct ChartLine {
     points: Vec<[ChartValue; 2]>,
 }
 
-/// A value as the result has it, and as a number; NaN where it is none.
+/// A value as text from the result, and as a number, which is NaN for a null.
 #[derive(Clone, Debug)]
 struct ChartValue {
     text: String,
@@ -80,14 +80,14 @@ struct ChartValue {
 struct ChartAxis {
     low: f64,
     high: f64,
-    /// Whether its numbers are days since 1970.
+    /// Whether the axis's numbers are days since 1970.
     is_time: bool,
 }
 
 const DAY_SECONDS: f64 = 86_400.0;
 
 impl ChartAxis {
-    /// The axis that has the finite ones of these values.
+    /// Returns the axis that spans the finite `values`.
     fn around(values: impl Iterator<Item = f64>) -> Option<Self> {
         let finite = values.filter(|value| value.is_finite());
         let (low, high) = finite.fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), x| (low.min(x), high.max(x)));
@@ -97,17 +97,17 @@ impl ChartAxis {
         (high - low).is_finite().then_some(Self { low, high, is_time: false })
     }
 
-    /// From 0 at its lower end to 1 at the other.
+    /// Returns the position of `value`, from 0 at the axis's lower end to 1 at its upper end.
     fn share(&self, value: f64) -> f64 {
         (value - self.low) / (self.high - self.low)
     }
 
-    /// The power of ten of its length.
+    /// Returns the order of magnitude of the axis's length.
     fn magnitude(&self) -> i32 {
         (self.high - self.low).log10().floor() as i32
     }
 
-    /// A value with the digits that matter on this axis.
+    /// Formats a value with the digits that are significant on this axis.
     fn label(&self, value: f64) -> String {
         if self.is_time
             && let Ok(moment) = jiff::Timestamp::from_second((value * DAY_SECONDS).round() as i64)
@@ -125,7 +125,7 @@ impl ChartAxis {
 }
 
 impl Chart {
-    /// The values that it shows.
+    /// Returns the chart's data as CSV.
     pub fn csv(&self) -> String {
         let Self { name, over, shape } = self;
         let mut text = Vec::new();
@@ -155,7 +155,7 @@ impl Chart {
         String::from_utf8_lossy(&text).into_owned()
     }
 
-    /// A description for screen readers, and the title in a terminal.
+    /// Returns a description for screen readers, which is also the title in a terminal.
     fn summary(&self) -> String {
         let Self { name, over, shape } = self;
         match shape {

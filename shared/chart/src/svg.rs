@@ -1,5 +1,6 @@
-//! Charts as SVG. plotters draws the axes with their grid and labels. The marks are written here, because each has a title,
-//! which browsers show under the pointer, and a class, by which the dashboard's styles replace its colour.
+//! Renders charts as SVG. plotters draws the axes with their grid and labels. The marks are written here, because each
+//! needs a title, which browsers show as a tooltip, and a class, through which the dashboard's styles override its
+//! colour.
 
 use super::ticks::{LABEL_GAP, LABEL_LETTERS_MAX, LETTER_WIDTH, LINE_HEIGHT, Ruler, Tick, short_labels, text_width};
 use super::{Chart, ChartAxis, ChartLine, ChartShape, ChartValue, SERIES_MAX, clipped};
@@ -20,9 +21,9 @@ const BAR_HEIGHT: f64 = 24.0;
 /// Width that the entries of a legend share, to the right of the chart's name.
 const LEGEND_WIDTH: f64 = 720.0;
 const LEGEND_ENTRY_WIDTH_MAX: f64 = 180.0;
-/// Tooltips along a line.
+/// Most tooltips along a line.
 const HOVERS_MAX: usize = 300;
-/// Colours and dashes: lines can be told apart by either.
+/// The colour and dash pattern of each line. Either is enough to tell lines apart.
 const STROKES: [(&str, &str); SERIES_MAX] = [
     ("#0d656d", "none"),
     ("#b3411f", "7 3"),
@@ -33,7 +34,7 @@ const STROKES: [(&str, &str); SERIES_MAX] = [
 ];
 const FILL: &str = STROKES[0].0;
 
-/// A file with the charts below each other.
+/// Renders an SVG file with the charts stacked vertically.
 pub fn svg_document(charts: &[Chart]) -> String {
     let top = |place: usize| charts[..place].iter().map(Chart::height).sum::<f64>();
     let height = top(charts.len());
@@ -156,7 +157,7 @@ impl MarkArea {
         Ruler::Horizontal(self.x(1.0) - self.left)
     }
 
-    /// Whether a label below the plot area lies entirely within the image.
+    /// Returns whether a label below the plot area lies entirely within the image.
     fn is_visible(&self, tick: &Tick) -> bool {
         let half = text_width(&tick.label) / 2.0;
         (half..=WIDTH - half).contains(&self.x(tick.share))
@@ -193,7 +194,7 @@ impl MarkArea {
     fn lines(&self, over: &str, x: &ChartAxis, y: &ChartAxis, lines: &[ChartLine]) -> Markup {
         let point =
             |[a, b]: &[ChartValue; 2]| format!("{:.1} {:.1}", self.x(x.share(a.number)), self.y(y.share(b.number)));
-        // A point between two gaps is a line of no length, whose round ends make a dot.
+        // A point between two gaps becomes a zero-length line, whose round caps draw a dot.
         let piece =
             |points: &[[ChartValue; 2]]| format!("M{}h0", points.iter().map(point).collect::<Vec<_>>().join("L"));
         let entry_width = (LEGEND_WIDTH / lines.len() as f64).min(LEGEND_ENTRY_WIDTH_MAX);
@@ -213,7 +214,7 @@ impl MarkArea {
         }
     }
 
-    /// Invisible strips whose tooltips give the values of all lines at one x.
+    /// Renders invisible strips whose tooltips give the values of all lines at one x.
     fn hovers(&self, over: &str, x: &ChartAxis, lines: &[ChartLine]) -> Markup {
         let mut places: Vec<&ChartValue> = lines.iter().flat_map(|line| &line.points).map(|[at, _]| at).collect();
         places.sort_by(|a, b| a.number.total_cmp(&b.number));
@@ -341,7 +342,7 @@ fn bar_labels(bars: &[(String, ChartValue)]) -> Vec<String> {
     short_labels(&labels).iter().map(|label| clipped(label, LABEL_LETTERS_MAX)).collect()
 }
 
-/// The legend of a heat map.
+/// Renders the legend of a heat map.
 fn shades(name: &str, axis: &ChartAxis) -> Markup {
     let ([low, high], left) = (axis.ends(), WIDTH - 220.0);
     html! {
@@ -353,12 +354,12 @@ fn shades(name: &str, axis: &ChartAxis) -> Markup {
     }
 }
 
-/// The least value still differs from a cell that has none.
+/// Returns the opacity of a heat map's cell. The lowest value stays distinguishable from an empty cell.
 fn opacity(share: f64) -> String {
     format!("{:.2}", 0.06 + 0.94 * share)
 }
 
-/// A coordinate, rounded.
+/// Formats a coordinate with one decimal place.
 fn px(place: f64) -> String {
     format!("{place:.1}")
 }
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn bar_labels_are_rounded_and_tooltips_exact() {
+    fn labels_are_rounded_but_tooltips_exact() {
         let charts = charts_of(b"x,y\n0.3333333333333333,1\n", ResultFormat::Csv, &ChartKeys::default()).unwrap();
         let svg = charts[0].svg().into_string();
         assert!(svg.contains(">0.3333</text>"), "{svg}");

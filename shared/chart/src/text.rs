@@ -11,7 +11,7 @@ const LABEL_LETTERS_MAX: usize = 24;
 const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
 const SHADES: [char; 5] = ['·', '░', '▒', '▓', '█'];
 const SYMBOLS: [char; SERIES_MAX] = ['•', '+', 'o', 'x', '#', '~'];
-/// The dots of a Braille letter from the bottom up, left and right.
+/// The dot bits of a Braille character, from the bottom row up, as left and right.
 const DOTS: [[u32; 2]; 4] = [[0x40, 0x80], [0x04, 0x20], [0x02, 0x10], [0x01, 0x08]];
 const BRAILLE: u32 = 0x2800;
 
@@ -21,8 +21,12 @@ impl Display for Chart {
         match &self.shape {
             ChartShape::Lines { x, y, lines } => {
                 write_grid(f, &line_grid(x, y, lines), x.ends(), y.ends())?;
-                let mut legend = lines.iter().zip(SYMBOLS).filter(|_| lines.len() > 1);
-                legend.try_for_each(|(line, symbol)| writeln!(f, "{symbol} {}", line.label))
+                if lines.len() > 1 {
+                    for (line, symbol) in lines.iter().zip(SYMBOLS) {
+                        writeln!(f, "{symbol} {}", line.label)?;
+                    }
+                }
+                Ok(())
             }
             ChartShape::Bars { axis, bars } => write_bars(f, axis, bars),
             ChartShape::Bins { x, y, edges, counts, marks } => {
@@ -51,7 +55,7 @@ fn step(share: f64, steps: usize) -> usize {
     ((share * steps as f64) as usize).min(steps - 1)
 }
 
-/// One line in Braille's dots, several in a symbol each. The first row is the lowest.
+/// Draws a single line in Braille dots, or several lines with one symbol each. The first row is the lowest.
 fn line_grid(x: &ChartAxis, y: &ChartAxis, lines: &[ChartLine]) -> [[char; COLUMNS]; ROWS] {
     let mut grid = [[' '; COLUMNS]; ROWS];
     for (line, symbol) in lines.iter().zip(SYMBOLS) {
@@ -66,7 +70,7 @@ fn line_grid(x: &ChartAxis, y: &ChartAxis, lines: &[ChartLine]) -> [[char; COLUM
                 let up = step(from.1 + (to.1 - from.1) * way, 4 * ROWS);
                 let cell = &mut grid[up / 4][across / 2];
                 let dotted = char::from_u32(u32::from(*cell).max(BRAILLE) | DOTS[up % 4][across % 2]);
-                *cell = dotted.filter(|_| lines.len() == 1).unwrap_or(symbol);
+                *cell = if lines.len() == 1 { dotted.unwrap_or(symbol) } else { symbol };
             }
         }
     }

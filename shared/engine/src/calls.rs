@@ -11,12 +11,12 @@ use quipu_kernel::control::RunControl;
 use quipu_kernel::math::DistributionFunction;
 use std::sync::Arc;
 
-/// The most rows that a module takes in one call. A decimal register of this length is 24 KiB, so a few fit in L2.
+/// Most rows passed to a module in one call. A decimal register of this length is 24 KiB, so a few fit in L2.
 pub(super) const CHUNK_ROWS: usize = 1024;
-/// Rows between two checks whether the run is over: each takes a millisecond at most.
+/// Rows between two checks for the end of the run. A row takes at most a millisecond.
 const ROWS_UNCHECKED: usize = 32;
 
-/// What the calls of one engine need.
+/// Functions and limits shared by the calls of one engine.
 #[derive(Debug, Default)]
 pub(super) struct CallContext {
     #[cfg_attr(not(feature = "wasm"), allow(dead_code))]
@@ -28,7 +28,7 @@ pub(super) struct CallContext {
     pub(super) control: Option<Arc<RunControl>>,
 }
 
-/// Returns for each row a value that is not 0 if the row is marked or does not take a call.
+/// Returns one word per row, which is nonzero if the row is marked or does not take the call.
 pub(super) fn skipped_rows(marks: &[u64], taken: Lanes<'_>) -> Vec<u64> {
     match taken {
         Lanes::All(taken) => marks.iter().map(|mark| mark | (taken ^ 1)).collect(),
@@ -37,7 +37,7 @@ pub(super) fn skipped_rows(marks: &[u64], taken: Lanes<'_>) -> Vec<u64> {
 }
 
 impl CallContext {
-    /// The limits of an operation on strings. Calls share half of the fuel; the rest pays for copies of strings.
+    /// Returns the limits of a string operation. Calls share half of the fuel; the rest pays for copying strings.
     pub(super) fn text_limits(&self, block_bytes: usize) -> TextLimits<'_> {
         let control = self.control.as_deref();
         TextLimits { fuel: self.units / 2, text_bytes: self.text_bytes_max, block_bytes, control }

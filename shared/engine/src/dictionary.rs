@@ -13,7 +13,10 @@ pub(super) fn evaluate(
     block: &Block,
     selected: Option<&[bool]>,
 ) -> Option<Values> {
-    let index = plan.only_column().filter(|_| block.bad_rows.is_empty())?;
+    if !block.bad_rows.is_empty() {
+        return None;
+    }
+    let index = plan.only_column()?;
     let Column::String(Texts::Coded { dictionary, codes }) = block.columns.get(index)? else { return None };
     let null_code = Some(dictionary.len()).filter(|entries| *entries < block.len / 2)?;
     let nulls = block.nulls.get(index).and_then(Option::as_deref);

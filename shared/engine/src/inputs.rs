@@ -7,7 +7,7 @@ use quipu_formula::typed::{Input, ReadColumn, RegisterType, TypedFormula};
 use quipu_spec::block::{Block, Column, Decimals};
 use quipu_spec::decimal::Decimal;
 
-/// The inputs that a block has in another form than the interpreter reads, each at the index of its input.
+/// Inputs converted from the block's representation to the interpreter's, indexed by input.
 #[derive(Default)]
 pub(super) struct Widened {
     /// Booleans, null flags and the results of tests, as 64 bits for each row.
@@ -42,7 +42,7 @@ impl Widened {
         }
     }
 
-    /// The values of each input, after [`Self::fill`].
+    /// Returns the values of each input. Call [`Self::fill`] first.
     pub(super) fn inputs<'a>(&'a self, typed: &TypedFormula, block: &'a Block) -> BlockInputs<'a> {
         let mut inputs = BlockInputs { bits: Vec::new(), decimals: Vec::new(), texts: Vec::new() };
         for (index, input) in typed.inputs().iter().enumerate() {
@@ -72,8 +72,8 @@ impl Widened {
     }
 }
 
-/// Whether the block's columns are what the formula was lowered for. Rows with very long strings may fail, which only
-/// the tree can tell.
+/// Returns whether the block's columns have the types that the formula was lowered for. Very long strings do not fit:
+/// their rows may fail, and only the tree evaluator detects that.
 pub(super) fn fits(plan: &Plan, typed: &TypedFormula, block: &Block) -> bool {
     let has_type = |input: &Input| match (input.ty, block.columns.get(input.column)) {
         (_, column) if column.is_none_or(|column| column.len() < block.len) => false,

@@ -8,16 +8,16 @@ use super::wide::WideRegisters;
 use quipu_formula::typed::{Operation, RegisterType, TypedFormula};
 use quipu_kernel::columns::make_canonical;
 
-/// Rows of a chunk: a register of it is 8 KiB, a few of them fit into the first level of cache, many into the second.
+/// Rows per chunk. A register is then 8 KiB, so a few fit in L1 and many in L2.
 const CHUNK_ROWS: usize = 1024;
-/// Registers that live at once, 8 KiB each; a formula that needs more stays with evalexpr.
+/// Most live registers, 8 KiB each. A formula that needs more runs on evalexpr.
 pub(super) const REGISTERS_MAX: usize = 256;
 
 /// A formula, ready to be interpreted. Shared by threads.
 #[derive(Debug)]
 pub struct RegisterProgram {
     steps: Vec<RegisterStep>,
-    /// Where the values are, and whether they are floats.
+    /// The location of each result, and whether it is a float.
     results: Vec<(StepOperand, bool)>,
     registers: usize,
 }
@@ -40,9 +40,9 @@ enum StepOperand {
 #[derive(Debug, Default)]
 pub struct Registers {
     values: Vec<Box<Chunk>>,
-    /// Stands in for the register that is written.
+    /// Swapped with the target register while a step writes it.
     spare: Box<Chunk>,
-    /// Those of programs with decimals.
+    /// The registers of programs with decimals or strings.
     pub(super) wide: WideRegisters,
 }
 
@@ -58,7 +58,7 @@ impl Default for Chunk {
 }
 
 impl RegisterProgram {
-    /// Makes a program; `None` where it would need too many registers.
+    /// Builds a program. Returns `None` if it would need too many registers.
     pub fn new(formula: &TypedFormula) -> Option<Self> {
         let instructions = formula.instructions();
         // For each register of the formula, the last instruction that reads it; the result is read at the end.
@@ -81,7 +81,7 @@ impl RegisterProgram {
                 Operation::Input(input) => StepOperand::Input(input as usize),
                 Operation::Constant(bits) => StepOperand::Constant(bits),
                 _ => {
-                    // A target of its own: operands are read while it is written.
+                    // The target must differ from the operands, which are read while it is written.
                     let target = free.pop().unwrap_or_else(|| {
                         registers += 1;
                         registers - 1
@@ -101,7 +101,7 @@ impl RegisterProgram {
                         }
                     }
                     if last_use[index] == 0 {
-                        // Only kept because it can fail: its value is not needed.
+                        // The operation is kept only because it can fail; its value is unused.
                         free.push(target);
                     }
                     StepOperand::Register(target)
@@ -114,8 +114,9 @@ impl RegisterProgram {
         (registers <= REGISTERS_MAX).then_some(Self { steps, results, registers })
     }
 
-    /// Computes as many rows as each of `outs` has, one for each value. `inputs[i]` are the bits of the formula's input i,
-    /// at least as many. Returns whether a row failed, if `checks` asks for that; the values of such rows are arbitrary.
+    /// Computes one result into each of `outs`, whose length is the number of rows. `inputs[i]` holds the bits of the
+    /// formula's input i, for at least those rows. Returns whether a row failed, if `checks` asks for that. The values
+    /// of failed rows are arbitrary.
     pub(super) fn run(
         &self,
         registers: &mut Registers,
@@ -128,7 +129,8 @@ impl RegisterProgram {
         }
         let mut any = false;
         let all = outs.first().map_or(0, |out| out.len());
-        // The last step writes a single result to its place, unless it is kept only because it can fail.
+        // The last step writes a single result straight to the output, unless the step is kept only because it can
+        // fail.
         let last = self.steps.last().map(|step| StepOperand::Register(step.target));
         let is_direct = matches!(self.results[..], [(result, _)] if last == Some(result));
         for start in (0..all).step_by(CHUNK_ROWS) {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 impl Engine {
-    /// Computes the columns of all values of a joined plan. Returns false, and leaves arbitrary values, if a row fails or the
-    /// block is better evaluated formula by formula. States and errors are the caller's.
+    /// Computes every result column of a joined plan. Returns false, leaving arbitrary values, if a row fails or the
+    /// block is better evaluated formula by formula. The caller sets the states and errors.
     pub fn evaluate_joined(&mut self, block: &Block, values: &mut [&mut Values]) -> bool {
         let plan = Arc::clone(&self.plan);
         let plan = plan.for_block(block);
@@ -50,7 +50,7 @@ impl Engine {
     }
 }
 
-/// An empty column, for a place whose column is elsewhere.
+/// Returns an empty column, as a placeholder for one that is absent or stored elsewhere.
 pub fn no_column() -> Column {
     Column::Int(Vec::new())
 }

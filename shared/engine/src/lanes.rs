@@ -13,7 +13,7 @@ use quipu_spec::decimal::Decimal;
 /// An operand over a chunk.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lanes<'a> {
-    /// One value a row.
+    /// One value per row.
     Each(&'a [u64]),
     /// The same value for all rows.
     All(u64),
@@ -22,16 +22,16 @@ pub(super) enum Lanes<'a> {
 /// How failing rows are treated.
 #[derive(Debug)]
 pub(super) enum RowChecks<'a> {
-    /// The caller has proven that none can fail: nothing is checked.
+    /// The caller has proven that no row can fail, so nothing is checked.
     Proven,
-    /// Only whether any row fails.
+    /// Reports only whether any row fails.
     Any,
-    /// Each failing row is marked by a value that is not 0.
+    /// Marks each failing row with a nonzero value.
     Mark(&'a mut [u64]),
 }
 
 impl RowChecks<'_> {
-    /// The same for a further operation.
+    /// Reborrows the checks for another operation.
     pub(super) fn again(&mut self) -> RowChecks<'_> {
         match self {
             Self::Proven => RowChecks::Proven,
@@ -41,8 +41,8 @@ impl RowChecks<'_> {
     }
 }
 
-/// Magnitudes below this many bits divide exactly enough as floats: the quotient is at least 2^-52 away from a whole
-/// number that it does not reach, and rounding moves it by 2^-53 of itself at most.
+/// Ints with at most this many bits of magnitude can be divided as floats: the quotient is at least 2^-52 away from an
+/// integer that it does not reach, and rounding moves it by at most 2^-53 of itself.
 const FLOAT_DIVISION_BITS: u32 = 52;
 
 #[inline(always)]
@@ -84,7 +84,7 @@ fn pairs(a: Lanes<'_>, b: Lanes<'_>, out: &mut [u64], f: impl Fn(u64, u64) -> u6
     }
 }
 
-/// The same as [`pairs`] for an `f` that returns a value, and something other than 0 if the row fails.
+/// Like [`pairs`], for an `f` that returns a value and a flag that is nonzero if the row fails.
 #[inline(always)]
 fn checked(
     a: Lanes<'_>,
@@ -132,7 +132,7 @@ fn checked(
     any != 0
 }
 
-/// What [`checked`] takes for a value that may be missing.
+/// Converts an optional value to the value and failure flag that [`checked`] expects.
 #[inline(always)]
 fn or_failed(value: Option<i64>) -> (u64, u64) {
     value.map_or((0, 1), |value| (value as u64, 0))
@@ -171,7 +171,7 @@ impl Lanes<'_> {
         }
     }
 
-    /// Bits of the greatest magnitude: 0 to 63.
+    /// Returns the bit length of the greatest magnitude, from 0 to 63.
     #[inline(always)]
     fn magnitude_bits(self) -> u32 {
         let of = |value: u64| value ^ ((value as i64) >> 63) as u64;
@@ -190,7 +190,7 @@ impl Lanes<'_> {
     }
 }
 
-/// An operation of one operand; gives whether a row failed.
+/// Runs a unary operation. Returns whether a row failed.
 pub(super) fn unary(operation: UnaryOperation, a: Lanes<'_>, out: &mut [u64], checks: RowChecks<'_>) -> bool {
     match (operation, a) {
         (UnaryOperation::Math(function), Lanes::Each(a)) => {
@@ -205,7 +205,7 @@ pub(super) fn unary(operation: UnaryOperation, a: Lanes<'_>, out: &mut [u64], ch
     }
 }
 
-/// An operation of two operands; gives whether a row failed.
+/// Runs a binary operation. Returns whether a row failed.
 pub(super) fn binary(
     operation: BinaryOperation,
     a: Lanes<'_>,
@@ -224,7 +224,8 @@ pub(super) fn binary(
     }
 }
 
-/// A loop for each of these variants, in which `$known` is a constant: only so are divisors known, and loops run in vectors.
+/// Expands to one loop per variant, in which `$known` is a constant. The compiler then knows the divisors, and can
+/// vectorise the loop.
 macro_rules! loops {
     ($value:expr, $ty:ident: $($variant:ident)+, |$known:ident| $body:expr) => {
         $(if $value == $ty::$variant {
@@ -242,7 +243,7 @@ fn date_loop(
     out: &mut [u64],
     checks: RowChecks<'_>,
 ) -> bool {
-    /// Without a time zone none of these fails.
+    /// Applies a date function that cannot fail, as it involves no time zone.
     #[inline(always)]
     fn of(precision: Precision, function: DateFunction, a: &[u64], out: &mut [u64]) -> bool {
         for (out, a) in out.iter_mut().zip(a) {
@@ -335,7 +336,7 @@ fn unary_loop(operation: UnaryOperation, a: Lanes<'_>, out: &mut [u64], checks: 
         U::BitNot => each(a, out, |a| !a),
         U::Date(precision, function) => return date_loop(precision, function, a, out, checks),
         U::Math(function) => each(a, out, |a| function.of(float(a)).to_bits()),
-        // `wide` has their loops.
+        // The loops of decimal operations are in `wide`.
         U::IntToDecimal | U::FloatToDecimal | U::DecimalToInt | U::DecimalToFloat | U::Decimal(_) => {}
     }
     false
@@ -359,7 +360,7 @@ fn compare<T: PartialOrd>(
     }
 }
 
-/// An int with a float, as [`math::order`] has it: as floats, and where those are equal by what the int loses as a float.
+/// Compares an int with a float like [`math::order`]: as floats first, then by the int's rounding error.
 #[inline(always)]
 fn compare_mixed(comparison: Comparison, ints: Lanes<'_>, floats: Lanes<'_>, out: &mut [u64]) {
     #[inline(always)]
@@ -369,7 +370,7 @@ fn compare_mixed(comparison: Comparison, ints: Lanes<'_>, floats: Lanes<'_>, out
         }
         pairs(ints, floats, out, |int, x| {
             let nearest = int as i64 as f64;
-            // As an int, 2^63 wraps to the least one, and what is lost is right again.
+            // 2^63 wraps to `i64::MIN`, so the wrapping difference is still the rounding error.
             let whole = if nearest >= TWO_63 { i64::MIN } else { nearest as i64 };
             let lost = (int as i64).wrapping_sub(whole) as f64;
             let (a, b) = if nearest == float(x) { (lost, 0.0) } else { (nearest, float(x)) };
@@ -386,7 +387,8 @@ fn compare_mixed(comparison: Comparison, ints: Lanes<'_>, floats: Lanes<'_>, out
     }
 }
 
-/// [`math::lower`] and [`math::higher`] without a branch: `first` says that a wins, `zeros` joins the bits of equals.
+/// Computes [`math::lower`] or [`math::higher`] without a branch. `first` returns whether `a` wins, and `zeros`
+/// combines the bits of equal values.
 #[inline(always)]
 fn extreme(a: u64, b: u64, first: impl Fn(f64, f64) -> bool, zeros: impl Fn(u64, u64) -> u64) -> u64 {
     let (x, y) = (float(a), float(b));
@@ -414,7 +416,7 @@ fn binary_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut
         B::Or | B::BitOr => pairs(a, b, out, |a, b| a | b),
         B::MinInt => pairs(a, b, out, |a, b| (a as i64).min(b as i64) as u64),
         B::MaxInt => pairs(a, b, out, |a, b| (a as i64).max(b as i64) as u64),
-        // Only zeros are equal and differ in their bits: -0 is below +0.
+        // Zeros are the only equal floats with different bits, and -0 is below +0.
         B::MinFloat => pairs(a, b, out, |a, b| extreme(a, b, |x, y| x < y, |a, b| a | b)),
         B::MaxFloat => pairs(a, b, out, |a, b| extreme(a, b, |x, y| x > y, |a, b| a & b)),
         B::AddInt => match checks {
@@ -455,14 +457,14 @@ fn binary_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut
     false
 }
 
-/// Integer operations whose fast forms depend on the operands' magnitudes.
+/// Runs the int operations whose fast paths depend on the operands' magnitudes.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 fn int_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut [u64], checks: RowChecks<'_>) -> bool {
     use BinaryOperation as B;
     let (a_bits, b_bits) = (a.magnitude_bits(), b.magnitude_bits());
     if operation == B::MulInt {
         return if a_bits <= 31 && b_bits <= 31 {
-            // Halves of 32 bits multiply in one instruction on every machine.
+            // 32-bit halves multiply in one instruction on every processor.
             pairs(a, b, out, |a, b| i64::from(a as i32).wrapping_mul(i64::from(b as i32)) as u64);
             false
         } else if a_bits + b_bits <= 62 || matches!(checks, RowChecks::Proven) {
@@ -493,7 +495,7 @@ fn int_loop(operation: BinaryOperation, a: Lanes<'_>, b: Lanes<'_>, out: &mut [u
     })
 }
 
-/// The second operand where the first is true, else the third.
+/// Writes `yes` where `condition` is true, and `no` elsewhere.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn select(condition: Lanes<'_>, yes: Lanes<'_>, no: Lanes<'_>, out: &mut [u64]) {
     #[inline(always)]
@@ -522,7 +524,7 @@ pub(super) fn select(condition: Lanes<'_>, yes: Lanes<'_>, no: Lanes<'_>, out: &
     }
 }
 
-/// Booleans as the loops take them.
+/// Widens a block's booleans to the 64 bits that the loops use.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn widen(values: &[bool], out: &mut [u64]) {
     for (out, value) in out.iter_mut().zip(values) {
@@ -530,7 +532,7 @@ pub(super) fn widen(values: &[bool], out: &mut [u64]) {
     }
 }
 
-/// Booleans as blocks have them.
+/// Narrows 64-bit booleans to those of a block.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn narrow(values: &[u64], out: &mut [bool]) {
     for (out, value) in out.iter_mut().zip(values) {

@@ -58,10 +58,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use wide::{Interpreted, ResultSlots};
 
-/// Rows that fail beyond these are counted, not explained: a shard reports its first few only.
+/// Most failing rows that get an error message. Later ones are only counted, since a shard reports just its first few.
 const EXPLAINED_ROWS_MAX: usize = 1_000;
-/// Blocks by which an engine finds out whether proving that no row fails is cheaper than the checks: it is where the
-/// columns are in cache, and not where they come from memory.
+/// Blocks that an engine times to learn whether proving that no row fails is cheaper than checking each operation. The
+/// proof wins when the columns are in cache, and loses when they come from main memory.
 const TRIAL_BLOCKS: u32 = 16;
 /// Blocks of fewer rows go to evalexpr, which needs no set-up.
 const FEW_ROWS: usize = 8;
@@ -77,9 +77,9 @@ pub struct Engine {
     scratch: jit::Scratch,
     widened: Widened,
     scaled_misses: u32,
-    /// A boolean result before it is narrowed, or the values of a block whose failures are looked for.
+    /// A boolean result before it is narrowed, or the results of a block while its failing rows are located.
     wide: Vec<u64>,
-    /// The same for each value of a joined plan.
+    /// Like `wide`, with one buffer for each result of a joined plan.
     wide_results: Vec<Vec<u64>>,
     marks: Vec<u64>,
     bounds: Vec<(i64, i64)>,
@@ -87,11 +87,11 @@ pub struct Engine {
     explained: usize,
     explains_all: bool,
     trial: Trial,
-    /// Rows so far, in the order of [`EvalTier::ALL`].
+    /// Rows evaluated by each tier, in the order of [`EvalTier::ALL`].
     tier_rows: [u64; EvalTier::ALL.len()],
 }
 
-/// The best times of a block with checks and with a proof, until one is chosen. The choice affects only the speed.
+/// The best time of a block with checks and with a proof, used to choose between them. The choice affects only speed.
 #[derive(Debug, Default)]
 struct Trial {
     blocks: u32,
@@ -100,7 +100,7 @@ struct Trial {
 }
 
 impl Trial {
-    /// Whether to try a proof for the next block.
+    /// Returns whether to try a proof for the next block.
     fn wants_proof(&self) -> bool {
         if self.blocks < TRIAL_BLOCKS { self.blocks.is_multiple_of(2) } else { self.with_proof <= self.with_checks }
     }
@@ -115,7 +115,7 @@ impl Trial {
 }
 
 impl Engine {
-    /// For one executor and shard.
+    /// Creates an engine for one executor and shard.
     pub fn new(plan: &Arc<Plan>) -> Self {
         let mut registers = Registers::default();
         registers.wide.calls = plan.call_context();
@@ -139,7 +139,7 @@ impl Engine {
         }
     }
 
-    /// Charges texts and tuples of blocks to a memory, and ends a block with its run.
+    /// Charges the strings and tuples of blocks to `memory`, and stops evaluating a block when `control` ends the run.
     pub fn of_run(mut self, memory: &Arc<RunMemory>, control: &Arc<RunControl>) -> Result<Self, OverBudget> {
         self.evaluator.charge_values(ValueCharge::new(memory)?);
         self.evaluator.end_with(control);
@@ -153,12 +153,12 @@ impl Engine {
         self.evaluator.check_memory()
     }
 
-    /// The tier that has evaluated most rows so far; the faster one of two with equal numbers.
+    /// Returns the tier that has evaluated the most rows so far. A tie goes to the faster tier.
     pub fn main_tier(&self) -> EvalTier {
         Self::main_tier_of([self])
     }
 
-    /// The same of several engines together.
+    /// Like [`Self::main_tier`], over the rows of all `engines`.
     pub fn main_tier_of<'e>(engines: impl IntoIterator<Item = &'e Self>) -> EvalTier {
         let mut rows = [0; EvalTier::ALL.len()];
         for engine in engines {
@@ -168,16 +168,16 @@ impl Engine {
         EvalTier::ALL.into_iter().max_by_key(rows).filter(|tier| rows(tier) > 0).unwrap_or_default()
     }
 
-    /// Evaluates the rows of a block that are `selected` (one flag a row; `None` is all) into `values`, whose buffers are
-    /// used again. The other rows are holes and can't fail. See [`Evaluator::evaluate_where`]: the same, but that errors
-    /// beyond the first have neither code nor message.
+    /// Evaluates the `selected` rows of a block (one flag per row; `None` selects all) into `values`, reusing its
+    /// buffers. The other rows become holes and cannot fail. Behaves like [`Evaluator::evaluate_where`], except that
+    /// errors after the first `EXPLAINED_ROWS_MAX` may have neither code nor message.
     pub fn evaluate(&mut self, block: &Block, selected: Option<&[bool]>, on_error: OnError, values: &mut Values) {
         let plan = Arc::clone(&self.plan);
         let tier = plan.for_block(block).tier(block.len);
         let typed = plan.vectorised().filter(|typed| tier != EvalTier::Evalexpr && fits(&plan, typed, block));
         let by = typed.and_then(|typed| self.evaluate_typed(&plan, typed, tier, block, selected, on_error, values));
         if by.is_none() {
-            // Frees its texts before the next ones are made.
+            // Free the previous block's strings before allocating new ones.
             values.column = Column::Float(Vec::new());
             let by_entries = dictionary::evaluate(&plan, &mut self.evaluator, block, selected);
             *values = by_entries.unwrap_or_else(|| self.evaluator.evaluate_where(block, selected, on_error));
@@ -232,7 +232,10 @@ impl Engine {
 
     /// Computes a formula with decimals as one over ints. Returns the tier, or `None` if the block does not allow that.
     fn compute_scaled(&mut self, plan: &Plan, block: &Block, values: &mut Values) -> Option<EvalTier> {
-        let scaled = plan.scaled().filter(|_| self.scaled_misses < SCALED_MISSES_MAX)?;
+        if self.scaled_misses >= SCALED_MISSES_MAX {
+            return None;
+        }
+        let scaled = plan.scaled()?;
         let typed = scaled.vectorised().filter(|typed| fits(plan, typed, block))?;
         let tier = scaled.for_block(block).tier(block.len);
         let failed = self.compute_column(scaled, typed, tier, block, values);
@@ -258,7 +261,7 @@ impl Engine {
         let plan = plan.for_block(block);
         let typed = plan.vectorised().unwrap_or(typed);
         if typed.defers() {
-            // No function is called in a row that is marked.
+            // Calls skip marked rows, so mark every row that is not valid.
             self.marks.clear();
             self.marks.extend(values.states.iter().map(|state| u64::from(*state != RowState::Valid)));
         }
@@ -301,7 +304,7 @@ impl Engine {
         self.widened.fill(typed, block);
         self.wide.resize(block.len, 0);
         let inputs = self.widened.inputs(typed, block);
-        // A row whose operations fail here has failed before.
+        // Any row whose operations would fail here has already failed.
         let checks = if typed.defers() { RowChecks::Mark(&mut self.marks) } else { RowChecks::Proven };
         program.run(&mut self.registers, &inputs, ResultSlots::Bits(&mut [&mut self.wide]), checks);
         if typed.defers() {
@@ -315,7 +318,7 @@ impl Engine {
         }
     }
 
-    /// Whether the bounds of the block's ints prove that no row of it can fail.
+    /// Returns whether the bounds of the block's ints prove that none of its rows can fail.
     fn proven(&mut self, typed: &TypedFormula, block: &Block) -> bool {
         self.bounds.clear();
         self.bounds.extend(typed.inputs().iter().map(|input| match &block.columns[input.column] {
@@ -329,7 +332,7 @@ impl Engine {
         ranges::cannot_fail(typed, &self.bounds, &mut self.ranges)
     }
 
-    /// Computes the block; gives whether a row failed.
+    /// Computes the block. Returns whether a row failed.
     fn compute(
         &mut self,
         plan: &Plan,
@@ -349,10 +352,12 @@ impl Engine {
             out => out,
         };
         let _ = tier;
-        let checks = match proven {
-            _ if typed.defers() => RowChecks::Mark(&mut self.marks),
-            true => RowChecks::Proven,
-            false => RowChecks::Any,
+        let checks = if typed.defers() {
+            RowChecks::Mark(&mut self.marks)
+        } else if proven {
+            RowChecks::Proven
+        } else {
+            RowChecks::Any
         };
         plan.interpreter().is_some_and(|program| program.run(&mut self.registers, &inputs, out, checks))
     }
@@ -374,8 +379,8 @@ impl Engine {
         }
     }
 
-    /// Runs the marked rows that have a value again on evalexpr, which says why they fail, or, where the typed form
-    /// `defers` to it, what they are. Returns `None` if the column cannot take such a value.
+    /// Re-evaluates the marked valid rows on evalexpr, which supplies the error or, if the formula `defers` to
+    /// evalexpr, the value. Returns `None` if the column cannot hold such a value.
     fn explain_failed(
         &mut self,
         block: &Block,
@@ -406,7 +411,7 @@ impl Engine {
                         values.states[index] = RowState::Valid;
                         continue;
                     }
-                    // The tiers are tested to agree; if they ever do not, no value is better than a wrong one.
+                    // Tests check that the tiers agree. If they do not, an error is safer than a wrong value.
                     Ok(_) => (
                         Code::TiersDisagree.into(),
                         "the engine's tiers disagree on this row; please report it".to_owned(),

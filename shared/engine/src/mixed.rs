@@ -5,12 +5,12 @@ use quipu_spec::block::{Column, RowState, Values};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 
-/// Such a result is computed only in its scaled form.
+/// Returns whether the result is an int or a decimal depending on the row. Only the scaled plan computes such a result.
 pub(super) fn is_int_or_decimal(typed: &TypedFormula) -> bool {
     typed.is_mixed() && typed.result_type() == RegisterType::Decimal
 }
 
-/// `others` are floats, or with a `scale` the units of decimals.
+/// Writes a mixed column. `others` are floats or, with a `scale`, the units of decimals.
 pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &[u64], column: &mut Column) {
     let other = |bits: u64| match scale {
         Some(scale) => Scalar::Decimal(Decimal::new(bits.cast_signed().into(), scale).expect("64 bits fit")),
@@ -19,11 +19,11 @@ pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &
     let mut values = if let Column::Mixed(values) = column { std::mem::take(values) } else { Vec::new() };
     values.resize(others.len(), Scalar::Empty);
     for (((slot, bits), int), is_int) in values.iter_mut().zip(others).zip(ints).zip(are_ints) {
-        // No machine can predict which it is: this way it needs no branch.
+        // The type of a row is unpredictable, so avoid a branch.
         let bits = std::hint::select_unpredictable(*is_int == 0, *bits, *int);
         let value = if *is_int == 0 { other(bits) } else { Scalar::Int(bits.cast_signed()) };
         if matches!(slot, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_)) {
-            // A number owns nothing, and the drop of any scalar is a call.
+            // A number owns no memory, and dropping a `Scalar` costs a call.
             std::mem::forget(std::mem::replace(slot, value));
         } else {
             *slot = value;
@@ -32,7 +32,7 @@ pub(super) fn write(others: &[u64], scale: Option<u8>, ints: &[u64], are_ints: &
     *column = Column::Mixed(values);
 }
 
-/// Makes it a column of one type where all rows with a value have the same.
+/// Converts a mixed column to a single type if all its valid rows have that type.
 pub(super) fn narrow(values: &mut Values) {
     let Column::Mixed(all) = &values.column else { return };
     let valid = || all.iter().zip(&values.states).filter(|(_, state)| **state == RowState::Valid);

@@ -18,24 +18,24 @@ use std::sync::{Arc, LazyLock};
 
 /// The fewest rows of a formula that a process interprets before it compiles it.
 pub const JIT_ROWS_MIN: u64 = 100_000;
-/// Unless the job is known to be that long, it also interprets this many operations first: compiling costs a short job more
-/// than it saves.
+/// Operations that a process also interprets before it compiles, unless the job is known to be that long. Compiling
+/// costs a short job more than it saves.
 const JIT_OPERATIONS_MIN: u64 = 40_000_000;
 
 /// Facts about a formula that are known before it is evaluated.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FormulaFacts {
-    /// The type of its value; none where that depends on the row.
+    /// The type of the result, or `None` if it depends on the row.
     pub result_type: Option<ColumnType>,
-    /// Estimated nanoseconds a row on one core, in a long run, by whoever evaluates it then.
+    /// Estimated nanoseconds per row on one core, on the tier that a long run uses.
     pub cost_ns: f64,
-    /// The typed form, one instruction a line; none where there is no typed form.
+    /// The intermediate representation, one instruction per line, if the formula has one.
     pub instructions: Option<Vec<String>>,
-    /// Why evalexpr evaluates it row by row, where nobody else can.
+    /// The reason why only evalexpr can evaluate the formula, if that is the case.
     pub because: Option<String>,
 }
 
-/// A formula with its columns, made ready.
+/// A formula prepared for evaluation over given columns.
 pub struct Plan {
     formula: Formula,
     variables: Vec<String>,
@@ -46,23 +46,23 @@ pub struct Plan {
     value_type: FormulaType,
     aggregated_type: Option<ColumnType>,
     interpreter: Option<Interpreted>,
-    /// Finds the rows that are null.
+    /// The program that finds the null rows.
     nulls: Option<Interpreted>,
     /// The same formula over ints, for blocks whose decimals allow that.
     scaled: Option<Box<Plan>>,
     /// The same formula for blocks without nulls, if that is simpler.
     dense: OnceLock<Option<Box<Plan>>>,
-    /// Rows so far, of all executors.
+    /// Rows evaluated so far by all executors.
     rows: AtomicU64,
     /// The rows of the job; 0 if they are not known.
     job_rows: u64,
-    /// With checks, and without.
+    /// The checked and the unchecked code, in that order.
     #[cfg(feature = "jit")]
     compiled: [OnceLock<Option<Compiled>>; 2],
 }
 
 impl Plan {
-    /// For blocks with these columns, in their order, and `bindings`.
+    /// Plans `formula` for blocks whose columns are `variables`, in that order, with the constants `bindings`.
     pub fn new(
         formula: &Formula,
         variables: &[(String, ColumnType)],
@@ -72,9 +72,9 @@ impl Plan {
     ) -> Self {
         let typed = TypedFormula::new(formula, variables, bindings);
         let symbols = || Symbols::new(variables, bindings, &SymbolPolicy::default());
-        // A function's body may give another type than its signature names.
+        // A function's body may return a different type than its signature declares.
         let exact = typed.as_ref().ok().filter(|typed| !typed.has_texts());
-        // Type inference on the tree knows no scales.
+        // Type inference on the tree does not track scales.
         let places = || {
             let of_branches = |_| TypedFormula::places_of_branches(formula, variables, bindings);
             typed.as_ref().map_or_else(of_branches, TypedFormula::places)
@@ -90,13 +90,16 @@ impl Plan {
         let aggregated_type = value_type
             .in_groups()
             .or_else(|| formula.is_int_or_decimal(&symbols()).then(|| ColumnType::Decimal(places())));
-        let typed = typed.and_then(|typed| match is_int_or_decimal(&typed) && typed.scaled().is_none() {
-            true => Err(Untyped { reason: "its type and its scale depend on the row".into(), character: None }),
-            false => Ok(typed),
+        let typed = typed.and_then(|typed| {
+            if is_int_or_decimal(&typed) && typed.scaled().is_none() {
+                Err(Untyped { reason: "its type and its scale depend on the row".into(), character: None })
+            } else {
+                Ok(typed)
+            }
         });
         let nulls = typed.as_ref().ok().and_then(TypedFormula::nulls).map(Interpreted::new);
         let interpreter = match nulls {
-            // Without it nobody but evalexpr's tree can say which rows are null.
+            // Without the null program, only evalexpr can determine which rows are null.
             Some(None) => None,
             _ => typed.as_ref().ok().and_then(Interpreted::new),
         };
@@ -118,7 +121,7 @@ impl Plan {
             #[cfg(feature = "jit")]
             compiled: Default::default(),
         };
-        let scaled = plan.vectorised().filter(|_| plan.interpreter.is_some()).and_then(TypedFormula::scaled);
+        let scaled = if plan.interpreter.is_some() { plan.vectorised().and_then(TypedFormula::scaled) } else { None };
         plan.scaled = scaled.and_then(|scaled| Self::of_typed(scaled, &plan)).map(Box::new);
         plan
     }
@@ -131,12 +134,13 @@ impl Plan {
         self
     }
 
-    /// For formulas that were joined to one typed form. `like` is one of them; none if they need too many registers.
+    /// Plans formulas that were joined into one intermediate representation. `like` is the plan of one of them. Returns
+    /// `None` if they need too many registers.
     pub fn joined(typed: TypedFormula, like: &Self) -> Option<Self> {
         Self::of_typed(if typed.has_decimals() { typed.scaled()? } else { typed }, like)
     }
 
-    /// A plan that computes values, but cannot say which rows are null or why a row fails.
+    /// Builds a plan that computes values, but cannot determine which rows are null or why a row fails.
     fn of_typed(typed: TypedFormula, like: &Self) -> Option<Self> {
         let interpreter = Interpreted::new(&typed)?;
         Some(Self {
@@ -159,10 +163,13 @@ impl Plan {
         })
     }
 
-    /// Whether the formula may be joined with others: numbers alone, computed by every tier, and null where what it reads
-    /// is.
+    /// Returns the intermediate representation if the formula can be joined with others: it uses only numbers, runs on
+    /// every tier, and is null only where an input is.
     pub fn joinable(&self) -> Option<&TypedFormula> {
-        let typed = self.vectorised().filter(|_| matches!(self.fastest().interpreter, Some(Interpreted::Bits(_))))?;
+        if !matches!(self.fastest().interpreter, Some(Interpreted::Bits(_))) {
+            return None;
+        }
+        let typed = self.vectorised()?;
         let has_int_functions = typed.instructions().iter().any(|step| step.operation.is_int_function());
         let is_plain = typed.tests().is_empty()
             && !typed.has_texts()
@@ -176,7 +183,7 @@ impl Plan {
         self.scaled.as_deref()
     }
 
-    /// The plan that computes the values of this block: one that reads no null flags, if they are all false.
+    /// Returns the plan to use for `block`. If the block has no nulls, that is one that reads no null flags.
     pub(super) fn for_block(&self, block: &Block) -> &Self {
         let (Ok(typed), Some(Interpreted::Bits(_))) = (&self.typed, &self.interpreter) else { return self };
         if typed.inputs().iter().any(|input| input.nulls && matches!(block.nulls.get(input.column), Some(Some(_)))) {
@@ -186,12 +193,12 @@ impl Plan {
         dense.as_deref().unwrap_or(self)
     }
 
-    /// The plan that computes most blocks.
+    /// Returns the plan that computes most blocks.
     fn fastest(&self) -> &Self {
         self.scaled().unwrap_or(self)
     }
 
-    /// The typed form, whose value has one type; or why there is none.
+    /// Returns the intermediate representation if its result has a single type, or the reason why there is none.
     pub fn typed(&self) -> Result<&TypedFormula, &Untyped> {
         static MIXED: LazyLock<Untyped> = LazyLock::new(|| Untyped {
             reason: "its type depends on the row: int or another number".into(),
@@ -200,12 +207,12 @@ impl Plan {
         self.typed.as_ref().and_then(|typed| if typed.is_mixed() { Err(&*MIXED) } else { Ok(typed) })
     }
 
-    /// What its values are, whoever evaluates it.
+    /// Returns the type of the formula's values, which is the same on every tier.
     pub fn value_type(&self) -> FormulaType {
         self.value_type
     }
 
-    /// The type of a typed output column of its values: ints among decimals of a known scale are converted to those.
+    /// Returns the type of the formula's output column. Ints among decimals of a known scale are converted to decimals.
     pub fn output_type(&self) -> FormulaType {
         match self.aggregated_type {
             Some(ty @ ColumnType::Decimal(Some(_))) => FormulaType::One(ty),
@@ -213,12 +220,13 @@ impl Plan {
         }
     }
 
-    /// The type in which its values are aggregated by group: ints among floats or decimals are converted to those.
+    /// Returns the type in which the values are aggregated by group. Ints among floats or decimals are converted to
+    /// those.
     pub fn aggregated_type(&self) -> Option<ColumnType> {
         self.aggregated_type
     }
 
-    /// The intermediate representation, even if its result is a mixed number.
+    /// Returns the intermediate representation, even if its result is a mixed number.
     pub fn vectorised(&self) -> Option<&TypedFormula> {
         self.typed.as_ref().ok()
     }
@@ -230,21 +238,19 @@ impl Plan {
         CallContext { functions, units, text_bytes_max, control: None }
     }
 
-    /// The formula.
+    /// Returns the formula.
     pub fn formula(&self) -> &Formula {
         &self.formula
     }
 
-    /// Estimated nanoseconds a row on one core, in a long run.
+    /// Returns the estimated nanoseconds per row on one core, in a long run.
     pub fn cost_ns(&self) -> f64 {
         let is_typed = self.interpreter.is_some() && self.choice != TierChoice::Evalexpr;
-        self.fastest()
-            .vectorised()
-            .filter(|_| is_typed)
-            .map_or_else(|| self.formula.tree_cost_ns(), TypedFormula::cost_ns)
+        let typed = if is_typed { self.fastest().vectorised() } else { None };
+        typed.map_or_else(|| self.formula.tree_cost_ns(), TypedFormula::cost_ns)
     }
 
-    /// Facts about the formula.
+    /// Returns what is known about the formula before it is evaluated.
     pub fn form(&self) -> FormulaFacts {
         let typed = self.typed.as_ref().ok();
         FormulaFacts {
@@ -255,7 +261,7 @@ impl Plan {
         }
     }
 
-    /// Why evalexpr evaluates the formula, where nobody else can.
+    /// Returns the reason why only evalexpr can evaluate the formula, if that is the case.
     fn untyped_reason(&self) -> Option<String> {
         match (&self.typed, &self.interpreter) {
             (Err(untyped), _) => Some(untyped.to_string()),
@@ -264,20 +270,24 @@ impl Plan {
         }
     }
 
-    /// Bytes of a text up to which no row can fail because of its length or its price; none where one may in any case.
+    /// Returns the string length in bytes up to which no row can exceed the size or fuel limit. Returns `None` if a row
+    /// may fail at any length.
     pub(super) fn text_bytes_max(&self) -> Option<usize> {
-        /// More than any place of a formula is charged for beside its texts.
+        /// An upper bound on the fuel that one token costs, apart from its strings.
         const PLACE_COST: usize = 64;
-        /// More than a text is paid for in one place: as a value, and as an argument.
+        /// An upper bound on how often one token is charged for a string, as a value and as an argument.
         const PAYMENTS: usize = 4;
         let limits = self.limits.effective();
         let places = self.formula.token_count().max(1);
         let tests = self.typed.as_ref().map_or(&[][..], TypedFormula::tests);
         let constants = PLACE_COST * places + tests.iter().map(TextTest::bytes).sum::<usize>();
-        // Calls share the other half.
+        // Calls share the other half of the fuel.
         let has_texts = self.vectorised().is_some_and(TypedFormula::has_texts);
         let fuel = usize::try_from(limits.fuel_max >> u8::from(has_texts)).unwrap_or(usize::MAX);
-        let left = fuel.checked_sub(PAYMENTS * constants).filter(|_| constants <= limits.value_bytes_max)?;
+        if constants > limits.value_bytes_max {
+            return None;
+        }
+        let left = fuel.checked_sub(PAYMENTS * constants)?;
         Some(limits.value_bytes_max.min(left / (PAYMENTS * places))).filter(|max| self.longest_constant() <= *max)
     }
 
@@ -285,8 +295,8 @@ impl Plan {
         self.vectorised().and_then(|typed| typed.texts().iter().map(String::len).max()).unwrap_or(0)
     }
 
-    /// The length of input strings up to which no operation fails for lack of fuel or space, among those that
-    /// [`TypedFormula::can_fail_with_short_texts`] accepts. `None` if there is no such length.
+    /// Returns the length of input strings up to which no operation that [`TypedFormula::can_fail_with_short_texts`]
+    /// accepts fails for lack of fuel or space. Returns `None` if there is no such length.
     pub fn short_text_bytes(&self) -> Option<usize> {
         /// A change of case makes a string at most three times as long, and so does a change back.
         const GROWTH: usize = 9;
@@ -303,10 +313,11 @@ impl Plan {
         let is_mentioned =
             |name: &String| self.formula.variables().contains(name) || self.formula.assigned().contains(name);
         let mut columns = self.variables.iter().enumerate().filter(|(_, name)| is_mentioned(name));
-        columns.next().filter(|_| columns.next().is_none()).map(|(column, _)| column)
+        let (column, _) = columns.next()?;
+        columns.next().is_none().then_some(column)
     }
 
-    /// The tier for a block of so many rows, after those so far.
+    /// Returns the tier for the next block of `rows` rows, given the rows evaluated so far.
     pub fn tier(&self, rows: usize) -> EvalTier {
         if self.interpreter.is_none() {
             return EvalTier::Evalexpr;
@@ -328,7 +339,7 @@ impl Plan {
         }
     }
 
-    /// The tier for a long run of rows.
+    /// Returns the tier that a long run uses.
     pub fn long_run_tier(&self) -> EvalTier {
         match (self.choice, &self.interpreter) {
             (TierChoice::Evalexpr, _) | (_, None) => EvalTier::Evalexpr,
@@ -342,13 +353,13 @@ impl Plan {
         EvalTier::Interpreter
     }
 
-    /// Machine code, where there is any for this formula on this machine.
+    /// Returns the JIT tier if the formula compiles on this machine, and the interpreter otherwise.
     #[cfg(feature = "jit")]
     fn jit_or_interpreter(&self) -> EvalTier {
         if self.compiled(false).is_some() { EvalTier::Jit } else { EvalTier::Interpreter }
     }
 
-    /// Machine code; without checks where no row can fail.
+    /// Returns the machine code, compiling it on first use. The code has no checks if `proven`.
     #[cfg(feature = "jit")]
     pub(super) fn compiled(&self, proven: bool) -> Option<&Compiled> {
         let typed = self
@@ -377,7 +388,7 @@ impl Plan {
         self.nulls.as_ref()
     }
 
-    /// The evaluator of single rows on the tree, for one executor.
+    /// Creates a tree evaluator of single rows, for one executor.
     pub fn evaluator(&self) -> Evaluator {
         Evaluator::new(&self.formula, &self.variables, &self.bindings, &self.limits)
     }
@@ -394,7 +405,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn job_that_is_known_to_be_long_is_compiled_early() {
+    fn known_long_job_is_compiled_early() {
         let limits = FormulaLimits::default();
         let (formula, columns) = (Formula::parse("x * x + 1.0", &limits).unwrap(), [("x".into(), ColumnType::Float)]);
         for (rows, expected) in [

@@ -5,12 +5,13 @@
 use quipu_formula::typed::{BinaryOperation as B, Operation, RegisterType, TypedFormula, UnaryOperation as U};
 use quipu_kernel::math::{IntFunction, factorial};
 
-/// Least and greatest value of a register; booleans and floats have no place here.
+/// The least and greatest value of an int register. Booleans and floats are not tracked.
 type Range = (i64, i64);
 
 const ANY: Range = (i64::MIN, i64::MAX);
 
-/// Whether no row can fail whose int inputs are within `bounds`, one for each input (of other inputs they don't count).
+/// Returns whether no row can fail if its int inputs are within `bounds`. `bounds` has one range per input; those of
+/// other types are ignored.
 pub(super) fn cannot_fail(formula: &TypedFormula, bounds: &[Range], ranges: &mut Vec<Range>) -> bool {
     ranges.clear();
     for instruction in formula.instructions() {
@@ -31,7 +32,7 @@ pub(super) fn cannot_fail(formula: &TypedFormula, bounds: &[Range], ranges: &mut
     true
 }
 
-/// The range of a result; `None` where the operation may fail.
+/// Returns the range of the result, or `None` if the operation may fail.
 fn unary(operation: U, (low, high): Range) -> Option<Range> {
     match operation {
         U::NegateInt => Some((high.checked_neg()?, low.checked_neg()?)),
@@ -41,7 +42,7 @@ fn unary(operation: U, (low, high): Range) -> Option<Range> {
             Some((least, a.max(b)))
         }
         U::BitNot => Some((!high, !low)),
-        // Floats have no bounds here.
+        // The bounds of floats and decimals are not tracked.
         U::FloatToInt | U::FloatToDecimal | U::DecimalToInt | U::Decimal(_) => None,
         U::Factorial => Some((factorial(low)?, factorial(high)?)),
         U::Date(precision, function) => (!function.can_fail(precision)).then_some(ANY),
@@ -60,7 +61,7 @@ fn binary(operation: B, a: Range, b: Range) -> Option<Range> {
         B::DivInt | B::RemInt => {
             let by_zero = b.0 <= 0 && b.1 >= 0;
             let overflows = a.0 == i64::MIN && b.0 <= -1 && b.1 >= -1;
-            // Neither grows beyond the dividend's magnitude.
+            // Neither quotient nor remainder exceeds the dividend's magnitude.
             let most = a.0.checked_neg().map_or(i64::MAX, |low| low.max(a.1).max(0));
             let least = a.1.wrapping_neg().min(a.0).min(0);
             (!by_zero && !overflows).then_some((least, most))
@@ -90,7 +91,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_value_of_a_proven_range_is_within_it(corners in [0_usize..13, 0..13, 0..13, 0..13], picks in [0_usize..13, 0..13]) {
+        fn proven_range_contains_every_result(corners in [0_usize..13, 0..13, 0..13, 0..13], picks in [0_usize..13, 0..13]) {
             let (a, b) = (range(corners[0], corners[1]), range(corners[2], corners[3]));
             let (x, y) = (EDGES[picks[0]], EDGES[picks[1]]);
             if x < a.0 || x > a.1 || y < b.0 || y > b.1 {
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn small_integers_are_proven_and_large_ones_are_not() {
+    fn only_safe_ranges_are_proven() {
         assert_eq!(binary(B::MulInt, (-1000, 1000), (-1000, 1000)), Some((-1_000_000, 1_000_000)));
         assert_eq!(binary(B::AddInt, ANY, (0, 1)), None);
         assert_eq!(binary(B::DivInt, ANY, (0, 9)), None);

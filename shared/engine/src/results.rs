@@ -55,7 +55,7 @@ pub(super) fn set_value(column: &mut Column, index: usize, value: &Scalar) -> Op
     Some(())
 }
 
-/// Makes it a column of 64-bit values and returns their bits. With a `scale`, ints are the units of decimals.
+/// Converts `column` to a 64-bit type and returns its bits. With a `scale`, ints are the units of decimals.
 pub(super) fn words(column: &mut Column, ty: RegisterType, scale: Option<u8>, rows: usize) -> &mut [u64] {
     become_type(column, scale.map_or(ty.column_type(), |_| ColumnType::Decimal(scale)));
     match column {
@@ -80,7 +80,7 @@ pub(super) fn booleans(column: &mut Column, rows: usize) -> &mut [bool] {
     resized(booleans, rows, false)
 }
 
-/// Makes it an empty column of strings.
+/// Resets `column` to an empty string column, and returns its strings.
 pub(super) fn strings(column: &mut Column) -> &mut Texts {
     column.reset(ColumnType::String);
     let Column::String(texts) = column else { unreachable!("it was just made one") };

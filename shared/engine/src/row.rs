@@ -10,31 +10,31 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::HashMap;
 
-/// A formula, ready for single rows. Shared by threads; each has registers of its own.
+/// A formula compiled for single rows. Threads share it, each with its own registers.
 #[derive(Debug)]
 pub struct RowProgram {
     reads: Vec<ColumnRead>,
     steps: Vec<RowStep>,
     result: usize,
     result_type: RegisterType,
-    /// Says whether the result is null, where it can be.
+    /// The register that says whether the result is null, if it can be.
     null: Option<usize>,
-    /// The registers before the first row: the constants.
+    /// The initial registers, which hold the constants.
     registers: Vec<u64>,
 }
 
 /// A column whose value the formula reads.
 #[derive(Clone, Copy, Debug)]
 pub struct ColumnRead {
-    /// Its index among the columns that the formula was compiled for.
+    /// The index among the columns that the formula was compiled for.
     pub column: usize,
-    /// Of decimals and strings only the nulls are read.
+    /// The column's type. For decimals and strings, only the null flag is read.
     ty: RegisterType,
     /// Whether a null makes the row null.
     is_strict: bool,
-    /// The register of its value. It is there even where no step needs it: evalexpr does, if the row fails.
+    /// The register of the value. It exists even if no step reads it, because evalexpr needs it when the row fails.
     value: usize,
-    /// The register that says whether it is null.
+    /// The register of the null flag.
     null: usize,
 }
 
@@ -45,7 +45,8 @@ struct RowStep {
 }
 
 impl RowProgram {
-    /// Compiles a formula for the columns, by name and type, that it was typed for; none for one of decimals or texts.
+    /// Compiles a formula for the `columns` that it was typed for. Returns `None` if it uses decimals or strings, or
+    /// defers to evalexpr.
     pub fn new(typed: &TypedFormula, columns: &[(String, ColumnType)]) -> Option<Self> {
         if typed.has_decimals() || typed.has_texts() || typed.defers() || !typed.tests().is_empty() {
             return None;
@@ -63,12 +64,12 @@ impl RowProgram {
             Self { reads, steps: Vec::new(), result: 0, result_type: typed.result_type(), null: None, registers };
         let mut known = HashMap::new();
         program.result = program.append(typed, &mut known);
-        // Behind the value: what fails there has failed before.
+        // The null flag's steps follow the value's, so any step that would fail there has already failed.
         program.null = typed.nulls().map(|nulls| program.append(nulls, &mut known));
         Some(program)
     }
 
-    /// Appends the steps of a formula whose values are not yet `known`; gives the register of its result.
+    /// Appends the steps of `typed` that are not yet `known`. Returns the register of its result.
     fn append(&mut self, typed: &TypedFormula, known: &mut HashMap<Operation, Register>) -> usize {
         let mut places: Vec<Register> = Vec::with_capacity(typed.instructions().len());
         for instruction in typed.instructions() {
@@ -100,17 +101,17 @@ impl RowProgram {
         places[typed.result() as usize] as usize
     }
 
-    /// The columns that it reads, in the order of their first use.
+    /// Returns the columns that the formula reads, in order of first use.
     pub fn reads(&self) -> &[ColumnRead] {
         &self.reads
     }
 
-    /// Registers for one thread.
+    /// Returns a new set of registers for one thread.
     pub fn registers(&self) -> Vec<u64> {
         self.registers.clone()
     }
 
-    /// Computes the row whose columns are set; `None` where it fails. Null is [`Scalar::Empty`].
+    /// Computes the row whose columns were set in `registers`. Returns `None` if it fails. Null is [`Scalar::Empty`].
     #[inline]
     pub fn run(&self, registers: &mut [u64]) -> Option<Scalar> {
         for step in &self.steps {
@@ -139,7 +140,7 @@ impl RowProgram {
 }
 
 impl ColumnRead {
-    /// Sets the registers of the column; false where the row is null, or the value is of another type.
+    /// Sets the column's registers. Returns false if a null makes the row null, or the value has another type.
     #[inline]
     pub fn set(&self, registers: &mut [u64], value: ValueRef<'_>) -> bool {
         let bits = match (self.ty, value) {
@@ -161,7 +162,7 @@ impl ColumnRead {
         true
     }
 
-    /// The value that was set last.
+    /// Returns the value that was last set.
     pub fn get(&self, registers: &[u64]) -> ValueRef<'static> {
         let bits = registers[self.value];
         match self.ty {

@@ -29,7 +29,8 @@ pub enum InputSlice<'a> {
 }
 
 impl InputSlice<'_> {
-    /// Converts these rows into `bits`, which has those of the previous block, unless they can be read in place.
+    /// Converts `rows` into `bits`, unless they can be read in place. On entry, `bits` holds the previous block's
+    /// values.
     fn widen(self, rows: Range<usize>, bits: &mut Vec<u64>) {
         match self {
             Self::Bits(_) => {}
@@ -51,10 +52,13 @@ impl InputSlice<'_> {
 }
 
 impl Plan {
-    /// The type that [`Engine::evaluate_slices`] writes, or `None` if the formula needs blocks. A mix of ints and floats
-    /// is written as floats.
+    /// Returns the type that [`Engine::evaluate_slices`] writes, or `None` if the formula needs blocks. A mix of ints
+    /// and floats is written as floats.
     pub fn slice_type(&self) -> Option<ColumnType> {
-        let typed = self.vectorised().filter(|_| matches!(self.interpreter(), Some(Interpreted::Bits(_))))?;
+        if !matches!(self.interpreter(), Some(Interpreted::Bits(_))) {
+            return None;
+        }
+        let typed = self.vectorised()?;
         match self.value_type() {
             _ if typed.defers() || typed.makes_nulls() || !typed.tests().is_empty() => None,
             FormulaType::IntOrFloat => Some(ColumnType::Float),
@@ -67,7 +71,7 @@ impl Plan {
 impl Engine {
     /// Evaluates the rows from `first_row` on into `out`, which has one byte per boolean, or eight aligned bytes per number.
     ///
-    /// Returns false if a row fails or the plan has no [`Plan::slice_type`]. [`Self::evaluate`] then tells why.
+    /// Returns false if a row fails or the plan has no [`Plan::slice_type`]. [`Self::evaluate`] then reports the cause.
     pub fn evaluate_slices(&mut self, columns: &[InputSlice<'_>], first_row: usize, out: &mut [u8]) -> bool {
         let plan = &*self.plan;
         let (Some(ty), Some(typed), Some(Interpreted::Bits(program))) =

@@ -30,14 +30,14 @@ const FLOATS: [f64; 14] = [
 ];
 const INTS: [i64; 12] = [i64::MIN, i64::MAX, -1, 0, 1, 2, 63, 64, -64, 3_037_000_500, 1 << 52, -4_503_599_627_370_497];
 
-/// Rows in which every edge meets every other; the ints are small where `small` says so.
+/// Returns a block that pairs every edge case with every other. If `small`, the ints are small instead.
 fn block(rows: usize, small: bool) -> Block {
     let ints = |step: usize| {
         let of = |i: usize| if small { (i * step % 2001) as i64 - 1000 } else { INTS[i / step % INTS.len()] };
         Column::Int((0..rows).map(of).collect())
     };
     let floats = |step: usize| Column::Float((0..rows).map(|i| FLOATS[i / step % FLOATS.len()]).collect());
-    // Both ends of what there is, and days between.
+    // Both ends of the supported range, and values between them.
     let moments = |range: &RangeInclusive<i64>, step: usize| -> Vec<i64> {
         let span = range.end() - range.start();
         let of = |i: usize| match i * step % 16 {
@@ -47,7 +47,7 @@ fn block(rows: usize, small: bool) -> Block {
         };
         (0..rows).map(of).collect()
     };
-    // Of few digits and of most, with places of their own.
+    // Decimals with few and with the most digits. Without `places`, the scale varies by row.
     let decimals = |step: usize, places: Option<u8>| {
         let of = |i: usize| {
             let units = match i * step % 11 {
@@ -271,7 +271,7 @@ const FORMULAS: [&str; 161] = [
     "if(land == \"NL\", 100 / i, 0)",
 ];
 
-/// Their results are ints in only some rows.
+/// Formulas whose result is an int in only some rows.
 const MIXED_FORMULAS: [&str; 8] = [
     "if(b, price * (1 - price), 0)",
     "if(like(land, \"D%\"), i, price)",
@@ -305,7 +305,7 @@ fn check_with(
     assert_eq!(plan.typed().is_ok(), !MIXED_FORMULAS.contains(&text), "{text}: {:?}", plan.typed());
     let mut engine = Engine::new(&plan);
     let mut values = Values::default();
-    // Twice, so that buffers that are used again show.
+    // Evaluate twice, to expose bugs in the reuse of buffers.
     for _ in 0..2 {
         engine.evaluate(block, selected, on_error, &mut values);
     }
@@ -327,7 +327,7 @@ fn check_with(
 }
 
 #[test]
-fn blocks_without_nulls_agree_too() {
+fn tiers_agree_on_blocks_without_nulls() {
     for small in [false, true] {
         let block = Block { nulls: Vec::new(), ..block(1025, small) };
         for text in FORMULAS
@@ -368,7 +368,7 @@ fn tiers_agree_with_evalexpr_on_edges() {
 }
 
 #[test]
-fn tiers_agree_on_values_for_nulls() {
+fn tiers_agree_on_null_replacements() {
     let bindings = [("y".to_owned(), Scalar::Float(0.25)), ("j".to_owned(), Scalar::Int(0))];
     let block = block(4096, true);
     for text in ["x * y", "i / j", "if(is_null(j), 1, i / (j + 2000))", "coalesce(y, 1.0) + if(b, y, x)", "j"] {
@@ -379,7 +379,7 @@ fn tiers_agree_on_values_for_nulls() {
 }
 
 #[test]
-fn texts_that_are_too_long_fail_where_a_test_would_answer() {
+fn overlong_string_fails_its_comparison() {
     let formula = Formula::parse("s == \"DE\"", &FormulaLimits::default()).unwrap();
     let columns = [("s".to_owned(), ColumnType::String)];
     let texts = |long: usize| Column::String((0..100).map(|i| "x".repeat(if i == 50 { long } else { i })).collect());
@@ -401,7 +401,7 @@ fn texts_that_are_too_long_fail_where_a_test_would_answer() {
 }
 
 #[test]
-fn failures_beyond_the_first_are_counted_without_a_message() {
+fn later_failures_have_no_message() {
     let formula = Formula::parse("1 / i", &FormulaLimits::default()).unwrap();
     let columns = vec![("i".to_string(), ColumnType::Int)];
     let plan = Arc::new(Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Interpreter));
@@ -414,7 +414,7 @@ fn failures_beyond_the_first_are_counted_without_a_message() {
 }
 
 #[test]
-fn column_of_another_type_goes_to_evalexpr() {
+fn mistyped_column_falls_back_to_evalexpr() {
     let formula = Formula::parse("i + 1", &FormulaLimits::default()).unwrap();
     let columns = vec![("i".to_string(), ColumnType::Int)];
     let plan = Arc::new(Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Interpreter));

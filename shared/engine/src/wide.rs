@@ -34,7 +34,7 @@ pub(super) struct WideProgram {
     results: Vec<Register>,
 }
 
-/// One register for each instruction; they only grow.
+/// One register for each instruction. The registers only grow.
 #[derive(Debug, Default)]
 pub(super) struct WideRegisters {
     bits: Vec<Vec<u64>>,
@@ -47,24 +47,24 @@ pub(super) struct WideRegisters {
     pub(super) calls: CallContext,
 }
 
-/// The inputs of a formula: for each its bits, its decimals or its strings, and nothing in the other lists.
+/// The inputs of a formula. Each input has an entry in all three lists, but only the one of its type holds values.
 pub(super) struct BlockInputs<'a> {
     pub(super) bits: Vec<&'a [u64]>,
     pub(super) decimals: Vec<&'a [Decimal]>,
     pub(super) texts: Vec<TextLanes<'a>>,
 }
 
-/// Where the values of a block go. Where they have another type, only the failures are wanted.
+/// The output buffers of a block. If their type differs from the result's, only failures are reported.
 pub(super) enum ResultSlots<'a, 'b> {
-    /// One a value: several where formulas were joined.
+    /// One slice per result. Joined formulas have several.
     Bits(&'a mut [&'b mut [u64]]),
     Decimals(&'a mut [Decimal]),
-    /// With the number of rows.
+    /// A string column, and the number of rows to compute.
     Texts(&'a mut Texts, usize),
 }
 
 impl Interpreted {
-    /// Makes a program; `None` where it would need too many registers.
+    /// Builds a program. Returns `None` if it would need too many registers.
     pub(super) fn new(formula: &TypedFormula) -> Option<Self> {
         let instructions = formula.instructions();
         let is_wide = |instruction: &Instruction| matches!(instruction.ty, RegisterType::Decimal | RegisterType::Text);
@@ -87,7 +87,7 @@ impl Interpreted {
         (instructions.iter().filter(needs_register).count() <= REGISTERS_MAX).then_some(Self::Wide(program))
     }
 
-    /// Computes as many rows as there are slots; see [`RegisterProgram::run`].
+    /// Computes as many rows as `out` holds. See [`RegisterProgram::run`].
     pub(super) fn run(
         &self,
         registers: &mut Registers,
@@ -208,7 +208,7 @@ impl WideProgram {
         }
     }
 
-    /// The registers of a list of arguments, from the first one on.
+    /// Returns the registers of an argument list, in order.
     fn arguments(&self, mut list: Register) -> Vec<Register> {
         let mut arguments = Vec::new();
         while let Operation::Binary(_, before, last) = self.instructions[list as usize].operation {
@@ -218,7 +218,7 @@ impl WideProgram {
         arguments
     }
 
-    /// Runs an instruction that takes or gives strings. Returns the rows that get no value.
+    /// Runs an instruction that takes or returns strings. Returns the rows that get no value.
     fn with_texts(
         &self,
         operation: Operation,
@@ -248,7 +248,7 @@ impl WideProgram {
         }
     }
 
-    /// Runs one instruction over a chunk; gives whether a row failed.
+    /// Runs one instruction over a chunk. Returns whether a row failed.
     fn step(
         &self,
         index: usize,
@@ -281,12 +281,11 @@ impl WideProgram {
             RegisterType::Decimal => {
                 let mut to = std::mem::take(&mut registers.decimals[index]);
                 to.resize(rows.len(), Decimal::ZERO);
-                let failed = match has_texts {
-                    true => mark(
-                        &self.with_texts(operation, registers, inputs, rows, &checks, Target::Decimal(&mut to)),
-                        checks,
-                    ),
-                    false => self.to_decimals(operation, registers, inputs, rows, &mut to, checks),
+                let failed = if has_texts {
+                    let target = Target::Decimal(&mut to);
+                    mark(&self.with_texts(operation, registers, inputs, rows, &checks, target), checks)
+                } else {
+                    self.to_decimals(operation, registers, inputs, rows, &mut to, checks)
                 };
                 registers.decimals[index] = to;
                 failed
@@ -294,12 +293,11 @@ impl WideProgram {
             _ => {
                 let mut to = std::mem::take(&mut registers.bits[index]);
                 to.resize(rows.len(), 0);
-                let failed = match has_texts {
-                    true => mark(
-                        &self.with_texts(operation, registers, inputs, rows, &checks, Target::Bits(ty, &mut to)),
-                        checks,
-                    ),
-                    false => self.to_bits(operation, registers, inputs, rows, &mut to, checks),
+                let failed = if has_texts {
+                    let target = Target::Bits(ty, &mut to);
+                    mark(&self.with_texts(operation, registers, inputs, rows, &checks, target), checks)
+                } else {
+                    self.to_bits(operation, registers, inputs, rows, &mut to, checks)
                 };
                 registers.bits[index] = to;
                 failed
@@ -333,7 +331,7 @@ impl WideProgram {
             }
             Operation::Binary(BinaryOperation::Decimal(pair), a, b) => {
                 let (a, b) = (decimals(a), decimals(b));
-                // Loops of their own: in them the function is known.
+                // Common functions get separate loops, in which the function is a constant.
                 match pair {
                     DecimalPair::Add => pairs(a, b, to, checks, |a, b| DecimalPair::Add.of(a, b)),
                     DecimalPair::Subtract => pairs(a, b, to, checks, |a, b| DecimalPair::Subtract.of(a, b)),
@@ -397,7 +395,7 @@ fn mark(failed: &[usize], checks: RowChecks<'_>) -> bool {
     !failed.is_empty()
 }
 
-/// Writes the value of each row; one without a value has failed.
+/// Writes the value of each row. A row for which `of` returns `None` has failed. Returns whether any has.
 #[inline(always)]
 fn each<T>(out: &mut [T], mut checks: RowChecks<'_>, of: impl Fn(usize) -> Option<T>) -> bool {
     let mut any = false;

@@ -18,7 +18,7 @@ use std::slice;
 
 pub(super) type Outcome = Result<Value, ValueFailure>;
 
-/// Name and value of something for a message, bounded.
+/// Describes a value and its type for an error message, in bounded length.
 pub(super) fn describe(value: &Value) -> String {
     match value {
         Value::String(string) => format!("the string \"{}\"", echo(string)),
@@ -73,7 +73,7 @@ pub(super) fn string<'v>(info: &FunctionInfo, value: &'v Value) -> Result<&'v st
     }
 }
 
-/// The arguments of a call: one, or those of a tuple.
+/// Returns the arguments of a call: the elements of a tuple, or the single value.
 pub(super) fn arguments(argument: &Value) -> &[Value] {
     match argument {
         Value::Tuple(arguments) => arguments,
@@ -82,7 +82,7 @@ pub(super) fn arguments(argument: &Value) -> &[Value] {
     }
 }
 
-/// A fixed number of arguments.
+/// Returns the arguments of a call that must have exactly `N`.
 pub(super) fn exactly<'v, const N: usize>(
     info: &FunctionInfo,
     value: &'v Value,
@@ -93,7 +93,7 @@ pub(super) fn exactly<'v, const N: usize>(
     }
 }
 
-/// The message for an int result that does not fit.
+/// Returns the message for an int result that overflows.
 pub(super) fn overflow_message(what: &str) -> String {
     format!("{what} does not fit in a 64-bit int: make one operand a float, as in 1.0")
 }
@@ -106,7 +106,8 @@ pub(super) fn max(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     extreme(info, argument, i64::max, math::higher, DecimalPair::Max, Ordering::Greater)
 }
 
-/// The best int against the best float; the float wins a tie and a NaN loses.
+/// Returns the minimum or maximum. Ints and floats are reduced separately, then compared: the float wins a tie, and NaN
+/// loses.
 fn extreme(
     info: &FunctionInfo,
     argument: &Value,
@@ -148,12 +149,13 @@ pub(super) fn choose(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcom
     }
 }
 
-/// Of a value that is there; null never comes here.
+/// Always returns false, because a null argument is handled before this body is called.
 pub(super) fn is_null(_: &FunctionInfo, _: &Value, _: &Meter) -> Outcome {
     Ok(Value::Boolean(false))
 }
 
-/// For functions that are evaluated argument by argument, and so take no tuple in place of them.
+/// Rejects the call. This is the body of special forms, whose arguments are evaluated one by one and cannot be passed
+/// as a tuple.
 pub(super) fn unpacked(info: &FunctionInfo, _: &Value, _: &Meter) -> Outcome {
     Err(ValueFailure::new(ErrorCode::WrongArgumentCount, info.arguments.count_message(info.name, 1)))
 }
@@ -201,7 +203,7 @@ pub(super) fn len(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
         .map_err(|_| ValueFailure::new(ErrorCode::IntOverflow, overflow_message("a length")))
 }
 
-/// The name of a value's type.
+/// Returns the name of a value's type.
 pub(super) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::String(_) => "string",
@@ -234,13 +236,13 @@ fn needle<'v>(info: &FunctionInfo, value: &'v Value) -> Result<&'v Value, ValueF
     }
 }
 
-/// Comparing every element costs one unit each, and strings of equal length their bytes.
+/// Returns the fuel for a search: per element, one unit plus one for every 8 bytes of `needle`.
 fn search_cost(haystack: &[Value], needle: &Value) -> usize {
     let bytes = measure(needle).0;
     haystack.len().saturating_mul(1 + bytes / 8)
 }
 
-/// Whether an element is equal, as `==` has it.
+/// Returns whether any element equals `wanted` under `==`.
 fn holds(elements: &[Value], wanted: &Value) -> Result<bool, ValueFailure> {
     for element in elements {
         if equality(element, wanted)? {
@@ -250,7 +252,7 @@ fn holds(elements: &[Value], wanted: &Value) -> Result<bool, ValueFailure> {
     Ok(false)
 }
 
-/// Costs no more than reading the elements, which are paid for.
+/// Charges no fuel: the search costs no more than reading the elements, which is already charged.
 pub(super) fn contains(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [haystack, wanted] = exactly(info, argument)?;
     let haystack = tuple(info, haystack)?;
@@ -271,7 +273,7 @@ pub(super) fn contains_any(info: &FunctionInfo, argument: &Value, meter: &Meter)
     Ok(Value::Boolean(found))
 }
 
-/// Text that refuses to grow beyond what a value may have.
+/// A string writer that charges fuel and enforces the size limit of a value.
 struct Bounded<'m> {
     text: String,
     meter: &'m Meter,

@@ -19,9 +19,9 @@ use quipu_spec::job::{ColumnType, FunctionSet, Scalar, SymbolPolicy};
 use std::cmp::Ordering;
 use std::collections::HashMap;
 
-/// Least likeness of a name that is worth suggesting: 1 is the same name.
+/// Minimum similarity of a suggested name; 1 means identical.
 const LIKENESS_MIN: f64 = 0.75;
-/// Errors of each sort that are told together.
+/// Maximum number of errors of each kind that are reported together.
 pub const ERRORS_EACH_MAX: usize = 16;
 
 /// The symbols that a formula can see.
@@ -35,9 +35,8 @@ pub struct Symbols {
     pub policy: SymbolPolicy,
 }
 
-/// Gives variables the types that a policy declares for them: an int becomes a float where no digit is lost, and a text
-/// the date or timestamp that it says. A variable that has another type then is refused by [`Formula::check`]. Whoever
-/// evaluates with values of others calls it first.
+/// Converts variables to the types that a policy declares, as [`become_type`] does. [`Formula::check`] rejects a
+/// variable whose type still differs. Call this before evaluating with values from an external source.
 pub fn declare(variables: &mut [(String, Scalar)], policy: &SymbolPolicy) {
     let declared = policy.vars_only.iter().flatten().filter_map(|(name, ty)| Some((name.as_str(), (*ty)?)));
     let types: HashMap<&str, ColumnType> = declared.collect();
@@ -48,8 +47,8 @@ pub fn declare(variables: &mut [(String, Scalar)], policy: &SymbolPolicy) {
     }
 }
 
-/// Makes a value one of a type where that loses nothing: an int a float, a text the date or timestamp that it says,
-/// a number or text the decimal.
+/// Converts a value to `ty` if that is lossless: an int to a float, a string to a date or timestamp, a number or string
+/// to a decimal.
 pub fn become_type(value: &mut Scalar, ty: ColumnType) {
     let found = match (&*value, ty) {
         (Scalar::Int(int), ColumnType::Float) if math::order(*int, *int as f64).is_some_and(Ordering::is_eq) => {
@@ -67,7 +66,7 @@ pub fn become_type(value: &mut Scalar, ty: ColumnType) {
     }
 }
 
-/// The decimal that a value says, with so many places where those are told.
+/// Converts a value to a decimal, with the scale `places` if given.
 fn as_decimal(value: &Scalar, places: Option<u8>) -> Option<Decimal> {
     let found = match value {
         Scalar::Int(int) => Decimal::from(*int),
@@ -91,14 +90,14 @@ pub fn element_types(elements: &[Scalar]) -> Vec<ColumnType> {
 }
 
 impl FunctionInfo {
-    /// Whether formulas that are kept to a set may call it.
+    /// Returns whether the function belongs to `set`.
     pub fn is_in(&self, set: FunctionSet) -> bool {
         set == FunctionSet::All || (set == FunctionSet::Math && self.math)
     }
 }
 
 impl Symbols {
-    /// Columns with their types, and bindings with those of their values.
+    /// Creates symbols from typed columns and from bindings, which have the types of their values.
     pub fn new(columns: &[(String, ColumnType)], bindings: &[(String, Scalar)], policy: &SymbolPolicy) -> Self {
         let columns = columns.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
         let mut symbols = Self { variables: columns.collect(), tuples: Vec::new(), policy: policy.clone() };
@@ -123,10 +122,10 @@ impl Symbols {
 
 impl Formula {
     /// Checks that every variable is known (or assigned before it is read), that the policy allows it, that every
-    /// function is known, allowed, and called with as many arguments as it takes, and that no part of the formula fails in
-    /// every row that evaluates it because of its types.
+    /// function is known, allowed, and called with as many arguments as it takes, and that no part of the formula fails
+    /// in every row that evaluates it because of its types.
     ///
-    /// Names that the formula assigns are its own: `vars_only` narrows its inputs.
+    /// `vars_only` restricts only the formula's inputs, not the variables that it assigns.
     ///
     /// # Errors
     /// The first error in the order of the text.
@@ -134,8 +133,8 @@ impl Formula {
         self.errors(symbols, 1).into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// The errors that [`Formula::check`] finds, in the order of the text: at most `each_max` of variables that are unknown, of
-    /// functions, and some of types. What is nearest to a name costs a look at every other.
+    /// Returns the errors that [`Formula::check`] finds, in source order: at most `each_max` each for unknown variables
+    /// and for functions, and some type errors. The limit exists because each suggestion scans all known names.
     pub fn errors(&self, symbols: &Symbols, each_max: usize) -> Vec<FormulaError> {
         let mut errors = Vec::new();
         let mut unknown: Vec<(Option<usize>, &str)> = Vec::new();
@@ -165,7 +164,7 @@ impl Formula {
         errors
     }
 
-    /// Whether a variable that the formula reads is known.
+    /// Returns whether a variable that the formula reads is known.
     fn check_variable(&self, name: &str, symbols: &Symbols) -> Result<bool, FormulaError> {
         let known = symbols.variables.iter().find(|(known, _)| known == name);
         let token = self.token_named(&[Kind::Name, Kind::Target], name);
@@ -189,7 +188,9 @@ impl Formula {
                     format!("the variable {} must be {}, but is {}", echo(name), wanted.name(), actual.name());
                 return Err(self.error_at(token, ErrorCode::WrongVariableType, message));
             }
-            if let Some(wanted) = wanted.filter(|_| symbols.elements_of(name).is_some()) {
+            if let Some(wanted) = wanted
+                && symbols.elements_of(name).is_some()
+            {
                 let message = format!("the variable {} must be {}, but is a tuple", echo(name), wanted.name());
                 return Err(self.error_at(token, ErrorCode::WrongVariableType, message));
             }
@@ -197,7 +198,7 @@ impl Formula {
         Ok(known.is_some())
     }
 
-    /// The arguments of a function, built in or the caller's own.
+    /// Returns the arity of a built-in or custom function.
     fn arguments_of(&self, name: &str) -> Option<Arguments> {
         let own = || self.custom_functions().iter().find(|function| function.name() == name);
         self.function(name).map(|info| info.arguments).or_else(|| own().map(CustomFunction::arguments))
@@ -211,7 +212,7 @@ impl Formula {
         allowed: FunctionSet,
     ) -> Result<(), FormulaError> {
         let Some(arguments) = self.arguments_of(name) else { return Err(self.unknown_function(token)) };
-        // A function of the caller's own is allowed because the caller has added it.
+        // A custom function is always allowed, because the caller registered it.
         if self.function(name).is_some_and(|info| !info.is_in(allowed)) {
             let set = match allowed {
                 FunctionSet::None => "operators may be used (--functions none)",
@@ -228,7 +229,7 @@ impl Formula {
         }
     }
 
-    /// The error for a variable that is not there, with the nearest one that is.
+    /// Returns the error for an unknown variable, with a suggestion.
     pub(super) fn unknown_variable<'n>(&self, name: &str, known: impl Iterator<Item = &'n str>) -> FormulaError {
         let known: Vec<&str> = known.collect();
         let hint = if name.starts_with(|first: char| first.is_ascii_digit() || first == '.') {
@@ -250,7 +251,7 @@ impl Formula {
         self.error_at(token, ErrorCode::UnknownVariable, format!("unknown variable {}: {hint}", echo(name)))
     }
 
-    /// The error for a call of something that is no function, with the nearest one that is.
+    /// Returns the error for an unknown function, with a suggestion.
     pub(super) fn unknown_function(&self, token: Option<usize>) -> FormulaError {
         let name = token.and_then(|token| self.tokens().get(token)).map_or("", |token| token.name.as_str());
         let next = token.and_then(|token| self.tokens().get(token + 1)).map_or("", |token| token.name.as_str());
@@ -264,8 +265,8 @@ impl Formula {
     }
 }
 
-/// The message for a call of something that is no function. `next` is the name behind it, `own` are functions beside the
-/// built-in ones.
+/// Returns the message for an unknown function. `next` is the name in the following token, and `own` lists the
+/// user-defined functions.
 pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<Item = &'n str>) -> String {
     if let Some(message) = help::for_window_function(name) {
         return message;
@@ -285,7 +286,7 @@ pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<It
     format!("unknown function {}: {hint}", echo(name))
 }
 
-/// The function of this name, or an error that names the nearest one.
+/// Returns the function of this name, or an error that suggests the most similar one.
 pub fn function_named(name: &str) -> Result<&'static FunctionInfo, String> {
     functions::find(name).ok_or_else(|| {
         let near = help::for_function(name).or_else(|| nearest(name, FUNCTIONS.iter().map(|info| info.name)));
@@ -294,7 +295,7 @@ pub fn function_named(name: &str) -> Result<&'static FunctionInfo, String> {
     })
 }
 
-/// How many arguments a call gives, where that shows: a tuple's elements, or one literal or operator.
+/// Returns the number of arguments of a call if the syntax shows it: for a tuple, a literal or an operator.
 fn arguments(call: &Node) -> Option<usize> {
     let mut argument = call.children().first()?;
     while argument.operator() == &Operator::RootNode {
@@ -310,9 +311,9 @@ fn arguments(call: &Node) -> Option<usize> {
     }
 }
 
-/// The name most like another one, if it is near.
+/// Returns the known name most similar to `name`, if it is similar enough.
 pub(super) fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
-    // Likeness costs the product of both lengths.
+    // The edit distance takes time proportional to the product of both lengths.
     if name.len() > 64 {
         return None;
     }
@@ -325,7 +326,7 @@ pub(super) fn nearest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> O
         .map(|(_, known)| known)
 }
 
-/// Names in a message: the first few.
+/// Formats the first few names for a message.
 fn list<'n>(names: impl Iterator<Item = &'n str>) -> String {
     const SHOWN: usize = 5;
     let names: Vec<&str> = names.collect();

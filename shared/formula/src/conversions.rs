@@ -9,7 +9,7 @@ use super::value::Value;
 use quipu_kernel::decimal;
 use quipu_kernel::math;
 
-/// Longest text of a number: more digits than any float needs.
+/// Maximum length of a number's text. It exceeds the digits that any float needs.
 const NUMBER_BYTES_MAX: usize = 1100;
 
 pub(super) fn unreadable(info: &FunctionInfo, text: &str, wanted: &str) -> ValueFailure {
@@ -17,7 +17,7 @@ pub(super) fn unreadable(info: &FunctionInfo, text: &str, wanted: &str) -> Value
     ValueFailure::new(ErrorCode::UnreadableText, message)
 }
 
-/// A date is no number of something: who wants one says of what.
+/// Returns the error for converting a date to a number, which is ambiguous without a unit.
 fn no_number(info: &FunctionInfo, date: &Value) -> ValueFailure {
     wrong_type(info, "numbers, booleans and text (date_diff counts days and other units)", date)
 }
@@ -77,11 +77,11 @@ pub(super) fn boolean(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outco
     Ok(Value::Boolean(found))
 }
 
-/// How a language writes numbers.
+/// The number format of a locale.
 struct NumberStyle {
-    /// Between groups of digits.
+    /// Separators between groups of digits.
     groups: &'static [char],
-    /// Before the fraction.
+    /// The decimal separator.
     point: char,
     /// Whether the groups above the last one may have 2 digits, as in India.
     short_groups: bool,
@@ -90,7 +90,7 @@ struct NumberStyle {
 const SPACES: &[char] = &[' ', '\u{a0}', '\u{202f}', '\u{2009}'];
 const APOSTROPHES: &[char] = &['\'', '\u{2019}'];
 
-/// The style of a tag as `de`, `de-CH` or `pt_BR`; `None` where it is not known.
+/// Returns the format for a locale tag such as `de`, `de-CH` or `pt_BR`, or `None` if the tag is unknown.
 fn style(locale: &str) -> Option<NumberStyle> {
     let (language, region) = locale.split_once(['-', '_']).unwrap_or((locale, ""));
     let style = |groups, point, short_groups| Some(NumberStyle { groups, point, short_groups });
@@ -109,7 +109,7 @@ fn style(locale: &str) -> Option<NumberStyle> {
     }
 }
 
-/// Whether a word beside a number says its currency: a sign, or a code as EUR.
+/// Returns whether a word is a currency symbol, or a code such as EUR.
 fn is_currency(word: &str) -> bool {
     const SIGNS: &str = "$€£¥¢₣₤₦₩₪₫₱₴₸₹₺₽₿฿";
     let mut characters = word.chars();
@@ -119,7 +119,7 @@ fn is_currency(word: &str) -> bool {
     }
 }
 
-/// The text without a currency at one of its ends.
+/// Strips a leading or trailing currency.
 fn without_currency(text: &str) -> &str {
     let is_part = |c: char| {
         !c.is_ascii_digit() && !c.is_whitespace() && !matches!(c, '.' | ',' | '-' | '+' | '(' | ')' | '%' | '\'')
@@ -132,7 +132,7 @@ fn without_currency(text: &str) -> &str {
     if rest.len() < text.len() && is_currency(&text[rest.len()..]) { rest.trim_end() } else { text }
 }
 
-/// Reads a number as people write it: `1,234.50`, `(1.234,50 €)`, `-12 %`.
+/// Parses a formatted number such as `1,234.50`, `(1.234,50 €)` or `-12 %`.
 fn read_number(text: &str, style: &NumberStyle) -> Option<f64> {
     let mut rest = text.trim();
     if rest.len() > NUMBER_BYTES_MAX {
@@ -152,7 +152,7 @@ fn read_number(text: &str, style: &NumberStyle) -> Option<f64> {
     };
     sign(&mut rest, &mut is_negative);
     rest = without_currency(rest);
-    // The sign also stands between currency and number.
+    // The sign may also come between the currency and the number.
     sign(&mut rest, &mut is_negative);
     let percent = rest.strip_suffix('%').map(str::trim_end);
     let number = percent.unwrap_or(rest);
@@ -180,7 +180,7 @@ fn read_number(text: &str, style: &NumberStyle) -> Option<f64> {
     }
     digits.push('.');
     digits.push_str(fraction);
-    // Moved before it is rounded, so that 10 % is the float of 0.1.
+    // Scale by the exponent so that the value is rounded only once, and 10 % equals the float 0.1.
     digits.push_str(if percent.is_some() { "e-2" } else { "e0" });
     let size: f64 = digits.parse().ok()?;
     Some(if is_negative { -size } else { size })

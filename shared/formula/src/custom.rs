@@ -15,12 +15,12 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Longest name of a function.
+/// Maximum length of a function's name.
 const NAME_BYTES_MAX: usize = 64;
 
 type Body = dyn Fn(&[Scalar]) -> Result<Scalar, String> + Send + Sync;
 
-/// Who computes a function of one's own.
+/// The implementation of a custom function: a Rust closure or a WebAssembly export.
 #[derive(Clone)]
 enum CustomBody {
     Program(Arc<Body>),
@@ -30,14 +30,14 @@ enum CustomBody {
 
 /// A function that formulas may call beside the built-in ones.
 ///
-/// It should give the same value for the same arguments and have no effect: how often it is called is not promised. Its
-/// arguments and its result count against the limits as those of built-in functions do; what it does inside is its own.
+/// It should be pure, because the number of calls is not guaranteed. Its arguments and result count against the limits,
+/// like those of built-in functions. The work inside its body is not metered.
 #[derive(Clone)]
 pub struct CustomFunction {
     name: Arc<str>,
     arguments: Arguments,
     types: Option<Arc<[ColumnType]>>,
-    /// The type of its value, where that is always the same.
+    /// The result type, if it is fixed.
     result: Option<ColumnType>,
     body: CustomBody,
 }
@@ -48,7 +48,7 @@ pub enum CustomFunctionError {
     /// The name is that of a built-in function.
     #[error("{0} is a built-in function: give yours another name")]
     BuiltIn(String),
-    /// The name is none that a formula can call.
+    /// The name is not one that a formula can call.
     #[error(
         "{0:?} is not a valid function name: use letters, digits and _, with :: between parts, at most \
          {NAME_BYTES_MAX} bytes"
@@ -56,7 +56,7 @@ pub enum CustomFunctionError {
     BadName(String),
 }
 
-/// Refuses a name that a function of the caller's own can't have.
+/// Rejects a name that is invalid for a user-defined function.
 pub(super) fn check_name(name: &str) -> Result<(), CustomFunctionError> {
     if functions::find(name).is_some_and(|info| info.name == name) {
         return Err(CustomFunctionError::BuiltIn(name.into()));
@@ -73,7 +73,7 @@ pub(super) fn check_name(name: &str) -> Result<(), CustomFunctionError> {
 }
 
 impl CustomFunction {
-    /// A function of values of any type. An error's text stands in the error of the row.
+    /// Creates a function that takes values of any type. An error from `body` is quoted in the row's error.
     ///
     /// # Errors
     /// The name belongs to a built-in function, or a formula can't call it.
@@ -87,7 +87,7 @@ impl CustomFunction {
         Ok(Self { name: name.into(), arguments, types: None, result: None, body })
     }
 
-    /// A function of as many arguments as there are `types`, each of its type; an int is taken for a float.
+    /// Creates a function with one parameter for each of `types`. An int is accepted for a float.
     ///
     /// # Errors
     /// The same as for [`CustomFunction::new`].
@@ -100,7 +100,7 @@ impl CustomFunction {
         Ok(Self { types: Some(types.into()), ..function })
     }
 
-    /// A function of a module in WebAssembly.
+    /// Wraps a function of a WebAssembly module.
     #[cfg(feature = "wasm")]
     pub(super) fn of_module(name: &str, function: WasmFunction) -> Result<Self, CustomFunctionError> {
         check_name(name)?;
@@ -109,7 +109,7 @@ impl CustomFunction {
         Ok(Self { name: name.into(), arguments, types, result, body: CustomBody::Module(Arc::new(function)) })
     }
 
-    /// The function of a module that it is.
+    /// Returns the underlying WebAssembly function, if any.
     #[cfg(feature = "wasm")]
     pub fn module(&self) -> Option<&WasmFunction> {
         match &self.body {
@@ -118,12 +118,12 @@ impl CustomFunction {
         }
     }
 
-    /// The types of its parameters and of its value, which only a function of a module says.
+    /// Returns the parameter types and the result type. Only WebAssembly functions declare both.
     pub(super) fn signature(&self) -> Option<(&[ColumnType], ColumnType)> {
         self.types.as_deref().zip(self.result)
     }
 
-    /// Whether a call would not wait for a compiler; waits for that until this time.
+    /// Returns whether a call can run without waiting for compilation. Blocks for it until the deadline `until`.
     #[cfg_attr(not(feature = "wasm"), expect(unused_variables, reason = "only modules are compiled"))]
     pub(super) fn is_compiled(&self, owner: &str, until: Instant) -> bool {
         match &self.body {
@@ -135,7 +135,7 @@ impl CustomFunction {
         }
     }
 
-    /// Bytes of memory that it takes, about.
+    /// Returns the approximate memory use in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         match &self.body {
             CustomBody::Program(_) => 0,
@@ -144,27 +144,27 @@ impl CustomFunction {
         }
     }
 
-    /// The type of its value, where that is always the same.
+    /// Returns the result type, if it is fixed.
     pub(super) fn result(&self) -> Option<ColumnType> {
         self.result
     }
 
-    /// The type of a parameter, where it has declared them.
+    /// Returns the declared type of the parameter at index `place`.
     pub(super) fn parameter(&self, place: usize) -> Option<ColumnType> {
         self.types.as_deref()?.get(place).copied()
     }
 
-    /// Its name in formulas.
+    /// Returns the name that formulas call.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// How many arguments it takes.
+    /// Returns how many arguments the function takes.
     pub fn arguments(&self) -> Arguments {
         self.arguments
     }
 
-    /// Calls it with evalexpr's argument, which has been paid for.
+    /// Calls the function with evalexpr's argument, whose fuel is already charged.
     pub(super) fn call(&self, argument: &Value, meter: &Meter) -> Result<Value, ValueFailure> {
         let given = match argument {
             _ if self.arguments == Arguments::Any => slice::from_ref(argument),
@@ -224,7 +224,7 @@ impl fmt::Debug for CustomFunction {
     }
 }
 
-/// One value of a row, lent by the caller.
+/// One value of a row, borrowed from the caller.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ValueRef<'a> {
     /// An int.
@@ -241,12 +241,12 @@ pub enum ValueRef<'a> {
     Timestamp(i64),
     /// A decimal.
     Decimal(Decimal),
-    /// No value: a row whose formula reads it has no value either.
+    /// Null. A row whose formula reads it is null too.
     Null,
 }
 
 impl ValueRef<'_> {
-    /// Its type; `None` for a null.
+    /// Returns the type, or `None` for null.
     pub fn column_type(self) -> Option<ColumnType> {
         match self {
             Self::Int(_) => Some(ColumnType::Int),

@@ -14,14 +14,14 @@ use quipu_kernel::calendar::{DateField, DateFunction, DatePair, DateUnit, Precis
 use quipu_kernel::decimal::Rounding;
 use quipu_spec::calendar::date_of;
 
-/// How a function says where its dates end.
+/// The wording that error messages use for a date out of range.
 const RANGE: &str = "outside of the years 1 to 9999";
 
 fn value_of(precision: Precision, value: i64) -> Value {
     if precision == Precision::Day { Value::Date(value) } else { Value::Timestamp(value) }
 }
 
-/// A date or timestamp, which a time zone may follow.
+/// Returns the precision and raw value of a date, or of a timestamp with an optional time zone.
 fn moment(info: &FunctionInfo, value: &Value, zone: Option<&Value>) -> Result<(Precision, i64), ValueFailure> {
     match (value, zone) {
         (Value::Date(days), None) => Ok((Precision::Day, *days)),
@@ -55,7 +55,7 @@ fn unit(info: &FunctionInfo, value: &Value, precision: Precision) -> Result<Date
     found.ok_or_else(|| out_of_range(info, &no_unit(name, precision)))
 }
 
-/// The error of a text that stands in a formula as an argument, whatever the row.
+/// Validates a string literal that is passed as a unit or time zone. Returns the error that every row would give.
 pub(super) fn wrong_text(info: &FunctionInfo, place: usize, text: &str) -> Option<ValueFailure> {
     let message = match info.parameter(place)? {
         ("unit", _) if DateUnit::named(text).is_none() => no_unit(text, Precision::Microsecond),
@@ -65,7 +65,7 @@ pub(super) fn wrong_text(info: &FunctionInfo, place: usize, text: &str) -> Optio
     Some(out_of_range(info, &message))
 }
 
-/// A date and some days; `sign` and `days` say it as a formula does.
+/// Computes `date + days` or `date - days`, according to `sign`.
 pub(super) fn add_days(date: i64, sign: char, days: i64) -> Outcome {
     let change = if sign == '-' { days.checked_neg() } else { Some(days) };
     let sum = change.and_then(|days| DatePair::Add(DateUnit::Day).of(Precision::Day, date, days));
@@ -75,12 +75,12 @@ pub(super) fn add_days(date: i64, sign: char, days: i64) -> Outcome {
     })
 }
 
-/// The days from one date to another.
+/// Returns the number of days from one date to another.
 pub(super) fn days_between(from: i64, to: i64) -> i64 {
     DatePair::Difference(DateUnit::Day).of(Precision::Day, from, to).unwrap_or_default()
 }
 
-/// A text that is compared with a date or timestamp, as one of those.
+/// Parses `text` as the type of `other`, the date or timestamp that it is compared with.
 pub(super) fn read_as(other: &Value, text: &str) -> Outcome {
     let (found, example) = match other {
         Value::Date(_) => (calendar::parse_date(text.as_bytes()).map(Value::Date), "a date such as \"2024-02-29\""),
@@ -95,7 +95,7 @@ pub(super) fn read_as(other: &Value, text: &str) -> Outcome {
     })
 }
 
-/// The best of dates, or of timestamps; `None` where not all elements are one or the other.
+/// Returns the minimum or maximum, or `None` unless the elements are all dates or all timestamps.
 pub(super) fn extreme(elements: &[Value], better: fn(i64, i64) -> i64) -> Option<Value> {
     let mut best = elements.first()?.clone();
     for element in &elements[1..] {
@@ -194,7 +194,7 @@ pub(super) fn date_diff(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
     difference.map(Value::Int).ok_or_else(|| out_of_range(info, RANGE))
 }
 
-/// The beginning of a unit, or the whole part of a number.
+/// Truncates a date or timestamp to a unit, or a number to its integer part.
 pub(super) fn trunc(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let (value, name, zone) = match arguments(argument) {
         [Value::Date(_) | Value::Timestamp(_)] => {

@@ -14,11 +14,11 @@ use quipu_kernel::math::Function2;
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use std::cmp::Ordering;
 
-/// How decimals are divided: what `/` of them would drop can't be known.
+/// The error message for `/` on decimals, which does not specify the scale of the result.
 pub(super) const DIVISION: &str =
     "/ of decimals needs to know the decimal places of the result: write divide(a, b, 2), or float(a) / b for a float";
 
-/// The failure of a result with too many digits.
+/// Returns the error for a result with too many digits.
 #[cold]
 pub(super) fn overflow(what: &str) -> ValueFailure {
     let message = format!("{what} needs more than {DIGITS_MAX} digits: round its operands to the places that count");
@@ -46,7 +46,7 @@ fn beside(what: &str, value: &Value) -> Result<Decimal, ValueFailure> {
     }
 }
 
-/// An operator of numbers of which one is a decimal.
+/// Applies an arithmetic operator to two numbers, at least one of them a decimal.
 pub(super) fn arithmetic(sign: &str, a: &Value, b: &Value) -> Outcome {
     let pair = match sign {
         "+" => DecimalPair::Add,
@@ -62,8 +62,8 @@ pub(super) fn arithmetic(sign: &str, a: &Value, b: &Value) -> Outcome {
     })
 }
 
-/// How two numbers compare of which one is a decimal, by their values: a float is the number that it is written as. None
-/// for other values, and none within for NaN.
+/// Compares a decimal with another number by value. A float counts as the number that it prints as. Returns `None` for
+/// other types, and `Some(None)` for NaN.
 pub(super) fn order(a: &Value, b: &Value) -> Option<Option<Ordering>> {
     match (a, b) {
         (Value::Decimal(a), Value::Decimal(b)) => Some(Some(decimal::order(*a, *b))),
@@ -78,7 +78,7 @@ pub(super) fn of(info: &FunctionInfo, function: DecimalFunction, a: Decimal) -> 
     function.of(a).map(Value::Decimal).ok_or_else(|| overflow(&format!("{}({a})", info.name)))
 }
 
-/// The best of some numbers, if one of them is a decimal.
+/// Folds the elements with `pair`. Returns `None` unless one of them is a decimal.
 pub(super) fn folded(info: &FunctionInfo, elements: &[Value], pair: DecimalPair) -> Option<Outcome> {
     let (first, rest) = elements.split_first()?;
     if !elements.iter().any(|element| matches!(element, Value::Decimal(_))) {
@@ -93,7 +93,7 @@ pub(super) fn folded(info: &FunctionInfo, elements: &[Value], pair: DecimalPair)
     Some(best.map(Value::Decimal))
 }
 
-/// Rounds to some decimal places: those of the call `argument`, or none.
+/// Rounds to the scale in `places`, or to an integer if `places` is empty. `argument` is used only in errors.
 pub(super) fn round(
     info: &FunctionInfo,
     a: Decimal,
@@ -126,7 +126,7 @@ pub(super) fn ceil(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
     whole(info, argument, f64::ceil, Rounding::Ceil)
 }
 
-/// A whole number beside another one.
+/// Rounds to an integer: a decimal with `rounding`, any other number with `float`.
 pub(super) fn whole(info: &FunctionInfo, argument: &Value, float: fn(f64) -> f64, rounding: Rounding) -> Outcome {
     match argument {
         Value::Decimal(decimal) => of(info, DecimalFunction::Round(0, rounding), *decimal),
@@ -134,7 +134,7 @@ pub(super) fn whole(info: &FunctionInfo, argument: &Value, float: fn(f64) -> f64
     }
 }
 
-/// `mod` and `floor_div`: the rest with the sign of the divisor, and the whole part that goes with it.
+/// Computes `mod`, whose remainder has the sign of the divisor, or `floor_div`, the matching quotient.
 pub(super) fn divide_whole(info: &FunctionInfo, a: &Value, b: &Value, function: Function2) -> Outcome {
     let (a, b) = (beside(info.name, a)?, beside(info.name, b)?);
     let call = || format!("{}({a}, {b})", info.name);
@@ -180,7 +180,7 @@ fn divide(info: &FunctionInfo, argument: &Value, rounding: Rounding) -> Outcome 
     DecimalPair::Divide(places.unsigned_abs(), rounding).of(a, b).map(Value::Decimal).ok_or_else(|| overflow(&call()))
 }
 
-/// With so many decimal places for a text, which may have more than decimals do.
+/// Formats `a` with `places` decimal places, which may exceed the maximum scale of a decimal.
 pub(super) fn text_with_places(a: Decimal, places: usize) -> String {
     let scale = usize::from(a.scale());
     if places < scale {

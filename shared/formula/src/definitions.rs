@@ -19,11 +19,11 @@ use quipu_spec::job::{Division, SymbolPolicy};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-/// Bytes of all definitions that formulas see together.
+/// Maximum total size in bytes of the definitions that formulas can see.
 pub const DEFINITIONS_BYTES_MAX: usize = 64 * 1024;
-/// Parameters of one function.
+/// Maximum number of parameters of a function.
 const PARAMETERS_MAX: usize = 64;
-/// Stands between the name of a variable and the number of its call. No formula can have it in a name.
+/// Separates a variable's name from the number of its call. Source text cannot use it in a name.
 const CALL_MARK: char = '\u{1}';
 
 /// The context in which formulas are parsed: user-defined functions, the meaning of `/`, and the names of the job.
@@ -31,7 +31,7 @@ const CALL_MARK: char = '\u{1}';
 pub struct Definitions {
     all: Vec<Definition>,
     by_name: HashMap<String, usize>,
-    /// Those in WebAssembly.
+    /// The WebAssembly functions.
     modules: Vec<CustomFunction>,
     pub(super) division: Option<Division>,
     table: NameTable,
@@ -41,23 +41,23 @@ pub struct Definitions {
 struct Definition {
     name: String,
     parameters: Vec<String>,
-    /// The whole definition, as it was given.
+    /// The source text of the whole definition.
     text: String,
-    /// The tokens of its formula.
+    /// The tokens of the body.
     tokens: Vec<FormulaToken>,
-    /// The variables that its formula assigns.
+    /// The variables that the body assigns.
     assigned: HashSet<String>,
 }
 
-/// A formula whose calls of definitions are written out.
+/// A formula whose calls of definitions are inlined.
 pub(super) struct WrittenOut {
     pub(super) text: String,
-    /// Their places are those of the formula as it was given.
+    /// The inlined tokens. Their spans refer to the original formula.
     pub(super) tokens: Vec<FormulaToken>,
 }
 
-/// Splits a text with several definitions: each begins a line, and goes on in lines that begin with white space. Lines that
-/// begin with `//` are left out.
+/// Splits a text into definitions. Each starts on a new line and continues on indented lines. Lines that begin with
+/// `//` are skipped.
 pub fn split_definitions(text: &str) -> Vec<String> {
     let mut definitions: Vec<String> = Vec::new();
     // Some editors begin a file with a byte order mark.
@@ -74,12 +74,12 @@ pub fn split_definitions(text: &str) -> Vec<String> {
     definitions
 }
 
-/// The name that a definition gives a function, read without parsing it.
+/// Returns the name of the defined function, without parsing the definition.
 pub fn defined_name(definition: &str) -> &str {
     definition.split(['(', '=']).next().unwrap_or(definition).trim()
 }
 
-/// Definitions by name, of which formulas get those that they call.
+/// Definitions by name. A formula imports only those that it calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FunctionLibrary(HashMap<String, String>);
 
@@ -89,7 +89,7 @@ impl FunctionLibrary {
         split_definitions(text).into_iter().collect()
     }
 
-    /// The definitions, in no order.
+    /// Returns the definitions in arbitrary order.
     pub fn definitions(&self) -> impl Iterator<Item = &str> {
         self.0.values().map(String::as_str)
     }
@@ -101,8 +101,8 @@ impl FromIterator<String> for FunctionLibrary {
     }
 }
 
-/// Adds those definitions of libraries that `formulas`, the definitions or each other name, but for names that are defined
-/// already. Of a name that several libraries have, the first one's counts.
+/// Adds the library definitions that `formulas` or `definitions` mention, transitively. Names that are already defined
+/// are skipped. If several libraries define a name, the first wins.
 pub fn add_needed<'f>(
     definitions: &mut Vec<String>,
     libraries: &[&FunctionLibrary],
@@ -114,12 +114,14 @@ pub fn add_needed<'f>(
     let mut known: HashSet<&str> = definitions.iter().map(|text| defined_name(text)).collect();
     let mut added = Vec::new();
     let mut texts: Vec<&str> = formulas.collect();
-    // Modules call nobody.
+    // WebAssembly modules cannot call other functions.
     texts.extend(definitions.iter().map(String::as_str).filter(|text| !is_module(text)));
     while let Some(text) = texts.pop() {
         for word in text.split(|letter: char| !letter.is_alphanumeric() && !matches!(letter, '_' | ':')) {
             let found = libraries.iter().find_map(|library| library.0.get(word));
-            if let Some(definition) = found.filter(|_| known.insert(word)) {
+            if let Some(definition) = found
+                && known.insert(word)
+            {
                 added.push(definition.clone());
                 texts.extend(Some(definition.as_str()).filter(|text| !is_module(text)));
             }
@@ -128,12 +130,12 @@ pub fn add_needed<'f>(
     definitions.extend(added);
 }
 
-/// The name of a variable as the formula or function has it that mentions it.
+/// Returns a variable's name as written in the source, without the suffix that inlining adds.
 pub(super) fn plain_name(name: &str) -> &str {
     name.split(CALL_MARK).next().unwrap_or(name)
 }
 
-/// Whether a variable belongs to the call of a function.
+/// Returns whether a variable is local to an inlined call.
 pub(super) fn is_of_call(name: &str) -> bool {
     name.contains(CALL_MARK)
 }
@@ -143,10 +145,11 @@ fn name_of_call(name: &str, call: usize) -> String {
 }
 
 impl Definitions {
-    /// Parses definitions, in any order: they may call each other, built-in functions and `functions`, but not themselves.
+    /// Parses definitions, in any order: they may call each other, built-in functions and `functions`, but not
+    /// themselves.
     ///
     /// # Errors
-    /// The first definition that is none, with its name and the place in it.
+    /// The first invalid definition, with its name and the position of the error.
     pub fn parse(
         texts: &[String],
         limits: &FormulaLimits,
@@ -222,7 +225,7 @@ impl Definitions {
         self.all.iter().map(|definition| definition.name.as_str()).chain(self.modules.iter().map(CustomFunction::name))
     }
 
-    /// Those in WebAssembly.
+    /// Returns the WebAssembly functions.
     pub(super) fn modules(&self) -> &[CustomFunction] {
         &self.modules
     }
@@ -231,14 +234,15 @@ impl Definitions {
         self.by_name.contains_key(name)
     }
 
-    /// Bytes of memory that they take, about.
+    /// Returns the approximate memory use in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let bytes = |definition: &Definition| definition.text.len() + size_of_val(definition.tokens.as_slice());
         let modules = self.modules.iter().map(CustomFunction::memory_bytes).sum::<usize>();
         self.all.iter().map(bytes).sum::<usize>() + modules
     }
 
-    /// The error at a token of a formula: in a function the message says where, and the place is that of the call.
+    /// Gives an error the span of `token`. For an inlined token that is the span of the call, and the message gives the
+    /// position inside the function.
     pub(super) fn placed(&self, error: FormulaError, text: &str, token: &FormulaToken) -> FormulaError {
         let error = match token.inside.and_then(|inside| Some((inside, self.all.get(inside.function)?))) {
             Some((inside, function)) => {
@@ -249,14 +253,15 @@ impl Definitions {
         error.with_place(text, token.start..token.end)
     }
 
-    /// The name of the function that a token belongs to, and the token as it stands there.
+    /// Returns the name of the function that an inlined token comes from, and the token's source text.
     pub(super) fn source_of(&self, token: &FormulaToken) -> Option<(&str, &str)> {
         let inside = token.inside?;
         let function = self.all.get(inside.function)?;
         Some((&function.name, function.text.get(inside.start..inside.end)?))
     }
 
-    /// Returns the name, the text and the tokens of each definition that `tokens` call, directly or through another one.
+    /// Returns the name, the text and the tokens of each definition that `tokens` call, directly or through another
+    /// one.
     pub(super) fn bodies_called_by<'a>(
         &'a self,
         tokens: &'a [FormulaToken],
@@ -303,7 +308,7 @@ impl Definitions {
         Ok(())
     }
 
-    /// Follows the calls of each definition once.
+    /// Rejects direct and indirect recursion, by a depth-first search that follows each definition's calls once.
     fn refuse_recursion(&self) -> Result<(), FormulaError> {
         let called = |definition: &Definition| -> Vec<usize> {
             let calls = definition.tokens.iter().filter(|token| token.kind == Kind::Function);
@@ -312,12 +317,12 @@ impl Definitions {
         let calls: Vec<Vec<usize>> = self.all.iter().map(called).collect();
         let (mut is_open, mut is_done) = (vec![false; calls.len()], vec![false; calls.len()]);
         for start in 0..calls.len() {
-            // The calls that lead to a definition, each with how many of its own are followed.
+            // The current call chain: each definition with the number of its calls that have been visited.
             let mut path = vec![(start, 0)];
             while let Some((at, followed)) = path.last_mut() {
                 let at = *at;
                 is_open[at] = true;
-                let next = calls[at].get(*followed).copied().filter(|_| !is_done[at]);
+                let next = if is_done[at] { None } else { calls[at].get(*followed).copied() };
                 *followed += 1;
                 match next {
                     None => {
@@ -338,7 +343,7 @@ impl Definitions {
         Ok(())
     }
 
-    /// The formula with its calls of definitions written out; none where it has no such call.
+    /// Inlines the calls of definitions. Returns `None` if the formula has no such call.
     pub(super) fn write_out(
         &self,
         text: &str,
@@ -359,7 +364,7 @@ impl Definitions {
             bytes: 0,
             written: WrittenOut { text: String::new(), tokens: Vec::new() },
         };
-        // Each call opens a parenthesis, and a call is two functions deep.
+        // Each call opens a parenthesis and takes two stack frames.
         with_levels(2 * limits.nesting_max, || writer.all(&Scope { text, call: None }, tokens))?;
         Ok(Some(writer.written))
     }
@@ -422,14 +427,15 @@ impl Definition {
         Ok(Self { name, parameters, text: text.into(), tokens, assigned })
     }
 
-    /// Refuses a call with another number of arguments.
+    /// Rejects a call with the wrong number of arguments.
     fn check_count(&self, given: usize) -> Result<(), String> {
         let arguments = Arguments::Exactly(self.parameters.len());
         if arguments.takes(given) { Ok(()) } else { Err(arguments.count_message(&self.name, given)) }
     }
 }
 
-/// The argument of the function that stands before these tokens: what is in parentheses, a value, or another call.
+/// Returns the argument at the start of `tokens`, which follow a function's name: a parenthesised group, a value, or
+/// another call.
 fn argument(tokens: &[FormulaToken]) -> &[FormulaToken] {
     let functions = tokens.iter().take_while(|token| token.kind == Kind::Function).count();
     let mut open = 0_usize;
@@ -446,7 +452,7 @@ fn argument(tokens: &[FormulaToken]) -> &[FormulaToken] {
     tokens
 }
 
-/// The arguments that an argument consists of.
+/// Splits a parenthesised argument at its top-level commas.
 fn elements(argument: &[FormulaToken]) -> Vec<&[FormulaToken]> {
     let [FormulaToken { kind: Kind::Open, .. }, inner @ .., _] = argument else { return vec![argument] };
     if inner.is_empty() {
@@ -480,10 +486,10 @@ struct Call<'a> {
     function: usize,
     definition: &'a Definition,
     number: usize,
-    /// The function's name in the formula as it was given, where the call stands that led here.
+    /// The token of the outermost call, in the original formula.
     token: &'a FormulaToken,
     caller: &'a Scope<'a>,
-    /// For each parameter what it stands for, where that is a name or a number.
+    /// For each parameter, the name or literal that is substituted directly, if any.
     simple: Vec<Option<&'a FormulaToken>>,
 }
 
@@ -494,9 +500,9 @@ struct Writer<'a> {
     /// The variables that the formula itself assigns.
     assigned: HashSet<&'a str>,
     calls: usize,
-    /// Parentheses that are open.
+    /// The number of open parentheses.
     open: usize,
-    /// Of the tokens, as they were given.
+    /// Bytes written so far, each token counted at no more than its length in the source.
     bytes: usize,
     written: WrittenOut,
 }
@@ -506,7 +512,7 @@ impl Writer<'_> {
         let mut at = 0;
         while let Some(token) = tokens.get(at) {
             at += 1;
-            let function = self.definitions.by_name.get(&token.name).filter(|_| token.kind == Kind::Function);
+            let function = if token.kind == Kind::Function { self.definitions.by_name.get(&token.name) } else { None };
             match function {
                 Some(function) => {
                     let argument = argument(&tokens[at..]);
@@ -545,7 +551,7 @@ impl Writer<'_> {
                 _ => false,
             };
             let alone = if let [alone] = argument { Some(alone) } else { None };
-            let stands = alone.filter(is_free).filter(|_| !definition.assigned.contains(parameter));
+            let stands = alone.filter(|token| is_free(token) && !definition.assigned.contains(parameter));
             simple.push(stands);
             if stands.is_some() {
                 continue;
@@ -571,7 +577,7 @@ impl Writer<'_> {
         self.push(scope, token, Kind::Close, ")")
     }
 
-    /// Whether a scope gives a variable a new value somewhere.
+    /// Returns whether the scope assigns the variable anywhere.
     fn assigns(&self, scope: &Scope<'_>, name: &str) -> bool {
         match &scope.call {
             None => self.assigned.contains(name),
@@ -579,7 +585,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes a token that is no call; a name of a function as what it means there.
+    /// Writes a token that is not an inlined call. A name in a function's body becomes its argument, a constant, or a
+    /// variable local to the call.
     fn token(&mut self, scope: &Scope<'_>, token: &FormulaToken) -> Result<(), FormulaError> {
         match (token.kind, &scope.call) {
             (Kind::Name | Kind::Target, Some(call)) => {
@@ -588,9 +595,9 @@ impl Writer<'_> {
                     return self.token(call.caller, argument);
                 }
                 let is_own = parameter.is_some() || call.definition.assigned.contains(&token.name);
-                match functions::constant(&token.name).filter(|_| !is_own) {
-                    Some(constant) => self.push(scope, token, Kind::Literal, &format!("{constant:?}")),
-                    None => self.push(scope, token, token.kind, &name_of_call(&token.name, call.number)),
+                match functions::constant(&token.name) {
+                    Some(constant) if !is_own => self.push(scope, token, Kind::Literal, &format!("{constant:?}")),
+                    _ => self.push(scope, token, token.kind, &name_of_call(&token.name, call.number)),
                 }
             }
             (Kind::Name | Kind::Target | Kind::Function, _) => self.push(scope, token, token.kind, &token.name),
@@ -622,7 +629,7 @@ impl Writer<'_> {
             return Err(self.definitions.placed(FormulaError::new(code, message), self.text, &place));
         }
         self.written.text.push_str(written);
-        // Otherwise two names would be one.
+        // The space keeps adjacent names from merging.
         self.written.text.push(' ');
         self.written.tokens.push(placed);
         Ok(())
@@ -630,7 +637,7 @@ impl Writer<'_> {
 }
 
 impl Scope<'_> {
-    /// A token of this scope with its place in the formula as that was given.
+    /// Returns `token` with its span in the original formula.
     fn placed(&self, token: &FormulaToken) -> FormulaToken {
         match &self.call {
             None => token.clone(),

@@ -4,26 +4,26 @@ pub use quipu_spec::error::Code as ErrorCode;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Bytes of hostile text that a message may repeat.
+/// Maximum bytes of untrusted text that a message quotes.
 const ECHO_BYTES_MAX: usize = 60;
 
 /// An error of a formula, or of its evaluation in one row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}{}", place(self))]
 pub struct FormulaError {
-    /// For programs.
+    /// The stable, machine-readable code.
     pub code: ErrorCode,
-    /// For people: names the input and the fix.
+    /// The human-readable message, which names the input and the fix.
     pub message: String,
-    /// Line of the place, from 1; `None` where the place is not known.
+    /// The 1-based line of the error, if known.
     pub line: Option<u32>,
-    /// Column of the place in characters, from 1.
+    /// The 1-based column of the error, in characters.
     pub column: Option<u32>,
-    /// Bytes of the formula's text that the error is about; empty at the end of the text.
+    /// The byte span of the error in the formula. It is empty at the end of the text.
     pub range: Option<Range<usize>>,
 }
 
-/// The place as the end of a message.
+/// Formats the error's position as a suffix for its message.
 fn place(error: &FormulaError) -> String {
     match (error.line, error.column) {
         (Some(1), Some(column)) => format!(" (at character {column})"),
@@ -33,18 +33,18 @@ fn place(error: &FormulaError) -> String {
 }
 
 impl FormulaError {
-    /// An error whose place is not known.
+    /// Creates an error without a position.
     pub(super) fn new(code: ErrorCode, message: String) -> Self {
         Self { code, message, line: None, column: None, range: None }
     }
 
-    /// An error at the character of `text` that begins at a byte.
+    /// Creates an error at the character of `text` that starts at the offset `byte`.
     pub(super) fn at(code: ErrorCode, message: String, text: &str, byte: usize) -> Self {
         let length = text.get(byte..).and_then(|rest| rest.chars().next()).map_or(0, char::len_utf8);
         Self::new(code, message).with_place(text, byte..byte + length)
     }
 
-    /// The same error of a function that the formula calls: the message says where it is there.
+    /// Attributes the error to the function `name`, and moves its position into the message.
     pub(super) fn in_function(self, name: &str) -> Self {
         Self::new(self.code, format!("in the function {}{}: {}", echo(name), place(&self), self.message))
     }
@@ -62,7 +62,7 @@ impl FormulaError {
     }
 }
 
-/// Text of a user for use in a message: short, on one line, with nothing that a terminal would obey.
+/// Sanitises user text for a message: truncates it and replaces control characters, including line breaks.
 pub(super) fn echo(text: &str) -> String {
     let mut short = String::new();
     for character in text.chars() {

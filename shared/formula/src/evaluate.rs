@@ -25,12 +25,13 @@ use std::iter::repeat_n;
 use std::mem;
 use std::sync::Arc;
 
-/// Bytes of values that are charged at once.
+/// Minimum number of bytes by which the memory charge grows.
 const VALUES_STEP_BYTES: u64 = 1024 * 1024;
-/// Rows between two looks at the clock: a row takes some 10 ms at most, and mostly less than a microsecond.
+/// Rows between two checks for cancellation. A row takes about 10 ms at most, and usually under a microsecond.
 const ROWS_UNCHECKED: usize = 8;
 
-/// A formula with its variables bound to columns and values. One a thread; a row never sees another row's assignments.
+/// A formula with its variables bound to columns and values. Use one per thread. A row never sees another row's
+/// assignments.
 pub struct Evaluator {
     formula: Formula,
     row: Row,
@@ -40,13 +41,13 @@ pub struct Evaluator {
     bound: Vec<VariableValue>,
     /// Slots that the formula assigns: restored before each row.
     assigned: Vec<usize>,
-    /// Every variable, for messages.
+    /// All variable names, for suggestions in error messages.
     known: Vec<String>,
     /// The charge for the values of a block.
     charge: Option<ValueCharge>,
 }
 
-/// The memory of a block's texts and tuples, which is charged while they are made.
+/// The memory charge for a block's strings and tuples. It grows as they are produced.
 pub struct ValueCharge {
     memory: Arc<RunMemory>,
     charge: Charge,
@@ -60,7 +61,7 @@ impl ValueCharge {
         Ok(Self { memory: Arc::clone(memory), charge: memory.charge(0)?, bytes: 0, refused: None })
     }
 
-    /// Whether there is room for one more value.
+    /// Charges `value`, and returns whether it fits the memory budget.
     fn admits(&mut self, value: &Value) -> bool {
         if matches!(value, Value::String(_) | Value::Tuple(_)) {
             self.bytes += measure(value).0 as u64;
@@ -76,17 +77,17 @@ impl ValueCharge {
 struct Input {
     slot: usize,
     column: usize,
-    /// Whether the formula reads it before assigning it.
+    /// Whether the formula reads the variable before assigning it.
     read: bool,
-    /// Whether a null makes the row null in any case.
+    /// Whether a null in this column always makes the row null.
     strict: bool,
     /// The variable's value where the column is null.
     null: VariableValue,
 }
 
 impl Evaluator {
-    /// Binds a formula: `variables` names the columns of the blocks to come, in their order; `bindings` are variables
-    /// with one value for all rows, or, where a column has the same name, the value for its nulls.
+    /// Binds a formula. `variables` names the columns of the input blocks, in order. `bindings` are constants for all
+    /// rows; one that has the name of a column replaces that column's nulls.
     pub fn new(formula: &Formula, variables: &[String], bindings: &[(String, Scalar)], limits: &FormulaLimits) -> Self {
         let names = formula.names();
         let mut bound = vec![VariableValue::Unknown; names.slots.len()];
@@ -139,12 +140,12 @@ impl Evaluator {
         }
     }
 
-    /// Leaves out the rest of a block when the run is over, whose caller then has no use for the values.
+    /// Makes evaluation skip the rest of a block once `control` ends the run, since the values are then discarded.
     pub fn end_with(&mut self, control: &Arc<RunControl>) {
         self.row.meter.control = Some(Arc::clone(control));
     }
 
-    /// Whether its run is over.
+    /// Returns whether the run given to [`Self::end_with`] has ended.
     pub fn is_over(&self) -> bool {
         self.row.meter.control.as_ref().is_some_and(|control| control.check().is_err())
     }
@@ -168,23 +169,23 @@ impl Evaluator {
     /// Evaluates every row of a block.
     ///
     /// A row with a null that the formula reads is null; a row that could not be read fails with its own error.
-    /// `on_error` says what failed rows become; all of them are listed.
+    /// `on_error` decides what failed rows become. The result lists all their errors.
     pub fn evaluate(&mut self, block: &Block, on_error: OnError) -> Values {
         self.evaluate_where(block, None, on_error)
     }
 
-    /// Evaluates the rows of a block that are `selected` (one flag a row; `None` is all). The others are holes: they
-    /// are not evaluated, and can't fail.
+    /// Evaluates the rows of a block that are `selected` (one flag per row; `None` selects all). The others become
+    /// holes: they are not evaluated, and can't fail.
     pub fn evaluate_where(&mut self, block: &Block, selected: Option<&[bool]>, on_error: OnError) -> Values {
         let formula = self.formula.clone();
         let program = formula.program();
         with_levels(program.depth(), || self.rows(program, block, selected, on_error))
     }
 
-    /// Evaluates one row of a block, by its index there, whose strict columns have no null.
+    /// Evaluates the row at `index` of a block. The row must have no null in a strict column.
     ///
     /// # Errors
-    /// Why the row fails.
+    /// The row's error.
     pub fn evaluate_row(&mut self, block: &Block, index: usize) -> Result<Scalar, FormulaError> {
         let formula = self.formula.clone();
         let program = formula.program();
@@ -193,11 +194,11 @@ impl Evaluator {
         })
     }
 
-    /// Evaluates one row whose values `fetch` gives: called once for each column that the formula mentions, with the
-    /// column's index and whether its value is read. `None` is a null, which ends the row without a value.
+    /// Evaluates one row. `fetch` is called once for each column that the formula mentions, with the column's index and
+    /// whether its value is read. Returns `None` if the row is null.
     ///
     /// # Errors
-    /// Why the row fails, or what `fetch` says.
+    /// The row's error, or an error from `fetch`.
     pub fn evaluate_values<'v>(
         &mut self,
         mut fetch: impl FnMut(usize, bool) -> Result<ValueRef<'v>, FormulaError>,
@@ -348,7 +349,7 @@ impl Evaluator {
         self.row.meter.refill();
         match self.row.value(program, program.root()) {
             Ok(value) => Ok(value),
-            // Assigned in both branches of a condition, which was null.
+            // The variable is assigned in both branches of an `if`, but the condition was null and neither ran.
             Err(Stop::UnknownVariable(slot)) if !self.formula.names().is_input(slot) => Ok(None),
             Err(stop) => Err(self.explain(stop)),
         }
@@ -359,7 +360,7 @@ impl Evaluator {
         self.formula.variable_error(failure.code, name, &failure.message)
     }
 
-    /// Why a row has no value, with the place where that is known.
+    /// Converts a `Stop` to an error, with its position if known.
     #[cold]
     fn explain(&self, stop: Stop) -> FormulaError {
         let formula = &self.formula;
@@ -392,7 +393,7 @@ pub(super) fn from_scalar(scalar: &Scalar) -> Value {
     }
 }
 
-/// The scalar of a value; NaN is canonical.
+/// Converts a value to a scalar, and canonicalises NaN.
 pub(super) fn into_scalar(value: Value) -> Scalar {
     match value {
         Value::Int(int) => Scalar::Int(int),
@@ -407,7 +408,7 @@ pub(super) fn into_scalar(value: Value) -> Scalar {
     }
 }
 
-/// Results of a block while they come in; typed for as long as all valid values share a type.
+/// Collects the results of a block. The column stays typed as long as all valid values share a type.
 struct Results {
     first_row: u64,
     column: Option<Column>,

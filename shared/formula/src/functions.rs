@@ -22,7 +22,7 @@ pub enum Arguments {
     Any,
     /// This many.
     Exactly(usize),
-    /// From this many to that many.
+    /// A minimum and a maximum, both inclusive.
     Between(usize, usize),
     /// At least this many.
     AtLeast(usize),
@@ -31,27 +31,27 @@ pub enum Arguments {
 /// A function of the language.
 #[derive(Clone, Copy, Debug)]
 pub struct FunctionInfo {
-    /// Its name in formulas, with its module.
+    /// The name in formulas, including the module.
     pub name: &'static str,
-    /// Its parameters, those with a default last, and what it gives: `x: number, places: int = 0 -> float`.
+    /// The parameters, optional ones last, and the result type: `x: number, places: int = 0 -> float`.
     pub signature: &'static str,
-    /// How many arguments it takes, as the signature says.
+    /// The number of arguments, derived from the signature.
     pub arguments: Arguments,
     /// Whether it belongs to the set `math` of `--functions`.
     pub math: bool,
-    /// The type of its result where that depends on nothing.
+    /// The result type, if it is fixed.
     pub result: Option<ColumnType>,
-    /// Its description, in one line.
+    /// A one-line description.
     pub summary: &'static str,
     /// A call and its value.
     pub example: (&'static str, &'static str),
     /// The effect of a null argument.
     pub nulls: &'static str,
-    /// Errors of arguments that have the right types.
+    /// The errors that well-typed arguments can cause.
     pub errors: &'static [ErrorCode],
-    /// Whether its result is a number or boolean wherever its arguments are, for no fuel.
+    /// Whether numeric or boolean arguments always give a number or boolean, and cost no fuel.
     pub(super) from_scalars: bool,
-    /// Whether tuples that stand in a call are arguments, as pairs are, and no values.
+    /// Whether tuple literals in a call, such as key-value pairs, count as arguments rather than values.
     pub(super) takes_tables: bool,
     /// Whether an entry of its table may be null without the result being null.
     pub(super) takes_null_entries: bool,
@@ -77,7 +77,7 @@ pub(super) enum FunctionBody {
 /// The effect of a null argument on most functions.
 pub(super) const NULL_IN_NULL_OUT: &str = "the row is null";
 
-/// An entry of the table of functions; what follows from the signature is read from it.
+/// Creates an entry of the function table. The arity and result type are derived from the signature.
 pub(super) const fn function(
     name: &'static str,
     signature: &'static str,
@@ -125,37 +125,37 @@ pub(super) const fn function(
 }
 
 impl FunctionInfo {
-    /// Errors beside those of wrong types.
+    /// Sets the errors that the function can give besides type errors.
     pub(super) const fn fails(mut self, errors: &'static [ErrorCode]) -> Self {
         self.errors = errors;
         self
     }
 
-    /// For functions that a null argument does not always make null.
+    /// Documents the effect of a null argument, if it does not always make the result null.
     pub(super) const fn with_nulls(mut self, nulls: &'static str) -> Self {
         self.nulls = nulls;
         self
     }
 
-    /// For functions that search a table, whose null entries matter only if the result depends on them.
+    /// Marks a function that searches a table, whose null entries matter only if the result depends on them.
     pub(super) const fn with_null_entries(mut self, nulls: &'static str) -> Self {
         self.takes_null_entries = true;
         self.with_nulls(nulls)
     }
 
-    /// Several arguments are one tuple.
+    /// Makes the function take several arguments as one tuple.
     pub(super) const fn takes_any(mut self) -> Self {
         self.arguments = Arguments::Any;
         self
     }
 
-    /// For functions whose tuples are arguments.
+    /// Makes tuple literals in a call count as arguments.
     pub(super) const fn with_tables(mut self) -> Self {
         self.takes_tables = true;
         self
     }
 
-    /// For functions outside the set `math`.
+    /// Excludes the function from the set `math`.
     pub(super) const fn outside_math(mut self) -> Self {
         self.math = false;
         self
@@ -174,7 +174,7 @@ const fn ends_with(bytes: &[u8], end: &[u8]) -> bool {
     true
 }
 
-/// The arguments of a signature: each parameter has a colon, one with a default a `=`, and `..` stands for more.
+/// Derives the arity from a signature: each parameter has a colon, an optional one has `=`, and `..` means variadic.
 const fn arguments(signature: &[u8]) -> Arguments {
     let (mut parameters, mut defaults, mut more, mut at) = (0, 0, false, 0);
     while at < signature.len() {
@@ -194,16 +194,16 @@ const fn arguments(signature: &[u8]) -> Arguments {
     }
 }
 
-/// Names that are numbers where no variable has them.
+/// The built-in constants. A variable of the same name shadows them.
 pub const CONSTANTS: [(&str, f64); 3] =
     [("pi", std::f64::consts::PI), ("e", std::f64::consts::E), ("tau", std::f64::consts::TAU)];
 
-/// The constant of this name.
+/// Returns the constant of this name.
 pub fn constant(name: &str) -> Option<f64> {
     CONSTANTS.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
 }
 
-/// The function of this name, whose module may be left out: `sqrt` is `math::sqrt`.
+/// Returns the function of this name. The module may be omitted: `sqrt` is `math::sqrt`.
 pub(super) fn find(name: &str) -> Option<&'static FunctionInfo> {
     index_of(name).map(|index| &FUNCTIONS[index])
 }
@@ -227,7 +227,7 @@ pub(super) fn index_of(name: &str) -> Option<usize> {
 }
 
 impl Arguments {
-    /// Whether a call with this many arguments is right.
+    /// Returns whether `given` is a valid number of arguments.
     pub(super) fn takes(self, given: usize) -> bool {
         match self {
             Self::Any => true,
@@ -238,7 +238,7 @@ impl Arguments {
         }
     }
 
-    /// The error message for a call of `name` with this many arguments.
+    /// Returns the error message for a call of `name` with `given` arguments.
     pub(super) fn count_message(self, name: &str, given: usize) -> String {
         let wanted = match self {
             Self::One | Self::Any | Self::Exactly(1) => "1 argument".into(),
@@ -254,7 +254,7 @@ impl Arguments {
 }
 
 impl FunctionInfo {
-    /// Units of the last place within which its result is of the exact one, where it is not exact or rounded once.
+    /// Returns the maximum error in ULPs, or `None` if the result is exact or correctly rounded.
     pub(super) fn within_ulps(&self) -> Option<f64> {
         match self.body {
             FunctionBody::Math(function) => Some(function.ulps_max()),
@@ -263,7 +263,7 @@ impl FunctionInfo {
         }
     }
 
-    /// The type of each argument, where that is the same for all of them; an int is taken for a float.
+    /// Returns the type of the parameters, if all have the same. An int is accepted for a float.
     pub(super) fn takes(&self) -> Option<ColumnType> {
         match self.body {
             FunctionBody::Float(_)
@@ -276,19 +276,19 @@ impl FunctionInfo {
         }
     }
 
-    /// Name and types of a parameter, as the signature has them.
+    /// Returns the name and types of the parameter at index `place` of the signature.
     pub(super) fn parameter(&self, place: usize) -> Option<(&'static str, &'static str)> {
         let parameters = self.signature.split(" -> ").next()?;
         let (name, types) = parameters.split(", ").nth(place)?.split_once(": ")?;
         Some((name, types.split(" = ").next()?))
     }
 
-    /// Whether it takes or gives dates, timestamps or decimals.
+    /// Returns whether the signature mentions dates, timestamps or decimals.
     pub(super) fn says_its_types(&self) -> bool {
         ["date", "timestamp", "decimal"].iter().any(|name| self.signature.contains(name))
     }
 
-    /// The function of a distribution that it is.
+    /// Returns the underlying distribution function, if any.
     pub(super) fn distribution_function(&self) -> Option<DistributionFunction> {
         match self.body {
             FunctionBody::Distribution(function) => Some(function),
@@ -318,7 +318,7 @@ impl FunctionInfo {
     }
 }
 
-/// Whether a name looks like the number that someone meant to multiply with what follows, as in `2x (y)`.
+/// Returns whether a name starts with a digit, which suggests an implicit multiplication as in `2x (y)`.
 pub(super) fn is_number_like(name: &str) -> bool {
     name.starts_with(|first: char| first.is_ascii_digit())
 }

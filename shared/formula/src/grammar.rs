@@ -10,9 +10,9 @@ use quipu_spec::evaluation::FormulaLimits;
 
 /// One open parenthesis (or the formula as a whole).
 struct Level {
-    /// Its token; `None` for the formula as a whole.
+    /// The index of the parenthesis token; `None` for the formula as a whole.
     open: Option<usize>,
-    /// Whether a comma stands in the current element of a chain.
+    /// Whether the current statement contains a comma.
     comma: bool,
     /// Assignments since the last separator.
     assignments: usize,
@@ -24,7 +24,7 @@ impl Level {
     }
 }
 
-/// Refuses tokens that nest too deep, run too long, or stand where they cannot.
+/// Rejects tokens that are misplaced, or that exceed `nesting_max` or `run_max`.
 pub(super) fn check(text: &str, tokens: &[FormulaToken], limits: &FormulaLimits) -> Result<(), FormulaError> {
     let mut walk = Walk { text, tokens, limits, levels: vec![Level::new(None)], wants: Wants::Optional, prefix_run: 0 };
     for at in 0..tokens.len() {
@@ -192,7 +192,7 @@ impl Walk<'_> {
     }
 
     fn missing_operand(&self, at: usize) -> FormulaError {
-        // Two operators side by side may be one elsewhere.
+        // Two adjacent operators may be one operator in another language, such as `**`.
         let start = at.checked_sub(1).map_or(0, |before| self.tokens[before].start);
         let both = self.text.get(start..self.tokens[at].end).unwrap_or_default();
         let hint = for_sign(both).map_or_else(String::new, |ours| format!(": write {ours} for {both}"));

@@ -29,13 +29,13 @@ pub struct FunctionHelp {
 }
 
 impl FunctionInfo {
-    /// A call, as `round(x: number, places: int = 0) -> float`.
+    /// Returns the usage line, such as `round(x: number, places: int = 0) -> float`.
     pub fn usage(&self) -> String {
         let (parameters, result) = self.signature.split_once(" -> ").unwrap_or((self.signature, "any"));
         format!("{}({parameters}) -> {result}", self.name)
     }
 
-    /// Its documentation.
+    /// Returns the function's documentation.
     pub fn help(&self) -> FunctionHelp {
         let (example, value) = self.example;
         FunctionHelp {
@@ -52,7 +52,7 @@ impl FunctionInfo {
     }
 }
 
-/// Our functions, and what they are called in Excel, SQL, Python, numexpr and C.
+/// Our functions, each with its names in Excel, SQL, Python, numexpr and C.
 const ELSEWHERE: &[(&str, &[&str])] = &[
     ("mean", &["average", "avg", "nanmean"]),
     ("min", &["least", "minimum", "fmin"]),
@@ -127,7 +127,7 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
     ("typeof", &["type"]),
 ];
 
-/// Our operators, for words and signs of others.
+/// Maps other languages' operators to ours.
 const SIGNS: &[(&str, &str)] = &[
     ("and", "&&"),
     ("or", "||"),
@@ -143,19 +143,19 @@ const SIGNS: &[(&str, &str)] = &[
     ("<>", "!="),
 ];
 
-/// Our replacement for the name of a function elsewhere, whatever its case.
+/// Returns our equivalent of another language's function, ignoring case.
 pub(super) fn for_function(name: &str) -> Option<&'static str> {
     let has_name = |names: &[&str]| names.iter().any(|known| known.eq_ignore_ascii_case(name));
     ELSEWHERE.iter().find(|(_, names)| has_name(names)).map(|(ours, _)| *ours)
 }
 
-/// Says where a window function can be called.
+/// Returns a message about where window functions are allowed, if `name` is one.
 pub(super) fn for_window_function(name: &str) -> Option<String> {
     crate::WindowFunctionInfo::named(name)
         .map(|_| format!("{name} is a window function, which only the row formulas of map, sweep and sample can call"))
 }
 
-/// The names of the window functions, if `name` looks like one of another tool.
+/// Returns the names of our window functions, if `name` looks like a window function of another tool.
 pub(super) fn window_functions_for(name: &str) -> Option<String> {
     let ours = || crate::WINDOW_FUNCTIONS.iter().map(|info| info.name);
     let others = ["cumprod", "cumcount", "shift", "ffill", "fill_down", "first_value", "last_value", "percent_rank"];
@@ -164,13 +164,13 @@ pub(super) fn window_functions_for(name: &str) -> Option<String> {
     is_similar.then(|| Vec::from_iter(ours()).join(", "))
 }
 
-/// Our replacement for a word or sign that is an operator elsewhere.
+/// Returns our equivalent of another language's operator.
 pub(super) fn for_sign(sign: &str) -> Option<&'static str> {
     SIGNS.iter().find(|(known, _)| known.eq_ignore_ascii_case(sign)).map(|(_, ours)| *ours)
 }
 
 #[test]
-fn names_of_others_lead_to_functions_that_exist() {
+fn suggestions_name_existing_functions() {
     use super::functions::find;
     for (ours, names) in ELSEWHERE {
         assert!(find(ours).is_some_and(|info| info.name == *ours), "{ours}");

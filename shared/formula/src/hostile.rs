@@ -2,7 +2,7 @@
 //!
 //! Tests and benchmarks check that each quickly gives a value or a clear error.
 
-/// Name and formula of every known case.
+/// Returns the name and formula of every known case.
 pub fn cases() -> Vec<(&'static str, String)> {
     let digits =
         |from: usize, count: usize| (from..from + count).map(|number| number.to_string()).collect::<Vec<_>>().join(",");
@@ -88,7 +88,7 @@ pub fn cases() -> Vec<(&'static str, String)> {
     ]
 }
 
-/// `open` n times, the middle, `close` n times.
+/// Wraps `middle` in `levels` pairs of `open` and `close`.
 fn nested(open: &str, middle: &str, close: &str, levels: usize) -> String {
     format!("{}{middle}{}", open.repeat(levels), close.repeat(levels))
 }

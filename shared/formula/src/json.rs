@@ -7,10 +7,10 @@ use super::meter::Meter;
 use super::value::Value;
 use serde_json::Value as Json;
 
-/// Work units of a byte of JSON: what is read is kept in memory until the value is found.
+/// Fuel per byte of JSON. The parsed document stays in memory until the value is found.
 const UNITS_PER_BYTE: usize = 4;
 
-/// The value at a path; null where there is none.
+/// Returns the value at a path, or null if there is none.
 pub(super) fn json(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let [text, path] = exactly(info, argument)?;
     let (text, path) = (string(info, text)?, string(info, path)?);
@@ -34,7 +34,8 @@ fn find<'j>(document: &'j Json, path: &str) -> Option<&'j Json> {
     })
 }
 
-/// An array is a tuple, an object its text. No deeper than the parser goes.
+/// Converts JSON to a value: an array becomes a tuple, and an object its text. The parser's depth limit bounds the
+/// recursion.
 fn value(json: &Json) -> Value {
     match json {
         Json::Null => Value::Empty,

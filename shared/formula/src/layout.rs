@@ -8,10 +8,10 @@ use super::numbers::out_of_range;
 use super::value::Value;
 use quipu_kernel::math::{Function2, PLACES_MAX};
 
-/// Most decimal places: a float has no more digits that count.
+/// Maximum number of decimal places. Further digits of a float are not significant.
 const DIGITS_MAX: usize = 100;
 
-/// The value of a text in which each `{}` stands for one of the other arguments.
+/// Replaces each `{}` in the first argument by one of the other arguments.
 pub(super) fn format(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let Value::Tuple(arguments) = argument else { return Err(wrong_count(info, argument)) };
     let [pattern, values @ ..] = arguments.as_slice() else { return Err(wrong_count(info, argument)) };
@@ -55,7 +55,7 @@ pub(super) fn format(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Ou
     Ok(Value::String(out))
 }
 
-/// `[[fill]align][+][0][width][,][.places][%]`
+/// A format specifier: `[[fill]align][+][0][width][,][.places][%]`.
 struct Form {
     fill: char,
     align: Option<char>,
@@ -137,14 +137,14 @@ impl Form {
     }
 }
 
-/// Takes a sign, if the text begins with it.
+/// Consumes `sign` if the text begins with it.
 fn take(text: &mut &str, sign: char) -> bool {
     let after = text.strip_prefix(sign);
     *text = after.unwrap_or(text);
     after.is_some()
 }
 
-/// Takes the digits that a text begins with; none where it begins with no digit. Fails for more than any text has.
+/// Consumes the leading digits. Returns `Some(None)` if there are none, and `None` on overflow.
 fn number(text: &mut &str) -> Option<Option<usize>> {
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, rest) = text.split_at(end);
@@ -152,7 +152,7 @@ fn number(text: &mut &str) -> Option<Option<usize>> {
     if digits.is_empty() { Some(None) } else { digits.parse().ok().map(Some) }
 }
 
-/// The hundredfold of a decimal. Its digits move, because a product would be rounded once more.
+/// Multiplies a formatted number by 100. It moves the decimal point, because a product would be rounded a second time.
 fn percent(decimal: String) -> String {
     let Some((whole, (hundredths, rest))) = decimal.split_once('.').map(|(whole, rest)| (whole, rest.split_at(2)))
     else {
@@ -165,7 +165,7 @@ fn percent(decimal: String) -> String {
     if rest.is_empty() { format!("{sign}{digits}") } else { format!("{sign}{digits}.{rest}") }
 }
 
-/// With so many decimal places, rounded as `round` does.
+/// Formats `x` with `places` decimal places, rounded as `round` does.
 fn decimal(x: f64, places: usize) -> String {
     let rounded = if places as i64 <= PLACES_MAX { Function2::RoundTo.of(x, places as f64) } else { x };
     format!("{rounded:.places$}")

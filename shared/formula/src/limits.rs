@@ -3,7 +3,7 @@
 use super::error::{ErrorCode, FormulaError};
 use quipu_spec::evaluation::FormulaLimits;
 
-/// Refuses a text for its length alone.
+/// Rejects a formula that is longer than `formula_bytes_max`.
 pub(super) fn check_bytes(limits: &FormulaLimits, text: &str) -> Result<(), FormulaError> {
     if text.len() <= limits.formula_bytes_max {
         return Ok(());

@@ -14,7 +14,7 @@ use quipu_spec::job::Scalar;
 pub fn parse_literal(text: &str) -> Result<Scalar, FormulaError> {
     let limits = FormulaLimits::default();
     let trimmed = text.trim();
-    // The least int has no positive counterpart to negate.
+    // `i64::MIN` has no positive counterpart to negate.
     if trimmed.starts_with('-')
         && let Ok(int) = trimmed.parse::<i64>()
     {
@@ -33,7 +33,7 @@ pub fn parse_literal(text: &str) -> Result<Scalar, FormulaError> {
             Kind::Literal => true,
             Kind::Text => !negated,
             Kind::Negate => !negated,
-            // An empty element is no literal, and neither is a tuple negated.
+            // Neither an empty element nor a negated tuple is a literal.
             Kind::Open | Kind::Close | Kind::Comma => {
                 let before = at.checked_sub(1).map(|before| tokens[before].kind);
                 !negated && (token.kind == Kind::Open || !matches!(before, None | Some(Kind::Open | Kind::Comma)))

@@ -1,7 +1,7 @@
 //! How each built-in function is lowered to the intermediate representation.
 //!
-//! Every entry of [`crate::table`] names a [`Lowering`], and `typed::lower::functions` matches it exhaustively. The enums
-//! are plain data, so the table does not depend on [`crate::typed`].
+//! Every entry of [`crate::table`] names a [`Lowering`], and `typed::lower::functions` matches it exhaustively. The
+//! enums are plain data, so the table does not depend on [`crate::typed`].
 
 use quipu_kernel::calendar::DateField;
 use quipu_kernel::compare::Comparison;

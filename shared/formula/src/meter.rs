@@ -7,7 +7,7 @@ use quipu_spec::evaluation::FormulaLimits;
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// Bytes that an element of a tuple counts beside those of its strings: the size of evalexpr's value in memory.
+/// Bytes that a tuple element counts in addition to its strings: the size of evalexpr's value in memory.
 pub(super) const ELEMENT_BYTES: usize = 32;
 
 /// Why a value or a function's call is refused.
@@ -22,12 +22,12 @@ impl ValueFailure {
         Self { code, message: message.into() }
     }
 
-    /// Of a call that needs more than [`Meter::left`].
+    /// Returns the error for a call that needs more fuel than [`Meter::left`].
     pub(super) fn out_of_fuel(function: &str) -> Self {
         Self::new(ErrorCode::TooMuchWork, format!("{function} needs more work units than a row has (fuel_max)"))
     }
 
-    /// Whether other values of the same types, and as large, might not fail: what `try` catches.
+    /// Returns whether other values of the same types and sizes might succeed. `try` catches only such failures.
     pub(super) fn depends_on_values(&self) -> bool {
         !matches!(self.code, ErrorCode::WrongType | ErrorCode::WrongArgumentCount | ErrorCode::TooMuchWork)
     }
@@ -35,9 +35,10 @@ impl ValueFailure {
 
 pub(super) struct Meter {
     fuel: Cell<u64>,
-    /// The fuel of expensive calls. It is apart from that of texts, so that the typed form can share it out.
+    /// The fuel for expensive calls. It is separate from the fuel for strings, so that the intermediate representation
+    /// can divide it among the calls.
     call_fuel: Cell<u64>,
-    /// The run whose end also ends a block, and a call in it.
+    /// The run's cancellation handle, which also interrupts a block or a call in progress.
     pub(super) control: Option<Arc<RunControl>>,
     fuel_max: u64,
     value_bytes_max: usize,
@@ -61,17 +62,17 @@ impl Meter {
         self.call_fuel.set(self.fuel_max);
     }
 
-    /// Work units that the row has left for expensive calls.
+    /// Returns the row's remaining fuel for expensive calls.
     pub(super) fn left(&self) -> u64 {
         self.call_fuel.get()
     }
 
-    /// Takes some of them.
+    /// Consumes `units` of the fuel for expensive calls.
     pub(super) fn spend(&self, units: u64) {
         self.call_fuel.set(self.left().saturating_sub(units));
     }
 
-    /// Pays for work before it is done.
+    /// Charges fuel before the work is done.
     pub(super) fn charge(&self, units: usize) -> Result<(), ValueFailure> {
         match self.fuel.get().checked_sub(units as u64) {
             Some(left) => {
@@ -89,7 +90,7 @@ impl Meter {
         }
     }
 
-    /// Refuses a value of this many bytes before it is made.
+    /// Checks the size of a value before it is allocated.
     pub(super) fn admit_bytes(&self, bytes: usize) -> Result<(), ValueFailure> {
         if bytes <= self.value_bytes_max {
             return Ok(());
@@ -101,7 +102,7 @@ impl Meter {
         Err(ValueFailure::new(ErrorCode::ValueTooLarge, message))
     }
 
-    /// Pays for the arguments of a call. They are limited one by one, because together they are not a value.
+    /// Charges fuel for the arguments of a call. Each is limited separately, because the argument list is not a value.
     pub(super) fn pay_for_call(&self, argument: &Value) -> Result<(), ValueFailure> {
         match argument {
             Value::Tuple(arguments) => arguments
@@ -113,7 +114,7 @@ impl Meter {
         }
     }
 
-    /// Refuses a value that is too large or too deep, and pays for one copy of it. Numbers and booleans cost nothing.
+    /// Rejects a value that is too large or too deep, and charges fuel for one copy. Numbers and booleans cost nothing.
     #[inline]
     pub(super) fn admit(&self, value: &Value) -> Result<(), ValueFailure> {
         if is_large(value) { self.admit_large(value) } else { Ok(()) }
@@ -131,13 +132,13 @@ impl Meter {
     }
 }
 
-/// Whether a value can be larger than its own place.
+/// Returns whether a value can own heap memory.
 #[inline]
 fn is_large(value: &Value) -> bool {
     matches!(value, Value::String(_) | Value::Tuple(_))
 }
 
-/// Bytes of a value beyond its own place, and its levels of tuples.
+/// Returns the heap bytes of a value and the nesting depth of its tuples.
 pub(super) fn measure(value: &Value) -> (usize, usize) {
     match value {
         Value::String(string) => (string.len(), 0),

@@ -12,14 +12,14 @@ use base64::engine::general_purpose::STANDARD;
 use quipu_spec::job::ColumnType;
 use std::borrow::Cow;
 
-/// Bytes of all definitions with modules that formulas see together.
+/// Maximum total size in bytes of the WebAssembly definitions that formulas can see.
 pub(super) const MODULES_BYTES_MAX: usize = 1 << 20;
-/// Their number: each is checked and compiled by itself, however small it is.
+/// Maximum number of modules. Each is validated and compiled separately, however small it is.
 pub(super) const MODULES_MAX: usize = 256;
-/// Stands before the text of a module.
+/// The keyword that precedes a module's base64 text.
 const MARK: &str = "wasm";
 
-/// The signature and what stands behind the `=`, if a definition is that of a function in WebAssembly.
+/// Splits a WebAssembly definition into its signature and the text after the `=`. Returns `None` for other definitions.
 fn parts(definition: &str) -> Option<(&str, &str)> {
     let (signature, body) = definition.split_once('=').unwrap_or((definition, ""));
     signature.contains("->").then_some((signature.trim(), body.trim()))
@@ -29,18 +29,18 @@ pub(super) fn is_module(definition: &str) -> bool {
     parts(definition).is_some()
 }
 
-/// The file that a definition names in place of a module.
+/// Returns the file that a definition names in place of a module.
 pub fn module_file(definition: &str) -> Option<&str> {
     parts(definition)?.1.strip_prefix('"')?.strip_suffix('"')
 }
 
-/// The definition of a function in a module. What is wrong with either is found when it is parsed.
+/// Returns `definition` with `module` embedded. Neither is validated until the result is parsed.
 pub fn define_module(definition: &str, module: &[u8]) -> String {
     let signature = parts(definition).map_or(definition, |(signature, _)| signature);
     format!("{signature} = {MARK} {}", STANDARD.encode(module))
 }
 
-/// A definition as people read it: with the size of a module in place of its bytes.
+/// Formats a definition for display, with the size of a module in place of its bytes.
 pub fn shown_definition(definition: &str) -> Cow<'_, str> {
     match parts(definition) {
         Some((signature, body)) if body.starts_with(MARK) => {
@@ -51,7 +51,7 @@ pub fn shown_definition(definition: &str) -> Cow<'_, str> {
     }
 }
 
-/// Makes the function of such a definition.
+/// Parses a WebAssembly definition into a function.
 pub(super) fn function_of(definition: &str) -> Result<CustomFunction, FormulaError> {
     let name = defined_name(definition);
     let refuse = |message: String| FormulaError::new(ErrorCode::BadFunction, message).in_function(name);

@@ -3,17 +3,17 @@
 use quipu_spec::job::{ColumnType, Scalar};
 use std::collections::{HashMap, HashSet};
 
-/// Ends the name of the variable that holds a column's cells as they are written.
+/// Suffix of the variable that holds the original text of a column's cells.
 const TEXT_VIEW: &str = " as text";
 
 /// A column of a table, as formulas see it.
 #[derive(Clone, Debug)]
 pub struct NamedColumn {
-    /// Its header in the file.
+    /// The header in the file.
     pub header: String,
-    /// The identifier that stands for it.
+    /// The identifier that formulas use for the column.
     pub variable: String,
-    /// Its type.
+    /// The column's type.
     pub ty: ColumnType,
     /// Whether its values are parsed from text that text functions can read instead.
     pub has_text: bool,
@@ -30,7 +30,7 @@ pub struct NameTable {
     /// `None` where several columns have the same folded name.
     by_folded: HashMap<String, Option<usize>>,
     others: HashSet<String>,
-    /// Those of `others` that are the text of a call, such as `sum(qty)`.
+    /// The names in `others` that are the text of a call, such as `sum(qty)`.
     calls: HashSet<String>,
     /// The constants that decide how a column is compared with them: floats, strings and tuples.
     constants: HashMap<String, Scalar>,
@@ -84,8 +84,8 @@ impl NameTable {
         self.add_variable(name);
     }
 
-    /// Returns the column that `text` names as a whole: by its header, its variable, either of them in backticks, or either of
-    /// them in another letter case. A variable that is not a column comes first.
+    /// Returns the column that `text` names as a whole: by its header, its variable, either of them in backticks, or
+    /// either of them in another letter case. A variable that is not a column comes first.
     pub fn column_named(&self, text: &str) -> Option<&NamedColumn> {
         match quipu_kernel::syntax::unquoted(text.trim()) {
             Some(name) => self.quoted(&name),
@@ -112,7 +112,7 @@ impl NameTable {
     /// Returns the column that a name in backticks stands for.
     pub(super) fn quoted(&self, name: &str) -> Option<&NamedColumn> {
         let exact = self.with_header(name).or_else(|| self.column(name));
-        exact.or_else(|| self.similar(name).filter(|_| !self.others.contains(name)))
+        exact.or_else(|| if self.others.contains(name) { None } else { self.similar(name) })
     }
 
     /// Returns a column whose header has several words, of which `word` is the first.

@@ -1,4 +1,5 @@
-//! Warnings about notation that is valid here, but means something else in spreadsheets, SQL, Python or everyday writing.
+//! Warnings about notation that is valid here, but means something else in spreadsheets, SQL, Python or everyday
+//! writing.
 //!
 //! They depend on spelling and spacing, so they are found in the tokens. Warnings that depend on types are in
 //! [`types`](super::types).
@@ -84,7 +85,7 @@ impl Source<'_> {
         ends.and_then(|(first, last)| self.text.get(first.start..last.end)).unwrap_or_default()
     }
 
-    /// Whether nothing stands between a token and the next one.
+    /// Returns whether a token is directly adjacent to the next one.
     fn touches_next(&self, at: usize) -> bool {
         self.tokens.get(at).zip(self.tokens.get(at + 1)).is_some_and(|(token, next)| token.end == next.start)
     }
@@ -95,7 +96,7 @@ impl Source<'_> {
         (self.kind(at) == Some(Kind::Literal)).then(|| self.spelling(at)).filter(is_digits)
     }
 
-    /// `a // b`: a comment that follows a value on its line, and begins as a divisor does.
+    /// Warns about `a // b`: a comment that follows a value on its line, and starts like a divisor.
     fn floor_division(&self, at: usize, is_variable: &dyn Fn(&str) -> bool) -> Option<String> {
         let token = self.tokens.get(at).filter(|token| token.kind.ends_value())?;
         let end = self.tokens.get(at + 1).map_or(self.text.len(), |next| next.start);
@@ -158,12 +159,13 @@ impl Source<'_> {
         comma > 0 && (comma - 1..=comma).all(|at| self.touches_next(at)) && is_number(comma - 1) && is_number(comma + 1)
     }
 
-    /// `1,000` and `1,19`. Compact argument lists such as `clamp(x,0,255)` look the same, so it takes further evidence.
+    /// Warns about `1,000` and `1,19`. Compact argument lists such as `clamp(x,0,255)` look the same, so a warning
+    /// needs further evidence.
     fn commas(&self, level: &Level) -> Option<String> {
         let name = level.open.and_then(|open| self.tokens.get(open.checked_sub(1)?));
         let name = name.filter(|name| name.kind == Kind::Function);
         let function = name.and_then(|name| functions::find(&name.name));
-        // Elsewhere, one more argument is an error.
+        // In a function of fixed arity, an extra argument is already an error.
         let is_list = name.is_none() || function.is_some_and(|info| matches!(info.arguments, Arguments::AtLeast(_)));
         let is_spaced_list = is_list && level.commas.iter().any(|comma| !self.touches_next(*comma));
         let rounds = function.is_some_and(|info| matches!(info.lowering, Lowering::Round | Lowering::RoundEven));
@@ -212,9 +214,12 @@ impl Source<'_> {
         )
     }
 
-    /// `15% - 20` and `15% (a + b)`.
+    /// Warns about `15% - 20` and `15% (a + b)`.
     fn percent(&self, at: usize) -> Option<String> {
-        let before = at.checked_sub(1).filter(|_| self.kind(at) == Some(Kind::Percent))?;
+        if self.kind(at) != Some(Kind::Percent) {
+            return None;
+        }
+        let before = at.checked_sub(1)?;
         let is_number = self.kind(before) == Some(Kind::Literal);
         let is_suffix = self.touches_next(before) && !self.touches_next(at);
         let is_misread = match self.kind(at + 1)? {
@@ -229,14 +234,14 @@ impl Source<'_> {
         })
     }
 
-    /// `2024-03-01`, `2024/03/01`, `01/03/2024` and `2024-03`.
+    /// Warns about `2024-03-01`, `2024/03/01`, `01/03/2024` and `2024-03`.
     fn date(&self, at: usize) -> Option<String> {
         let separator = self.kind(at + 1).filter(|kind| matches!(kind, Kind::Minus | Kind::Slash))?;
         let part = |index: usize| {
             let own = at + 2 * index;
             let is_joined = index == 0
                 || self.kind(own - 1) == Some(separator) && self.touches_next(own - 2) && self.touches_next(own - 1);
-            self.digits(own).filter(|_| is_joined)
+            if is_joined { self.digits(own) } else { None }
         };
         let is_in = |text: &str, range: RangeInclusive<u32>| text.parse().is_ok_and(|number| range.contains(&number));
         let is_year = |text: &str| is_in(text, YEARS);
@@ -262,7 +267,7 @@ impl Source<'_> {
         Some(format!("{} is arithmetic, not a date: write date(\"{}\")", echo(self.span(at, last)), echo(&example)))
     }
 
-    /// `a -- comment`, `x^1/3` and `x == nan`.
+    /// Warns about `a -- comment`, `x^1/3` and `x == nan`.
     fn operator(&self, at: usize) -> Option<String> {
         let is_nan = |at: usize| self.kind(at) == Some(Kind::Literal) && self.spelling(at).eq_ignore_ascii_case("nan");
         let note = match (self.kind(at)?, self.kind(at + 1)?) {

@@ -13,7 +13,7 @@ use quipu_kernel::math::{DistributionFunction, Function2, IntFunction, PLACES_MA
 use quipu_spec::decimal::Decimal;
 use std::slice;
 
-/// The failure of an argument that has a type the function takes, but no value for it.
+/// Returns the error for a well-typed argument outside the function's domain.
 pub(super) fn out_of_range(info: &FunctionInfo, message: &str) -> ValueFailure {
     ValueFailure::new(ErrorCode::ArgumentOutOfRange, format!("{} {message}", info.name))
 }
@@ -23,7 +23,7 @@ fn overflow(info: &FunctionInfo, arguments: &str) -> ValueFailure {
     ValueFailure::new(ErrorCode::IntOverflow, message)
 }
 
-/// Numbers, given one by one or as a tuple: at least one.
+/// Returns the arguments, which must be one or more numbers, given separately or as a tuple.
 fn numbers<'v>(info: &FunctionInfo, argument: &'v Value) -> Result<&'v [Value], ValueFailure> {
     let elements = match argument {
         Value::Tuple(elements) => elements.as_slice(),
@@ -72,7 +72,7 @@ pub(super) fn sign(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
     }
 }
 
-/// `min(max(value, low), high)`.
+/// Computes `min(max(value, low), high)`.
 pub(super) fn clamp(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let [value, low, high] = exactly(info, argument)?;
     let raised = calls::max(info, &Value::Tuple(vec![value.clone(), low.clone()]), meter)?;
@@ -87,7 +87,8 @@ pub(super) fn floor_div(info: &FunctionInfo, argument: &Value, _: &Meter) -> Out
     divide(info, argument, Function2::FloorDiv, |_, quotient, _, is_below| quotient - i64::from(is_below))
 }
 
-/// For ints, `of` takes remainder, quotient, divisor, and whether remainder and divisor have different signs.
+/// Computes `mod` or `floor_div`. For ints, `of` takes the remainder, the quotient, the divisor, and whether remainder
+/// and divisor differ in sign.
 fn divide(info: &FunctionInfo, argument: &Value, floats: Function2, of: fn(i64, i64, i64, bool) -> i64) -> Outcome {
     let [dividend, divisor] = exactly(info, argument)?;
     if matches!(dividend, Value::Decimal(_)) || matches!(divisor, Value::Decimal(_)) {
@@ -117,7 +118,7 @@ fn floats(info: &FunctionInfo, argument: &Value) -> Result<Vec<f64>, ValueFailur
 
 pub(super) fn mean(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let values = floats(info, argument)?;
-    // From the first value on: a sum that begins with 0 would lose the sign of -0.
+    // Start from the first value: a sum that starts at 0 would lose the sign of -0.
     let sum = values.iter().copied().reduce(|sum, next| sum + next).unwrap_or(0.0);
     Ok(Value::Float(sum / values.len() as f64))
 }
@@ -143,7 +144,7 @@ pub(super) fn lcm(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
 
 pub(super) fn binomial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [n, k] = exactly(info, argument)?;
-    // Of no elements there is one set, whatever n is: the typed form needs an argument without failures.
+    // `binomial(n, 0)` is 1 even for negative `n`: the intermediate representation needs a `k` that never fails.
     if int(info, k)? < 0 || (int(info, n)? < 0 && *k != Value::Int(0)) {
         return Err(out_of_range(info, "takes no negative ints"));
     }

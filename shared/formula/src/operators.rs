@@ -14,10 +14,10 @@ use std::cmp::Ordering;
 
 type Outcome = Result<Value, ValueFailure>;
 
-/// An operator of two values that are both there.
+/// The implementation of a binary operator for two non-null values.
 pub(super) type BinaryBody = fn(&Value, &Value, &Meter) -> Outcome;
 
-/// The definition of an operator, or of the one that an assignment applies; `None` for `=`, logic and unary operators.
+/// Returns the body of a binary operator or compound assignment, or `None` for `=`, logical and unary operators.
 pub(super) fn binary(operator: &Operator, divides_as_floats: bool) -> Option<BinaryBody> {
     use Operator as O;
     Some(match operator {
@@ -100,7 +100,7 @@ fn subtract(a: &Value, b: &Value) -> Outcome {
     }
 }
 
-/// Why two ints have no result: where the second is 0, it can only be a division.
+/// Returns the error of a failed int operation. If `b` is 0, it can only be a division by zero.
 #[cold]
 fn no_int(a: i64, sign: &str, b: i64) -> ValueFailure {
     if b != 0 {
@@ -110,7 +110,7 @@ fn no_int(a: i64, sign: &str, b: i64) -> ValueFailure {
     ValueFailure::new(ErrorCode::DivisionByZero, message)
 }
 
-/// `a + b`.
+/// Computes `a + b`.
 pub(super) fn add(a: &Value, b: &Value, meter: &Meter) -> Outcome {
     match (a, b) {
         (Value::String(a), Value::String(b)) => {
@@ -136,7 +136,7 @@ pub(super) fn add(a: &Value, b: &Value, meter: &Meter) -> Outcome {
     }
 }
 
-/// Whether two values are equal: numbers by their value, whatever their types.
+/// Returns whether two values are equal. Numbers compare by value, whatever their types.
 pub(super) fn equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Int(int), Value::Float(float)) | (Value::Float(float), Value::Int(int)) => {
@@ -148,7 +148,7 @@ pub(super) fn equal(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// `a == b`, where a text beside a date or timestamp is read as one.
+/// Computes `a == b`. A string that is compared with a date or timestamp is parsed as one.
 pub(super) fn equality(a: &Value, b: &Value) -> Result<bool, ValueFailure> {
     match (a, b) {
         (moment @ (Value::Date(_) | Value::Timestamp(_)), Value::String(text))
@@ -159,7 +159,7 @@ pub(super) fn equality(a: &Value, b: &Value) -> Result<bool, ValueFailure> {
     }
 }
 
-/// `a >= b`.
+/// Computes `a >= b`.
 pub(super) fn at_least(a: &Value, b: &Value) -> Result<bool, ValueFailure> {
     Ok(order(">=", a, b, Ordering::is_ge)? == Value::Boolean(true))
 }

@@ -21,7 +21,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// A formula that parses and keeps to its limits. Cheap to clone; may be dropped on any stack.
+/// A parsed formula that is within its limits. It is cheap to clone, and may be dropped on any stack.
 #[derive(Clone)]
 pub struct Formula {
     inner: Arc<ParsedFormula>,
@@ -31,13 +31,13 @@ quipu_spec::impl_send_sync!(Formula { inner });
 
 pub(super) struct ParsedFormula {
     text: String,
-    /// Those of the tree, in its order.
+    /// The tokens of the tree, in tree order.
     tokens: Vec<FormulaToken>,
-    /// Those of the text, where definitions of functions are written out.
+    /// The tokens of the original text, if user-defined functions were inlined.
     given: Option<Vec<FormulaToken>>,
     tree: Tree,
     names: Names,
-    /// About columns that the formula seems to mean and does not read.
+    /// Warnings about columns that the formula seems to mean but does not read.
     name_warnings: Vec<String>,
     functions: Arc<[CustomFunction]>,
     definitions: Arc<Definitions>,
@@ -51,8 +51,8 @@ pub(super) struct Names {
     pub(super) slots: Vec<String>,
     /// Variables that are read before the formula assigns them.
     pub(super) inputs: Vec<String>,
-    /// Those of them whose null makes the whole row null. The others are read in a branch that may not be taken, or where
-    /// the formula may ask whether they are null.
+    /// The inputs whose null makes the whole row null. Other inputs are read in a branch that may not be taken, or
+    /// where the formula may test them for null.
     pub(super) strict: Vec<String>,
     /// Variables that the formula assigns.
     pub(super) assigned: Vec<String>,
@@ -61,12 +61,12 @@ pub(super) struct Names {
 }
 
 impl Formula {
-    /// Parses a formula within limits. What it names is not looked at: see [`Formula::check`].
+    /// Parses a formula within limits. Its names are not checked: see [`Formula::check`].
     pub fn parse(text: &str, limits: &FormulaLimits) -> Result<Self, FormulaError> {
         Self::parse_calling(text, limits, Arc::default(), &Arc::default())
     }
 
-    /// Parses a formula that may call functions of one's own.
+    /// Parses a formula that may call the user-defined functions in `definitions`.
     pub fn parse_with(
         text: &str,
         limits: &FormulaLimits,
@@ -134,23 +134,23 @@ impl Formula {
         })
     }
 
-    /// The text as it was given.
+    /// Returns the original text.
     pub fn text(&self) -> &str {
         &self.inner.text
     }
 
-    /// The variables that the formula needs: read before it assigns them, in the order of their first use.
+    /// Returns the input variables, which the formula reads before assigning them, in order of first use.
     pub fn variables(&self) -> &[String] {
         &self.inner.names.inputs
     }
 
-    /// The functions that it calls, known or not, in the order of their first use.
+    /// Returns the called functions, known or not, in order of first use.
     pub fn functions(&self) -> &[String] {
         &self.inner.names.functions
     }
 
-    /// Whether the modules in WebAssembly that it calls are compiled, so that an evaluation does not wait for that. Has them
-    /// compiled, one at a time for each `owner`, and waits for at most `patience`.
+    /// Returns whether the WebAssembly modules that the formula calls are compiled, so that an evaluation will not
+    /// block. Starts their compilation, one at a time per `owner`, and waits for at most `patience`.
     pub fn is_compiled(&self, owner: &str, patience: Duration) -> bool {
         let mut until = None;
         let mut called =
@@ -158,22 +158,23 @@ impl Formula {
         called.all(|function| function.is_compiled(owner, *until.get_or_insert_with(|| Instant::now() + patience)))
     }
 
-    /// Whether it assigns variables.
+    /// Returns whether the formula assigns any variable.
     pub fn assigns(&self) -> bool {
         !self.inner.names.assigned.is_empty()
     }
 
-    /// The variables that it assigns.
+    /// Returns the variables that the formula assigns.
     pub fn assigned(&self) -> &[String] {
         &self.inner.names.assigned
     }
 
-    /// Whether, from inputs that are numbers and booleans, it makes nothing else: its cost then is that of its nodes.
+    /// Returns whether numeric and boolean inputs produce only numbers and booleans. If so, the cost depends only on
+    /// the number of nodes.
     pub fn is_scalar(&self) -> bool {
         self.program().scalar_only()
     }
 
-    /// Bytes of memory that it may come to take, about.
+    /// Returns the approximate peak memory use in bytes.
     pub fn memory_bytes(&self) -> usize {
         let inner = &self.inner;
         let node = size_of::<Node>() + size_of::<Part>();
@@ -182,18 +183,18 @@ impl Formula {
         inner.text.len() + tokens + inner.tree.nodes() * node + inner.definitions.memory_bytes()
     }
 
-    /// The built-in function that it calls by this name, if it is not one of the caller's own.
+    /// Returns the built-in function of this name, unless a custom function shadows it.
     pub(super) fn function(&self, name: &str) -> Option<&'static FunctionInfo> {
         let is_own = self.custom_functions().iter().any(|function| function.name() == name);
         if is_own { None } else { functions::find(name) }
     }
 
-    /// Functions of the caller's own that the formula may call.
+    /// Returns the custom functions that the formula may call.
     pub fn custom_functions(&self) -> &Arc<[CustomFunction]> {
         &self.inner.functions
     }
 
-    /// Functions of one's own that the formula may call.
+    /// Returns the user-defined functions that the formula may call.
     pub(super) fn definitions(&self) -> &Definitions {
         &self.inner.definitions
     }
@@ -212,17 +213,17 @@ impl Formula {
         self.tokens().len()
     }
 
-    /// The tokens of the tree: functions of one's own are written out.
+    /// Returns the tokens of the tree, with user-defined functions inlined.
     pub(super) fn tokens(&self) -> &[FormulaToken] {
         &self.inner.tokens
     }
 
-    /// The tokens of the text.
+    /// Returns the tokens of the original text.
     pub(super) fn given_tokens(&self) -> &[FormulaToken] {
         self.inner.given.as_deref().unwrap_or(&self.inner.tokens)
     }
 
-    /// What a token of the tree is in the text that it comes from.
+    /// Returns the source text of a token, from the formula or from the function that it was inlined from.
     pub(super) fn source_of(&self, token: &FormulaToken) -> Option<&str> {
         match self.definitions().source_of(token) {
             Some((_, source)) => Some(source),
@@ -238,7 +239,7 @@ impl Formula {
         &self.inner.names
     }
 
-    /// The tree that rows are evaluated on.
+    /// Returns the executable tree, which is built on first use.
     pub(super) fn program(&self) -> &Program {
         self.inner.program.get_or_init(|| Program::new(self))
     }
@@ -247,12 +248,12 @@ impl Formula {
         self.placed(FormulaError::new(code, message), token)
     }
 
-    /// An error about the value of a variable, where the variable is read first.
+    /// Returns an error about the value of a variable, positioned at its first read.
     pub fn variable_error(&self, code: ErrorCode, name: &str, message: &str) -> FormulaError {
         self.error_at(self.token_named(&[Kind::Name], name), code, format!("{}: {message}", echo(name)))
     }
 
-    /// The error, placed at a token where that is known.
+    /// Gives `error` the span of `token`, if there is one.
     pub(super) fn placed(&self, error: FormulaError, token: Option<usize>) -> FormulaError {
         match token.and_then(|token| self.inner.tokens.get(token)) {
             Some(token) => self.inner.definitions.placed(error, &self.inner.text, token),
@@ -260,7 +261,7 @@ impl Formula {
         }
     }
 
-    /// The first token that reads a variable or calls a function of this name.
+    /// Returns the index of the first token that has this name and one of these kinds.
     pub(super) fn token_named(&self, kinds: &[Kind], name: &str) -> Option<usize> {
         self.inner.tokens.iter().position(|token| kinds.contains(&token.kind) && token.name == name)
     }
@@ -273,29 +274,29 @@ impl fmt::Debug for Formula {
 }
 
 impl Names {
-    /// Collects names in the order of evaluation, which is from left to right. What is assigned in a branch may be
-    /// missing after it.
+    /// Collects names in evaluation order, which is left to right. A variable that is assigned in a branch may be
+    /// unassigned after it.
     pub(super) fn of(tree: &Tree, tokens: &[FormulaToken]) -> Self {
         enum Step<'t> {
             Enter(&'t Node),
             Leave(&'t Node),
             BeginBranch,
             EndBranch,
-            /// Around what may be null without the row being null.
+            /// Starts an expression that may be null without making the row null.
             BeginNullable,
             EndNullable,
-            /// After both values of an `if`, of which one was evaluated.
+            /// Follows both branches of an `if`, of which one was evaluated.
             JoinBoth,
-            /// After the right side of `&&` or `||`, which may not have been evaluated.
+            /// Follows the right side of `&&` or `||`, which may not have been evaluated.
             DropOne,
-            /// Around an operand of `&&` or `||`.
+            /// Starts an operand of `&&` or `||`.
             BeginOperand,
             EndOperand,
-            /// After both. The result is null for certain only where both are.
+            /// Follows both operands. The result is certainly null only if both are.
             JoinOperands,
         }
         let mut names = Self::default();
-        // What a variable holds may be asked for later.
+        // Whether the formula may test an assigned variable for null later.
         let asks = tokens.iter().any(|token| {
             matches!(token.kind, Kind::And | Kind::Or | Kind::AndAssign | Kind::OrAssign)
                 || matches!(
@@ -305,7 +306,7 @@ impl Names {
         });
         let mut nullable_depth = 0_usize;
         let (mut flow, mut outer_depths, mut operands) = (NullFlow::default(), Vec::new(), Vec::new());
-        // Variables that are assigned in every row by now, and where in them each branch begins.
+        // Variables that are definitely assigned so far. `begins` holds the length of this list at each open branch.
         let mut surely: Vec<&str> = Vec::new();
         let (mut begins, mut ended) = (Vec::new(), Vec::new());
         let mut steps = vec![Step::Enter(tree.root())];
@@ -363,7 +364,7 @@ impl Names {
                                 }
                             }
                         }
-                        // An argument of a function counts where that needs it.
+                        // An assigned value or inlined argument is strict only where its variable is read strictly.
                         (_, [name, value], _) if target(node).is_some_and(|name| asks || is_of_call(name)) => {
                             steps.extend(nullable(value));
                             steps.push(Step::Enter(name));
@@ -422,8 +423,9 @@ impl Names {
                 }
                 Step::JoinOperands => {
                     let (right, left) = (operands.pop().unwrap_or_default(), operands.pop().unwrap_or_default());
-                    let both = left.intersection(&right).filter(|_| nullable_depth == 0);
-                    flow.open.last_mut().unwrap_or(&mut flow.strict).extend(both);
+                    if nullable_depth == 0 {
+                        flow.open.last_mut().unwrap_or(&mut flow.strict).extend(left.intersection(&right));
+                    }
                 }
             }
         }
@@ -431,7 +433,7 @@ impl Names {
         names
     }
 
-    /// Gives whether it is an input.
+    /// Records a read of `name`, and returns whether it is an input.
     fn read(&mut self, name: &str, assigned: &[&str]) -> bool {
         note(&mut self.slots, name);
         let is_input = !assigned.contains(&name);
@@ -451,14 +453,15 @@ impl Names {
     }
 }
 
-/// Follows nulls through assignments: an input that is assigned to a variable makes the row null only if that variable does.
+/// Follows nulls through assignments: an input that is assigned to a variable makes the row null only if that variable
+/// does.
 #[derive(Default)]
 struct NullFlow<'t> {
     /// The inputs whose null makes the row null.
     strict: BTreeSet<&'t str>,
-    /// The same for the value of each assignment or logical operand that has begun.
+    /// The inputs whose null propagates to each open assignment or logical operand.
     open: Vec<BTreeSet<&'t str>>,
-    /// The same for each variable.
+    /// The inputs whose null propagates to each assigned variable.
     carried: HashMap<&'t str, BTreeSet<&'t str>>,
 }
 
@@ -483,7 +486,7 @@ fn note(names: &mut Vec<String>, name: &str) {
     }
 }
 
-/// The variable that a node assigns.
+/// Returns the variable that a node assigns.
 pub(super) fn target(node: &Node) -> Option<&str> {
     match (assigns(node.operator()), node.children().first().map(Node::operator)) {
         (true, Some(Operator::VariableIdentifierWrite { identifier })) => Some(identifier),
@@ -491,15 +494,15 @@ pub(super) fn target(node: &Node) -> Option<&str> {
     }
 }
 
-/// Parses a source whose tokens are in order; places are those of `text`.
+/// Parses `source`, whose tokens have passed the grammar check. Error spans refer to `text`.
 pub(super) fn build_tree(
     text: &str,
     source: &str,
     tokens: &[FormulaToken],
     limits: &FormulaLimits,
 ) -> Result<Tree, FormulaError> {
-    // A token deepens the parser's trees, finished or half built, by two levels at most, and dropping a level takes a
-    // small part of what evaluating it does.
+    // Each token deepens the parser's trees, complete or partial, by at most two levels. Dropping a level takes far
+    // less stack than evaluating it.
     let levels = tokens.len() + 2;
     let tree = with_levels(levels, || evalexpr::build_operator_tree(source).map(Tree::new));
     let tree = tree.map_err(|error| refused(text, &error))?;
@@ -579,7 +582,7 @@ fn check_nodes(text: &str, tokens: &[FormulaToken], tree: &Tree, limits: &Formul
     found.map_or(Ok(()), Err)
 }
 
-/// The error for a formula that evalexpr's parser refuses although the order of the tokens is right.
+/// Returns the error for a formula that passes the grammar check but that evalexpr's parser rejects.
 fn refused(text: &str, error: &EvalexprError) -> FormulaError {
     let message = format!("{} does not parse: {}", echo(text), echo(&error.to_string()));
     FormulaError::new(ErrorCode::Malformed, message)

@@ -14,26 +14,26 @@ use regex_syntax::hir::{Hir, HirKind};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// Largest compiled pattern; `\w+@\w+\.\w+` takes half of it. Compiling that much takes some 3 ms.
+/// Maximum size of a compiled pattern; `\w+@\w+\.\w+` takes half of it. Compiling that much takes about 3 ms.
 const PATTERN_BYTES_MAX: usize = 512 * 1024;
-/// Memory for what each automaton of a pattern learns while it runs, which is kept with the pattern.
+/// Maximum cache size of each lazy DFA of a pattern. The cache lives as long as the pattern.
 const RUN_BYTES_MAX: usize = 256 * 1024;
-/// Compiled patterns that a thread keeps.
+/// Number of compiled patterns that a thread caches.
 const PATTERNS_KEPT: usize = 16;
-/// Work units of a compilation: with the default `fuel_max`, 50 calls a row.
+/// Fuel for a compilation. The default `fuel_max` allows 50 calls per row.
 const COMPILE_UNITS: usize = 20_000;
-/// Places of a pattern that are tried with a byte of text for one work unit.
+/// Number of pattern states that one unit of fuel matches against one byte of text.
 const PLACES_PER_UNIT: usize = 4;
 
 thread_local! {
-    /// The last ones used stand at the end.
+    /// The cache of compiled patterns, most recently used last.
     static PATTERNS: RefCell<Vec<(String, Rc<Pattern>)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Shared and never cloned: a clone of [`Regex`] begins without the memory of its searches, and makes it anew.
+/// A compiled pattern. It is shared and never cloned, because a cloned [`Regex`] must rebuild its search cache.
 struct Pattern {
     regex: Regex,
-    /// Places in the pattern where a match may stand at one time: what a byte of text costs at most.
+    /// The number of states that can be active at once, which bounds the cost per byte of text.
     places: usize,
 }
 
@@ -50,7 +50,7 @@ impl Pattern {
         Ok(Self { regex, places: places(&hir) })
     }
 
-    /// Pays for a search in so many bytes.
+    /// Charges fuel for searching `bytes` bytes.
     fn pay(&self, meter: &Meter, bytes: usize) -> Result<(), ValueFailure> {
         meter.charge(bytes.saturating_mul(1 + self.places / PLACES_PER_UNIT))
     }
@@ -72,7 +72,7 @@ fn places(hir: &Hir) -> usize {
     }
 }
 
-/// The compiled pattern, paid for.
+/// Charges fuel for a compilation, and returns the compiled pattern.
 fn pattern(info: &FunctionInfo, text: &str, meter: &Meter) -> Result<Rc<Pattern>, ValueFailure> {
     meter.charge(COMPILE_UNITS)?;
     PATTERNS.with_borrow_mut(|kept| {
@@ -135,7 +135,7 @@ pub(super) fn regex_replace(info: &FunctionInfo, argument: &Value, meter: &Meter
         replaced.push_str(&text[end..whole.start()]);
         captures.expand(replacement, &mut replaced);
         end = whole.end();
-        // The next search may look at all that is left.
+        // The next search may scan all the remaining text.
         pattern.pay(meter, text.len() - end)?;
     }
     meter.admit_bytes(replaced.len() + text.len() - end)?;

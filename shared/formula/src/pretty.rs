@@ -4,12 +4,12 @@ use super::parse::Formula;
 use super::scan::{FormulaToken, Kind};
 use std::ops::Range;
 
-/// Blanks of one level.
+/// Spaces per level of indentation.
 const INDENT: usize = 4;
-/// Levels that are broken into lines; what lies deeper stays on one.
+/// Maximum depth at which lines are broken. Deeper expressions stay on one line.
 const LEVELS_MAX: usize = 32;
 
-/// Where a part that is too long is broken, the first kind that it has.
+/// The tokens at which a long expression is broken, in order of preference.
 const BREAKS: [fn(Kind) -> bool; 7] = [
     |kind| kind == Kind::Semicolon,
     |kind| kind == Kind::Comma,
@@ -24,8 +24,8 @@ const BREAKS: [fn(Kind) -> bool; 7] = [
 ];
 
 impl Formula {
-    /// The formula in its usual layout, in lines of at most `width` characters where that can be. It has the same tokens
-    /// and comments, and so the same meaning.
+    /// Formats the formula in lines of at most `width` characters, where possible. Tokens and comments are unchanged,
+    /// and so is the meaning.
     pub fn layout(&self, width: usize) -> String {
         let mut layout = Layout { text: self.text(), tokens: self.tokens(), width, out: String::new() };
         layout.part(0..layout.tokens.len(), 0, 0);
@@ -46,7 +46,7 @@ struct Layout<'a> {
     out: String,
 }
 
-/// Whether a blank stands between two tokens.
+/// Returns whether a space separates two tokens.
 fn are_apart(left: Kind, right: Kind) -> bool {
     !(matches!(left, Kind::Open | Kind::Negate | Kind::Not)
         || matches!(right, Kind::Close | Kind::Comma | Kind::Semicolon)
@@ -59,13 +59,13 @@ impl Layout<'_> {
         &self.text[token.start..token.end]
     }
 
-    /// The comments before a token.
+    /// Returns the comments before a token.
     fn comment(&self, at: usize) -> &str {
         let start = if at == 0 { 0 } else { self.tokens[at - 1].end };
         self.text[start..self.tokens[at].start].trim()
     }
 
-    /// The comments before a token, with what parts them from it.
+    /// Returns the comments before a token, followed by a space or line break.
     fn lead(&self, at: usize, indent: usize) -> String {
         match self.comment(at) {
             "" => String::new(),
@@ -75,7 +75,7 @@ impl Layout<'_> {
         }
     }
 
-    /// Tokens on one line, but for comments that end theirs.
+    /// Formats tokens on one line. Only a `//` comment breaks it.
     fn line(&self, range: Range<usize>, indent: usize) -> String {
         let mut line = String::new();
         for at in range.clone() {
@@ -107,7 +107,7 @@ impl Layout<'_> {
         self.behind_lead(range, indent, level);
     }
 
-    /// The same, but for the comments before the first token.
+    /// Appends tokens like `part`, but without the comments before the first token.
     fn behind_lead(&mut self, range: Range<usize>, indent: usize, level: usize) {
         if range.is_empty() {
             return;
@@ -125,7 +125,7 @@ impl Layout<'_> {
         }
     }
 
-    /// Appends tokens with a new line at each of these places: behind commas and semicolons, before operators.
+    /// Appends tokens with a line break at each index in `places`: after commas and semicolons, before operators.
     fn broken(&mut self, range: Range<usize>, places: &[usize], indent: usize, level: usize) {
         let mut start = range.start;
         for &place in places {
@@ -140,10 +140,10 @@ impl Layout<'_> {
             let lead = self.lead(place, indent);
             self.out.push_str(&lead);
             self.out.push_str(&self.text[self.tokens[place].start..self.tokens[place].end]);
-            match is_behind {
-                true if place + 1 < range.end => self.next_line(indent),
-                true => {}
-                false => self.out.push(' '),
+            if !is_behind {
+                self.out.push(' ');
+            } else if place + 1 < range.end {
+                self.next_line(indent);
             }
             start = place + 1;
         }
@@ -158,7 +158,8 @@ impl Layout<'_> {
         }
     }
 
-    /// Appends one of several parts behind its comments; an assignment stays with what it assigns.
+    /// Appends one segment of a broken range, without its leading comments. An assignment's value starts on the
+    /// target's line.
     fn statement(&mut self, range: Range<usize>, indent: usize, level: usize) {
         let is_assignment = range.len() > 2 && self.tokens[range.start + 1].kind.is_assignment();
         if !is_assignment {
@@ -170,7 +171,7 @@ impl Layout<'_> {
         self.part(range.start + 2..range.end, indent + INDENT, level + 1);
     }
 
-    /// Appends tokens whose first parentheses have lines of their own.
+    /// Appends tokens, with the contents of the parentheses at `open` on separate lines.
     fn enclosed(&mut self, range: Range<usize>, open: usize, indent: usize, level: usize) {
         let close = self.closing(open, range.end);
         let before = self.line(range.start..open + 1, indent);
@@ -186,7 +187,7 @@ impl Layout<'_> {
         self.out.push_str(&after);
     }
 
-    /// The parenthesis that closes this one.
+    /// Returns the index of the parenthesis that closes `open`.
     fn closing(&self, open: usize, end: usize) -> usize {
         let mut depth = 0_usize;
         for at in open..end {
@@ -200,7 +201,7 @@ impl Layout<'_> {
         end - 1
     }
 
-    /// The tokens outside parentheses at which the range is best broken.
+    /// Returns the indices of the top-level tokens at which the range is best broken.
     fn breaks(&self, range: &Range<usize>) -> Option<Vec<usize>> {
         let mut depth = 0_usize;
         let mut outside = Vec::new();
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_stand_where_they_belong() {
+    fn spacing_is_canonical() {
         for (text, wanted) in [
             ("a+b*  2", "a + b * 2"),
             ("- a--b", "-a - -b"),
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn long_formulas_have_lines() {
+    fn long_formulas_are_wrapped() {
         let text =
             "net = price * qty * (1.0 - discount); if(country == \"IS\" && net > 100.0, net * 1.24, net + shipping)";
         let wanted = "\

@@ -9,10 +9,10 @@ use super::tree::{Form, Places, form, is_null, unwrapped};
 use super::value::Value;
 use evalexpr::{Node, Operator};
 
-/// A part of a program, by its index.
+/// The index of a part in a program.
 pub(super) type PartId = usize;
 
-/// The token that a part stands for, for errors.
+/// The index of a part's token, for error positions.
 pub(super) type TokenPlace = Option<usize>;
 
 pub(super) enum Part {
@@ -29,12 +29,12 @@ pub(super) enum Part {
     Or([PartId; 2], TokenPlace),
     /// The value of `&&=` (true) or `||=` (false), which evaluate their right side first and do not short-circuit.
     LogicAssigned(bool, [PartId; 2], TokenPlace),
-    /// Condition, and the two of which one is evaluated.
+    /// The condition and the two branches, of which only one is evaluated.
     If([PartId; 3], TokenPlace),
     IsNull(PartId),
     Coalesce(Box<[PartId]>),
     NullIf([PartId; 2]),
-    /// The second where the first fails, and the slots that the first assigns.
+    /// The value, its fallback on failure, and the slots that the value assigns.
     Try([PartId; 2], Box<[usize]>),
     /// Calls a function with one value: several arguments are a tuple.
     Call(Callee, PartId, TokenPlace),
@@ -47,13 +47,13 @@ pub(super) enum Part {
 #[derive(Clone, Copy)]
 pub(super) enum Callee {
     Named(&'static FunctionInfo),
-    /// A function of the caller's own, by its index.
+    /// A custom function, by its index.
     Custom(usize),
     Unknown,
 }
 
 impl Callee {
-    /// Whether tuples that stand in a call are arguments.
+    /// Returns whether tuple literals in a call count as arguments.
     pub(super) fn takes_tables(self) -> bool {
         matches!(self, Self::Named(info) if info.takes_tables)
     }
@@ -83,7 +83,7 @@ impl Program {
         self.root
     }
 
-    /// How deep the evaluation of the root recurses at most.
+    /// Returns the maximum recursion depth of an evaluation.
     pub(super) fn depth(&self) -> usize {
         self.depth
     }
@@ -102,7 +102,7 @@ struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
-    /// Makes the part of a node; `argument` where it is the argument of a function.
+    /// Compiles a node. `argument` is true if the node is the argument of a function.
     fn part(&mut self, node: &Node, argument: bool) -> PartId {
         let operator = node.operator();
         let part = match (operator, node.children()) {
@@ -181,7 +181,7 @@ impl Compiler<'_> {
         self.parts.len() - 1
     }
 
-    /// The arguments of a function whose tuples are arguments too.
+    /// Compiles the arguments of a function whose tuple literals count as arguments too.
     fn tables(&mut self, argument: &Node) -> PartId {
         let argument = unwrapped(argument);
         if argument.operator() != &Operator::Tuple {

@@ -9,7 +9,7 @@ use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Scalar, SymbolPolicy};
 use std::sync::Arc;
 
-/// The parts of a condition between its `&&`: a row is left out unless all are true.
+/// The operands of a condition's outermost `&&` operators. A row is filtered out unless all are true.
 #[derive(Clone, Default)]
 pub struct Conjuncts {
     formulas: Vec<Formula>,
@@ -18,7 +18,7 @@ pub struct Conjuncts {
 }
 
 impl Conjuncts {
-    /// Those of a condition. One that does not parse has none: its job says what is wrong with it.
+    /// Splits a condition. One that does not parse has no conjuncts; its job reports the error.
     pub fn of(condition: &str, symbols: &SymbolPolicy, limits: &FormulaLimits) -> Self {
         let Ok(definitions) = Definitions::of_policy(symbols, limits, &[]) else { return Self::default() };
         let condition = Formula::parse_with(condition, limits, &definitions).ok();
@@ -26,7 +26,7 @@ impl Conjuncts {
         Self { formulas, symbols: symbols.clone(), limits: limits.clone() }
     }
 
-    /// Whether the condition is true in no row that has these values.
+    /// Returns whether the condition rules out every row that has the `known` values.
     pub fn excludes(&self, known: &[(String, Scalar)]) -> bool {
         let is_known = |name: &String| known.iter().any(|(known, _)| known == name);
         self.formulas.iter().filter(|formula| formula.variables().iter().all(is_known)).any(|formula| {
@@ -54,7 +54,8 @@ impl Formula {
         Some(conjuncts)
     }
 
-    /// Returns the variables of each test in a condition: of each operand of its outermost `&&`, `||` and `!` operators.
+    /// Returns the variables of each test in a condition: of each operand of its outermost `&&`, `||` and `!`
+    /// operators.
     pub fn variables_by_test(&self) -> Vec<Vec<&str>> {
         let (mut pending, mut tests) = (vec![self.tree().root()], Vec::new());
         while let Some(node) = pending.pop().map(unwrapped) {
@@ -69,8 +70,8 @@ impl Formula {
         tests
     }
 
-    /// The comparisons of a variable with a value that a condition begins with, between `&&`. The values are literals, or those
-    /// of `bindings`. Where one of these comparisons is not true, neither is the condition.
+    /// Returns the leading conjuncts that compare a variable with a literal or with one of `bindings`. If any of them
+    /// is not true, neither is the condition.
     pub fn leading_comparisons(&self, bindings: &[(String, Scalar)]) -> Vec<(&str, Comparison, Scalar)> {
         let (mut pending, mut found) = (vec![self.tree().root()], Vec::new());
         while let Some(node) = pending.pop().map(unwrapped) {
@@ -111,7 +112,7 @@ fn value_of(node: &Node, bindings: &[(String, Scalar)]) -> Option<Scalar> {
     }
 }
 
-/// The operands of a formula whose outermost operators are `&&`, or what its outermost parentheses hold.
+/// Returns the operands of the outermost `&&` operators, or the contents of the outermost parentheses.
 fn split(formula: &Formula) -> Option<Vec<&str>> {
     let (text, mut depth, mut outer) = (formula.text(), 0, Vec::new());
     for token in formula.given_tokens() {

@@ -1,4 +1,5 @@
-//! Resolves the names in a parsed formula to the variables of a [`NameTable`], and adapts reads to how a column is stored.
+//! Resolves the names in a parsed formula to the variables of a [`NameTable`], and adapts reads to how a column is
+//! stored.
 
 use super::dates;
 use super::error::echo;
@@ -36,7 +37,8 @@ struct Resolver<'a> {
     warnings: Vec<String>,
 }
 
-/// Rewrites the names in `tree` and `tokens`. Returns warnings about columns that the formula seems to mean and does not read.
+/// Rewrites the names in `tree` and `tokens`. Returns warnings about columns that the formula seems to mean and does
+/// not read.
 pub(super) fn resolve(
     text: &str,
     tree: &mut Tree,
@@ -91,13 +93,16 @@ impl<'a> Resolver<'a> {
             };
         }
         let is_known = table.column(name).is_some() || table.is_other(name) || self.assigned.contains(name);
-        match table.similar(name).filter(|_| token.kind == Kind::Name && !is_known) {
-            Some(column) if functions::constant(name).is_some() => {
-                self.warn(&format!("{name} is a constant"), column);
-                name.clone()
+        match table.similar(name) {
+            Some(column) if token.kind == Kind::Name && !is_known => {
+                if functions::constant(name).is_some() {
+                    self.warn(&format!("{name} is a constant"), column);
+                    name.clone()
+                } else {
+                    column.variable.clone()
+                }
             }
-            Some(column) => column.variable.clone(),
-            None => name.clone(),
+            _ => name.clone(),
         }
     }
 
@@ -114,7 +119,7 @@ impl<'a> Resolver<'a> {
         for token in tokens.iter().filter(|token| token.kind == Kind::Literal && token.inside.is_none()) {
             let literal = text.get(token.start..token.end).unwrap_or_default();
             let is_rare = literal.len() >= NUMERIC_HEADER_BYTES_MIN || tokens.len() == 1;
-            if let Some(column) = table.with_header(literal).filter(|_| is_rare) {
+            if is_rare && let Some(column) = table.with_header(literal) {
                 self.warn(&format!("{literal} is a literal"), column);
             }
         }
@@ -136,14 +141,15 @@ impl<'a> Resolver<'a> {
         let Operator::VariableIdentifierRead { .. } = node.operator() else { return None };
         let name = &self.named.get(&ptr::from_ref(node))?.name;
         let is_hidden = self.table.is_other(name) && self.replaced != Some(name);
-        self.table.column(name).filter(|_| !is_hidden && !self.assigned.contains(name))
+        if is_hidden || self.assigned.contains(name) { None } else { self.table.column(name) }
     }
 
     fn adapt(&mut self, node: &Node) {
         match (node.operator(), node.children()) {
             (Operator::FunctionIdentifier { identifier }, [argument]) => self.adapt_call(identifier, argument),
             (Operator::Add, [left, right]) if self.is_text(left) || self.is_text(right) => {
-                // The sum of a string column and a numeric one is more likely a mistake in the types than a concatenation.
+                // The sum of a string column and a numeric one is more likely a mistake in the types than a
+                // concatenation.
                 let types = [left, right].map(|node| self.column_of(node).map(|column| column.ty));
                 if types.iter().any(|ty| matches!(ty, None | Some(ColumnType::Date | ColumnType::Timestamp))) {
                     self.read_as_text(left);
@@ -188,10 +194,10 @@ impl<'a> Resolver<'a> {
         let node = unwrapped(node);
         let Operator::VariableIdentifierRead { .. } = node.operator() else { return None };
         let name = &self.named.get(&ptr::from_ref(node))?.name;
-        self.table.constant(name).filter(|_| !self.assigned.contains(name))
+        if self.assigned.contains(name) { None } else { self.table.constant(name) }
     }
 
-    /// Returns the string that a node is, as a literal or as a constant.
+    /// Returns the value of a node that is a string literal or a string constant.
     fn text_of<'n>(&self, node: &'n Node) -> Option<&'n str>
     where
         'a: 'n,
@@ -215,7 +221,10 @@ impl<'a> Resolver<'a> {
         if is_equality && are_only_texts(column.ty, values.map(|node| self.text_of(node))) {
             self.read_as_text(read);
         }
-        for other in others.iter().filter(|_| column.is_float32) {
+        if !column.is_float32 {
+            return;
+        }
+        for other in others {
             let mut other = unwrapped(other);
             if let (Operator::Neg, [operand]) = (other.operator(), other.children()) {
                 other = unwrapped(operand);
@@ -248,7 +257,7 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Makes the columns that give `node` its value give their original text.
+    /// Makes the columns that supply the value of `node` read their original text.
     fn read_as_text(&mut self, node: &Node) {
         let mut pending = vec![node];
         while let Some(node) = pending.pop().map(unwrapped) {
@@ -273,7 +282,8 @@ fn scalar_text(value: &Scalar) -> Option<&str> {
     if let Scalar::String(text) = value { Some(text) } else { None }
 }
 
-/// Whether all `values` are strings, and one of them cannot be compared with a column of type `ty` as a date or timestamp.
+/// Whether all `values` are strings, and one of them cannot be compared with a column of type `ty` as a date or
+/// timestamp.
 fn are_only_texts<'t>(ty: ColumnType, values: impl Iterator<Item = Option<&'t str>>) -> bool {
     values.collect::<Option<Vec<_>>>().is_some_and(|texts| texts.iter().any(|text| !is_moment(ty, text)))
 }

@@ -1,7 +1,7 @@
 //! Evaluates one row: walks a program with variable slots and a meter.
 //!
-//! Null is the absence of a value. It propagates through every operation except `&&`, `||` and the functions that handle
-//! nulls.
+//! Null is the absence of a value. It propagates through every operation except `&&`, `||` and the functions that
+//! handle nulls.
 
 use super::calls::describe;
 use super::custom::CustomFunction;
@@ -43,12 +43,12 @@ pub(super) enum Stop {
 /// A value, or null.
 type Step = Result<Option<Value>, Stop>;
 
-/// For errors of a part that stands for a token.
+/// Attaches a token's position to a failure.
 fn at<T>(place: TokenPlace, result: Result<T, ValueFailure>) -> Result<T, Stop> {
     result.map_err(|failure| Stop::Failed(failure, place))
 }
 
-/// `&&` or `||` as in SQL: an operand that decides the result does so even if the other is null.
+/// Computes `&&` or `||` as in SQL: an operand that decides the result does so even if the other is null.
 fn three_valued(is_and: bool, left: Option<bool>, right: Option<bool>) -> Option<Value> {
     let is_decided = [left, right].contains(&Some(!is_and));
     (if is_decided { Some(!is_and) } else { left.and(right) }).map(Value::Boolean)
@@ -59,10 +59,11 @@ impl Row {
         Self { slots, meter: Meter::new(limits), functions: Arc::clone(functions) }
     }
 
-    /// Evaluates a part: operands from the left, null or not, and of branches only the one that is taken.
+    /// Evaluates a part. Operands are evaluated left to right, even after a null, and only the taken branch is
+    /// evaluated.
     ///
-    /// It recurses, so each kind of part has a function of its own: without optimisation a frame has room for all that
-    /// its function may ever need.
+    /// Each kind of part has its own function to keep this recursive frame small: an unoptimised frame reserves space
+    /// for every local of its function.
     pub(super) fn value(&mut self, program: &Program, part: PartId) -> Step {
         match program.part(part) {
             Part::Constant(value) => self.copy(value),
@@ -112,7 +113,7 @@ impl Row {
         }
     }
 
-    /// `&&` and `||`: the right side is evaluated where the left one is null or `undecided`.
+    /// Evaluates `&&` or `||`. The right side runs only if the left is null or equals `undecided`.
     fn logic(
         &mut self,
         program: &Program,
@@ -179,7 +180,7 @@ impl Row {
         Ok(if at(None, operators::equality(one, &other))? { None } else { value })
     }
 
-    /// Undoes the assignments of a part that fails.
+    /// Evaluates `try`. If `value` fails, its assignments are undone.
     fn attempt(&mut self, program: &Program, [value, otherwise]: [PartId; 2], assigned: &[usize]) -> Step {
         let mut before = Vec::with_capacity(assigned.len());
         for slot in assigned {
@@ -200,7 +201,7 @@ impl Row {
         }
     }
 
-    /// The parts as a tuple; null if one of them is.
+    /// Evaluates the parts into a tuple. Returns null if any of them is null.
     fn all(&mut self, program: &Program, parts: &[PartId]) -> Step {
         let mut values = Vec::with_capacity(parts.len());
         for part in parts {
@@ -287,7 +288,7 @@ impl Row {
         }
         let called = match callee {
             Callee::Named(info) => {
-                // An empty value of a function is the lack of one.
+                // A built-in function returns `Value::Empty` for null.
                 let value = at(place, info.call(&argument, &self.meter))?;
                 return Ok(Some(value).filter(|value| *value != Value::Empty));
             }

@@ -7,7 +7,7 @@ use super::tree::NULL;
 use quipu_kernel::syntax::leading_quoted;
 use quipu_spec::evaluation::FormulaLimits;
 
-/// Begins the escaped form of a name in backticks. No formula can have it outside a string.
+/// Prefix of an escaped backtick name. Source text cannot contain it outside a string.
 const QUOTED_MARK: char = '\u{2}';
 
 /// Returns an identifier that stands for any name, until [`resolve`](super::resolve) puts the name back.
@@ -37,7 +37,7 @@ pub(super) enum Kind {
     Name,
     /// A variable that is assigned.
     Target,
-    /// A function: a name with a value right of it.
+    /// A function: a name followed by a value.
     Function,
     /// A number or boolean.
     Literal,
@@ -49,7 +49,7 @@ pub(super) enum Kind {
     Semicolon,
     Plus,
     Minus,
-    /// A minus with no value left of it.
+    /// A unary minus.
     Negate,
     Star,
     Slash,
@@ -86,7 +86,7 @@ impl Kind {
         matches!(self, Self::Name | Self::Target | Self::Function | Self::Literal | Self::Text | Self::Close)
     }
 
-    /// Whether this is `=` or one of its relatives.
+    /// Returns whether this is `=` or a compound assignment.
     pub(super) fn is_assignment(self) -> bool {
         matches!(
             self,
@@ -108,22 +108,23 @@ pub(super) struct FormulaToken {
     pub(super) kind: Kind,
     pub(super) start: usize,
     pub(super) end: usize,
-    /// The name of a variable or function; empty for others. Differs from the text where a comment stands inside.
+    /// The name of a variable or function; empty for other tokens. It differs from the source if a comment interrupts
+    /// it.
     pub(super) name: String,
-    /// For a token of a function that is written out: its place there. `start` and `end` are then those of the call.
+    /// For an inlined token, its span in the function. `start` and `end` are then the span of the call.
     pub(super) inside: Option<PlaceInFunction>,
 }
 
-/// Bytes of a definition's text.
+/// A byte span in a definition's text.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct PlaceInFunction {
-    /// Its index among the definitions.
+    /// The index of the definition.
     pub(super) function: usize,
     pub(super) start: usize,
     pub(super) end: usize,
 }
 
-/// A piece of text whose meaning may depend on its neighbours.
+/// A lexeme whose meaning may depend on its neighbours.
 #[derive(Debug)]
 enum Piece {
     White,
@@ -140,13 +141,13 @@ struct Placed {
     end: usize,
 }
 
-/// The tokens of a formula, or the first thing in it that no token begins with.
+/// Tokenises a formula. Fails at the first invalid character, or at a limit.
 pub(super) fn scan(text: &str, limits: &FormulaLimits) -> Result<Vec<FormulaToken>, FormulaError> {
     super::limits::check_bytes(limits, text)?;
     join(text, &pieces(text)?, limits)
 }
 
-/// First pass: characters to words, strings and signs; comments vanish without separating words, as in evalexpr.
+/// Splits the text into words, strings and symbols. As in evalexpr, comments are dropped without separating words.
 fn pieces(text: &str) -> Result<Vec<Placed>, FormulaError> {
     let mut found: Vec<Placed> = Vec::new();
     let mut rest = text.char_indices().peekable();
@@ -209,7 +210,7 @@ fn name_in_backticks(text: &str, start: usize) -> Result<(String, usize), Formul
     Err(FormulaError::at(code, problem.into(), text, start))
 }
 
-/// The byte after the string that begins at `start`.
+/// Returns the offset just past the string that begins at `start`.
 fn string_end(text: &str, start: usize) -> Result<usize, FormulaError> {
     let mut rest = text[start + 1..].char_indices();
     while let Some((at, character)) = rest.next() {
@@ -241,7 +242,7 @@ fn string_end(text: &str, start: usize) -> Result<usize, FormulaError> {
     ))
 }
 
-/// The byte after the comment that begins at `start`.
+/// Returns the offset just past the comment that begins at `start`.
 fn comment_end(text: &str, start: usize) -> Result<usize, FormulaError> {
     let body = &text[start + 2..];
     if text[start..].starts_with("//") {
@@ -326,7 +327,7 @@ pub(super) fn is_literal(word: &str) -> bool {
     integer || word.parse::<f64>().is_ok() || word.parse::<bool>().is_ok() || word == NULL
 }
 
-/// The operator that begins with these signs, and how many of them it takes.
+/// Returns the operator that begins with these characters, and its length.
 fn operator(first: char, second: Option<char>, third: Option<char>) -> Option<(Kind, usize)> {
     let with_equals = second == Some('=');
     let pick = |plain, joined| Some(if with_equals { (joined, 2) } else { (plain, 1) });
@@ -351,7 +352,7 @@ fn operator(first: char, second: Option<char>, third: Option<char>) -> Option<(K
     }
 }
 
-/// Tells variables, targets and functions apart, and the two meanings of a minus, by their neighbours.
+/// Uses neighbouring tokens to distinguish variables, targets and functions, and unary from binary minus.
 fn classify(tokens: &mut [FormulaToken]) {
     for at in 0..tokens.len() {
         let next = tokens.get(at + 1).map(|token| token.kind);

@@ -11,7 +11,7 @@ use super::meter::{Meter, ValueFailure};
 use super::operators::{at_least, equality};
 use super::value::Value;
 
-/// What an argument is to a function that searches a table.
+/// The role of an argument in a function that searches a table.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TableRole {
     /// The value that is searched for. If it is null, so is the result.
@@ -34,7 +34,7 @@ impl TableRole {
     }
 }
 
-/// Calls a function whose default, or an element of whose entries, is null. `Value::Empty` stands for null, also in the result.
+/// Calls a function whose default or entries contain a null. `Value::Empty` represents null, also in the result.
 pub(super) fn call_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, meter: &Meter) -> Outcome {
     match info.lowering {
         Lowering::Lookup | Lowering::Step => info.call(&Value::Tuple(arguments), meter),
@@ -52,7 +52,7 @@ pub(super) fn call_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, me
     }
 }
 
-/// The two elements of each pair.
+/// Returns the two elements of a pair.
 fn pair<'v>(info: &FunctionInfo, pair: &'v Value) -> Result<&'v [Value; 2], ValueFailure> {
     match pair {
         Value::Tuple(elements) => elements.as_slice().try_into().ok(),
@@ -61,7 +61,7 @@ fn pair<'v>(info: &FunctionInfo, pair: &'v Value) -> Result<&'v [Value; 2], Valu
     .ok_or_else(|| wrong_type(info, "pairs such as (1, 2.5)", pair))
 }
 
-/// The value of the first pair whose key is equal to the first argument, else the last argument.
+/// Returns the value of the first pair whose key equals the first argument, or else the last argument.
 pub(super) fn lookup(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [x, first, rest @ .., otherwise] = arguments(argument) else { return Err(wrong_count(info, argument)) };
     let mut found = None;
@@ -74,7 +74,7 @@ pub(super) fn lookup(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcom
     Ok(found.unwrap_or(otherwise).clone())
 }
 
-/// The value of the last pair that begins at the first argument or below, else the second argument.
+/// Returns the value of the last pair whose key is at most the first argument, or else the second argument.
 pub(super) fn step(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [x, before, first, rest @ ..] = arguments(argument) else { return Err(wrong_count(info, argument)) };
     let mut found = before;
@@ -87,7 +87,7 @@ pub(super) fn step(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
     Ok(found.clone())
 }
 
-/// The value at the first argument of the line through the points, which goes on level at both ends.
+/// Interpolates linearly between the points at the first argument. The result is constant beyond both ends.
 pub(super) fn interpolate(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [x, first, second, rest @ ..] = arguments(argument) else { return Err(wrong_count(info, argument)) };
     let x = number(info, x)?;
@@ -118,7 +118,8 @@ pub(super) fn interpolate(info: &FunctionInfo, argument: &Value, _: &Meter) -> O
     Ok(Value::Float(if x >= *last { *level } else { value }))
 }
 
-/// A point affects the line strictly between its neighbours. Elsewhere any `y` gives the same value, so 0 replaces a null.
+/// Interpolates with null coordinates. A point affects the line only strictly between its neighbours. Elsewhere any `y`
+/// gives the same value, so 0 replaces a null.
 fn interpolate_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, meter: &Meter) -> Outcome {
     let mut unknown = Vec::new();
     for (index, point) in arguments.iter_mut().enumerate().skip(1) {
@@ -147,12 +148,12 @@ fn interpolate_with_nulls(info: &FunctionInfo, mut arguments: Vec<Value>, meter:
     Ok(value)
 }
 
-/// Whether a point may stand behind another one: finite steps only.
+/// Returns whether `to` exceeds `from` by a finite step.
 fn rises(from: f64, to: f64) -> bool {
     from < to && (to - from).is_finite()
 }
 
-/// `c0 + c1 * x + c2 * x^2 + ..`, by Horner's rule.
+/// Computes `c0 + c1 * x + c2 * x^2 + ..` by Horner's rule.
 pub(super) fn polynomial(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {
     let [x, first, rest @ ..] = arguments(argument) else { return Err(wrong_count(info, argument)) };
     let x = number(info, x)?;

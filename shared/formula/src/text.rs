@@ -7,7 +7,7 @@ use super::numbers::out_of_range;
 use super::value::Value;
 use quipu_kernel::text::{self, LikePattern};
 
-/// Bytes of a hash that make an int.
+/// Number of hash bytes that form the int result.
 const HASH_BYTES: usize = 8;
 
 fn strings<'v, const N: usize>(info: &FunctionInfo, argument: &'v Value) -> Result<[&'v str; N], ValueFailure> {
@@ -19,7 +19,7 @@ fn strings<'v, const N: usize>(info: &FunctionInfo, argument: &'v Value) -> Resu
     Ok(found)
 }
 
-/// A string and a count of characters or copies, which is not negative.
+/// Returns a string argument and a non-negative count of characters or copies.
 fn string_and_count<'v>(info: &FunctionInfo, argument: &'v Value) -> Result<(&'v str, usize), ValueFailure> {
     let [text, count] = exactly(info, argument)?;
     Ok((string(info, text)?, count_of(info, count)?))
@@ -154,22 +154,22 @@ pub(super) fn code(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome 
         .ok_or_else(|| out_of_range(info, "takes a string that is not empty"))
 }
 
-/// The work is the product of both lengths.
+/// Charges the product of both lengths as fuel.
 pub(super) fn levenshtein(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let [a, b] = strings(info, argument)?;
     meter.charge(a.len().saturating_mul(b.len()))?;
     Ok(length(strsim::levenshtein(a, b)))
 }
 
-/// SQL's pattern: `%` stands for any characters, `_` for one, a backslash takes the next one as it is.
+/// Matches a SQL `LIKE` pattern: `%` matches any text, `_` one character, and a backslash escapes the next one.
 pub(super) fn like(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let [text, pattern] = strings(info, argument)?;
-    // Each character may be tried with each one of the pattern.
+    // In the worst case, each character is compared with each character of the pattern.
     meter.charge(text.len().saturating_mul(pattern.len()))?;
     Ok(Value::Boolean(LikePattern::new(pattern).matches(text)))
 }
 
-/// The first 8 bytes, lowest first, of the BLAKE3 hash of the value as text.
+/// Returns the first 8 bytes, little-endian, of the BLAKE3 hash of the value's text.
 pub(super) fn hash(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
     let text = match argument {
         Value::String(_) => None,

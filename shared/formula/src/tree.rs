@@ -57,7 +57,7 @@ impl Drop for Tree {
     }
 }
 
-/// The token that a node was parsed from; `None` for parentheses, separators and leaves that need no place.
+/// Returns the kind of token that a node was parsed from, or `None` for parentheses, separators and literals.
 pub(super) fn kind_of(operator: &Operator) -> Option<Kind> {
     Some(match operator {
         Operator::Add => Kind::Plus,
@@ -93,7 +93,7 @@ pub(super) fn kind_of(operator: &Operator) -> Option<Kind> {
     })
 }
 
-/// How many values an operator takes; `None` where any number will do.
+/// Returns the number of operands of an operator, or `None` if it is variadic.
 pub(super) fn arity(operator: &Operator) -> Option<usize> {
     match operator {
         Operator::RootNode | Operator::Tuple | Operator::Chain => None,
@@ -115,22 +115,22 @@ pub(super) fn is_null(operator: &Operator) -> bool {
     matches!(operator, Operator::VariableIdentifierRead { identifier } if identifier == NULL)
 }
 
-/// The literal for no value.
+/// The null literal.
 pub(super) const NULL: &str = "null";
 
 /// A call whose arguments are not all evaluated in every row, or may be null without the call being null.
 pub(super) enum Form<'t> {
-    /// Condition, and the two of which one is evaluated.
+    /// The condition and the two branches, of which only one is evaluated.
     If([&'t Node; 3]),
     IsNull(&'t Node),
-    /// Evaluated up to the first that is not null.
+    /// The arguments, which are evaluated up to the first non-null one.
     Coalesce(&'t [Node]),
     NullIf([&'t Node; 2]),
-    /// The second is evaluated where the first fails.
+    /// The value, and the fallback that is evaluated if it fails.
     Try([&'t Node; 2]),
 }
 
-/// The node in parentheses, without them.
+/// Strips the parentheses around a node.
 pub(super) fn unwrapped(mut node: &Node) -> &Node {
     while let (Operator::RootNode, [only]) = (node.operator(), node.children()) {
         node = only;
@@ -138,7 +138,7 @@ pub(super) fn unwrapped(mut node: &Node) -> &Node {
     node
 }
 
-/// The form of a node that is such a call.
+/// Returns the special form that a node calls, if any.
 pub(super) fn form(node: &Node) -> Option<Form<'_>> {
     let (Operator::FunctionIdentifier { identifier }, [argument]) = (node.operator(), node.children()) else {
         return None;
@@ -173,7 +173,7 @@ impl<'a> Places<'a> {
         Self { tokens, next: Vec::new() }
     }
 
-    /// Index of the token of the next node with this operator.
+    /// Returns the token index of the next node with this operator.
     pub(super) fn take(&mut self, operator: &Operator) -> Option<usize> {
         let kind = kind_of(operator)?;
         let entry = match self.next.iter().position(|(seen, _)| *seen == kind) {

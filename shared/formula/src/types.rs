@@ -22,38 +22,38 @@ use quipu_spec::job::ColumnType;
 use std::collections::HashMap;
 use std::ops::{BitAnd, BitOr};
 
-/// Notes for each formula: nobody would read more.
+/// Maximum number of warnings per formula. Users would not read more.
 const NOTES_MAX: usize = 3;
-/// Errors of types that are collected: to find the place of each costs a look at the text before it.
+/// Maximum number of type errors. Finding the position of each scans the text before it.
 const ERRORS_MAX: usize = 16;
 
 const SEMICOLON_NOTE: &str = "a formula that ends with ; has no value: leave that out";
 const ASSIGNMENT_NOTE: &str = "= assigns and has no value: write == to compare";
 
-/// What the values of a formula are, nulls apart.
+/// The type of a formula's non-null values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormulaType {
-    /// Of this type in every row.
+    /// The same type in every row.
     One(ColumnType),
     /// An int in some rows and a float in others, as `max(x, 0)` of floats is.
     IntOrFloat,
-    /// Tuples, values of several other types, or whatever a function gives.
+    /// Tuples, another mix of types, or a function result of unknown type.
     Any,
 }
 
 impl FormulaType {
-    /// The type of every row, if there is one.
+    /// Returns the type if it is the same in every row.
     pub fn one(self) -> Option<ColumnType> {
         if let Self::One(ty) = self { Some(ty) } else { None }
     }
 
-    /// The type in which its values are reduced by group.
+    /// Returns the type used to aggregate the values by group.
     pub fn in_groups(self) -> Option<ColumnType> {
         if self == Self::IntOrFloat { Some(ColumnType::Float) } else { self.one() }
     }
 }
 
-/// The types that a value may have; none for a value that is never there.
+/// A bit set of the types that a value may have. It is empty for a value that is always null.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Types(u16);
 
@@ -96,7 +96,7 @@ impl Types {
         }
     }
 
-    /// Those of a function's parameter, as its signature says.
+    /// Returns the types that a function's signature allows for the parameter at index `place`.
     fn of_parameter(info: &functions::FunctionInfo, place: usize) -> Self {
         let Some((_, types)) = info.parameter(place) else { return Self::ANY };
         let named = |name: &str| match ColumnType::ALL.into_iter().find(|ty| ty.name() == name) {
@@ -106,7 +106,7 @@ impl Types {
         types.split(" or ").fold(Self::NONE, |all, name| all | named(name))
     }
 
-    /// Whether no value of these types is of those.
+    /// Returns whether both sets are non-empty and disjoint.
     fn is_never(self, others: Self) -> bool {
         self != Self::NONE && others != Self::NONE && self & others == Self::NONE
     }
@@ -118,7 +118,7 @@ impl Types {
         others.is_never(comparable) && !is_said(self, others)
     }
 
-    /// For messages.
+    /// Formats the types for a message.
     fn describe(self) -> String {
         let names =
             ["an int", "a float", "a boolean", "a string", "a tuple", "nothing", "a date", "a timestamp", "a decimal"];
@@ -142,15 +142,15 @@ impl BitOr for Types {
 }
 
 impl Formula {
-    /// Returns a few warnings about what the formula does and may not be meant to, such as integer division, chained `^`,
-    /// or a literal that hides a column.
+    /// Returns a few warnings about likely mistakes, such as integer division, chained `^`, or a literal that shadows a
+    /// column.
     pub fn notes(&self, symbols: &Symbols) -> Vec<String> {
         let is_column = |name: &str| self.definitions().name_table().quoted(name).is_some();
         self.notes_among(symbols, &|name| is_column(name) || self.has_variable(symbols, name))
     }
 
-    /// The same as [`Self::notes`], if `symbols` may lack variables that the formula does not read. Any name after `//` may
-    /// then be a divisor.
+    /// Returns warnings like [`Self::notes`], for `symbols` that may lack variables that the formula does not read. Any
+    /// name after `//` may then be a divisor.
     pub fn notes_with_unknown_variables(&self, symbols: &Symbols) -> Vec<String> {
         self.notes_among(symbols, &|_| true)
     }
@@ -181,7 +181,7 @@ impl Formula {
         findings.notes
     }
 
-    /// The likely slip in a formula that has no value.
+    /// Returns the likely mistake in a formula that has no value.
     fn why_empty(&self) -> Option<&'static str> {
         match self.given_tokens().last().map(|token| token.kind) {
             Some(scan::Kind::Semicolon) => Some(SEMICOLON_NOTE),
@@ -189,24 +189,26 @@ impl Formula {
         }
     }
 
-    /// Operators and functions whose operands are of a wrong type in every row.
+    /// Returns errors for operators and functions whose operands have the wrong type in every row.
     pub(super) fn type_errors(&self, symbols: &Symbols) -> Vec<FormulaError> {
         let mut findings = Findings::new(self, symbols);
         findings.visit_all();
         findings.errors
     }
 
-    /// Checks that the formula's value can be of a type.
+    /// Checks that the formula's value can have the type `wanted`.
     ///
     /// # Errors
-    /// It never is, whatever the row.
+    /// The value has another type in every row.
     pub fn check_result(&self, symbols: &Symbols, wanted: ColumnType) -> Result<(), FormulaError> {
         let given = Findings::new(self, symbols).visit_all();
         if !given.is_never(Types::of_column(Some(wanted))) {
             return Ok(());
         }
         let mut message = format!("the formula gives {}, where its value must be {}", given.describe(), wanted.name());
-        if let Some(note) = self.why_empty().filter(|_| given == Types::EMPTY) {
+        if given == Types::EMPTY
+            && let Some(note) = self.why_empty()
+        {
             message = format!("{message}; {note}");
         }
         let (text, start) = (self.text(), self.given_tokens().first().map_or(0, |token| token.start));
@@ -214,7 +216,7 @@ impl Formula {
         Err(FormulaError::new(ErrorCode::WrongType, message).with_place(text, start..end))
     }
 
-    /// What the formula's value is in every row.
+    /// Infers the type of the formula's value.
     pub fn value_type(&self, symbols: &Symbols) -> FormulaType {
         let given = Findings::new(self, symbols).visit_all();
         match ColumnType::ALL.into_iter().find(|ty| Types::of_column(Some(*ty)) == given) {
@@ -229,7 +231,7 @@ impl Formula {
         Findings::new(self, symbols).visit_all() == Types::INT | Types::DECIMAL
     }
 
-    /// Nodes of the tree.
+    /// Returns the number of nodes in the tree.
     pub fn nodes(&self) -> usize {
         self.tree().nodes()
     }
@@ -239,9 +241,9 @@ struct Findings<'a> {
     formula: &'a Formula,
     symbols: &'a Symbols,
     places: Places<'a>,
-    /// The types of the variables that are assigned by now.
+    /// The types of the variables assigned so far.
     assigned: HashMap<&'a str, Types>,
-    /// How many branches are open: an assignment there may not have happened.
+    /// The number of open branches. An assignment inside one may not happen.
     branches: usize,
     notes: Vec<String>,
     errors: Vec<FormulaError>,
@@ -271,7 +273,7 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// The column of a token, for a note that is still taken.
+    /// Formats a token's position for a warning. Skips the work once `NOTES_MAX` is reached.
     fn place(&self, token: Option<usize>) -> String {
         if self.notes.len() == NOTES_MAX {
             return String::new();
@@ -311,7 +313,7 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Fails if none of the types is wanted.
+    /// Reports an error if `given` includes none of the `wanted` types.
     fn want(&mut self, what: &str, wanted: Types, given: Types, token: Option<usize>) {
         if given.is_never(wanted) {
             let wanted_numbers = wanted == Types::NUMBER;
@@ -321,7 +323,7 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Looks at a node and gives the types that its value can have.
+    /// Checks a node, and returns the types that its value can have.
     fn visit(&mut self, node: &'a Node) -> Types {
         let operator = node.operator();
         match (operator, node.children()) {
@@ -407,8 +409,8 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Fails for literals that are no date although dates are all that they can be compared with. Other operators refuse
-    /// texts anyway.
+    /// Reports string literals that are compared with a date or timestamp but do not parse as one. Other operators
+    /// reject such strings anyway.
     fn check_texts(&mut self, texts: [(&'a Node, Types); 2], token: Option<usize>) {
         for (node, other) in texts {
             let like = match other {
@@ -422,7 +424,7 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Looks at what some rows do not evaluate.
+    /// Checks a node that only some rows evaluate.
     fn branch(&mut self, node: &'a Node) -> Types {
         self.branches += 1;
         let types = self.visit(node);
@@ -436,14 +438,14 @@ impl<'a> Findings<'a> {
         self.branch(yes) | self.branch(no)
     }
 
-    /// The possible types of a variable; `None` where it is not known to be there.
+    /// Returns the possible types of a variable, or `None` if it is unknown.
     fn held(&self, name: &str) -> Option<Types> {
         self.assigned.get(name).copied().or_else(|| {
             let (_, ty) = self.symbols.variables.iter().find(|(known, _)| known == name)?;
-            // One that is not allowed has its error, and none of its type beside that.
+            // A disallowed variable already has an error, so it should not cause type errors too.
             let only = self.symbols.policy.vars_only.as_ref();
             let is_allowed = only.is_none_or(|only| only.iter().any(|(allowed, _)| allowed == name));
-            Some(Types::of_column(ty.filter(|_| is_allowed)))
+            Some(Types::of_column(if is_allowed { *ty } else { None }))
         })
     }
 
@@ -467,7 +469,7 @@ impl<'a> Findings<'a> {
             );
             self.fail(token, message);
         }
-        let before = held.filter(|_| self.branches > 0).unwrap_or(Types::NONE);
+        let before = if self.branches > 0 { held.unwrap_or(Types::NONE) } else { Types::NONE };
         self.assigned.insert(name, before | value);
     }
 
@@ -531,7 +533,7 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Fails for values that are never equal.
+    /// Reports an error if the values can never be equal.
     fn compare(&mut self, left: Types, right: Types, sign: &str, token: Option<usize>) {
         if left.is_never_equal(right) {
             let hint = moment_hint(left, right, false);
@@ -555,7 +557,7 @@ impl<'a> Findings<'a> {
             },
         };
         let (mut first, mut given) = (None, Types::NONE);
-        // Of a table of pairs: the place of the value for what it lacks, and the types of all its values.
+        // For a table of pairs: the index of the default argument, and the types of all possible results.
         let (mut otherwise, mut found) = (None, Types::ANY);
         if argument.operator() == &Operator::Tuple {
             otherwise = match info.map(|info| info.lowering) {
@@ -564,13 +566,13 @@ impl<'a> Findings<'a> {
                 _ => None,
             };
             found = Types::NONE;
-            // What a search compares: the types that its first argument offers, with those of the others.
+            // The types that a search compares: those of its first argument, and those of the others.
             let mut compared = [Vec::new(), Vec::new()];
-            let is_search = info.is_some_and(|info| info.takes_null_entries);
+            let search = info.filter(|info| info.takes_null_entries);
             let count = argument.children().len();
             for (place, argument) in argument.children().iter().enumerate() {
                 let compared = &mut compared[usize::from(place > 0)];
-                let (types, value) = match info.filter(|_| is_search).map(|info| TableRole::of(info, place, count)) {
+                let (types, value) = match search.map(|info| TableRole::of(info, place, count)) {
                     Some(TableRole::Entry) if otherwise.is_some() => self.entry(argument, compared),
                     Some(TableRole::Entry) => (self.set(argument, compared), Types::NONE),
                     Some(TableRole::Subject) => {
@@ -590,13 +592,13 @@ impl<'a> Findings<'a> {
                 first.get_or_insert(types);
                 given = given | types;
             }
-            // The others order their keys, which fails for such types.
+            // `step` and `interpolate` order their keys, which already fails for such types.
             if info.is_some_and(|info| !matches!(info.lowering, Lowering::Step | Lowering::Interpolate)) {
                 self.note_never_equal(name, compared, token);
             }
         } else {
             given = self.visit(argument);
-            // A tuple may be all arguments.
+            // A tuple may hold all the arguments.
             if given & (Types::TUPLE | Types::EMPTY) == Types::NONE {
                 self.want(name, wanted(0), given, token);
                 let combines =
@@ -614,7 +616,7 @@ impl<'a> Findings<'a> {
         match info {
             _ if otherwise.is_some() => found,
             Some(info) if info.result.is_some() => Types::of_column(info.result),
-            // A date stays one, and so do a timestamp and a decimal; ints become floats.
+            // Dates, timestamps and decimals keep their type; ints become floats.
             Some(info) if info.says_its_types() => {
                 let is_plain = first & (Types::INT | Types::FLOAT) != Types::NONE;
                 first & (Types::MOMENT | Types::DECIMAL) | if is_plain { Types::FLOAT } else { Types::NONE }
@@ -678,7 +680,7 @@ fn int_literal(node: &Node) -> Option<i64> {
     if let Operator::Const { value: Value::Int(int) } = operand.operator() { Some(*int) } else { None }
 }
 
-/// The text that a node is.
+/// Returns the value of a node that is a string literal.
 pub(super) fn literal_text(node: &Node) -> Option<&str> {
     match unwrapped(node).operator() {
         Operator::Const { value: Value::String(text) } => Some(text),
@@ -686,13 +688,13 @@ pub(super) fn literal_text(node: &Node) -> Option<&str> {
     }
 }
 
-/// Whether a text may stand beside a date, which it says.
+/// Returns whether one side may be a string and the other a date or timestamp, which the string is parsed as.
 fn is_said(left: Types, right: Types) -> bool {
     let is_text = |a: Types, b: Types| a & Types::STRING != Types::NONE && b & Types::MOMENT != Types::NONE;
     is_text(left, right) || is_text(right, left)
 }
 
-/// The types of a sum or difference of dates and days.
+/// Returns the result types of a sum or difference of dates and days.
 fn days(operator: &Operator, left: Types, right: Types) -> Types {
     let of = |a: Types, b: Types, result| {
         if left & a != Types::NONE && right & b != Types::NONE { result } else { Types::NONE }
@@ -704,7 +706,7 @@ fn days(operator: &Operator, left: Types, right: Types) -> Types {
     }
 }
 
-/// The hint where dates meet what they don't go with.
+/// Returns the hint for a date or timestamp that meets an incompatible type.
 fn moment_hint(left: Types, right: Types, computes: bool) -> &'static str {
     match (left | right) & Types::MOMENT {
         Types::NONE => "",
@@ -713,7 +715,7 @@ fn moment_hint(left: Types, right: Types, computes: bool) -> &'static str {
     }
 }
 
-/// The types of an operator's result that is a decimal beside one, an int for two ints, else a float.
+/// Returns the result types of arithmetic: a decimal if either operand is one, an int for two ints, else a float.
 fn number(left: Types, right: Types) -> Types {
     if left == Types::DECIMAL || right == Types::DECIMAL {
         return Types::DECIMAL;

@@ -32,7 +32,7 @@ impl From<&evalexpr::Value> for Value {
     }
 }
 
-/// As evalexpr writes its own.
+/// Formats values as evalexpr does.
 impl Display for Value {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {

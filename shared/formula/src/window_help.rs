@@ -6,10 +6,10 @@ use super::FunctionHelp;
 /// The description of a window function.
 #[derive(Clone, Copy, Debug)]
 pub struct WindowFunctionInfo {
-    /// Its name in formulas.
+    /// The name in formulas.
     pub name: &'static str,
     signature: &'static str,
-    /// What it computes.
+    /// A one-line description.
     pub summary: &'static str,
     /// A call, and its values for the rows of [`WindowFunctionInfo::EXAMPLE_ROWS`].
     example: (&'static str, &'static str),
@@ -63,7 +63,7 @@ impl WindowFunctionInfo {
         WINDOW_FUNCTIONS.iter().find(|info| info.name == name)
     }
 
-    /// Its description, in the form that other functions have. The value of its example has one value for each row.
+    /// Returns the documentation in the same format as for other functions. The example has one value per row.
     pub fn help(&self) -> FunctionHelp {
         FunctionHelp {
             name: self.name.into(),

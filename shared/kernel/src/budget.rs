@@ -1,12 +1,12 @@
-//! Budgets of bytes: code that is about to take memory or disk space charges a budget first, and gives the bytes back
-//! when they are free again.
+//! Byte budgets. Code charges a budget before it allocates memory or disk space, and releases the charge once the bytes
+//! are free again.
 //!
-//! A budget may be part of another one, as that of a tenant is part of the process's: a charge counts against both.
+//! Budgets can be nested, as a tenant's is within the process's. A charge then counts against both.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A number of bytes that may be taken at the same time.
+/// A limit on the bytes that may be in use at the same time.
 #[derive(Debug)]
 pub struct ByteBudget {
     limit: &'static str,
@@ -21,54 +21,54 @@ pub struct ByteBudget {
 pub struct OverBudget {
     /// The configuration key of the budget that is full.
     pub limit: &'static str,
-    /// Bytes that were asked for.
+    /// Bytes requested.
     pub wanted: u64,
-    /// Bytes that were taken already.
+    /// Bytes already in use.
     pub used: u64,
-    /// Bytes that the budget has in all.
+    /// The budget's size in bytes.
     pub max: u64,
 }
 
 impl OverBudget {
-    /// Whether the charge would not even fit an empty budget, so that waiting is of no use.
+    /// Returns whether the charge would not even fit an empty budget, so that waiting cannot help.
     pub fn is_final(&self) -> bool {
         self.wanted > self.max
     }
 }
 
 impl ByteBudget {
-    /// A budget of `max` bytes. `limit` is the configuration key that sets it; errors name it.
+    /// Creates a budget of `max` bytes. `limit` is the configuration key that sets it, which errors report.
     pub fn new(limit: &'static str, max: u64) -> Arc<Self> {
         Arc::new(Self { limit, max: AtomicU64::new(max), used: AtomicU64::new(0), parent: None })
     }
 
-    /// A budget whose charges count against `self`, too.
+    /// Creates a child budget, whose charges also count against `self`.
     pub fn part(self: &Arc<Self>, limit: &'static str, max: u64) -> Arc<Self> {
         let parent = Some(Arc::clone(self));
         Arc::new(Self { limit, max: AtomicU64::new(max), used: AtomicU64::new(0), parent })
     }
 
-    /// Takes bytes until the charge is dropped.
+    /// Reserves `bytes` until the returned charge is dropped.
     ///
     /// # Errors
-    /// If this budget or one above it is full.
+    /// If this budget or an ancestor is full.
     pub fn charge(self: &Arc<Self>, bytes: u64) -> Result<Charge, OverBudget> {
         let mut charge = Charge { budget: Arc::clone(self), bytes: 0 };
         charge.grow(bytes)?;
         Ok(charge)
     }
 
-    /// Bytes that are taken now.
+    /// Returns the bytes in use.
     pub fn used(&self) -> u64 {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Bytes that may be taken.
+    /// Returns the budget's size in bytes.
     pub fn max(&self) -> u64 {
         self.max.load(Ordering::Relaxed)
     }
 
-    /// Changes the size. What is taken already stays taken.
+    /// Changes the budget's size. Existing charges are unaffected.
     pub fn set_max(&self, max: u64) {
         self.max.store(max, Ordering::Relaxed);
     }
@@ -96,7 +96,7 @@ impl ByteBudget {
     }
 }
 
-/// Bytes that are taken from a budget, given back on drop.
+/// Bytes reserved from a budget, and released on drop.
 #[derive(Debug)]
 pub struct Charge {
     budget: Arc<ByteBudget>,
@@ -104,39 +104,39 @@ pub struct Charge {
 }
 
 impl Charge {
-    /// Takes more. After an error the charge is what it was.
+    /// Reserves `more` bytes. On error, the charge is unchanged.
     ///
     /// # Errors
-    /// If the budget or one above it is full.
+    /// If the budget or an ancestor is full.
     pub fn grow(&mut self, more: u64) -> Result<(), OverBudget> {
         self.budget.take(more)?;
         self.bytes += more;
         Ok(())
     }
 
-    /// Grows or shrinks to `bytes`. After an error it is no larger than it was.
+    /// Grows or shrinks the charge to `bytes`. On error, the charge does not grow.
     ///
     /// # Errors
-    /// If the budget or one above it is full.
+    /// If the budget or an ancestor is full.
     pub fn resize(&mut self, bytes: u64) -> Result<(), OverBudget> {
         self.shrink_to(bytes);
         self.grow(bytes - self.bytes)
     }
 
-    /// Takes over what another charge of the same budget holds.
+    /// Takes over the bytes of another charge on the same budget.
     pub fn absorb(&mut self, mut other: Self) {
         debug_assert!(Arc::ptr_eq(&self.budget, &other.budget), "charges of two budgets");
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
-    /// Gives back all but `bytes`; never takes more.
+    /// Releases all but `bytes`. Never grows the charge.
     pub fn shrink_to(&mut self, bytes: u64) {
         let less = self.bytes.saturating_sub(bytes);
         self.budget.give_back(less);
         self.bytes -= less;
     }
 
-    /// Bytes that it holds.
+    /// Returns the bytes that the charge holds.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn charges_count_against_every_budget_above_and_come_back() {
+    fn charges_count_against_all_ancestors() {
         let all = ByteBudget::new("limits.all", 100);
         let (one, other) = (all.part("limits.each", 80), all.part("limits.each", 80));
         let mut first = one.charge(70).expect("room");

@@ -5,7 +5,7 @@ use multiversion::multiversion;
 use quipu_spec::block::Column;
 use quipu_spec::job::ColumnType;
 
-/// Makes the column one of this type; its values are overwritten.
+/// Makes `column` a column of type `ty`, for a caller that then overwrites its values.
 pub fn become_type(column: &mut Column, ty: ColumnType) {
     match (&column, ty) {
         (Column::Int(_), ColumnType::Int)
@@ -19,7 +19,7 @@ pub fn become_type(column: &mut Column, ty: ColumnType) {
     }
 }
 
-/// Makes every NaN the one that results have.
+/// Replaces every NaN with the canonical NaN.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512cd+avx512dq+avx512vl", "x86_64+avx2"))]
 pub fn make_canonical(values: &mut [u64]) {
     // NaNs are rare. The check only reads, so the common case writes nothing.
@@ -54,7 +54,7 @@ pub fn offsets_of(flags: &[bool], offsets: &mut Vec<u32>) {
     last[..rest.len()].copy_from_slice(rest);
     let (mut count, mut first) = (0_usize, 0_u32);
     for word in words.iter().chain([&last]).map(|word| u64::from_le_bytes(*word)) {
-        // The products collect the eight flags, as bits and as a sum, in the top byte.
+        // The multiplications collect the eight flags in the top byte, first as bits and then as a count.
         let positions = &POSITIONS[(word.wrapping_mul(0x0102_0408_1020_4080) >> 56) as usize];
         offsets[count..][..8].copy_from_slice(&positions.map(|position| first.wrapping_add(position)));
         count = count.wrapping_add((word.wrapping_mul(0x0101_0101_0101_0101) >> 56) as usize);
@@ -77,7 +77,7 @@ pub fn bounds(values: &[i64]) -> (i64, i64) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_nan_in_any_position_becomes_canonical() {
+    fn nan_at_any_position_becomes_canonical() {
         for (len, position) in (0..40).flat_map(|len| (0..len).map(move |position| (len, position))) {
             let with = |nan: u64| Vec::from_iter((0..len).map(|row| if row == position { nan } else { row }));
             let mut values = with(u64::MAX);
@@ -88,7 +88,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn offsets_are_those_of_set_flags(flags: Vec<bool>) {
+        fn offsets_match_set_flags(flags: Vec<bool>) {
             let mut offsets = vec![7; 3];
             super::offsets_of(&flags, &mut offsets);
             assert_eq!(offsets, (0..).zip(&flags).filter(|(_, flag)| **flag).map(|(row, _)| row).collect::<Vec<u32>>());

@@ -4,7 +4,7 @@ use crate::{decimal, math};
 use quipu_spec::job::Scalar;
 use std::cmp::Ordering;
 
-/// How two numbers compare.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Comparison {
     /// `==`
@@ -22,7 +22,7 @@ pub enum Comparison {
 }
 
 impl Comparison {
-    /// Whether two numbers of this order compare so; `None` is that of a NaN with anything.
+    /// Returns whether the comparison holds for operands in this `order`. `None` means that one of them is NaN.
     pub fn holds(self, order: Option<Ordering>) -> bool {
         match self {
             Self::Equal => order == Some(Ordering::Equal),
@@ -34,7 +34,7 @@ impl Comparison {
         }
     }
 
-    /// The same comparison with its operands exchanged.
+    /// Returns the equivalent comparison for swapped operands.
     pub fn exchanged(self) -> Self {
         match self {
             Self::Equal | Self::NotEqual => self,
@@ -46,7 +46,7 @@ impl Comparison {
     }
 }
 
-/// The order of two values; none with a null or NaN.
+/// Compares two values. Returns `None` for a null, a NaN or incomparable types.
 pub fn order(first: &Scalar, second: &Scalar) -> Option<Ordering> {
     use Scalar::{Boolean, Date, Decimal, Float, Int, String, Timestamp};
     match (first, second) {
@@ -57,7 +57,7 @@ pub fn order(first: &Scalar, second: &Scalar) -> Option<Ordering> {
         (Int(a), Float(b)) => math::order(*a, *b),
         (Decimal(a), Decimal(b)) => Some(decimal::order(*a, *b)),
         (Decimal(a), Int(b)) => Some(decimal::order(*a, (*b).into())),
-        // A bound of 0.1 that was read as a float is meant to be the decimal 0.1.
+        // A bound of 0.1 that was parsed as a float is meant as the decimal 0.1.
         (Decimal(a), Float(b)) => decimal::to_float(*a).partial_cmp(b),
         (Float(_), Int(_)) | (Int(_) | Float(_), Decimal(_)) => order(second, first).map(Ordering::reverse),
         _ => None,

@@ -7,9 +7,9 @@ use std::time::Instant;
 /// Why a run must stop before its last row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interrupted {
-    /// The caller cancelled it.
+    /// The caller cancelled the run.
     Cancelled,
-    /// Its deadline has passed.
+    /// The run's deadline has passed.
     DeadlinePassed,
 }
 
@@ -24,23 +24,23 @@ pub struct RunControl {
 }
 
 impl RunControl {
-    /// A run that must have ended by `deadline`.
+    /// Creates the control of a run that must end by `deadline`.
     pub fn new(deadline: Option<Instant>) -> Self {
         Self { deadline, ..Self::default() }
     }
 
-    /// The same run for a namespace, whose modules in WebAssembly are compiled beside those of others.
+    /// Sets the run's namespace, whose WebAssembly modules are compiled alongside those of other namespaces.
     #[must_use]
     pub fn of_namespace(self, namespace: Namespace) -> Self {
         Self { namespace: Some(namespace), ..self }
     }
 
-    /// The name of its namespace; empty without one.
+    /// Returns the name of the run's namespace, or an empty string if it has none.
     pub fn owner(&self) -> &str {
         self.namespace.as_ref().map_or("", Namespace::as_str)
     }
 
-    /// A run whose output has every row that failed, each with its plain message.
+    /// Creates the control of a run whose output lists every failed row with its message.
     pub fn keeping_errors() -> Self {
         Self { keeps_errors: true, ..Self::default() }
     }
@@ -56,12 +56,12 @@ impl RunControl {
         self.keeps_errors
     }
 
-    /// When it must have ended.
+    /// Returns the time by which the run must end.
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// Fails when the run is to end.
+    /// Fails if the run was cancelled or its deadline has passed.
     pub fn check(&self) -> Result<(), Interrupted> {
         if self.is_cancelled() {
             return Err(Interrupted::Cancelled);
@@ -77,22 +77,22 @@ impl RunControl {
         self.cancelled.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it was asked to stop.
+    /// Returns whether the run was cancelled.
     pub fn is_cancelled(&self) -> bool {
         self.cancelled.load(Ordering::Relaxed)
     }
 
-    /// Rows done so far.
+    /// Returns the rows done so far.
     pub fn rows_done(&self) -> u64 {
         self.rows_done.load(Ordering::Relaxed)
     }
 
-    /// Resets the progress when a run starts, also for its second try.
+    /// Resets the progress when a run starts or restarts.
     pub fn begin(&self) {
         self.rows_done.store(0, Ordering::Relaxed);
     }
 
-    /// Notes rows as done.
+    /// Adds `rows` to the progress.
     pub fn add_rows(&self, rows: u64) {
         self.rows_done.fetch_add(rows, Ordering::Relaxed);
     }

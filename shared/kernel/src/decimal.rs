@@ -1,17 +1,17 @@
-//! The one definition of what decimals give: every digit of the result, or no result.
+//! The single definition of decimal arithmetic. An operation keeps every digit of its result, or fails.
 
 use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
 use std::cmp::Ordering;
 
 pub use arrow_buffer::i256;
 
-/// Digits that every decimal number keeps as a float: what has more may be the trace of a computation.
+/// Any decimal number with digits below this bound survives conversion to a float. More digits may be rounding noise.
 const FLOAT_DIGITS: i64 = 10_i64.pow(f64::DIGITS);
-/// Whole numbers up to here are floats without loss.
+/// Integers up to this value are exact as floats.
 const EXACT_WHOLE: i128 = 1 << f64::MANTISSA_DIGITS;
-/// Largest power of ten that is a float without loss, and so is each below.
+/// Powers of ten up to this exponent are exact as floats.
 const EXACT_SCALE_MAX: u8 = 22;
-/// Powers of ten that 256 bits hold.
+/// The exponent of the largest power of ten that fits in 256 bits.
 const WIDE_DIGITS_MAX: u32 = 76;
 
 /// The rule for digits that are dropped.
@@ -23,14 +23,14 @@ pub enum Rounding {
     HalfEven,
     /// Towards 0.
     Down,
-    /// To the greatest not above.
+    /// Towards negative infinity.
     Floor,
-    /// To the least not below.
+    /// Towards positive infinity.
     Ceil,
 }
 
 impl Rounding {
-    /// Whether the magnitude of a whole part grows by 1, given how twice the rest compares with the divisor.
+    /// Returns whether to increment the quotient's magnitude. `half` compares twice the remainder with the divisor.
     fn goes_up(self, is_odd: bool, is_negative: bool, has_rest: bool, half: impl FnOnce() -> Ordering) -> bool {
         match self {
             _ if !has_rest => false,
@@ -49,35 +49,35 @@ impl Rounding {
 /// Functions of one decimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DecimalFunction {
-    /// With the other sign.
+    /// Negation.
     Negate,
-    /// Without its sign.
+    /// The absolute value.
     Abs,
-    /// With so many decimal places; of fewer than 0, so many digits before the point are 0.
+    /// Rounds to this many decimal places. A negative count rounds to tens, hundreds and so on.
     Round(i8, Rounding),
 }
 
 /// Functions of two decimals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DecimalPair {
-    /// With the places of the operand that has more.
+    /// The sum, with the larger scale of the operands.
     Add,
-    /// With the places of the operand that has more.
+    /// The difference, with the larger scale of the operands.
     Subtract,
-    /// With the places of both.
+    /// The product, with the sum of both scales.
     Multiply,
-    /// With the places of the operand that has more.
+    /// The minimum, with the larger scale of the operands.
     Min,
-    /// With the places of the operand that has more.
+    /// The maximum, with the larger scale of the operands.
     Max,
-    /// With so many places.
+    /// The quotient, rounded to this many decimal places.
     Divide(u8, Rounding),
-    /// The rest of a division towards 0, with the places of the operand that has more.
+    /// The remainder of a truncating division, with the larger scale of the operands.
     Remainder,
 }
 
 impl DecimalFunction {
-    /// Its value; none where that needs more than 38 digits.
+    /// Applies the function. Returns `None` if the result needs more than 38 digits.
     #[inline]
     pub fn of(self, a: Decimal) -> Option<Decimal> {
         match self {
@@ -89,7 +89,7 @@ impl DecimalFunction {
 }
 
 impl DecimalPair {
-    /// Its value; none where that needs more than 38 digits, and for a divisor of 0.
+    /// Applies the function. Returns `None` if the result needs more than 38 digits, or the divisor is 0.
     #[inline]
     pub fn of(self, a: Decimal, b: Decimal) -> Option<Decimal> {
         match self {
@@ -101,7 +101,7 @@ impl DecimalPair {
             Self::Divide(places, rounding) => divide(a, b, places, rounding),
             Self::Remainder => {
                 let scale = a.scale().max(b.scale());
-                // Of what has more digits than the divisor, the rest is looked for among 256 bits.
+                // An operand may overflow 128 bits at the common scale, so compute in 256 bits.
                 let wide = |x: Decimal| widened(x.units(), u32::from(scale - x.scale()));
                 Decimal::new(wide(a)?.checked_rem(wide(b)?)?.to_i128()?, scale)
             }
@@ -113,18 +113,18 @@ fn power(places: u8) -> i128 {
     POWERS_OF_TEN[usize::from(places)]
 }
 
-/// The units with so many zeros behind them.
+/// Returns `units * 10^places`, or `None` on overflow.
 #[inline]
 fn scaled(units: i128, places: u8) -> Option<i128> {
     let power = power(places);
-    // Mostly both are short, and one product of the processor does.
+    // Both factors usually fit in 64 bits, and then one multiply instruction suffices.
     match (i64::try_from(units), i64::try_from(power)) {
         (Ok(units), Ok(power)) => Some(i128::from(units) * i128::from(power)),
         _ => units.checked_mul(power),
     }
 }
 
-/// The number with so many decimal places, of which it has no more.
+/// Converts `a` to `scale`, which must be at least its own.
 fn rescale(a: Decimal, scale: u8) -> Option<Decimal> {
     if a.scale() == scale {
         return Some(a);
@@ -132,7 +132,7 @@ fn rescale(a: Decimal, scale: u8) -> Option<Decimal> {
     Decimal::new(scaled(a.units(), scale - a.scale())?, scale)
 }
 
-/// The number with exactly so many decimal places; none where that would drop a digit that counts.
+/// Converts `a` to exactly `scale` decimal places. Returns `None` if that would drop a nonzero digit or overflow.
 pub fn with_places(a: Decimal, scale: u8) -> Option<Decimal> {
     if scale >= a.scale() {
         return rescale(a, scale);
@@ -151,7 +151,7 @@ fn add(a: Decimal, b: Decimal) -> Option<Decimal> {
     Decimal::new(units, fine.scale())
 }
 
-/// `coarse * power + fine`, where the product needs more digits than there are: the sum may not.
+/// Computes `coarse * power + fine` when the product overflows, since the sum may still fit.
 #[cold]
 fn sum_in_parts(coarse: i128, fine: i128, power: i128) -> Option<i128> {
     let (mut whole, mut rest) = (coarse + fine / power, fine % power);
@@ -172,7 +172,7 @@ fn multiply(a: Decimal, b: Decimal) -> Option<Decimal> {
     Decimal::new(units, a.scale() + b.scale())
 }
 
-/// How two decimals compare, by their values.
+/// Compares two decimals by value.
 #[inline]
 pub fn order(a: Decimal, b: Decimal) -> Ordering {
     match a.scale().cmp(&b.scale()) {
@@ -180,7 +180,7 @@ pub fn order(a: Decimal, b: Decimal) -> Ordering {
         Ordering::Greater => order(b, a).reverse(),
         Ordering::Less => match scaled(a.units(), b.scale() - a.scale()) {
             Some(units) => units.cmp(&b.units()),
-            // Beyond all decimals of that scale.
+            // `a` overflowed, so its magnitude exceeds that of every decimal at `b`'s scale.
             None => a.units().cmp(&0),
         },
     }
@@ -195,7 +195,7 @@ fn round(a: Decimal, places: i8, rounding: Rounding) -> Option<Decimal> {
     let dropped = u8::try_from(dropped).unwrap_or(u8::MAX);
     let is_negative = a.units() < 0;
     let size = a.units().unsigned_abs();
-    // Of 39 digits and more not half a unit is there.
+    // When 39 or more digits are dropped, the value is below half a unit.
     let (whole, rest, unit) = match POWERS_OF_TEN.get(usize::from(dropped)) {
         Some(unit) => (size / unit.unsigned_abs(), size % unit.unsigned_abs(), unit.unsigned_abs()),
         None => (0, size, u128::MAX),
@@ -207,7 +207,7 @@ fn round(a: Decimal, places: i8, rounding: Rounding) -> Option<Decimal> {
     Decimal::new(if is_negative { -size } else { size }, scale)
 }
 
-/// A number and so many zeros, if those fit 256 bits.
+/// Returns `units * 10^zeros`, if that fits in 256 bits.
 fn widened(units: i128, zeros: u32) -> Option<i256> {
     let power = |zeros: u32| i256::from_i128(POWERS_OF_TEN[zeros as usize]);
     let half = zeros.min(DIGITS_MAX.into());
@@ -244,7 +244,8 @@ fn divide(a: Decimal, b: Decimal, places: u8, rounding: Rounding) -> Option<Deci
     Decimal::new(if is_negative { -size } else { size }, places)
 }
 
-/// The shortest decimal number that is read as this float, as digits and a power of ten; none for NaN and infinities.
+/// Returns the shortest decimal number that parses as `x`, as digits and a power of ten, or `None` if `x` is not
+/// finite.
 pub fn shortest(x: f64) -> Option<(i64, i32)> {
     if !x.is_finite() {
         return None;
@@ -272,8 +273,8 @@ pub fn shortest(x: f64) -> Option<(i64, i32)> {
     Some((if x < 0.0 { -digits } else { digits }, exponent))
 }
 
-/// The decimal that a float is written as. None beyond 38 digits, and for a float of more than 15 digits that is no whole
-/// number: those of a computation would be taken for those of an amount.
+/// Converts a float to the decimal that it prints as. Returns `None` beyond 38 digits, and for a float of more than 15
+/// digits that is not an exact integer, whose rounding noise would pass for significant digits.
 pub fn of_float(x: f64) -> Option<Decimal> {
     let (digits, exponent) = shortest(x)?;
     if digits.abs() >= FLOAT_DIGITS && (exponent < 0 || x.abs() > EXACT_WHOLE as f64) {
@@ -283,14 +284,15 @@ pub fn of_float(x: f64) -> Option<Decimal> {
     Decimal::new(i128::from(digits).checked_mul(*zeros)?, u8::try_from(-exponent.min(0)).ok()?)
 }
 
-/// Converts a float that is an operand of decimal arithmetic. One that [`of_float`] refuses for its length is rounded to 15
-/// significant digits, which removes the rounding error of `1.0 - 0.07`. None for NaN, infinities, and beyond 38 digits.
+/// Converts a float that is an operand of decimal arithmetic. A float that [`of_float`] rejects for its length is
+/// rounded to 15 significant digits, which removes the rounding error of `1.0 - 0.07`. Returns `None` for NaN, for
+/// infinities, and beyond 38 digits.
 pub fn of_rounded_float(x: f64) -> Option<Decimal> {
     let fraction_digits = f64::DIGITS as usize - 1;
     of_float(x).or_else(|| of_float(format!("{x:.fraction_digits$e}").parse().ok()?))
 }
 
-/// How a decimal compares with the shortest decimal number that is read as a float; none for NaN.
+/// Compares a decimal with the shortest decimal number that parses as `x`. Returns `None` for NaN.
 pub fn order_float(a: Decimal, x: f64) -> Option<Ordering> {
     let Some((digits, exponent)) = shortest(x) else {
         return 0.0.partial_cmp(&x);
@@ -301,7 +303,7 @@ pub fn order_float(a: Decimal, x: f64) -> Option<Ordering> {
         return Some(signs);
     }
     let (size, other) = (units.unsigned_abs(), digits.unsigned_abs());
-    // The places of the first digits, and if those are the same, the digits from there on.
+    // Compare the positions of the leading digits, and then the digits themselves.
     let first = |size: u128, exponent: i32| size.ilog10() as i32 + exponent;
     let by_place = first(size, -i32::from(a.scale())).cmp(&first(other, exponent));
     let level = |size: u128, other: u128| size * 10_u128.pow(other.ilog10().saturating_sub(size.ilog10()));
@@ -309,17 +311,17 @@ pub fn order_float(a: Decimal, x: f64) -> Option<Ordering> {
     Some(if units < 0 { order.reverse() } else { order })
 }
 
-/// The nearest float.
+/// Returns the nearest float.
 #[inline]
 pub fn to_float(a: Decimal) -> f64 {
     nearest_float(a.units(), a.scale())
 }
 
-/// `units / 10^scale` as the nearest float.
+/// Returns the float nearest to `units / 10^scale`.
 #[inline]
 pub fn nearest_float(units: i128, scale: u8) -> f64 {
-    // Both operands are exact, so that the one rounding is the right one; elsewhere the standard library's parser rounds
-    // right.
+    // With two exact operands, the division is correctly rounded. Otherwise the standard library's parser rounds
+    // correctly.
     if units.unsigned_abs() <= EXACT_WHOLE.unsigned_abs() && scale <= EXACT_SCALE_MAX {
         return units as i64 as f64 / crate::math::FLOAT_POWERS_OF_TEN[usize::from(scale)];
     }
@@ -331,12 +333,12 @@ fn parsed_float(units: i128, scale: u8) -> f64 {
     format!("{units}e-{scale}").parse().unwrap_or(f64::NAN)
 }
 
-/// The whole part, if 64 bits hold it.
+/// Returns the integer part, if it fits in 64 bits.
 pub fn to_int(a: Decimal) -> Option<i64> {
     i64::try_from(a.units() / power(a.scale())).ok()
 }
 
-/// `total / 10^scale / count` as the nearest float; none of a count of 0.
+/// Returns the float nearest to `total / 10^scale / count`, or `None` if `count` is 0.
 pub fn mean(total: i256, scale: u8, count: u64) -> Option<f64> {
     if count == 0 {
         return None;
@@ -350,7 +352,7 @@ pub fn mean(total: i256, scale: u8, count: u64) -> Option<f64> {
     }
     let (mut rest, count, mut digits) = (total.wrapping_abs(), i256::from(i128::from(count)), String::new());
     let mut places = i32::from(scale);
-    // Digit by digit: more than any float needs, and one for what is left over.
+    // Long division yields more digits than any float needs, plus a sticky digit for the remainder.
     let whole = rest.checked_div(count)?;
     rest = rest.checked_rem(count)?;
     digits.push_str(&whole.to_string());

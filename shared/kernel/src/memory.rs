@@ -1,21 +1,21 @@
 //! The memory that the runs of one process share.
 //!
-//! A run charges bytes before it allocates them: decoded pages, indexes of lookups, texts of a block, rendered rows. If
-//! other runs have taken the budget, it starts again when they have ended, and runs alone. If it does not fit even then, its
-//! job fails.
+//! A run charges bytes before it allocates them: decoded pages, indexes of lookups, a block's strings, rendered rows.
+//! If other runs have taken the budget, it restarts alone after they have ended. If it does not fit even then, its job
+//! fails.
 
 use crate::budget::{ByteBudget, Charge, OverBudget};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::{Duration, Instant};
 
-/// How long a run that is alone waits until the master has fetched the outputs of earlier runs.
+/// How long an exclusive run waits for the master to fetch the outputs of earlier runs.
 const OUTPUTS_PATIENCE: Duration = Duration::from_secs(20);
-/// Time between two checks of them.
+/// The polling interval of that wait.
 const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
 
-/// What stays charged between runs, for as long as nobody else needs the memory.
+/// A cache whose memory stays charged between runs, until a run needs it.
 pub trait KeptMemory: std::fmt::Debug + Send + Sync {
-    /// Gives back what no run uses.
+    /// Releases the memory that no run is using.
     fn release(&self);
 }
 
@@ -23,27 +23,27 @@ pub trait KeptMemory: std::fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub struct RunMemory {
     budget: Arc<ByteBudget>,
-    /// Each run holds it for reading. A run that needs the whole budget holds it for writing.
+    /// Each run holds this lock for reading. A run that needs the whole budget holds it for writing.
     runs: RwLock<()>,
     /// Caches that are emptied when the budget is full.
     kept: Mutex<Vec<Weak<dyn KeptMemory>>>,
 }
 
 impl RunMemory {
-    /// Runs that share this budget.
+    /// Creates the shared memory of the runs that charge `budget`.
     pub fn new(budget: Arc<ByteBudget>) -> Arc<Self> {
         Arc::new(Self { budget, runs: RwLock::default(), kept: Mutex::default() })
     }
 
-    /// The budget.
+    /// Returns the budget.
     pub fn budget(&self) -> &Arc<ByteBudget> {
         &self.budget
     }
 
-    /// Takes bytes until the charge is dropped.
+    /// Reserves `bytes` until the returned charge is dropped.
     ///
     /// # Errors
-    /// If there is no room even after the caches are emptied.
+    /// If the budget is full even after the caches are emptied.
     pub fn charge(&self, bytes: u64) -> Result<Charge, OverBudget> {
         self.budget.charge(bytes).or_else(|_| {
             self.drop_kept();
@@ -51,7 +51,7 @@ impl RunMemory {
         })
     }
 
-    /// Takes more bytes with an existing charge.
+    /// Grows an existing charge by `more` bytes.
     ///
     /// # Errors
     /// As [`Self::charge`].
@@ -92,8 +92,8 @@ impl RunMemory {
         self.runs.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a run that has the budget for itself: waits until the others have ended, and then until their outputs are
-    /// fetched, unless `is_over`. Returns false beside the lock if outputs still take a part of the budget.
+    /// Begins a run that has the budget to itself. Waits for the other runs to end, and then for their outputs to be
+    /// fetched, unless `is_over`. Returns the lock, and false if outputs still hold part of the budget.
     pub fn enter_alone(&self, is_over: impl Fn() -> bool) -> (RwLockWriteGuard<'_, ()>, bool) {
         let alone = self.runs.write().unwrap_or_else(PoisonError::into_inner);
         self.drop_kept();
@@ -113,7 +113,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     #[test]
-    fn run_alone_waits_for_others_and_for_outputs_on_their_way() {
+    fn exclusive_run_waits_for_whole_budget() {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
         let output = memory.charge(60).expect("room");
         let entered = Barrier::new(2);
@@ -122,7 +122,7 @@ mod tests {
                 let beside = memory.enter();
                 entered.wait();
                 drop(beside);
-                // The other has entered when nobody else can.
+                // Once no reader can enter, the exclusive run has requested the lock.
                 let deadline = Instant::now() + Duration::from_secs(30);
                 while memory.runs.try_read().is_ok() {
                     assert!(Instant::now() < deadline, "nobody enters");
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn charge_is_resized_within_the_budget() {
+    fn charge_resizes_within_budget() {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
         let mut charge = memory.charge(40).expect("room");
         memory.resize(&mut charge, 90).expect("room");

@@ -10,7 +10,7 @@ pub const LINE_BYTES: usize = 64;
 pub fn prefetch_line(_address: usize) {
     #[cfg(target_arch = "x86_64")]
     #[allow(unsafe_code, reason = "an instruction without an effect that a program could see")]
-    // SAFETY: it needs SSE, which every x86-64 has, and faults at no address.
+    // SAFETY: the instruction needs SSE, which every x86-64 has, and never faults, whatever the address.
     unsafe {
         std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(std::ptr::without_provenance(_address));
     }
@@ -33,7 +33,7 @@ impl BlockPrefetcher {
         self.bytes_per_row = size_of::<u64>().div_ceil(kernels.max(1));
     }
 
-    /// Loads the share of `rows` rows of one kernel.
+    /// Prefetches one kernel's share of `rows` rows.
     #[inline(always)]
     pub(crate) fn advance(&mut self, rows: usize) {
         for column in &mut self.columns {
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kernels_share_the_next_block_and_stop_at_its_end() {
+    fn kernels_share_prefetch_of_next_block() {
         let (block, mut prefetcher) = ([0; 8_000], BlockPrefetcher::default());
         prefetcher.start([&block[..], &block[..80]].into_iter(), 2);
         for left in [[4_000, 0], [0, 0], [0, 0]] {

@@ -3,19 +3,19 @@
 /// Longest name that a formula may use for a column (a formula has 8 KiB in all).
 pub const VARIABLE_BYTES_MAX: usize = 256;
 
-/// Whether a formula can have the character in an identifier: evalexpr takes for one whatever is no blank, quote or
-/// operator. Control characters, which it would take too, only make names that look alike.
+/// Returns whether a character may appear in an identifier. evalexpr accepts anything but whitespace, quotes and
+/// operators. Control characters are excluded too, since they only make names that look alike.
 pub fn is_name_char(c: char) -> bool {
     !(c.is_whitespace() || c.is_control() || "+-*/%^(),;=!><&|\"".contains(c))
 }
 
-/// Whether a formula reads the text as a literal: a boolean, `null`, or what Rust takes for a number.
+/// Returns whether a formula reads the text as a literal: a boolean, `null`, or anything that Rust parses as a number.
 pub fn is_literal(text: &str) -> bool {
     text.parse::<bool>().is_ok() || text.parse::<f64>().is_ok() || text == "null"
 }
 
-/// Whether a formula can name a column so. What begins with a digit or a point is never taken, as `5e` would be a
-/// number in `5e-3`.
+/// Returns whether a formula can use the text as a column name. A leading digit or point is never allowed, since `5e`
+/// would be part of a number in `5e-3`.
 pub fn is_identifier(text: &str) -> bool {
     text.len() <= VARIABLE_BYTES_MAX
         && !text.starts_with(|c: char| c.is_ascii_digit() || c == '.')
@@ -24,7 +24,7 @@ pub fn is_identifier(text: &str) -> bool {
         && !is_literal(text)
 }
 
-/// Returns `name` in backticks, as a formula can write any name.
+/// Returns `name` in backticks, which lets a formula use any name.
 pub fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }

@@ -2,7 +2,7 @@
 
 use memchr::memmem::Finder;
 
-/// The first `count` characters.
+/// Returns the first `count` characters.
 #[inline]
 pub fn left(text: &str, count: usize) -> &str {
     match text.get(..count) {
@@ -11,14 +11,15 @@ pub fn left(text: &str, count: usize) -> &str {
     }
 }
 
-/// The last `count` characters.
+/// Returns the last `count` characters.
 #[inline]
 pub fn right(text: &str, count: usize) -> &str {
     let Some(before) = count.checked_sub(1) else { return "" };
     &text[text.char_indices().rev().nth(before).map_or(0, |(at, _)| at)..]
 }
 
-/// A part of a split string, counted from 1 or backwards from -1; empty if there are fewer. `None` for part 0.
+/// Returns one part of a split string, counted from 1 or backwards from -1, or an empty string if there are too few.
+/// Returns `None` for part 0.
 pub fn part<'t>(text: &'t str, separator: &str, number: i64) -> Option<&'t str> {
     let steps = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX).checked_sub(1)?;
     let mut characters = separator.chars();
@@ -75,7 +76,7 @@ impl LikePattern {
         Self(LikeForm::Literals { prefix, inner, suffix })
     }
 
-    /// Whether the whole text matches.
+    /// Returns whether the whole text matches.
     #[inline]
     pub fn matches(&self, text: &str) -> bool {
         match &self.0 {
@@ -94,7 +95,7 @@ impl LikePattern {
         }
     }
 
-    /// A searcher for the longest literal between two `%`. A text without that literal does not match.
+    /// Returns a searcher for the longest literal between two `%`. A text without that literal cannot match.
     pub fn required(&self) -> Option<&Finder<'static>> {
         let LikeForm::Literals { inner, .. } = &self.0 else { return None };
         inner.iter().max_by_key(|finder| finder.needle().len()).filter(|finder| !finder.needle().is_empty())

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_up_to_the_maximum() {
+    fn delay_doubles_up_to_maximum() {
         let delays = [0, 1, 2, 3, 4, 5].map(|doublings| BACKOFF.delay(doublings).as_millis());
         assert_eq!(delays, [100, 200, 400, 800, 1000, 1000]);
     }
@@ -63,17 +63,17 @@ mod tests {
     }
 
     #[test]
-    fn maximum_bounds_the_first_delay() {
+    fn maximum_bounds_first_delay() {
         assert_eq!(Backoff::new(Duration::from_secs(9), Duration::from_secs(1)).delay(0), Duration::from_secs(1));
     }
 
     #[test]
-    fn upper_half_stays_within_the_maximum() {
+    fn upper_half_stays_within_maximum() {
         assert_eq!(jittered_ms(9, Jitter::UpperHalf, [0.0, 0.5, 1.0]), [500, 750, 1000]);
     }
 
     #[test]
-    fn centred_jitter_keeps_the_mean() {
+    fn centred_jitter_keeps_mean() {
         assert_eq!(jittered_ms(1, Jitter::Centred, [0.0, 0.5, 1.0]), [100, 200, 300]);
     }
 

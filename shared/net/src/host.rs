@@ -33,11 +33,11 @@ pub fn measure_load() -> HostLoad {
     }
 }
 
-/// The host's processors, to which its load average belongs: a container may have fewer.
+/// The number of the host's CPUs, which its load average refers to. A container may have fewer.
 static HOST_CORES: LazyLock<usize> =
     LazyLock::new(|| procfs_core::CpuInfo::from_file("/proc/cpuinfo").map_or(1, |info| info.num_cores()).max(1));
 
-/// Bytes of memory that this process can have: the host's, or what its control groups allow. It is read once.
+/// Returns the process's memory limit in bytes: the lower of the host's memory and its cgroup limits. It is read once.
 pub fn memory_bytes_max() -> Option<u64> {
     static BYTES: LazyLock<Option<u64>> = LazyLock::new(|| {
         let host = host_memory().map(|memory| memory.mem_total);
@@ -50,7 +50,7 @@ fn host_memory() -> Option<procfs_core::Meminfo> {
     procfs_core::Meminfo::from_file("/proc/meminfo").ok()
 }
 
-/// The kernel's files have no size, so `fs::read_to_string` would read them in many small steps.
+/// Reads a kernel file. Such files report no size, so `fs::read_to_string` would use many small reads.
 fn read_text(path: &Path) -> Option<String> {
     let mut text = String::with_capacity(8192);
     File::open(path).ok()?.read_to_string(&mut text).ok().map(|_| text)
@@ -66,11 +66,11 @@ fn group_memory(groups: Option<&ControlGroups>) -> GroupMemory {
 }
 
 fn percent(share: f32) -> u8 {
-    // Saturates, and NaN is 0.
+    // The cast saturates, and maps NaN to 0.
     share.clamp(0.0, 100.0) as u8
 }
 
-/// The part of all runnable tasks that has no processor, by the load average.
+/// Estimates the percentage of runnable tasks that wait for a CPU, from the load average.
 fn waiting_percent(load: f32, cores: usize) -> u8 {
     if load > 0.0 { percent(100.0 * (1.0 - cores as f32 / load)) } else { 0 }
 }
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_host_has_memory_to_give() {
+    fn measured_host_load_is_plausible() {
         let host = measure_load();
         assert!(host.memory_available_bytes.is_some_and(|bytes| bytes > 1 << 20), "{host:?}");
         assert!(memory_bytes_max() > host.memory_available_bytes, "{host:?}");
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn load_average_counts_what_has_no_processor() {
+    fn load_average_gives_waiting_share() {
         let waiting = |load| waiting_percent(load, 4);
         assert_eq!([0.0, 3.9, 4.0, 8.0, 40.0].map(waiting), [0, 0, 0, 50, 90]);
         assert_eq!([percent(-1.0), percent(12.9), percent(250.0), percent(f32::NAN)], [0, 12, 100, 0]);

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Lets a few lines a second through.
+/// A limit on log lines per second.
 #[derive(Debug)]
 pub struct LogPace {
     lines_per_s: u32,
@@ -22,7 +22,7 @@ impl LogPace {
         Self { lines_per_s, window: Mutex::default() }
     }
 
-    /// Whether a line may be written now, and how many were left out since the last one.
+    /// Returns `None` if a line must be suppressed now, or else the number suppressed since the last line.
     pub fn pass(&self, now: Instant) -> Option<u64> {
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
         if window.begun.is_none_or(|begun| now.duration_since(begun) >= Duration::from_secs(1)) {
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_out_is_counted_by_the_next_line() {
+    fn next_line_counts_suppressed_lines() {
         let pace = LogPace::new(2);
         let now = Instant::now();
         let passed: Vec<_> = (0..2_000).filter_map(|_| pace.pass(now)).collect();

@@ -1,5 +1,5 @@
-//! The addresses behind the names of other nodes. Each name is resolved by itself: a name server may take many seconds to give
-//! up on a machine that is gone, and the others must be found meanwhile.
+//! Resolves the host names of other nodes. Each name is resolved independently, because a name server may take many
+//! seconds to fail for a machine that is gone, and the others must be found meanwhile.
 
 use crate::tasks;
 use futures_util::future::join_all;
@@ -14,8 +14,9 @@ use tokio::time::{Instant, sleep};
 /// The interval at which a name is resolved after a failure, and while there is no leader.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The addresses of these `HOST:PORT`, resolved again each `period` while they are watched. Earlier addresses stay while a
-/// name can't be resolved. While `is_urgent`, names are resolved every second, and watchers are woken each time.
+/// Watches the addresses of these `HOST:PORT` names, and resolves them again each `period`. A name that fails to
+/// resolve keeps its earlier addresses. While `is_urgent`, names are resolved every second, and watchers are woken each
+/// time.
 pub fn watch_addresses(
     names: Vec<String>,
     period: Duration,
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn moved_name_is_found_within_a_second_without_a_leader() {
+    async fn urgent_names_are_resolved_every_second() {
         for (is_urgent, expected_s) in [(true, 1), (false, 60)] {
             let begun = Instant::now();
             let look_up =
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_name_without_an_answer_keeps_no_other_one_waiting() {
+    async fn slow_name_does_not_delay_others() {
         let address = SocketAddr::from(([10, 0, 0, 1], 7400));
         let look_up = move |name: String| async move {
             match name.as_str() {

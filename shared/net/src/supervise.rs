@@ -1,8 +1,8 @@
 //! One-for-one supervision with a restart intensity.
 //!
-//! `ractor` reports the events; this actor has the policy: a child that ends is started again by its own function,
-//! unless more than [`RestartIntensity::restarts_max`] children ended within its window. Then the supervisor fails too,
-//! and its own supervisor decides. Children start in order and stop in reverse.
+//! `ractor` reports the events, and this actor applies the policy: a child that ends is restarted by its start
+//! function, unless more than [`RestartIntensity::restarts_max`] children ended within the window. Then the supervisor
+//! fails too, and its own supervisor decides. Children start in order and stop in reverse.
 
 use futures_util::future::BoxFuture;
 use ractor::{
@@ -29,16 +29,17 @@ impl ChildSpec {
     }
 }
 
-/// A higher rate of restarts is no longer an accident.
+/// The highest rate of restarts that a supervisor tolerates.
 #[derive(Clone, Copy, Debug)]
 pub struct RestartIntensity {
-    /// With more than these within the window, the supervisor gives up.
+    /// Maximum restarts within the window. The supervisor gives up after one more.
     pub restarts_max: usize,
     pub window: Duration,
 }
 
 impl Default for RestartIntensity {
-    /// 20 in 10 s: a poison shard may kill an executor four times before it is given up, on every slot of a host.
+    /// Allows 20 restarts in 10 s: a poison shard may kill an executor four times before it is abandoned, on every slot
+    /// of a host.
     fn default() -> Self {
         Self { restarts_max: 20, window: Duration::from_secs(10) }
     }
@@ -55,7 +56,7 @@ impl RestartLog {
         Self { intensity, at: VecDeque::new() }
     }
 
-    /// Notes a restart; false if the intensity is exceeded.
+    /// Records a restart. Returns false if the intensity is exceeded.
     fn admit(&mut self, now: Instant) -> bool {
         while self.at.front().is_some_and(|then| now.duration_since(*then) > self.intensity.window) {
             self.at.pop_front();
@@ -92,7 +93,8 @@ impl SupervisorState {
     }
 }
 
-/// Stops a supervisor and its children, in reverse order of their start. Waits at most `patience` for each.
+/// Stops a supervisor and its children, in reverse order of their start. Waits at most `patience` for the children, and
+/// as long again for the supervisor.
 pub async fn shut_down(supervisor: &ActorRef<SupervisorMessage>, patience: Duration) {
     // A supervisor that is gone has stopped its children already.
     let _ = ractor::call_t!(
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn restarts_outside_the_window_are_forgotten() {
+    fn restarts_outside_window_are_forgotten() {
         let mut log = RestartLog::new(RestartIntensity { restarts_max: 1, window: Duration::from_secs(10) });
         let start = Instant::now();
         assert!(log.admit(start));

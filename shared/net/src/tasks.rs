@@ -1,7 +1,7 @@
 //! Spawns tasks on Tokio's runtime.
 //!
-//! Tokio instantiates its task machinery for each type of future or closure, which is a large part of a crate's build time.
-//! These functions box their argument, so that all calls with one output type share an instance.
+//! Tokio instantiates its task machinery for each type of future or closure, which is a large part of a crate's build
+//! time. These functions box their argument, so that all calls with one output type share an instance.
 
 use futures_util::FutureExt;
 use tokio::task::JoinHandle;

@@ -1,7 +1,7 @@
 //! Tickets, by which a master lets one worker read the runs of one job from another worker.
 //!
-//! The holder of the runs gives its master a random key. A ticket is a MAC under that key, so it is valid at one holder,
-//! and only until that links to a master again.
+//! The holder of the runs gives its master a random key. A ticket is a MAC under that key, so it is valid at one
+//! holder, and only until that holder links to a master again.
 
 use crate::trust::NodeName;
 use quipu_spec::access::Namespace;
@@ -23,9 +23,9 @@ impl fmt::Debug for TicketKey {
 }
 
 impl TicketKey {
-    /// `serial` must rise with each ticket under this key.
+    /// Issues a ticket for `reader`. `serial` must rise with each ticket under this key.
     pub fn issue(&self, reader: &NodeName, namespace: &Namespace, job: JobId, serial: u64) -> RunTicket {
-        // Writing into memory has no errors.
+        // Serialising to memory cannot fail.
         let claims = postcard::to_stdvec(&(reader.as_str(), namespace, job, serial)).unwrap_or_default();
         RunTicket { namespace: namespace.clone(), job, serial, mac: blake3::keyed_hash(&self.0, &claims).into() }
     }
@@ -43,7 +43,7 @@ pub struct RunTicket {
 #[derive(Debug, Default)]
 pub struct TicketGate {
     key: Option<TicketKey>,
-    /// By serial: the connection on which each ticket was first shown.
+    /// The connection on which each ticket was first presented, by serial.
     redeemed: BTreeMap<u64, u64>,
 }
 

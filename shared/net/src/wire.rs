@@ -1,7 +1,7 @@
 //! The messages of master and worker, over the link or within a process.
 //!
-//! Commands are imperative, events past tense. Every message is a value: the receiver counts and drops bytes that do
-//! not decode, and they never end its actor.
+//! Commands are imperative, events past tense. The receiver counts and drops bytes that do not decode; they never stop
+//! its actor.
 
 mod runs;
 
@@ -28,7 +28,7 @@ use std::sync::Arc;
 pub const INLINE_BYTES_MAX: usize = 256 * 1024;
 /// Size of a pulled chunk of input or output.
 pub const CHUNK_BYTES: usize = 256 * 1024;
-/// Concurrent chunks of one transfer.
+/// Maximum concurrent chunks of one transfer.
 pub const CHUNKS_IN_FLIGHT: usize = 2;
 
 /// Carries any serde value as postcard; bytes that do not decode are an error value, not a panic.
@@ -43,7 +43,7 @@ impl<T> Wire<T> {
 
 /// Any value that can be sent over the link.
 pub trait WireMessage: Serialize + DeserializeOwned + Send + 'static {
-    /// The chunk of data that it carries, which the link sends without copying it.
+    /// Returns the message's chunk of data, which the link sends without copying.
     fn chunk_mut(&mut self) -> Option<&mut Bytes>;
 }
 
@@ -85,11 +85,11 @@ pub struct Hello {
     /// Identifies this process's start; part of its node name on the link.
     pub boot_id: uuid::Uuid,
     pub slots: u32,
-    /// Shards that it will hold at once.
+    /// The number of shards that the worker holds at once.
     pub credits: u32,
-    /// For people and placement.
+    /// The failure domain, for display and placement.
     pub zone: String,
-    /// Its share, for the weighted placement.
+    /// The worker's weight in the weighted placement.
     pub weight: u32,
     /// Version of the product.
     pub version: String,
@@ -114,7 +114,7 @@ pub enum WorkerCommand {
         /// The store of this master: leases of an older epoch of the same store may be adopted.
         store: uuid::Uuid,
     },
-    /// An attempt with a lease of an older epoch is wanted: it continues under this one.
+    /// Continue an attempt whose lease is of an older epoch, under a new lease.
     AdoptShard {
         /// The lease in [`Hello`].
         held: Lease,
@@ -157,7 +157,7 @@ pub enum WorkerCommand {
     CancelAttempt {
         lease: Lease,
     },
-    /// The completion is recorded (or not wanted): drop its output.
+    /// The completion is recorded or not needed: drop its output.
     AcknowledgeShard {
         lease: Lease,
     },
@@ -176,7 +176,7 @@ pub enum WorkerCommand {
     },
     /// Accept no leases, finish, leave. Also the answer to [`WorkerEvent::DrainStarted`].
     DrainWorker,
-    /// Follows [`Self::OpenJob`] where the job's rows are read once more: each shard begins with this partial.
+    /// Follows [`Self::OpenJob`] if the job makes another pass over its rows. Each shard begins with this partial.
     BeginPass {
         job: JobId,
         start: Bytes,
@@ -187,7 +187,8 @@ pub enum WorkerCommand {
         offset: u64,
         bytes: Bytes,
     },
-    /// Follows [`Self::OpenJob`] where the job's rows go to a store. Files that are only compared are made, but not written.
+    /// Follows [`Self::OpenJob`] if workers write the job's rows to storage. With `only_compares`, files are encoded
+    /// but not written.
     WriteFiles {
         job: JobId,
         sink: Box<DatasetSink>,
@@ -247,15 +248,16 @@ pub struct OutputProof {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FileRange {
     pub path: String,
-    /// The folder that links on the way must not leave; none where master and worker are one process.
+    /// The directory that symbolic links in the path must not leave; `None` if master and worker are one process.
     pub folder: Option<String>,
-    /// Any other version of the file is refused.
+    /// The expected version of the file. Any other is refused.
     pub version: Option<FileVersion>,
     /// First byte of the first record.
     pub offset: u64,
     /// Bytes up to the end of the last record.
     pub len: u64,
-    /// The range really begins, and ends, this many records later. An index that workers built has only some offsets.
+    /// The number of records after the given start and end at which the range really begins and ends. An index that
+    /// workers built has only some offsets.
     pub records_after: [u8; 2],
 }
 
@@ -263,7 +265,7 @@ pub struct FileRange {
 pub enum WorkerEvent {
     Joined(Hello),
     ShardAccepted(Lease),
-    /// The worker has no credit for it, or drains.
+    /// The worker has no credit for the lease, or is draining.
     ShardRejected {
         lease: Lease,
         reason: String,
@@ -307,7 +309,7 @@ pub enum WorkerEvent {
     /// A shard waits for a table of its job's lookups.
     LookupWanted {
         lease: Lease,
-        /// Byte offset within all of these tables, in the order of their names.
+        /// Byte offset within the concatenation of all lookup tables, ordered by name.
         offset: u64,
     },
     /// Asks a follower for the leader's address.
@@ -337,7 +339,7 @@ pub enum WorkerEvent {
 }
 
 impl WorkerEvent {
-    /// The leases that it speaks of.
+    /// Returns the leases that the event refers to.
     pub fn leases(&self) -> &[Lease] {
         match self {
             Self::ShardAccepted(lease)
@@ -367,8 +369,8 @@ pub struct ShardOutput {
     /// The tier that evaluated most of its rows.
     pub tier: EvalTier,
     pub rows: u64,
-    /// Rows at the end of the shard that are not part of the output, because it would have become too long. They get a new
-    /// shard.
+    /// Rows at the end of the shard that are not part of the output, because it would have become too long. They get a
+    /// new shard.
     pub rows_left: u64,
     pub failed: u64,
     /// The first failed rows, in row order; at most [`quipu_spec::block::ERRORS_KEPT_MAX`].
@@ -377,7 +379,7 @@ pub struct ShardOutput {
     pub run_bytes: RunBytes,
 }
 
-/// The bytes of runs that a shard has read and written. They are only shown.
+/// The bytes of runs that a shard has read and written, for display only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunBytes {
     pub read: u64,
@@ -397,14 +399,14 @@ impl RunBytes {
     }
 }
 
-/// The output of a shard: rendered rows, or the postcard form of a reducer set.
+/// The output of a shard: rendered rows, or the postcard encoding of a reducer set.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Payload {
     Inline(Bytes),
     /// The worker keeps the bytes until they are acknowledged.
     Ready {
         len: u64,
-        /// BLAKE3 of them.
+        /// The BLAKE3 hash of the bytes.
         digest: [u8; 32],
     },
 }

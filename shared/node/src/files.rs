@@ -1,7 +1,7 @@
-//! Tables at paths of a file system that all nodes share: which of them may be read, and how they are opened.
+//! Tables on a file system that all nodes share: which paths may be read, and how they are opened.
 //!
-//! Tenants name the paths, and may write to the directories. So a path is looked up anew below its directory each time, and a
-//! link that leads out of it is refused by the kernel, whatever is exchanged meanwhile.
+//! Tenants choose the paths, and may write to the directories. So each open resolves the path again below its shared
+//! directory, and the kernel refuses a link that escapes it, even if entries are swapped concurrently.
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -15,27 +15,27 @@ use std::path::{Component, Path, PathBuf};
 /// Where tables may be opened by their paths.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SharedFolders {
-    /// Wherever this process may read: a cluster within a command reads with the rights of its user.
+    /// Any path that this process may read. An embedded cluster reads with its user's permissions.
     Any,
-    /// Below these.
+    /// Only paths below these directories.
     Below(Vec<PathBuf>),
 }
 
 /// Why a file can't be opened by its path.
 #[derive(Debug, thiserror::Error)]
 pub enum SharedFileError {
-    /// No folder is shared with whoever asks.
+    /// No directory is shared with the caller.
     #[error("no directory is shared (cluster.shared_paths), so {path} can't be opened by its path")]
     Off { path: String },
-    /// The file is in none of the folders.
+    /// The file is outside all shared directories.
     #[error("{path} is not in a shared directory; the shared directories are {folders}")]
     Outside { path: String, folders: String },
-    /// A part of the path is a link to somewhere else.
+    /// A component of the path is a symbolic link that escapes the shared directory.
     #[error(
         "{path} leaves {folder} through a symbolic link; links in a shared directory must be relative and stay within it"
     )]
     Link { path: String, folder: String },
-    /// A part of an output's path is a link.
+    /// A component of an output's path is a symbolic link.
     #[error("{path} has a symbolic link below {folder}; workers do not write through links")]
     OutputLink { path: String, folder: String },
     #[error("{path} is not a file")]
@@ -45,7 +45,7 @@ pub enum SharedFileError {
 }
 
 impl SharedFileError {
-    /// Whether the path is refused, whatever is there.
+    /// Whether the path is forbidden, as opposed to missing or unreadable.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Off { .. } | Self::Outside { .. } | Self::Link { .. } | Self::OutputLink { .. })
     }
@@ -61,7 +61,7 @@ impl From<SharedFileError> for io::Error {
 }
 
 impl SharedFolders {
-    /// The folder that a file must be opened below; none where any file may be opened.
+    /// Returns the shared directory that confines `path`, or `None` if any path is allowed.
     pub fn folder_of(&self, path: &Path) -> Result<Option<&Path>, SharedFileError> {
         let Self::Below(folders) = self else { return Ok(None) };
         if folders.is_empty() {
@@ -69,14 +69,15 @@ impl SharedFolders {
         }
         let is_plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
         let around = folders.iter().filter(|folder| is_plain && path.starts_with(folder));
-        // The widest: a link may lead from one of them into another around it.
+        // Choose the outermost, because a link may lead from a shared directory into an enclosing one.
         around.min_by_key(|folder| folder.components().count()).map(|folder| Some(&**folder)).ok_or_else(|| {
             let folders: Vec<String> = folders.iter().map(|folder| folder.display().to_string()).collect();
             SharedFileError::Outside { path: path.display().to_string(), folders: folders.join(", ") }
         })
     }
 
-    /// Opens a file that is below one of these, and below the folder that another node has found for it.
+    /// Opens a file below a shared directory. `folder` is the directory that another node chose for the file, and can
+    /// only narrow the confinement.
     pub fn open(&self, folder: Option<&Path>, path: &Path) -> Result<File, SharedFileError> {
         match self.folder_of(path)? {
             Some(own) => open_below(folder.filter(|folder| folder.starts_with(own)).unwrap_or(own), path),
@@ -84,7 +85,7 @@ impl SharedFolders {
         }
     }
 
-    /// Returns the metadata of a file or directory below one of these. Follows links that stay there.
+    /// Returns the metadata of a file or directory below a shared directory. Follows links that stay within it.
     pub fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         match self.folder_of(path)? {
             Some(folder) => open_entry_below(folder, path)?.metadata(),
@@ -92,7 +93,8 @@ impl SharedFolders {
         }
     }
 
-    /// Returns up to `count_max` entries of a directory below one of these. The metadata of a link is its own.
+    /// Returns up to `count_max` entries of a directory below a shared directory. Entries that are links are not
+    /// followed.
     pub fn read_dir(&self, path: &Path, count_max: usize) -> io::Result<Vec<(OsString, Metadata)>> {
         let directory = self.folder_of(path)?.map(|folder| open_entry_below(folder, path)).transpose()?;
         // Unlike the path, the descriptor cannot be redirected after the check.
@@ -126,14 +128,12 @@ pub fn revalidate(path: &Path) {
     let _ = std::fs::hard_link("/", path.components().as_path());
 }
 
-/// Opens a file for reading, if it is below a folder with all links on the way.
+/// Opens a file for reading, provided that the path and all its links stay below `folder`.
 pub fn open_below(folder: &Path, path: &Path) -> Result<File, SharedFileError> {
     let name = || path.display().to_string();
     let file = open_entry_below(folder, path)?;
-    match file.metadata().map_err(|error| SharedFileError::Io { path: name(), error })?.is_file() {
-        true => Ok(file),
-        false => Err(SharedFileError::NoFile { path: name() }),
-    }
+    let metadata = file.metadata().map_err(|error| SharedFileError::Io { path: name(), error })?;
+    if metadata.is_file() { Ok(file) } else { Err(SharedFileError::NoFile { path: name() }) }
 }
 
 /// Like [`open_below`], for a file of any type.
@@ -144,7 +144,7 @@ fn open_entry_below(folder: &Path, path: &Path) -> Result<File, SharedFileError>
         .map_err(|_| SharedFileError::Outside { path: name(), folders: folder.display().to_string() })?;
     let within = if within.as_os_str().is_empty() { Path::new(".") } else { within };
     let top = File::open(folder).map_err(|error| SharedFileError::Io { path: folder.display().to_string(), error })?;
-    // A pipe that nobody writes to must not hold the thread.
+    // Opening a pipe without a writer must not block the thread.
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let mut opened = open_beneath(&top, within, flags, true);
     if matches!(opened, Err(Errno::ENOENT | Errno::ESTALE)) {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_followed_within_the_folder_and_refused_beyond_it() {
+    fn links_cannot_escape_shared_directory() {
         let place = tempfile::tempdir().unwrap();
         let (shared, secret) = (place.path().join("shared"), place.path().join("secret"));
         fs::create_dir_all(shared.join("days/1")).unwrap();
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_opens_no_file_beyond_its_own_folders_whatever_it_is_told() {
+    fn peer_cannot_widen_shared_directories() {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join("a.csv");
         fs::write(&file, "a").unwrap();
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_only_begins_alike_is_another_folder() {
+    fn directories_match_whole_components() {
         let folders = SharedFolders::Below(vec!["/data/a".into(), "/data/a/b".into()]);
         assert_eq!(folders.folder_of(Path::new("/data/a/b/c")).unwrap(), Some(Path::new("/data/a")));
         for other in ["/data/ab/c", "/data", "data/a/c", "/data/a/../b"] {

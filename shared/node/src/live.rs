@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Settings that may change while a node runs. Clones share the value; readers keep the version that they have read.
+/// Settings that may change while a node runs. Clones share the value, and a reader keeps the snapshot that it got.
 #[derive(Debug, Default)]
 pub struct Live<T>(Arc<RwLock<Arc<T>>>);
 
@@ -32,7 +32,7 @@ mod tests {
     use super::Live;
 
     #[test]
-    fn clones_see_what_is_set_and_readers_keep_what_they_took() {
+    fn set_updates_clones_but_not_snapshots() {
         let live = Live::new(1);
         let (clone, taken) = (live.clone(), live.get());
         live.set(2);

@@ -7,14 +7,14 @@ use std::path::Path;
 
 /// Permission bits of group and others.
 const MODE_OTHERS: u32 = 0o077;
-/// A folder that a new file system has in its root.
+/// The directory that a new file system has in its root.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Makes a folder where it is missing, and closes it to others together with what is in it.
+/// Creates a directory if needed, and denies group and others access to it and its contents.
 ///
-/// `is_ours` says by its name whether something in the folder is the node's. What is not stays as it is, and then so
-/// does the folder itself: whoever puts a node's files beside others' has reasons for its mode. Fails where it can't be
-/// made, or something of the node's is open and can't be closed.
+/// `is_ours` returns whether an entry, given by name, belongs to the node. If any entry does not, that entry and the
+/// directory keep their modes, because the operator shares the directory on purpose. Fails if the directory can't be
+/// created, or one of the node's entries can't be restricted.
 pub fn own_folder(folder: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     let mut is_shared = false;
@@ -35,7 +35,8 @@ pub fn own_folder(folder: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<(
         Ok(()) => {
             tracing::warn!(path = %folder.display(), mode = octal(&metadata), "this directory was accessible to other users; its permissions are now restricted");
         }
-        // The root of a volume often belongs to somebody else. What is in it is closed by now; its names are not.
+        // The root of a volume often has another owner. Its contents are restricted by now, but their names are
+        // visible.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             tracing::warn!(%error, "other users can list this directory");
         }
@@ -44,11 +45,11 @@ pub fn own_folder(folder: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<(
     Ok(())
 }
 
-/// Closes a file, or a folder after what is in it: who is stopped on the way finds the folder open, and begins again. What
-/// is in a closed one is out of reach.
+/// Restricts a file or directory to its owner. A directory is restricted after its contents, so an interrupted run is
+/// repeated, and a restricted directory can be skipped: its contents are unreachable.
 fn close(path: &Path) -> io::Result<()> {
     let metadata = match fs::metadata(path) {
-        // Removed since, or a link to nowhere.
+        // The entry was removed meanwhile, or is a dangling link.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         metadata => metadata?,
     };
@@ -58,7 +59,7 @@ fn close(path: &Path) -> io::Result<()> {
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            // A link's own mode means nothing, and what it leads to is not asked for here.
+            // A link's own mode has no effect, and its target is out of scope here.
             if !entry.file_type()?.is_symlink() {
                 close(&entry.path())?;
             }
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn open_folders_are_closed_with_what_is_in_them() {
+    fn directory_is_restricted_recursively() {
         let place = tempfile::tempdir().unwrap();
         let data = place.path().join("data");
         own_folder(&data, |_| true).unwrap();
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_stays_as_it_is() {
+    fn foreign_entries_keep_their_mode() {
         let place = tempfile::tempdir().unwrap();
         let folder = place.path().join("shared");
         make(&folder, 0o755);

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 /// The permission bits that a file takes from its directory.
 const FILE_BITS: u32 = 0o664;
-/// The bits of a directory that a group shares: set-group-id, and write access for the group.
+/// The mode bits of a group-shared directory: set-group-id, and write access for the group.
 const SHARED_BITS: u32 = 0o2020;
 const GROUP_BITS: u32 = 0o070;
 
@@ -23,12 +23,13 @@ const GROUP_BITS: u32 = 0o070;
 struct OutputRoot<'a> {
     path: &'a Path,
     directory: File,
-    /// Whether it is a node that writes for a tenant. The node's umask would hide the files from that tenant, so they
-    /// take the permissions of their directory. A user's own files take only the group's, in a directory that a group shares.
+    /// Whether a node is writing for a tenant. The node's umask would hide the files from that tenant, so they inherit
+    /// their directory's permissions. A user's own files inherit only the group bits, and only in a group-shared
+    /// directory.
     is_confined: bool,
 }
 
-/// A file that has its bytes, but not yet its name. Dropping it removes it.
+/// A file written under a temporary name. Dropping it before the commit removes it.
 pub struct StagedFile<'a> {
     folders: &'a SharedFolders,
     file: File,
@@ -45,7 +46,7 @@ impl StagedFile<'_> {
 
     /// Makes the files durable under their names.
     pub fn commit_all(files: &[Self]) -> Result<(), SharedFileError> {
-        // Step by step, so that the files share the commits of the file system's journal.
+        // Run each step for all files before the next, so that they share the commits of the file system's journal.
         let steps: [fn(&Self, OutputRoot<'_>) -> io::Result<()>; 3] = [
             |own, _| own.file.sync_all().map(|()| own.release_pages()),
             |own, root| root.rename(&own.temporary, &own.path),
@@ -60,7 +61,7 @@ impl StagedFile<'_> {
 
 impl Drop for StagedFile<'_> {
     fn drop(&mut self) {
-        // After a commit the name is gone. `quipu dataset clean` removes a file that stays.
+        // After a commit the temporary name no longer exists. `quipu dataset clean` removes any leftover file.
         let _ = self.folders.remove(&self.temporary);
     }
 }
@@ -77,7 +78,8 @@ impl SharedFolders {
         })
     }
 
-    /// The first half of [`Self::write`]. The system writes the file to its disk in the background.
+    /// Writes the temporary file of [`Self::write`], without syncing or renaming it. The kernel writes it back in the
+    /// background.
     pub fn stage(&self, path: &Path, temporary: &Path, bytes: &[u8]) -> Result<StagedFile<'_>, SharedFileError> {
         self.write_temporary(path, temporary, bytes).inspect(StagedFile::release_pages)
     }
@@ -103,7 +105,7 @@ impl SharedFolders {
         })
     }
 
-    /// Renames a file, and creates missing directories. It is durable after [`Self::sync_directory_of`] the new path.
+    /// Renames a file, and creates missing directories. Call [`Self::sync_directory_of`] on `to` to make that durable.
     pub fn rename(&self, from: &Path, to: &Path) -> Result<(), SharedFileError> {
         self.in_root(to, |root| root.parent_of(root.within(to)?).and_then(|_| root.rename(from, to)))
     }
@@ -167,7 +169,7 @@ fn split(path: &Path) -> io::Result<(&Path, &Path)> {
     Ok(path.parent().zip(path.file_name().map(Path::new)).ok_or(io::ErrorKind::InvalidInput)?)
 }
 
-/// Opens an entry of a directory. It follows no link, and does not wait for the other end of a pipe.
+/// Opens an entry of a directory, without following a link or blocking on a pipe.
 fn open_in(directory: &File, name: &Path, flags: OFlag) -> nix::Result<File> {
     let flags = flags | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     openat(directory, name, flags, Mode::from_bits_truncate(0o666)).map(File::from)
@@ -215,9 +217,10 @@ impl OutputRoot<'_> {
     fn open(&self, path: &Path) -> nix::Result<File> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let path = Path::new(".").join(path);
-        match self.is_confined {
-            true => crate::files::open_beneath(&self.directory, &path, flags, false),
-            false => openat(&self.directory, &path, flags, Mode::empty()).map(File::from),
+        if self.is_confined {
+            crate::files::open_beneath(&self.directory, &path, flags, false)
+        } else {
+            openat(&self.directory, &path, flags, Mode::empty()).map(File::from)
         }
     }
 
@@ -241,7 +244,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn files_take_the_permissions_of_their_directory() {
+    fn files_inherit_directory_permissions() {
         let root = tempfile::tempdir().unwrap();
         fs::set_permissions(&root, Permissions::from_mode(0o770)).unwrap();
         let (folders, file) = (SharedFolders::Below(vec![root.path().into()]), root.path().join("a/b/c.csv"));
@@ -253,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_shares_files_with_the_group_of_a_shared_directory() {
+    fn files_inherit_bits_of_shared_group() {
         let root = tempfile::tempdir().unwrap();
         fs::set_permissions(&root, Permissions::from_mode(0o2770)).unwrap();
         let at = |path| root.path().join(path);
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_does_not_recreate_a_removed_output() {
+    fn commit_does_not_recreate_removed_output() {
         let root = tempfile::tempdir().unwrap();
         let (folders, output) = (SharedFolders::Any, root.path().join("out"));
         let staged = folders.stage(&output.join("a"), &output.join("_staging/1"), b"x").unwrap();
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn no_operation_follows_a_link_to_a_neighbouring_directory() {
+    fn no_operation_follows_links() {
         let root = tempfile::tempdir().unwrap();
         let (folders, at) = (SharedFolders::Below(vec![root.path().into()]), |path| root.path().join(path));
         folders.write(&at("other/a"), &at("1"), b"x").unwrap();
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_outside_the_directory() {
+    fn writes_cannot_escape_directory() {
         let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::os::unix::fs::symlink(&other, root.path().join("link")).unwrap();
         let folders = SharedFolders::Below(vec![root.path().into()]);

@@ -5,10 +5,10 @@
 //!
 //! | field | meaning |
 //! |---|---|
-//! | `job_id shard_id attempt epoch` | the piece of work |
+//! | `job_id shard_id attempt epoch` | the unit of work |
 //! | `node_id worker_id role generation` | the node; `worker_id` is one connection of one worker |
 //! | `elapsed_ms bytes rows` | quantities, with their units |
-//! | `error` | what went wrong, with `%` |
+//! | `error` | the error, formatted with `%` |
 //! | `trace_id` | ties together what one command caused, on all nodes |
 //!
 //! ERROR means that a person must act, WARN that a person may want to know, INFO reports normal events, one line for
@@ -34,11 +34,11 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
-/// The targets of our own crates begin with this.
+/// Prefix of the log targets of our own crates.
 const OWN: &str = "quipu";
-/// Of libraries, whose INFO and DEBUG messages only help their authors. `ractor_cluster` warns of each end of a
-/// connection, a planned one included; the link logs these with their reasons. `openraft` reports each message that a
-/// master does not answer; masters log who leads, and why the log has ended.
+/// Filter for dependencies, whose INFO and DEBUG messages only help their authors. `ractor_cluster` warns whenever a
+/// connection closes, even as planned; the link logs that itself, with the reason. `openraft` reports every unanswered
+/// message; masters themselves log leader changes and why the job log stopped.
 const LIBRARIES: &str = "warn,ractor_cluster=error,openraft=off";
 
 static LEVEL: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
@@ -49,7 +49,7 @@ static FILE: OnceLock<Mutex<LogFile>> = OnceLock::new();
 pub enum TelemetryError {
     #[error("log level {level:?}: {source}; use error, warn, info, debug, trace or off, or info,quipu_master=debug")]
     BadLevel { level: String, source: tracing_subscriber::filter::ParseError },
-    /// This process has no log whose level could be changed.
+    /// Logging is not initialised, so its level can't be changed.
     #[error("change the log level: logging was not started")]
     NotStarted,
     #[error("open the log file {path} (log.file): {problem}")]
@@ -76,14 +76,14 @@ impl Write for LogWriter {
     }
 }
 
-/// Sends this process's logs to their file or to stderr, with this level instead of the configured one; call it once,
-/// first of all.
+/// Starts logging to the configured file or to stderr, at `level` instead of the configured level. Call it once, at
+/// startup.
 ///
-/// Colours are for terminals only, and never used if `NO_COLOR` is set. Fails where `level` does not parse, the file
-/// can't be written, or logging was started before.
+/// Colours are used only on terminals, and never if `NO_COLOR` is set. Fails if `level` does not parse, the file can't
+/// be written, or logging has already started.
 pub fn init(config: &LogConfig, level: &str) -> Result<(), TelemetryError> {
     let (filter, handle) = reload::Layer::new(filter(level)?);
-    // Logging is set up only once, and so is this.
+    // A second call fails at `try_init` below, so this error can be ignored.
     let _ = LEVEL.set(handle);
     if let Some(path) = &config.file {
         let file = LogFile::open(path, config.file_bytes_max)
@@ -106,22 +106,22 @@ pub fn init(config: &LogConfig, level: &str) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// Opens the log file again, which may have been moved; does nothing where logs go to stderr.
+/// Reopens the log file, which may have been moved. Does nothing if logs go to stderr.
 pub fn reopen_file() -> io::Result<()> {
     FILE.get().map_or(Ok(()), |file| file.lock().unwrap_or_else(PoisonError::into_inner).reopen())
 }
 
-/// Changes the level of the log that [`init`] has started. Fails where `level` does not parse, or logging was not
-/// started.
+/// Changes the level of the log that [`init`] started. Fails if `level` does not parse, or logging was not started.
 pub fn set_level(level: &str) -> Result<(), TelemetryError> {
     let filter = filter(level)?;
     LEVEL.get().ok_or(TelemetryError::NotStarted)?.reload(filter).map_err(|_| TelemetryError::NotStarted)
 }
 
-/// A level without a name is that of our own crates: libraries log from WARN up, unless a directive names them.
+/// Builds the log filter. A bare level applies to our own crates; dependencies log from WARN up, unless a directive
+/// names them.
 fn filter(level: &str) -> Result<EnvFilter, TelemetryError> {
     let bad = |source| TelemetryError::BadLevel { level: level.to_owned(), source };
-    // Parsed alone first: what is put in its place would hide that it is invalid.
+    // Parse the original first, because rewriting it could hide that it is invalid.
     EnvFilter::try_new(level).map_err(bad)?;
     let directives = level.split(',').map(|directive| match directive.trim().parse::<LevelFilter>() {
         Ok(own) if own >= LevelFilter::WARN && !directive.trim().is_empty() => format!("{LIBRARIES},{OWN}={own}"),
@@ -130,17 +130,16 @@ fn filter(level: &str) -> Result<EnvFilter, TelemetryError> {
     EnvFilter::try_new(directives.collect::<Vec<_>>().join(",")).map_err(bad)
 }
 
-/// See <https://no-color.org>: any value but the empty one counts.
+/// Whether to use colours. Any non-empty `NO_COLOR` disables them; see <https://no-color.org>.
 fn colours(terminal: bool, no_color: Option<&std::ffi::OsStr>) -> bool {
     terminal && no_color.is_none_or(std::ffi::OsStr::is_empty)
 }
 
-/// Begins a new trace, which is marked as sampled with this probability. Where its spans are exported, the same traces
-/// are sampled.
+/// Begins a trace, marked as sampled with probability `sample_ratio`. An exporter's sampler selects the same traces.
 pub fn new_trace(sample_ratio: f64) -> TraceParent {
-    // All bits are random, because samplers decide by the lower ones; zero would mean "none".
+    // All bits are random, because samplers use the lower ones. Zero is not a valid id.
     let trace_id = rand::random::<u128>().max(1);
-    // Like the SDK: by 63 bits of the trace's id, which a double represents well enough.
+    // Like the SDK, sample by 63 bits of the trace id, for which a double is precise enough.
     let bound = (sample_ratio.clamp(0.0, 1.0) * (1_u64 << 63) as f64) as u64;
     let flags = if (trace_id as u64) >> 1 < bound { TraceParent::SAMPLED } else { 0 };
     TraceParent { trace_id, parent_id: rand::random::<u64>().max(1), flags }
@@ -181,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn ratio_says_how_many_new_traces_are_sampled() {
+    fn new_traces_follow_sample_ratio() {
         let sampled = |ratio| (0..2000).filter(|_| new_trace(ratio).is_sampled()).count();
         assert_eq!((sampled(0.0), sampled(1.0)), (0, 2000));
         // Twenty standard deviations either way.
@@ -189,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn libraries_log_from_warn_up_unless_asked_for() {
+    fn dependencies_default_to_warn() {
         let chat = || {
             tracing::info!(target: "ractor::actor", "chatter");
             tracing::info!(target: "a_library_of_next_year", "chatter");
@@ -215,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_for_terminals_without_no_color() {
+    fn colours_need_terminal_without_no_color() {
         let set = |value: &'static str| Some(std::ffi::OsStr::new(value));
         assert!(colours(true, None));
         assert!(colours(true, set("")));
@@ -224,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn second_start_is_an_error_and_no_panic() {
+    fn second_init_returns_error() {
         let first = init(&LogConfig { format: LogFormat::Json, ..LogConfig::default() }, "warn");
         let second = init(&LogConfig::default(), "info");
         assert!(first.is_ok());

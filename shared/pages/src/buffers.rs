@@ -1,27 +1,28 @@
-//! Buffers of pages, which a thread uses again: to zero a new one and to fault it in takes as long as to read into it.
+//! A per-thread pool of page buffers. Zeroing a new buffer and faulting it in takes as long as reading into it.
 
 use bytes::Bytes;
 use std::cell::RefCell;
 
-/// Smaller buffers are cheap to make.
+/// Smaller buffers are cheap to allocate, and are not pooled.
 const REUSED_BYTES_MIN: usize = 32 * 1024;
-/// Bytes that a thread keeps: two pages of a million numbers.
+/// Most idle bytes per thread: two pages of a million numbers.
 const IDLE_BYTES_MAX: usize = 20 << 20;
 
 thread_local! {
-    /// The one that was used last, and may still be in cache, is at the end.
+    /// The idle buffers. The most recently used one, which may still be in cache, is last.
     static IDLE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
 struct ReusedBuffer(Vec<u8>);
 
-/// So many bytes, written by `fill`. It must write all of them or fail: they begin as those of another page, of any job.
+/// Returns `len` bytes written by `fill`, which must write all of them or fail: the buffer may still hold another page,
+/// from any job.
 pub(super) fn filled<E>(len: usize, fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Bytes, E> {
     if !(REUSED_BYTES_MIN..=IDLE_BYTES_MAX / 2).contains(&len) {
         let mut bytes = vec![0; len];
         return fill(&mut bytes).map(|()| bytes.into());
     }
-    // Pages of a column differ a little in length.
+    // Round the size up, since the pages of a column differ slightly in length.
     let size = len.next_multiple_of(len.next_power_of_two() / 16);
     let idle =
         IDLE.with_borrow_mut(|idle| idle.iter().rposition(|buffer| buffer.len() == size).map(|at| idle.remove(at)));

@@ -1,17 +1,17 @@
-//! The codecs of Parquet's pages.
+//! The compression codecs of Parquet pages.
 //!
-//! The `parquet` crate inflates gzip, Brotli and LZ4 frames to whatever length they come to, and looks at that afterwards. Here a
-//! page is unpacked into as many bytes as its header says, which were checked and charged.
+//! The `parquet` crate inflates gzip, Brotli and LZ4 frames without a limit, and checks their length only afterwards.
+//! Here a page is decompressed into exactly the size that its header declares, which was already checked and charged.
 
 use parquet::basic::Compression;
 use std::io::{self, Read, Write};
 
 /// The first bytes of an LZ4 frame.
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
-/// The first byte of Brotli's extension for windows of up to 1 GiB, which Parquet does not have.
+/// The first byte of Brotli's extension for windows of up to 1 GiB, which Parquet does not use.
 const BROTLI_LARGE_WINDOW: u8 = 0x11;
 const BROTLI_BUFFER_BYTES: usize = 32 * 1024;
-/// Of 0 to 11; the higher ones write a megabyte a second.
+/// The quality level, from 0 to 11. The highest levels compress only about a megabyte per second.
 const BROTLI_QUALITY: u32 = 4;
 const BROTLI_WINDOW_BITS: u32 = 22;
 
@@ -28,7 +28,7 @@ pub enum Codec {
 }
 
 impl Codec {
-    /// Each with its name.
+    /// Every codec with its name.
     pub const NAMES: [(&'static str, Self); 6] = [
         ("none", Self::None),
         ("snappy", Self::Snappy),
@@ -38,12 +38,12 @@ impl Codec {
         ("zstd", Self::Zstd),
     ];
 
-    /// The one of this name.
+    /// Returns the codec with this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::NAMES.into_iter().find(|(known, _)| *known == name).map(|(_, codec)| codec)
     }
 
-    /// As the `parquet` crate names it.
+    /// Returns the `parquet` crate's equivalent of the codec.
     pub fn of_parquet(self) -> Compression {
         match self {
             Self::None => Compression::UNCOMPRESSED,
@@ -55,10 +55,11 @@ impl Codec {
         }
     }
 
-    /// A page of Parquet; for gzip that is a member, and for Zstandard a frame, of which a file may have any number.
+    /// Compresses a Parquet page. The output is one gzip member or Zstandard frame, of which a file may have any
+    /// number.
     ///
     /// # Errors
-    /// The codec does not take so many bytes.
+    /// If the input is too large for the codec.
     pub fn compress(self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         match self {
             Self::None => Ok(bytes.to_vec()),
@@ -78,7 +79,7 @@ impl Codec {
     }
 }
 
-/// Unpacks a page into all of `out`.
+/// Decompresses a page, which must fill `out` exactly.
 pub(super) fn decompress(codec: Compression, packed: &[u8], out: &mut [u8]) -> io::Result<()> {
     let len = match codec {
         _ if out.is_empty() => 0,
@@ -88,7 +89,7 @@ pub(super) fn decompress(codec: Compression, packed: &[u8], out: &mut [u8]) -> i
         Compression::BROTLI(_) if packed.first() != Some(&BROTLI_LARGE_WINDOW) => {
             read_into(brotli::Decompressor::new(packed, BROTLI_BUFFER_BYTES), out)?
         }
-        // Writers have meant three things by the legacy LZ4.
+        // Writers have used the legacy LZ4 codec for three different formats.
         Compression::LZ4 if hadoop_lz4(packed, out).is_some() => out.len(),
         Compression::LZ4 if packed.starts_with(&LZ4_MAGIC) => {
             read_into(lz4_flex::frame::FrameDecoder::new(packed), out)?
@@ -99,19 +100,19 @@ pub(super) fn decompress(codec: Compression, packed: &[u8], out: &mut [u8]) -> i
     if len == out.len() { Ok(()) } else { Err(io::Error::other("it has another length than its header says")) }
 }
 
-/// Gives more than the length of `out` where there is more.
+/// Fills `out` from `reader`. Returns more than the length of `out` if data is left over.
 fn read_into(mut reader: impl Read, out: &mut [u8]) -> io::Result<usize> {
     reader.read_exact(out)?;
     Ok(out.len() + reader.read(&mut [0])?)
 }
 
 fn lz4_block(packed: &[u8], out: &mut [u8]) -> io::Result<usize> {
-    // Decoders of LZ4 have let damaged blocks copy what a buffer held before.
+    // LZ4 decoders have had bugs in which a damaged block exposed the buffer's previous contents.
     out.fill(0);
     lz4_flex::block::decompress_into(packed, out).map_err(io::Error::other)
 }
 
-/// Blocks that begin with their lengths, unpacked and packed.
+/// Decompresses Hadoop's LZ4 framing, in which each block starts with its uncompressed and compressed length.
 fn hadoop_lz4(mut packed: &[u8], mut out: &mut [u8]) -> Option<()> {
     while !packed.is_empty() {
         let mut length = || Some(u32::from_be_bytes(packed.split_off(..4)?.try_into().ok()?) as usize);
@@ -124,7 +125,7 @@ fn hadoop_lz4(mut packed: &[u8], mut out: &mut [u8]) -> Option<()> {
 }
 
 #[test]
-fn a_page_has_exactly_the_length_that_its_header_says() {
+fn page_length_must_match_header() {
     let page = vec![7; 100_000];
     let mut frame = lz4_flex::frame::FrameEncoder::new(Vec::new());
     frame.write_all(&page).unwrap();

@@ -7,15 +7,15 @@
 use crate::PAGE_BYTES_MAX;
 use crate::levels::Bits;
 
-/// Returns the same values in a form that the crate decodes, or `None` if they have one or are damaged.
+/// Re-encodes the values so that the crate can decode them. Returns `None` if it already can, or if they are damaged.
 pub(crate) fn wrapped_deltas(values: &[u8]) -> Option<Vec<u8>> {
-    // Most pages need nothing, which the headers of their blocks show.
+    // Most pages need no change, which their block headers alone show.
     walk(values, None).filter(|is_decodable| !is_decodable)?;
     let mut out = Vec::with_capacity(values.len());
     walk(values, Some(&mut out)).map(|_| out)
 }
 
-/// Returns whether the crate decodes these bytes. With `out`, also writes them in a form that it does.
+/// Returns whether the crate can decode these bytes. With `out`, also writes an encoding that it can.
 fn walk(bytes: &[u8], mut out: Option<&mut Vec<u8>>) -> Option<bool> {
     let mut input = Bits { bytes, at: 0 };
     let (block, minis, count, first) = (input.varint()?, input.varint()?, input.varint()?, input.zigzag()?);

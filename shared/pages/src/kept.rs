@@ -7,22 +7,22 @@ use quipu_kernel::memory::KeptMemory;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Enough for one page of each column of a few shards that run together.
+/// Enough for one page per column of a few concurrent shards.
 const PARTS_KEPT_MAX: usize = 64;
 
 /// A part of a file, with the charge of its memory.
 #[derive(Clone, Debug)]
 pub enum Decoded {
-    /// A page of Parquet, decompressed.
+    /// A decompressed Parquet page.
     Page(Page, Arc<Charge>),
     /// A record batch of Arrow IPC.
     Batch(RecordBatch, Arc<Charge>),
 }
 
-/// The parts of one file that were used last.
+/// The most recently decoded parts of one file.
 #[derive(Debug, Default)]
 pub struct KeptPages {
-    /// By their offset in the file.
+    /// The parts with their offsets in the file, oldest first.
     parts: Mutex<VecDeque<(u64, Decoded)>>,
 }
 
@@ -36,7 +36,7 @@ impl KeptPages {
         self.lock().iter().find(|(kept, _)| *kept == offset).map(|(_, part)| part.clone())
     }
 
-    /// Keeps a part, and drops the oldest one where there are too many.
+    /// Caches a part, and evicts the oldest one if there are too many.
     pub fn keep(&self, offset: u64, part: Decoded) {
         let mut parts = self.lock();
         parts.retain(|(kept, _)| *kept != offset);

@@ -60,7 +60,7 @@ pub fn decode_footer(footer: &[u8], data_end: u64) -> Result<ParquetMetaData> {
     Ok(builder.set_row_groups(groups).build())
 }
 
-/// Returns statistics that have only the number of nulls.
+/// Returns a copy of the statistics with only the null count.
 pub fn without_bounds(statistics: &Statistics) -> Statistics {
     let nulls = statistics.null_count_opt();
     match statistics {

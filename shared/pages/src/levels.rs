@@ -1,10 +1,10 @@
 //! The decoded size of a page's values, computed from their lengths before they are decoded.
 //!
-//! Decoded values can be much larger than their page in two cases. A row of a nested column has any number of values, as
-//! its repetition levels say. And a text may be stored as its difference from the previous one.
+//! Decoded values can be much larger than their page in two cases: a row of a nested column can have any number of
+//! values, as given by its repetition levels, and a string may be stored as its difference from the previous one.
 
-/// The number of values of the longest record of a page. `levels` are its repetition levels in Parquet's hybrid of runs
-/// and packed bits. Returns `count` if they are damaged.
+/// Returns the number of values in a page's longest record. `levels` are the page's repetition levels, in Parquet's
+/// hybrid encoding. Returns `count` if they are damaged.
 pub(super) fn longest_record(levels: &[u8], level_max: i16, count: u64) -> u64 {
     let width = u16::BITS - level_max.cast_unsigned().leading_zeros();
     let mut input = Bits { bytes: levels, at: 0 };
@@ -45,23 +45,23 @@ pub(super) fn longest_record(levels: &[u8], level_max: i16, count: u64) -> u64 {
     longest.max(record)
 }
 
-/// The greatest length that a text of a page of `DELTA_BYTE_ARRAY` may have: the longest part that is shared with the
-/// previous text, and the longest part of its own. `None` if a length is damaged, or if there are more than `count`.
+/// Returns an upper bound on the string lengths of a `DELTA_BYTE_ARRAY` page: the longest shared prefix plus the
+/// longest suffix. Returns `None` if a length is damaged, or if there are more than `count`.
 pub(super) fn longest_text(values: &[u8], count: u64) -> Option<u64> {
     let mut input = Bits { bytes: values, at: 0 };
     let shared = input.longest_delta(count)?;
     Some(shared + input.longest_delta(count)?)
 }
 
-/// Bytes, read bit by bit from the lowest on.
+/// A reader of bits, least significant first.
 pub(crate) struct Bits<'a> {
     pub(crate) bytes: &'a [u8],
-    /// The next bit.
+    /// The offset of the next bit.
     pub(crate) at: u64,
 }
 
 impl Bits<'_> {
-    /// A number of up to 64 bits.
+    /// Reads a number of `width` bits, at most 64.
     pub(crate) fn take(&mut self, width: u32) -> Option<u64> {
         let (first, shift) = (usize::try_from(self.at / 8).ok()?, (self.at % 8) as u32);
         self.at = self.at.checked_add(width.into())?;
@@ -90,7 +90,7 @@ impl Bits<'_> {
         Some((value >> 1).cast_signed() ^ -(value & 1).cast_signed())
     }
 
-    /// The greatest number of a list of up to `count_max` lengths in `DELTA_BINARY_PACKED`. Reads the whole list.
+    /// Reads a whole `DELTA_BINARY_PACKED` list of up to `count_max` lengths, and returns the greatest.
     fn longest_delta(&mut self, count_max: u64) -> Option<u64> {
         let (block, minis, count) = (self.varint()?, self.varint()?, self.varint()?);
         if count > count_max {
@@ -130,8 +130,8 @@ mod tests {
     use super::{longest_record, longest_text};
 
     #[test]
-    fn longest_record_is_found_in_runs_and_in_groups() {
-        // A record begins with each 0: one of 1 + 6 values in runs, then in bits 0 1 1 0 1 1 1 0.
+    fn longest_record_handles_both_run_kinds() {
+        // Each 0 starts a record. The runs hold one of 1 + 6 values, and the packed bits are 0 1 1 0 1 1 1 0.
         let levels = [2, 0, 12, 1, 3, 0b0111_0110];
         assert_eq!(longest_record(&levels, 1, 7), 7);
         assert_eq!(longest_record(&levels, 1, 15), 7);
@@ -142,8 +142,8 @@ mod tests {
     }
 
     #[test]
-    fn longest_text_has_its_shared_part_and_its_own() {
-        // Two lists of 3 numbers in blocks of 128 with 4 parts: 0, 1000, 1000 shared and 5, 5, 6 own.
+    fn longest_text_is_prefix_plus_suffix() {
+        // Two lists of 3 lengths, in blocks of 128 with 4 miniblocks: prefixes 0, 1000, 1000 and suffixes 5, 5, 6.
         let shared = [0x80, 1, 4, 3, 0, 0, 10, 0, 0, 0, 0xe8, 0x03];
         let mut bytes = shared.to_vec();
         bytes.resize(8 + 2 + 40, 0);
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(longest_text(&bytes, 3), Some(1006));
         assert_eq!(longest_text(&bytes[..20], 3), None);
         assert_eq!(longest_text(&bytes, 2), None, "more lengths than the page has values");
-        // A shared part of -1 would make each text as long as all before it together.
+        // A prefix length of -1 would make each string as long as all earlier ones together.
         let mut negative = bytes.clone();
         negative[4] = 1;
         assert_eq!(longest_text(&negative, 3), None);

@@ -1,8 +1,8 @@
 //! Parquet below the level of tables: byte sources, Thrift checks, codecs, and the pages of a column chunk.
 //!
-//! [`CheckedPages`] gives the pages of a chunk to a decoder: the `parquet` crate's, or [`ChunkReader`]. Files come from
-//! anywhere, so each declared size is checked against the limits here and charged before it is allocated. Callers catch
-//! the panics of decoders. No function of this crate is called per value.
+//! [`CheckedPages`] passes the pages of a chunk to a decoder: the `parquet` crate's, or [`ChunkReader`]. Files are
+//! untrusted, so each declared size is checked against the limits here and charged before it is allocated. Callers
+//! catch the panics of decoders. No function of this crate is called per value.
 //!
 //! Schemas, logical types, statistics and the errors of a table do not belong here.
 
@@ -29,11 +29,11 @@ pub use pages::{CheckedPages, PageCharges, check_chunk, general, value_bytes};
 pub use source::{SharedSource, Source, SourceRead};
 pub use thrift::{Trouble, check_footer, check_structure};
 
-/// Nodes of a file's schema, columns and all that is nested in them.
+/// Most nodes of a file's schema, counting columns and everything nested in them.
 pub const SCHEMA_NODES_MAX: usize = 65_536;
-/// Levels that columns may nest: decoders recurse, and a thread's stack is no place for a file to choose.
+/// Most levels that columns may nest. Decoders recurse, so a file must not control the stack depth.
 pub const SCHEMA_DEPTH_MAX: usize = 32;
-/// Largest page, decompressed; writers make pages of about a megabyte, and 100 MiB at most.
+/// Largest decompressed page, in bytes. Writers make pages of about a megabyte, and of 100 MiB at most.
 pub const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
-/// Largest header of a page; it may hold the least and the greatest text of the page.
+/// Largest page header, in bytes. A header may hold the page's minimum and maximum string.
 pub const PAGE_HEADER_BYTES_MAX: usize = 1024 * 1024;

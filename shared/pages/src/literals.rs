@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 
 /// Shorter literals do not pay for a system call. Encoders cut their input into blocks of 64 KiB.
 pub(super) const LITERAL_BYTES_MIN: usize = 32 * 1024;
-/// The length of a literal's tag at most.
+/// The maximum length of a literal's tag.
 pub(super) const TAG_BYTES_MAX: usize = 5;
 
 /// A position in a stream of literals. Its methods return `None` for any other stream, valid or not, and for read errors;
@@ -22,7 +22,7 @@ pub(super) struct LiteralReader {
 }
 
 impl LiteralReader {
-    /// For the bytes `stream` of a file, which must decode to `len` bytes.
+    /// Opens the bytes `stream` of a file, which must decode to `len` bytes.
     pub(super) fn open(file: &File, stream: Range<u64>, len: usize) -> Option<Self> {
         let mut head = [0; 2 * TAG_BYTES_MAX];
         file.read_exact_at(&mut head, stream.start).ok()?;
@@ -48,7 +48,7 @@ impl LiteralReader {
         Some(())
     }
 
-    /// Passes over decoded bytes, and reads only their tags.
+    /// Skips `len` decoded bytes, reading only their tags.
     pub(super) fn skip(&mut self, file: &File, mut len: usize) -> Option<()> {
         while len > 0 {
             len -= self.advance(file, len)?.1;
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_skipped_and_read_across_literals() {
+    fn skips_work_across_literals() {
         let (page, file) = (noise(300_000), tempfile::tempfile().unwrap());
         let stream = Codec::Snappy.compress(&page).unwrap();
         file.write_all_at(&[&stream[..], b"footer PAR1"].concat(), 0).unwrap();

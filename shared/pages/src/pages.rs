@@ -1,8 +1,8 @@
-//! The pages of a column, each checked before it is decoded, and charged before its bytes are taken.
+//! The pages of a column chunk, each checked before it is decoded and charged before it is allocated.
 //!
-//! The headers of a chunk's pages are walked first, without their bodies: so it is known which rows each holds (and a
-//! page of other rows is never read), how much memory it takes, and that none declares more than its limit. What a page
-//! says of its own content is checked once it is decompressed, where the decoders would allocate as it says.
+//! The page headers of a chunk are scanned first, without their bodies. That shows which rows each page holds (so pages
+//! of other rows are never read), how much memory it takes, and that none exceeds a limit. Sizes declared inside a
+//! page, which the decoders would allocate unchecked, are validated after decompression.
 
 use super::PAGE_HEADER_BYTES_MAX;
 use super::buffers::filled;
@@ -26,16 +26,16 @@ use quipu_kernel::memory::RunMemory;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bytes in which most headers of pages fit.
+/// Bytes that suffice for most page headers.
 const HEADER_BYTES_GUESS: usize = 512;
-/// Pages of this size and more are kept for the next shard, which may begin within them: to decompress them again takes
-/// longer than most shards.
+/// Pages of at least this size are cached for the next shard, which may begin within them. Decompressing them again
+/// takes longer than most shards.
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Bytes of the two levels of a value of a nested column.
 const LEVEL_BYTES: u64 = 4;
-/// Julian days of an INT96 timestamp whose microseconds fit into 64 bits, if its time of day is less than a day.
+/// Largest Julian day of an INT96 timestamp whose microseconds fit in 64 bits, given a valid time of day.
 const INT96_SAFE_DAYS: u32 = 104_000_000;
-/// Bytes of a view of a text.
+/// Bytes of a string view.
 const VIEW_BYTES: u64 = 16;
 /// Bytes that are held for each page before it is read.
 const FACTS_BYTES: u64 = (size_of::<PageFacts>() + size_of::<PageLocation>()) as u64;
@@ -58,7 +58,7 @@ struct ChargesState {
 }
 
 impl PageCharges {
-    /// For decoders that return `batch_rows` rows at a time.
+    /// Creates the charges for decoders that return `batch_rows` rows at a time.
     pub fn new(memory: Arc<RunMemory>, kept: Arc<KeptPages>, batch_rows: u64) -> Arc<Self> {
         Arc::new(Self { memory, kept, batch_rows, state: Mutex::default() })
     }
@@ -67,12 +67,12 @@ impl PageCharges {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Called before the next rows are decoded. Releases the charges of pages that no decoder uses any more.
+    /// Releases the charges of pages that no decoder uses any more. Call this before decoding the next rows.
     pub fn begin(&self) {
         self.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
     }
 
-    /// The refused charge, if the decoder was stopped for lack of memory.
+    /// Takes the refused charge, if the decoder was stopped for lack of memory.
     pub fn take_refused(&self) -> Option<OverBudget> {
         self.lock().refused.take()
     }
@@ -102,7 +102,7 @@ pub fn general(reason: impl Into<String>) -> ParquetError {
     ParquetError::General(reason.into())
 }
 
-/// The header of a page, in little space: a file may have millions.
+/// A compact copy of a page's header, since a file may have millions.
 #[derive(Clone, Copy, Debug)]
 struct PageFacts {
     offset: u64,
@@ -116,7 +116,7 @@ struct PageFacts {
     literals_at: u16,
 }
 
-/// Walks over the headers of a chunk's pages.
+/// Scans the headers of a chunk's pages.
 fn walk(
     source: &SharedSource,
     chunk: &ColumnChunkMetaData,
@@ -187,7 +187,7 @@ pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result
     if values == chunk.num_values() { Ok(dictionary_bytes) } else { Err(DAMAGED) }
 }
 
-/// The place and the first row of each data page.
+/// Returns the location and the first row of each data page.
 fn locations(pages: &VecDeque<PageFacts>) -> Result<Vec<PageLocation>> {
     let mut first_row_index = 0_i64;
     let mut locations = Vec::with_capacity(pages.len());
@@ -213,7 +213,7 @@ fn read_header(source: &SharedSource, at: u64, end: u64) -> Result<PageHeader> {
     }
 }
 
-/// Bytes of a decoded value of a column.
+/// Returns the bytes per decoded value of a column.
 pub fn value_bytes(column: &ColumnDescriptor) -> u64 {
     match column.physical_type() {
         Type::BOOLEAN => 1,
@@ -227,12 +227,12 @@ pub fn value_bytes(column: &ColumnDescriptor) -> u64 {
 
 /// The pages of a column chunk, decompressed and checked.
 pub struct CheckedPages {
-    /// It takes the pages for uncompressed ones.
+    /// The crate's page reader, which is set up to treat the pages as uncompressed.
     inner: SerializedPageReader<SharedSource>,
     source: SharedSource,
     codec: Compression,
     physical_type: Type,
-    /// Whether another shard may have rows of its row group.
+    /// Whether another shard may read rows of the same row group.
     is_shared: bool,
     /// Highest repetition and definition level.
     levels: [i16; 2],
@@ -249,7 +249,7 @@ pub struct CheckedPages {
 }
 
 impl CheckedPages {
-    /// The pages of a column of a row group.
+    /// Opens the pages of one column of a row group.
     pub fn open(
         source: &SharedSource,
         group: &RowGroupMetaData,
@@ -261,7 +261,7 @@ impl CheckedPages {
         let descriptor = chunk.column_descr();
         let (ahead, ahead_charge) = walk(source, chunk, &charges)?;
         let rows = usize::try_from(group.num_rows()).map_err(|error| general(error.to_string()))?;
-        // In a nested column only the levels tell which rows a page holds.
+        // In a nested column, only the levels determine which rows a page holds.
         let locations = (descriptor.max_rep_level() == 0).then(|| locations(&ahead)).transpose()?;
         let packed = chunk.clone().into_builder().set_compression(Compression::UNCOMPRESSED).build()?;
         let inner = SerializedPageReader::new(Arc::new(source.clone()), &packed, rows, locations)?;
@@ -289,12 +289,13 @@ impl CheckedPages {
         })
     }
 
-    /// The rows of the next page of a flat column; `Some(None)` for a dictionary, and `None` at the end.
+    /// Returns the number of rows in the next page of a flat column: `Some(None)` for a dictionary, and `None` at the
+    /// end.
     pub(super) fn next_rows(&self) -> Option<Option<u64>> {
         self.ahead.front().map(|page| page.is_data.then_some(page.values.into()))
     }
 
-    /// The size of the chunk's largest page that holds values and not only indexes.
+    /// Returns the size of the chunk's largest page that holds values rather than dictionary indexes.
     pub(super) fn values_bytes_max(&self) -> u64 {
         self.values_bytes_max
     }
@@ -307,7 +308,7 @@ impl CheckedPages {
         self.charges.lock().current.push(charge);
     }
 
-    /// The page from the cache, or else from `read`.
+    /// Returns the page from the cache, or else reads and checks it.
     fn decode(
         &mut self,
         facts: PageFacts,
@@ -346,7 +347,7 @@ impl CheckedPages {
         Ok(Some(page))
     }
 
-    /// The local file that the pages are in.
+    /// Returns the local file that holds the pages, if there is one.
     pub(super) fn file(&self) -> Option<&std::fs::File> {
         if let Source::File { file, .. } = &*self.source.0 { Some(file) } else { None }
     }
@@ -415,7 +416,7 @@ impl CheckedPages {
         Ok(growth as u64)
     }
 
-    /// Refuses INT96 timestamps, as they stand in plain pages and dictionaries, that the decoder would wrap.
+    /// Rejects INT96 timestamps in plain pages and dictionaries that would overflow in the decoder.
     fn check_int96(&self, values: &[u8]) -> Result<()> {
         if self.physical_type == Type::INT96 && !values.as_chunks().0.iter().all(int96_fits) {
             return Err(general(
@@ -429,7 +430,7 @@ impl CheckedPages {
     fn check(&self, page: &Page) -> Result<u64> {
         match page {
             Page::DictionaryPage { buf, num_values, .. } => {
-                // A value takes a byte at least; there are no dictionaries of booleans.
+                // A value takes at least one byte, since booleans have no dictionaries.
                 if *num_values as usize > buf.len() {
                     return Err(general("a dictionary has fewer bytes than values"));
                 }
@@ -453,8 +454,8 @@ impl CheckedPages {
         }
     }
 
-    /// The largest size of values that are decoded together and are not a part of the page's bytes: values of nested
-    /// columns, and texts that are stored as their difference from the previous one.
+    /// Returns an upper bound on the memory that one decoded batch takes beyond the page's bytes, for values of nested
+    /// columns and for strings stored as their difference from the previous one.
     fn expanded(&self, encoding: Encoding, repetition: &[u8], values: &[u8], count: u32) -> Result<u64> {
         if encoding == Encoding::PLAIN {
             self.check_int96(values)?;
@@ -465,7 +466,7 @@ impl CheckedPages {
             level => longest_record(repetition, level, count).saturating_mul(rows).min(count),
         };
         let nested = if self.levels[0] == 0 { 0 } else { self.value_bytes + LEVEL_BYTES };
-        // The decoders hold the lengths of all texts of a page.
+        // The decoders hold the lengths of all strings of a page.
         let (text, length_bytes) = match encoding {
             Encoding::DELTA_BYTE_ARRAY if !values.is_empty() => {
                 (longest_text(values, count).ok_or_else(|| general("a page has damaged lengths of texts"))?, 8)
@@ -499,7 +500,7 @@ fn with_charge(mut page: Page, charge: &Arc<Charge>) -> Page {
     page
 }
 
-/// The values of a page of version 1, whose levels say themselves how long they are.
+/// Returns the values of a version 1 page, by skipping its length-prefixed levels.
 fn after_levels(buf: &Bytes, levels: [i16; 2]) -> Result<Bytes> {
     let mut rest = buf.clone();
     for _ in levels.iter().filter(|level| **level > 0) {
@@ -511,9 +512,9 @@ fn after_levels(buf: &Bytes, levels: [i16; 2]) -> Result<Bytes> {
     Ok(rest)
 }
 
-/// Checks the number of values of encodings whose decoders believe it.
+/// Checks the value count of the delta encodings, whose decoders trust it.
 fn check_values(encoding: Encoding, mut values: Bytes, page_values: u32) -> Result<()> {
-    // Prefixes and suffixes of the last one follow each other; the crate checks the second against the first.
+    // In `DELTA_BYTE_ARRAY`, the suffixes follow the prefixes, and the crate checks their counts against each other.
     let delta = matches!(
         encoding,
         Encoding::DELTA_BINARY_PACKED | Encoding::DELTA_LENGTH_BYTE_ARRAY | Encoding::DELTA_BYTE_ARRAY

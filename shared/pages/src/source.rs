@@ -9,22 +9,22 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// Bytes that are read ahead where a decoder reads on and on.
+/// Bytes that are read ahead when a decoder reads sequentially.
 const READ_AHEAD_BYTES: usize = 16 * 1024;
 
-/// A file, or those parts of it that are at hand.
+/// A file, or those parts of it that are available locally.
 #[derive(Debug)]
 pub enum Source {
     /// An open file.
     File {
         /// The file.
         file: File,
-        /// Its length when it was opened.
+        /// The file's length when it was opened.
         len: u64,
     },
     /// Bytes that are fetched when they are read.
     Ranges(Arc<dyn ByteRanges>),
-    /// Parts of a file that is somewhere else, in the order of their places.
+    /// Parts of a remote file, in order of their offsets.
     Parts {
         /// Offset and bytes of each part.
         parts: Vec<(u64, Bytes)>,
@@ -34,22 +34,22 @@ pub enum Source {
 }
 
 impl Source {
-    /// An open file.
+    /// Creates a source from an open file.
     ///
     /// # Errors
-    /// Its length is not known.
+    /// If the file's length cannot be read.
     pub fn file(file: File) -> io::Result<Self> {
         let len = file.metadata()?.len();
         Ok(Self::File { file, len })
     }
 
-    /// A whole file in memory.
+    /// Creates a source from a whole file in memory.
     pub fn bytes(bytes: Bytes) -> Self {
         let len = bytes.len() as u64;
         Self::Parts { parts: vec![(0, bytes)], len }
     }
 
-    /// Length of the whole file.
+    /// Returns the length of the whole file.
     pub fn len(&self) -> u64 {
         match self {
             Self::File { len, .. } | Self::Parts { len, .. } => *len,
@@ -57,27 +57,27 @@ impl Source {
         }
     }
 
-    /// All its bytes, one after the other.
+    /// Returns a sequential reader of all bytes.
     pub fn reader(self: &Arc<Self>) -> impl Read + use<> {
         SourceRead { source: Arc::clone(self), at: 0 }
     }
 
-    /// Whether the file is empty.
+    /// Returns whether the file is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes at a place. What is not in the file is an error before anything is allocated for it.
+    /// Reads `len` bytes at `offset`. A range outside the file fails before anything is allocated.
     ///
     /// # Errors
-    /// The file has no such bytes, or they are not at hand.
+    /// If the range is outside the file or not available, or reading fails.
     pub fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         let end = offset.checked_add(len as u64).filter(|end| *end <= self.len());
         let out = || io::Error::new(io::ErrorKind::UnexpectedEof, format!("no {len} bytes at byte {offset}"));
         let end = end.ok_or_else(out)?;
         match self {
             Self::File { file, .. } => {
-                // All bytes are written, or it fails.
+                // `read_exact_at` writes all bytes or fails, as `filled` requires.
                 super::buffers::filled(len, |bytes| file.read_exact_at(bytes, offset))
             }
             Self::Ranges(ranges) => ranges.read(offset, len).map(Bytes::from),
@@ -103,10 +103,10 @@ impl Source {
         file.read_exact_at(&mut out[start..], offset)
     }
 
-    /// The bytes at a place: `len`, or fewer at the end of the file.
+    /// Reads `len` bytes at `offset`, or fewer at the end of the file or part.
     ///
     /// # Errors
-    /// The same as for [`Self::read`].
+    /// As [`Self::read`].
     pub fn read_up_to(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         let mut there = self.len().saturating_sub(offset);
         if let Self::Parts { parts, .. } = self {
@@ -121,7 +121,7 @@ impl Source {
     }
 }
 
-/// A [`Source`] as the `parquet` crate reads it.
+/// Adapts a [`Source`] to the `parquet` crate's reader traits.
 #[derive(Clone, Debug)]
 pub struct SharedSource(pub Arc<Source>);
 
@@ -144,7 +144,7 @@ impl ChunkReader for SharedSource {
     }
 }
 
-/// Reads on from a place.
+/// Reads a [`Source`] sequentially from an offset.
 #[derive(Debug)]
 pub struct SourceRead {
     source: Arc<Source>,
@@ -167,7 +167,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn bytes_are_read_at_their_places_and_nowhere_else() {
+    fn reads_stay_within_available_bytes() {
         let parts = vec![(2, Bytes::from_static(b"cde")), (8, Bytes::from_static(b"ij"))];
         let sparse = Source::Parts { parts, len: 10 };
         let mut file = tempfile::tempfile().unwrap();

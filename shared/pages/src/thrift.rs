@@ -1,12 +1,12 @@
-//! Checks Parquet's Thrift structures before the `parquet` crate decodes them: it recurses and allocates as deep and as
-//! much as a footer or a page header declares.
+//! Checks Parquet's Thrift structures before the `parquet` crate decodes them, because the crate recurses as deep and
+//! allocates as much as a footer or page header declares.
 
 use super::{PAGE_BYTES_MAX, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX};
 
-/// Levels that any Thrift structure may nest.
+/// Most levels that any Thrift structure may nest.
 const DEPTH_MAX: usize = 64;
 
-/// Why a structure is refused; the end of the bytes apart, as more of them may help.
+/// The reason why a structure is rejected. Truncation is a separate case, since more bytes may fix it.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Trouble {
     /// The bytes end within the structure.
@@ -22,26 +22,26 @@ fn bad(text: &str) -> Trouble {
 /// The header of a page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PageHeader {
-    /// 0 and 3 are data, 2 is a dictionary, 1 an index.
+    /// The page type: 0 and 3 are data, 2 is a dictionary, and 1 is an index.
     pub(super) kind: i64,
     /// Bytes after decompression.
     pub(super) uncompressed: i64,
     /// Bytes in the file.
     pub(super) compressed: i64,
-    /// Values, nulls included.
+    /// The number of values, including nulls.
     pub(super) values: i64,
-    /// Whether it holds indexes into a dictionary in place of values.
+    /// Whether the page holds dictionary indexes instead of values.
     pub(super) has_indexes: bool,
-    /// Whether it is a data page of version 1 with plain values and run-length encoded definition levels.
+    /// Whether this is a version 1 data page with plain values and run-length encoded definition levels.
     pub(super) is_plain: bool,
-    /// The CRC-32 of its body.
+    /// The CRC-32 of the page's body.
     pub(super) checksum: Option<u32>,
     /// Bytes of the header itself.
     pub(super) header_len: usize,
 }
 
 impl PageHeader {
-    /// Whether the page holds rows.
+    /// Returns whether the page holds rows.
     pub(super) fn is_data(&self) -> bool {
         matches!(self.kind, 0 | 3)
     }
@@ -57,7 +57,7 @@ impl PageHeader {
                 (2, 4..=6) => page.uncompressed = input.integer()?,
                 (3, 4..=6) => page.compressed = input.integer()?,
                 (4, 4..=6) => page.checksum = Some(input.integer()? as u32),
-                // The headers of data, dictionaries and data in version 2 all begin with the number of values.
+                // The headers of data pages of both versions and of dictionaries all begin with the number of values.
                 (header @ (5 | 7 | 8), 12) => input.fields(1, |input, id, ty| match (id, ty) {
                     (1, 4..=6) => input.integer().map(|values| page.values = values),
                     (_, 4..=6) if matches!((header, id), (5, 2) | (8, 4)) => input.integer().map(|own| encoding = own),
@@ -87,12 +87,12 @@ impl PageHeader {
     }
 }
 
-/// Checks any structure: it lies within the bytes, and so has no more elements than these.
+/// Checks that a structure lies within `bytes`, and therefore has no more elements than there are bytes.
 pub fn check_structure(bytes: &[u8]) -> Result<(), Trouble> {
     Input { bytes, at: 0 }.skip(12, 0)
 }
 
-/// Checks a footer: a structure within the bytes, with a schema that does not nest too deep.
+/// Checks that a footer lies within `bytes`, and that its schema does not nest too deeply.
 pub fn check_footer(bytes: &[u8]) -> Result<(), Trouble> {
     let mut input = Input { bytes, at: 0 };
     let mut children = Vec::new();
@@ -121,7 +121,7 @@ pub fn check_footer(bytes: &[u8]) -> Result<(), Trouble> {
 /// format has since given to the length of the Bloom filter. `None` if there is no such list.
 pub(super) fn without_foreign_fields(footer: &[u8]) -> Option<Vec<u8>> {
     let (mut input, mut kept, mut copied) = (Input { bytes: footer, at: 0 }, Vec::new(), 0);
-    // Row groups, their columns, and each one's metadata.
+    // Descend through the row groups and their columns to each column's metadata.
     let walked = input.descend(&[4, 1, 3], &mut |input, id, ty| {
         let head = input.at - 1;
         input.skip(ty, 1)?;
@@ -135,9 +135,9 @@ pub(super) fn without_foreign_fields(footer: &[u8]) -> Option<Vec<u8>> {
     (walked.is_ok() && copied > 0).then_some(kept)
 }
 
-/// Checks a tree given by each node's number of children, in order of depth first.
+/// Checks a tree given as each node's number of children, in depth-first order.
 fn check_tree(children: &[i64]) -> Result<(), Trouble> {
-    // Children that the open nodes still miss.
+    // The number of children that each open node still expects.
     let mut open: Vec<i64> = Vec::new();
     for (at, count) in children.iter().enumerate() {
         if at > 0 && open.is_empty() {
@@ -186,7 +186,7 @@ impl<'a> Input<'a> {
         Err(bad("a number has too many bytes"))
     }
 
-    /// A number in zigzag form.
+    /// Reads a zigzag-encoded integer.
     fn integer(&mut self) -> Result<i64, Trouble> {
         let value = self.varint()?;
         Ok((value >> 1) as i64 ^ -((value & 1) as i64))
@@ -201,7 +201,7 @@ impl<'a> Input<'a> {
         Ok(())
     }
 
-    /// Calls `field` with each field's id and type; it reads the value.
+    /// Calls `field` with the id and type of each field of a structure. `field` must consume the value.
     fn fields(
         &mut self,
         depth: usize,
@@ -235,7 +235,7 @@ impl<'a> Input<'a> {
         })
     }
 
-    /// Count and type of a list's elements; each takes a byte at least.
+    /// Reads a list's header. Returns the count and type of its elements, each of which takes at least one byte.
     fn list(&mut self) -> Result<(usize, u8), Trouble> {
         let head = self.byte()?;
         let count = match head >> 4 {
@@ -250,7 +250,7 @@ impl<'a> Input<'a> {
 
     fn skip(&mut self, ty: u8, depth: usize) -> Result<(), Trouble> {
         match ty {
-            // A field of a boolean holds it in its type.
+            // A boolean field holds its value in its type.
             1 | 2 => Ok(()),
             3 => self.advance(1),
             4..=6 => self.varint().map(|_| ()),
@@ -287,7 +287,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Elements of lists and maps are never empty.
+    /// Skips an element of a list or map. Unlike a field, a boolean element takes a byte.
     fn skip_element(&mut self, ty: u8, depth: usize) -> Result<(), Trouble> {
         if depth > DEPTH_MAX {
             return Err(bad("structures nest too deep"));
@@ -301,7 +301,7 @@ mod tests {
     use super::{Trouble, check_footer, check_tree};
 
     #[test]
-    fn trees_are_whole_and_not_too_deep() {
+    fn malformed_or_deep_trees_are_refused() {
         assert_eq!(check_tree(&[2, 0, 1, 0]), Ok(()));
         assert_eq!(check_tree(&[0]), Ok(()));
         assert!(check_tree(&[2, 0]).is_err());
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn nests_and_counts_without_end_are_refused() {
+    fn unbounded_structures_are_refused() {
         // Lists of lists of lists.
         assert!(matches!(check_footer(&[0x19; 100_000]), Err(Trouble::Bad(_))));
         // Structures within structures.

@@ -1,4 +1,4 @@
-//! Sums of decimals: exact, whatever the order, and with the places that the values have.
+//! Exact sums of decimals, which do not depend on the order and keep the values' scale.
 
 use super::bounded::bounded;
 use super::kernels;
@@ -16,22 +16,22 @@ use std::collections::BTreeMap;
 pub(super) struct DecimalSums {
     /// The scale of the first value.
     scale: Option<u8>,
-    /// The sum of values of that scale, as far as it fits. Most sums need no more.
+    /// The sum of the values of that scale, as far as it fits. Most sums need nothing else.
     units: i64,
     count: u64,
-    /// What is added to it.
+    /// The remaining sums, by scale.
     #[expect(clippy::box_collection, reason = "a job holds millions of states, and few have a map")]
     rest: Option<Box<BTreeMap<u8, Halves>>>,
 }
 
-/// The sums of the values' lower 64 bits and of what is above them: 2^63 rows would fit.
+/// Separate sums of the values' lower and upper 64 bits, which cannot overflow within 2^63 rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Halves {
     low: i128,
     high: i128,
 }
 
-/// The decimal part of a partial. It stands behind the rest, where there are any.
+/// The decimal section of a partial. It follows the rest, and is present only if there are decimals.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DecimalsForm {
     #[serde(deserialize_with = "bounded_places")]
@@ -63,10 +63,13 @@ impl DecimalSums {
         if self.rest.is_some() { 384 } else { 0 }
     }
 
-    /// Adds the sum of `count` values, if that needs no memory. Otherwise it returns false.
+    /// Adds the sum of `count` values if that needs no allocation. Returns whether it did.
     #[inline(always)]
     pub(super) fn add_quickly(&mut self, units: i64, scale: u8, count: u64) -> bool {
-        let Some(sum) = self.units.checked_add(units).filter(|_| self.scale.is_none_or(|own| own == scale)) else {
+        if self.scale.is_some_and(|own| own != scale) {
+            return false;
+        }
+        let Some(sum) = self.units.checked_add(units) else {
             return false;
         };
         (self.scale, self.units, self.count) = (Some(scale), sum, self.count.saturating_add(count));
@@ -99,7 +102,7 @@ impl DecimalSums {
     fn add(&mut self, scale: u8, sum: Halves) {
         let short = Some(sum.low as i64).filter(|short| Halves::of((*short).into()) == sum);
         if !short.is_some_and(|short| self.add_quickly(short, scale, 0)) {
-            // The short sum moves along, so that it has room for the next values.
+            // Move the short sum into the map too, so that the next values can take the fast path.
             let own = self.scale.map(|own| (own, Halves::of(std::mem::take(&mut self.units).into())));
             for (scale, sum) in own.into_iter().chain([(scale, sum)]) {
                 self.rest.get_or_insert_default().entry(scale).or_default().add(sum);
@@ -107,7 +110,7 @@ impl DecimalSums {
         }
     }
 
-    /// The sum for each scale, in ascending order of scale.
+    /// Returns the sum for each scale, in ascending order of scale.
     fn parts(&self) -> Vec<(u8, Halves)> {
         let own = self.scale.map(|scale| (scale, Halves::of(self.units.into())));
         let Some(rest) = &self.rest else { return own.into_iter().collect() };
@@ -116,10 +119,13 @@ impl DecimalSums {
         parts.into_iter().collect()
     }
 
-    /// The units, the scale and the count of a sum that needs no map.
+    /// Returns the units, scale and count of a sum that needs no map.
     #[inline]
     pub(super) fn short(&self) -> Option<(i64, u8, u64)> {
-        Some((self.units, self.scale.filter(|_| self.rest.is_none())?, self.count))
+        if self.rest.is_some() {
+            return None;
+        }
+        Some((self.units, self.scale?, self.count))
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
@@ -127,7 +133,7 @@ impl DecimalSums {
         self.count = self.count.saturating_add(other.count);
     }
 
-    /// The sum with ints beside it, as units and places; none beyond 256 bits.
+    /// Returns the sum plus `ints` as units and scale, or `None` beyond 256 bits.
     fn total(&self, ints: i128) -> Option<(i256, u8)> {
         if let (Some((units, scale, _)), 0) = (self.short(), ints) {
             return Some((i256::from_i128(units.into()), scale));
@@ -144,13 +150,13 @@ impl DecimalSums {
         Some((total, scale))
     }
 
-    /// The sum with ints beside it; none where it needs more than 38 digits.
+    /// Returns the sum plus `ints`, or `None` if it needs more than 38 digits.
     pub(super) fn sum(&self, ints: i128) -> Option<Decimal> {
         let (total, scale) = self.total(ints)?;
         Decimal::new(total.to_i128()?, scale)
     }
 
-    /// The exact sum with ints beside it, divided by the number of all, as the nearest float.
+    /// Returns the exact mean of the decimals and of `int_count` ints that sum to `ints`, as the nearest float.
     pub(super) fn mean(&self, ints: i128, int_count: u64) -> Option<f64> {
         let (total, scale) = self.total(ints)?;
         decimal::mean(total, scale, self.count.saturating_add(int_count))
@@ -160,7 +166,7 @@ impl DecimalSums {
         (self.parts().iter().map(|(scale, sum)| (*scale, sum.low, sum.high)).collect(), self.count)
     }
 
-    /// `None` for what no sums have.
+    /// Restores the sums from a partial. Returns `None` if they are invalid.
     pub(super) fn from_form(sums: &[(u8, i128, i128)], count: u64) -> Option<Self> {
         let is_sorted = sums.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let fits = |(scale, low, high): &(u8, i128, i128)| {
@@ -174,7 +180,7 @@ impl DecimalSums {
     }
 }
 
-/// Sums of decimals, by their places.
+/// Deserializes the sums of decimals, at most one per scale.
 fn bounded_places<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<(u8, i128, i128)>, D::Error> {
     bounded::<_, _, { DIGITS_MAX as usize + 1 }>(d)
 }

@@ -3,7 +3,7 @@
 use super::limits::{BINS_MAX, DISTINCT_EXACT_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
 use quipu_spec::error::Code;
 
-/// Why reductions are refused, a partial can't be taken, or a result can't be given.
+/// An error in parsing reductions, merging a partial or computing a result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReduceError {
     /// No reduction at all.
@@ -12,7 +12,7 @@ pub enum ReduceError {
     /// Too many reductions.
     #[error("{0} reductions in one job; at most {REDUCTIONS_MAX} are allowed")]
     TooMany(usize),
-    /// A name that is no reduction's.
+    /// An unknown name.
     #[error("unknown reduction {name:?}{hint}; known are {known}")]
     Unknown {
         /// The text as it was given.
@@ -38,13 +38,13 @@ pub enum ReduceError {
         /// The problem and its solution.
         problem: String,
     },
-    /// The same name of a result twice.
+    /// Two results with the same name.
     #[error("{0} is asked for twice; each result of a job has one name, so leave one out")]
     Repeated(String),
     /// Too many bins.
     #[error("histogram: {0} bins; at most {BINS_MAX} are allowed")]
     TooManyBins(u64),
-    /// More different values than are counted exactly, where that was asked for.
+    /// An exact count was requested for more distinct values than are counted exactly.
     #[error(
         "distinct can't be exact for more than {DISTINCT_EXACT_MAX} values; leave out --exact for an estimate, or count \
          the rows that --by gives"
@@ -53,10 +53,10 @@ pub enum ReduceError {
     /// A result for which the rows would have to be read again.
     #[error("{0} takes further passes over the same rows, which only a job makes")]
     NeedsPasses(&'static str),
-    /// Rows of groups that take more than these bytes.
+    /// The rows of the groups exceed this many bytes.
     #[error("the rows of the groups take more than {0} bytes")]
     ResultTooLarge(u64),
-    /// Exactness without anything that it could change.
+    /// Exact results were requested without any reduction.
     #[error("--exact is about reductions, and none is given; add for example --reduce sum,mean")]
     ExactWithoutReductions,
     /// An integer sum outside i64.
@@ -79,15 +79,15 @@ pub enum ReduceError {
     /// More groups than a job may have.
     #[error("there are more than {0} groups (limits.formula.groups_max); group by something that has fewer values")]
     TooManyGroups(u64),
-    /// Results that can't be written in the form of the job's rows.
+    /// Results that cannot be written in the job's row format.
     #[error("write the groups: {0}")]
     Write(String),
-    /// Groups that can't be kept outside of memory, or read from there.
+    /// Groups could not be written to storage, or read back.
     #[error("{message}")]
     Storage {
-        /// For programs.
+        /// The error code.
         code: Code,
-        /// For people.
+        /// The message for the user.
         message: String,
     },
     /// A formula over aggregates fails.
@@ -104,21 +104,21 @@ pub enum ReduceError {
     /// The same rows in two partials.
     #[error("rows from {row} on are in two partials")]
     Overlap {
-        /// First row of the second one.
+        /// The first repeated row.
         row: u64,
     },
-    /// Bytes that are no partial.
+    /// Bytes that are not a valid partial.
     #[error("read partial: {0}")]
     Corrupt(&'static str),
-    /// Bytes of another version of the product.
+    /// A partial from another version of the product.
     #[error("read partial: its version is {found}, this node reads version {known}")]
     Version {
-        /// In the bytes.
+        /// The version of the partial.
         found: u8,
         /// The version of this build.
         known: u8,
     },
-    /// Too many bytes.
+    /// A partial exceeds its size limit.
     #[error("the reductions of a column keep {0} bytes; at most {PARTIAL_BYTES_MAX} are allowed")]
     TooLarge(usize),
 }
@@ -126,7 +126,7 @@ pub enum ReduceError {
 impl ReduceError {
     pub(super) const DAMAGED: Self = Self::Corrupt("it is cut short or damaged");
 
-    /// A stable code for programs.
+    /// Returns the stable error code.
     pub fn code(&self) -> Code {
         match self {
             Self::Empty

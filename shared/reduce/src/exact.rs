@@ -1,36 +1,36 @@
-//! Every element exactly: what `--exact` adds up, and how it stays near the speed of a loop.
+//! Exact summation for `--exact`, at nearly the speed of a plain loop.
 //!
-//! A piece of values is cut along grids that are the same for all of them. Adding and taking off `1.5 * 2^k` rounds a
-//! value to a multiple of 2^(k-52) without any other error, and 1,024 such multiples, each below 2^(k-10), add up to
-//! less than 2^(k+1): exact in a float, in any order. What the rounding left is 44 bits smaller and goes to the next
-//! grid (Rump, Ogita, Oishi 2008: "Accurate floating-point summation", the extraction of high-order parts). Three grids
-//! have all bits of ordinary data; what is left below them is cut again a few times, and then, like what is too large for
-//! a grid, goes into the accumulator one by one. The result is the exact sum, however it was cut.
+//! Each chunk of values is split along common grids. Adding and subtracting `1.5 * 2^k` rounds a value to a multiple of
+//! 2^(k-52) without any other error, and 1,024 such multiples, each below 2^(k-10), sum to less than 2^(k+1), which is
+//! exact in a float in any order. The rounding residue is 44 bits smaller and goes to the next grid (Rump, Ogita, Oishi
+//! 2008: "Accurate floating-point summation", the extraction of high-order parts). Three grids cover all bits of
+//! ordinary data. Any residue below them is split again a few times, and then added to the accumulator value by value,
+//! as are values too large for a grid. The result is the exact sum, however it was split.
 //!
-//! Squares are exact as two floats each (Dekker 1971, Veltkamp's splitting), which are added in the same way. Where
-//! they would leave the range of floats, they are made of integers.
+//! Each square is represented exactly by two floats (Dekker 1971, Veltkamp's splitting), which are added in the same
+//! way. Squares that would overflow or underflow a float are computed with integers.
 
 use super::kernels::{self, GRIDS};
 use super::lanes::Mask;
 use super::wide::Wide;
 
-/// Values that share grids. The bounds above hold for up to 2^10.
+/// Values per chunk, which share their grids. The bounds above hold for up to 2^10.
 const PIECE: usize = 1 << PIECE_BITS;
 const PIECE_BITS: i32 = 10;
-/// How often what is left is cut again before it is added one by one: data of all magnitudes has little left then.
+/// How often the residue is split before it is added value by value. Even data of all magnitudes leaves little by then.
 const ROUNDS: usize = 4;
-/// Bits that a grid takes off, sign and bound included.
+/// Bits that one grid extracts, allowing for the sign and the bound on its sum.
 const GRID_STEP: i32 = 44;
-/// The greatest exponent of a grid, far enough below the end of the floats for its sums.
+/// The greatest exponent of a grid, low enough that its sums cannot overflow.
 const GRID_MAX: i32 = 1020;
-/// The least one: its multiples are those of the least float.
+/// The least exponent of a grid, whose spacing is then the smallest float.
 const GRID_MIN: i32 = -1022;
-/// Hands over floats whose exact sum is that of the values.
+/// Calls `add` with floats whose exact sum equals that of the values.
 pub(super) fn sum<M: Mask>(values: &[f64], mask: M, mut add: impl FnMut(f64)) {
     pieces(values, mask, |piece| sum_piece(piece, &mut add));
 }
 
-/// Adds the squares of the values; of one that is not finite it adds a number without meaning.
+/// Adds the squares of the values. A non-finite value adds a meaningless number.
 pub(super) fn squares<M: Mask>(values: &[f64], mask: M, total: &mut Wide) {
     let (mut products, mut errors) = ([0.0; PIECE], [0.0; PIECE]);
     pieces(values, mask, |piece| {
@@ -46,7 +46,7 @@ pub(super) fn squares<M: Mask>(values: &[f64], mask: M, total: &mut Wide) {
 
 /// Adds the squares of integers.
 pub(super) fn int_squares<M: Mask>(values: &[i64], mask: M, total: &mut Wide) {
-    // Halves apart: 2^64 of them fit.
+    // Sum the halves separately, so that 2^64 squares fit.
     let (mut low, mut high) = (0_u128, 0_u128);
     for (i, x) in values.iter().enumerate() {
         let x = if mask.valid(i) { u128::from(x.unsigned_abs()) } else { 0 };
@@ -58,7 +58,7 @@ pub(super) fn int_squares<M: Mask>(values: &[i64], mask: M, total: &mut Wide) {
     total.add_integer(high, 64);
 }
 
-/// Cuts a block into pieces, with 0 for the rows that don't count.
+/// Splits a block into chunks, with 0 in place of masked rows.
 fn pieces<M: Mask>(values: &[f64], mask: M, mut each: impl FnMut(&[f64])) {
     if M::DENSE {
         return values.chunks(PIECE).for_each(each);
@@ -80,7 +80,7 @@ fn sum_piece(piece: &[f64], add: &mut impl FnMut(f64)) {
         if greatest == 0 {
             return;
         }
-        // A subnormal has fewer, which does no harm.
+        // This overestimates the exponent of a subnormal, which is harmless.
         let first = (greatest >> 52) as i32 - 1023 + PIECE_BITS;
         if first > GRID_MAX {
             return values.iter().for_each(|x| add(*x));

@@ -27,7 +27,7 @@ pub(super) enum Number {
 }
 
 impl Number {
-    /// Numbers come before dates, and those before timestamps, where a formula gives several of them.
+    /// Returns the rank of the type in mixed results: numbers sort before dates, and dates before timestamps.
     fn rank(self) -> u8 {
         match self {
             Self::Int(_) | Self::Float(_) | Self::Decimal(_) => 0,
@@ -41,7 +41,7 @@ impl Number {
     }
 }
 
-/// Compares numbers of which none is NaN.
+/// Compares two numbers, neither of which is NaN.
 fn compare(a: Number, b: Number) -> Ordering {
     match (a, b) {
         (Number::Int(a), Number::Int(b))
@@ -65,11 +65,11 @@ fn compare(a: Number, b: Number) -> Ordering {
 
 fn compare_int(a: i64, b: f64) -> Ordering {
     let order = math::order(a, b).unwrap_or(Ordering::Equal);
-    // Equal numbers have one sign, but for 0 and the -0 below it.
+    // Equal numbers have the same sign, except for 0 and -0, which sorts lower.
     order.then(b.is_sign_negative().cmp(&(a < 0)))
 }
 
-/// Which end of the order.
+/// Whether the minimum or the maximum is sought.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Lowest,
@@ -80,7 +80,7 @@ pub(super) enum End {
 struct Best {
     value: Number,
     row: u64,
-    /// The row's inputs, where they are wanted.
+    /// The row's inputs, if a reduction needs them.
     inputs: Vec<InputCell>,
 }
 
@@ -136,14 +136,14 @@ pub(super) struct Extreme {
 
 const DATE: u64 = 1;
 const TIMESTAMP: u64 = 2;
-/// It has more than 64 bits, which [`super::decimals::DecimalsForm`] has.
+/// Tags a decimal. Its value exceeds 64 bits, so it is stored in [`super::decimals::DecimalsForm`].
 const DECIMAL: u64 = 3;
 
 /// [`Extreme`] in a partial.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ExtremeForm {
     int: Option<i64>,
-    /// Bits of the float, if there is no int; else what the int is: 0, [`DATE`], [`TIMESTAMP`] or [`DECIMAL`].
+    /// The bits of the float if `int` is `None`. Otherwise the int's type: 0, [`DATE`], [`TIMESTAMP`] or [`DECIMAL`].
     float: u64,
     row: u64,
     #[serde(deserialize_with = "bounded_cells")]
@@ -155,7 +155,7 @@ impl Extreme {
         Self { end, best: None }
     }
 
-    /// Whether the value would replace the best one.
+    /// Returns whether the value would replace the best one.
     fn improves(&self, value: Number, row: u64) -> bool {
         let Some(best) = &self.best else { return true };
         match (value.is_nan(), best.value.is_nan()) {
@@ -170,7 +170,7 @@ impl Extreme {
         }
     }
 
-    /// Takes a block's floats, of which `bounds` tells the least, the greatest, and whether one is NaN.
+    /// Adds a block's floats. `bounds` has their minimum, their maximum, and whether any is NaN.
     pub(super) fn push_floats<M: Mask>(
         &mut self,
         values: &[f64],
@@ -181,7 +181,7 @@ impl Extreme {
     ) {
         let (least, greatest, nan) = bounds;
         let bound = if self.end == End::Lowest { least } else { greatest };
-        // Either zero may be in the block: the better one is looked for first.
+        // Either zero may be in the block, so search for the better one first.
         let (first, second) = match (nan, bound == 0.0) {
             (true, _) => (f64::NAN, f64::NAN),
             (_, false) => (bound, bound),
@@ -202,8 +202,8 @@ impl Extreme {
         }
     }
 
-    /// Takes a block's integers, which stand for what `number` makes of them, and of which `bounds` tells the least and
-    /// the greatest.
+    /// Adds a block's integers. `number` converts each to the value that it represents, and `bounds` has their minimum
+    /// and maximum.
     pub(super) fn push_ints<M: Mask>(
         &mut self,
         values: &[i64],
@@ -222,7 +222,7 @@ impl Extreme {
         }
     }
 
-    /// Takes a block's decimals.
+    /// Adds a block's decimals.
     pub(super) fn push_decimals<M: Mask>(
         &mut self,
         values: &Decimals,
@@ -242,7 +242,7 @@ impl Extreme {
         }
     }
 
-    /// Takes a row, if it is better than the best one.
+    /// Keeps a row if it is better than the best so far.
     pub(super) fn take(&mut self, value: Number, row: u64, inputs: impl FnOnce() -> Vec<InputCell>) {
         if self.improves(value, row) {
             self.best = Some(Best { value, row, inputs: inputs() });
@@ -257,7 +257,7 @@ impl Extreme {
         }
     }
 
-    /// The value, its row and the row's inputs.
+    /// Returns the best value, its row and the row's inputs.
     pub(super) fn best(&self) -> Option<(Number, u64, &[InputCell])> {
         self.best.as_ref().map(|best| (best.value, best.row, &best.inputs[..]))
     }
@@ -275,7 +275,7 @@ impl Extreme {
         })
     }
 
-    /// The best value, if it is a decimal.
+    /// Returns the best value, if it is a decimal.
     pub(super) fn decimal(&self) -> Option<Decimal> {
         match self.best.as_ref()?.value {
             Number::Decimal(value) => Some(value),
@@ -283,8 +283,8 @@ impl Extreme {
         }
     }
 
-    /// `inputs` is how many a row has, and `decimal` the value where it is one; `None` where the form has another number of
-    /// them, or contradicts that.
+    /// Restores the state from a partial. `inputs` is the number of inputs per row, and `decimal` is the value if it is
+    /// a decimal. Returns `None` if `form` contradicts either.
     pub(super) fn from_form(
         end: End,
         form: Option<ExtremeForm>,
@@ -325,7 +325,7 @@ mod tests {
     use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
     use std::cmp::Ordering;
 
-    /// Integer and float as multiples of 2^-1074 would not fit; near the integers they do as multiples of 2^-40.
+    /// Generates an int with a float a few ulps away, so that 128-bit integers suffice for an exact reference.
     fn near_ints() -> impl Strategy<Value = (i64, f64)> {
         let int = prop_oneof![any::<i64>(), -3..3_i64, Just(i64::MAX), Just(i64::MIN), Just((1 << 53) + 1)];
         (int, -3..3_i32).prop_map(|(i, ulps)| {
@@ -339,7 +339,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn int_and_float_compare_without_rounding((i, x) in near_ints()) {
+        fn int_float_comparison_is_exact((i, x) in near_ints()) {
             let whole = x.floor() as i128;
             let expected = i128::from(i).cmp(&whole).then(if x.floor() < x { Ordering::Less } else { Ordering::Equal });
             if !(i == 0 && x == 0.0) {

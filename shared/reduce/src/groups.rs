@@ -1,8 +1,8 @@
 //! Reductions by group: one state for each combination of keys.
 //!
-//! A shard collects its groups in a hash table ([`table`]) of bounded size, and gives them as a sorted run ([`runs`]). Runs are
-//! merged when they have piled up, into files where they are large, and at the end. The states are those of [`aggregators`](super::aggregators), so that neither the order of
-//! rows nor that of merging matters.
+//! A shard collects its groups in a hash table ([`table`]) of bounded size, and outputs them as a sorted run
+//! ([`runs`]). Runs are merged when too many accumulate, and at the end; large results go to files. The states are
+//! those of [`aggregators`](super::aggregators), so neither the order of rows nor that of merging matters.
 
 mod direct;
 mod exchange;
@@ -37,15 +37,15 @@ pub(super) const GROUPS: u8 = 0xf2;
 const SHARD_BYTES_MAX: u64 = 32 << 20;
 /// Entries whose bytes are fetched into the cache together.
 const WRITTEN_AT_ONCE: usize = 64;
-/// Runs are left as they are up to so many, and so many bytes.
+/// Runs are left unmerged up to this count and this total size.
 const RUNS_MAX: usize = 512;
 const UNMERGED_BYTES_MIN: usize = 16 << 20;
-/// Merging runs without common keys only copies them, so they may take this many times as much.
+/// Merging runs without common keys only copies them, so they may grow this many times larger first.
 const DISJOINT_FACTOR: usize = 4;
-/// The most runs in files, each of which is open.
+/// Most runs in files. Each holds an open file.
 const FILES_MAX: usize = 16;
 
-/// What is reduced by what, and how results are written.
+/// The keys and reductions of a grouped job, and the format of its results.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GroupPlan {
     /// Names and types of the keys.
@@ -54,21 +54,21 @@ pub struct GroupPlan {
     pub columns: Vec<ColumnType>,
     /// The results, in their order.
     pub results: Vec<NamedResult>,
-    /// The form of their rows.
+    /// The format of the result rows.
     pub format: RowFormat,
-    /// Groups that the job may have.
+    /// Most groups that the job may have.
     pub groups_max: u64,
     /// The names of a block's columns.
     pub inputs: Vec<String>,
-    /// Whether no result may be an estimate.
+    /// Whether estimated results are forbidden.
     pub exact: bool,
 }
 
 impl GroupPlan {
-    /// Refuses reductions that groups don't have, or that don't take their column.
+    /// Rejects reductions that are not available by group, or do not accept their column's type.
     ///
     /// # Errors
-    /// The first one.
+    /// For the first such reduction.
     pub fn check(&self) -> Result<(), ReduceError> {
         use Reduction::{Argmax, Argmin, AutoHistogram, Histogram};
         if self.results.len() > REDUCTIONS_MAX {
@@ -92,7 +92,7 @@ impl GroupPlan {
         parse::check_ranked(self.results.iter().map(|result| &result.reduction), &self.inputs)
     }
 
-    /// The names and types of the result's columns: the keys, then the reductions.
+    /// Returns the names and types of the result's columns: the keys, then the reductions.
     pub fn output_columns(&self) -> Vec<(String, ColumnType)> {
         let column =
             |result: &NamedResult| (result.name.clone(), result_type(&result.reduction, self.columns[result.column]));
@@ -103,7 +103,7 @@ impl GroupPlan {
         if groups as u64 > self.groups_max { Err(ReduceError::TooManyGroups(self.groups_max)) } else { Ok(()) }
     }
 
-    /// The states of so many groups without a row.
+    /// Returns empty states for `groups` groups.
     fn accumulators(&self, groups: usize) -> Accumulators {
         let wanted: Vec<_> = self.results.iter().map(|result| (result.column, &result.reduction)).collect();
         let mut states = Accumulators::new(&wanted, &self.columns, &self.inputs, self.exact);
@@ -112,7 +112,7 @@ impl GroupPlan {
     }
 }
 
-/// The type of a reduction of values of type `of`. What is more than one value is JSON, as text.
+/// Returns the result type of a reduction over values of type `of`. A result with several values is JSON text.
 pub fn result_type(reduction: &Reduction, of: ColumnType) -> ColumnType {
     use Reduction as R;
     match reduction {
@@ -133,20 +133,20 @@ fn merge_entries(states: &mut Accumulators, entries: &[RunEntry<'_>]) -> Result<
     entries.iter().try_for_each(|entry| states.absorb(0, entry.states))
 }
 
-/// The groups of some blocks.
+/// The groups of a set of blocks.
 #[derive(Clone, Debug)]
 pub struct GroupReducers {
     plan: Arc<GroupPlan>,
     /// The groups of the blocks that were pushed, with their states.
     table: KeyTable,
     states: Accumulators,
-    /// Those of partials.
+    /// The sorted runs taken from partials.
     runs: Vec<Arc<SortedRun>>,
-    /// Bytes of runs from which on they are merged.
+    /// The total bytes of runs above which they are merged.
     merge_at_bytes: usize,
 }
 
-/// What [`GroupReducers::compacted`] and [`GroupReducers::spilled`] give.
+/// The merged run from [`GroupReducers::compacted`] or [`GroupReducers::spilled`].
 #[derive(Debug)]
 pub struct CompactedRuns {
     made_of: Vec<Arc<SortedRun>>,
@@ -155,12 +155,13 @@ pub struct CompactedRuns {
 }
 
 impl CompactedRuns {
-    /// The bytes of its groups.
+    /// Returns the size of the run in bytes.
     pub fn bytes(&self) -> u64 {
         self.run.len() as u64
     }
 
-    /// Its groups as partials of `job`, each with a range of keys and about `bytes_min` bytes. They may be read from a file.
+    /// Splits the run into partials of `job`, each with a range of keys and about `bytes_min` bytes. This may read from
+    /// a file.
     pub fn partials(
         &self,
         job: &JobReducers,
@@ -173,10 +174,10 @@ impl CompactedRuns {
 }
 
 impl GroupReducers {
-    /// No rows yet.
+    /// Creates reducers without any rows.
     ///
     /// # Errors
-    /// [`GroupPlan::check`].
+    /// As [`GroupPlan::check`].
     pub fn new(plan: GroupPlan) -> Result<Self, ReduceError> {
         plan.check()?;
         Ok(Self::of_runs(Arc::new(plan), Vec::new()))
@@ -192,12 +193,12 @@ impl GroupReducers {
         }
     }
 
-    /// What it reduces.
+    /// Returns the plan.
     pub fn plan(&self) -> &GroupPlan {
         &self.plan
     }
 
-    /// The bytes of its runs, wherever they are.
+    /// Returns the bytes of all runs, in memory or in files.
     pub fn run_bytes(&self) -> usize {
         self.runs.iter().map(|run| run.len()).sum()
     }
@@ -206,12 +207,12 @@ impl GroupReducers {
         self.runs.iter().filter(|run| run.is_in_memory())
     }
 
-    /// The bytes that [`Self::spilled`] would take out of memory.
+    /// Returns the bytes that [`Self::spilled`] would move out of memory.
     pub fn unspilled_bytes(&self) -> usize {
         self.runs_in_memory().map(|run| run.len()).sum()
     }
 
-    /// How many of its runs are in files.
+    /// Returns the number of runs in files.
     pub fn files(&self) -> usize {
         self.runs.len() - self.runs_in_memory().count()
     }
@@ -229,13 +230,13 @@ impl GroupReducers {
         self.states.may_take_passes()
     }
 
-    /// Fails where too many groups are known of; all are counted only at the end.
+    /// Fails if the groups are already known to exceed the limit. The exact count is known only at the end.
     pub(super) fn check(&self) -> Result<(), ReduceError> {
         self.plan.check_count(self.runs.iter().map(|run| run.groups()).fold(self.table.len(), usize::max))
     }
 
-    /// Takes a block: its keys, the values of each column, and the states of its rows. With `offsets`, the block
-    /// holds only those rows of the source's block.
+    /// Adds a block: its keys, the values of each column, and the states of its rows. With `offsets`, the block holds
+    /// only those rows of the source's block.
     pub fn push(
         &mut self,
         block: &Block,
@@ -244,7 +245,7 @@ impl GroupReducers {
         states: &[RowState],
         offsets: Option<&[u32]>,
     ) -> Result<(), ReduceError> {
-        // A further pass begins with states that say what to look for.
+        // A further pass starts from states that say what to look for.
         for run in std::mem::take(&mut self.runs) {
             for entry in entries_of(&run.read_all()?) {
                 let group = self.table.group_of((entry.prefix, entry.key));
@@ -281,7 +282,7 @@ impl GroupReducers {
         }
     }
 
-    /// All groups as runs.
+    /// Returns all groups as runs.
     fn all_runs(&self) -> Result<Vec<Arc<SortedRun>>, ReduceError> {
         let (mut runs, mut own) = (self.runs.clone(), Vec::new());
         self.write_table(&mut own);
@@ -290,7 +291,7 @@ impl GroupReducers {
         Ok(runs)
     }
 
-    /// Takes over the runs of another partial, and leaves them as they are.
+    /// Appends the runs of another partial without merging them.
     pub(super) fn append(&mut self, other: &Self) -> Result<(), ReduceError> {
         // The limit may have been changed while the job ran.
         if *self.plan != (GroupPlan { groups_max: self.plan.groups_max, ..GroupPlan::clone(&other.plan) }) {
@@ -300,14 +301,14 @@ impl GroupReducers {
         Ok(())
     }
 
-    /// Whether it has several runs, which may take less memory as one.
+    /// Returns whether there are several runs, which may take less memory when merged.
     pub fn can_compact(&self) -> bool {
         self.runs.len() > 1
     }
 
-    /// Whether its runs have piled up.
+    /// Returns whether enough runs have accumulated to merge them.
     pub fn is_compaction_due(&self) -> bool {
-        // Only merging tells whether there are too many.
+        // Only merging reveals whether there are too many groups.
         let is_suspect = self.runs.iter().map(|run| run.groups() as u64).sum::<u64>() / 2 > self.plan.groups_max;
         let are_many = self.runs.len() > RUNS_MAX || self.files() > FILES_MAX;
         let bytes = self.run_bytes();
@@ -323,22 +324,22 @@ impl GroupReducers {
         Ok(())
     }
 
-    /// Its runs as one, which goes to the storage if it is large. That takes long; a clone shares the runs, and can do it on
-    /// another thread.
+    /// Merges all runs into one, which goes to `storage` if it is large. This is slow; a clone shares the runs, and can
+    /// do it on another thread.
     ///
     /// # Errors
-    /// A partial was damaged, or the storage fails.
+    /// If a partial was damaged, or the storage fails.
     pub fn compacted(&self, storage: Option<&dyn RunStorage>) -> Result<CompactedRuns, ReduceError> {
         let mut merged = RunWriter::new(storage.map(|storage| (storage, storage.memory_bytes_max())));
         self.write_merged(&self.runs, |entries| merged.push(entries))?;
         let run = merged.finish();
-        // Where hardly a key came twice, merging again soon would only copy.
+        // If few keys were repeated, merging again soon would only copy.
         let growth = if run.len() > self.run_bytes() / 4 * 3 { 32 } else { 4 };
         let merge_at_bytes = UNMERGED_BYTES_MIN.max(run.len().saturating_mul(growth));
         Ok(CompactedRuns { made_of: self.runs.clone(), run, merge_at_bytes })
     }
 
-    /// Its runs in memory as one in a file; those in files are not written again.
+    /// Merges the runs in memory into one in a file. Runs that are already in files are not rewritten.
     ///
     /// # Errors
     /// As [`Self::compacted`].
@@ -349,7 +350,7 @@ impl GroupReducers {
         Ok(CompactedRuns { made_of, run: merged.finish(), merge_at_bytes: self.merge_at_bytes })
     }
 
-    /// Puts a run in the place of those that it was made of, if all of them are still there.
+    /// Replaces the runs that were merged with their result, if all of them are still present.
     pub fn adopt(&mut self, CompactedRuns { made_of, run, merge_at_bytes }: CompactedRuns) {
         let mut runs = self.runs.clone();
         let remove = |old| runs.iter().position(|run| Arc::ptr_eq(run, old)).map(|at| runs.remove(at)).is_some();
@@ -386,9 +387,9 @@ impl GroupReducers {
         for_ranges(runs, (0, usize::MAX), merge, |part| out(&part))
     }
 
-    /// Appends the plan, the run and its length; nothing that could be read where states are damaged.
+    /// Appends the plan, the merged run and its length to `begin`. Returns no bytes at all if a state is damaged.
     pub(super) fn to_bytes(&self, begin: Vec<u8>) -> Vec<u8> {
-        // Writing into memory has no errors, and every length in the form is known.
+        // Writing to memory cannot fail, and every length in the plan is known.
         let mut out = postcard::to_extend(&*self.plan, begin).unwrap_or_default();
         let start = out.len();
         if self.runs.is_empty() {
@@ -407,7 +408,7 @@ impl GroupReducers {
         Ok(Self { runs: vec![SortedRun::new(Bytes::copy_from_slice(run))?], ..Self::new(plan)? })
     }
 
-    /// What a further pass begins with, if one is needed.
+    /// Returns the reducers that a further pass starts from, if one is needed.
     pub(super) fn next_pass(&self) -> Result<Option<Self>, ReduceError> {
         let look = |groups: RangeGroups<'_, '_>| {
             let (mut states, mut bytes) = (self.plan.accumulators(1), Vec::new());
@@ -426,10 +427,10 @@ impl GroupReducers {
         let (mut run, mut is_wanted) = (Vec::new(), false);
         for_ranges(&self.all_runs()?, (0, usize::MAX), look, |(part, wants)| {
             is_wanted |= wants;
-            match run.len() > PARTIAL_BYTES_MAX {
-                true if is_wanted => return Err(ReduceError::TooLarge(run.len())),
-                true => {}
-                false => run.extend(part),
+            if run.len() <= PARTIAL_BYTES_MAX {
+                run.extend(part);
+            } else if is_wanted {
+                return Err(ReduceError::TooLarge(run.len()));
             }
             Ok(())
         })?;
@@ -437,24 +438,25 @@ impl GroupReducers {
         Ok(is_wanted.then(|| Self::of_runs(Arc::clone(&self.plan), runs)))
     }
 
-    /// A row for each group, in the order of their keys.
+    /// Renders a row for each group, in key order.
     pub(super) fn finish(&self, bytes_max: u64) -> Result<Vec<u8>, ReduceError> {
         let mut rows = Vec::new();
         self.write_rows(bytes_max, &mut appending(&mut rows, bytes_max))?;
         Ok(rows)
     }
 
-    /// Gives the bytes of those rows to `out` as they are made. The rows that are in memory at once may take `bytes_max`.
-    /// Returns the results that are estimates.
+    /// Streams the rendered rows of the groups to `out`, holding at most `bytes_max` bytes of them in memory. Returns
+    /// which results are estimates.
     ///
     /// # Errors
-    /// That of `out`, [`ReduceError::ResultTooLarge`], [`ReduceError::TooManyGroups`], and that of a reduction.
+    /// An error of `out` or of a reduction, [`ReduceError::ResultTooLarge`], or [`ReduceError::TooManyGroups`].
     pub fn write_rows(&self, bytes_max: u64, out: RowsSink<'_>) -> Result<ResultEstimates, ReduceError> {
         let rows = rows::GroupRows::new(&self.plan, bytes_max);
         rows.write(&self.all_runs()?, out).map(|()| rows.into_estimates())
     }
 
-    /// Gives the same rows to `take` as blocks of [`GroupPlan::output_columns`], whose sizes depend on the shards.
+    /// Passes the rows of the groups to `take` as blocks of [`GroupPlan::output_columns`], whose sizes depend on the
+    /// shards.
     ///
     /// # Errors
     /// As [`Self::write_rows`].
@@ -468,7 +470,7 @@ impl GroupReducers {
     }
 }
 
-/// Takes the next bytes of a result.
+/// A callback that receives the next bytes of a result.
 pub type RowsSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), ReduceError>;
 
 fn appending(out: &mut Vec<u8>, bytes_max: u64) -> impl FnMut(&[u8]) -> Result<(), ReduceError> {

@@ -1,4 +1,4 @@
-//! Counts in equal bins: half open, the last one closed.
+//! Counts values in bins of equal width. The bins are half-open, except for the last, which is closed.
 
 use super::bounded::bounded;
 use super::error::ReduceError;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The state of `histogram`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Histogram {
-    /// One more than bins, strictly rising.
+    /// The edges, strictly ascending. There is one more than there are bins.
     edges: Vec<f64>,
     bins_per_unit: f64,
     counts: Vec<u64>,
@@ -31,7 +31,7 @@ pub(super) struct HistogramForm {
     nan: u64,
 }
 
-/// Refuses a histogram that has no bins, too many, or bins that floats can't tell apart.
+/// Rejects a histogram with no bins, too many bins, or bins narrower than float precision.
 pub(super) fn check(lo: f64, hi: f64, bins: u32) -> Result<(), ReduceError> {
     let refuse = |problem: String| Err(argument("histogram", problem));
     if bins == 0 {
@@ -69,7 +69,7 @@ impl Histogram {
         size_of_val(&*self.edges) + size_of_val(&*self.counts)
     }
 
-    /// An empty one; the arguments have passed [`check`].
+    /// Creates an empty histogram. The arguments must have passed [`check`].
     pub(super) fn new(lo: f64, hi: f64, bins: u32) -> Self {
         Self {
             edges: (0..=bins).map(|i| edge(lo, hi, bins, i)).collect(),
@@ -86,7 +86,7 @@ impl Histogram {
         let last = bins - 1;
         let (lo, hi) = (self.edges[0], self.edges[bins]);
         let mut near = [0; PIECE];
-        // Under, over, NaN: as the kernel numbers them behind the last bin.
+        // Counts of underflow, overflow and NaN, in the order in which the kernel numbers them after the last bin.
         let mut outside = [0_u64; 3];
         for (p, piece) in values.chunks(PIECE).enumerate() {
             // At most BINS_MAX bins, far below 2^32.
@@ -100,7 +100,7 @@ impl Histogram {
                     }
                     continue;
                 }
-                // Rounding puts a few values next to the bin whose edges enclose the value; the edges decide.
+                // Rounding puts a few values in a neighbouring bin, so correct the bin by its edges.
                 while *x < self.edges[bin] {
                     bin -= 1;
                 }
@@ -134,7 +134,7 @@ impl Histogram {
         HistogramForm { counts: self.counts.clone(), under: self.under, over: self.over, nan: self.nan }
     }
 
-    /// Takes the counts; `None` where there are not as many as bins.
+    /// Restores the counts from a partial. Returns `None` if their number differs from that of the bins.
     pub(super) fn with_form(self, form: HistogramForm) -> Option<Self> {
         let fits = form.counts.len() == self.counts.len();
         fits.then_some(Self { counts: form.counts, under: form.under, over: form.over, nan: form.nan, ..self })

@@ -8,11 +8,11 @@ use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 
-/// First byte of a partial of several columns. That of one column begins with its version.
+/// First byte of a partial of several columns. A partial of one column begins with its version.
 const SEVERAL: u8 = 0xf0;
-/// Stands with a [`FurtherPass`] before one of those.
+/// First byte of a partial of a further pass. A [`FurtherPass`] and an ordinary partial follow.
 const FURTHER: u8 = 0xf3;
-/// Columns of a partial at most: a reduction has one or two.
+/// Most columns of a partial, since a reduction has one or two.
 const COLUMNS_MAX: usize = 2 * super::REDUCTIONS_MAX;
 
 /// The state of a job's reductions over some of its blocks.
@@ -24,40 +24,41 @@ pub enum JobReducers {
     Several(ColumnReducers),
     /// Reductions by group.
     Groups(Box<GroupReducers>),
-    /// One of the others in a further pass over the rows.
+    /// One of the other variants, in a further pass over the rows.
     Further(FurtherPass, Box<JobReducers>),
 }
 
-/// Which pass a partial is of. Each partial says all about that, so that any recorded one lets a new master go on.
+/// The pass that a partial belongs to. Every partial carries it in full, so a new master can resume from any recorded
+/// one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FurtherPass {
-    /// How many passes came before.
+    /// The number of earlier passes.
     number: u8,
-    /// The partial without rows that its shards begin with.
+    /// The partial without rows that each shard of the pass starts from.
     start: bytes::Bytes,
 }
 
-/// Reductions of several columns, each of which has a set of its own.
+/// Reductions of several columns, with one reducer set per column.
 #[derive(Clone, Debug)]
 pub struct ColumnReducers {
     sets: Vec<ReducerSet>,
     results: Vec<NamedResult>,
 }
 
-/// A result of the job: its name, and where it comes from.
+/// A result of the job: its name, column and reduction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NamedResult {
-    /// As it was asked for, such as `sum(price)`.
+    /// The name as it was requested, such as `sum(price)`.
     pub name: String,
-    /// The column, by its place among those that are reduced. A second column is the one behind it.
+    /// The index among the reduced columns. A two-column reduction also reads the next one.
     pub column: usize,
-    /// How its values are reduced.
+    /// The reduction of the column's values.
     #[serde(with = "ReductionForm")]
     pub reduction: Reduction,
 }
 
 impl NamedResult {
-    /// Refuses a column of a type that the reduction does not take.
+    /// Rejects a column type that the reduction does not accept.
     pub fn check_type(&self, ty: ColumnType) -> Result<(), ReduceError> {
         let takes = |ty: &ColumnType| super::takes(&self.reduction, *ty);
         if takes(&ty) {
@@ -76,10 +77,10 @@ struct ColumnsForm {
 }
 
 impl ColumnReducers {
-    /// No rows yet. `columns` has the type of each column that is reduced, where it is known.
+    /// Creates reducers without any rows. `columns` has the type of each reduced column, if known.
     ///
     /// # Errors
-    /// Refuses what [`ReducerSet::new`] does, of each column.
+    /// As [`ReducerSet::new`], for each column.
     pub fn new(
         results: Vec<NamedResult>,
         columns: &[Option<ColumnType>],
@@ -98,7 +99,7 @@ impl ColumnReducers {
                 }
             }
             if reductions.is_empty() {
-                // It is only the second column of another one.
+                // The column is only the second argument of another column's reduction.
                 reductions.push(Reduction::Count);
             }
             ReducerSet::new(&reductions, input_names, exact)
@@ -107,7 +108,7 @@ impl ColumnReducers {
         Ok(Self { sets, results })
     }
 
-    /// Checks the types of a column's values, without taking them.
+    /// Checks the types of a column's values, without adding them.
     ///
     /// # Errors
     /// The first row that [`Self::push`] would refuse.
@@ -115,17 +116,17 @@ impl ColumnReducers {
         self.sets.get(column).map_or(Ok(()), |set| set.check_types(values, super::count_valid(&values.states)))
     }
 
-    /// Takes the values of one of the columns, as [`ReducerSet::push`] does, with those of the column behind it.
+    /// Adds the values of one column, like [`ReducerSet::push`]. `next` has the values of the following column.
     ///
     /// # Errors
-    /// The same.
+    /// As [`ReducerSet::push`].
     pub fn push(&mut self, column: usize, block: &Block, values: &Values, next: &Values) -> Result<(), RowError> {
         self.sets.get_mut(column).map_or(Ok(()), |set| set.push_with(block, values, next))
     }
 }
 
 impl JobReducers {
-    /// About the bytes of memory that it takes beside a few hundred.
+    /// Returns the approximate bytes of memory in use, excluding a fixed few hundred.
     pub fn memory_bytes(&self) -> u64 {
         match self {
             Self::One(set) => set.memory_bytes(),
@@ -135,7 +136,7 @@ impl JobReducers {
         }
     }
 
-    /// Whether a reduction needs the inputs of rows beside their values.
+    /// Returns whether a reduction needs the inputs of rows as well as their values.
     pub fn wants_inputs(&self) -> bool {
         match self {
             Self::One(set) => set.wants_inputs(),
@@ -147,8 +148,8 @@ impl JobReducers {
         }
     }
 
-    /// Whether these values give the same partial wherever they stand in their block: they are ints or decimals, which are
-    /// only counted and summed.
+    /// Returns whether these values give the same partial at any position in their block. That holds for ints and
+    /// decimals that are only counted and summed.
     pub fn ignores_positions(&self, values: &Values) -> bool {
         let only_sums = |set: &ReducerSet| {
             set.reductions
@@ -170,14 +171,14 @@ impl JobReducers {
             }
     }
 
-    /// The partial as bytes: the same for the same rows, whatever the order of pushing and merging.
+    /// Serializes the partial. The same rows give the same bytes, whatever the order of pushing and merging.
     pub fn to_bytes(&self) -> Vec<u8> {
         match self {
             Self::One(set) => set.to_bytes(),
             Self::Several(columns) => {
                 let sets = columns.sets.iter().map(ReducerSet::to_bytes).collect();
                 let form = ColumnsForm { results: columns.results.clone(), sets };
-                // Writing into memory has no errors, and every length in the form is known.
+                // Writing to memory cannot fail, and every length is known.
                 postcard::to_extend(&form, vec![SEVERAL]).unwrap_or_default()
             }
             Self::Groups(groups) => groups.to_bytes(vec![GROUPS]),
@@ -187,7 +188,7 @@ impl JobReducers {
         }
     }
 
-    /// What comes before the run in a partial of groups.
+    /// Returns the bytes that precede the run in a partial of groups.
     pub(super) fn head_of_groups(&self) -> Vec<u8> {
         match self {
             Self::One(_) | Self::Several(_) => Vec::new(),
@@ -201,7 +202,7 @@ impl JobReducers {
     /// Reads a partial.
     ///
     /// # Errors
-    /// For bytes that [`JobReducers::to_bytes`] of this version would not write.
+    /// If [`JobReducers::to_bytes`] of this version could not have written the bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ReduceError> {
         match bytes.split_first() {
             Some((&SEVERAL, rest)) => {
@@ -222,16 +223,16 @@ impl JobReducers {
         }
     }
 
-    /// Takes over another partial of the same job, of other blocks. The order of merging changes nothing.
+    /// Merges a partial of the same job that covers other blocks. The order of merging does not affect the result.
     ///
     /// # Errors
-    /// Partials of other reductions or inputs, and (where the aggregator can tell) of the same blocks.
+    /// If the partial has other reductions or inputs, or detectably covers the same blocks.
     pub fn merge(&mut self, other: Self) -> Result<(), ReduceError> {
         self.append(other)?;
         self.groups().filter(|groups| groups.is_compaction_due()).map_or(Ok(()), GroupReducers::compact)
     }
 
-    /// The same, but leaves it to the caller to compact the runs of groups, which takes long.
+    /// Like [`Self::merge`], but leaves the slow compaction of group runs to the caller.
     ///
     /// # Errors
     /// As [`Self::merge`].
@@ -247,7 +248,8 @@ impl JobReducers {
         }
     }
 
-    /// Fails where it has more groups or bytes than a job may. Merging does not look: what is stored must be read.
+    /// Fails if there are more groups or bytes than a job may have. Merging does not check this, because stored
+    /// partials must always be readable.
     ///
     /// # Errors
     /// [`ReduceError::TooManyGroups`], [`ReduceError::TooLarge`].
@@ -260,20 +262,20 @@ impl JobReducers {
         }
     }
 
-    /// Takes as little memory as it can.
+    /// Merges the runs of groups, to minimise memory.
     ///
     /// # Errors
-    /// A partial was damaged.
+    /// If a partial was damaged.
     pub fn compact(&mut self) -> Result<(), ReduceError> {
         self.groups().map_or(Ok(()), GroupReducers::compact)
     }
 
-    /// Its groups, if it reduces by group.
+    /// Returns the group reducers, if the job is grouped.
     pub fn groups(&mut self) -> Option<&mut GroupReducers> {
         if let Self::Groups(groups) = self.current() { Some(groups) } else { None }
     }
 
-    /// Whether its shard should end here, so that its memory stays bounded.
+    /// Returns whether the shard should end here, to keep its memory bounded.
     pub fn is_full(&self) -> bool {
         match self {
             Self::One(_) | Self::Several(_) => false,
@@ -282,7 +284,7 @@ impl JobReducers {
         }
     }
 
-    /// The reducers, whatever their pass.
+    /// Returns the reducers of the current pass.
     pub fn current(&mut self) -> &mut Self {
         match self {
             Self::Further(_, inner) => inner,
@@ -290,17 +292,17 @@ impl JobReducers {
         }
     }
 
-    /// How many passes over the rows came before this one.
+    /// Returns the number of earlier passes over the rows.
     pub fn pass(&self) -> u8 {
         if let Self::Further(pass, _) = self { pass.number } else { 0 }
     }
 
-    /// The same of a partial as bytes.
+    /// Like [`Self::pass`], for a serialized partial.
     pub fn pass_of(bytes: &[u8]) -> u8 {
         if let [FURTHER, pass, ..] = bytes { *pass } else { 0 }
     }
 
-    /// Whether a partial is one of groups, which grows with its rows.
+    /// Returns whether a serialized partial holds groups, and so grows with its rows.
     pub fn has_groups(bytes: &[u8]) -> bool {
         match bytes {
             [FURTHER, _, rest @ ..] => matches!(super::aggregators::take_slice(&mut &*rest), Some([GROUPS, ..])),
@@ -308,7 +310,7 @@ impl JobReducers {
         }
     }
 
-    /// Whether it has a reduction for which one pass may not do.
+    /// Returns whether any reduction may need more than one pass.
     pub fn may_take_passes(&self) -> bool {
         match self {
             Self::One(set) => set.others.may_take_passes(),
@@ -318,11 +320,12 @@ impl JobReducers {
         }
     }
 
-    /// Of the reducers of all rows: what each shard of a further pass begins with, if one is needed. That has no rows, and knows
-    /// what to look for. A pass computes every reduction anew, so that nothing of the one before has to be kept.
+    /// Returns the reducers that each shard of a further pass starts from, if one is needed. `self` must cover all
+    /// rows. The result has no rows, but knows what to look for. A pass recomputes every reduction, so nothing else of
+    /// the previous pass has to be kept.
     ///
     /// # Errors
-    /// A partial was damaged.
+    /// If a partial was damaged.
     pub fn next_pass(&self) -> Result<Option<Self>, ReduceError> {
         let number = self.pass().checked_add(1).ok_or(ReduceError::DAMAGED)?;
         Ok(self
@@ -330,7 +333,7 @@ impl JobReducers {
             .map(|next| Self::Further(FurtherPass { number, start: next.to_bytes().into() }, Box::new(next))))
     }
 
-    /// Of the partial of a further pass: the one without rows that each shard begins with.
+    /// Extracts from a partial of a further pass the partial without rows that each shard starts from.
     pub fn start_of_pass(bytes: &[u8]) -> Option<bytes::Bytes> {
         let (pass, rest): (FurtherPass, _) = postcard::take_from_bytes(bytes.strip_prefix(&[FURTHER])?).ok()?;
         Some([&bytes[..bytes.len() - rest.len()], &pass.start[..]].concat().into())
@@ -353,7 +356,7 @@ impl JobReducers {
         })
     }
 
-    /// Returns the results that are estimates. Those of groups are found by [`GroupReducers::write_rows`] instead.
+    /// Returns the results that are estimates. For groups, [`GroupReducers::write_rows`] reports them instead.
     pub fn estimates(&self) -> ResultEstimates {
         let mut estimates = ResultEstimates::default();
         match self {
@@ -373,18 +376,19 @@ impl JobReducers {
         estimates
     }
 
-    /// The job's result: the document of [`ReducerSet::finish`] on a line, or a row for each group in the job's format.
+    /// Renders the job's result: the document of [`ReducerSet::finish`] on one line, or a row per group in the job's
+    /// format.
     ///
     /// # Errors
-    /// [`ReduceError::IntOverflow`] where a sum of integers is outside i64.
+    /// [`ReduceError::IntOverflow`] if a sum of integers is outside i64.
     pub fn finish(self, rows: u64, failed: u64) -> Result<Vec<u8>, ReduceError> {
         self.finish_within(rows, failed, u64::MAX)
     }
 
-    /// The same, where the rows of groups may take so many bytes.
+    /// Like [`Self::finish`], but limits the rows of groups to `bytes_max` bytes.
     ///
     /// # Errors
-    /// Also [`ReduceError::ResultTooLarge`].
+    /// As [`Self::finish`], and [`ReduceError::ResultTooLarge`].
     pub fn finish_within(self, rows: u64, failed: u64, bytes_max: u64) -> Result<Vec<u8>, ReduceError> {
         let document = match self {
             Self::One(set) => set.finish(rows, failed)?,

@@ -1,25 +1,25 @@
-//! Loops over a block, compiled for each width of vectors that the machine may have.
+//! Loops over a block, compiled for each vector width that the machine may have.
 //!
-//! Every loop works in [`LANES`] fixed lanes, or has a result that no order changes, so its bits do not depend on the
-//! width that is chosen. None contracts a product and a sum into one operation.
+//! Every loop either works in [`LANES`] fixed lanes or has an order-independent result, so it is bit-identical at every
+//! width. None fuses a product with a sum.
 
 use super::lanes::{Dense, LANES, Mask, add};
 use multiversion::multiversion;
 
-/// Grids of the exact sum: three have all bits of ordinary data.
+/// Grids of the exact sum. Three cover all bits of ordinary data.
 pub(super) const GRIDS: usize = 3;
 /// Squares of magnitudes between 2^-480 and 2^500, and their errors, are normal floats.
 const SQUARE_MIN: f64 = f64::from_bits((1023 - 480) << 52);
 const SQUARE_MAX: f64 = f64::from_bits((1023 + 500) << 52);
-/// 2^27 + 1 splits 53 bits into 26 and 26 and a sign.
+/// 2^27 + 1, which splits 53 bits into two halves of 26 bits and a sign.
 const SPLITTER: f64 = 134_217_729.0;
-/// Values that a histogram or a sketch looks at together.
+/// Values that a histogram or a sketch processes in one batch.
 pub(super) const PIECE: usize = 1024;
 
-/// Calls `f(lane, value, whether it counts)` for each row of a block in order, and then for lanes without a row until all
-/// have had as many.
+/// Calls `f(lane, value, is_valid)` for each row of a block in order, and then with invalid padding up to a multiple of
+/// [`LANES`].
 ///
-/// A loop that ended early would need the lanes in memory: with this one they stay in vector registers.
+/// A loop that ended early would need the lanes in memory. With padding, they stay in vector registers.
 #[inline(always)]
 fn each_row<M: Mask, T: Copy + Default>(values: &[T], mask: M, mut f: impl FnMut(usize, T, bool)) {
     let (chunks, rest) = values.as_chunks::<LANES>();
@@ -39,13 +39,13 @@ fn each_row<M: Mask, T: Copy + Default>(values: &[T], mask: M, mut f: impl FnMut
     }
 }
 
-/// The same with `neutral` for what doesn't count.
+/// Like [`each_row`], with `neutral` in place of invalid values.
 #[inline(always)]
 fn each<M: Mask, T: Copy + Default>(values: &[T], mask: M, neutral: T, mut f: impl FnMut(usize, T)) {
     each_row(values, mask, |l, x, valid| f(l, if valid { x } else { neutral }));
 }
 
-/// Folds what counts with an aggregator that no order changes: the compiler chooses the lanes.
+/// Folds the valid values with an order-independent function, so the compiler may choose the lanes.
 #[inline(always)]
 fn fold<M: Mask, T: Copy, A>(values: &[T], mask: M, neutral: T, start: A, f: impl Fn(A, T) -> A) -> A {
     match mask.flags() {
@@ -54,9 +54,9 @@ fn fold<M: Mask, T: Copy, A>(values: &[T], mask: M, neutral: T, start: A, f: imp
     }
 }
 
-/// Sum of a block's floats.
+/// Returns the sum of a block's floats.
 ///
-/// A lane begins at +0 and is therefore never -0, so adding +0 for a row that doesn't count changes no bit.
+/// A lane starts at +0 and is therefore never -0, so adding +0 for a masked row changes no bit.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn sum<M: Mask>(values: &[f64], mask: M) -> f64 {
     let mut lanes = [0.0; LANES];
@@ -66,7 +66,7 @@ pub(super) fn sum<M: Mask>(values: &[f64], mask: M) -> f64 {
     add(lanes)
 }
 
-/// Sum of the differences from `origin`.
+/// Returns the sum of the differences from `origin`.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn sum_of_differences<M: Mask>(values: &[f64], mask: M, origin: f64) -> f64 {
     let mut lanes = [0.0; LANES];
@@ -76,7 +76,7 @@ pub(super) fn sum_of_differences<M: Mask>(values: &[f64], mask: M, origin: f64) 
     add(lanes)
 }
 
-/// Sum of the differences from `mean`, and of their squares.
+/// Returns the sums of the differences from `mean`, and of their squares.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn deviations<M: Mask>(values: &[f64], mask: M, mean: f64) -> (f64, f64) {
     let (mut sums, mut squares) = ([0.0; LANES], [0.0; LANES]);
@@ -88,22 +88,22 @@ pub(super) fn deviations<M: Mask>(values: &[f64], mask: M, mean: f64) -> (f64, f
     (add(sums), add(squares))
 }
 
-/// Sums of the lower and of the upper 32 bits of integers, which a block can't overflow.
+/// Returns the sums of the integers' lower and upper 32 bits, which cannot overflow within a block.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn sum_of_halves<M: Mask>(values: &[i64], mask: M) -> (u64, i64) {
-    // Two passes: of one with both, the compiler makes no vectors.
+    // Use two passes, because the compiler does not vectorise a combined one.
     let low = fold(values, mask, 0, 0, |low: u64, x: i64| low.wrapping_add(x as u64 & 0xffff_ffff));
     let high = fold(values, mask, 0, 0, |high: i64, x: i64| high.wrapping_add(x >> 32));
     (low, high)
 }
 
-/// Least and greatest of a block's floats, NaN left out, and whether there was one. Which of two zeros is found is left
-/// open. Of no values, infinities the wrong way round.
+/// Returns the minimum and maximum of a block's floats, ignoring NaN, and whether there was a NaN. Either zero may
+/// stand for both. With no values, the minimum is infinity and the maximum is minus infinity.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn bounds<M: Mask>(values: &[f64], mask: M) -> (f64, f64, bool) {
     let (mut least, mut greatest) = ([f64::INFINITY; LANES], [f64::NEG_INFINITY; LANES]);
     let mut nan = [0_u64; LANES];
-    // Written as comparisons: `f64::min` leaves the choice between zeros to the machine.
+    // Use comparisons, because `f64::min` leaves the choice between zeros to the processor.
     each_row(values, mask, |l, x, valid| {
         least[l] = if valid & (x < least[l]) { x } else { least[l] };
         greatest[l] = if valid & (x > greatest[l]) { x } else { greatest[l] };
@@ -114,7 +114,7 @@ pub(super) fn bounds<M: Mask>(values: &[f64], mask: M) -> (f64, f64, bool) {
     (least, greatest, nan.into_iter().any(|lane| lane != 0))
 }
 
-/// Least and greatest of a block's integers; of none, the ends of their range the wrong way round.
+/// Returns the minimum and maximum of a block's integers, or `(i64::MAX, i64::MIN)` if there are none.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn int_bounds<M: Mask>(values: &[i64], mask: M) -> (i64, i64) {
     let least = fold(values, mask, i64::MAX, i64::MAX, i64::min);
@@ -122,13 +122,13 @@ pub(super) fn int_bounds<M: Mask>(values: &[i64], mask: M) -> (i64, i64) {
     (least, greatest)
 }
 
-/// The first row that counts and is `wanted`, bit for bit.
+/// Returns the first valid row that is bit-identical to `wanted`.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn position<M: Mask>(values: &[f64], mask: M, wanted: f64) -> Option<usize> {
     let wanted = wanted.to_bits();
     let (chunks, rest) = values.as_chunks::<LANES>();
     for (c, chunk) in chunks.iter().enumerate() {
-        // A chunk is asked as a whole first, which takes a comparison or two.
+        // Test the whole chunk first, which takes one or two vector comparisons.
         if chunk.iter().fold(false, |any, x| any | (x.to_bits() == wanted))
             && let Some(l) = (0..LANES).find(|&l| chunk[l].to_bits() == wanted && mask.valid(c * LANES + l))
         {
@@ -139,10 +139,10 @@ pub(super) fn position<M: Mask>(values: &[f64], mask: M, wanted: f64) -> Option<
     (0..rest.len()).find(|&l| rest[l].to_bits() == wanted && mask.valid(start + l)).map(|l| start + l)
 }
 
-/// How many booleans are true.
+/// Counts the valid booleans that are true.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn truths<M: Mask>(values: &[bool], mask: M) -> u64 {
-    // Counted in bytes, piece by piece, since that is what vectorises.
+    // Sum chunks in a `u8`, because that vectorises.
     const BYTE: usize = u8::MAX as usize;
     let count = |piece: &[bool], flags: Option<&[bool]>| match flags {
         None => piece.iter().fold(0_u8, |n, truth| n.wrapping_add(u8::from(*truth))),
@@ -156,7 +156,7 @@ pub(super) fn truths<M: Mask>(values: &[bool], mask: M) -> u64 {
     }
 }
 
-/// Integers as the floats next to them.
+/// Converts integers to the nearest floats.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn to_floats(ints: &[i64], floats: &mut [f64]) {
     for (float, int) in floats.iter_mut().zip(ints) {
@@ -164,13 +164,13 @@ pub(super) fn to_floats(ints: &[i64], floats: &mut [f64]) {
     }
 }
 
-/// For each value about where its bin is, from 0 to `last`; `last + 1` below `lo`, `last + 2` above `hi`, `last + 3` for
-/// NaN.
+/// Writes the approximate bin of each value, from 0 to `last`. A value below `lo` gets `last + 1`, one above `hi` gets
+/// `last + 2`, and NaN gets `last + 3`.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn bins_near(values: &[f64], bins: &mut [u32; PIECE], (lo, hi): (f64, f64), bins_per_unit: f64, last: u32) {
-    /// Adding it leaves an integer in the lowest bits, which is quicker than a conversion that looks at the range.
+    /// Adding this leaves an integer in the lowest bits, which is faster than a range-checked conversion.
     const TO_BITS: f64 = 4_503_599_627_370_496.0; // 2^52
-    /// Nearly a half: rounding to nearest is then rounding down, but for values close below an edge.
+    /// Nearly a half. Subtracting it makes rounding to nearest round down, except for values just below an edge.
     const DOWN: f64 = 0.499_999;
     let top = f64::from(last);
     for (bin, &x) in bins.iter_mut().zip(values) {
@@ -184,7 +184,7 @@ pub(super) fn bins_near(values: &[f64], bins: &mut [u32; PIECE], (lo, hi): (f64,
     }
 }
 
-/// Writes the values that count, and 0 for the others; the mask is that of a block in which they stand from `start` on.
+/// Copies the valid values, and writes 0 for the others. The values begin at row `start` of the masked block.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn choose<M: Mask>(values: &[f64], mask: M, start: usize, chosen: &mut [f64]) {
     match mask.flags().and_then(|flags| flags.get(start..)) {
@@ -197,14 +197,14 @@ pub(super) fn choose<M: Mask>(values: &[f64], mask: M, start: usize, chosen: &mu
     }
 }
 
-/// The bits of the greatest magnitude; those of NaN and infinity are greater than those of any finite float.
+/// Returns the bits of the greatest magnitude. Those of NaN and infinity exceed those of any finite float.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn greatest_magnitude(values: &[f64]) -> u64 {
     fold(values, Dense, 0.0, 0, |greatest, x| x.abs().to_bits().max(greatest))
 }
 
-/// Sums of the multiples of each grid, and whether of any value something is left. The grids are
-/// such that every sum is exact.
+/// Returns the sum of the values' parts on each grid, and whether any value has a residue. The grids make every sum
+/// exact.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn extract(values: &[f64], grids: [f64; GRIDS]) -> ([f64; GRIDS], bool) {
     let [mut first, mut second, mut third] = [[0.0; LANES]; GRIDS];
@@ -218,13 +218,13 @@ pub(super) fn extract(values: &[f64], grids: [f64; GRIDS]) -> ([f64; GRIDS], boo
         first[l] += a;
         second[l] += b;
         third[l] += c;
-        // The sign of a zero that is left says nothing.
+        // Ignore the sign of a zero residue.
         left[l] |= (x - c).abs().to_bits();
     });
     ([add(first), add(second), add(third)], left.iter().any(|left| *left != 0))
 }
 
-/// The rest of each value after the grids of [`extract`].
+/// Replaces each value with its residue after the grids of [`extract`].
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn keep_rests(values: &mut [f64], grids: [f64; GRIDS]) {
     for x in values {
@@ -234,8 +234,8 @@ pub(super) fn keep_rests(values: &mut [f64], grids: [f64; GRIDS]) {
     }
 }
 
-/// Writes squares as rounded products and their errors; false where some of them would not be exact. All slices are of
-/// one length.
+/// Writes each square as a rounded product and its error. Returns false if any pair would be inexact. All slices have
+/// the same length.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 pub(super) fn squares(values: &[f64], products: &mut [f64], errors: &mut [f64]) -> bool {
     let mut wild = 0_u64;

@@ -4,7 +4,7 @@ use quipu_kernel::decimal::i256;
 use quipu_spec::block::Column;
 use quipu_spec::decimal::{DIGITS_MAX, Decimal, POWERS_OF_TEN};
 
-/// The values that groups are made of: a column, and which of its rows are null.
+/// One key of the groups: a column and its null flags.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyColumn<'a> {
     /// The key of each row.
@@ -13,12 +13,12 @@ pub struct KeyColumn<'a> {
     pub nulls: Option<&'a [bool]>,
 }
 
-/// What brings so many places to the most that there are.
+/// Returns the factor that converts units with `places` decimal places to the maximum scale.
 pub(crate) fn scaling(places: u8) -> i256 {
     i256::from_i128(POWERS_OF_TEN[usize::from(DIGITS_MAX - places)])
 }
 
-/// The same bytes for equal decimals, whatever their places.
+/// Encodes a decimal so that equal values have the same bytes, whatever their scale.
 pub(crate) fn decimal_key(x: Decimal) -> [u8; 32] {
     (i256::from_i128(x.units()).wrapping_mul(scaling(x.scale())) ^ i256::MIN).to_be_bytes()
 }

@@ -1,23 +1,23 @@
-//! Folding a block in a fixed number of lanes, so that its bits do not depend on the machine's vector width.
+//! Folds a block in a fixed number of lanes, so that the result is bit-identical at every vector width.
 //!
 //! A row's lane is its number modulo [`LANES`], in row order; rows without a value leave their lane as it is.
 
 /// Lanes of a fold: wide enough for the widest vectors in use, and to hide the latency of an addition.
 pub(super) const LANES: usize = 16;
 
-/// Which rows of a block count.
+/// Selects the valid rows of a block.
 pub(super) trait Mask: Copy {
-    /// Whether every row counts, whatever the rows.
+    /// Whether the mask always selects every row.
     const DENSE: bool;
-    /// For the rows of chunk `c`, counted in lanes.
+    /// Returns the flags of chunk `c`, which has one row per lane.
     fn chunk(self, c: usize) -> [bool; LANES];
-    /// One for each row, unless every row counts.
+    /// Returns one flag per row, or `None` if the mask is dense.
     fn flags(&self) -> Option<&[bool]>;
-    /// For one row of the block.
+    /// Returns whether row `i` is valid.
     fn valid(self, i: usize) -> bool;
 }
 
-/// Every row counts.
+/// A mask that selects every row.
 #[derive(Clone, Copy)]
 pub(super) struct Dense;
 
@@ -37,7 +37,7 @@ impl Mask for Dense {
     }
 }
 
-/// The rows that are true count.
+/// A mask that selects the rows whose flag is true.
 #[derive(Clone, Copy)]
 pub(super) struct Sparse<'a>(pub(super) &'a [bool]);
 
@@ -65,7 +65,7 @@ impl Mask for Sparse<'_> {
     }
 }
 
-/// Adds the lanes in their fixed order: halves onto each other.
+/// Adds the lanes in a fixed order, by repeatedly adding the upper half to the lower.
 #[inline(always)]
 pub(super) fn add(mut lanes: [f64; LANES]) -> f64 {
     let mut half = LANES / 2;
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn row_that_does_not_count_leaves_the_others_in_their_lanes() {
+    fn masked_row_does_not_shift_lanes() {
         let values: Vec<f64> = (0..100).map(|i| 1.0 / f64::from(i + 1)).collect();
         let mask: Vec<bool> = (0..100).map(|i| i % 7 != 3).collect();
         let mut lanes = [0.0; 16];

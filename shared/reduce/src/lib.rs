@@ -1,16 +1,16 @@
 //! Aggregates and groups whose results are bit-identical for any sharding. Evaluating formulas does not belong here.
 //!
 //! A [`ReducerSet`] takes blocks ([`ReducerSet::push`]), merges with other sets of the same job in any order
-//! ([`ReducerSet::merge`]) and gives one JSON document ([`ReducerSet::finish`]). The aggregators, one a file: [`sum`](self)
-//! exact over block sums that are made in fixed lanes; variance over the aligned tree of block numbers; extremes by a
-//! total order of (value, row); histograms by counting. The other reductions have the aggregators of groups, with one group.
+//! ([`ReducerSet::merge`]) and yields one JSON document ([`ReducerSet::finish`]). Each block aggregator has its own
+//! file. [`sum`](self) exactly adds block sums that are computed in fixed lanes, variance merges over the aligned tree
+//! of block numbers, extremes use a total order of (value, row), and histograms count. The other reductions use the
+//! aggregators of groups, with a single group.
 //!
-//! A row without a value (null, filtered, failed) counts nowhere. Of no values, `count` and `sum` are 0, `any` is
-//! false, `all` is true, `histogram` has zeros, and everything else is null; `variance` and `stddev` need two values.
+//! A row without a value (null, filtered or failed) is ignored. With no values, `count` and `sum` are 0, `any` is
+//! false, `all` is true, `histogram` has zeros, and everything else is null. `variance` and `stddev` need two values.
 //!
-//! An exact set adds every element as it is, and its square, to wide accumulators: `sum`, `mean`, `variance` and
-//! `stddev` are then the floats next to the true values, rounded once. Its quantiles may take further passes
-//! ([`JobReducers::next_pass`]).
+//! An exact set adds every value and its square to wide accumulators, so that `sum`, `mean`, `variance` and `stddev`
+//! are the correctly rounded true values. Its quantiles may take further passes ([`JobReducers::next_pass`]).
 
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
@@ -83,22 +83,22 @@ pub struct ReducerSet {
     count: u64,
     truth: Truth,
     sums: Option<Sums>,
-    /// Beside `sums`, for decimals.
+    /// The counterpart of `sums` for decimals.
     decimals: DecimalSums,
-    /// With `squares`: the sum of the decimals as floats.
+    /// The sum of the decimals as floats, kept only with `squares`.
     decimal_floats: Sums,
     moments: Option<MomentTree>,
     squares: Option<Squares>,
     lowest: Option<Extreme>,
     highest: Option<Extreme>,
     histogram: Option<Histogram>,
-    /// The reductions that have no aggregator above, as one group.
+    /// The reductions without a block aggregator, computed as a single group.
     others: Accumulators,
     wants_inputs: bool,
     wants_numbers: bool,
-    /// Whether dates do where numbers are wanted: they have an order, but no sum.
+    /// Whether the numeric reductions all accept dates, which have an order but no sum.
     takes_dates: bool,
-    /// The same for strings, which only `top` and `bottom` keep here.
+    /// Whether they all accept strings. Here, only `top` and `bottom` do.
     takes_strings: bool,
     wants_booleans: bool,
     scratch: Scratch,
@@ -119,8 +119,8 @@ struct Scratch {
 }
 
 impl ReducerSet {
-    /// No rows yet. `input_names` are the source's variables, in the order of a block's columns; `exact` is for results
-    /// that are rounded once.
+    /// Creates an empty set. `input_names` are the source's variables, in the order of a block's columns. With `exact`,
+    /// results are rounded only once.
     ///
     /// # Errors
     /// Refuses the same reductions as [`parse_reductions`], as specs also come as JSON.
@@ -165,7 +165,7 @@ impl ReducerSet {
         })
     }
 
-    /// About the bytes of memory that it takes beside a few hundred.
+    /// Returns the approximate bytes of memory in use, excluding a fixed few hundred.
     pub fn memory_bytes(&self) -> u64 {
         let bytes = self.histogram.as_ref().map_or(0, Histogram::memory_bytes)
             + self.others.memory_bytes()
@@ -173,24 +173,24 @@ impl ReducerSet {
         bytes as u64
     }
 
-    /// Whether a reduction needs the inputs of rows beside their values.
+    /// Returns whether a reduction needs the inputs of rows as well as their values.
     pub(crate) fn wants_inputs(&self) -> bool {
         self.wants_inputs || self.reductions.iter().any(|reduction| ranked_rows(reduction).is_some())
     }
 
-    /// Takes a block's values; `block` has their inputs.
+    /// Adds a block's values. `block` holds their inputs.
     ///
     /// # Errors
-    /// The first row whose value is of a type that a reduction does not take. The block has then left no trace, so a
+    /// Returns the first row whose value has a type that a reduction does not accept. The set is then unchanged, so the
     /// caller may turn that row into a null or a hole and push again.
     ///
     /// # Panics
-    /// The values are no block: not aligned, too long, or without a state for each value.
+    /// If the values do not form a block: they are unaligned, too many, or lack a state for each value.
     pub fn push(&mut self, block: &Block, values: &Values) -> Result<(), RowError> {
         self.push_with(block, values, values)
     }
 
-    /// The same, with the second column of reductions that have two.
+    /// Like [`Self::push`], with the `second` column of two-column reductions.
     fn push_with(&mut self, block: &Block, values: &Values, second: &Values) -> Result<(), RowError> {
         assert!(
             values.first_row.is_multiple_of(BLOCK_ROWS)
@@ -208,7 +208,7 @@ impl ReducerSet {
             let message = format!("rows from {} on have been reduced before", values.first_row);
             return Err(RowError::new(values.first_row, Code::RepeatedRows, message));
         }
-        // Taken out, so that the mask can be borrowed while the reducers change.
+        // Take the scratch out, so that its mask can be borrowed while the reducers change.
         let mut scratch = std::mem::take(&mut self.scratch);
         if valid == values.states.len() {
             self.push_masked(block, values, Dense, &mut scratch, valid as u64);
@@ -238,14 +238,14 @@ impl ReducerSet {
         let mut rows = (0..values.states.len()).filter(|&i| values.states[i] == RowState::Valid);
         let is_number = |value: &Scalar| matches!(value, Scalar::Int(_) | Scalar::Float(_) | Scalar::Decimal(_));
         let found = match &values.column {
-            // Whatever takes decimals takes all numbers, and this test needs no branch on the type of each row.
+            // A reduction that accepts decimals accepts all numbers, and this test needs no branch on each row's type.
             Column::Mixed(mixed) if fits(&Scalar::Decimal(Decimal::ZERO)) && mixed.iter().all(is_number) => None,
             Column::Mixed(mixed) => rows.find(|&i| {
                 !fits(&mixed[i])
                     || (self.wants_numbers
                         && matches!(mixed[i], Scalar::Date(_) | Scalar::Timestamp(_) | Scalar::String(_)))
             }),
-            // All values are of one type, so the first one speaks for them.
+            // All values have the same type, so checking the first suffices.
             column => rows.next().filter(|&i| !fits(&column.get(i))),
         };
         match found {
@@ -280,7 +280,7 @@ impl ReducerSet {
         }
     }
 
-    /// The types are right, as far as any row is valid.
+    /// Adds a block whose valid rows have passed the type check.
     fn push_masked<M: Mask>(&mut self, block: &Block, values: &Values, mask: M, scratch: &mut Scratch, valid: u64) {
         self.count = self.count.saturating_add(valid);
         let number = values.first_row / BLOCK_ROWS;
@@ -321,7 +321,7 @@ impl ReducerSet {
         }
     }
 
-    /// Takes a block that has only ints. `floats` is a buffer.
+    /// Adds a block of ints. `floats` is a scratch buffer.
     fn push_int_block<M: Mask>(
         &mut self,
         block: &Block,
@@ -427,7 +427,7 @@ impl ReducerSet {
         }
     }
 
-    /// Takes ints, which stand for what `number` makes of them, for the extremes only.
+    /// Updates only the extremes. `number` converts each int to the value that it represents.
     fn push_extremes<M: Mask>(
         &mut self,
         block: &Block,
@@ -446,7 +446,8 @@ impl ReducerSet {
         }
     }
 
-    /// For the aggregators that take every number as a float. A block without values is pushed too: it completes the tree.
+    /// Updates the aggregators that treat every number as a float. Blocks without values count too: they complete the
+    /// tree.
     fn push_as_floats<M: Mask>(&mut self, number: u64, floats: &[f64], mask: M, valid: u64) {
         if let Some(tree) = &mut self.moments {
             // `push` has made sure that the block is new.
@@ -460,10 +461,10 @@ impl ReducerSet {
         }
     }
 
-    /// Takes over another partial of the same job, of other blocks. The order of merging changes nothing.
+    /// Merges a partial of the same job that covers other blocks. The order of merging does not affect the result.
     ///
     /// # Errors
-    /// Partials of other reductions or inputs, and (where the aggregator can tell) of the same blocks; `self` is then as it was.
+    /// If the partial has other reductions or inputs, or detectably covers the same blocks. `self` is then unchanged.
     pub fn merge(&mut self, other: Self) -> Result<(), ReduceError> {
         if self.reductions != other.reductions || self.inputs != other.inputs || self.exact != other.exact {
             return Err(ReduceError::Mismatch);
@@ -495,7 +496,8 @@ impl ReducerSet {
         self.others.absorb(0, &states)
     }
 
-    /// Of the set of all rows: the one that a further pass would begin with, and whether this set needs that pass.
+    /// Returns the set that a further pass starts from, and whether this set needs that pass. `self` must cover all
+    /// rows.
     fn next_pass(&self) -> Result<(Self, bool), ReduceError> {
         let (mut next, mut states) = (Self::new(&self.reductions, &self.inputs, self.exact)?, Vec::new());
         let need = self.others.write_next_pass(0, &mut states);
@@ -503,10 +505,10 @@ impl ReducerSet {
         Ok((next, need == PassNeed::Wanted))
     }
 
-    /// The job's result: `{"version":1,"rows":..,"failed":..,"result":{..}}`, results in the order of the reductions.
+    /// Returns the job's result, `{"version":1,"rows":..,"failed":..,"result":{..}}`, in the order of the reductions.
     ///
     /// # Errors
-    /// [`ReduceError::IntOverflow`] where a sum of integers is outside i64.
+    /// [`ReduceError::IntOverflow`] if a sum of integers is outside i64.
     pub fn finish(self, rows: u64, failed: u64) -> Result<Value, ReduceError> {
         let mut result = Map::new();
         for reduction in &self.reductions {
@@ -570,7 +572,7 @@ impl ReducerSet {
         })
     }
 
-    /// Adds the result `name` to `estimates` if it is one.
+    /// Adds the result `name` to `estimates` if it is an estimate.
     fn note_estimate(&self, name: &str, reduction: &Reduction, estimates: &mut ResultEstimates) {
         let is_large = self.count > VALUES_KEPT_MAX.min(DISTINCT_EXACT_MAX) as u64;
         if is_large && (*reduction == Reduction::Distinct || reduction.as_quantile().is_some()) {
@@ -591,13 +593,13 @@ impl ReducerSet {
     }
 }
 
-/// A value with its row and that row's inputs.
+/// Returns the JSON object of a value, its row number and that row's inputs.
 fn row_json(value: Value, row: u64, names: &[String], cells: &[InputCell]) -> Value {
     let inputs: Map<String, Value> = names.iter().cloned().zip(cells.iter().map(cell_json)).collect();
     serde_json::json!({ "value": value, "row": row, "inputs": inputs })
 }
 
-/// Returns the reduction by which a reducer set computes `reduction` of strings: its extremes hold only numbers.
+/// Returns the reduction that replaces `reduction` for strings, since a reducer set's extremes hold only numbers.
 fn for_strings(reduction: &Reduction) -> Reduction {
     match reduction {
         Reduction::Min => Reduction::Bottom { rows: 1 },
@@ -606,7 +608,7 @@ fn for_strings(reduction: &Reduction) -> Reduction {
     }
 }
 
-/// Returns a value as a result document has it.
+/// Converts a value to its JSON in a result document.
 pub fn scalar_json(value: Scalar) -> Value {
     match value {
         Scalar::Tuple(elements) => elements.into_iter().map(scalar_json).collect(),
@@ -614,7 +616,7 @@ pub fn scalar_json(value: Scalar) -> Value {
     }
 }
 
-/// Whether a reducer set has an aggregator for it that takes whole blocks.
+/// Returns whether a reducer set computes the reduction with an aggregator of whole blocks.
 fn has_block_aggregator(reduction: &Reduction) -> bool {
     use Reduction::{All, Any, Argmax, Argmin, Count, Histogram, Max, Mean, Min, Stddev, Sum, Variance};
     matches!(
@@ -623,7 +625,7 @@ fn has_block_aggregator(reduction: &Reduction) -> bool {
     )
 }
 
-/// Whether a reduction takes values of a type. Where numbers are expected, booleans are 0 and 1.
+/// Returns whether a reduction accepts values of type `ty`. Where numbers are expected, booleans are 0 and 1.
 fn takes(reduction: &Reduction, ty: ColumnType) -> bool {
     use Reduction as R;
     match (reduction, ty) {
@@ -642,13 +644,13 @@ fn wants_numbers(reduction: &Reduction) -> bool {
     !matches!(reduction, R::Count | R::First | R::Last | R::Distinct | R::Any | R::All)
 }
 
-/// How many rows have a value. Counted in bytes, piece by piece, since that is what vectorises.
+/// Counts the rows that have a value. It sums chunks in a `u8`, because that vectorises.
 fn count_valid(states: &[RowState]) -> usize {
     let piece = |states: &[RowState]| states.iter().fold(0_u8, |n, s| n.wrapping_add(u8::from(*s == RowState::Valid)));
     states.chunks(u8::MAX as usize).map(|states| usize::from(piece(states))).sum()
 }
 
-/// The inputs of the block's row `i`, where they are wanted.
+/// Returns the inputs of the block's row `i`, or nothing unless they are `wanted`.
 fn row_inputs(block: &Block, i: usize, wanted: bool) -> Vec<InputCell> {
     if !wanted {
         return Vec::new();
@@ -685,7 +687,7 @@ fn cell_json(cell: &InputCell) -> Value {
     }
 }
 
-/// A float in shortest round-trip form, or the name of what JSON has no number for.
+/// Converts a float to its shortest round-trip JSON number, or to its name if it is not finite.
 fn float_json(x: f64) -> Value {
     match float_name(x) {
         Some(name) => name.into(),

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// Rows have 64-bit numbers and a block has 2^12 of them, so that block numbers have 52 bits.
 const LEVEL_MAX: u8 = 52;
 
-/// Count, mean and sum of squared deviations of some rows.
+/// The count, mean and sum of squared deviations of a set of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Moments {
     n: u64,
@@ -21,7 +21,7 @@ pub(super) struct Moments {
 }
 
 const EMPTY: Moments = Moments { n: 0, mean: 0.0, m2: 0.0 };
-/// The moments of rows one of which is NaN or infinite.
+/// Returns the moments of rows that include a NaN or an infinity.
 const fn undefined(n: u64) -> Moments {
     Moments { n, mean: f64::NAN, m2: f64::NAN }
 }
@@ -32,10 +32,10 @@ impl Moments {
         if n == 0 {
             return EMPTY;
         }
-        // Differences from one of the values: a large common offset then costs no digits.
+        // Sum the differences from one of the values, so that a large common offset costs no precision.
         let mean = origin + kernels::sum_of_differences(values, mask, origin) / n as f64;
         if !mean.is_finite() {
-            // Any value that is not finite has brought us here; differences of finite ones may have too.
+            // Either a value is not finite, or the differences of finite values overflowed.
             let finite = values.iter().enumerate().all(|(i, x)| x.is_finite() || !mask.valid(i));
             return if finite { Self { n, mean: origin, m2: f64::INFINITY } } else { undefined(n) };
         }
@@ -45,7 +45,7 @@ impl Moments {
         Self { n, mean, m2: if m2.is_nan() { f64::INFINITY } else { m2.max(0.0) } }
     }
 
-    /// The moments of both; `self` has the lower rows.
+    /// Combines the moments of two ranges of rows. `self` has the lower rows.
     fn then(self, next: Self) -> Self {
         if self.n == 0 {
             return next;
@@ -98,12 +98,12 @@ impl MomentTree {
         self.nodes.len() * size_of::<(u64, Node)>()
     }
 
-    /// Adds a block that is not yet in.
+    /// Adds a block. Fails if the tree already covers it.
     pub(super) fn push(&mut self, block: u64, moments: Moments) -> Result<(), RepeatedBlock> {
         self.insert(block, Node { level: 0, moments })
     }
 
-    /// Whether any of these blocks is in.
+    /// Returns whether the tree covers any of these blocks.
     pub(super) fn overlaps(&self, first: u64, blocks: u64) -> bool {
         let end = first.saturating_add(blocks);
         self.nodes.range(..end).next_back().is_some_and(|(start, node)| start + (1 << node.level) > first)
@@ -130,7 +130,7 @@ impl MomentTree {
         Ok(())
     }
 
-    /// Adds another partial's nodes, or nothing where they overlap.
+    /// Adds another partial's nodes. Fails, and adds nothing, if they overlap.
     pub(super) fn merge(&mut self, other: &Self) -> Result<(), RepeatedBlock> {
         for (first, node) in &other.nodes {
             if self.overlaps(*first, 1 << node.level) {
@@ -143,9 +143,9 @@ impl MomentTree {
         Ok(())
     }
 
-    /// Merges what is left, with missing blocks as empty: a node whose sibling is missing is its own parent.
+    /// Merges the remaining nodes, treating missing blocks as empty: a node without a sibling is its own parent.
     fn root(&self) -> Moments {
-        // Level of the lowest node that has both of these among its blocks.
+        // The level of the lowest common ancestor of two blocks.
         let meet = |a: u64, b: u64| u64::BITS - (a ^ b).leading_zeros();
         let mut open: Vec<(u64, Moments)> = Vec::new();
         for (&first, node) in &self.nodes {
@@ -161,7 +161,7 @@ impl MomentTree {
         open.into_iter().rev().fold(EMPTY, |right, (_, left)| left.then(right))
     }
 
-    /// The sample variance; `None` of fewer than two rows.
+    /// Returns the sample variance, or `None` for fewer than two rows.
     pub(super) fn variance(&self) -> Option<f64> {
         let root = self.root();
         (root.n >= 2).then(|| root.m2 / (root.n - 1) as f64)
@@ -208,7 +208,7 @@ mod tests {
         Moments::of_block(&values, Dense, 3)
     }
 
-    /// The aligned tree, by its definition.
+    /// Computes a node of the aligned tree by its definition.
     fn node(blocks: &BTreeMap<u64, Moments>, level: u32, index: u64) -> Moments {
         if level == 0 {
             return blocks.get(&index).copied().unwrap_or(EMPTY);
@@ -218,7 +218,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn root_is_that_of_the_aligned_tree(numbers in proptest::collection::vec((0..200_u64, any::<u32>()), 0..60)) {
+        fn root_matches_aligned_tree_definition(numbers in proptest::collection::vec((0..200_u64, any::<u32>()), 0..60)) {
             let mut numbers = numbers;
             numbers.sort_by_key(|(_, order)| *order);
             let mut blocks = BTreeMap::new();
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn run_of_blocks_keeps_a_node_a_level_at_most() {
+    fn contiguous_blocks_keep_one_node_per_level() {
         let mut tree = MomentTree::default();
         for number in 0..1000 {
             tree.push(number, block(number)).unwrap();

@@ -5,7 +5,7 @@ use super::aggregators::{Accumulators, AggregateResult, PassNeed};
 use quipu_spec::block::{Block, Values};
 use quipu_spec::job::{ColumnType, Reduction, Scalar};
 
-/// Some reductions of one column, or of one pair of columns, for groups that are numbered from 0.
+/// Reductions of one column, or of one pair of columns, for groups that are numbered from 0.
 #[derive(Clone, Debug)]
 pub struct NumberedGroups {
     states: Accumulators,
@@ -13,28 +13,28 @@ pub struct NumberedGroups {
 }
 
 impl NumberedGroups {
-    /// No groups yet. Each reduction must take the `types` of the columns, and give one value.
+    /// Creates the reductions without any groups. Each must accept the columns' `types`, and yield a single value.
     pub fn new(reductions: &[Reduction], types: &[ColumnType]) -> Self {
         let wanted = Vec::from_iter(reductions.iter().map(|reduction| (0, reduction)));
         Self { states: Accumulators::new(&wanted, types, &[], false), groups: 0 }
     }
 
-    /// Adds empty groups until there are at least so many.
+    /// Adds empty groups until there are at least `groups`.
     pub fn grow(&mut self, groups: usize) {
         self.groups = self.groups.max(groups);
         self.states.resize(self.groups);
     }
 
-    /// Takes up to a block of rows, which are in these existing groups, or else all in group 0. `first` and `last` order
-    /// rows by [`Values::first_row`].
+    /// Adds up to a block of rows to existing `groups`, or else all to group 0. `first` and `last` order rows by
+    /// [`Values::first_row`].
     pub fn push(&mut self, columns: &[&Values], groups: Option<&[u32]>) {
         self.states.push(&Block::default(), columns, groups, None);
     }
 
-    /// Adds the rows that a clone has taken.
+    /// Merges the rows of a clone.
     ///
     /// # Errors
-    /// `other` has other reductions.
+    /// If `other` has different reductions.
     pub fn merge(&mut self, other: &Self) -> Result<(), ReduceError> {
         self.grow(other.groups);
         let mut bytes = Vec::new();
@@ -48,7 +48,7 @@ impl NumberedGroups {
     /// Prepares for all rows to be pushed once more, if an exact quantile needs that. Returns whether it does.
     ///
     /// # Errors
-    /// A state is damaged.
+    /// If a state is damaged.
     pub fn begin_next_pass(&mut self) -> Result<bool, ReduceError> {
         let mut bytes = Vec::new();
         let is_wanted = |group: usize| {
@@ -70,7 +70,7 @@ impl NumberedGroups {
     /// Returns a group's result for the reduction at `index`.
     ///
     /// # Errors
-    /// The result overflows, or needs a further pass.
+    /// If the result overflows, or needs a further pass.
     pub fn result(&self, group: usize, index: usize) -> Result<Scalar, ReduceError> {
         Ok(match self.states.result(group, index)? {
             AggregateResult::Scalar(value) => value,
@@ -79,7 +79,7 @@ impl NumberedGroups {
         })
     }
 
-    /// The approximate memory of all states.
+    /// Returns the approximate bytes of memory of all states.
     pub fn memory_bytes(&self) -> usize {
         self.states.memory_bytes()
     }

@@ -6,7 +6,7 @@ use super::limits::REDUCTIONS_MAX;
 use quipu_kernel::syntax::split_at_commas;
 use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
 
-/// Rows of `top` and `bottom`.
+/// Most rows of `top` and `bottom`.
 pub const RANKED_ROWS_MAX: u32 = 1_000;
 
 const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p) median \
@@ -29,7 +29,7 @@ const METHODS: [(&str, QuantileMethod); 4] = [
     ("nearest", QuantileMethod::Nearest),
 ];
 
-/// Reads a comma-separated list of reductions; commas within parentheses belong to arguments.
+/// Parses a comma-separated list of reductions. Commas within parentheses separate arguments.
 pub fn parse_reductions(text: &str) -> Result<Vec<Reduction>, ReduceError> {
     let mut reductions = Vec::new();
     for part in split(text)? {
@@ -40,7 +40,8 @@ pub fn parse_reductions(text: &str) -> Result<Vec<Reduction>, ReduceError> {
     Ok(reductions)
 }
 
-/// Reads a comma-separated list of reductions that may say what they reduce: `sum(price * qty)`, `share=mean(paid)`.
+/// Parses a comma-separated list of reductions with optional formulas and names: `sum(price * qty)`,
+/// `share=mean(paid)`.
 pub fn parse_aggregates(text: &str) -> Result<Vec<Aggregate>, ReduceError> {
     let parse = |part| parse_aggregate(part, text);
     let aggregates = split_list(text)?.into_iter().map(parse).collect::<Result<Vec<_>, _>>()?;
@@ -48,7 +49,8 @@ pub fn parse_aggregates(text: &str) -> Result<Vec<Aggregate>, ReduceError> {
     Ok(aggregates)
 }
 
-/// The list as a job has it: plain reductions where none says what it reduces or has a name.
+/// Splits the list as a job stores it: as plain reductions if none has a formula or a name, and as aggregates
+/// otherwise.
 pub fn plain_reductions(aggregates: Vec<Aggregate>) -> (Vec<Reduction>, Vec<Aggregate>) {
     if aggregates.iter().any(|aggregate| aggregate.of.is_some() || aggregate.name.is_some()) {
         return (Vec::new(), aggregates);
@@ -56,7 +58,7 @@ pub fn plain_reductions(aggregates: Vec<Aggregate>) -> (Vec<Reduction>, Vec<Aggr
     (aggregates.into_iter().map(|aggregate| aggregate.reduction).collect(), Vec::new())
 }
 
-/// Splits `name=rest`. An `=` that is part of a comparison, or comes after a parenthesis or quote, names nothing.
+/// Splits `name=rest`. An `=` that is part of a comparison, or follows a parenthesis or quote, does not end a name.
 pub fn split_name(part: &str) -> (Option<&str>, &str) {
     match part.split_once('=') {
         Some((name, rest)) if !name.contains(['(', '"', '`', '<', '>', '!']) && !rest.starts_with('=') => {
@@ -72,7 +74,7 @@ fn canonical(name: &str) -> Option<&'static str> {
     known.chain(ALIASES).find(|(spelling, _)| spelling.eq_ignore_ascii_case(name)).map(|(_, ours)| ours)
 }
 
-/// Whether `name` is a reduction.
+/// Returns whether `name` is a reduction.
 pub fn is_reduction(name: &str) -> bool {
     canonical(name).is_some()
 }
@@ -100,7 +102,7 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
         ("histogram" | "quantile" | "median", _) => arguments.split_at(0),
         _ => arguments.split_at(arguments.len()),
     };
-    // Such results are named as they are written.
+    // An alias, or a median with options, names its result as it was written.
     let is_own_name = spelling != reduction || (reduction == "median" && !own.is_empty());
     let written =
         || if arguments.is_empty() { spelling.to_owned() } else { format!("{spelling}({})", arguments.join(",")) };
@@ -114,12 +116,12 @@ fn parse_aggregate(part: &str, text: &str) -> Result<Aggregate, ReduceError> {
     Ok(Aggregate { reduction, of, with, name })
 }
 
-/// Refuses rows of `top` and `bottom` whose inputs would make a result large by their names alone.
+/// Rejects `top` and `bottom` if the names of their rows' inputs alone would make the result too large.
 pub(super) fn check_ranked<'a>(
     reductions: impl Iterator<Item = &'a Reduction>,
     inputs: &[String],
 ) -> Result<(), ReduceError> {
-    /// Memory of a member of a JSON object beside its name.
+    /// Bytes of memory per member of a JSON object, excluding its name.
     const MEMBER_BYTES: usize = 128;
     const BYTES_MAX: usize = 64 << 20;
     let rows = reductions.filter_map(ranked_rows).fold(0, usize::saturating_add);
@@ -132,7 +134,7 @@ pub(super) fn check_ranked<'a>(
     Ok(())
 }
 
-/// How many rows it gives with their inputs, if it is `top` or `bottom`.
+/// Returns the number of rows of `top` or `bottom`, or `None` for any other reduction.
 pub fn ranked_rows(reduction: &Reduction) -> Option<usize> {
     if let Reduction::Top { rows } | Reduction::Bottom { rows } = reduction { Some(*rows as usize) } else { None }
 }
@@ -146,7 +148,7 @@ fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError
     }
 }
 
-/// The name of a result: as given, else as the reduction is written.
+/// Returns the name of a result: the given one, or else the reduction as it is written.
 pub fn aggregate_name(aggregate: &Aggregate) -> String {
     let formulas: Vec<String> = aggregate.of.iter().chain(&aggregate.with).cloned().collect();
     aggregate.name.clone().unwrap_or_else(|| written(&aggregate.reduction, formulas))
@@ -171,7 +173,7 @@ fn written(reduction: &Reduction, mut arguments: Vec<String>) -> String {
     if arguments.is_empty() { name.to_owned() } else { format!("{name}({})", arguments.join(",")) }
 }
 
-/// Refuses too many, and two results of one name.
+/// Rejects too many aggregates, invalid ones, and two with the same name.
 pub fn check_aggregates(aggregates: &[Aggregate]) -> Result<(), ReduceError> {
     if aggregates.len() > REDUCTIONS_MAX {
         return Err(ReduceError::TooMany(aggregates.len()));
@@ -196,12 +198,12 @@ pub fn split_list(text: &str) -> Result<Vec<&str>, ReduceError> {
     split_at_commas(text).map_err(|problem| ReduceError::Syntax { text: text.to_owned(), problem: problem.to_owned() })
 }
 
-/// The name of a reduction's result: `sum`, `histogram`, `quantile(0.5)`.
+/// Returns the name of a reduction's result: `sum`, `histogram`, `quantile(0.5)`.
 pub fn reduction_name(reduction: &Reduction) -> String {
     written(reduction, Vec::new())
 }
 
-/// The name without arguments.
+/// Returns the name of a reduction without its arguments.
 pub(super) fn base_name(reduction: &Reduction) -> &'static str {
     match reduction {
         Reduction::Count => "count",
@@ -232,7 +234,7 @@ pub(super) fn base_name(reduction: &Reduction) -> &'static str {
     }
 }
 
-/// Refuses what [`parse_reductions`] would refuse; specs also come as JSON.
+/// Rejects what [`parse_reductions`] would reject, since specs also arrive as JSON.
 pub(super) fn check(reductions: &[Reduction]) -> Result<(), ReduceError> {
     if reductions.is_empty() {
         return Err(ReduceError::Empty);
@@ -314,7 +316,7 @@ fn parse_one(part: &str, text: &str) -> Result<Reduction, ReduceError> {
     reduction_of(canonical(name).unwrap_or(name), &arguments.unwrap_or_default())
 }
 
-/// A reduction by its name and those of its arguments that are no formulas.
+/// Builds a reduction from its name and its arguments other than formulas.
 fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError> {
     let reduction = match name {
         "count" => Reduction::Count,
@@ -345,7 +347,7 @@ fn reduction_of(name: &str, arguments: &[&str]) -> Result<Reduction, ReduceError
             let [p, options @ ..] = arguments else { return Err(argument("quantile", USAGE)) };
             let order =
                 |_| argument("quantile", format!("{p:?} is not a finite number; write it as quantile(x, 0.95)"));
-            // Adding zero makes one name of -0 and 0.
+            // Adding zero gives -0 and 0 the same name.
             return quantile_of(number("quantile", p).map_err(order)? + 0.0, options);
         }
         "top" => return rows_of("top", arguments).map(|rows| Reduction::Top { rows }),
@@ -442,7 +444,7 @@ mod tests {
     use quipu_spec::job::Reduction;
 
     #[test]
-    fn list_is_read_in_order_with_commas_inside_parentheses() {
+    fn commas_in_parentheses_do_not_split_list() {
         let parsed = parse_reductions(" sum, mean ,histogram(0, 1e1 ,10),quantile(0.5)").unwrap();
         assert_eq!(
             parsed,
@@ -458,14 +460,14 @@ mod tests {
     }
 
     #[test]
-    fn every_name_without_arguments_reads_back_as_itself() {
+    fn plain_reduction_names_round_trip() {
         let all = "count,sum,mean,min,max,argmin,argmax,variance,stddev,any,all";
         let names: Vec<String> = parse_reductions(all).unwrap().iter().map(reduction_name).collect();
         assert_eq!(names.join(","), all);
     }
 
     #[test]
-    fn refusals_name_the_input_and_the_fix() {
+    fn parse_errors_suggest_fix() {
         let cases = [
             ("", "no reduction given; write for example sum,mean"),
             ("sum,,mean", "can't read the reductions \"sum,,mean\": there is nothing between two commas"),
@@ -494,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn reductions_say_what_they_reduce() {
+    fn aggregates_accept_formulas() {
         let text = "sum(price * (1.0 - off)), share=mean(paid == \\\"a,)b\\\"), quantile(x, 0.5), quantile(0.5), count, histogram(x,0,1,2)"
             .replace("\\\"", "\"");
         let parsed = parse_aggregates(&text).unwrap();
@@ -530,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_name_is_answered_with_the_nearest() {
+    fn misspelt_name_gets_suggestion() {
         let error = parse_reductions("medan").unwrap_err();
         assert!(error.to_string().starts_with("unknown reduction \"medan\"; did you mean mean?; known are count sum"));
         assert_eq!(error.code(), Code::UnknownReduction);

@@ -1,4 +1,4 @@
-//! Partials as bytes: one byte of version, then postcard.
+//! The serialization of partials: one version byte, then postcard.
 
 use super::aggregators::state_of_sketch;
 use super::bounded::bounded;
@@ -15,13 +15,13 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{QuantileMethod, Reduction};
 use serde::{Deserialize, Serialize};
 
-/// Version of the form below; a change of any aggregator or form raises it.
+/// The version of the encoding below. Raise it when any aggregator or encoding changes.
 const PARTIAL_VERSION: u8 = 2;
 
-/// Nodes of the tree of blocks: a shard has a hundred at most, and shards merge as they come.
+/// Most nodes of the tree of blocks. A shard has at most a hundred, and shards are merged as they arrive.
 const NODES_MAX: usize = 1 << 18;
 
-/// How a reduction is written: as its number in this list, to whose end new ones go, and of which none is taken out.
+/// The encoding of a reduction, as its index in this list. Append new variants at the end, and never remove one.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Reduction")]
 pub(super) enum ReductionForm {
@@ -79,17 +79,17 @@ struct PartialForm {
     others: OthersForm,
 }
 
-/// The states of the reductions that have the aggregators of groups.
+/// The states of the reductions that use the aggregators of groups.
 #[derive(Serialize, Deserialize)]
 enum OthersForm {
     None,
-    /// Only read: stores have quantiles in this form from before they kept values.
+    /// Read but never written. Stores may hold quantiles in this older encoding, which keeps no values.
     Sketch(SketchForm),
     States(bytes::Bytes),
 }
 
 impl ReducerSet {
-    /// The partial as bytes: the same for the same rows, whatever the order of pushing and merging.
+    /// Serializes the partial. The same rows give the same bytes, whatever the order of pushing and merging.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut states = Vec::new();
         self.others.write(0, &mut states);
@@ -108,7 +108,7 @@ impl ReducerSet {
             histogram: self.histogram.as_ref().map(super::histogram::Histogram::to_form),
             others: if self.others.is_empty() { OthersForm::None } else { OthersForm::States(states.into()) },
         };
-        // Writing into memory has no errors, and every length in the form is known.
+        // Writing to memory cannot fail, and every length is known.
         let bytes = postcard::to_extend(&form, vec![PARTIAL_VERSION]).unwrap_or_default();
         let (sums, count) = self.decimals.to_form();
         let [lowest, highest] = [&self.lowest, &self.highest].map(|extreme| extreme.as_ref()?.decimal());
@@ -122,7 +122,7 @@ impl ReducerSet {
         }
     }
 
-    /// Fails where its bytes would be too many to be read again.
+    /// Fails if the serialized partial would be too large to read back.
     pub(super) fn check_size(&self) -> Result<(), ReduceError> {
         let bytes = if self.memory_bytes() > PARTIAL_BYTES_MAX as u64 / 2 { self.to_bytes().len() } else { 0 };
         if bytes > PARTIAL_BYTES_MAX { Err(ReduceError::TooLarge(bytes)) } else { Ok(()) }
@@ -131,8 +131,8 @@ impl ReducerSet {
     /// Reads a partial.
     ///
     /// # Errors
-    /// For bytes that [`ReducerSet::to_bytes`] of this version would not write. Memory stays within a small multiple of
-    /// the bytes given, whatever lengths they claim.
+    /// If [`ReducerSet::to_bytes`] of this version could not have written the bytes. Memory stays within a small
+    /// multiple of the input, whatever lengths it claims.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ReduceError> {
         if bytes.len() > PARTIAL_BYTES_MAX {
             return Err(ReduceError::TooLarge(bytes.len()));
@@ -154,7 +154,10 @@ impl ReducerSet {
             None => (Some(Sums::default()), left),
         };
         let has_decimals = decimals.count > 0 || decimals.lowest.is_some() || decimals.highest.is_some();
-        let decimal_floats = floats.filter(|_| has_decimals && left.is_empty()).ok_or(BEYOND)?;
+        if !has_decimals || !left.is_empty() {
+            return Err(BEYOND);
+        }
+        let decimal_floats = floats.ok_or(BEYOND)?;
         Ok(Self { decimal_floats, ..Self::from_form(form, Some(decimals))? })
     }
 

@@ -1,18 +1,18 @@
-//! Rows reach their groups in no order. Where those are too many for the cache, each row would wait for memory; so the
-//! processor is told which ones come next (Chen et al., "Improving hash join performance through prefetching", 2004).
+//! Prefetching of groups. Rows reach their groups in random order, so each would stall on memory once the groups exceed
+//! the cache (Chen et al., "Improving hash join performance through prefetching", 2004).
 
 use quipu_kernel::prefetch::prefetch_line;
 
-/// How many rows before its use something is asked for.
+/// The prefetch distance, in rows.
 pub(super) const ROWS_AHEAD: usize = 16;
-/// Bytes that stay in the nearest caches beside a block.
+/// Bytes that fit in the nearest caches alongside a block.
 const CACHED_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn is_beyond_cache<T>(all: &[T]) -> bool {
     size_of_val(all) > CACHED_BYTES_MAX
 }
 
-/// Begins to bring the first and the last byte of a value into the cache.
+/// Prefetches the first and the last byte of a value.
 #[inline(always)]
 pub(super) fn prefetch<T>(value: &T) {
     let first = std::ptr::from_ref(value).addr();

@@ -1,8 +1,8 @@
 //! Quantiles from a DDSketch: counts in buckets of bounded relative width.
 //!
-//! Each power of two is cut into [`BUCKETS_PER_OCTAVE`] equal buckets, so that a value's bucket is a shift of its bits:
-//! the same on every machine, with no logarithm in sight. A bucket `[a, b)` answers with `2ab / (a + b)`, which is off
-//! by at most `(b - a) / (b + a)`, and that is below 2^-10 (0.098 %). Buckets hold counts, so merging is exact.
+//! Each power of two is cut into [`BUCKETS_PER_OCTAVE`] equal buckets, so a value's bucket is a shift of its bits. That
+//! needs no logarithm, and is the same on every machine. A bucket `[a, b)` is represented by `2ab / (a + b)`, whose
+//! relative error is at most `(b - a) / (b + a)`, below 2^-10 (0.098 %). Buckets hold counts, so merging is exact.
 
 use super::bounded::bounded;
 use super::kernels;
@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 /// The nine leading bits of the mantissa choose the bucket.
 const MANTISSA_BITS_KEPT: u32 = 9;
 const BUCKETS_PER_OCTAVE: u64 = 1 << MANTISSA_BITS_KEPT;
-/// The bits of a float that its bucket does not tell.
+/// The low bits of a float that its bucket does not determine.
 pub(super) const SHIFT: u32 = 52 - MANTISSA_BITS_KEPT;
-/// Subnormals are scaled up by 2^54, into the octaves of their own below the normal ones.
+/// Subnormals are scaled up by 2^54, and get their own octaves below the normal ones.
 const SUBNORMAL_SCALE: f64 = 18_014_398_509_481_984.0;
 const SUBNORMAL_OCTAVES: u64 = 54;
-/// Buckets of one sign: of every finite float. It bounds the memory of a sketch to 17 MB, for data that has all of them.
+/// Buckets per sign, covering every finite float. They bound a sketch's memory to 17 MB, for data that fills them all.
 pub(super) const BUCKETS: u64 = (2046 + SUBNORMAL_OCTAVES) * BUCKETS_PER_OCTAVE;
 /// Counters are allocated by the page, so that ordinary data takes a few kilobytes.
 const PAGE: usize = BUCKETS_PER_OCTAVE as usize;
@@ -45,10 +45,10 @@ impl Buckets {
         &mut self.pages[page].get_or_insert_with(|| Box::new([0; PAGE]))[bucket % PAGE]
     }
 
-    /// The counters of normal numbers with this exponent field, once there are some: a page is an octave.
+    /// Returns the counters of the normal numbers with this exponent field, if allocated. A page is one octave.
     #[inline(always)]
     fn octave(&mut self, field: usize) -> Option<&mut [u64; PAGE]> {
-        // Subnormals share field 0 among octaves of their own; infinities and NaN lie behind the last page.
+        // Subnormals have field 0 but several octaves. Infinities and NaN lie beyond the last page.
         if field == 0 {
             return None;
         }
@@ -72,7 +72,7 @@ impl Buckets {
     }
 }
 
-/// The bucket of a positive, finite float.
+/// Returns the bucket of a positive, finite float.
 #[inline]
 fn bucket(x: f64) -> u64 {
     // Exponent field 1 is the lowest octave of the normal numbers.
@@ -83,7 +83,7 @@ fn bucket(x: f64) -> u64 {
     }
 }
 
-/// The value that a bucket answers with.
+/// Returns the value that represents a bucket.
 fn value(bucket: u64) -> f64 {
     let normal = SUBNORMAL_OCTAVES * BUCKETS_PER_OCTAVE;
     let (low_bits, scale) = if bucket >= normal {
@@ -92,13 +92,13 @@ fn value(bucket: u64) -> f64 {
         (bucket + BUCKETS_PER_OCTAVE, 1.0 / SUBNORMAL_SCALE)
     };
     let low = f64::from_bits(low_bits << SHIFT);
-    // The width of the bucket over its lower end; a product of the two ends could overflow.
+    // Use the bucket's width relative to its lower end, since the product of both ends could overflow.
     let width = f64::from_bits((low_bits / BUCKETS_PER_OCTAVE) << 52) / BUCKETS_PER_OCTAVE as f64;
     let ratio = width / low;
     low * (2.0 * (1.0 + ratio) / (2.0 + ratio)) * scale
 }
 
-/// Shared by all quantiles of a job.
+/// A sketch of a column's values, shared by all its quantiles.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Sketch {
     negative: Buckets,
@@ -107,11 +107,11 @@ pub(super) struct Sketch {
     minus_infinity: u64,
     plus_infinity: u64,
     nan: u64,
-    /// Least and greatest finite value, which answers do not go beyond.
+    /// The least and greatest finite value, to which estimates are clamped.
     range: Option<(f64, f64)>,
 }
 
-/// [`Sketch`] in a partial: buckets as steps from the one before, each with its count.
+/// [`Sketch`] in a partial. Buckets are delta-encoded, each with its count.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SketchForm {
     #[serde(deserialize_with = "bounded_buckets")]
@@ -138,7 +138,7 @@ impl Sketch {
         for (i, x) in values.iter().enumerate() {
             let bits = x.to_bits();
             let buckets = if bits >> 63 == 0 { &mut self.positive } else { &mut self.negative };
-            // Nearly always the value is a normal number whose page is there.
+            // The value is nearly always a normal number whose page is allocated.
             let key = (bits & (u64::MAX >> 1)) >> SHIFT;
             let octave = (key / BUCKETS_PER_OCTAVE) as usize;
             match buckets.octave(octave) {
@@ -161,7 +161,7 @@ impl Sketch {
             least = if a < least { a } else { least };
             greatest = if b > greatest { b } else { greatest };
         }
-        // Adding zero makes one zero of both, whose order in the rows would otherwise show.
+        // Adding zero turns -0 into 0, so that the order of zeros in the rows does not show.
         self.range = (least <= greatest).then_some((least + 0.0, greatest + 0.0));
     }
 
@@ -202,8 +202,8 @@ impl Sketch {
         self.nan > 0
     }
 
-    /// A value in the bucket of the one that has this rank, counted from 0; the first and the last exactly. With it
-    /// comes a bound on its absolute error.
+    /// Returns an estimate of the value at `rank`, counted from 0, and a bound on its absolute error. The estimate is
+    /// in the same bucket as the value, and is exact for the first and last rank.
     pub(super) fn at_rank(&self, rank: u64) -> Option<(f64, f64)> {
         let negative = self.negative.iter().rev().map(|(bucket, count)| (-value(bucket), count));
         let positive = self.positive.iter().map(|(bucket, count)| (value(bucket), count));
@@ -304,7 +304,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn answer_is_within_a_tenth_of_a_percent(bits in (1_u64 << 52)..(0x7ff << 52)) {
+        fn estimate_error_is_within_one_per_mille(bits in (1_u64 << 52)..(0x7ff << 52)) {
             let x = f64::from_bits(bits);
             let (b, error) = check(x);
             prop_assert!(b < BUCKETS);
@@ -313,7 +313,7 @@ mod tests {
         }
 
         #[test]
-        fn subnormal_answer_is_as_near_as_subnormals_allow(bits in 1_u64..(1 << 52)) {
+        fn subnormal_estimate_is_within_precision(bits in 1_u64..(1 << 52)) {
             let x = f64::from_bits(bits);
             let b = bucket(x);
             let off = (value(b) - x).abs();
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_begin_and_end_with_the_positive_floats() {
+    fn buckets_cover_all_positive_floats() {
         assert!(bucket(f64::from_bits(1)) < BUCKETS);
         assert_eq!(bucket(f64::MAX), BUCKETS - 1);
         assert!(value(BUCKETS - 1).is_finite());

@@ -4,7 +4,7 @@ use super::lanes::{Mask, Sparse};
 use quipu_spec::block::Decimals;
 use quipu_spec::job::Scalar;
 
-/// The rows that have one type.
+/// Flags for the rows of one type.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TypeRows(Vec<bool>);
 
@@ -18,7 +18,7 @@ impl TypeRows {
     }
 }
 
-/// Each column has all rows of the block, and zero in those of other types.
+/// One column per type. Each has all rows of the block, with zero in the rows of other types.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Split {
     pub(super) ints: (Vec<i64>, TypeRows),
@@ -33,8 +33,8 @@ fn zeroed<T: Copy + Default>(values: &mut Vec<T>, len: usize) -> &mut [T] {
 }
 
 impl Split {
-    /// Replaces its rows with the valid ones of `mixed`. Returns the counts of false and of true, which are also ints if
-    /// `booleans_are_ints`.
+    /// Refills the columns from the valid rows of `mixed`. Returns the counts of false and of true, which are also
+    /// stored as ints if `booleans_are_ints`.
     pub(super) fn fill<M: Mask>(&mut self, mixed: &[Scalar], mask: M, booleans_are_ints: bool) -> [u64; 2] {
         let (len, mut booleans) = (mixed.len(), [0; 2]);
         let (ints, are_ints) = (zeroed(&mut self.ints.0, len), zeroed(&mut self.ints.1.0, len));
@@ -73,7 +73,7 @@ impl Split {
         booleans
     }
 
-    /// The number in a row as a float.
+    /// Returns the number in a row as a float.
     pub(super) fn float_at(&self, row: usize) -> f64 {
         if self.ints.1.0[row] {
             self.ints.0[row] as f64

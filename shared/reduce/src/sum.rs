@@ -15,7 +15,7 @@ const LIMBS: usize = 34;
 /// The state of `sum` and `mean`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Sums {
-    /// Sum of the integers; 2^63 rows of the least integer would fit.
+    /// The sum of the integers, which cannot overflow within 2^63 rows.
     ints: i128,
     int_count: u64,
     /// Sum of the floats' block sums.
@@ -23,7 +23,7 @@ pub(super) struct Sums {
     float_count: u64,
 }
 
-/// A sum, before it is brought into a result's type.
+/// A sum, before its conversion to the result's type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Total {
     /// Only integers so far, or no value.
@@ -56,7 +56,8 @@ impl Sums {
         if sum.is_finite() {
             self.floats.add(sum);
         } else {
-            // A lane may overflow where the sum does not, and infinities may cancel to NaN: here each value counts.
+            // A lane may overflow although the sum does not, and infinities may cancel to NaN, so add the values one by
+            // one.
             for (i, x) in values.iter().enumerate() {
                 if mask.valid(i) {
                     self.floats.add(*x);
@@ -85,26 +86,26 @@ impl Sums {
         self.float_count = self.float_count.saturating_add(other.float_count);
     }
 
-    /// The sum; of no rows it is the integer 0.
+    /// Returns the sum, which is the integer 0 for no rows.
     pub(super) fn total(&self) -> Total {
         if self.float_count == 0 { Total::Int(self.ints) } else { Total::Float(self.exact().value()) }
     }
 
-    /// The sum of the ints and how many they are; `None` where there are floats.
+    /// Returns the sum and the count of the ints, or `None` if there are floats.
     pub(super) fn ints(&self) -> Option<(i128, u64)> {
         (self.float_count == 0).then_some((self.ints, self.int_count))
     }
 
-    /// The exact sum divided by the count, rounded once; `None` of no rows.
+    /// Returns the exact sum divided by the count, rounded once, or `None` for no rows.
     pub(super) fn mean(&self) -> Option<f64> {
         let count = self.int_count.saturating_add(self.float_count);
         (count > 0).then(|| divide(&self.exact(), count))
     }
 
-    /// Both parts in one accumulator.
+    /// Returns the ints and the floats in one accumulator.
     fn exact(&self) -> SumF64 {
         let mut exact = self.floats.clone();
-        // Pieces of 48 bits are floats without rounding; the top piece carries the sign.
+        // Chunks of 48 bits are exact as floats, and the top chunk carries the sign.
         let mut rest = self.ints;
         let mut weight = 1.0;
         while rest != 0 && rest != -1 {
@@ -138,7 +139,7 @@ impl Sums {
     }
 }
 
-/// `exact / count`, rounded to nearest, ties to even.
+/// Returns `exact / count`, rounded to nearest, ties to even.
 fn divide(exact: &SumF64, count: u64) -> f64 {
     let Some((mut limbs, negative)) = magnitude(exact) else { return exact.value() };
     let mut remainder = 0;
@@ -151,7 +152,8 @@ fn divide(exact: &SumF64, count: u64) -> f64 {
     if negative { -magnitude } else { magnitude }
 }
 
-/// A sum in units of 2^-1074, and whether it is negative; `None` where NaN or an infinity has been added.
+/// Returns a sum's magnitude in units of 2^-1074, and whether it is negative, or `None` if NaN or an infinity was
+/// added.
 fn magnitude(exact: &SumF64) -> Option<([u64; LIMBS], bool)> {
     let bytes = exact.to_bytes();
     if bytes[LIMBS * 8] != 0 {
@@ -168,17 +170,17 @@ fn magnitude(exact: &SumF64) -> Option<([u64; LIMBS], bool)> {
     Some((limbs, negative))
 }
 
-/// The exact sum of squares, beside [`Sums`] of the same rows.
+/// The exact sum of squares, kept alongside the [`Sums`] of the same rows.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Squares(Wide);
 
-/// An exact sample variance, not yet rounded: `limbs * 2^unit`, and whether a little more.
+/// An exact sample variance before rounding: `limbs * 2^unit`, with `more` set if a remainder was dropped.
 struct Variance {
     limbs: Vec<u64>,
     more: bool,
 }
 
-/// Bits of the variance below the unit of squares: its root then has 64 bits below the least float.
+/// Limbs of the variance below the unit of squares, so that its root has 64 bits below the smallest float.
 const VARIANCE_LIMBS_BELOW: usize = 2;
 const VARIANCE_UNIT: i32 = WIDE_UNIT - 64 * VARIANCE_LIMBS_BELOW as i32;
 
@@ -195,19 +197,19 @@ impl Squares {
         self.0.merge(&other.0);
     }
 
-    /// The sample variance, rounded once; `None` of fewer than two rows, NaN if any was NaN or infinite.
+    /// Returns the sample variance, rounded once. It is `None` for fewer than two rows, and NaN if any was not finite.
     pub(super) fn variance(&self, sums: &Sums) -> Option<f64> {
         let exact = |v: Variance| wide::nearest(&v.limbs, VARIANCE_UNIT, v.more);
         self.exact_variance(sums).map(|found| found.map_or(f64::NAN, exact))
     }
 
-    /// Its square root, rounded once: also where the variance is no float any more.
+    /// Returns the variance's square root, rounded once, even if the variance itself is outside the range of floats.
     pub(super) fn stddev(&self, sums: &Sums) -> Option<f64> {
         let exact = |v: Variance| wide::root(&v.limbs, VARIANCE_UNIT, v.more);
         self.exact_variance(sums).map(|found| found.map_or(f64::NAN, exact))
     }
 
-    /// `(n * sum of squares - square of the sum) / (n * (n - 1))`; the inner `None` stands for NaN.
+    /// Returns `(n * sum of squares - square of the sum) / (n * (n - 1))`. The inner `None` stands for NaN.
     fn exact_variance(&self, sums: &Sums) -> Option<Option<Variance>> {
         let n = sums.int_count.saturating_add(sums.float_count);
         if n < 2 {
@@ -216,7 +218,7 @@ impl Squares {
         let Some((sum, _)) = magnitude(&sums.exact()) else { return Some(None) };
         let numerator = wide::minus(wide::times(&self.0.magnitude(), n), &wide::square(&sum));
         let mut limbs = [vec![0; VARIANCE_LIMBS_BELOW], numerator].concat();
-        // Dividing twice is dividing once, as long as no remainder is forgotten.
+        // Two divisions equal one by the product, provided that both remainders are tracked.
         let first = wide::divide(&mut limbs, n);
         let second = wide::divide(&mut limbs, n - 1);
         Some(Some(Variance { limbs, more: first | second }))
@@ -238,7 +240,7 @@ fn negate(limbs: &mut [u64; LIMBS]) {
     }
 }
 
-/// `(limbs + fraction) * 2^-1074` as the nearest float, where the fraction is `half / (2 * unit)` and below 1.
+/// Returns `(limbs + fraction) * 2^-1074` as the nearest float, where the fraction is `half / (2 * unit)` and below 1.
 fn round(limbs: &[u64; LIMBS], half: u128, unit: u128) -> f64 {
     const MANTISSA: usize = 53;
     let Some(top) = (0..LIMBS).rev().find(|&i| limbs[i] != 0) else {
@@ -255,8 +257,8 @@ fn round(limbs: &[u64; LIMBS], half: u128, unit: u128) -> f64 {
         bit(drop - 1) == 1 && (sticky || kept & 1 == 1)
     };
     let kept = kept + u64::from(up);
-    // Below 2^52 the kept bits are those of a subnormal; a carry out of the mantissa goes into the exponent by itself,
-    // and out of the exponent it makes infinity.
+    // Below 2^52 the kept bits are those of a subnormal. A carry out of the mantissa increments the exponent, and a
+    // carry out of the exponent gives infinity.
     if kept < 1 << 52 {
         return f64::from_bits(kept);
     }

@@ -1,17 +1,17 @@
-//! Wide integers: an accumulator for squares of floats, and the few operations that bring exact moments to one float.
+//! Wide integers: an accumulator for squares of floats, and the operations needed to round exact moments to a float.
 //!
 //! Magnitudes are limbs of 64 bits, lowest first, of any length.
 
 /// Limbs of a [`Wide`]. The square of the least float is 2^-2148, and 2^64 squares of the greatest stay below 2^2112:
 /// 4,260 bits and a sign.
 pub(super) const WIDE_LIMBS: usize = 67;
-/// The value of one unit of a [`Wide`], as a power of two.
+/// The exponent of one unit of a [`Wide`].
 pub(super) const WIDE_UNIT: i32 = -2148;
-/// The value of the lowest bit of the least float, as a power of two.
+/// The exponent of the smallest float.
 const FLOAT_UNIT: i32 = -1074;
 const MANTISSA_BITS: i32 = 53;
 
-/// A float's magnitude as `mantissa * 2^(place - 1074)`.
+/// Returns `(mantissa, place)` such that the float's magnitude is `mantissa * 2^(place - 1074)`.
 #[inline]
 pub(super) fn parts(x: f64) -> (u64, usize) {
     let bits = x.abs().to_bits();
@@ -45,7 +45,7 @@ impl Wide {
         self.add_at(WIDE_UNIT.unsigned_abs() as usize + place, x, false);
     }
 
-    /// Adds or subtracts `part * 2^place` units. What runs over the top is lost, as it can be of damaged partials only.
+    /// Adds or subtracts `part * 2^place` units. Overflow is discarded, since only a damaged partial can cause it.
     fn add_at(&mut self, place: usize, part: u128, negative: bool) {
         let (limb, shift) = (place / 64, place % 64);
         let low = part << shift;
@@ -79,7 +79,7 @@ impl Wide {
         }
     }
 
-    /// The limbs, or nothing of a negative number.
+    /// Returns the limbs, or none if the number is negative.
     pub(super) fn magnitude(&self) -> Vec<u64> {
         if self.0[WIDE_LIMBS - 1] >> 63 == 0 { self.0.to_vec() } else { Vec::new() }
     }
@@ -88,7 +88,7 @@ impl Wide {
         self.0.iter().flat_map(|limb| limb.to_le_bytes()).collect()
     }
 
-    /// `None` where there are not as many bytes as the accumulator has.
+    /// Restores the accumulator. Returns `None` if the number of bytes is wrong.
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (chunks, rest) = bytes.as_chunks::<8>();
         let limbs: Vec<u64> = chunks.iter().map(|chunk| u64::from_le_bytes(*chunk)).collect();
@@ -123,7 +123,7 @@ pub(super) fn square(limbs: &[u64]) -> Vec<u64> {
     product
 }
 
-/// `a - b`, or nothing where `b` is the greater one.
+/// Returns `a - b`, or no limbs if `b` is greater.
 pub(super) fn minus(mut a: Vec<u64>, b: &[u64]) -> Vec<u64> {
     let longer = a.len().max(b.len());
     a.resize(longer, 0);
@@ -137,7 +137,7 @@ pub(super) fn minus(mut a: Vec<u64>, b: &[u64]) -> Vec<u64> {
     if borrow { Vec::new() } else { a }
 }
 
-/// Divides; whether something was left over. The divisor is not 0.
+/// Divides in place by a nonzero `divisor`. Returns whether there was a remainder.
 pub(super) fn divide(limbs: &mut [u64], divisor: u64) -> bool {
     let mut rest = 0;
     for limb in limbs.iter_mut().rev() {
@@ -148,7 +148,7 @@ pub(super) fn divide(limbs: &mut [u64], divisor: u64) -> bool {
     rest > 0
 }
 
-/// How many bits a magnitude has.
+/// Returns the bit length of a magnitude.
 fn bit_length(limbs: &[u64]) -> usize {
     limbs.iter().rposition(|limb| *limb != 0).map_or(0, |top| top * 64 + 64 - limbs[top].leading_zeros() as usize)
 }
@@ -157,7 +157,7 @@ fn bit(limbs: &[u64], i: usize) -> u64 {
     limbs.get(i / 64).map_or(0, |limb| limb >> (i % 64) & 1)
 }
 
-/// Up to 128 bits from bit `from` on.
+/// Returns the 128 bits that start at bit `from`.
 fn window(limbs: &[u64], from: usize) -> u128 {
     let limb = |i: usize| u128::from(limbs.get(from / 64 + i).copied().unwrap_or(0));
     let shift = from % 64;
@@ -165,28 +165,28 @@ fn window(limbs: &[u64], from: usize) -> u128 {
     if shift == 0 { low } else { low >> shift | limb(2) << (128 - shift) }
 }
 
-/// Whether any of the lowest `n` bits is set.
+/// Returns whether any of the lowest `n` bits is set.
 fn any_below(limbs: &[u64], n: usize) -> bool {
     let whole = (n / 64).min(limbs.len());
     limbs[..whole].iter().any(|limb| *limb != 0)
         || limbs.get(n / 64).is_some_and(|limb| limb & ((1 << (n % 64)) - 1) != 0)
 }
 
-/// `(limbs + rest) * 2^unit` as the nearest float, ties to even, where `rest` is above 0 if `more` and below 1.
+/// Returns `(limbs + rest) * 2^unit` as the nearest float, ties to even. `rest` is below 1, and is nonzero if `more`.
 ///
-/// The unit is small enough for the last bit of the result to lie above it, so that `rest` alone decides nothing: below
-/// 2^-1074, or 54 bits below the highest one.
+/// The unit must lie below the last bit of the result, so that `rest` only breaks ties: below 2^-1074, or 54 bits below
+/// the highest bit.
 pub(super) fn nearest(limbs: &[u64], unit: i32, more: bool) -> f64 {
     let bits = bit_length(limbs) as i32;
     let last = (bits + unit - MANTISSA_BITS).max(FLOAT_UNIT);
     let Ok(drop @ 1..) = usize::try_from(last - unit) else {
-        // By the condition on the unit there is nothing to round.
+        // The precondition on the unit excludes this case.
         return f64::NAN;
     };
     let kept = window(limbs, drop) as u64;
     let half = bit(limbs, drop - 1) == 1;
     let up = half && (more || kept & 1 == 1 || any_below(limbs, drop - 1));
-    // A carry out of the mantissa goes into the exponent by itself, and out of the exponent it makes infinity.
+    // A carry out of the mantissa increments the exponent, and a carry out of the exponent gives infinity.
     let field = (last - FLOAT_UNIT) as u64;
     if field > 2045 {
         return f64::INFINITY;
@@ -194,9 +194,11 @@ pub(super) fn nearest(limbs: &[u64], unit: i32, more: bool) -> f64 {
     f64::from_bits((field << 52) + kept + u64::from(up))
 }
 
-/// The square root of `(limbs + rest) * 2^unit` as the nearest float, where `rest` is above 0 if `more` and below 1.
+/// Returns the square root of `(limbs + rest) * 2^unit` as the nearest float. `rest` is below 1, and is nonzero if
+/// `more`.
 ///
-/// The unit is even. There are 128 bits, or the unit is at most 2^-2276, whose root lies 64 bits below the least float.
+/// `unit` must be even. Either `limbs` has at least 128 bits, or the unit is at most 2^-2276, whose root lies 64 bits
+/// below the smallest float.
 pub(super) fn root(limbs: &[u64], unit: i32, more: bool) -> f64 {
     let drop = bit_length(limbs).saturating_sub(128).next_multiple_of(2);
     let top = window(limbs, drop);
@@ -221,7 +223,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn limbs_compute_as_128_bits_do(a in any::<u128>(), b in any::<u64>(), c in any::<u128>(), shift in 0..64_u32) {
+        fn limb_arithmetic_matches_u128(a in any::<u128>(), b in any::<u64>(), c in any::<u128>(), shift in 0..64_u32) {
             let a = a >> 64 >> shift;
             prop_assert_eq!(narrow(&times(&wide(a), b)), a * u128::from(b));
             prop_assert_eq!(narrow(&square(&wide(a))), a * a);
@@ -234,7 +236,7 @@ mod tests {
         }
 
         #[test]
-        fn float_that_is_added_reads_back(bits in any::<u64>(), other in any::<u64>()) {
+        fn added_float_round_trips(bits in any::<u64>(), other in any::<u64>()) {
             let (x, y) = (f64::from_bits(bits >> 1), f64::from_bits(other));
             if x.is_finite() && y.is_finite() {
                 let mut sum = Wide::default();
@@ -251,7 +253,7 @@ mod tests {
         }
 
         #[test]
-        fn root_of_a_square_is_its_float(bits in any::<u64>()) {
+        fn root_of_square_round_trips(bits in any::<u64>()) {
             let x = f64::from_bits(bits >> 1);
             if x.is_finite() {
                 let mut sum = Wide::default();
@@ -262,7 +264,7 @@ mod tests {
         }
 
         #[test]
-        fn integers_round_as_the_machine_rounds_them(x in any::<u128>(), shift in 0..128_u32) {
+        fn integers_round_like_hardware(x in any::<u128>(), shift in 0..128_u32) {
             let x = x >> shift;
             let limbs = [vec![0; 34], wide(x)].concat();
             prop_assert_eq!(nearest(&limbs, -34 * 64, false), x as f64);
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn rest_decides_between_two_floats_only_at_their_middle() {
+    fn remainder_only_breaks_ties() {
         let middle = [0, 0, 1 << 63, (1 << 54) + 1];
         let even = nearest(&[0, 0, 1 << 63, 1 << 52], -3 * 64, false);
         assert_eq!(even, 4_503_599_627_370_496.0);

@@ -1,16 +1,17 @@
 //! The grammar of numbers and booleans in cells, for inference and for reading.
 //!
 //! - Spaces and tabs around a number or a boolean don't count; a cell of nothing else is empty.
-//! - int: `0`, or digits without a leading zero, with an optional `-`, within i64. `-0` is a float, as i64 has none.
-//! - float: what Rust's `f64` parser takes (`1.5 .5 5. 1e3 +5 007 nan inf -infinity`, any case), unless the digits
-//!   overflow to infinity. Inference is stricter: it takes `+5` and `007` for text, since telephone numbers and post
+//! - int: `0`, or digits without a leading zero, with an optional `-`, within i64. `-0` is a float, as i64 has no
+//!   negative zero.
+//! - float: what Rust's `f64` parser accepts (`1.5 .5 5. 1e3 +5 007 nan inf -infinity`, any case), unless the digits
+//!   overflow to infinity. Inference is stricter: it treats `+5` and `007` as text, since telephone numbers and post
 //!   codes look like that; `--types NAME=float` reads them as numbers.
-//! - decimal: the digits of a float, at most 38, all of which are kept; inference never takes one for it.
+//! - decimal: the syntax of a float with at most 38 digits, all of which are kept; it is never inferred.
 //! - boolean: `true` or `false`, also as `True` and `TRUE`.
-//! - date and timestamp: as ISO 8601 writes them. Inference takes only those that begin as `2024-02-29` does, and that lose no
-//!   digit as microseconds.
+//! - date and timestamp: ISO 8601. Inference accepts only those that begin like `2024-02-29`, and that microseconds
+//!   represent exactly.
 //!
-//! A column's [`Spelling`](quipu_spec::job::Spelling) adds other forms of numbers and dates.
+//! A column's [`Spelling`](quipu_spec::job::Spelling) adds other formats of numbers and dates.
 
 use quipu_kernel::calendar::{parse_date, parse_timestamp};
 use quipu_kernel::decimal::with_places;
@@ -20,14 +21,14 @@ use quipu_spec::job::ColumnType;
 
 /// Longest text that is tried as a number; f64's exact decimal forms end before 800 digits.
 const NUMBER_BYTES_MAX: usize = 1024;
-/// Digits that can't overflow an i64.
+/// Number of digits that can't overflow an i64.
 const SAFE_DIGITS: usize = 18;
 
-/// Digits, and one more byte, that can't overflow a u64.
+/// Length of a number, including any point, whose digits can't overflow a u64.
 const WORD_DIGITS: usize = 19;
-/// Whole numbers up to here are floats without loss.
+/// Integers up to this value are exact as floats.
 pub(super) const EXACT_INT_MAX: u64 = 1 << 53;
-/// Powers of ten that are floats without loss, as far as [`WORD_DIGITS`] reach.
+/// Powers of ten that are exact as floats, for up to [`WORD_DIGITS`] digits.
 const POWERS_OF_TEN: [f64; WORD_DIGITS] =
     [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18];
 
@@ -46,7 +47,7 @@ pub enum CellKind {
     Text,
 }
 
-/// The cell without spaces and tabs around it.
+/// Returns the cell without surrounding spaces and tabs.
 pub fn trim(cell: &[u8]) -> &[u8] {
     let blank = |byte: &u8| matches!(byte, b' ' | b'\t');
     let Some(start) = cell.iter().position(|byte| !blank(byte)) else { return &[] };
@@ -54,12 +55,12 @@ pub fn trim(cell: &[u8]) -> &[u8] {
     &cell[start..end]
 }
 
-/// The cell as an int.
+/// Parses the cell as an int.
 pub fn parse_int(cell: &[u8]) -> Option<i64> {
     plain_int(cell).or_else(|| any_int(cell))
 }
 
-/// Most ints: a few digits without a sign. `None` where it is not one of those.
+/// Parses the common case of an int: a few digits without a sign. Returns `None` for any other cell.
 pub(super) fn plain_int(cell: &[u8]) -> Option<i64> {
     if cell.len() > SAFE_DIGITS || cell.is_empty() || (cell.first() == Some(&b'0') && cell.len() > 1) {
         return None;
@@ -98,7 +99,7 @@ fn any_int(cell: &[u8]) -> Option<i64> {
         }
         return Some(if negative { -value } else { value });
     }
-    // Nineteen digits fit an i64 at most; the standard parser knows which.
+    // An i64 has at most nineteen digits; the standard parser checks the exact range.
     if digits.len() > SAFE_DIGITS + 1 || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
@@ -115,14 +116,14 @@ pub(super) fn is_long_int(cell: &[u8]) -> bool {
         && parse_int(cell).is_none()
 }
 
-/// The cell as a float.
+/// Parses the cell as a float.
 pub fn parse_float(cell: &[u8]) -> Option<f64> {
     plain_float(cell).or_else(|| any_float(cell))
 }
 
-/// Most floats: `-` or not, digits, and a point or not, where the digits are a whole number that is a float without
-/// loss. So is the power of ten by which it is divided, and one division rounds correctly (Clinger's fast path).
-/// `None` where it is not one of those.
+/// Parses the common case of a float: an optional `-`, and digits with an optional point. The digits as an integer and
+/// the power of ten must both be exact floats, so that one division rounds correctly (Clinger's fast path). Returns
+/// `None` for any other cell.
 pub(super) fn plain_float(cell: &[u8]) -> Option<f64> {
     let (negative, text) = match cell {
         [b'-', text @ ..] => (true, text),
@@ -153,7 +154,7 @@ pub(super) fn plain_float(cell: &[u8]) -> Option<f64> {
         }
         number = number.wrapping_mul(10).wrapping_add(u64::from(digit));
     }
-    // An empty text has no digit, nor has a point alone.
+    // The second test rejects an empty text and a lone point, which have no digits.
     if number > EXACT_INT_MAX || text.len() == usize::from(!rest.is_empty()) {
         return None;
     }
@@ -173,13 +174,13 @@ fn any_float(cell: &[u8]) -> Option<f64> {
     Some(canonical(value))
 }
 
-/// The cell as a decimal, of so many places where they are told.
+/// Parses the cell as a decimal, with the scale `places` if given.
 pub fn parse_decimal(cell: &[u8], places: Option<u8>) -> Option<Decimal> {
     let value = Decimal::parse(trim(cell))?;
     places.map_or(Some(value), |places| with_places(value, places))
 }
 
-/// The cell as a boolean.
+/// Parses the cell as a boolean.
 pub fn parse_boolean(cell: &[u8]) -> Option<bool> {
     match trim(cell) {
         b"true" | b"True" | b"TRUE" => Some(true),
@@ -188,7 +189,7 @@ pub fn parse_boolean(cell: &[u8]) -> Option<bool> {
     }
 }
 
-/// A cell of a column that is boolean: also as forms and databases write it.
+/// Parses a cell of a boolean column, which may also be `1`, `0`, `yes` or `no`.
 pub fn parse_flag(cell: &[u8]) -> Option<bool> {
     parse_boolean(cell).or_else(|| match trim(cell) {
         b"1" | b"yes" | b"Yes" | b"YES" => Some(true),
@@ -197,7 +198,7 @@ pub fn parse_flag(cell: &[u8]) -> Option<bool> {
     })
 }
 
-/// Whether programs or people often write this for no value.
+/// Whether the cell is a common placeholder for a missing value.
 pub(super) fn is_null_word(cell: &[u8]) -> bool {
     let words = [
         "NA", "N/A", "#N/A", "NULL", "None", "\\N", "-", "?", ".", "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!",
@@ -206,7 +207,7 @@ pub(super) fn is_null_word(cell: &[u8]) -> bool {
     words.iter().any(|word| trim(cell).eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// What a message on a cell that is no number adds, if the cell is such a word.
+/// Returns a hint about `--null` to append to a parse error, or an empty string unless the cell is such a placeholder.
 pub(super) fn null_hint(cell: &[u8]) -> String {
     if !is_null_word(cell) {
         return String::new();
@@ -215,7 +216,7 @@ pub(super) fn null_hint(cell: &[u8]) -> String {
     format!("; --null {quote}{}{quote} reads it as missing", String::from_utf8_lossy(trim(cell)))
 }
 
-/// The type that inference gives the cell.
+/// Returns the type that inference gives the cell.
 pub fn classify(cell: &[u8]) -> CellKind {
     let cell = trim(cell);
     if cell.is_empty() {
@@ -231,13 +232,13 @@ pub fn classify(cell: &[u8]) -> CellKind {
     }
 }
 
-/// A text that says a day or a moment.
+/// The kind of a date or timestamp in text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MomentKind {
     Date,
-    /// A time without an offset, which is taken to be of UTC.
+    /// A timestamp without an offset, which is read as UTC.
     Local,
-    /// A time with an offset.
+    /// A timestamp with an offset.
     Absolute,
 }
 
@@ -252,8 +253,11 @@ impl MomentKind {
         if time.is_empty() {
             return Some(Self::Date);
         }
-        // Without minutes it may be a code that begins with a date.
-        parse_timestamp(cell).filter(|_| time.get(3) == Some(&b':'))?;
+        // Require minutes, because otherwise the cell may be a code that begins with a date.
+        if time.get(3) != Some(&b':') {
+            return None;
+        }
+        parse_timestamp(cell)?;
         let fraction = time.iter().skip_while(|byte| !b".,".contains(byte)).skip(1);
         let mut cut_off = fraction.take_while(|byte| byte.is_ascii_digit()).skip(Self::FRACTION_DIGITS_MAX);
         cut_off.all(|digit| *digit == b'0').then_some(if Self::has_offset(cell) { Self::Absolute } else { Self::Local })
@@ -264,7 +268,8 @@ impl MomentKind {
         trim(cell).iter().skip(Self::DATE_BYTES).any(|byte| b"Zz+-".contains(byte))
     }
 
-    /// The kind of a column that has both. Beside times with an offset, nobody knows where those without one are.
+    /// Returns the kind of a column that has both kinds. Timestamps with an offset mix with nothing else, because the
+    /// time zone of the others would be unknown.
     pub(super) fn with(self, other: Self) -> Option<Self> {
         match (self, other) {
             _ if self == other => Some(self),
@@ -278,13 +283,13 @@ impl MomentKind {
     }
 }
 
-/// Whether a cell that might be a number is written as codes are: `+49`, `007`, `-01.5`.
+/// Whether a cell that might be a number looks like a code: `+49`, `007`, `-01.5`.
 fn looks_like_code(cell: &[u8]) -> bool {
     let digits = cell.strip_prefix(b"-").unwrap_or(cell);
     matches!(digits, [b'+', ..]) || matches!(digits, [b'0', next, ..] if next.is_ascii_digit())
 }
 
-/// The type for which to ask where a cell does not fit its column's: float where that reads it, else string.
+/// Returns the type to suggest for a cell that does not fit `ty`: a wider numeric type if one can read it, else string.
 pub(crate) fn type_that_reads(cell: &[u8], ty: ColumnType) -> ColumnType {
     match ty {
         ColumnType::Int if matches!(classify(cell), CellKind::Int | CellKind::Float) => ColumnType::Float,
@@ -301,7 +306,7 @@ mod tests {
     use std::fmt::Write as _;
 
     #[test]
-    fn cells_are_taken_for_what_the_grammar_says() {
+    fn classification_follows_grammar() {
         let table: &[(&str, CellKind)] = &[
             ("", CellKind::Empty),
             (" \t ", CellKind::Empty),
@@ -349,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn floats_read_what_inference_takes_for_codes() {
+    fn float_parser_accepts_code_like_cells() {
         assert_eq!(parse_float(b"+5"), Some(5.0));
         assert_eq!(parse_float(b"007"), Some(7.0));
         assert_eq!(parse_int(b"007"), None);
@@ -357,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn nan_is_canonical_and_overflow_is_no_number() {
+    fn extreme_floats_are_canonical_or_rejected() {
         for text in ["nan", "NaN", "-nan", "+NAN"] {
             assert_eq!(parse_float(text.as_bytes()).map(f64::to_bits), Some(f64::NAN.to_bits()), "{text}");
         }
@@ -369,20 +374,20 @@ mod tests {
     }
 
     #[test]
-    fn trim_keeps_what_is_inside() {
+    fn trim_keeps_inner_blanks() {
         assert_eq!(trim(b"  a b\t"), b"a b");
         assert_eq!(trim(b"\n"), b"\n");
     }
 
-    /// The same bits as the standard parser, or no number where that overflows or finds none.
+    /// Asserts that the result is bit-identical to the standard parser's, or `None` if that overflows or fails.
     fn check_float(text: &str) {
         let expected = text.parse::<f64>().ok().filter(|value| value.is_finite());
         assert_eq!(parse_float(text.as_bytes()).map(f64::to_bits), expected.map(f64::to_bits), "{text:?}");
     }
 
-    /// Decimals as tables have them: up to 19 digits with the point anywhere, in millions.
+    /// Checks millions of typical decimals: up to 19 digits, with the point anywhere.
     #[test]
-    fn short_decimals_round_like_the_standard_parser() {
+    fn short_decimals_round_like_std() {
         let mut state = 0x9e37_79b9_7f4a_7c15_u64;
         let mut text = String::new();
         for _ in 0..2_000_000 {
@@ -408,13 +413,14 @@ mod tests {
     }
 
     #[test]
-    fn short_texts_are_what_the_standard_parser_says() {
+    fn all_short_texts_parse_like_std() {
         let mut texts = vec![String::new()];
         for from in 0.. {
             let Some(text) = texts.get(from).cloned() else { break };
             check_float(&text);
             let is_plain = text == "0" || !text.strip_prefix('-').unwrap_or(&text).starts_with(['0', '+']);
-            assert_eq!(parse_int(text.as_bytes()), text.parse().ok().filter(|_| is_plain), "{text:?}");
+            let expected = if is_plain { text.parse::<i64>().ok() } else { None };
+            assert_eq!(parse_int(text.as_bytes()), expected, "{text:?}");
             if text.len() < 5 {
                 texts.extend("059./:-+e\u{7f}".chars().map(|next| format!("{text}{next}")));
             }
@@ -424,23 +430,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_int_and_float_reads_back(int in any::<i64>(), float in any::<f64>()) {
+        fn formatted_numbers_round_trip(int in any::<i64>(), float in any::<f64>()) {
             prop_assert_eq!(parse_int(int.to_string().as_bytes()), Some(int));
             let back = parse_float(format!("{float:?}").as_bytes());
             prop_assert!(back.is_some_and(|back| back == float || (back.is_nan() && float.is_nan())));
         }
 
         #[test]
-        fn int_agrees_with_the_standard_parser(text in "-?[0-9+ _]{0,22}") {
+        fn int_parser_agrees_with_std(text in "-?[0-9+ _]{0,22}") {
             let trimmed = text.trim_matches([' ', '\t']);
             let digits = trimmed.strip_prefix('-').unwrap_or(trimmed);
             let plain = !digits.starts_with('+') && (digits == "0" && !trimmed.starts_with('-') || !digits.starts_with('0'));
-            let expected = trimmed.parse::<i64>().ok().filter(|_| plain);
+            let expected = if plain { trimmed.parse::<i64>().ok() } else { None };
             prop_assert_eq!(parse_int(text.as_bytes()), expected);
         }
 
         #[test]
-        fn float_agrees_with_the_standard_parser(text in "-?[0-9]{0,20}(\\.[0-9]{0,20})?(e-?[0-9]{1,3})?") {
+        fn float_parser_agrees_with_std(text in "-?[0-9]{0,20}(\\.[0-9]{0,20})?(e-?[0-9]{1,3})?") {
             check_float(&text);
         }
 

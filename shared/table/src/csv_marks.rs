@@ -7,7 +7,7 @@ use std::ops::Range;
 /// The unquoted delimiters and line ends of a chunk of CSV that starts with a record. Each word has one bit per byte.
 #[derive(Default)]
 pub(crate) struct ChunkMarks {
-    /// Ends with two empty words, so that 64 bits can be read from any position.
+    /// The bitmap of delimiters. It ends with two empty words, so that 64 bits can be read from any position.
     delimiters: Vec<u64>,
     ends: Vec<u64>,
     /// False if no closing quote is followed by more text of its field.
@@ -39,7 +39,7 @@ impl ChunkMarks {
         self.delimiters.extend([0; 2]);
     }
 
-    /// Returns the position after `count` more delimiters from `position` on. They must exist.
+    /// Returns the position after the next `count` delimiters from `position`. That many delimiters must exist.
     #[inline(always)]
     fn skip_fields(&self, mut position: usize, mut count: usize) -> usize {
         while count > 0 {
@@ -92,7 +92,7 @@ fn copy_record(bytes: &[u8], record: Range<usize>, marks: &ChunkMarks, wanted: &
     out.pop();
     let line = &out[line_start..];
     if is_blank_line(line, wanted.delimiter) {
-        // A blank line is no record. Quotes around its first field make it one, and change no value.
+        // A blank line is not a record. Quoting its first field makes it one, without changing a value.
         out.insert(line_start + memchr::memchr(wanted.delimiter, line).unwrap_or(line.len()), b'"');
         out.insert(line_start, b'"');
     }

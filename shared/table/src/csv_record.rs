@@ -1,11 +1,11 @@
-//! CSV records of bytes that are in memory.
+//! Splits in-memory CSV into records and fields.
 
 use super::quotes::has_joined_rows;
 use super::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// One field of a record, as bytes of the file.
+/// One field of a record, as a byte range of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Field {
     start: usize,
@@ -13,7 +13,7 @@ pub(crate) struct Field {
 }
 
 impl Field {
-    /// The field as it stands in the bytes.
+    /// Returns the field's raw bytes, including any quotes.
     pub(crate) fn raw(self, bytes: &[u8]) -> &[u8] {
         bytes.get(self.start..self.end).unwrap_or_default()
     }
@@ -23,7 +23,7 @@ impl Field {
         self.raw(bytes).first() == Some(&b'"')
     }
 
-    /// The field's text: without its quotes, doubled quotes made single.
+    /// Returns the field's text, with its quotes removed and doubled quotes unescaped.
     pub(crate) fn text(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         match self.raw(bytes) {
             [b'"', rest @ ..] => unquote(rest),
@@ -38,7 +38,7 @@ pub(crate) fn is_blank_line(line: &[u8], delimiter: u8) -> bool {
     line.iter().all(|byte| matches!(byte, b' ' | b'\t') || *byte == delimiter)
 }
 
-/// The text after an opening quote. What follows the closing quote belongs to the field as it stands.
+/// Unescapes the text after an opening quote. Bytes after the closing quote are appended verbatim.
 fn unquote(rest: &[u8]) -> Cow<'_, [u8]> {
     let Some(first) = memchr::memchr(b'"', rest) else { return Cow::Borrowed(rest) };
     if first + 1 == rest.len() {
@@ -61,16 +61,16 @@ fn unquote(rest: &[u8]) -> Cow<'_, [u8]> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CsvRecord {
-    /// Its bytes, without the line end.
+    /// The record's byte range, without the line end.
     pub(crate) range: Range<usize>,
     pub(crate) fields: usize,
     /// Whether the bytes ended within quotes.
     pub(crate) unclosed: bool,
-    /// Whether it is several rows that two stray quotes have joined.
+    /// Whether the record is really several rows that two stray quotes have joined.
     pub(crate) is_joined: bool,
 }
 
-/// Goes through the records of a CSV file or of a part of it that begins with a record.
+/// Iterates over the records of a CSV file, or of a chunk that begins with a record.
 #[derive(Debug)]
 pub(crate) struct CsvCursor<'a> {
     bytes: &'a [u8],
@@ -78,13 +78,13 @@ pub(crate) struct CsvCursor<'a> {
     /// The position from which the next record is read.
     position: usize,
     marks: Marks,
-    /// First byte that is not scanned, and the state there.
+    /// The first byte that is not yet scanned. `state` is the scanner's state at that byte.
     scanned: usize,
     state: ScanState,
     /// Where the last scanned window begins.
     base: usize,
     stops: Stops,
-    /// The first of the window's stops and record ends that have not been read.
+    /// The indexes of the window's first unread stop and record end.
     next_stop: usize,
     next_end: usize,
     /// The end of the last window that may have a stray quote.
@@ -94,10 +94,10 @@ pub(crate) struct CsvCursor<'a> {
 /// The marks of a window as lists.
 #[derive(Debug)]
 struct Stops {
-    /// The offset of each delimiter and record end, and room for writing beyond the last one.
+    /// The offset of each delimiter and record end, with spare capacity for writing past the last one.
     offsets: Vec<u16>,
     len: usize,
-    /// The indexes of the record ends among them.
+    /// The indexes of the record ends in `offsets`.
     ends: Vec<u16>,
 }
 
@@ -113,7 +113,7 @@ fn list_stops(marks: &Marks, words: usize, stops: &mut Stops) {
             ends &= ends.wrapping_sub(1);
         }
         let count = bits.count_ones() as usize;
-        // Twelve at a time, whether there are so many or not: the end of a loop over single bits is mispredicted.
+        // Always write twelve offsets at a time, because the exit of a loop over single bits is mispredicted.
         for twelve in stops.offsets[len..].as_chunks_mut::<12>().0 {
             for offset in twelve {
                 *offset = base.wrapping_add(bits.trailing_zeros() as u16);
@@ -147,7 +147,7 @@ impl<'a> CsvCursor<'a> {
         }
     }
 
-    /// The next record; its first `fields_max` fields replace what `fields` held.
+    /// Returns the next record, and replaces the contents of `fields` with its first `fields_max` fields.
     pub(crate) fn next_record(&mut self, fields: &mut Vec<Field>, fields_max: usize) -> Option<CsvRecord> {
         fields.clear();
         let (mut record_start, mut start, mut count) = (self.position, self.position, 0_usize);
@@ -167,7 +167,7 @@ impl<'a> CsvCursor<'a> {
                 if !is_blank_line(&self.bytes[range.clone()], self.delimiter) {
                     return Some(self.record(range, count, false));
                 }
-                // This includes the second half of a line end.
+                // Skip the blank line. The LF of a CRLF counts as one too.
                 (record_start, count) = (start, 0);
                 fields.clear();
             } else if !self.scan_window() {
@@ -192,7 +192,7 @@ impl<'a> CsvCursor<'a> {
         CsvRecord { range, fields, unclosed, is_joined }
     }
 
-    /// Replaces the stops with those of the next window; false at the end.
+    /// Replaces the stops with those of the next window. Returns false at the end of the input.
     fn scan_window(&mut self) -> bool {
         let window = &self.bytes[self.scanned..self.bytes.len().min(self.scanned + WINDOW)];
         self.state = scan(window, self.delimiter, self.state, &mut self.marks);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_records_are_what_the_csv_crate_says() {
+    fn odd_records_match_csv_crate() {
         for text in [
             "",
             "\n\r\n",
@@ -264,14 +264,14 @@ mod tests {
     }
 
     #[test]
-    fn fields_beyond_the_limit_are_counted_only() {
+    fn excess_fields_are_only_counted() {
         let (mut cursor, mut fields) = (CsvCursor::new(b"a,b,c,d", b','), Vec::new());
         assert_eq!(cursor.next_record(&mut fields, 2).unwrap().fields, 4);
         assert_eq!(fields.len(), 2);
     }
 
     #[test]
-    fn only_quotes_that_the_bytes_end_in_are_unclosed() {
+    fn only_quote_open_at_end_is_unclosed() {
         let unclosed = |text: &'static str| {
             CsvCursor::new(text.as_bytes(), b',').next_record(&mut Vec::new(), 9).unwrap().unclosed
         };
@@ -283,7 +283,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn soups_are_what_the_csv_crate_says(text in "[\",\r\nab;\t|]{0,200}", delimiter in proptest::sample::select(b",;\t| b".to_vec())) {
+        fn random_text_matches_csv_crate(text in "[\",\r\nab;\t|]{0,200}", delimiter in proptest::sample::select(b",;\t| b".to_vec())) {
             // Repeated, a record crosses the edge of a window of the scanner.
             for text in [&text, &text.repeat(40)] {
                 prop_assert_eq!(ours(text.as_bytes(), delimiter), csv_crate(text.as_bytes(), delimiter));
@@ -291,7 +291,7 @@ mod tests {
         }
 
         #[test]
-        fn tables_are_what_the_csv_crate_says(
+        fn random_tables_match_csv_crate(
             records in proptest::collection::vec("([a1]{0,9},|\"([a,\n]|\"\"){0,40}\",){0,4}([a1]{0,70}|\"[a,\r\n]{0,9}\"|\"a\"b\"|a\"b)\r?\n", 0..60)
         ) {
             let text = records.concat();

@@ -8,7 +8,7 @@ pub enum TableError {
     /// The reader failed.
     #[error("read the table: {0}")]
     Io(#[from] std::io::Error),
-    /// No header record.
+    /// A CSV file has no header record.
     #[error("the table is empty; a CSV file begins with a record that names its columns")]
     NoHeader,
     /// The first row of a CSV table is data.
@@ -16,25 +16,25 @@ pub enum TableError {
         "the first row holds only numbers ({first}), and names no columns; --no-header takes it as data, and --skip-lines 1 --names A,B,.. gives names instead"
     )]
     NumbersAsHeader {
-        /// The row, cut short.
+        /// The row, truncated.
         first: String,
     },
-    /// No record of JSON-lines.
+    /// A JSON-lines file has no records.
     #[error("the table is empty; JSON-lines has one object per line")]
     NoRecords,
-    /// UTF-16 or another encoding.
+    /// The header is in UTF-16 or another encoding than UTF-8.
     #[error("the table's header is not UTF-8{hint}; set the encoding with --encoding, such as windows-1252")]
     HeaderEncoding {
-        /// A guess at its real format.
+        /// A guess at the actual encoding.
         hint: &'static str,
     },
-    /// A schema would be too large to travel.
+    /// The table has too many columns for a job's schema.
     #[error("the table has more than {max} columns")]
     TooManyColumns {
         /// [`super::COLUMNS_MAX`].
         max: usize,
     },
-    /// A schema would be too large to travel.
+    /// The column names are too long for a job's schema.
     #[error("the names of the table's columns take more than {max} bytes")]
     HeaderTooLong {
         /// [`super::HEADER_BYTES_MAX`].
@@ -57,7 +57,7 @@ pub enum TableError {
     BlockTooLong {
         /// First row of the block, from 1.
         first: u64,
-        /// The row with which it got too long, from 1.
+        /// The row at which the block exceeded the limit, from 1.
         last: u64,
         /// The limit.
         max: u64,
@@ -70,7 +70,7 @@ pub enum TableError {
         /// The parser's message.
         reason: String,
     },
-    /// A separator that can't separate.
+    /// A byte that can't be used as a delimiter.
     #[error("the delimiter {} can't separate columns; it is one ASCII character, and no quote or line end", .delimiter.escape_ascii())]
     BadDelimiter {
         /// The byte.
@@ -79,7 +79,7 @@ pub enum TableError {
     /// `--types` that is not `NAME=TYPE,...`.
     #[error("--types: {part:?} is not NAME=TYPE")]
     BadTypes {
-        /// The part in question.
+        /// The malformed entry.
         part: String,
     },
     /// A type that does not exist.
@@ -98,12 +98,12 @@ pub enum TableError {
     UnknownColumn {
         /// The text as it was given.
         column: String,
-        /// `; did you mean ...?` where something is near.
+        /// `; did you mean ...?`, if a column has a similar name.
         nearest: String,
         /// The columns of the table.
         columns: String,
     },
-    /// A column twice in `--types`.
+    /// A column appears twice in `--types`.
     #[error("--types: column {column:?} is given twice")]
     TypeGivenTwice {
         /// The column.
@@ -123,51 +123,51 @@ pub enum TableError {
         /// The problem.
         reason: &'static str,
     },
-    /// A file in columns was given to what reads text.
+    /// A columnar file was given to a reader of text.
     #[error("{format} is not a text format, and has no sequential records")]
     NotText {
-        /// The form.
+        /// The file's format.
         format: &'static str,
     },
-    /// A file in columns that is not what it says, or is over a limit.
+    /// A columnar file is malformed, or exceeds a limit.
     #[error("the table is not valid {format}: {reason}")]
     Columnar {
-        /// The form that it should have.
+        /// The expected format.
         format: &'static str,
         /// The problem.
         reason: String,
     },
-    /// `--types` asks for what the file's values can't be read as.
+    /// `--types` asks for a type that the file's values can't be read as.
     #[error("--types: column {column:?} is {stored} in the file, which can't be read as {ty}")]
     TypeOfFile {
         /// The column.
         column: String,
-        /// Its type in the file.
+        /// The column's type in the file.
         stored: String,
         /// The given type.
         ty: &'static str,
     },
-    /// A formula reads a column whose type it can't have.
+    /// A formula reads a column whose type formulas do not support.
     #[error(
         "column {column:?} is {stored}, which a formula can't read; name a value within a struct or list (geo.lat, tags.0), or leave it out"
     )]
     Unreadable {
         /// The column.
         column: String,
-        /// Its type in the file.
+        /// The column's type in the file.
         stored: String,
     },
-    /// A column has no text, and the output is text.
+    /// The output is text, but a column's type has no text representation.
     #[error("column {column:?} is {stored}, which has no text; write {format}")]
     NoText {
         /// The column.
         column: String,
-        /// Its type in the file.
+        /// The column's type in the file.
         stored: String,
-        /// A form that keeps it.
+        /// An output format that can hold the column.
         format: &'static str,
     },
-    /// The file declares more than there is memory for.
+    /// The sizes that the file declares exceed the memory budget.
     #[error(transparent)]
     Memory(#[from] OverBudget),
     /// A file that is read in place was written to.
@@ -176,21 +176,21 @@ pub enum TableError {
     /// A CSV file has other columns than the job was made for.
     #[error("the file has the columns {found}, and not those that the job was made for; submit it again")]
     OtherColumns {
-        /// Its columns.
+        /// The file's columns.
         found: String,
     },
-    /// The parts of a dataset don't go together.
+    /// The parts of a dataset are inconsistent.
     #[error("{0}")]
     Parts(String),
     /// The error of one part of a dataset.
     #[error("{part}: {error}")]
     InPart {
-        /// Its name.
+        /// The part's name.
         part: String,
-        /// What is wrong with it.
+        /// The underlying error.
         error: Box<TableError>,
     },
-    /// A schema that no inference makes.
+    /// A schema that inference could not have produced.
     #[error("the table's schema is not valid: {reason}")]
     BadSchema {
         /// The problem.
@@ -199,7 +199,7 @@ pub enum TableError {
 }
 
 impl TableError {
-    /// The same with the name of its part. A lack of memory is no fault of one.
+    /// Adds the name of a part to the error. Running out of memory is not attributed to a part.
     pub fn in_part(self, part: &str) -> Self {
         match self {
             Self::Memory(_) | Self::InPart { .. } => self,
@@ -207,18 +207,18 @@ impl TableError {
         }
     }
 
-    /// What is wrong, in whichever part.
+    /// Returns the underlying error, without the name of any part.
     pub fn cause(&self) -> &Self {
         if let Self::InPart { error, .. } = self { error } else { self }
     }
 }
 
-/// Characters of a cell or a name that a message shows.
+/// Maximum number of characters of a cell or name that a message shows.
 const SHOWN_CHARS: usize = 40;
 
-/// The text as messages show it: quoted, escaped and cut.
+/// Formats text for a message: quoted, escaped and truncated.
 pub(crate) fn shorten(text: &[u8]) -> String {
-    // Four bytes a character at most, so that a cell of megabytes is not decoded for a message.
+    // A character has at most four bytes. Decode only that prefix, because a cell may have megabytes.
     let head = String::from_utf8_lossy(&text[..text.len().min(4 * SHOWN_CHARS)]);
     let cut = head.chars().count() > SHOWN_CHARS || text.len() > 4 * SHOWN_CHARS;
     let shown: String = head.chars().take(SHOWN_CHARS).collect();
@@ -230,7 +230,7 @@ mod tests {
     use super::shorten;
 
     #[test]
-    fn long_cells_are_cut_and_escaped() {
+    fn shown_cells_are_truncated_safely() {
         assert_eq!(shorten(b"a\"b\x1b"), r#""a\"b\u{1b}""#);
         assert_eq!(shorten(&[b'x'; 40]), format!("{:?}", "x".repeat(40)));
         assert_eq!(shorten(&[b'x'; 41]), format!("{:?}...", "x".repeat(40)));

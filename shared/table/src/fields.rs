@@ -7,10 +7,10 @@ use serde_json::value::RawValue;
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-/// Levels that a dotted name reaches; each one reads its part of the record again.
+/// Maximum depth of a dotted name. Each level parses its part of the record again.
 const DEPTH_MAX: usize = 16;
 
-/// Tells each element of an array under its number.
+/// A visitor that passes each element of an array to a callback, with its index as the key.
 struct Elements<'t, 'r>(&'t mut dyn FnMut(&str, &'r str));
 
 impl<'r> Visitor<'r> for Elements<'_, 'r> {
@@ -34,8 +34,8 @@ fn each_element<'r>(array: &'r [u8], tell: &mut dyn FnMut(&str, &'r str)) -> boo
     serde_json::Deserializer::from_slice(array).deserialize_seq(Elements(tell)).is_ok()
 }
 
-/// Tells the dotted name and the text of each value of a record, and goes into those for which `enters` says so. What is no JSON
-/// ends the walk; the reader of the row reports it.
+/// Calls `enters` with the dotted name and text of each value of a record, and descends into the value if it returns
+/// true. Invalid JSON ends the walk; the reader of the row reports that error.
 pub(super) fn walk<'r>(record: &'r [u8], enters: &mut dyn FnMut(&str, &'r str) -> bool) {
     descend(record, &mut String::new(), DEPTH_MAX, enters);
 }
@@ -60,11 +60,11 @@ fn descend<'r>(json: &'r [u8], name: &mut String, depth: usize, enters: &mut dyn
     };
 }
 
-/// The dotted ones among the names of some columns.
+/// The column names that contain a dot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NestedNames {
     places: HashMap<String, usize>,
-    /// Names of the objects and arrays that they lead through.
+    /// Names of the objects and arrays that enclose these columns.
     outer: HashSet<String>,
 }
 
@@ -80,7 +80,7 @@ impl NestedNames {
         nested
     }
 
-    /// Sets the values of these columns, unless the record's own keys have given all of them one.
+    /// Fills in the values of these columns, unless the record's top-level keys already supplied all of them.
     pub(crate) fn fill<'r>(&self, record: &'r [u8], values: &mut [Option<&'r str>]) {
         if self.places.values().any(|place| values[*place].is_none()) {
             walk(record, &mut |name, json| {

@@ -1,4 +1,4 @@
-//! A table's file that is read while others may write to it.
+//! A table's file, which other processes may write to while it is read.
 
 use super::infer::csv_headers;
 use super::{BOM, GrowingFile, HEADER_BYTES_MAX, TableError};
@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 
-/// A file that is open, in one version: whoever reads bytes of it asks afterwards whether it is still that one.
+/// An open file, pinned to one version. After reading, callers check that the version has not changed.
 #[derive(Debug)]
 pub struct TableFile {
     path: String,
@@ -18,7 +18,7 @@ pub struct TableFile {
 }
 
 impl TableFile {
-    /// An open file, as messages name it. Without a version it is the present one.
+    /// Wraps an open file. `path` is its name in messages. Without `version`, the current version is pinned.
     ///
     /// # Errors
     /// The file has another version.
@@ -29,44 +29,45 @@ impl TableFile {
         Ok(opened)
     }
 
-    /// As messages name it.
+    /// Returns the file's name for messages.
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// For readers that [`Self::check`] it later.
+    /// Returns the file itself. The caller must call [`Self::check`] after reading it.
     pub fn file(&self) -> &File {
         &self.file
     }
 
-    /// The version that is read.
+    /// Returns the pinned version.
     pub fn version(&self) -> FileVersion {
         self.version
     }
 
-    /// Whether what was read so far is all of one version.
+    /// Checks that everything read so far belongs to the pinned version.
     ///
     /// # Errors
     /// The file was written to.
     pub fn check(&self) -> Result<(), TableError> {
-        match self.growing.is_some() || version_of(&self.file)? == self.version {
-            true => Ok(()),
-            false => Err(TableError::Changed),
+        if self.growing.is_some() || version_of(&self.file)? == self.version {
+            Ok(())
+        } else {
+            Err(TableError::Changed)
         }
     }
 
-    /// Whether its end is the end of the table. That is so unless it is a [`GrowingFile`].
+    /// Returns whether the file's end is the end of the table. That is always true, except for a [`GrowingFile`].
     ///
     /// # Errors
-    /// It will never be complete.
+    /// The writer of a growing file stopped early.
     pub fn is_complete(&self) -> Result<bool, TableError> {
         Ok(self.growing.as_ref().map_or(Ok(true), |growing| growing.is_complete())?)
     }
 
-    /// Bytes at a place.
+    /// Reads `len` bytes at `offset`.
     ///
     /// # Errors
-    /// They are not there, or the file was written to.
+    /// The file is too short, or was written to.
     pub fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, TableError> {
         let mut bytes = vec![0; len];
         self.read_into(offset, &mut bytes).map(|()| bytes)
@@ -75,23 +76,23 @@ impl TableFile {
     /// Like [`Self::read`], into the caller's buffer.
     ///
     /// # Errors
-    /// The same.
+    /// As [`Self::read`].
     pub fn read_into(&self, offset: u64, bytes: &mut [u8]) -> Result<(), TableError> {
         let read = self.file.read_exact_at(bytes, offset);
         self.check()?;
         Ok(read?)
     }
 
-    /// Checks that the file still has the columns of the schema, in their order: a CSV file is read by place. A table in
-    /// columns says so itself, and JSON-lines has a name at each value.
+    /// Checks that a CSV file still has the schema's columns in the same order, because CSV is read by position. Other
+    /// formats need no check here: columnar files carry their schema, and JSON-lines names every value.
     ///
     /// # Errors
-    /// It has other columns, or no header.
+    /// The file has other columns, or no header.
     pub fn check_columns(&self, schema: &TableSchema) -> Result<(), TableError> {
         if schema.format != TableFormat::Csv {
             return Ok(());
         }
-        // With room for a byte order mark and the line's end.
+        // Allow for a byte order mark and the line end.
         let room = HEADER_BYTES_MAX + 16;
         let head = self.read(0, usize::try_from(self.version.bytes).unwrap_or(room).min(room))?;
         let found = csv_headers(head.strip_prefix(BOM).unwrap_or(&head), schema.delimiter)?;
@@ -113,7 +114,7 @@ mod tests {
     use std::time::{Duration, SystemTime};
 
     #[test]
-    fn bytes_of_another_version_are_never_given() {
+    fn read_of_changed_file_fails() {
         let place = tempfile::NamedTempFile::new().unwrap();
         fs::write(&place, "x\n1\n").unwrap();
         let open = |version| TableFile::new("a.csv".into(), File::open(&place).unwrap(), version);
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_that_changed_places_are_noticed() {
+    fn reordered_columns_are_detected() {
         let place = tempfile::NamedTempFile::new().unwrap();
         let schema = infer_bytes(b"a,\"b \"\"c\"\"\"\n1,2\n", true, Default::default()).unwrap().schema;
         for (text, fits) in

@@ -10,17 +10,17 @@ use std::sync::{Arc, OnceLock};
 
 static GROWING: FileRegistry<GrowingFile> = FileRegistry::new();
 
-/// Marks a file as growing for as long as it lives.
+/// A guard that marks a file as growing until it is dropped.
 #[derive(Debug)]
 pub struct GrowingFile {
-    /// Keeps other files from getting its inode.
+    /// Held open so that no other file can reuse the inode.
     _file: File,
-    /// Whether it was written to its end, once the writer has stopped.
+    /// Set when the writer stops: whether it wrote the whole file.
     is_whole: OnceLock<bool>,
 }
 
 impl GrowingFile {
-    /// Marks a file that only this process writes to, and only at its end.
+    /// Marks a file as growing. Only this process may write to it, and only by appending.
     ///
     /// # Errors
     /// The process has too many open files.
@@ -37,7 +37,7 @@ impl GrowingFile {
         self.is_whole.get_or_init(|| is_whole);
     }
 
-    /// Whether all its bytes are there.
+    /// Returns whether the whole file has been written.
     ///
     /// # Errors
     /// The writer has stopped before the end.

@@ -1,4 +1,4 @@
-//! The index of a file's blocks of rows, made in one pass without keeping the file.
+//! Indexes the blocks of rows in a text file, in one streaming pass.
 
 use super::json_record::is_blank;
 use super::scan::{self, BLOCK, Marks, WINDOW, scan};
@@ -13,15 +13,15 @@ use std::ops::Range;
 pub struct RecordIndex {
     /// Byte offset of the first record of each block of [`BLOCK_ROWS`] rows.
     pub blocks: Vec<u64>,
-    /// Rows in all; a CSV header is none.
+    /// Total number of rows, excluding a CSV header.
     pub records: u64,
     /// Bytes of the file.
     pub bytes: u64,
 }
 
 impl RecordIndex {
-    /// The bytes of a shard: `first_row` is a multiple of [`BLOCK_ROWS`], and so is `rows` unless the table ends there.
-    /// `None` where that is not so.
+    /// Returns the byte range of a shard. Returns `None` unless `first_row` is a multiple of [`BLOCK_ROWS`], and `rows`
+    /// is one too or reaches the end of the table.
     pub fn range(&self, first_row: u64, rows: u64) -> Option<Range<u64>> {
         let end_row = first_row.checked_add(rows)?;
         if !first_row.is_multiple_of(BLOCK_ROWS) || first_row >= self.records || rows == 0 {
@@ -40,7 +40,7 @@ impl RecordIndex {
 /// The state at the end of the bytes so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScanState {
-    /// All bytes so far, this many, look like a byte order mark.
+    /// At the start of the file, after this many bytes that all match a byte order mark.
     Start(usize),
     /// Between records (or, for JSON-lines, in the blanks before one).
     Between,
@@ -50,23 +50,23 @@ enum ScanState {
     Within,
 }
 
-/// Finds the records of a file whose bytes come in pieces of any size. Memory is 16 bytes a block.
+/// Finds the records of a file that arrives in chunks of any size. Uses 16 bytes of memory per block.
 #[derive(Clone, Debug)]
 pub struct RecordIndexer {
     format: TableFormat,
     delimiter: u8,
     state: ScanState,
-    /// The meaning of a quote at this place in CSV.
+    /// The CSV quoting state at the current position.
     quotes: scan::ScanState,
-    /// Bytes before the piece at hand.
+    /// Number of bytes before the current chunk.
     offset: u64,
     /// Line feeds so far.
     line_feeds: u64,
     record_start: u64,
     record_line: u64,
-    /// Whether the first record is still to come, or open, and names the columns.
+    /// Whether the CSV header is still to come, or incomplete.
     header: bool,
-    /// The offset of every record whose number has none of these bits is kept.
+    /// A record's offset is stored if its number has none of these bits set.
     stride_mask: u64,
     blocks: Vec<u64>,
     lines: Vec<u64>,
@@ -74,12 +74,12 @@ pub struct RecordIndexer {
 }
 
 impl RecordIndexer {
-    /// For a file of this schema.
+    /// Creates an indexer for a file of this schema.
     pub fn new(schema: &TableSchema) -> Result<Self, TableError> {
         Self::with_format(schema.format, schema.delimiter)
     }
 
-    /// For a file whose schema is not known yet.
+    /// Creates an indexer for a file whose schema is not known yet.
     pub fn with_format(format: TableFormat, delimiter: u8) -> Result<Self, TableError> {
         if format == TableFormat::Csv {
             check_delimiter(delimiter)?;
@@ -102,18 +102,18 @@ impl RecordIndexer {
         })
     }
 
-    /// Offsets of the blocks that are known to begin: all but the last of them are complete.
+    /// Returns the offsets of the blocks found so far. All but the last block are complete.
     pub fn offsets(&self) -> &[u64] {
         &self.blocks
     }
 
-    /// For a file whose rows come behind so many of other files.
+    /// Numbers the rows as if `records` rows of other files preceded them.
     pub(super) fn behind(self, records: u64) -> Self {
         Self { records, ..self }
     }
 
-    /// Starts between two records at `offset`, or at the start of the file, and keeps the offset of every `stride`-th
-    /// record, a power of two.
+    /// Starts between two records at `offset`, or at the start of the file, and stores the offset of every `stride`-th
+    /// record. `stride` must be a power of two.
     pub(super) fn starting_at(self, offset: u64, stride: u64) -> Self {
         let own = Self { offset, record_start: offset, stride_mask: stride - 1, ..self };
         if offset == 0 { own } else { Self { state: ScanState::Between, header: false, ..own } }
@@ -124,7 +124,7 @@ impl RecordIndexer {
         self.state == ScanState::Between && !self.header
     }
 
-    /// The line of each of [`Self::offsets`].
+    /// Returns the line of each of [`Self::offsets`].
     pub(super) fn lines(&self) -> &[u64] {
         &self.lines
     }
@@ -133,17 +133,17 @@ impl RecordIndexer {
         self.line_feeds
     }
 
-    /// The line of the last record, if the bytes so far end within quotes.
+    /// Returns the line of the last record, if the bytes so far end within quotes.
     pub(super) fn open_quote(&self) -> Option<u64> {
         (self.quotes == scan::ScanState::Quoted).then_some(self.record_line)
     }
 
-    /// Rows that have begun.
+    /// Returns the number of rows that have begun.
     pub fn records(&self) -> u64 {
         self.records
     }
 
-    /// The next bytes of the file.
+    /// Indexes the next bytes of the file.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), TableError> {
         let start = self.skip_mark(bytes);
         if start < bytes.len() {
@@ -160,7 +160,7 @@ impl RecordIndexer {
         Ok(())
     }
 
-    /// The end of the file.
+    /// Ends the file, and returns its index.
     pub fn finish(mut self) -> Result<RecordIndex, TableError> {
         if matches!(self.state, ScanState::Start(1..)) {
             self.begin_record(0);
@@ -172,7 +172,7 @@ impl RecordIndexer {
         Ok(RecordIndex { blocks: self.blocks, records: self.records, bytes: self.offset })
     }
 
-    /// Passes over a byte order mark at the start of the file; gives where the piece goes on.
+    /// Skips a byte order mark at the start of the file. Returns the number of bytes consumed from this chunk.
     fn skip_mark(&mut self, bytes: &[u8]) -> usize {
         let ScanState::Start(seen) = self.state else { return 0 };
         let equal = BOM[seen..].iter().zip(bytes).take_while(|(mark, byte)| mark == byte).count();
@@ -183,7 +183,7 @@ impl RecordIndexer {
         } else if seen + equal == 0 {
             self.state = ScanState::Between;
         } else {
-            // Half a mark is text, and the record's first.
+            // A partial BOM is data, and starts the first record.
             self.begin_record(0);
             self.state = ScanState::Within;
             self.quotes = scan::ScanState::Plain;
@@ -205,8 +205,8 @@ impl RecordIndexer {
         Ok(())
     }
 
-    /// Takes in a block of up to [`BLOCK`] bytes from `base` on. The bits tell which of them end records, feed lines, and
-    /// are blanks or delimiters.
+    /// Processes up to [`BLOCK`] bytes starting at `base`. The bitmaps mark record ends, line feeds, and padding
+    /// (blanks or delimiters).
     fn take_block(
         &mut self,
         base: u64,
@@ -215,7 +215,7 @@ impl RecordIndexer {
         line_feeds: u64,
         padding: u64,
     ) -> Result<(), TableError> {
-        // A line begins with the first byte that ends none behind one that does, and ends with the next that does.
+        // A line begins at the first other byte after a line end, and ends at the next line end.
         let all = u64::MAX >> BLOCK.saturating_sub(len);
         let is_leading = self.state == ScanState::Leading;
         let after_end = ends << 1 | u64::from(self.state == ScanState::Between);
@@ -279,12 +279,12 @@ impl RecordIndexer {
         Ok(())
     }
 
-    /// Line of a byte before which these bits are set for line feeds that are not counted yet.
+    /// Returns the line of a byte, given the bitmap of the uncounted line feeds before it.
     fn line_after(&self, line_feeds: u64) -> u64 {
         self.line_feeds + u64::from(line_feeds.count_ones()) + 1
     }
 
-    /// A record begins at `offset`, on the current line.
+    /// Begins a record at `offset`, on the current line.
     fn begin_record(&mut self, offset: u64) {
         (self.record_start, self.record_line) = (offset, self.line_after(0));
         self.count_record();
@@ -308,7 +308,7 @@ impl RecordIndexer {
         Ok(())
     }
 
-    /// Checks the record at hand, of which `end` is the end so far, `in_quotes` or not.
+    /// Checks the lengths of the current record and its block, which extend to `end` so far.
     fn check_length(&self, end: u64, in_quotes: bool) -> Result<(), TableError> {
         if end - self.record_start > RECORD_BYTES_MAX {
             return Err(TableError::RecordTooLong {

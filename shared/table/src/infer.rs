@@ -1,4 +1,4 @@
-//! The schema of a table, guessed from its first records.
+//! Infers the schema of a text table from its first records.
 
 mod clock_times;
 mod evidence;
@@ -26,13 +26,13 @@ use std::sync::Arc;
 
 /// Bytes read at once.
 const READ_BYTES: usize = 64 * 1024;
-/// Distinct values of all columns that the search for twins remembers; about 100 bytes each.
+/// Maximum number of distinct values, over all columns, that the search for twins remembers; about 100 bytes each.
 const TWIN_VALUES_MAX: usize = 200_000;
 
 /// Facts about a table that are known before a byte is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InferOptions {
-    /// Form of the bytes.
+    /// The file format.
     pub format: TableFormat,
     /// Separator of a CSV file.
     pub delimiter: u8,
@@ -53,24 +53,25 @@ pub struct TableWarning {
     pub text: String,
 }
 
-/// A schema, and what there is to say about it.
+/// An inferred schema, with its notes and warnings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inferred {
     /// Names and types.
     pub schema: TableSchema,
-    /// Rows that it was inferred from.
+    /// Number of rows that the schema was inferred from.
     pub rows_seen: u64,
     /// Whether the table has no other rows.
     pub is_whole: bool,
-    /// Columns without a value so far, by their places: any type fits them.
+    /// Indexes of the columns without a value so far. Any type fits them.
     pub empty: Vec<usize>,
-    /// For people: replaced names, columns whose type may surprise. At most [`NOTES_MAX`] and one.
+    /// Notes for the user: replaced names, columns whose type may surprise. At most [`NOTES_MAX`], plus one that counts
+    /// the rest.
     pub notes: Vec<String>,
     /// Reasons why a result may not be what the user means.
     pub warnings: Vec<TableWarning>,
-    /// How the columns of one text write their dates or times, by their places.
+    /// The kind of dates or timestamps in each column of one text file.
     pub(super) moments: Vec<Option<MomentKind>>,
-    /// What the types of a table of text were derived from.
+    /// The evidence from which the types of a text table were derived.
     pub(super) sample: TextSample,
 }
 
@@ -80,26 +81,27 @@ pub(super) struct TextSample {
     /// The columns whose type is known from elsewhere, such as the manifest of a dataset.
     pub(crate) declared: Vec<usize>,
     rules: Arc<InferRules>,
-    /// For each column.
+    /// The evidence for each column.
     evidence: Vec<Evidence>,
     /// The number of notes, at the start of [`Inferred::notes`], that are not about the type of a column.
     file_notes: usize,
-    /// The variables of string columns that look like numbers or dates, each with the way to read it so.
+    /// The variables of string columns that look like numbers or dates, each with a hint on reading it as such.
     hints: Vec<(String, String)>,
-    /// The warnings for a job that sorts by their columns.
+    /// Warnings that apply only if a job sorts by the warning's column.
     pub(crate) order_doubts: Vec<TableWarning>,
     /// The headers of the columns whose numbers are stored as text.
     stored_as_text: Vec<String>,
 }
 
-/// Infers the schema from the first [`INFER_ROWS_MAX`] records, or fewer where they take over [`INFER_BYTES_MAX`].
-/// The reader is left somewhere behind them.
+/// Infers the schema from the first [`INFER_ROWS_MAX`] records, or fewer if they exceed [`INFER_BYTES_MAX`]. The reader
+/// is left at an unspecified position after them.
 pub fn infer(reader: impl Read, options: InferOptions) -> Result<Inferred, TableError> {
     let (bytes, complete) = read_sample(reader, options, INFER_ROWS_MAX)?;
     infer_bytes(&bytes, complete, options)
 }
 
-/// The head of a file with at least so many rows, as far as [`INFER_BYTES_MAX`] allows, and whether it is the whole file.
+/// Reads the head of a file with at least `rows` rows, as far as [`INFER_BYTES_MAX`] allows. Also returns whether that
+/// is the whole file.
 pub fn read_sample(mut reader: impl Read, options: InferOptions, rows: u64) -> Result<(Vec<u8>, bool), TableError> {
     let mut indexer = RecordIndexer::with_format(options.format, options.delimiter)?;
     let mut bytes = Vec::new();
@@ -109,7 +111,7 @@ pub fn read_sample(mut reader: impl Read, options: InferOptions, rows: u64) -> R
             return Ok((bytes, true));
         }
         indexer.push(&bytes[start..])?;
-        // One more than are wanted, so that the last one wanted is known to be whole.
+        // Wait for one more row than wanted, which proves that the last wanted row is complete.
         if indexer.records() > rows || bytes.len() >= INFER_BYTES_MAX {
             return Ok((bytes, false));
         }
@@ -117,12 +119,12 @@ pub fn read_sample(mut reader: impl Read, options: InferOptions, rows: u64) -> R
 }
 
 impl Inferred {
-    /// Returns the variables of string columns that look like numbers or dates, each with the way to read it so.
+    /// Returns the variables of string columns that look like numbers or dates, each with a hint on reading it as such.
     pub fn hints(&self) -> &[(String, String)] {
         &self.sample.hints
     }
 
-    /// Returns the warnings for a job that sorts by their columns.
+    /// Returns the warnings that apply only if a job sorts by the warning's column.
     pub fn order_doubts(&self) -> &[TableWarning] {
         &self.sample.order_doubts
     }
@@ -132,7 +134,7 @@ impl Inferred {
         &self.sample.stored_as_text
     }
 
-    /// Takes over what there is to say about a column.
+    /// Records the notes, warnings and hints of a column.
     fn report(&mut self, reading: ColumnReading) {
         let ColumnReading { column, note, warning, hint, order_doubt, is_stored_as_text, .. } = reading;
         let of_column = |text| TableWarning { column: Some(column.name.clone()), text };
@@ -164,7 +166,7 @@ impl Inferred {
         }
     }
 
-    /// Adds columns for the `wanted` ones among the nested values in the head of a file of JSON-lines.
+    /// Adds a column for each `wanted` nested value in the head of a JSON-lines file.
     pub fn add_nested(&mut self, head: &[u8], wanted: &dyn Fn(&str) -> bool) {
         let head = head.strip_prefix(BOM).unwrap_or(head);
         let (mut cursor, mut keys) = (JsonCursor::new(head), Keys::default());
@@ -188,12 +190,12 @@ impl Inferred {
     }
 }
 
-/// Infers the schema from the head of a file; `complete` says that it is the whole file.
+/// Infers the schema from the head of a file. `complete` is whether that is the whole file.
 pub fn infer_bytes(bytes: &[u8], complete: bool, options: InferOptions) -> Result<Inferred, TableError> {
     infer_with(bytes, complete, options, Arc::default())
 }
 
-/// Like [`infer_bytes`], with what the user has said about the table.
+/// Like [`infer_bytes`], with the user's rules for the table.
 pub fn infer_with(
     bytes: &[u8],
     complete: bool,
@@ -250,8 +252,8 @@ fn infer_csv(bytes: &[u8], complete: bool, delimiter: u8, rules: Arc<InferRules>
     Ok(finish((TableFormat::Csv, delimiter), headers, seen, (rows, is_whole), notes, rules))
 }
 
-/// Looks for two cells of a column that differ in their text only: quoted numbers such as `"1.10"` and `"1.1"`, or a
-/// string with and without blanks around it.
+/// Looks for twins, which are two cells of a column that differ only in spelling: quoted numbers such as `"1.10"` and
+/// `"1.1"`, or a string with and without blanks around it.
 fn find_twins(bytes: &[u8], delimiter: u8, rows: u64, seen: &mut [Evidence]) {
     let places = seen.iter().enumerate().filter(|(_, seen)| seen.may_have_twins());
     let mut columns: Vec<_> = places.map(|(place, _)| (place, HashMap::new())).collect();
@@ -265,7 +267,10 @@ fn find_twins(bytes: &[u8], delimiter: u8, rows: u64, seen: &mut [Evidence]) {
         }
         for (place, firsts) in &mut columns {
             let seen = &mut seen[*place];
-            let Some(field) = fields.get(*place).filter(|_| seen.twins.is_none()) else { continue };
+            if seen.twins.is_some() {
+                continue;
+            }
+            let Some(field) = fields.get(*place) else { continue };
             let text = field.text(bytes);
             let Some(value) = seen.twin_key(&text) else { continue };
             match firsts.get(&value).map(|first: &Field| first.text(bytes)) {
@@ -282,7 +287,7 @@ fn find_twins(bytes: &[u8], delimiter: u8, rows: u64, seen: &mut [Evidence]) {
     }
 }
 
-/// The names of a CSV table's columns, from its first bytes without a byte order mark.
+/// Returns the names of a CSV table's columns, given its first bytes without a byte order mark.
 pub(super) fn csv_headers(bytes: &[u8], delimiter: u8) -> Result<Vec<String>, TableError> {
     check_delimiter(delimiter)?;
     read_headers(&mut CsvCursor::new(bytes, delimiter), &mut Vec::new(), bytes)
@@ -316,12 +321,12 @@ struct Keys<'a> {
     header_bytes: usize,
     by_name: HashMap<String, usize>,
     seen: Vec<Evidence>,
-    /// Values of the record at hand; it counts only as a whole.
+    /// Values of the current record. They count only if the whole record parses.
     values: Vec<(usize, &'a str)>,
 }
 
 impl Keys<'_> {
-    /// Forgets the record at hand, and the keys from `known` on that came with it.
+    /// Discards the current record, and the keys that it added from index `known` on.
     fn forget(&mut self, known: usize) {
         self.values.clear();
         self.seen.truncate(known);
@@ -337,7 +342,7 @@ impl<'a> KeySink<'a> for Keys<'a> {
         if let Some(slot) = self.by_name.get(key) {
             return Some(*slot);
         }
-        // Over the limits nothing more is kept; the caller refuses the table.
+        // Stop recording keys beyond the limits; the caller then refuses the table.
         if self.headers.len() <= COLUMNS_MAX && self.header_bytes <= HEADER_BYTES_MAX {
             let slot = self.headers.len();
             self.header_bytes += key.len();
@@ -374,7 +379,7 @@ fn infer_json(bytes: &[u8], complete: bool, rules: Arc<InferRules>) -> Result<In
         }
         match result {
             Ok(()) => {
-                // A member that was told twice counts once.
+                // A member that was reported twice counts once.
                 keys.values.sort_by_key(|(slot, _)| *slot);
                 keys.values.dedup();
                 for (slot, json) in keys.values.drain(..) {

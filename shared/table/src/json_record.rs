@@ -1,19 +1,19 @@
-//! JSON-lines: the lines, and the fields of an object.
+//! Splits JSON-lines into records, and objects into members.
 
 use serde::de::{DeserializeSeed, Deserializer as _, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use std::fmt;
 use std::ops::Range;
 
-/// Longest part of a parser's message that is passed on; it may quote the input.
+/// Maximum length of a parser's message that is passed on, because the message may quote the input.
 const REASON_CHARS_MAX: usize = 200;
 
-/// JSON's blanks, but for the line feed.
+/// Whether `byte` is JSON whitespace other than a line feed.
 pub(crate) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r')
 }
 
-/// Goes through the lines that hold anything.
+/// Iterates over the non-blank lines.
 #[derive(Debug)]
 pub(crate) struct JsonCursor<'a> {
     bytes: &'a [u8],
@@ -25,7 +25,7 @@ impl<'a> JsonCursor<'a> {
         Self { bytes, position: 0 }
     }
 
-    /// The next line that is not blank, without the blanks around it.
+    /// Returns the next non-blank line, without the blanks around it.
     pub(crate) fn next_record(&mut self) -> Option<Range<usize>> {
         while self.position < self.bytes.len() {
             let start = self.position;
@@ -47,16 +47,16 @@ impl<'a> JsonCursor<'a> {
     }
 }
 
-/// Takes an object's fields as they come.
+/// Receives an object's members as they are parsed.
 pub(crate) trait KeySink<'a> {
-    /// The slot for the key's value; `None` passes over it.
+    /// Returns the slot for the key's value, or `None` to skip the value.
     fn key(&mut self, key: &str) -> Option<usize>;
-    /// The value's JSON text. Of a key that an object has twice, the last value counts.
+    /// Receives a value's JSON text. If an object repeats a key, the last value wins.
     fn value(&mut self, slot: usize, json: &'a str);
 }
 
-/// Reads one object. Every byte of the record is checked to be JSON, also where no one wants the value. `NaN`, `Infinity`
-/// and `-Infinity`, which Python writes, count as numbers; the sink may then be told a member twice.
+/// Parses one object. The whole record is validated, including skipped values. `NaN`, `Infinity` and `-Infinity`, which
+/// Python writes, count as numbers; in that case the sink may receive a member twice.
 pub(crate) fn scan_object<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), String> {
     scan_strictly(record, sink).or_else(|reason| {
         let masked = MaskedJson::of(record).ok_or(reason)?;
@@ -164,7 +164,7 @@ impl<'a, S: KeySink<'a>> Visitor<'a> for KeySeed<'_, S> {
     }
 }
 
-/// Tells the key and the value's text of each member; false where the record turns out to be no object.
+/// Calls `tell` with the key and the value's text of each member. Returns false if the record is not an object.
 pub(super) fn each_member<'a>(record: &'a [u8], tell: &mut dyn FnMut(&str, &'a str)) -> bool {
     scan_object(record, &mut Members { key: String::new(), tell }).is_ok()
 }
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_as_their_json_text() {
+    fn sink_gets_raw_json_values() {
         let mut sink = Collect::default();
         scan_object(br#" {"a": 1.50 ,"\u0062":"x\"y","_c":[1,{}],"d":{"e":[]}, "f":-0} "#, &mut sink).unwrap();
         assert_eq!(sink.0, ["a", "b", "_c", "d", "f"]);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object_is_an_error() {
+    fn non_object_record_is_error() {
         let reason = |text: &[u8]| scan_object(text, &mut Collect::default()).unwrap_err();
         assert!(reason(b"[1]").contains("expected a JSON object"), "{}", reason(b"[1]"));
         assert_eq!(reason(br#"{"a":1"#), "EOF while parsing an object at byte 6");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_is_no_recursion() {
+    fn deep_nesting_does_not_overflow_stack() {
         let deep = format!("{{\"a\":{}{}}}", "[".repeat(300_000), "]".repeat(300_000));
         let mut sink = Collect::default();
         scan_object(deep.as_bytes(), &mut sink).unwrap();
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn blank_lines_are_no_records() {
+    fn blank_lines_are_skipped() {
         let bytes = b"\n \t\r\n {\"a\":1} \r\n\n{}";
         let mut cursor = JsonCursor::new(bytes);
         let mut records = Vec::new();
@@ -246,7 +246,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_record_panics_and_valid_ones_are_taken(bytes in proptest::collection::vec(any::<u8>(), 0..40), soup in r#"[{}",:a1\[\]\\]{0,12}"#) {
+        fn scanner_agrees_with_serde_json(bytes in proptest::collection::vec(any::<u8>(), 0..40), soup in r#"[{}",:a1\[\]\\]{0,12}"#) {
             let _ = scan_object(&bytes, &mut Collect::default());
             let object = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&soup);
             prop_assert_eq!(scan_object(soup.as_bytes(), &mut Collect::default()).is_ok(), object.is_ok());

@@ -7,15 +7,15 @@ use quipu_spec::job::NumberFormat;
 use std::borrow::Cow;
 use std::ops::Range;
 
-/// Records above a header, at most.
+/// Maximum number of records above a header.
 const TITLE_RECORDS_MAX: usize = 40;
 const DELIMITERS: [u8; 4] = *b",;\t|";
-/// Records that tell the delimiter.
+/// Number of records used to detect the delimiter.
 const SNIFFED_RECORDS: usize = 20;
 
-/// Detects the delimiter of a CSV table from its first bytes: comma, semicolon, tab or bar, whichever splits each record into
-/// as many fields as the first; else the only one that splits the first record; else the comma, unless it is within numbers.
-/// `decimal` is the decimal separator, if that is known.
+/// Detects the delimiter of a CSV table from its first bytes. Among comma, semicolon, tab and bar, it prefers one that
+/// splits each record into as many fields as the first, then the only one that splits the first record, then the comma,
+/// unless commas occur within numbers. `decimal` is the decimal separator, if known.
 pub fn delimiter_of(head: &[u8], complete: bool, decimal: Option<u8>) -> u8 {
     sniff_delimiter(head, complete, decimal).0
 }
@@ -23,7 +23,7 @@ pub fn delimiter_of(head: &[u8], complete: bool, decimal: Option<u8>) -> u8 {
 /// Returns the delimiter, and another one that fits about as well.
 fn sniff_delimiter(head: &[u8], complete: bool, decimal: Option<u8>) -> (u8, Option<u8>) {
     let head = head.strip_prefix(BOM).unwrap_or(head);
-    // How many fields the first record has, and whether others have as many.
+    // Returns the delimiter if it splits the first record, and whether all records get as many fields.
     let cuts = |delimiter: u8| {
         let (mut cursor, mut fields, mut wanted, mut is_even) = (CsvCursor::new(head, delimiter), Vec::new(), 0, true);
         for number in 0..SNIFFED_RECORDS {
@@ -58,12 +58,12 @@ fn has_quoted_comma(head: &[u8]) -> bool {
     head.windows(2).any(|pair| pair == b",\"" || pair == b"\",")
 }
 
-/// The numbers of fields that speak against a delimiter, the stronger evidence first.
+/// Counts of fields that are evidence against a delimiter, strongest first.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Misfits {
-    /// With quotes that do not enclose the field.
+    /// Fields with quotes that do not enclose them.
     stray_quotes: usize,
-    /// With another delimiter that is neither quoted, nor punctuation, nor a decimal comma.
+    /// Fields with another candidate delimiter that is neither quoted, nor punctuation, nor a decimal comma.
     unsplit: usize,
 }
 
@@ -100,16 +100,17 @@ fn is_number(cell: &[u8]) -> bool {
         .any(|format| with_plain_digits(*format, cell, parse_float).is_some())
 }
 
-/// Where the table is in a CSV file.
+/// The position and shape of the table within a CSV file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TextLayout {
-    /// The separator of its fields.
+    /// The field separator.
     pub delimiter: u8,
     /// The offset of the header, if a title or a `sep=` line is above it; else 0.
     pub start: usize,
-    /// The number of its columns, if lines end with delimiters that separate none.
+    /// The number of columns, if lines end with surplus delimiters.
     pub width: Option<usize>,
-    /// Whether the header and all rows have those delimiters alike, so that the file can be read with empty columns.
+    /// Whether the header and all rows have equally many surplus delimiters, so that the file can be read with empty
+    /// columns.
     pub trails_evenly: bool,
     /// Whether quoted fields follow a blank after their delimiter.
     pub has_padded_quotes: bool,
@@ -122,20 +123,22 @@ pub struct TextLayout {
 /// Why the detected header of a CSV file may be wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderDoubt {
-    /// The lines above it were taken for titles.
+    /// The lines above the header were taken for titles.
     BelowTitle,
-    /// It may be a title, and the line at this offset the header.
+    /// The header may be a title, and the real header the line at this offset.
     MayBeTitle(usize),
-    /// It has one field fewer than each row, as R and pandas write a table with row names.
+    /// The header has one field fewer than each row, as when R or pandas writes a table with row names.
     LacksRowNames,
-    /// It has values like those of the rows.
+    /// The header has values like those of the rows.
     MayBeData,
 }
 
 impl TextLayout {
-    /// Looks at the first bytes of a file, without a byte order mark. `complete` says that they are the whole file.
+    /// Detects the layout from the first bytes of a file, without a byte order mark. `complete` is whether they are the
+    /// whole file.
     ///
-    /// Titles are looked for only if `is_named` is given. It tells whether the job names a column with this header.
+    /// Titles are detected only if `is_named` is given, which returns whether the job refers to a column with this
+    /// header.
     pub fn of(
         head: &[u8],
         complete: bool,
@@ -168,9 +171,10 @@ impl TextLayout {
                 let table = &body[offset..];
                 let mut widths = lines(table, complete, sign).take(SNIFFED_RECORDS).map(|line| line.cells.len());
                 let splits_evenly = widths.next().is_some_and(|header| header > 1 && widths.all(|row| row == header));
-                (delimiter, rival_delimiter) = match known.is_none() && splits_evenly {
-                    true => sniff_delimiter(table, complete, decimal),
-                    false => (sign, None),
+                (delimiter, rival_delimiter) = if known.is_none() && splits_evenly {
+                    sniff_delimiter(table, complete, decimal)
+                } else {
+                    (sign, None)
                 };
                 (start, header_doubt) = (start + offset, Some(HeaderDoubt::BelowTitle));
             } else if let Some((_, offset)) = find_header(None) {
@@ -207,7 +211,7 @@ fn separator_line(head: &[u8]) -> Option<(u8, usize)> {
 struct Line<'t> {
     range: Range<usize>,
     cells: Vec<Cow<'t, [u8]>>,
-    /// Whether a blank line is above it.
+    /// Whether a blank line precedes this line.
     follows_gap: bool,
 }
 
@@ -225,12 +229,12 @@ impl Line<'_> {
         self.cells.iter().rposition(|cell| !trim(cell).is_empty()).map_or(0, |last| last + 1)
     }
 
-    /// Returns whether its cells are words, or years beside words.
+    /// Returns whether the cells are words, or years beside words.
     fn may_be_header(&self) -> bool {
         self.values().all(|cell| !is_value(cell) || is_year(cell)) && self.values().any(|cell| !is_value(cell))
     }
 
-    /// Returns whether its cells are written as programs name columns, and not as people write titles.
+    /// Returns whether the cells look like lowercase identifiers rather than a title.
     fn has_only_identifiers(&self) -> bool {
         let is_plain = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || *byte == b'_';
         self.values().all(|cell| cell[0].is_ascii_lowercase() && cell.iter().all(is_plain))
@@ -256,7 +260,7 @@ fn is_year(cell: &[u8]) -> bool {
     parse_int(cell).is_some_and(|year| (1800..2200).contains(&year))
 }
 
-/// Returns the records that are known to be whole.
+/// Returns the records that are known to be complete.
 fn lines(text: &[u8], complete: bool, delimiter: u8) -> impl Iterator<Item = Line<'_>> {
     let (mut cursor, mut fields, mut end) = (CsvCursor::new(text, delimiter), Vec::new(), 0);
     std::iter::from_fn(move || {
@@ -373,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_header_is_no_title() {
+    fn ordinary_header_is_not_title() {
         for text in [
             "k,v\n\na,n/a\nb,1\n",
             ",a\nx,y\nz,1\n",
@@ -410,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_decide_between_delimiters_that_split_evenly() {
+    fn field_contents_break_delimiter_ties() {
         for (text, delimiter, rival) in [
             ("Name;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
             ("Liste\nName;Preis, netto\nx;2,5\ny;4,5\n", b';', None),
@@ -425,13 +429,13 @@ mod tests {
     }
 
     #[test]
-    fn sep_line_names_the_delimiter() {
+    fn sep_line_sets_delimiter() {
         let found = layout("sep=:\r\na:b\r\n1:2\r\n", "");
         assert_eq!((found.start, found.delimiter), (5, b':'));
     }
 
     #[test]
-    fn trailing_delimiters_must_be_on_all_rows_or_the_header() {
+    fn trailing_delimiters_must_be_consistent() {
         for (text, width) in [
             ("a,b\n1,2,\n3,4,\n", Some(2)),
             ("a,b,\n1,2\n", Some(2)),

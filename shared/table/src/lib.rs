@@ -63,38 +63,39 @@ pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
 
 use quipu_spec::job::{TableFormat, TableSchema};
 
-/// Longest record: a longer one is a quote that was never closed, or not a table; and one must fit into memory.
+/// Maximum length of a record, which must fit in memory. A longer one means an unclosed quote, or a file that is not a
+/// table.
 pub const RECORD_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Most bytes of one block's records, since a worker holds whole blocks in memory: 64 KiB a row on average.
+/// Maximum size of one block's records, since a worker holds whole blocks in memory: 64 KiB per row on average.
 pub const BLOCK_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Records that inference looks at.
+/// Maximum number of records that inference samples.
 pub const INFER_ROWS_MAX: u64 = 10_000;
-/// Bytes that inference holds; above [`RECORD_BYTES_MAX`], so that it sees at least one whole record.
+/// Maximum bytes that inference buffers. It exceeds [`RECORD_BYTES_MAX`], so that at least one whole record is seen.
 pub const INFER_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Columns of a table: the schema travels in every job.
+/// Maximum number of columns of a table, because every job carries the schema.
 pub const COLUMNS_MAX: usize = 16_384;
-/// Bytes of all columns' names together. An object made from a CSV row repeats them, however short the row is, so that
-/// this bounds what a block of rows comes to: 512 MiB.
+/// Maximum total length of all column names. A JSON object made from a CSV row repeats them, however short the row is,
+/// so this limit bounds a rendered block to 512 MiB.
 pub const HEADER_BYTES_MAX: usize = 128 * 1024;
-/// Longest text that a formula may read from a cell: formulas bound what strings they build.
+/// Maximum length of a text cell that a formula may read, because formulas also limit the strings that they build.
 pub const STRING_CELL_BYTES_MAX: usize = 32 * 1024;
-/// Notes that inference makes at most; a table of thousands of odd columns needs no thousands of lines.
+/// Maximum number of notes from inference, so that thousands of odd columns do not print thousands of lines.
 pub const NOTES_MAX: usize = 50;
 
 /// The UTF-8 byte order mark that some programs write at the start of a file.
 pub(crate) const BOM: &[u8] = b"\xef\xbb\xbf";
 
-/// The names that a formula may use for the table's columns, in file order.
+/// Returns the names that a formula may use for the table's columns, in file order.
 pub fn variables(schema: &TableSchema) -> impl Iterator<Item = &str> {
     schema.columns.iter().map(|column| column.variable.as_str())
 }
 
-/// Refuses a file that is no text.
+/// Fails for a columnar format.
 pub(crate) fn not_columnar(format: TableFormat) -> Result<(), TableError> {
     if format.is_columnar() { Err(TableError::NotText { format: columnar::format_name(format) }) } else { Ok(()) }
 }
 
-/// Refuses separators that would be taken for something else.
+/// Fails for a delimiter that is not ASCII, or is a quote, a line end or NUL.
 pub(crate) fn check_delimiter(delimiter: u8) -> Result<(), TableError> {
     let fits = delimiter.is_ascii() && !matches!(delimiter, b'"' | b'\n' | b'\r' | 0);
     if fits { Ok(()) } else { Err(TableError::BadDelimiter { delimiter }) }

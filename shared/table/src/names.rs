@@ -1,24 +1,24 @@
 //! The names that formulas use for columns.
 //!
 //! A header that is an identifier is its own name (blanks around it don't count). Any other gets a replacement:
-//! 1. each run of characters that no identifier has becomes one `_`, and those at the ends go;
-//! 2. what begins with a digit or a point, or is a literal (`nan`, `inf`, `true`, `null`), gets a `_` in front;
-//! 3. what is empty then, or longer than [`VARIABLE_BYTES_MAX`], becomes `column_N`, N counted from 1;
-//! 4. a name that is taken gets `_2`, `_3`, ... Headers that are identifiers choose first.
+//! 1. each run of characters that are invalid in an identifier becomes one `_`, or is dropped at either end;
+//! 2. a name that begins with a digit or a point, or is a literal (`nan`, `inf`, `true`, `null`), gets the prefix `_`;
+//! 3. a name that is then empty, or longer than [`VARIABLE_BYTES_MAX`], becomes `column_N`, N counted from 1;
+//! 4. a name that is taken gets `_2`, `_3`, ... Headers that are identifiers have priority.
 
 use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier, is_literal, is_name_char};
 use quipu_spec::job::ColumnType;
 use std::collections::{HashMap, HashSet};
 
-/// Room for `_` and a column's number.
+/// Bytes reserved for a suffix of `_` and a number.
 const NUMBER_BYTES: usize = 8;
 
-/// Whether the name stays within the limit with a number behind it.
+/// Whether the name stays within the length limit with a numeric suffix.
 fn has_room(name: &str) -> bool {
     name.len() + NUMBER_BYTES <= VARIABLE_BYTES_MAX
 }
 
-/// A header as an identifier, by rules 1 to 3.
+/// Converts a header to an identifier by rules 1 to 3.
 fn replacement(header: &str, number: usize) -> String {
     let mut name = String::new();
     for part in header.split(|c: char| !is_name_char(c)).filter(|part| !part.is_empty()) {
@@ -33,7 +33,7 @@ fn replacement(header: &str, number: usize) -> String {
     if is_identifier(&name) && has_room(&name) { name } else { format!("column_{number}") }
 }
 
-/// The variables of columns with these headers.
+/// Returns the variables of columns with these headers.
 pub(crate) fn variables(headers: &[String]) -> Vec<String> {
     let mut taken = HashSet::new();
     let mut variables: Vec<Option<String>> = headers
@@ -61,18 +61,18 @@ pub(crate) fn variables(headers: &[String]) -> Vec<String> {
     variables.into_iter().flatten().collect()
 }
 
-/// The words of a formula's text; the names of the columns that it reads are among them.
+/// Returns the words of a formula's text, which include the names of all columns that it reads.
 pub fn words(text: &str) -> impl Iterator<Item = &str> {
     let plain = text.split(|c| !is_name_char(c) || c == '`').filter(|word| is_identifier(word));
     plain.chain(text.split('`').skip(1).step_by(2))
 }
 
-/// Returns the variable of the column with this header, unless an earlier column has taken it.
+/// Returns the variable of a column with this header, assuming that no other column has taken it.
 pub fn variable_of(header: &str) -> String {
     variables(&[header.to_owned()]).concat()
 }
 
-/// The type that `--types` gives the column with this header.
+/// Returns the type that `--types` gives the column with this header.
 pub fn given_type(types: &str, name: &str) -> Option<ColumnType> {
     let variable = variable_of(name);
     let mut given = types.split(',').filter_map(|part| part.rsplit_once('='));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_get_names_by_the_rules() {
+    fn headers_map_to_documented_names() {
         let table = [
             ("price", "price"),
             (" price ", "price"),
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn taken_names_are_numbered_and_identifiers_choose_first() {
+    fn duplicate_names_get_numeric_suffix() {
         assert_eq!(of(&["x", "x", "x"]), ["x", "x_2", "x_3"]);
         assert_eq!(of(&["x", "x", "x_2"]), ["x", "x_3", "x_2"]);
         assert_eq!(of(&["a b", "a_b"]), ["a_b_2", "a_b"]);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_equal_headers_are_named_in_linear_time() {
+    fn equal_headers_are_named_in_linear_time() {
         let headers = vec![String::new(); super::super::COLUMNS_MAX];
         let equal = vec!["x".to_string(); super::super::COLUMNS_MAX];
         assert_eq!(variables(&headers).len(), headers.len());
@@ -138,7 +138,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_header_gets_an_identifier_of_its_own(
+        fn every_header_gets_unique_identifier(
             headers in proptest::collection::vec("[ab_2.\\-\" é]{0,4}|\\PC{0,8}|nan|inf|true", 0..12)
         ) {
             let names = variables(&headers);

@@ -51,7 +51,7 @@ impl TableProjection {
         if chunk == BOM {
             chunk.clear();
         }
-        // With a byte order mark in front, the start of the first header cannot be taken for one.
+        // Start with a byte order mark, so that the first bytes of the first header cannot be mistaken for one.
         let (mut records, mut marks) = (BOM.to_vec(), ChunkMarks::default());
         let runs = self.columns.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..run[0] + run.len()).collect();
         let wanted = FieldRuns { delimiter: self.schema.delimiter, fields: self.source_columns, runs };

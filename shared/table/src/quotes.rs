@@ -49,7 +49,7 @@ pub fn quote_warning(schema: &TableSchema, head: &[u8], is_used: &dyn Fn(usize) 
     let problem = loop {
         let record = cursor.next_record(&mut fields, schema.columns.len())?;
         row += 1;
-        // Such rows fail.
+        // These rows fail anyway, and need no warning.
         if record.is_joined || record.unclosed || record.fields != schema.columns.len() {
             continue;
         }
@@ -75,7 +75,7 @@ fn is_several_rows(schema: &TableSchema, record: &[u8]) -> bool {
         let cells = || line.strip_suffix(b"\r").unwrap_or(line).split(|byte| *byte == schema.delimiter);
         let has_number =
             cells().zip(&schema.columns).any(|(cell, own)| is_numeric(own.ty) && parse_float(cell).is_some());
-        // Prose has commas, but hardly tabs.
+        // Prose has commas but rarely tabs, so with tabs the field count is evidence enough.
         cells().count() == schema.columns.len() && (has_number || schema.delimiter == b'\t')
     };
     schema.columns.len() > 1 && record.contains(&b'\n') && record.split(|byte| *byte == b'\n').all(is_row)

@@ -1,4 +1,4 @@
-//! A shard's bytes as blocks of rows: the worker's side.
+//! Parses a shard's text into blocks of rows, on a worker.
 
 use super::cell::{is_long_int, null_hint, parse_flag, plain_float, plain_int, trim, type_that_reads};
 use super::columnar::format_name;
@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-/// Reads rows as a schema says.
+/// A reader of CSV or JSON-lines rows, typed by a schema.
 #[derive(Debug)]
 pub struct TableReader<'a> {
     bytes: &'a [u8],
@@ -25,7 +25,7 @@ pub struct TableReader<'a> {
     form: RowCursor<'a>,
 }
 
-/// A column that a block has.
+/// A column that is read into the block.
 #[derive(Debug)]
 struct WantedColumn {
     index: usize,
@@ -45,7 +45,7 @@ enum RowCursor<'a> {
 #[derive(Debug)]
 struct CsvRows<'a> {
     cursor: CsvCursor<'a>,
-    /// The first `fields_max` fields of the last record, which should have `columns`.
+    /// The first `fields_max` fields of the last record. A valid record has `columns` fields.
     fields: Vec<Field>,
     fields_max: usize,
     columns: usize,
@@ -54,7 +54,7 @@ struct CsvRows<'a> {
     becomes_json: bool,
 }
 
-/// So many cells, with their records, stay in the cache between splitting and parsing.
+/// Number of cells split before they are parsed, few enough that they and their records stay in the CPU cache.
 const CELLS_AT_ONCE: usize = 1024;
 
 /// Faults by their row in the block.
@@ -66,8 +66,8 @@ struct RowFault {
 }
 
 impl<'a> TableReader<'a> {
-    /// Reads `bytes`, whose first record is row `first_row` (a multiple of [`BLOCK_ROWS`]; a CSV header is not among
-    /// them), and of it the columns `wanted`, by their indexes in the schema, each once.
+    /// Creates a reader of `bytes`, which have no CSV header and begin with row `first_row`, a multiple of
+    /// [`BLOCK_ROWS`]. `wanted` lists the columns to read by their indexes in the schema, each at most once.
     pub fn new(schema: &TableSchema, wanted: &[usize], bytes: &'a [u8], first_row: u64) -> Result<Self, TableError> {
         Self::with_texts(schema, wanted, &[], bytes, first_row)
     }
@@ -88,7 +88,7 @@ impl<'a> TableReader<'a> {
         let mut first_slots = HashMap::new();
         let column = |(slot, index): (usize, &usize)| {
             let (first_slot, is_text) = (*first_slots.entry(*index).or_insert(slot), slot >= wanted.len());
-            let column = schema.columns.get(*index).filter(|_| is_text || first_slot == slot);
+            let column = if is_text || first_slot == slot { schema.columns.get(*index) } else { None };
             let column = column.ok_or_else(|| bad(format!("column {index} is wanted twice or does not exist")))?;
             let ty = if is_text { ColumnType::String } else { column.ty };
             Ok(WantedColumn {
@@ -115,9 +115,9 @@ impl<'a> TableReader<'a> {
         Ok(Self { bytes, next_row: first_row, wanted, form })
     }
 
-    /// Makes errors of the rows that this output could not keep: bytes of CSV that are no text in JSON, JSON objects with
-    /// the `names` of results among their keys, and, where the output's columns are fixed, with keys that inference has not
-    /// seen.
+    /// Makes rows fail if this output could not represent them: CSV that is not UTF-8, for JSON output; JSON objects
+    /// that already have a key in `names`; and, if the output's columns are fixed, objects with keys that inference has
+    /// not seen.
     pub fn for_output(mut self, format: RowFormat, names: &[String]) -> Self {
         match (&mut self.form, format) {
             (RowCursor::Csv(csv), RowFormat::Ndjson) => csv.becomes_json = true,
@@ -144,8 +144,8 @@ impl<'a> TableReader<'a> {
         self
     }
 
-    /// Reads up to [`BLOCK_ROWS`] rows, with one column for each that is wanted, and tells where each record stands in
-    /// the bytes, without its line end. Gives how many rows there were, 0 at the end.
+    /// Reads up to [`BLOCK_ROWS`] rows with the wanted columns, and fills `records` with the byte range of each record,
+    /// without its line end. Returns the number of rows, or 0 at the end.
     pub fn next_block(&mut self, block: &mut Block, records: &mut Vec<Range<usize>>) -> Result<usize, TableError> {
         records.clear();
         block.bad_rows.clear();
@@ -173,7 +173,7 @@ impl<'a> TableReader<'a> {
             }
         }
         if let Some((row, range)) = (1..).zip(&*records).find(|(_, range)| range.len() as u64 > RECORD_BYTES_MAX) {
-            // The indexer has refused such a file, so that this one is not what was indexed.
+            // The indexer refuses such records, so the file must have changed since it was indexed.
             return Err(TableError::RecordTooLong {
                 place: format!("row {}", block.first_row + row),
                 line: memchr::memchr_iter(b'\n', &self.bytes[..range.start]).count() as u64 + 1,
@@ -232,14 +232,14 @@ impl CsvRows<'_> {
             let fault = |row: usize| Some((row, text_fault(&bytes[records[row].clone()])?));
             faults.extend((first..records.len()).filter_map(fault));
         }
-        // The first fault of each row.
+        // Keep only the first fault of each row.
         faults[known..].sort_by_key(|(row, _)| *row);
         faults.dedup_by_key(|(row, _)| *row);
         records.len() == end && end < BLOCK_ROWS as usize
     }
 }
 
-/// The fault of a record as a whole, whatever its cells hold.
+/// Returns the structural fault of a record, if any, regardless of its cells' values.
 fn csv_fault(record: &super::csv_record::CsvRecord, columns: usize) -> Option<RowFault> {
     let fields = record.fields;
     let (code, message) = if record.unclosed {
@@ -260,7 +260,7 @@ fn csv_fault(record: &super::csv_record::CsvRecord, columns: usize) -> Option<Ro
     Some(RowFault { code, message })
 }
 
-/// The fault of a record that is no text.
+/// Returns a fault if the record is not UTF-8.
 fn text_fault(record: &[u8]) -> Option<RowFault> {
     let valid = std::str::from_utf8(record).err()?.valid_up_to();
     let message =
@@ -282,7 +282,7 @@ fn note_cell(result: Result<bool, RowFault>, nulls: &mut Option<Vec<bool>>, row:
     nulls.push(true);
 }
 
-/// Pushes cells for as long as they are written in the most common way. Returns the first one that is not.
+/// Appends cells while they have the most common spelling. Returns the first cell that does not.
 fn push_plain(
     values: &mut Column,
     column: &TableColumn,
@@ -365,11 +365,11 @@ fn set_text(values: &mut Column, column: &TableColumn, cell: &[u8], string_bytes
     }
 }
 
-/// The value of a text of a path that stands for the cells of this column.
+/// Parses the value of a partition column from its text in a path.
 pub(super) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scalar, TableError> {
     let Some(text) = text else { return Ok(Scalar::Empty) };
     if let (ColumnType::Int, Ok(number)) = (column.ty, text.parse()) {
-        // Also with zeros in front, as in `month=03`.
+        // Unlike in cells, leading zeros are allowed, as in `month=03`.
         return Ok(Scalar::Int(number));
     }
     let mut values = Column::of_type(column.ty);
@@ -391,7 +391,7 @@ fn set_json(values: &mut Column, wanted: &WantedColumn, json: Option<&str>) -> R
         [b'"', inner @ .., b'"'] => {
             let text = match memchr::memchr(b'\\', inner) {
                 None => Cow::Borrowed(inner),
-                // Lone surrogates are the one thing that a scanned string may still hide.
+                // A lone surrogate is the only error that a scanned string can still have.
                 Some(_) => match serde_json::from_str::<String>(json) {
                     Ok(text) => Cow::Owned(text.into_bytes()),
                     Err(_) => {
@@ -403,7 +403,7 @@ fn set_json(values: &mut Column, wanted: &WantedColumn, json: Option<&str>) -> R
             };
             let null = wanted.set(values, &text)?;
             match column.ty {
-                // JSON has null for null, so that empty text is text.
+                // JSON has its own null, so an empty string is not null.
                 ColumnType::String => Ok(false),
                 _ if null => Err(cell_fault(column, &text)),
                 _ => Ok(false),
@@ -419,7 +419,7 @@ fn nested_fault(values: &mut Column, wanted: &WantedColumn, what: &str) -> Resul
     Err(RowFault { code: Code::CellType, message })
 }
 
-/// The cell as text that a formula may read.
+/// Checks that the cell is UTF-8 and at most `bytes_max` long, and returns its text.
 fn check_text<'c>(column: &TableColumn, cell: &'c [u8], bytes_max: usize) -> Result<&'c str, RowFault> {
     let variable = &column.variable;
     if cell.len() > bytes_max {
@@ -473,14 +473,14 @@ fn cell_fault(column: &TableColumn, cell: &[u8]) -> RowFault {
 /// Finds wanted values in objects.
 #[derive(Debug)]
 struct Keys<'a> {
-    /// Every column's slot among the wanted, by key.
+    /// Each column's slot among the wanted columns, by key; `None` if it is not wanted.
     slots: HashMap<String, Option<usize>>,
-    /// JSON text of the wanted values of the record at hand.
+    /// JSON text of the wanted values of the current record.
     values: Vec<Option<&'a str>>,
     nested: Box<NestedNames>,
     refuse_new: bool,
     output_names: HashSet<String>,
-    /// The first key of the record at hand that spoils the output.
+    /// The first key of the current record that the output cannot represent.
     refused: Option<(Code, String)>,
 }
 
@@ -502,7 +502,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Reads an object's wanted values, or says what is wrong with it.
+    /// Reads an object's wanted values. Returns the record's fault, if any.
     fn scan(&mut self, record: &'a [u8]) -> Option<RowFault> {
         self.values.fill(None);
         self.refused = None;

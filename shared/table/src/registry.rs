@@ -1,4 +1,4 @@
-//! Attaches state of this process to a file, where an embedded cluster that opens the file by its path finds it.
+//! Attaches in-process state to a file, so that an embedded cluster finds it when it opens the file by path.
 
 use std::fs::File;
 use std::io;
@@ -12,7 +12,7 @@ fn id_of(file: &File) -> io::Result<FileId> {
     file.metadata().map(|facts| (facts.dev(), facts.ino()))
 }
 
-/// An entry lasts as long as its value, which must keep the file open so that no other file gets its inode.
+/// Values by file. An entry lasts as long as its value, which must keep the file open so that its inode is not reused.
 pub(crate) struct FileRegistry<T>(Mutex<Vec<(FileId, Weak<T>)>>);
 
 impl<T> FileRegistry<T> {

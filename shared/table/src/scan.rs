@@ -1,17 +1,17 @@
-//! Finds the ends of fields and records in CSV bytes: 64 bytes at a time, without a branch for each.
+//! Finds the ends of fields and records in CSV, 64 bytes at a time and without a branch per byte.
 //!
-//! The idea is simdjson's (Langdale and Lemire, "Parsing gigabytes of JSON per second", 2019): every byte is compared
-//! with the few that mean something, which gives a bit a byte, and whether a byte stands within quotes is the parity of
-//! the quotes before it. That holds as long as every quote that opens stands where one may; a block of 64 bytes in which
-//! one does not is gone through byte by byte.
+//! The idea is simdjson's (Langdale and Lemire, "Parsing gigabytes of JSON per second", 2019): comparing every byte
+//! with the few structural characters gives one bit per byte, and a byte is within quotes if an odd number of quotes
+//! precede it. That holds as long as every opening quote is at a valid position; a 64-byte block that violates this is
+//! scanned byte by byte.
 
 use multiversion::multiversion;
 use multiversion::target::match_target;
 
-/// Bytes of a block: one bit of a word each.
+/// Bytes per block: one for each bit of a word.
 pub(crate) const BLOCK: usize = 64;
-/// Blocks that are scanned at once: enough that choosing the code for the processor costs nothing, few enough that what
-/// comes out stays in its nearest cache.
+/// Blocks scanned at once: enough to amortise the dispatch on CPU features, and few enough that the output stays in the
+/// L1 cache.
 const BLOCKS: usize = 64;
 /// Bytes that are scanned at once.
 pub(crate) const WINDOW: usize = BLOCK * BLOCKS;
@@ -19,9 +19,9 @@ pub(crate) const WINDOW: usize = BLOCK * BLOCKS;
 /// The state before the next byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScanState {
-    /// A quote opens: a field begins here, or quotes were just closed and go on if doubled.
+    /// A quote here opens quoting: a field begins, or a closing quote precedes it, which makes it a doubled quote.
     Open,
-    /// A quote is text: the field has begun without one, or its quotes are closed.
+    /// A quote here is text: the field began without one, or its quotes are closed.
     Plain,
     /// Text within quotes.
     Quoted,
@@ -56,7 +56,7 @@ impl Marks {
     };
 }
 
-/// Which bytes of a block are what.
+/// A bitmap for each kind of structural byte in a block.
 #[derive(Clone, Copy)]
 struct Found {
     quotes: u64,
@@ -66,8 +66,8 @@ struct Found {
     blanks: u64,
 }
 
-/// Scans the bytes, at most [`WINDOW`] of them, of which the first is in `state`; gives the state after the last. Words
-/// of blocks behind the last byte keep what they held.
+/// Scans at most [`WINDOW`] bytes, starting in `state`, and returns the state after the last. Words of `marks` beyond
+/// the last byte are left unchanged.
 #[multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
 pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mut Marks) -> ScanState {
     let (blocks, rest) = bytes.as_chunks::<BLOCK>();
@@ -97,13 +97,13 @@ pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mu
     state
 }
 
-/// Which bytes stand within quotes, and the state after `len` of them; `None` where a quote stands in the middle of a
-/// field that has not begun with one.
+/// Returns the bitmap of bytes within quotes, and the state after `len` bytes. Returns `None` if a quote is in the
+/// middle of an unquoted field.
 #[inline(always)]
 fn quoted(found: Found, state: ScanState, len: usize) -> Option<(u64, ScanState)> {
     let Found { quotes, line_feeds, returns, delimiters, .. } = found;
     let carry = if state == ScanState::Quoted { u64::MAX } else { 0 };
-    // From an opening quote on, up to the closing one, which is outside.
+    // The bitmap includes each opening quote, but not the closing one.
     let inside = parity(quotes) ^ carry;
     let (opening, closing) = (quotes & inside, quotes & !inside);
     let before_open = delimiters | line_feeds | returns | closing;
@@ -119,7 +119,7 @@ fn quoted(found: Found, state: ScanState, len: usize) -> Option<(u64, ScanState)
     Some((inside, after))
 }
 
-/// Bit `i` is the parity of the bits up to and with `i`.
+/// Returns the prefix XOR: bit `i` is the parity of bits 0 to `i` inclusive.
 #[inline(always)]
 fn parity(mut bits: u64) -> u64 {
     for shift in [1, 2, 4, 8, 16, 32] {
@@ -128,7 +128,7 @@ fn parity(mut bits: u64) -> u64 {
     bits
 }
 
-/// The same as [`quoted`], for any text.
+/// Like [`quoted`], but byte by byte, which works for any text.
 #[cold]
 fn quoted_by_bytes(block: &[u8; BLOCK], delimiter: u8, mut state: ScanState, len: usize) -> (u64, ScanState) {
     let mut inside = 0;
@@ -157,11 +157,11 @@ fn find(block: &[u8; BLOCK], delimiter: u8) -> Found {
     }
 }
 
-/// Which bytes are `needle`, eight at a time in a word.
+/// Returns the bitmap of bytes that equal `needle`, comparing eight at a time in a word.
 #[inline(always)]
 fn equal(block: &[u8; BLOCK], needle: u8) -> u64 {
     const LOW: u64 = 0x7f7f_7f7f_7f7f_7f7f;
-    /// Brings the top bits of eight bytes together in the uppermost one.
+    /// A multiplier that gathers the top bits of eight bytes in the highest byte.
     const GATHER: u64 = 0x0002_0408_1020_4081;
     let needles = u64::from_le_bytes([needle; 8]);
     let mut bits = 0;
@@ -220,7 +220,7 @@ mod tests {
 
     type Bits = (Vec<bool>, Vec<bool>, ScanState);
 
-    /// Delimiters and line ends by the state machine alone.
+    /// Finds delimiters and line ends with the byte-wise state machine alone.
     fn expected(bytes: &[u8], delimiter: u8, mut state: ScanState) -> Bits {
         let (mut delimiters, mut ends) = (Vec::new(), Vec::new());
         for byte in bytes {
@@ -234,7 +234,7 @@ mod tests {
         (delimiters, ends, state)
     }
 
-    /// The same by [`scan`], in pieces of this size.
+    /// Finds delimiters and line ends with [`scan`], in chunks of `piece` bytes.
     fn scanned(bytes: &[u8], delimiter: u8, mut state: ScanState, piece: usize) -> Bits {
         let (mut delimiters, mut ends) = (Vec::new(), Vec::new());
         for piece in bytes.chunks(piece) {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_eight_find_every_byte_value() {
+    fn wordwise_search_finds_every_byte() {
         for needle in 0..=u8::MAX {
             for shift in 0..4 {
                 let block: [u8; BLOCK] = std::array::from_fn(|index| (64 * shift + index) as u8);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_at_the_edge_of_a_block_open_and_close_like_others() {
+    fn quotes_work_across_block_boundaries() {
         for lead in 0..=2 * BLOCK {
             for tail in
                 ["\"a,b\",c\n", "\"\"\"\"\n", "x\"y\",\"z\"\r\n", "\"a\"\"b,\n\",\"c", "\"a\"b\",\"\n", ",\"\",\"\n"]
@@ -289,7 +289,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn soups_scan_like_the_state_machine(
+        fn random_text_scans_like_state_machine(
             text in "[\",\r\nab;]{0,200}", semicolon in any::<bool>(), state in state(), piece in 1_usize..=WINDOW
         ) {
             let delimiter = if semicolon { b';' } else { b',' };
@@ -298,7 +298,7 @@ mod tests {
         }
 
         #[test]
-        fn tables_scan_like_the_state_machine(
+        fn tables_scan_like_state_machine(
             cells in proptest::collection::vec("[ab1]{0,12}[,\n]|\"([ab,\n]|\"\"){0,30}\"(,|\r\n)|a\"{1,2}b,", 0..100)
         ) {
             let text = cells.concat();
@@ -310,7 +310,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_scan_like_the_state_machine(bytes in proptest::collection::vec(any::<u8>(), 0..200), state in state()) {
+        fn any_bytes_scan_like_state_machine(bytes in proptest::collection::vec(any::<u8>(), 0..200), state in state()) {
             prop_assert_eq!(scanned(&bytes, b'\t', state, WINDOW), expected(&bytes, b'\t', state));
         }
     }

@@ -23,9 +23,9 @@ const LABELS: [&str; 16] = [
     "合计",
     "合計",
 ];
-/// Columns whose sums are compared, from the left.
+/// Number of leading columns whose sums are compared.
 const SUMMED_COLUMNS_MAX: usize = 32;
-/// Rows above a row without a label, at least: the last of 1, 2, 3 is their sum by chance.
+/// Minimum number of rows above an unlabelled total: in 1, 2, 3, the last row is the sum only by chance.
 const UNLABELLED_ROWS_MIN: u64 = 2;
 const RELATIVE_TOLERANCE: f64 = 1e-9;
 
@@ -51,7 +51,7 @@ pub fn totals_warning(
         last = table.add(&fields, head);
     }
     if let Some(tail) = tail {
-        // The first line of the tail may be cut.
+        // Skip the first line of the tail, which may be truncated.
         let tail = &tail[memchr::memchr2(b'\n', b'\r', tail).unwrap_or(tail.len())..];
         let (mut cursor, mut final_fields) = (CsvCursor::new(tail, schema.delimiter), Vec::new());
         while cursor.next_record(&mut fields, columns.len()).is_some() {
@@ -76,12 +76,12 @@ pub fn totals_warning(
 
 /// A row that has numbers, and a label or the sums of the rows above.
 struct Candidate {
-    /// Its column and text.
+    /// The label's column and text.
     label: Option<(usize, String)>,
     is_sum: bool,
 }
 
-/// The rows so far.
+/// Running sums and counts over the rows so far.
 struct Sums<'s> {
     schema: &'s TableSchema,
     sums: Vec<f64>,

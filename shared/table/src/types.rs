@@ -1,4 +1,4 @@
-//! Schemas: overriding types, and checking what others made.
+//! Overrides the types of a schema, and validates untrusted schemas.
 
 use super::columnar::check_columnar;
 use super::{COLUMNS_MAX, HEADER_BYTES_MAX, Inferred, TableError, check_delimiter};
@@ -6,12 +6,12 @@ use quipu_kernel::syntax::is_identifier;
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use std::collections::HashSet;
 
-/// Columns that an error lists; more would hide the message.
+/// Maximum number of columns that an error lists; more would bury the message.
 const LISTED_MAX: usize = 20;
-/// How alike two names must be for one to be suggested for the other, of 1.
+/// Minimum similarity, from 0 to 1, for one name to be suggested for another.
 const ALIKE_MIN: f64 = 0.75;
 
-/// The column that a formula calls `variable`.
+/// Returns the index of the column that formulas call `variable`.
 pub fn column_of(schema: &TableSchema, variable: &str) -> Option<usize> {
     schema.columns.iter().position(|column| column.variable == variable)
 }
@@ -23,10 +23,11 @@ pub fn similar_column(schema: &TableSchema, name: &str) -> Option<usize> {
         |column: &TableColumn| [&column.name, &column.variable].iter().any(|own| own.trim().to_lowercase() == name);
     let mut similar =
         schema.columns.iter().enumerate().filter(|(_, column)| is_similar(column)).map(|(index, _)| index);
-    similar.next().filter(|_| similar.next().is_none())
+    let first = similar.next()?;
+    similar.next().is_none().then_some(first)
 }
 
-/// Sets types as `--types` says: `NAME=TYPE,...`, where NAME is a column's variable or its header.
+/// Applies `--types`: `NAME=TYPE,...`, where NAME is a column's variable or its header.
 pub fn apply_types(schema: &mut TableSchema, types: &str) -> Result<(), TableError> {
     let mut given = HashSet::new();
     for part in types.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -48,10 +49,11 @@ pub fn apply_types(schema: &mut TableSchema, types: &str) -> Result<(), TableErr
 }
 
 impl Inferred {
-    /// Sets types as [`apply_types`] does. Where a JSON-lines table has rows that were not seen, a column may come with them.
+    /// Sets types as [`apply_types`] does. If a JSON-lines table has unsampled rows, an unknown name adds a column,
+    /// which those rows may have.
     ///
     /// # Errors
-    /// No such types or columns.
+    /// A type or a column does not exist.
     pub fn apply_types(&mut self, types: &str) -> Result<(), TableError> {
         if self.schema.format == TableFormat::Ndjson && !self.is_whole {
             for (name, _) in types.split(',').filter_map(|part| part.rsplit_once('=')) {
@@ -92,7 +94,7 @@ fn names_of(columns: &[TableColumn]) -> impl Iterator<Item = &str> {
     columns.iter().map(|column| column.variable.as_str())
 }
 
-/// Refuses a name of the computed column that the table has already, or that would spoil the output.
+/// Like [`check_name`], but also fails if the table already has a column of this name.
 pub fn check_output_name(schema: &TableSchema, name: &str) -> Result<(), TableError> {
     check_name(name)?;
     if schema.columns.iter().any(|column| column.name == name || column.variable == name) {
@@ -101,7 +103,7 @@ pub fn check_output_name(schema: &TableSchema, name: &str) -> Result<(), TableEr
     Ok(())
 }
 
-/// Refuses a name of a computed column that would spoil the output.
+/// Fails if `name` can't name a computed column: it is empty, too long, or has a control character.
 pub fn check_name(name: &str) -> Result<(), TableError> {
     let refuse = |reason| Err(TableError::OutputName { name: name.to_string(), reason });
     if name.is_empty() {
@@ -116,7 +118,7 @@ pub fn check_name(name: &str) -> Result<(), TableError> {
     Ok(())
 }
 
-/// Checks a schema that came from elsewhere: within the limits, every variable an identifier of its own.
+/// Validates an untrusted schema: it must be within the limits, and every variable must be a unique identifier.
 pub fn check_schema(schema: &TableSchema) -> Result<(), TableError> {
     if schema.format == TableFormat::Csv {
         check_delimiter(schema.delimiter)?;
@@ -127,7 +129,7 @@ pub fn check_schema(schema: &TableSchema) -> Result<(), TableError> {
     if schema.columns.len() > COLUMNS_MAX {
         return Err(TableError::TooManyColumns { max: COLUMNS_MAX });
     }
-    // A variable is at most its header and a number, or a number alone.
+    // A variable is at most its header plus a numeric suffix, or a generated name.
     let (header, variables) = schema
         .columns
         .iter()
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_types_are_refused_by_name() {
+    fn invalid_types_error_names_cause() {
         let mut schema = schema(&[("quantity", "quantity"), ("price", "price")]);
         let mut message = |types: &str| apply_types(&mut schema, types).unwrap_err().to_string();
         assert_eq!(
@@ -196,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn output_names_that_are_taken_are_refused() {
+    fn taken_output_name_is_refused() {
         let schema = schema(&[("unit price", "unit_price")]);
         assert!(check_output_name(&schema, "result").is_ok());
         assert!(check_output_name(&schema, "my result").is_ok());
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn schemas_that_no_inference_makes_are_refused() {
+    fn invalid_schemas_are_refused() {
         assert!(check_schema(&schema(&[("a", "a"), ("a", "a_2")])).is_ok());
         assert!(check_schema(&schema(&[("a", "a"), ("b", "a")])).is_err());
         assert!(check_schema(&schema(&[("a", "a b")])).is_err());

@@ -1,11 +1,11 @@
-//! Seeded choices (SplitMix64): the same seed gives the same choices on every machine.
+//! Seeded random numbers (SplitMix64): the same seed gives the same sequence on every machine.
 
-/// A source of choices.
+/// A seeded random number generator.
 #[derive(Clone, Debug)]
 pub struct Chance(u64);
 
 impl Chance {
-    /// Choices of this seed.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -18,13 +18,13 @@ impl Chance {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number from 0 to `max`, both included.
+    /// Returns a number in `0..=max`.
     pub fn up_to(&mut self, max: usize) -> usize {
         let outcomes = max as u64 + 1;
         usize::try_from(self.next() % outcomes).unwrap_or(max)
     }
 
-    /// Heads or tails.
+    /// Returns true or false with equal probability.
     pub fn coin(&mut self) -> bool {
         self.next() >> 63 == 1
     }

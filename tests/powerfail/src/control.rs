@@ -1,4 +1,4 @@
-//! Cuts and restores the power over a Unix socket: one command a line, one answer a line, in JSON.
+//! Cuts and restores the power over a Unix socket: one command per line, and one JSON answer per line.
 
 use crate::disk::Disk;
 use std::io::{self, BufRead, BufReader, Write};
@@ -9,14 +9,14 @@ use std::sync::{Mutex, PoisonError};
 pub fn serve(listener: &UnixListener, disk: &Mutex<Disk>) -> io::Result<()> {
     loop {
         let (stream, _) = listener.accept()?;
-        // A client that goes away in the middle is none of the others' business.
+        // A client that disconnects midway must not affect later clients.
         if let Ok(true) = converse(&stream, disk) {
             return Ok(());
         }
     }
 }
 
-/// One client's commands; whether the last one was `stop`.
+/// Serves one client's commands. Returns whether the last one was `stop`.
 fn converse(mut stream: &UnixStream, disk: &Mutex<Disk>) -> io::Result<bool> {
     for line in BufReader::new(stream).lines() {
         let line = line?;

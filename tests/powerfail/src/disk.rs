@@ -1,8 +1,8 @@
 //! The model: what programs see, what is durable, and what happens to the difference when the power is cut.
 //!
-//! Every file and folder is there twice, once as seen and once as durable. A change is made to what is seen and noted;
-//! a sync copies what was noted to the durable side. A power cut throws away what is seen and starts again from the
-//! durable side, under new inode numbers, so that handles from before it are dead for good.
+//! Every file and directory exists twice: visible and durable. A change is applied to the visible state and recorded,
+//! and a sync copies the recorded changes to the durable state. A power cut discards the visible state and restarts
+//! from the durable one, under new inode numbers, so that earlier handles stay invalid.
 
 use crate::chance::Chance;
 use crate::file::{Contents, Dirt};
@@ -10,106 +10,106 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::time::SystemTime;
 
-/// Number of a file or folder; never used twice.
+/// The number of a file or directory. Numbers are never reused.
 pub type Inode = u64;
-/// The root folder, before and after a power cut.
+/// The root directory, whose number survives a power cut.
 pub const ROOT: Inode = 1;
 
-/// Why a request can't be done.
+/// The error of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The power is off, or the handle is from before it was.
+    /// The power is off, or the handle predates a power cut.
     Dead,
-    /// There is nothing of this name.
+    /// No entry has this name.
     Missing,
     /// The name is taken.
     Exists,
-    /// A folder was needed.
+    /// The request needs a directory.
     NotAFolder,
-    /// A file was needed.
+    /// The request needs a file.
     IsAFolder,
-    /// The folder has entries.
+    /// The directory is not empty.
     NotEmpty,
-    /// The model does not know this request.
+    /// The model does not support this request.
     Unknown,
 }
 
-/// When changes of folders become durable.
+/// When changes of directories become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// By a sync of the folder itself, as POSIX promises and no more.
+    /// Only with a sync of the directory itself, which is all that POSIX promises.
     Strict,
-    /// In the order in which they were made, by the next sync of anything, as by ext4's journal.
+    /// In order, with the next sync of any file or directory, as in ext4's journal.
     Journal,
 }
 
 /// How a disk treats changes and power cuts.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
-    /// When changes of folders become durable.
+    /// When changes of directories become durable.
     pub order: Order,
-    /// Whether some of what was not synced survives a cut, by chance, as on a disk that was writing already.
+    /// Whether a random part of the unsynced changes survives a cut, as on a disk that had begun to write them.
     pub torn: bool,
 }
 
-/// Who owns a file or folder and who may use it.
+/// The owner, permissions and modification time of a file or directory.
 #[derive(Clone, Copy, Debug)]
 pub struct Attributes {
     /// Permission bits.
     pub mode: u16,
-    /// User.
+    /// The owner's user id.
     pub uid: u32,
-    /// Group.
+    /// The owner's group id.
     pub gid: u32,
     /// Time of the last change.
     pub changed: SystemTime,
 }
 
-/// What a node holds.
+/// The contents of a node.
 #[derive(Clone, Debug)]
 pub enum Body {
-    /// Bytes.
+    /// The bytes of a file.
     File(Contents),
-    /// Names.
+    /// The entries of a directory.
     Folder(BTreeMap<OsString, Inode>),
-    /// The path that a symbolic link names.
+    /// The target of a symbolic link.
     Link(OsString),
 }
 
-/// A file, folder or symbolic link.
+/// A file, directory or symbolic link.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// Owner and permissions; durable at once, since nothing that is tested hangs on them.
+    /// Owner and permissions. They are durable immediately, since no test depends on them.
     pub attributes: Attributes,
-    /// What it holds.
+    /// The node's contents.
     pub body: Body,
-    /// Names that it has.
+    /// Number of directory entries that refer to the node.
     pub links: u32,
     opens: u32,
 }
 
-/// A name that was given, given to something else (`Some`) or taken away (`None`).
+/// A directory entry that was created or replaced (`Some`), or removed (`None`).
 #[derive(Clone, Debug)]
 struct Change {
     folder: Inode,
     name: OsString,
     to: Option<Inode>,
-    /// Changes of one request have the same number: within a folder they become durable together.
+    /// The number of the request. Within a directory, the changes of one request become durable together.
     request: u64,
 }
 
-/// What was done and what was lost.
+/// Counts of requests and of losses.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     /// Requests that change or sync something.
     pub changes: u64,
-    /// Of these, syncs.
+    /// How many of `changes` were syncs.
     pub syncs: u64,
     /// Power cuts.
     pub cuts: u64,
-    /// Pages that cuts have lost.
+    /// Pages lost in power cuts.
     pub pages_lost: u64,
-    /// Changes of folders that cuts have lost.
+    /// Directory changes lost in power cuts.
     pub entries_lost: u64,
 }
 
@@ -124,14 +124,14 @@ pub struct Disk {
     unsynced: Vec<Change>,
     last: Inode,
     powered: bool,
-    /// Changes until the power is cut.
+    /// Number of changes until the power is cut, if armed.
     countdown: Option<u64>,
-    /// What was done and what was lost.
+    /// Counts of requests and of losses.
     pub counts: Counts,
 }
 
 impl Disk {
-    /// An empty file system.
+    /// Creates an empty file system.
     pub fn new(rules: Rules, seed: u64, root: Attributes) -> Self {
         let root = Node { attributes: root, body: Body::Folder(BTreeMap::new()), links: 1, opens: 0 };
         let nodes = BTreeMap::from([(ROOT, root)]);
@@ -149,22 +149,22 @@ impl Disk {
         }
     }
 
-    /// Whether requests are answered.
+    /// Returns whether the power is on.
     pub fn powered(&self) -> bool {
         self.powered
     }
 
-    /// Pages and changes of folders that a cut would lose now.
+    /// Returns the numbers of pages and of directory changes that a cut would lose now.
     pub fn at_stake(&self) -> (u64, u64) {
         (self.dirt.values().map(|dirt| dirt.pages.len() as u64).sum(), self.unsynced.len() as u64)
     }
 
-    /// Bytes of pages that are held.
+    /// Returns the number of allocated pages in all visible files.
     pub fn pages(&self) -> u64 {
         self.seen.values().map(|node| if let Body::File(contents) = &node.body { contents.pages() } else { 0 }).sum()
     }
 
-    /// A node as it is seen.
+    /// Returns the visible state of a node.
     pub fn node(&self, inode: Inode) -> Result<&Node, Trouble> {
         if !self.powered {
             return Err(Trouble::Dead);
@@ -172,7 +172,7 @@ impl Disk {
         self.seen.get(&inode).ok_or(Trouble::Dead)
     }
 
-    /// The entries of a folder.
+    /// Returns the entries of a directory.
     pub fn entries(&self, folder: Inode) -> Result<&BTreeMap<OsString, Inode>, Trouble> {
         match &self.node(folder)?.body {
             Body::Folder(entries) => Ok(entries),
@@ -180,12 +180,12 @@ impl Disk {
         }
     }
 
-    /// What a name stands for.
+    /// Returns the inode that `name` refers to in a directory.
     pub fn lookup(&self, folder: Inode, name: &OsStr) -> Result<Inode, Trouble> {
         self.entries(folder)?.get(name).copied().ok_or(Trouble::Missing)
     }
 
-    /// Bytes of a file.
+    /// Reads up to `count` bytes of a file from `offset`.
     pub fn read(&self, file: Inode, offset: u64, count: usize) -> Result<Vec<u8>, Trouble> {
         match &self.node(file)?.body {
             Body::File(contents) => Ok(contents.read(offset, count)),
@@ -193,7 +193,7 @@ impl Disk {
         }
     }
 
-    /// Counts a request that changes something; the armed one finds the power cut.
+    /// Counts a request that changes something. If the countdown has run out, cuts the power and fails.
     fn change(&mut self) -> Result<(), Trouble> {
         if !self.powered {
             return Err(Trouble::Dead);
@@ -220,7 +220,7 @@ impl Disk {
         }
     }
 
-    /// Writes bytes.
+    /// Writes `bytes` to a file at `offset`.
     pub fn write(&mut self, file: Inode, offset: u64, bytes: &[u8], now: SystemTime) -> Result<(), Trouble> {
         self.change()?;
         let (contents, dirt, attributes) = self.contents(file)?;
@@ -229,7 +229,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Cuts or lengthens a file.
+    /// Truncates or extends a file.
     pub fn resize(&mut self, file: Inode, size: u64, now: SystemTime) -> Result<(), Trouble> {
         self.change()?;
         let (contents, dirt, attributes) = self.contents(file)?;
@@ -250,7 +250,7 @@ impl Disk {
     }
 
     fn name(&mut self, folder: Inode, name: &OsStr, to: Option<Inode>) {
-        // Callers have looked the folder up.
+        // Callers have already checked that the directory exists.
         let Some(Node { body: Body::Folder(entries), .. }) = self.seen.get_mut(&folder) else { return };
         let before = match to {
             Some(to) => entries.insert(name.to_owned(), to),
@@ -276,7 +276,8 @@ impl Disk {
         }
     }
 
-    /// Makes a file, folder or symbolic link. Its durable self is empty, and has no name until that is synced.
+    /// Creates a file, directory or symbolic link. Its durable copy is empty, and has no name until the entry is
+    /// synced.
     pub fn create(
         &mut self,
         folder: Inode,
@@ -296,7 +297,7 @@ impl Disk {
         Ok(self.last)
     }
 
-    /// Gives a file one more name.
+    /// Creates a hard link to a file.
     pub fn link(&mut self, inode: Inode, folder: Inode, name: &OsStr) -> Result<(), Trouble> {
         self.change()?;
         if matches!(self.node(inode)?.body, Body::Folder(_)) {
@@ -309,7 +310,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes away a file's name.
+    /// Removes a file's directory entry.
     pub fn unlink(&mut self, folder: Inode, name: &OsStr) -> Result<(), Trouble> {
         self.change()?;
         let inode = self.lookup(folder, name)?;
@@ -320,7 +321,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes away an empty folder.
+    /// Removes an empty directory.
     pub fn remove_folder(&mut self, folder: Inode, name: &OsStr) -> Result<(), Trouble> {
         self.change()?;
         if !self.entries(self.lookup(folder, name)?)?.is_empty() {
@@ -330,7 +331,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Moves a name, in place of what is at the new one unless `keep`.
+    /// Renames an entry. Replaces an existing target, or fails if `keep` is set.
     pub fn rename(
         &mut self,
         (folder, name): (Inode, &OsStr),
@@ -357,7 +358,7 @@ impl Disk {
         Ok(())
     }
 
-    /// A handle was opened; what has one stays when its last name goes.
+    /// Counts an open handle, which keeps the node alive after its last name is removed.
     pub fn opened(&mut self, inode: Inode) -> Result<(), Trouble> {
         self.node(inode)?;
         if let Some(node) = self.seen.get_mut(&inode) {
@@ -366,7 +367,7 @@ impl Disk {
         Ok(())
     }
 
-    /// A handle was closed.
+    /// Releases an open handle.
     pub fn closed(&mut self, inode: Inode) {
         if let Some(node) = self.seen.get_mut(&inode) {
             node.opens = node.opens.saturating_sub(1);
@@ -374,7 +375,7 @@ impl Disk {
         }
     }
 
-    /// Makes a file's bytes or a folder's entries durable.
+    /// Makes a file's bytes or a directory's entries durable.
     pub fn sync(&mut self, inode: Inode) -> Result<(), Trouble> {
         self.change()?;
         self.node(inode)?;
@@ -397,7 +398,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes some changes of folders durable, in the order in which they were made.
+    /// Makes the directory changes that `which` selects durable, in order.
     fn commit(&mut self, which: impl Fn(&Change) -> bool) {
         let changes;
         (changes, self.unsynced) = std::mem::take(&mut self.unsynced).into_iter().partition(which);
@@ -415,12 +416,12 @@ impl Disk {
         }
     }
 
-    /// The request after `changes` further ones that change or sync something finds the power cut.
+    /// Arms a power cut, which strikes after `changes` more requests that change or sync something.
     pub fn arm(&mut self, changes: u64) {
         self.countdown = Some(changes);
     }
 
-    /// Cuts the power: what was not synced is gone, and nothing is answered until [`Disk::restore`].
+    /// Cuts the power. Unsynced changes are lost, and every request fails until [`Disk::restore`].
     pub fn cut(&mut self) {
         if !self.powered {
             return;
@@ -438,7 +439,7 @@ impl Disk {
         self.start_again();
     }
 
-    /// Lets a part of what was not synced survive; what is left in `dirt` and `unsynced` is lost.
+    /// Makes a random part of the unsynced changes durable. What remains in `dirt` and `unsynced` is lost.
     fn tear(&mut self, dirt: &mut BTreeMap<Inode, Dirt>) {
         for (file, dirt) in dirt {
             let seen = self.seen.get(file).map(|node| &node.body);
@@ -450,7 +451,7 @@ impl Disk {
                 1 => pages[..self.chance.up_to(pages.len())].iter().copied().collect(),
                 _ => pages.into_iter().filter(|_| self.chance.coin()).collect(),
             };
-            // A file is cut before its later pages are written.
+            // A truncation reaches the disk before the pages written after it.
             if !survivors.is_empty() || self.chance.coin() {
                 durable.sync_cut(dirt);
             }
@@ -472,7 +473,7 @@ impl Disk {
         }
     }
 
-    /// What is seen becomes what is durable, under new numbers.
+    /// Replaces the visible state with the durable one, under new inode numbers.
     fn start_again(&mut self) {
         let mut new: BTreeMap<Inode, Inode> = BTreeMap::from([(ROOT, ROOT)]);
         let mut nodes: BTreeMap<Inode, Node> = BTreeMap::new();
@@ -501,7 +502,7 @@ impl Disk {
         self.seen = nodes;
     }
 
-    /// Gives the power back.
+    /// Restores the power.
     pub fn restore(&mut self) {
         self.powered = true;
     }

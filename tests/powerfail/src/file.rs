@@ -1,47 +1,47 @@
-//! Contents of one file: pages of 4 KiB, shared between what is seen and what is durable until one of them changes.
+//! The contents of one file, as pages of 4 KiB that the visible and the durable state share until one changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The unit in which a disk keeps or loses what was not synced.
+/// The unit in which a disk keeps or loses unsynced data.
 pub const PAGE_BYTES: u64 = 4096;
 const PAGE: usize = 4096;
 
 type Page = Arc<[u8; PAGE]>;
 
-/// A file's bytes. A page that is not there is zeros.
+/// A file's bytes. A missing page reads as zeros.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
     size: u64,
     pages: BTreeMap<u64, Page>,
 }
 
-/// What of a file was changed since its last sync.
+/// The changes to a file since its last sync.
 #[derive(Clone, Debug, Default)]
 pub struct Dirt {
     /// Pages that were written.
     pub pages: BTreeSet<u64>,
-    /// The smallest size that it was cut to.
+    /// The smallest size to which the file was truncated.
     pub cut_to: Option<u64>,
 }
 
-/// Place of byte `at` within its page.
+/// Returns the offset of byte `at` within its page.
 fn within(at: u64) -> usize {
     usize::try_from(at % PAGE_BYTES).unwrap_or(0)
 }
 
 impl Contents {
-    /// In bytes.
+    /// Returns the size in bytes.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Pages that take room.
+    /// Returns the number of allocated pages.
     pub fn pages(&self) -> u64 {
         self.pages.len() as u64
     }
 
-    /// Up to `count` bytes from `offset` on; fewer at the end.
+    /// Reads up to `count` bytes from `offset`, or fewer at the end of the file.
     pub fn read(&self, offset: u64, count: usize) -> Vec<u8> {
         let end = self.size.min(offset.saturating_add(count as u64));
         let mut bytes = Vec::with_capacity(usize::try_from(end.saturating_sub(offset)).unwrap_or(0));
@@ -58,7 +58,7 @@ impl Contents {
         bytes
     }
 
-    /// Writes and notes in `dirt` which pages that changed.
+    /// Writes `bytes` at `offset`, and records the changed pages in `dirt`.
     pub fn write(&mut self, offset: u64, mut bytes: &[u8], dirt: &mut Dirt) {
         let mut at = offset;
         while !bytes.is_empty() {
@@ -74,7 +74,7 @@ impl Contents {
         self.size = self.size.max(at);
     }
 
-    /// Cuts it or lengthens it with zeros.
+    /// Truncates the file, or extends it with zeros.
     pub fn resize(&mut self, size: u64, dirt: &mut Dirt) {
         if size < self.size {
             self.cut(size);
@@ -100,14 +100,14 @@ impl Contents {
         self.size = seen.size;
     }
 
-    /// Makes only the cut durable, as a journal of metadata does.
+    /// Makes only the truncation durable, as a metadata journal does.
     pub fn sync_cut(&mut self, dirt: &mut Dirt) {
         if let Some(size) = dirt.cut_to.take() {
             self.cut(size);
         }
     }
 
-    /// Pages that a disk happened to write before its power was cut. A file's size follows its data.
+    /// Keeps the `pages` that the disk happened to write before the power cut. The file's size follows its data.
     pub fn survive(&mut self, seen: &Self, pages: &BTreeSet<u64>) {
         self.take(seen, pages);
         if let Some(last) = pages.last() {
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_read_as_written_across_pages_and_holes() {
+    fn reads_span_pages_with_holes() {
         let (mut contents, mut dirt) = (Contents::default(), Dirt::default());
         contents.write(4090, b"over the edge", &mut dirt);
         contents.write(3 * PAGE_BYTES, b"!", &mut dirt);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_off_does_not_come_back_when_the_file_grows() {
+    fn truncated_bytes_stay_zero_after_growth() {
         let (mut contents, mut dirt) = (Contents::default(), Dirt::default());
         contents.write(0, &[7; 9000], &mut dirt);
         contents.resize(5000, &mut dirt);

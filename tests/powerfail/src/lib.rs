@@ -1,7 +1,7 @@
-//! A file system in memory that forgets, when its power is cut, whatever was not synced.
+//! An in-memory file system that loses its unsynced changes when its power is cut.
 //!
-//! [`disk`] is the model, pure and without a mount: what is seen now, what would be found after a power cut, and what
-//! README.md says what is modelled and what is not.
+//! [`disk`] is the model, pure and without a mount: the state that programs see, and the state that would survive a
+//! power cut. README.md says what is modelled and what is not.
 
 pub mod chance;
 pub mod control;

@@ -1,5 +1,5 @@
-//! `powerfail MOUNT --control SOCKET [--ordered-metadata] [--torn] [--seed N]`: mounts an empty file system whose power
-//! can be cut. Prints a line once it is there; unmounts when told to stop or when standard input closes.
+//! `powerfail MOUNT --control SOCKET [--ordered-metadata] [--torn] [--seed N]` mounts an empty file system whose power
+//! can be cut. It prints a line once mounted, and unmounts on `stop` or when standard input closes.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 

@@ -15,18 +15,18 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// The kernel asks again every time.
+/// The kernel's cache time, which is zero so that it asks every time.
 const TTL: Duration = Duration::ZERO;
 const GENERATION: Generation = Generation(0);
 const HANDLE: FileHandle = FileHandle(0);
-/// What `statfs` says; the true limit is memory.
+/// The capacity that `statfs` reports. The real limit is memory.
 const FREE_PAGES: u64 = 1 << 24;
 
-/// A disk that is mounted.
+/// A FUSE file system backed by a [`Disk`].
 pub struct Mounted(Arc<Mutex<Disk>>);
 
 impl Mounted {
-    /// Shows this disk.
+    /// Creates a file system that serves `disk`.
     pub fn new(disk: Arc<Mutex<Disk>>) -> Self {
         Self(disk)
     }

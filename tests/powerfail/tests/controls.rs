@@ -1,5 +1,5 @@
-//! Controls on a real mount: who syncs keeps what was acknowledged, who doesn't loses some. They need root and
-//! /dev/fuse, and SQLite's need python3; without them they say that they were skipped.
+//! Controls on a real mount: a writer that syncs keeps what was acknowledged, and one that does not loses data. They
+//! need root and /dev/fuse, and the SQLite tests need python3. Without those, they report that they were skipped.
 
 #![allow(clippy::print_stderr, reason = "tests say what they measured or skipped")]
 
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A mount of the test's own.
+/// A mount that is private to one test.
 struct Mount {
     process: Child,
     folder: PathBuf,
@@ -18,7 +18,7 @@ struct Mount {
 }
 
 impl Mount {
-    /// `None` where nothing can be mounted.
+    /// Mounts a new file system, or returns `None` if FUSE is unavailable.
     fn new(options: &[&str]) -> Option<Self> {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         if let Err(error) = OpenOptions::new().read(true).write(true).open("/dev/fuse") {
@@ -64,7 +64,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // It unmounts when its standard input closes.
+        // The process unmounts when its standard input closes.
         drop(self.process.stdin.take());
         let _ = self.process.wait();
         let _ = fs::remove_dir(self.folder.join("mount"));
@@ -76,8 +76,8 @@ fn sync_folder(path: &Path) {
     File::open(path).unwrap().sync_all().unwrap();
 }
 
-/// Appends numbered records until the power is cut at the change of this number, and gives how many were acknowledged
-/// and how many are found.
+/// Appends numbered records until the power is cut at change `cut_at`. Returns how many were acknowledged, and how many
+/// survived.
 fn records(mount: &mut Mount, sync: bool, cut_at: u64) -> (usize, usize) {
     let path = mount.path("log");
     let mut log = File::create(&path).unwrap();
@@ -86,7 +86,7 @@ fn records(mount: &mut Mount, sync: bool, cut_at: u64) -> (usize, usize) {
     mount.command(&format!("arm {cut_at}"));
     let mut acknowledged = 0;
     loop {
-        // One write each: `writeln!` would make several.
+        // Write each record with one call, since `writeln!` would make several.
         let record = format!("record {acknowledged:08}\n");
         let done = log.write_all(record.as_bytes()).and_then(|()| if sync { log.sync_data() } else { Ok(()) });
         if done.is_err() {
@@ -104,7 +104,7 @@ fn records(mount: &mut Mount, sync: bool, cut_at: u64) -> (usize, usize) {
 }
 
 #[test]
-fn writer_that_syncs_keeps_every_acknowledged_record() {
+fn syncing_writer_keeps_acknowledged_records() {
     for options in [&[][..], &["--ordered-metadata"], &["--torn", "--seed", "7"]] {
         let Some(mut mount) = Mount::new(options) else { return };
         for cut_at in [0, 1, 2, 999, 1000] {
@@ -117,7 +117,7 @@ fn writer_that_syncs_keeps_every_acknowledged_record() {
 }
 
 #[test]
-fn writer_that_does_not_sync_loses_records() {
+fn writer_without_sync_loses_records() {
     for options in [&[][..], &["--ordered-metadata"]] {
         let Some(mut mount) = Mount::new(options) else { return };
         assert_eq!(records(&mut mount, false, 1000), (1000, 0), "{options:?}");
@@ -129,7 +129,7 @@ fn writer_that_does_not_sync_loses_records() {
 }
 
 #[test]
-fn rename_without_sync_of_its_folder_is_lost_and_with_it_kept() {
+fn rename_survives_only_with_directory_sync() {
     let write = |path: &Path, text: &str| {
         let mut file = File::create(path).unwrap();
         file.write_all(text.as_bytes()).unwrap();
@@ -171,7 +171,7 @@ fn shared_writable_memory_map_is_refused() {
     }
 }
 
-/// Inserts numbered rows, one transaction each, and says each number once it is committed.
+/// Inserts numbered rows, one transaction each, and prints each number once it is committed.
 const SQLITE_WRITER: &str = "
 import sqlite3, sys
 db = sqlite3.connect(sys.argv[1], isolation_level=None)
@@ -183,7 +183,7 @@ while True:
     print(number, flush=True)
 ";
 
-/// Says whether the database is whole, and which numbers it holds.
+/// Prints the numbers in the database, or `broken` if it is corrupt.
 const SQLITE_READER: &str = "
 import sqlite3, sys
 db = sqlite3.connect(sys.argv[1])
@@ -210,7 +210,8 @@ fn python(script: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Acknowledged rows that are missing after a power cut at the change of this number; `None` for a broken database.
+/// Returns the number of acknowledged rows lost in a power cut at change `cut_at`, or `None` if the database is
+/// corrupt.
 fn sqlite_losses(mount: &mut Mount, name: &str, synchronous: &str, cut_at: u64) -> Option<usize> {
     let path = mount.path(name);
     let path = path.to_str().unwrap();
@@ -232,10 +233,10 @@ fn sqlite_losses(mount: &mut Mount, name: &str, synchronous: &str, cut_at: u64) 
     Some(acknowledged.lines().filter(|number| !found.contains(number)).count())
 }
 
-/// SQLite's documentation says of `synchronous`: EXTRA also syncs the folder after the journal's removal, which FULL
-/// leaves out, so that FULL may lose the last transaction; OFF may lose many or break the database.
+/// According to SQLite's documentation of `synchronous`, EXTRA syncs the directory after removing the journal. FULL
+/// does not, and so may lose the last transaction. OFF may lose many, or corrupt the database.
 #[test]
-fn sqlite_keeps_what_its_setting_promises() {
+fn sqlite_losses_match_synchronous_setting() {
     if Command::new("python3").args(["-c", "import sqlite3"]).status().map_or(true, |status| !status.success()) {
         eprintln!("skipped: python3 with sqlite3 is not here");
         return;

@@ -24,20 +24,20 @@ const VOTE_KEY: &[u8] = b"vote";
 /// Key of this master's [`MemberId`] in [`Table::Member`].
 const ID_KEY: &[u8] = b"id";
 
-/// Bytes of entries that are read for another master at once, unless a single one is larger.
+/// Maximum bytes of entries read for a follower at a time, unless a single entry is larger.
 const READ_BYTES_MAX: usize = 4 << 20;
 /// An idle log is synced at this interval, so that a hung disk is noticed before a write needs it.
 const PROBE_PERIOD: Duration = Duration::from_secs(2);
-/// Above the key of every entry.
+/// A key above that of every entry.
 const ABOVE_ALL: [u8; 9] = [0xff; 9];
 
 /// Where the log begins and ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TailRecord {
-    /// How often this master has written what others rely on: votes and entries. It only grows, unlike the log, whose end may
-    /// be taken back. It must stay the first field: [`promises`](quipu_master_store::shared::promises) reads only that.
+    /// Number of writes that other masters rely on: votes and entries. It only grows, unlike the log, which may be
+    /// truncated. It must stay the first field: [`promises`](quipu_master_store::shared::promises) reads only that.
     pub promises: u64,
-    /// The last entry that was removed, since all that it did is in the state.
+    /// The last entry that was purged, because the state includes its effects.
     pub purged: Option<LogId>,
     pub last: Option<LogId>,
 }
@@ -50,9 +50,9 @@ pub(super) fn put<T: Serialize>(writes: &mut Writes, key: &[u8], record: &T) {
     writes.insert((Table::Member, key.to_vec()), Some(encode(record).into()));
 }
 
-/// Makes the log durable, while more of it is written.
+/// Syncs the log while further writes continue.
 pub trait Syncs<C: LogTypes>: Send + Sync {
-    /// Tells `flushed` when all that is written by now is durable: this many promises.
+    /// Notifies `flushed` once everything written so far, which amounts to `promises` promises, is durable.
     fn sync(&self, promises: u64, flushed: IOFlushed<C>);
 }
 
@@ -62,7 +62,7 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    /// Entries from `from` up to, but without, `to`, while there is room for them; one at least.
+    /// Reads the entries in `from..to`, up to `bytes_max` bytes but at least one entry.
     fn entries(&self, from: &[u8], to: &[u8], bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let read = self.kv.scan(Table::Log, from, to, &mut |_, value| {
@@ -116,7 +116,8 @@ impl<C: LogTypes> LogStore<C> {
         Ok(Self { reader: LogReader { kv }, tail, syncs })
     }
 
-    /// Writes, and counts it. What is taken back needs no sync of its own: it is durable before all that is written later.
+    /// Writes without syncing, and counts a promise. A truncation needs no sync of its own, since it is durable before
+    /// any later write.
     fn write(&mut self, mut writes: Writes, tail: TailRecord) -> io::Result<()> {
         let tail = TailRecord { promises: self.tail.promises + 1, ..tail };
         put(&mut writes, TAIL_KEY, &tail);
@@ -125,7 +126,7 @@ impl<C: LogTypes> LogStore<C> {
         Ok(())
     }
 
-    /// Removes the entries from one key up to, but without, another one.
+    /// Returns the writes that remove the entries in `from..to`.
     fn removal(&self, from: &[u8], to: &[u8]) -> io::Result<Writes> {
         let mut writes = Writes::new();
         let scanned = self.reader.kv.scan(Table::Log, from, to, &mut |key, _| {
@@ -136,7 +137,7 @@ impl<C: LogTypes> LogStore<C> {
     }
 }
 
-/// The id of this master, which is drawn where the data folder has none.
+/// Returns this master's id, and generates a random one if the data directory has none.
 pub fn member_id(kv: &dyn LogKv) -> Result<MemberId, StoreError> {
     if let Some(bytes) = kv.get(Table::Member, ID_KEY)? {
         return Ok(last_number(&bytes));
@@ -193,21 +194,21 @@ impl<C: LogTypes> RaftLogStorage<C> for LogStore<C> {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let writes = self.removal(&[], &(upto.index + 1).to_be_bytes())?;
-        // After a snapshot of others, the log may end before it.
+        // After a snapshot from another master, the log may end before `upto`.
         let last = self.tail.last.max(Some(upto));
         self.write(writes, TailRecord { purged: Some(upto), last, ..self.tail.clone() })
     }
 }
 
-/// Syncs on a thread of its own: whatever comes while a sync is under way shares the next one.
+/// Syncs the log on its own thread. Requests that arrive during a sync share the next one.
 pub struct SyncThread {
     queue: Option<mpsc::Sender<(u64, IOFlushed<Types>)>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl SyncThread {
-    /// Before anybody hears of a promise, `mark` has it: fjall drops damaged data at the end of its journal, and a master that
-    /// has forgotten a promise must not go on.
+    /// Starts the thread. It records each promise in `mark` before acknowledging it: fjall drops damaged data at the
+    /// end of its journal, and a master that has lost a promise must not continue.
     pub fn start(kv: Arc<dyn LogKv>, mut mark: HighWater, vitals: Arc<Vitals>) -> io::Result<Self> {
         let (queue, waiting) = mpsc::channel::<(u64, IOFlushed<Types>)>();
         let run = move || {

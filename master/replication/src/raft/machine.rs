@@ -22,11 +22,11 @@ use std::sync::{Arc, Weak};
 
 /// The key of [`Table::Member`] with [`AppliedRecord`].
 pub(super) const APPLIED_KEY: &[u8] = b"applied";
-/// Jobs of a received state that observers hear of at once.
+/// Number of jobs per notification of observers after a snapshot is installed.
 const TOLD_AT_ONCE: usize = 1_000;
 
-/// Up to where the tables follow the log. Nothing syncs it: after a power cut, a master applies the last entries again, which
-/// are in its log.
+/// The last entry applied to the tables. It is not synced: after a power failure, a master applies the last entries of
+/// its log again.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AppliedRecord {
     pub last: Option<LogId>,
@@ -38,12 +38,12 @@ pub struct Machine {
     head: Meta,
     applied: AppliedRecord,
     observer: Observer,
-    /// States that may be on their way to other masters.
+    /// Snapshots that may still be in transit to other masters.
     sent: Vec<Weak<dyn View>>,
 }
 
 impl Machine {
-    /// `head` is that of the tables.
+    /// Opens the state machine. `head` is the current head of the tables.
     pub fn open(kv: Arc<dyn LogKv>, head: Meta, observer: Observer) -> Result<Self, StoreError> {
         let applied = read(&*kv, APPLIED_KEY)?.unwrap_or_default();
         Ok(Self { kv, head, applied, observer, sent: Vec::new() })
@@ -72,7 +72,7 @@ impl Machine {
         Ok(answer)
     }
 
-    /// What this master's part of the log has beyond the tables, whether most masters have it or not.
+    /// Returns the entries of this master's log that are not applied yet, committed or not.
     fn rest(&self) -> Result<Vec<Entry>, StoreError> {
         let from = self.applied.last.as_ref().map_or(0, |last| last.index + 1);
         let mut entries: Vec<Entry> = Vec::new();
@@ -83,8 +83,8 @@ impl Machine {
         Ok(entries)
     }
 
-    /// Who belongs to the log by its last entry about that, applied or not: the one that counts in elections. The tables may be
-    /// behind it after any stop, since nothing syncs them.
+    /// Returns the members according to the last membership entry, applied or not, which is the one that counts in
+    /// elections. The tables may lag behind it after any stop, since they are not synced.
     pub fn last_members(&self) -> Result<BTreeSet<MemberId>, StoreError> {
         let of_entry =
             |entry: Entry| if let Payload::Membership(members) = entry.payload { Some(members) } else { None };
@@ -92,7 +92,7 @@ impl Machine {
         Ok(last.as_ref().unwrap_or(self.applied.members.membership()).nodes().map(|(member, _)| *member).collect())
     }
 
-    /// Applies the rest of the log, decided or not.
+    /// Applies the rest of the log, committed or not. Returns the number of entries.
     pub fn apply_rest(&mut self) -> Result<u64, StoreError> {
         let entries = self.rest()?;
         let count = entries.len() as u64;
@@ -100,7 +100,7 @@ impl Machine {
         Ok(count)
     }
 
-    /// Puts a received state in the place of this one.
+    /// Replaces the state with a snapshot.
     fn install(&mut self, applied: AppliedRecord, data: SnapshotData) -> Result<(), StoreError> {
         if self.applied.last.is_none() && self.head.last_applied > 0 {
             return Err(StoreError::Stopped(
@@ -133,7 +133,7 @@ impl Machine {
         self.tell_all(before)
     }
 
-    /// Tells observers of a received state as if it had come by entries.
+    /// Notifies observers of an installed snapshot, as the changes from `before`.
     fn tell_all(&self, before: Known) -> Result<(), StoreError> {
         let after = Known::of(&*self.kv)?;
         let mut changes = Changes { schedules: true, is_whole_state: true, ..Changes::default() };
@@ -147,7 +147,7 @@ impl Machine {
         let there =
             functions.iter().map(|record| (record.namespace.clone(), record.name.clone(), Some(record.clone())));
         changes.functions.extend(there);
-        // A token never changes.
+        // A token never changes, so only new ones are reported.
         self.kv.scan(Table::Tokens, &[], &[0xff; 9], &mut |key, value| {
             let token = TokenId(last_number(key));
             if !before.tokens.contains(&token) {
@@ -176,7 +176,7 @@ struct Known {
     jobs: BTreeSet<JobId>,
     tokens: BTreeSet<TokenId>,
     functions: BTreeSet<(Namespace, String)>,
-    /// With the numbers by which they joined.
+    /// The joined workers, each with the number of its join command.
     workers: BTreeSet<(NodeId, u64)>,
 }
 
@@ -203,7 +203,7 @@ impl Known {
     }
 }
 
-/// A state as it was, while the machine goes on.
+/// A snapshot of the state, which later entries do not affect.
 pub struct StateView {
     view: Arc<dyn View>,
     applied: AppliedRecord,
@@ -250,7 +250,8 @@ impl<C: LogTypes> RaftStateMachine<C> for Machine {
         Ok(())
     }
 
-    /// Entries go after a snapshot. Whoever gets a state needs all that come meanwhile, or it would get one state after the other.
+    /// Postpones a snapshot while another is being sent, because entries are purged after each. The receiver needs the
+    /// entries that follow its snapshot, or it would get one snapshot after another.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<StateView> {
         (force || self.sent.iter().all(|view| view.strong_count() == 0)).then(|| self.view())
     }

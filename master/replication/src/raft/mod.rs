@@ -48,16 +48,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use vitals::Vitals;
 
-/// Entries after which those before them may go. A snapshot costs nothing to make, so that the log can be short.
+/// Entries between snapshots, after which older entries may be purged. A snapshot is free to make, so the log can be
+/// short.
 const SNAPSHOT_ENTRIES: u64 = 1_000;
-/// Entries that are kept all the same, for masters that are a little behind.
+/// Entries kept before a snapshot, for masters that lag slightly.
 const KEPT_ENTRIES: u64 = 1_000;
 
-/// How long the first master of a log may take to write down its state.
+/// Timeout for each step of founding a log.
 const FOUNDING: Duration = Duration::from_secs(60);
 
-/// Names a master in the log. It is drawn at random and belongs to the data folder, so that a master whose disk was replaced
-/// is another one.
+/// Identifies a master in the log. It is random and stored in the data directory, so a master whose disk was replaced
+/// is a new member.
 pub type MemberId = u64;
 pub type LeaderId = leader_id_adv::LeaderId<u64, MemberId>;
 pub type LogId = openraft::LogId<LeaderId>;
@@ -68,7 +69,7 @@ pub type Payload = EntryPayload<Proposal, MemberConfig>;
 pub type Entry = openraft::Entry<LeaderId, Payload>;
 pub type Members = openraft::StoredMembership<LeaderId, MemberConfig>;
 
-/// A [`LogEntry`](quipu_master_store::command::LogEntry) in its form for other masters.
+/// A serialised [`LogEntry`](quipu_master_store::command::LogEntry).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal(pub Bytes);
 
@@ -78,7 +79,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// The outcome of an entry, for whoever proposed it.
+/// The outcome of an entry, for its proposer.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
     pub outcomes: Vec<CommandOutcome>,
@@ -86,7 +87,7 @@ pub struct Answer {
     pub to_settle: Vec<JobId>,
 }
 
-/// The types of the log, whatever runtime it runs on.
+/// The Raft types of the log, independent of the runtime.
 pub trait LogTypes:
     RaftTypeConfig<
         D = Proposal,
@@ -113,15 +114,15 @@ impl LogTypes for Types {}
 
 pub type Raft = openraft::Raft<Types, Machine>;
 
-/// openraft lets a master stand for election after `election_timeout_max`, the leader's lease, and a random time between the
-/// two timeouts: together about `election_ms` after the last heartbeat.
+/// Returns the Raft configuration. openraft starts an election after the leader's lease, `election_timeout_max`, plus a
+/// random time between the two timeouts: together about `election_ms` after the last heartbeat.
 fn config(election_ms: u64) -> Result<Arc<Config>, StoreError> {
     let config = Config {
         cluster_name: "quipu".into(),
         heartbeat_interval: election_ms * 20 / 100,
         election_timeout_min: election_ms * 30 / 100,
         election_timeout_max: election_ms * 55 / 100,
-        // A master that was away does not disturb the one that leads.
+        // A master that returns from a partition must not disturb the leader.
         enable_pre_vote: Some(true),
         // A restarted leader would campaign at once, before its fitness is known: its directory may be an old copy.
         enable_leader_restore: Some(false),
@@ -138,7 +139,7 @@ fn stopped(error: impl fmt::Display) -> StoreError {
     StoreError::Stopped(error.to_string())
 }
 
-/// This master's part in the log.
+/// This master's Raft node.
 #[derive(Clone)]
 pub struct LogMember {
     pub id: MemberId,
@@ -150,21 +151,21 @@ pub struct LogMember {
 }
 
 impl LogMember {
-    /// Opens the store of a data folder and takes part in the log that it follows, or waits to be taken into one. Fails like
-    /// [`Opened::on_disk`], and where this master has forgotten what it has promised the others.
+    /// Opens the store of a data directory and takes part in its log, or waits to be added to one. Fails like
+    /// [`Opened::on_disk`], and if this master has lost promises made to the others.
     #[cfg(test)]
     pub fn start<N>(data_dir: &Path, network: N, observer: Observer) -> Result<(Store, Self), StoreError>
     where
         N: RaftNetworkFactory<Types>,
         N::Network: NetSnapshot<Types, SnapshotData = SnapshotData>,
     {
-        // Tests share their machine.
+        // Tests share their machine, so elections need a longer timeout.
         let election_ms = 2 * quipu_node::config::ELECTION_MS;
         let vitals = Arc::new(Vitals::new(Duration::from_millis(election_ms)));
         Self::open(Opened::on_disk(data_dir)?, data_dir, network, observer, election_ms, vitals)
     }
 
-    /// Takes part in the log that the opened store of a data folder follows, or waits to be taken into one.
+    /// Takes part in the log of an opened store, or waits to be added to one.
     pub fn open<N>(
         opened: Opened,
         data_dir: &Path,
@@ -180,7 +181,8 @@ impl LogMember {
         let disk = opened.disk().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
         let meta = opened.head();
         if disk.get(Table::Meta, META_KEY)?.is_none() {
-            // The others get their store's id with the state, which may be there before the first command.
+            // Write the head now: other masters get the store's id from a snapshot, which may precede the first
+            // command.
             disk.commit(Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&meta).into()))]))?;
         }
         let (mark, _) = HighWater::open(Layout::new(data_dir).promises())?;
@@ -198,17 +200,17 @@ impl LogMember {
         Ok((opened.start_replicated(Box::new(sequencer)), Self { id, raft, vitals, promises_at_start, kv }))
     }
 
-    /// Writes the state that another master sends beside this one's; blocks. Fails like [`snapshot::receive`].
+    /// Writes a snapshot from another master beside this master's state. Blocks, and fails like [`snapshot::receive`].
     pub fn receive(&self, stream: impl Read) -> Result<SnapshotData, StoreError> {
         snapshot::receive(Arc::clone(&self.kv), stream)
     }
 
-    /// The latest term that this master knows of.
+    /// Returns the latest term that this master knows of.
     pub fn term(&self) -> u64 {
         self.raft.metrics().borrow_watched().current_term
     }
 
-    /// The term in which this master leads, as far as it knows.
+    /// Returns the term in which this master leads, as far as it knows.
     pub fn leading_term(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let now = metrics.borrow_watched();
@@ -219,17 +221,18 @@ impl LogMember {
         Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
     }
 
-    /// All other masters, with a vote or without.
+    /// Returns all other members, voters or not.
     pub fn others(&self) -> BTreeSet<MemberId> {
         self.members().nodes().map(|(member, _)| *member).filter(|member| *member != self.id).collect()
     }
 
-    /// Whether these are most of the voters; while those change, most of the old ones and most of the new ones.
+    /// Returns whether `masters` are a quorum. During a membership change, that takes a majority of both the old and
+    /// the new voters.
     pub fn is_quorum(&self, masters: &BTreeSet<MemberId>) -> bool {
         is_quorum(self.members().membership().get_joint_config(), masters)
     }
 
-    /// As [`found`] does it.
+    /// Founds a log; see [`found`].
     pub async fn found(&self, address: &str) -> Result<(), StoreError> {
         found(&self.raft, self.id, address).await
     }
@@ -240,15 +243,16 @@ pub fn is_quorum(voters: &[BTreeSet<MemberId>], masters: &BTreeSet<MemberId>) ->
     voters.iter().all(|voters| voters.intersection(masters).count() * 2 > voters.len())
 }
 
-/// Makes the store of one of several masters its own again, with all that its part of the log has; says how many entries it
-/// had not applied yet. The others must be gone for good: they would go on with another state.
+/// Turns a replicated store into a standalone one, including every entry of its own log. Returns the number of entries
+/// that were not yet applied. The other masters must be gone permanently, or their state would diverge.
 ///
 /// The store gets a new id, because epochs and terms that only the others knew may be used again.
 pub fn recover(data_dir: &Path) -> Result<u64, StoreError> {
     leave_log(&mut Opened::existing(data_dir)?.checked(data_dir)?, data_dir, |head| head.restored(unix_ms()))
 }
 
-/// Lets the last master of a log go on without it. Fails with [`StoreError::Shared`] where others belong to the log.
+/// Turns the store of a log's last member into a standalone one. Fails with [`StoreError::Shared`] if the log has other
+/// members.
 pub fn go_on_alone(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreError> {
     let shared = || StoreError::Shared { path: data_dir.to_owned() };
     let kv: Arc<dyn LogKv> = opened.disk().ok_or_else(shared)?;
@@ -259,19 +263,19 @@ pub fn go_on_alone(opened: &mut Opened, data_dir: &Path) -> Result<(), StoreErro
     leave_log(opened, data_dir, |head| head).map(drop)
 }
 
-/// Applies the rest of the log and removes it; says how many entries that were.
+/// Applies the rest of the log and removes it. Returns the number of entries applied.
 fn leave_log(opened: &mut Opened, data_dir: &Path, new_head: fn(Meta) -> Meta) -> Result<u64, StoreError> {
     let kv: Arc<dyn LogKv> = opened.disk().ok_or_else(|| StoreError::Missing { path: data_dir.to_owned() })?;
     let count = Machine::open(Arc::clone(&kv), opened.head(), Arc::new(|_| {}))?.apply_rest()?;
     let head = kv.get(Table::Meta, META_KEY)?.map_or(Ok(opened.head()), |bytes| decode(Table::Meta, &bytes))?;
     opened.set_head(new_head(head));
-    // Without this file the promises count for nothing; then they go, too.
+    // Remove the mark of promises first, so that deleting their record does not look like a loss.
     let promises = Layout::new(data_dir).promises();
     HighWater::reset(&promises)?;
     let mut writes = Writes::from([((Table::Meta, META_KEY.to_vec()), Some(encode(&opened.head()).into()))]);
     for table in [Table::Log, Table::Member] {
         kv.scan(table, &[], &[0xff; 9], &mut |key, _| {
-            // That one says which tables have the state, if it came from another master.
+            // Keep the generation, which says which keyspaces hold a state that came from a snapshot.
             if key != GENERATION_KEY {
                 writes.insert((table, key.to_vec()), None);
             }
@@ -282,8 +286,8 @@ fn leave_log(opened: &mut Opened, data_dir: &Path, new_head: fn(Meta) -> Meta) -
     Ok(count)
 }
 
-/// Begins a log with the state that this master has, and leads it; or goes on with that, where it was broken off. The
-/// others get that state as a snapshot: what was there before the log is in none of its entries.
+/// Founds a log on this master's current state and leads it, or resumes an interrupted founding. The others get that
+/// state as a snapshot, since no entry contains what preceded the log.
 async fn found<C: LogTypes>(raft: &openraft::Raft<C, Machine>, id: MemberId, address: &str) -> Result<(), StoreError> {
     if !raft.is_initialized().await.map_err(stopped)? {
         raft.initialize(BTreeMap::from([(id, BasicNode::new(address))])).await.map_err(stopped)?;

@@ -26,22 +26,23 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Commands of one entry at most.
+/// Maximum number of commands per entry.
 const ENTRY_COMMANDS_MAX: usize = 1_000;
-/// Bytes of one entry at most, unless a single command is larger: a heartbeat waits for the entry before it.
+/// Maximum bytes per entry, unless a single proposal is larger. A heartbeat waits for the entry before it.
 const ENTRY_BYTES_MAX: usize = 256 << 10;
-/// Entries on their way at once. What comes meanwhile shares the next one.
+/// Maximum number of entries in flight. Proposals that arrive meanwhile share the next entry.
 const ENTRIES_MAX: usize = 8;
-/// Threads of the log's runtime: one applies or installs a state, one writes the log, and others hear of both.
+/// Threads of the log's runtime: one applies entries or installs a snapshot, one writes the log, and one runs the other
+/// tasks.
 const THREADS: usize = 3;
-/// How long a leader may take to apply what is decided, before it answers.
+/// Timeout for a leader to confirm its leadership and apply the committed entries.
 const CONFIRM_PATIENCE: Duration = Duration::from_secs(5);
-/// A silence of the others that lasts for more leases is no stall: they may have elected another leader.
+/// Longest silence of the followers, in leases, that counts as a stall. After it, they may have elected another leader.
 const STALL_LEASES: u32 = 4;
-/// How long the answers for what was proposed are waited for at the end.
+/// How long a shutdown waits for the outcomes of pending proposals.
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
 
-/// Decides with most of the masters; at a leader only, all others refuse.
+/// The sequencer of a replicated log. The leader commits with a quorum, and every other master refuses proposals.
 pub struct Replicated {
     raft: Raft,
     /// The highest feature level that every master can apply.
@@ -65,17 +66,17 @@ struct Proposed {
     decided: Decided,
 }
 
-/// An entry on its way.
+/// An entry in flight.
 struct Sent {
     at: std::time::Instant,
-    /// How many of its commands are whose, and their bytes.
+    /// The command count, the bytes and the callback of each proposal in the entry.
     proposers: Vec<(usize, usize, Decided)>,
     answer: OneshotReceiverOf<Types, ClientWriteResult<Types>>,
 }
 
 impl Replicated {
-    /// Runs the log on a runtime of its own: there, waiting for the disk keeps nobody else, and a heartbeat does not wait for
-    /// other work. Fails where the log can't be read.
+    /// Runs the log on its own runtime, so that waiting for the disk blocks no other work, and no other work delays a
+    /// heartbeat. Fails if the log cannot be read.
     pub fn start<N>(
         id: MemberId,
         config: Arc<Config>,
@@ -103,7 +104,7 @@ impl Replicated {
                 Ok(raft) => raft,
                 Err(error) => return drop(started.send(Err(stopped(error)))),
             };
-            // Whoever started it waits for this.
+            // The caller of `start` is waiting for this, so sending cannot fail.
             let _ = started.send(Ok(raft.clone()));
             send(&raft, proposed, theirs).await;
             if let Err(error) = raft.shutdown().await {
@@ -112,7 +113,7 @@ impl Replicated {
         };
         let thread = std::thread::Builder::new()
             .name("raft".into())
-            // As a task, so that a proposal wakes one thread and not two. A panic was logged where it happened.
+            // Run as a task, so that a proposal wakes one thread and not two. A panic was logged where it happened.
             .spawn(move || drop(runtime.block_on(async { tasks::spawn(run).await })))
             .map_err(|error| StoreError::io("start the log's thread", "", error))?;
         let raft = starting.recv().unwrap_or_else(|_| Err(stopped("an internal error; see the log")))?;
@@ -136,7 +137,7 @@ impl Sequencer for Replicated {
         if let Some(needed) = commands.iter().map(level_of).find(|needed| *needed > agreed) {
             return decided(Err(StoreError::OlderMaster { needed, agreed }));
         }
-        // Commands that delete or schedule were derived from the clock.
+        // Refuse after a clock jump, because commands that delete or schedule were derived from the clock.
         if self.vitals.has_clock_jumped() {
             return decided(Err(StoreError::NotLeader { leader: None }));
         }
@@ -165,7 +166,8 @@ impl Sequencer for Replicated {
         self.shared.bytes.load(Ordering::Relaxed)
     }
 
-    /// A master whose log has failed ends, and the others go on: its clients are to ask again, and not to give up.
+    /// Returns `None` even after a failure. A master whose log has failed exits while the others continue, so its
+    /// clients should retry.
     fn failure(&self) -> Option<StoreError> {
         None
     }
@@ -197,8 +199,8 @@ async fn confirm_lead(raft: &Raft) -> Result<(), StoreError> {
     confirmed.ok().and_then(Result::ok).map(drop).ok_or(StoreError::NotLeader { leader: None })
 }
 
-/// openraft refuses entries once the others have not answered for its lease, and a refusal ends the dispatcher. After a short
-/// stall one heartbeat renews the lease, so entries wait for that.
+/// Waits for a heartbeat to renew the leader's lease after a short stall. openraft refuses entries once the followers
+/// have not answered for the lease, and a refusal ends the dispatcher.
 async fn renew_lease(raft: &Raft) {
     let lease = Duration::from_millis(raft.config().election_timeout_max);
     let silence =
@@ -234,7 +236,7 @@ async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared:
         }
         let (responder, answer) = ProgressResponder::complete_only();
         if let Err(error) = raft.client_write_ff(proposal(commands), Some(responder)).await {
-            // The responder is gone with it, which whoever waits for the answer hears.
+            // The responder was dropped, so the task that awaits the answer sees the failure.
             tracing::error!(error = %error, "the log has failed; nothing more is accepted");
         }
         room.send(Sent { at: std::time::Instant::now(), proposers, answer });
@@ -243,11 +245,11 @@ async fn send(raft: &Raft, mut queue: mpsc::UnboundedReceiver<Proposed>, shared:
         }
     }
     drop(sent);
-    // Without most of the others there may be no answer.
+    // Without a quorum, the answers may never arrive.
     let _ = tokio::time::timeout(LAST_ANSWERS, answers).await;
 }
 
-/// Tells proposers what their commands have done, in the order of the entries.
+/// Reports the outcomes of commands to their proposers, in the order of the entries.
 async fn tell(raft: Raft, mut answered: mpsc::Receiver<Sent>, shared: Arc<Shared>) {
     while let Some(Sent { at, proposers, answer }) = answered.recv().await {
         let outcomes = match answer.await {
@@ -273,7 +275,8 @@ async fn tell(raft: Raft, mut answered: mpsc::Receiver<Sent>, shared: Arc<Shared
     }
 }
 
-/// Settles jobs that have ended, by entries of their own. If this master leads no more, the next leader finds them.
+/// Settles the dependents of ended jobs in separate entries. If this master loses leadership, the next leader finds
+/// them.
 async fn settle(raft: &Raft, mut jobs: Vec<JobId>) {
     while !jobs.is_empty() {
         let commands = jobs.into_iter().map(|job| Command::Settle { job }).collect();

@@ -13,22 +13,22 @@ use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-/// Bytes of a piece, unless a single record is larger.
+/// Size after which a chunk ends. Its last record may extend beyond it.
 const PIECE_BYTES: usize = 1 << 20;
 
 pub enum SnapshotData {
-    /// This master's, to be sent by [`Outgoing`].
+    /// This master's state, to be sent by [`Outgoing`].
     Own(Arc<dyn View>),
-    /// Another one's, complete.
+    /// A complete state received from another master.
     Received {
         state: Box<dyn Received>,
-        /// All that it has.
+        /// All jobs in the received state.
         jobs: BTreeSet<JobId>,
     },
 }
 
-/// Writes the state that another master sends beside this one's. Fails where the stream ends too early, or is not what was
-/// sent.
+/// Writes a snapshot from another master beside this master's state. Fails if the stream is truncated or does not match
+/// its digest.
 pub fn receive(kv: Arc<dyn LogKv>, stream: impl Read) -> Result<SnapshotData, StoreError> {
     let (mut frames, mut jobs) = (Incoming::new(stream), BTreeSet::new());
     let state = kv.receive(&mut || {
@@ -41,11 +41,11 @@ pub fn receive(kv: Arc<dyn LogKv>, stream: impl Read) -> Result<SnapshotData, St
     Ok(SnapshotData::Received { state, jobs })
 }
 
-/// Writes a state.
+/// Encodes a state as a snapshot stream.
 pub struct Outgoing {
     view: Arc<dyn View>,
     tables: std::iter::Peekable<std::vec::IntoIter<Table>>,
-    /// From this key on of the next table.
+    /// The key at which the scan of the next table resumes.
     from: Vec<u8>,
     hasher: blake3::Hasher,
     piece: io::Cursor<Vec<u8>>,
@@ -59,7 +59,7 @@ impl Outgoing {
         Self { view, tables, from: Vec::new(), hasher, piece, is_ended: false }
     }
 
-    /// Makes the next piece, which is empty at the end.
+    /// Returns the next chunk, which is empty at the end.
     fn next_piece(&mut self) -> Result<Vec<u8>, StoreError> {
         let mut piece = vec![0; 4];
         while let Some(table) = self.tables.peek().copied() {
@@ -105,10 +105,10 @@ impl Read for Outgoing {
     }
 }
 
-/// Reads the frames of a state, and fails at their end where they are not those that were sent.
+/// Reads the frames of a snapshot, and fails at their end if they do not match the digest.
 struct Incoming<R> {
     inner: R,
-    /// Bytes that the piece still has; `None` after the last one.
+    /// Bytes left in the current chunk, or `None` after the last chunk.
     left: Option<u32>,
     hasher: blake3::Hasher,
 }

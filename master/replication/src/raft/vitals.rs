@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Clocks that differ by more disagree. Gossip refuses a node at twice this difference.
+/// Maximum difference between two clocks that still agree. Gossip refuses a node at twice this difference.
 pub const SKEW_MAX_MS: u64 = 30_000;
 /// A disk hangs once a sync has lasted this many election timeouts, and at least [`STALL_MIN`].
 const STALL_ELECTIONS: u32 = 2;
@@ -51,7 +51,8 @@ impl Vitals {
         self.promises_synced.fetch_max(promises, Ordering::Relaxed);
     }
 
-    /// The number of durable votes and appends. It never falls, unless the directory is replaced by an older copy.
+    /// Returns the number of durable votes and appends. It never falls, unless the directory is replaced by an older
+    /// copy.
     pub fn promises(&self) -> u64 {
         self.promises_synced.load(Ordering::Relaxed)
     }

@@ -1,7 +1,8 @@
 //! The Raft messages that have a format of their own between masters.
 //!
 //! Masters of different releases replicate to each other, and postcard has no field names, so no message may change its
-//! layout. The other messages and the stored records are openraft's own types; `tests/golden.txt` pins the bytes of all.
+//! layout. The other messages and the stored records are openraft's own types; `tests/golden.txt` pins the bytes of
+//! all.
 
 use super::{LogId, LogTypes, Vote};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};

@@ -1,9 +1,9 @@
-//! The same formula goes to the same workers, so that their compiled code and caches are used again: rendezvous hashing
-//! with bounded loads. Every pair of formula and node has a score, and the highest score wins, so that a node that
-//! comes or goes moves only its own formulas.
+//! Places the same formula on the same workers, so that their compiled code and caches are reused: rendezvous hashing
+//! with bounded loads. Every pair of formula and node has a score, and the highest wins, so a node that joins or leaves
+//! moves only its own formulas.
 //!
-//! The preferred worker gets no more than its slots while others are idle, and after that no more than its share of the
-//! load and a quarter: no worker is idle while work waits.
+//! The preferred worker gets no more leases than it has slots while others are idle, and after that at most 125 % of
+//! its share of the load. No worker is idle while work waits.
 
 use super::Candidate;
 use crate::jobs::mix;
@@ -11,16 +11,16 @@ use crate::workers::NodeKey;
 use quipu_spec::ids::WorkerId;
 use std::cmp::Reverse;
 
-/// How much of the mean load a worker may have, in percent.
+/// Maximum load of a worker, in percent of the mean.
 const LOAD_MAX_PERCENT: u64 = 125;
 
-/// The score of a node for a formula; the highest one wins.
+/// Returns the score of a node for a formula. The highest score wins.
 pub(crate) fn score(affinity: u64, node: NodeKey) -> u64 {
-    // Any half of a digest is as good as the other.
+    // Truncating the key is safe, since all bits of a digest are uniform.
     mix(mix(affinity) ^ node as u64)
 }
 
-/// `held` leases on `slots` slots are the load of all workers, those without room included.
+/// Chooses a worker. `held` and `slots` are totals over all present workers, including those without a free credit.
 pub(super) fn choose<'a>(
     candidates: impl Iterator<Item = Candidate<'a>>,
     affinity: u64,

@@ -5,10 +5,10 @@ use super::Candidate;
 use quipu_spec::ids::WorkerId;
 use std::cmp::Ordering;
 
-/// Workers of equal load that are compared at most; comparing more would gain nothing.
+/// Maximum number of equally loaded workers to compare. Comparing more would gain nothing.
 const TIES_MAX: usize = 16;
 
-/// Takes candidates by load and looks no further than at those with the least.
+/// Chooses among the least loaded candidates. `candidates` must be sorted by load.
 pub(super) fn choose<'a>(mut candidates: impl Iterator<Item = Candidate<'a>>) -> Option<WorkerId> {
     let first = candidates.next()?;
     let ties = candidates.take(TIES_MAX - 1).take_while(|other| other.load_permille == first.load_permille);
@@ -16,7 +16,7 @@ pub(super) fn choose<'a>(mut candidates: impl Iterator<Item = Candidate<'a>>) ->
     Some(best.worker)
 }
 
-/// Prefer workers without a measured rate, so that each worker gets measured early.
+/// Returns whether `other` beats `best`. A worker without a measured rate wins, so that each is measured early.
 fn is_faster(other: &Candidate<'_>, best: &Candidate<'_>) -> bool {
     match (other.rate, best.rate) {
         (Some(other), Some(best)) => other.total_cmp(&best) == Ordering::Greater,

@@ -1,7 +1,8 @@
 //! Chooses the worker for a shard. Each policy is a pure function of the candidates, in a file of its own.
 //!
-//! The candidates are the workers of the shard's [`WorkerPool`] with free capacity, least loaded first; if the job's data
-//! has a zone, the nearest of these. Every policy chooses one of them, so a shard never waits while a candidate exists.
+//! The candidates are the workers of the shard's [`WorkerPool`] with free capacity, least loaded first; if the job's
+//! data has a zone, the nearest of these. Every policy chooses one of them, so a shard never waits while a candidate
+//! exists.
 
 mod consistent_hash;
 mod least_loaded;
@@ -20,7 +21,7 @@ use quipu_spec::ids::{AttemptId, WorkerId};
 use quipu_spec::scheduling::PlacementPolicy;
 use std::collections::BTreeMap;
 
-/// A worker with room, with the facts that the policies use.
+/// A worker with a free credit, and the facts that the policies use.
 #[derive(Clone, Copy, Debug)]
 struct Candidate<'a> {
     worker: WorkerId,
@@ -30,10 +31,10 @@ struct Candidate<'a> {
     load_permille: u64,
     slots: u64,
     held: u64,
-    /// Rows a microsecond of this job, once measured.
+    /// The worker's rate for this job in rows per microsecond, once measured.
     rate: Option<f64>,
     last_granted: AttemptId,
-    /// Its virtual time, as in [`weighted`].
+    /// The worker's virtual time; see [`weighted`].
     pass: u64,
 }
 
@@ -105,7 +106,7 @@ fn leased_by_zone<'a>(job: &Job, workers: &'a Workers, attempts: &Attempts) -> B
     leased
 }
 
-/// Explains to people how a job's shards find their workers.
+/// Describes a job's placement policy for users.
 pub(super) fn explain(policy: PlacementPolicy, job: &Job, workers: &Workers, attempts: &Attempts) -> String {
     match policy {
         PlacementPolicy::ConsistentHash => {

@@ -1,4 +1,4 @@
-//! Each policy as a function of its candidates.
+//! Tests each placement policy as a function of its candidates.
 
 use super::{Candidate, consistent_hash, least_loaded, round_robin, weighted, zone_spread};
 use crate::workers::stride;
@@ -20,7 +20,7 @@ fn candidate(worker: u64) -> Candidate<'static> {
 }
 
 #[test]
-fn least_loaded_takes_the_fastest_of_those_with_the_least_load() {
+fn least_loaded_breaks_ties_by_rate() {
     let at = |worker, load_permille, rate| Candidate { load_permille, rate, ..candidate(worker) };
     let choose = |of: &[Candidate<'static>]| least_loaded::choose(of.iter().copied()).map(|worker| worker.0);
     assert_eq!(choose(&[]), None);
@@ -28,13 +28,13 @@ fn least_loaded_takes_the_fastest_of_those_with_the_least_load() {
         choose(&[at(1, 0, Some(1.0)), at(2, 0, Some(3.0)), at(3, 0, Some(2.0)), at(4, 500, Some(9.0))]),
         Some(2)
     );
-    // What is not measured yet is tried first, and equals go by their number.
+    // An unmeasured worker comes first, and ties go to the lower id.
     assert_eq!(choose(&[at(1, 0, Some(9.0)), at(2, 0, None), at(3, 0, None)]), Some(2));
     assert_eq!(choose(&[at(1, 0, Some(2.0)), at(2, 0, Some(2.0))]), Some(1));
 }
 
 #[test]
-fn round_robin_takes_whoever_waited_longest_whatever_the_load() {
+fn round_robin_ignores_load() {
     let at =
         |worker, last, load_permille| Candidate { last_granted: AttemptId(last), load_permille, ..candidate(worker) };
     let choose = |of: &[Candidate<'static>]| round_robin::choose(of.iter().copied()).map(|worker| worker.0);
@@ -56,19 +56,19 @@ fn weighted_gives_shards_in_proportion() {
 }
 
 #[test]
-fn consistent_hash_keeps_a_formula_where_it_is() {
+fn consistent_hash_is_stable_on_node_loss() {
     let home = |affinity, workers: &[u64]| {
         let all = workers.iter().map(|&worker| candidate(worker));
         consistent_hash::choose(all, affinity, 0, 2 * workers.len() as u64).unwrap().0
     };
     let all = [1, 2, 3, 4, 5];
     let homes: BTreeMap<u64, u64> = (0..1_000).map(|affinity| (affinity, home(affinity, &all))).collect();
-    // A node that goes moves its own formulas and no others.
+    // Removing a node moves only its own formulas.
     for (&affinity, &before) in &homes {
         let after = home(affinity, &[1, 2, 4, 5]);
         assert_eq!(before == 3, before != after, "{affinity}");
     }
-    // And each node has about its share.
+    // Each node gets about an equal share.
     for worker in all {
         let share = homes.values().filter(|&&of| of == worker).count();
         assert!((150..250).contains(&share), "{worker} has {share} of 1000");
@@ -76,9 +76,9 @@ fn consistent_hash_keeps_a_formula_where_it_is() {
 }
 
 #[test]
-fn consistent_hash_lets_nobody_idle_and_nobody_drown() {
-    // Everybody's load as the shards of one formula come in: idle slots fill first, and nobody has more than a quarter
-    // above the mean.
+fn consistent_hash_bounds_load() {
+    // As the shards of one formula are placed, idle slots fill first, and no worker exceeds the mean load by more than
+    // a quarter.
     let slots = 3;
     let mut held = [0_u64; 4];
     for placed in 0..40 {
@@ -94,7 +94,7 @@ fn consistent_hash_lets_nobody_idle_and_nobody_drown() {
 }
 
 #[test]
-fn zone_spread_evens_out_the_regions_before_their_zones() {
+fn zone_spread_ranks_regions_before_zones() {
     let all = [(1, "eu/a"), (2, "eu/b"), (3, "us/a")].map(|(worker, zone)| Candidate { zone, ..candidate(worker) });
     let choose = |leased: [(&str, u64); 2]| zone_spread::choose(all.iter().copied(), &leased.into());
     assert_eq!(choose([("eu/a", 2), ("us/a", 1)]), Some(WorkerId(3)));
@@ -102,7 +102,7 @@ fn zone_spread_evens_out_the_regions_before_their_zones() {
 }
 
 #[test]
-fn zone_spread_evens_out_the_zones_before_the_load() {
+fn zone_spread_ranks_zones_before_load() {
     let at = |worker, zone, load_permille| Candidate { zone, load_permille, ..candidate(worker) };
     let all = [at(1, "a", 0), at(2, "a", 0), at(3, "b", 900), at(4, "b", 500)];
     let choose = |leased: &[(&'static str, u64)]| {
@@ -114,7 +114,7 @@ fn zone_spread_evens_out_the_zones_before_the_load() {
 }
 
 #[test]
-fn every_policy_is_the_same_function_each_time_and_gives_one_of_the_candidates() {
+fn policies_are_deterministic() {
     let all: Vec<Candidate<'static>> = (1..=20)
         .map(|worker| Candidate {
             zone: ["a", "b", "c"][worker as usize % 3],

@@ -1,5 +1,5 @@
-//! Shards in proportion to the workers' weights: stride scheduling. Each lease advances a worker's virtual time by a
-//! step that is shorter for a higher weight, and the worker with the lowest time is next.
+//! Places shards in proportion to the workers' weights, by stride scheduling. Each lease advances a worker's virtual
+//! time by a step that is shorter for a higher weight, and the worker with the lowest time is next.
 
 use super::Candidate;
 use quipu_spec::ids::WorkerId;

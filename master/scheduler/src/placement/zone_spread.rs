@@ -1,12 +1,12 @@
-//! Spreads a job's shards evenly over the regions and then over their zones, so that the loss of one costs as little of the
-//! job as possible. Within a zone, it chooses the least loaded worker.
+//! Spreads a job's shards evenly over the regions and then over their zones, so that the loss of one costs as little of
+//! the job as possible. Within a zone, it chooses the least loaded worker.
 
 use super::Candidate;
 use crate::zones::region;
 use quipu_spec::ids::WorkerId;
 use std::collections::BTreeMap;
 
-/// `leased` counts the job's live attempts in each zone; a zone without any may be missing.
+/// Chooses a worker. `leased` counts the job's live attempts by zone, and may omit zones that have none.
 pub(super) fn choose<'a>(
     candidates: impl Iterator<Item = Candidate<'a>>,
     leased: &BTreeMap<&str, u64>,

@@ -61,7 +61,7 @@ pub fn quarantine_has_a_reason(ledger: &Ledger, core: &Scheduler) -> bool {
         .all(|(node, id)| is_closed(core, *id) || incidents(*node) >= u64::from(ledger.breaker_failures_min))
 }
 
-/// Of the present workers, not all are in quarantine.
+/// At least one present worker is not quarantined.
 pub fn somebody_may_always_work(_: &Ledger, core: &Scheduler) -> bool {
     let mut present = core.workers.iter().filter(|(_, worker)| !worker.draining && !worker.suspect).peekable();
     present.peek().is_none() || present.any(|(_, worker)| !core.workers.breaker(worker).is_open())

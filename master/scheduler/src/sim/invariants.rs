@@ -25,10 +25,10 @@ macro_rules! named {
     ($($check:ident),+ $(,)?) => { &[$((stringify!($check), $check)),+] };
 }
 
-/// Steps between the invariants that are asked now and then.
+/// Steps between two checks of the [`SAMPLED`] invariants.
 pub const SAMPLED_STEPS: u64 = 8;
 
-/// Asked before each effect.
+/// Invariants checked before each effect.
 pub const ON_EFFECT: &[(&str, OnEffect)] = named![
     lease_id_never_repeats,
     adopted_shard_is_held_and_free,
@@ -66,7 +66,7 @@ pub const ON_EFFECT: &[(&str, OnEffect)] = named![
     group_stays_within_its_rate,
 ];
 
-/// Asked after each step.
+/// Invariants checked after each step.
 pub const AFTER_STEP: &[(&str, AfterStep)] = named![
     live_lease_ends_only_by_silence_or_uselessness,
     no_live_attempt_of_what_is_not_wanted,
@@ -88,7 +88,7 @@ pub const AFTER_STEP: &[(&str, AfterStep)] = named![
     worker_under_pressure_gets_nothing_while_another_is_fit,
 ];
 
-/// Asked after every [`SAMPLED_STEPS`]th step: they look at everything, and what breaks them stays broken.
+/// Invariants checked after every [`SAMPLED_STEPS`]th step. They scan the whole state, and a violation persists.
 pub const SAMPLED: &[(&str, AfterStep)] = named![
     counts_are_what_was_seen,
     attempts_are_live_or_have_one_outcome,
@@ -193,7 +193,7 @@ fn job_past_its_deadline_gets_no_lease(ledger: &Ledger, effect: &Effect) -> bool
     job(ledger, effect).and_then(|job| job.plan.deadline_at).is_none_or(|at| ledger.now < at)
 }
 
-/// Nothing new of a paused job is leased. What runs goes on, also under a new master.
+/// A paused job gets no new lease. Its running attempts continue, and a new master may adopt them.
 fn paused_job_gets_no_lease(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { .. } = effect else { return true };
     job(ledger, effect).is_some_and(|job| !job.plan.is_paused)
@@ -216,7 +216,7 @@ fn draining_worker_gets_no_lease(ledger: &Ledger, effect: &Effect) -> bool {
     ledger.workers.get(worker).is_none_or(|seen| !seen.draining)
 }
 
-/// A worker with an expired lease that was not heard of since gets nothing.
+/// A worker gets no lease between the expiry of one and its next message.
 fn silent_worker_gets_no_lease(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { worker, .. } = effect else { return true };
     let Some(seen) = ledger.workers.get(worker) else { return true };
@@ -241,7 +241,7 @@ fn second_live_attempt_is_speculative_and_elsewhere(ledger: &Ledger, effect: &Ef
     }
 }
 
-/// No attempt is duplicated before the least time of a straggler.
+/// No attempt is duplicated before `straggler_min_ms` has passed.
 fn speculation_waits_for_a_straggler(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { lease, speculative: true, .. } = effect else { return true };
     let mut running = ledger.live(lease.job, lease.shard);
@@ -256,11 +256,11 @@ fn shard_in_quarantine_is_alone_on_its_worker(ledger: &Ledger, effect: &Effect) 
     !suspects && (!ledger.is_quarantined(lease) || seen.held.is_empty())
 }
 
-/// Within a step, whoever has the higher priority in its group comes first.
+/// Within a step, the jobs of a group are served in order of priority.
 fn lower_priority_is_served_after_a_higher_one(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::LeaseShard { speculative: false, first_row, .. } = effect else { return true };
     if job(ledger, effect).is_some_and(|job| job.plan.verification.chooses(*first_row)) {
-        // Its second run is leased out of turn.
+        // The second run of a verified shard is leased out of turn.
         return true;
     }
     let served = |job: &SeenJob| ledger.served.get(&job.plan.group).copied();
@@ -294,7 +294,7 @@ fn overlaps_record(job: &SeenJob, first_row: u64, end_row: u64) -> bool {
     job.records.range(..end_row).next_back().is_some_and(|(_, &(recorded_end, _))| recorded_end > first_row)
 }
 
-/// No row is recorded twice, in whatever epochs.
+/// No row is recorded twice, even across epochs.
 fn row_is_recorded_once(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::RecordCompletion { first_row, rows, .. } = effect else { return true };
     job(ledger, effect).is_some_and(|job| !overlaps_record(job, *first_row, first_row + rows))
@@ -308,8 +308,8 @@ fn record_is_of_an_attempt_that_was_issued_and_completed(ledger: &Ledger, effect
     issued && completed && lease.epoch == ledger.epoch && (lease.job, lease.shard) == (*job, *shard)
 }
 
-/// An output is given up only once it is recorded, or is of no use: stale, duplicate, or of what nobody waits for. (Of a
-/// shard that is verified, the first one is only compared.)
+/// An output is acknowledged only once it is recorded, or is useless: stale, duplicate or no longer needed. The first
+/// output of a verified shard is exempt, since it is only compared.
 fn acknowledged_output_is_recorded_or_useless(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::AcknowledgeShard { lease, .. } = effect else { return true };
     let is_unconfirmed =
@@ -334,7 +334,7 @@ fn failed_row_is_the_lowest_and_all_below_are_done(ledger: &Ledger, effect: &Eff
     job(ledger, effect).is_some_and(|job| job.failing == Some(*row) && job.prefix() > *row)
 }
 
-/// Only a shard that died as often as the limit says is poison.
+/// A shard is poison only after `attempts_max` deaths.
 fn poison_shard_died_often_enough(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::EndJob { outcome: JobOutcome::Poisoned { shard, attempts, first_row, rows }, .. } = effect else {
         return true;
@@ -345,7 +345,7 @@ fn poison_shard_died_often_enough(ledger: &Ledger, effect: &Effect) -> bool {
         && job.ranges.get(shard) == Some(&(*first_row, *rows))
 }
 
-/// A job does not end by its deadline before it.
+/// No job ends with `DeadlinePassed` before its deadline.
 fn deadline_outcome_is_not_early(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::EndJob { outcome: JobOutcome::DeadlinePassed, .. } = effect else { return true };
     job(ledger, effect).and_then(|job| job.plan.deadline_at).is_some_and(|at| at <= ledger.now)
@@ -360,7 +360,7 @@ fn closed_worker_left_a_cancel_unanswered(ledger: &Ledger, effect: &Effect) -> b
     })
 }
 
-/// A timer is armed when there is none or when it is to come earlier; else it is left to fire.
+/// The timer is armed only if it is not armed yet, or for an earlier time.
 fn timer_is_armed_only_to_come_earlier(ledger: &Ledger, effect: &Effect) -> bool {
     let Effect::ArmTimer(at) = effect else { return true };
     ledger.armed_at.is_none_or(|armed_at| *at < armed_at)
@@ -385,7 +385,7 @@ fn no_live_attempt_of_what_is_not_wanted(ledger: &Ledger, _: &Scheduler) -> bool
 /// For everything that is due there is a timer that fires no later.
 fn timer_is_armed_for_what_is_due(ledger: &Ledger, core: &Scheduler) -> bool {
     let armed_at = core.context.timers.armed_at();
-    let straggler_at = core.jobs.first_straggler_at().filter(|_| core.workers.has_idle_slot());
+    let straggler_at = if core.workers.has_idle_slot() { core.jobs.first_straggler_at() } else { None };
     ledger.armed_at == armed_at
         && core
             .context
@@ -396,7 +396,7 @@ fn timer_is_armed_for_what_is_due(ledger: &Ledger, core: &Scheduler) -> bool {
             .all(|at| armed_at.is_some_and(|armed_at| armed_at <= at))
 }
 
-/// Every attempt and every pause has its timer, and none is in the past. (Deadlines show in what is leased.)
+/// Every attempt and every backoff has its timer, and none is in the past. Deadlines are checked through the leases.
 fn nothing_is_overdue(_: &Ledger, core: &Scheduler) -> bool {
     let shards = core.jobs.iter().flat_map(|(id, job)| job.shards().map(move |shard| (id, shard)));
     let paused = shards.filter_map(|(id, shard)| match shard.state {
@@ -409,13 +409,12 @@ fn nothing_is_overdue(_: &Ledger, core: &Scheduler) -> bool {
     expected == timers.collect() && core.context.timers.first_at().is_none_or(|at| at > core.context.now)
 }
 
-/// The set of free workers, and the count of all, are what a look at every worker gives.
+/// The set of free workers and the census match a scan of all workers.
 fn free_workers_are_those_with_room(_: &Ledger, core: &Scheduler) -> bool {
     core.workers.indices_hold()
 }
 
-/// The sets of ready jobs and of quarantines are what a look at every job gives, and those of groups what a look at every
-/// group gives.
+/// The sets of ready jobs, of quarantines and of groups match a scan of all jobs and groups.
 fn ready_jobs_are_those_with_something_to_lease(_: &Ledger, core: &Scheduler) -> bool {
     let priority = |job: &Job| Reverse(job.plan.priority);
     let ready = core.jobs.iter().filter(|(_, job)| job.is_ready());
@@ -427,7 +426,7 @@ fn ready_jobs_are_those_with_something_to_lease(_: &Ledger, core: &Scheduler) ->
         && core.groups.indices_hold()
 }
 
-/// Whoever got a lease in this step had nobody of a higher priority before it in its group.
+/// No job was leased in this step while a job of higher priority in its group was ready.
 fn higher_priority_does_not_wait_for_a_lower_one(ledger: &Ledger, core: &Scheduler) -> bool {
     let served = |group: &str| ledger.served.get(group).copied();
     core.groups.ready_jobs().all(|(group, (Reverse(waiting), _), _)| {
@@ -435,12 +434,12 @@ fn higher_priority_does_not_wait_for_a_lower_one(ledger: &Ledger, core: &Schedul
     })
 }
 
-/// A worker that joins is told of everything that it holds of older epochs.
+/// Each attempt that a joining worker holds from an older epoch is adopted or ended.
 fn held_shards_are_adopted_or_ended(ledger: &Ledger, _: &Scheduler) -> bool {
     ledger.held.len() == ledger.answered
 }
 
-/// A pause is at least half and at most one and a half of what the deaths of its shard say.
+/// A shard's backoff is between 50 % and 150 % of the nominal value for its number of deaths.
 fn shards_pause_within_bounds(ledger: &Ledger, core: &Scheduler) -> bool {
     core.jobs.iter().all(|(id, job)| {
         job.shards().all(|shard| {
@@ -453,9 +452,9 @@ fn shards_pause_within_bounds(ledger: &Ledger, core: &Scheduler) -> bool {
     })
 }
 
-/// No free worker stands beside a job with something to lease, but where so many attempts of its group failed on it that
-/// another one is to show whose fault that is, or the job's next shard has failed on it and waits for another worker. None
-/// is reserved in vain.
+/// No worker stays free while a job has something to lease, unless the job's group avoids that node after repeated
+/// failures, or the job's next shard failed there and waits for another worker. A worker is reserved only for a waiting
+/// quarantined shard.
 fn nothing_leasable_waits_for_a_free_worker(ledger: &Ledger, core: &Scheduler) -> bool {
     let failures = |group: &str, node: &NodeId| {
         let jobs = ledger.jobs.values().filter(|job| job.outcome.is_none() && &*job.plan.group == group);
@@ -477,7 +476,7 @@ fn nothing_leasable_waits_for_a_free_worker(ledger: &Ledger, core: &Scheduler) -
         && (core.workers.reserved().is_none() || core.groups.next_quarantined().is_some())
 }
 
-/// A worker's credits are taken by exactly its attempts, and these are the leases that the onlooker sees unreported.
+/// A worker's credits are held by exactly its attempts, which are the leases that the ledger sees as unreported.
 fn held_leases_are_the_attempts(ledger: &Ledger, core: &Scheduler) -> bool {
     let held: usize = core.workers.iter().map(|(_, worker)| worker.held.len()).sum();
     held == core.attempts.iter().count()
@@ -489,7 +488,7 @@ fn held_leases_are_the_attempts(ledger: &Ledger, core: &Scheduler) -> bool {
         })
 }
 
-/// Leased shards stand in the set of possible stragglers, once each, but for those that died too often.
+/// Each shard with one live attempt is in the set of possible stragglers exactly once, unless it died too often.
 fn stragglers_are_the_shards_with_one_live_attempt(_: &Ledger, core: &Scheduler) -> bool {
     let expected = core.jobs.iter().flat_map(|(id, job)| {
         job.shards().filter(|shard| shard.deaths < core.context.config.quarantine_deaths).filter_map(move |shard| {
@@ -502,7 +501,7 @@ fn stragglers_are_the_shards_with_one_live_attempt(_: &Ledger, core: &Scheduler)
     expected.collect::<BTreeSet<_>>() == core.jobs.stragglers().map(|(at, id, row)| (Some(at), id, row)).collect()
 }
 
-/// The counts for people agree with the events and effects.
+/// The counts shown to users agree with the events and effects.
 fn counts_are_what_was_seen(ledger: &Ledger, core: &Scheduler) -> bool {
     core.jobs.iter().all(|(id, _)| {
         let (Some(counts), Some(seen)) = (core.job_counts(id), ledger.jobs.get(&id)) else { return false };
@@ -514,7 +513,7 @@ fn counts_are_what_was_seen(ledger: &Ledger, core: &Scheduler) -> bool {
     })
 }
 
-/// Nodes have the connections of their workers, and are forgotten once there is nothing to remember.
+/// Each node lists exactly its workers, and a disconnected node is kept only for its breaker.
 fn connections_are_those_of_the_workers(_ledger: &Ledger, core: &Scheduler) -> bool {
     core.workers.nodes_hold()
 }
@@ -527,8 +526,7 @@ fn attempts_are_live_or_have_one_outcome(_ledger: &Ledger, core: &Scheduler) -> 
     counts.granted == live + ended && counts.live() == live
 }
 
-/// Below the cursor, each row is done or in exactly one open shard, and the sets of shards by state say what their states
-/// say.
+/// Below the cursor, each row is done or in exactly one open shard, and the sets of shards match the shards' states.
 fn every_row_is_open_done_or_uncut(ledger: &Ledger, core: &Scheduler) -> bool {
     core.jobs.iter().all(|(id, job)| {
         let seen = &ledger.jobs[&id];
@@ -548,7 +546,7 @@ fn every_row_is_open_done_or_uncut(ledger: &Ledger, core: &Scheduler) -> bool {
     })
 }
 
-/// Rows known are uncut, or done or open: none is forgotten and none counted twice, wherever shards were adopted.
+/// Each known row is uncut, done or open. None is lost or counted twice, even where shards were adopted.
 fn uncut_rows_are_all_others(ledger: &Ledger, core: &Scheduler) -> bool {
     core.jobs.iter().filter(|(_, job)| job.failing.is_none()).all(|(id, job)| {
         let done: u64 = ledger.jobs[&id].records.iter().map(|(row, (end_row, _))| end_row - row).sum();
@@ -557,7 +555,7 @@ fn uncut_rows_are_all_others(ledger: &Ledger, core: &Scheduler) -> bool {
     })
 }
 
-/// Lists remains of ended jobs; workers, their breakers and the rates of groups may stay.
+/// Lists state left behind by ended jobs. Workers, their breakers and the rate limits of groups may remain.
 pub fn leftovers(core: &Scheduler) -> Vec<String> {
     let of_workers = core.workers.iter().flat_map(|(id, worker)| {
         let held = (!worker.held.is_empty()).then(|| format!("worker {id} holds {:?}", worker.held));

@@ -8,30 +8,30 @@ use quipu_spec::scheduling::{HeldShard, Lease};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A worker in the schedule.
+/// A worker that has joined.
 #[derive(Debug)]
 pub struct SeenWorker {
     pub credits: u32,
     pub draining: bool,
-    /// Leases that it has not reported.
+    /// Leases that the worker has not reported.
     pub held: BTreeSet<Lease>,
     pub paused_until: Millis,
-    /// Largest shard that it completed, by job.
+    /// Rows of the largest shard that the worker completed, by job.
     pub proven: BTreeMap<JobId, u64>,
     pub heard_at: Millis,
-    /// The same, reports of its host apart.
+    /// As `heard_at`, but ignoring host reports.
     pub heard_of_work_at: Millis,
     pub facts: WorkerFacts,
-    /// The last report.
+    /// The latest host report.
     pub host: HostLoad,
 }
 
 /// Facts that count against a node, over all its connections.
 #[derive(Debug, Default)]
 pub struct SeenNode {
-    /// Its attempts that failed, of shards that others have done since it last completed anything.
+    /// Failed attempts of shards that other nodes completed, since this node's last completion.
     pub failures: u64,
-    /// Everything since then that might count against it.
+    /// All events since the node's last completion that might count against it.
     pub incidents: u64,
 }
 
@@ -39,7 +39,7 @@ pub struct SeenNode {
 #[derive(Debug, Default)]
 pub struct SeenGroup {
     pub rows_per_s: Option<u64>,
-    /// The most by which its leases in any period so far exceed its rate.
+    /// The largest excess of the group's leases over its rate, in any period that ends at `leased_at`.
     pub excess_millirows: u64,
     pub leased_at: Millis,
     /// Rows of the largest shard since the rate was set.
@@ -47,7 +47,7 @@ pub struct SeenGroup {
 }
 
 impl SeenGroup {
-    /// Excess after a lease of so many rows.
+    /// Returns the excess, in millirows, after a lease of `rows` rows at `now`.
     pub fn excess_with(&self, now: Millis, rows: u64) -> u64 {
         let allowed = (now - self.leased_at) * self.rows_per_s.unwrap_or(0);
         self.excess_millirows.saturating_sub(allowed) + rows * 1_000
@@ -64,13 +64,13 @@ pub struct SeenLease {
     pub progressed: bool,
     pub granted_at: Millis,
     pub renewed_at: Millis,
-    /// Whether its shard had died so often that it was to run alone.
+    /// Whether the shard had died so often that it must run alone.
     pub quarantined: bool,
-    /// First cancellation.
+    /// Time of the first cancellation.
     pub cancelled_at: Option<Millis>,
-    /// Whether it was cancelled for silence.
+    /// Whether the lease was cancelled because it expired.
     pub expired: bool,
-    /// Whether it took over an attempt of an older epoch.
+    /// Whether the lease adopted an attempt of an older epoch.
     pub adopted: bool,
     pub node: NodeId,
 }
@@ -81,15 +81,15 @@ pub struct SeenJob {
     pub rows_known: u64,
     pub rows_final: bool,
     pub window: u64,
-    /// First row to (end, shard) of what is recorded.
+    /// Recorded ranges: first row to (end row, shard).
     pub records: BTreeMap<u64, (u64, ShardId)>,
-    /// The lowest failed row that is recorded, where it matters.
+    /// The lowest recorded failed row, if it ends the job.
     pub failing: Option<u64>,
     /// Ranges of shards; those of older epochs only if recorded.
     pub ranges: BTreeMap<ShardId, (u64, u64)>,
     /// Deaths in this epoch.
     pub deaths: BTreeMap<ShardId, u32>,
-    /// Shards whose last attempt failed, and when: they are to pause.
+    /// Time of failure of each shard whose last attempt failed, and which must back off.
     pub failed_at: BTreeMap<ShardId, Millis>,
     /// Nodes that have reported a failed attempt, by open shard.
     pub failures: BTreeMap<ShardId, Vec<NodeId>>,
@@ -113,7 +113,7 @@ impl SeenJob {
         }
     }
 
-    /// Whether rows held from an older epoch are whole shards that nobody has and that the job needs.
+    /// Returns whether rows held from an older epoch are whole granules that the job needs and no shard covers.
     pub fn is_adoptable(&self, first_row: u64, rows: u64) -> bool {
         let end_row = first_row + rows;
         let is_last = self.rows_final && end_row == self.rows_known;
@@ -126,7 +126,7 @@ impl SeenJob {
         self.outcome.is_none() && is_whole && is_needed && is_free
     }
 
-    /// The lowest row that is not recorded.
+    /// Returns the lowest row that is not recorded.
     pub fn prefix(&self) -> u64 {
         let mut row = 0;
         while let Some((end_row, _)) = self.records.get(&row) {
@@ -143,7 +143,7 @@ pub struct Ledger {
     pub epoch: Epoch,
     pub workers: BTreeMap<WorkerId, SeenWorker>,
     pub leases: BTreeMap<Lease, SeenLease>,
-    /// Those of them that are neither reported, nor cancelled, nor of a lost worker.
+    /// The leases that are not reported, cancelled, or held by a lost worker.
     pub live: BTreeSet<Lease>,
     pub issued: BTreeSet<(Epoch, AttemptId)>,
     pub jobs: BTreeMap<JobId, SeenJob>,
@@ -153,15 +153,15 @@ pub struct Ledger {
     /// Live leases that were cancelled in this step.
     pub cancelled: Vec<Lease>,
     pub shards_leased: BTreeSet<(Epoch, JobId, ShardId)>,
-    /// The shards that the worker that joins in this step holds of older epochs.
+    /// Shards of older epochs held by the worker that joins in this step.
     pub held: Vec<HeldShard>,
-    /// How many of them were adopted or ended so far.
+    /// Number of `held` shards adopted or ended so far.
     pub answered: usize,
     /// The lowest priority of each group that got a lease in this step, speculative attempts aside.
     pub served: BTreeMap<Arc<str>, i8>,
     /// Leases of this step.
     pub granted: Vec<(WorkerId, Lease)>,
-    /// The fewest failures that it took for a quarantine, at any time.
+    /// The lowest value that `breaker_failures` has had.
     pub breaker_failures_min: u32,
     pub nodes: BTreeMap<NodeId, SeenNode>,
     pub groups: BTreeMap<Arc<str>, SeenGroup>,
@@ -192,7 +192,7 @@ impl Ledger {
         }
     }
 
-    /// A new master starts with the durable state only.
+    /// Resets the ledger to the durable state, as a new master finds it.
     pub fn restart(&mut self, epoch: Epoch, store: &Store) {
         self.epoch = epoch;
         self.workers.clear();
@@ -244,7 +244,7 @@ impl Ledger {
         self.workers.get(&worker).map(|seen| seen.facts.node.clone())
     }
 
-    /// The worker reports the lease as over; true if it was live.
+    /// Records that the worker reported the lease as ended. Returns whether it was live.
     fn report(&mut self, worker: WorkerId, lease: Lease) -> bool {
         if self.leases.get(&lease).is_none_or(|seen| seen.worker != worker) {
             return false;
@@ -265,7 +265,7 @@ impl Ledger {
         }
     }
 
-    /// Before the core steps.
+    /// Observes an event, before the core handles it.
     pub fn see_event(&mut self, event: &SchedulerEvent) {
         self.completed = None;
         self.cancelled.clear();
@@ -288,7 +288,7 @@ impl Ledger {
         }
         match event {
             SchedulerEvent::JobSubmitted { job, plan } => {
-                // One that a new master has found in its store already stays as it was found.
+                // A job that a new master has already recovered keeps its recovered state.
                 self.jobs.entry(*job).or_insert_with(|| SeenJob::new(plan));
             }
             SchedulerEvent::RowsKnown { job, rows, last } => {
@@ -384,7 +384,7 @@ impl Ledger {
         }
     }
 
-    /// A node has done a shard: those that had failed are at fault.
+    /// Counts the failures of a completed shard against the other nodes on which it failed.
     fn blame(&mut self, lease: &Lease) {
         let done_on = self.leases.get(lease).map(|seen| seen.node.clone());
         let failures = self.jobs.get_mut(&lease.job).and_then(|job| job.failures.remove(&lease.shard));
@@ -395,7 +395,7 @@ impl Ledger {
         }
     }
 
-    /// After the last effect of a step: what was cancelled and is still wanted had expired.
+    /// Marks the leases that this step cancelled, and that are still wanted, as expired. Call after the last effect.
     pub fn end_step(&mut self) {
         for lease in std::mem::take(&mut self.cancelled) {
             let expired = self.is_wanted(&lease);
@@ -405,7 +405,7 @@ impl Ledger {
         }
     }
 
-    /// After the effect was checked, and as it is carried out.
+    /// Observes an effect, after it was checked and before it is executed.
     pub fn see_effect(&mut self, effect: &Effect) {
         match effect {
             Effect::RecordCompletion { job, shard, first_row, rows, lease } => {
@@ -421,7 +421,9 @@ impl Ledger {
                 }
                 if let Some(seen) = self.jobs.get_mut(job) {
                     seen.records.insert(*first_row, (first_row + rows, *shard));
-                    if let Some(row) = failed_row.filter(|_| seen.plan.fail_fast) {
+                    if let Some(row) = failed_row
+                        && seen.plan.fail_fast
+                    {
                         seen.failing = Some(seen.failing.map_or(row, |lowest| lowest.min(row)));
                     }
                 }

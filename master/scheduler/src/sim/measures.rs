@@ -7,7 +7,7 @@ use std::fmt::{self, Write};
 #[derive(Clone, Default)]
 pub struct Measures {
     runs: u64,
-    /// Equal for equal histories: of two schedulers with the same digest, every effect of every seed is the same.
+    /// A hash of all effects. Two schedulers with the same digest had the same effects for every seed.
     digest: u64,
     steps: u64,
     converge_ms: u64,
@@ -45,7 +45,7 @@ impl Measures {
         self.wrongly_poisoned += u64::from(is_wrongly_poisoned);
     }
 
-    /// A master that is gone, after a crash or at the end of the run.
+    /// Adds the attempt counts of a master that crashed or reached the end of the run.
     pub fn see_master_end(&mut self, attempts: &AttemptCounts) {
         let (mine, theirs) = (&mut self.attempts, attempts);
         mine.granted += theirs.granted;
@@ -61,7 +61,7 @@ impl Measures {
         mine.lost += theirs.lost;
     }
 
-    /// Every job has ended, so long after the last fault.
+    /// Records that the last job ended `after_ms` after the last fault.
     pub fn see_convergence(&mut self, after_ms: u64) {
         self.runs += 1;
         self.converge_ms += after_ms;

@@ -9,7 +9,7 @@ const JOB: JobId = JobId(1);
 const MEMORY_BYTES_MAX: u64 = 48 << 20;
 
 #[test]
-fn goal_depends_on_files_and_disk_space() {
+fn goal_follows_run_status() {
     let in_memory = RunStatus { can_compact: true, can_spill: true, ..RunStatus::default() };
     let with_files = RunStatus { has_files: true, ..in_memory };
     for (runs, goal) in [
@@ -29,7 +29,7 @@ fn goal_depends_on_files_and_disk_space() {
 }
 
 #[test]
-fn checkpoint_needs_a_smaller_saving_when_disk_space_is_low() {
+fn low_disk_lowers_checkpoint_threshold() {
     for (disk, stored_bytes) in [(DiskSpace::Ample, 200), (DiskSpace::Low, 125)] {
         let mut state = MergeState::default();
         assert!(!state.begin_checkpoint(JOB, stored_bytes, 100, disk));
@@ -44,7 +44,7 @@ fn checkpoint_needs_a_smaller_saving_when_disk_space_is_low() {
 struct SimulatedJob {
     in_memory: Vec<u64>,
     files: usize,
-    /// With the number of runs in memory that it merges.
+    /// The running compaction, and the number of runs in memory that it merges.
     compaction: Option<(MergeGoal, usize)>,
 }
 
@@ -87,7 +87,7 @@ impl SimulatedJob {
 }
 
 #[test]
-fn simulated_jobs_stay_within_memory_and_come_to_rest() {
+fn simulated_jobs_stay_within_memory() {
     for seed in 0..200 {
         let (mut random, mut state) = (Chance::new(seed), MergeState::default());
         let (mut jobs, mut disk) = (BTreeMap::<JobId, SimulatedJob>::new(), DiskSpace::Ample);

@@ -23,20 +23,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use world::World;
 
-/// Enough for every kind of fault to happen many times, and few enough for each build.
+/// Default number of seeds: enough for every kind of fault to occur many times, and few enough for each build.
 const SEEDS_DEFAULT: u64 = 1_000;
-/// Seeds for each one with verified shards.
+/// Divisor of the seed count for simulations with verified shards.
 const SEEDS_FOR_VERIFIED: u64 = 10;
-/// Seeds for each one of a shared cluster, which takes as long as dozens of others.
+/// Divisor of the seed count for simulations of a shared cluster, which are dozens of times slower.
 const SEEDS_FOR_SHARED: u64 = 100;
-/// Below this many seeds, chance may leave a kind of fault out.
+/// Minimum number of seeds at which every kind of fault must have occurred.
 const SEEDS_COMPLETE_MIN: u64 = 1_000;
-/// Faults that each seed must bring.
+/// Minimum number of faults injected per seed.
 const FAULTS_MIN: u64 = 5;
-/// Shards that each seed must bring.
+/// Minimum number of shards leased per seed.
 const SHARDS_MIN: usize = 20;
-/// The same where jobs have a rate, which may make them wait for most of the time, or where a shard that is poison has
-/// ended one early (on workers that are broken for good, any shard may be).
+/// Replaces `SHARDS_MIN` if a job has a rate limit, and so may mostly wait, or if a poison shard ended a job early. On
+/// a permanently broken worker, any shard may be poison.
 const FEW_SHARDS_MIN: usize = 5;
 
 fn run(seed: u64) -> (Counts, Measures) {
@@ -54,7 +54,7 @@ fn from_env(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
-/// Runs every seed on all cores; gives what went on, or panics with the command that replays the seed that failed.
+/// Runs every seed, on all cores. Returns the totals, or panics with the command that replays a failed seed.
 #[expect(clippy::print_stderr, reason = "the counts are what a person reads of a run")]
 fn run_seeds(seeds: u64, run: impl Fn(u64) -> (Counts, Measures) + Sync) -> (Counts, Measures) {
     if let Some(seed) = from_env("QUIPU_SIM_SEED") {
@@ -102,7 +102,7 @@ fn run_seeds(seeds: u64, run: impl Fn(u64) -> (Counts, Measures) + Sync) -> (Cou
 }
 
 #[test]
-fn sim_every_seed_is_safe_and_live() {
+fn sim_every_seed_keeps_invariants() {
     let seeds = from_env("QUIPU_SIM_SEEDS").unwrap_or(SEEDS_DEFAULT);
     let (total, _) = run_seeds(seeds, run);
     if seeds >= SEEDS_COMPLETE_MIN && from_env("QUIPU_SIM_SEED").is_none() {
@@ -110,7 +110,7 @@ fn sim_every_seed_is_safe_and_live() {
     }
 }
 
-/// Whatever other tenants do, one with work has half of its share or more.
+/// A tenant with work gets at least half of its share, whatever other tenants do.
 #[test]
 fn sim_every_seed_is_fair_to_tenants() {
     let seeds = from_env("QUIPU_SIM_SEEDS").unwrap_or(SEEDS_DEFAULT) / SEEDS_FOR_SHARED;
@@ -130,35 +130,35 @@ fn run_verified(world: fn(u64) -> World) {
     });
 }
 
-/// Shards that are executed twice change nothing of what holds.
+/// All invariants also hold when shards are executed twice.
 #[test]
-fn sim_verified_jobs_are_safe_and_live() {
+fn sim_verified_jobs_keep_invariants() {
     run_verified(World::verified);
 }
 
-/// A paused job takes no lease, and ends as it should once it is resumed.
+/// A paused job gets no lease, and has the expected outcome once it is resumed.
 #[test]
-fn sim_paused_jobs_are_safe_and_live() {
+fn sim_paused_jobs_keep_invariants() {
     run_verified(World::changing);
 }
 
-/// Seeds that have found something once.
+/// Seeds that once revealed a bug.
 const SEEDS_OF_BUGS: [u64; 3] = [
-    // A shard in quarantine waited for a worker that had just rejected, beside an idle one, and was overtaken.
-    24_387, // The simulation showed to a new master an event that its predecessor had died before.
+    // A quarantined shard waited for a worker in backoff while another was idle, and was overtaken.
+    24_387, // Next seed: a new master got an event that was meant for its crashed predecessor.
     15_701,
-    // A worker was kept for a shard in quarantine whose group had just used up its rate by a speculative attempt.
+    // A worker stayed reserved for a quarantined shard after a speculative attempt exhausted the group's rate.
     4_731,
 ];
 
 #[test]
-fn sim_seeds_of_bugs_are_safe_and_live() {
+fn sim_regression_seeds_pass() {
     for seed in SEEDS_OF_BUGS {
         run(seed);
     }
 }
 
-/// Each policy is a function of what happened: under all of them, the same seed is the same history.
+/// Under each policy, the same seed gives the same history.
 #[test]
 fn sim_placement_is_deterministic() {
     for placement in PlacementPolicy::ALL {
@@ -172,7 +172,7 @@ fn sim_placement_is_deterministic() {
 }
 
 #[test]
-fn sim_same_seed_is_the_same_history() {
+fn sim_same_seed_gives_same_history() {
     let history = |seed| {
         let mut world = World::new(seed);
         world.run();

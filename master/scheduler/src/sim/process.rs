@@ -49,7 +49,7 @@ pub enum Fate {
 /// An attempt in a slot or waiting for one.
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
-    /// Its name in its process, whatever lease it runs under.
+    /// Identifies the run within its process, even if its lease changes.
     pub number: u64,
     pub lease: Lease,
     pub first_row: u64,
@@ -62,7 +62,7 @@ pub struct Process {
     pub incarnation: u64,
     pub slots: usize,
     pub credits: usize,
-    /// Rows a millisecond of a job of speed 1, in thousandths.
+    /// Speed relative to a job's `rows_per_ms`, in thousandths.
     pub speed_permille: u64,
     pub link: Option<WorkerId>,
     pub epoch: Epoch,
@@ -73,14 +73,14 @@ pub struct Process {
     pub paused_until: Millis,
     pub zone: &'static str,
     pub weight: u32,
-    /// Until when every attempt fails here, over restarts.
+    /// Time until which every attempt fails on this worker, even across restarts.
     pub broken_until: Millis,
-    /// How they fail: alone, or with all of their process.
+    /// Whether such an attempt only panics, or kills the process.
     pub broken_fate: Fate,
-    /// Its host, and until when that is so.
+    /// The host's load, which lasts until `host_until`.
     pub host: HostLoad,
     pub host_until: Millis,
-    /// Until when it turns every lease down.
+    /// Time until which the worker rejects every lease.
     pub rejects_until: Millis,
 }
 
@@ -125,7 +125,7 @@ impl Process {
         self.running.iter().chain(&self.queue).any(|run| run.lease == *lease)
     }
 
-    /// The shards that survive a restart of the master, finished attempts first.
+    /// Returns the shards that survive a restart of the master, finished attempts first.
     pub fn held(&self) -> Vec<HeldShard> {
         let kept = self.outputs.values().map(|kept| &kept.run);
         let held = |run: &Run| HeldShard { lease: run.lease, first_row: run.first_row, rows: run.rows };
@@ -136,7 +136,7 @@ impl Process {
         self.running.len() + self.queue.len() >= self.credits + SPARE_SLOTS as usize
     }
 
-    /// How many times longer an attempt takes because of what else its host does.
+    /// Returns the factor by which the host's load slows an attempt down.
     pub fn slowdown(&self) -> u64 {
         match self.host {
             HostLoad { memory_pressure: 1.., .. } => 20,
@@ -144,12 +144,12 @@ impl Process {
         }
     }
 
-    /// Whether the next attempt may be the one too many.
+    /// Returns whether the next attempt may exhaust the host's memory.
     pub fn is_out_of_memory(&self) -> bool {
         self.host.memory_available_bytes.is_some()
     }
 
-    /// Stops an attempt; false if there is none.
+    /// Stops an attempt. Returns false if there is none.
     pub fn stop(&mut self, lease: &Lease) -> bool {
         let had = self.has(lease);
         self.running.retain(|run| run.lease != *lease);

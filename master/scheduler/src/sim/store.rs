@@ -25,7 +25,7 @@ pub enum Record {
 #[derive(Clone, Debug)]
 pub struct DurableJob {
     pub plan: JobPlan,
-    /// First row to (end, shard).
+    /// Recorded ranges: first row to (end row, shard).
     pub ranges: BTreeMap<u64, (u64, ShardId)>,
     pub failed_row: Option<u64>,
     pub outcome: Option<JobOutcome>,
@@ -49,7 +49,7 @@ impl DurableJob {
     }
 }
 
-/// Records of all masters, and those of the present one that are not committed yet.
+/// The committed records of all masters, and the uncommitted ones of the current master.
 #[derive(Default)]
 pub struct Store {
     jobs: BTreeMap<JobId, DurableJob>,
@@ -59,12 +59,12 @@ pub struct Store {
 }
 
 impl Store {
-    /// Where the log ends, counting what is not committed.
+    /// Returns the end of the log, including uncommitted records.
     pub fn proposed(&self) -> u64 {
         self.committed + self.pending.len() as u64
     }
 
-    /// Up to where the log is committed.
+    /// Returns the end of the committed part of the log.
     pub fn committed(&self) -> u64 {
         self.committed
     }
@@ -77,7 +77,7 @@ impl Store {
         self.pending.iter().any(|record| matches!(record, Record::Submitted { job, .. } if *job == of))
     }
 
-    /// Makes everything before this position durable, and tells what that was.
+    /// Commits all records before position `up_to`, and returns them.
     pub fn commit(&mut self, up_to: u64) -> Vec<Record> {
         let count = up_to.saturating_sub(self.committed).min(self.pending.len() as u64);
         let group: Vec<Record> = self.pending.drain(..count as usize).collect();
@@ -88,8 +88,8 @@ impl Store {
         group
     }
 
-    /// Loses what is proposed, but for so many records that became durable though nobody was told; tells how many are
-    /// lost.
+    /// Drops the proposed records, except for the first `durable`, which are committed without an acknowledgement.
+    /// Returns the number lost.
     pub fn crash(&mut self, durable: u64) -> usize {
         self.commit(self.committed + durable);
         let lost = self.pending.len();
@@ -121,7 +121,9 @@ impl Store {
                 let mut ids = state.ranges.values();
                 assert!(ids.all(|(_, used)| used != shard), "invariant durable_shard_id_is_used_once: {record:?}");
                 state.ranges.insert(*first_row, (end_row, *shard));
-                if let Some(row) = failed_row.filter(|_| state.plan.fail_fast) {
+                if let Some(row) = *failed_row
+                    && state.plan.fail_fast
+                {
                     state.failed_row = Some(state.failed_row.map_or(row, |lowest| lowest.min(row)));
                 }
             }
@@ -139,7 +141,8 @@ impl Store {
 struct StateMachine {
     tables: MemoryKv,
     meta: Meta,
-    /// The store numbers jobs itself, and submits that were lost come again in another order.
+    /// Maps the simulation's job ids to the store's. They differ, because lost submissions are retried in another
+    /// order.
     ids: BTreeMap<JobId, JobId>,
 }
 
@@ -211,7 +214,7 @@ impl StateMachine {
             bytes.map(|bytes| decode(Table::Progress, &bytes).expect("a record")).unwrap_or_default();
         let done = durable.done();
         let rows: u64 = done.ranges.iter().map(|range| range.rows).sum();
-        let failed_row = progress.errors.first().map(|error| error.row).filter(|_| durable.plan.fail_fast);
+        let failed_row = if durable.plan.fail_fast { progress.errors.first().map(|error| error.row) } else { None };
         assert_eq!(
             (progress.rows(), progress.shards, progress.next_shard, failed_row),
             (rows, done.shards, done.next_shard, done.failed_row),

@@ -6,7 +6,7 @@ use crate::{GroupTerms, JobOutcome, JobPlan, Millis, Verification};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A job and the truth about its rows.
+/// A job, and the expected behaviour of its rows.
 #[derive(Debug)]
 pub struct JobTruth {
     pub plan: JobPlan,
@@ -18,9 +18,9 @@ pub struct JobTruth {
     pub poison: Option<(Range<u64>, Fate)>,
     pub window_rows: Option<u64>,
     pub cancel_at: Option<Millis>,
-    /// How often input arrives and the reader moves.
+    /// Interval at which input arrives and the reader advances.
     pub step_ms: Millis,
-    /// Submitted when the faults were over, with nothing wrong with it.
+    /// Whether this is the healthy job that is submitted after the faults have stopped.
     pub is_probe: bool,
     /// Whether some of its shards take much longer than others of their size.
     pub is_uneven: bool,
@@ -38,7 +38,7 @@ impl JobTruth {
         self.failing_rows.iter().copied().filter(|row| (first_row..first_row + rows).contains(row)).min()
     }
 
-    /// How the job ends if nothing outside of it is wrong.
+    /// Returns the job's outcome in the absence of external faults.
     pub fn outcome(&self) -> JobOutcome {
         match self.failing_rows.iter().min() {
             Some(&row) if self.plan.fail_fast => JobOutcome::FailedRow { row },
@@ -47,13 +47,13 @@ impl JobTruth {
     }
 }
 
-/// The group with a rate; all others are in one without a name.
+/// The group with a rate limit. All other jobs are in an unnamed group.
 pub const GROUP: &str = "metered";
 
 fn job(chance: &mut Chance, rows: u64, submitted_at: Millis) -> JobTruth {
     let granule = chance.pick(&[1, 8, 64]);
     let is_streamed = chance.permille(300);
-    // At least a fiftieth of the rows: a window of one shard is a round trip a shard, which is slow and not stuck.
+    // Keep at least a fiftieth of the rows. A window of one shard costs a round trip per shard, and would look stuck.
     let lowest_window = (rows / 50).max(1);
     let window_rows = chance.permille(300).then(|| chance.within(lowest_window..rows.max(lowest_window + 1)));
     JobTruth {
@@ -89,7 +89,7 @@ fn job(chance: &mut Chance, rows: u64, submitted_at: Millis) -> JobTruth {
     }
 }
 
-/// Two to four jobs, the first of which has rows for many shards.
+/// Returns two to four jobs, the first of which has many shards.
 pub fn jobs(chance: &mut Chance) -> Vec<JobTruth> {
     let mut first = job(chance, 0, 0);
     let rows = chance.within(6_000..12_000);
@@ -102,7 +102,7 @@ pub fn jobs(chance: &mut Chance) -> Vec<JobTruth> {
         jobs.push(job(chance, rows, submitted_at));
     }
     for (index, truth) in jobs.iter_mut().enumerate().filter(|(_, truth)| truth.rows > 0) {
-        // What ends the first job early ends it late, so that each seed has its shards.
+        // Put failing rows late in the first job, so that each seed leases enough shards.
         let lowest = if index == 0 { truth.rows / 4 * 3 } else { 0 };
         if chance.permille(300) {
             truth.failing_rows = (0..chance.within(1..4)).map(|_| chance.within(lowest..truth.rows)).collect();
@@ -111,14 +111,14 @@ pub fn jobs(chance: &mut Chance) -> Vec<JobTruth> {
             let row = chance.within(lowest..truth.rows);
             truth.poison = Some((row..row + 1, chance.pick(&[Fate::Panics, Fate::KillsItsProcess])));
         } else if index > 0 && chance.permille(80) {
-            // Its input is gone, or its formula kills every executor.
+            // Models a missing input, or a formula that kills every executor.
             truth.poison = Some((0..truth.rows, Fate::Panics));
         }
     }
     jobs
 }
 
-/// A job that must end as its rows say, whatever went on before it or goes on beside it.
+/// Returns a job whose outcome must depend only on its rows, regardless of earlier and concurrent jobs.
 pub fn probe(chance: &mut Chance) -> JobTruth {
     let mut truth = job(chance, 1_000, 0);
     truth.plan.deadline_at = None;
@@ -129,10 +129,10 @@ pub fn probe(chance: &mut Chance) -> JobTruth {
 
 /// The tenant whose share is watched.
 pub const MODEST: &str = "modest";
-/// Rows that no simulation gets through.
+/// More rows than any simulation completes.
 const ROWS_ENDLESS: u64 = 1 << 40;
 
-/// One tenant with work enough and no priority, and others that do what they can to have all of the cluster.
+/// Returns one tenant with endless work at the lowest priority, and others that try to monopolise the cluster.
 pub fn tenants(chance: &mut Chance) -> (Vec<(Arc<str>, GroupTerms)>, Vec<JobTruth>) {
     let endless = |chance: &mut Chance, group: &str, priority: i8| {
         let mut truth = plain(chance, ROWS_ENDLESS, 0, group);
@@ -157,7 +157,7 @@ pub fn tenants(chance: &mut Chance) -> (Vec<(Arc<str>, GroupTerms)>, Vec<JobTrut
             _ => {
                 let mut truth = endless(chance, name, 100);
                 if name == "long" {
-                    // Seconds a shard, on the slowest workers.
+                    // A shard takes seconds on the slowest workers.
                     (truth.plan.granule, truth.rows_per_ms) = (chance.within(500..1_250), 1);
                 }
                 truth.is_uneven = name == "uneven";
@@ -171,7 +171,7 @@ pub fn tenants(chance: &mut Chance) -> (Vec<(Arc<str>, GroupTerms)>, Vec<JobTrut
     (tenants.into_iter().map(terms).collect(), jobs)
 }
 
-/// A job with nothing wrong with it.
+/// Returns a healthy job with no window, deadline or cancellation.
 fn plain(chance: &mut Chance, rows: u64, submitted_at: Millis, group: &str) -> JobTruth {
     let mut truth = job(chance, rows, submitted_at);
     let plan = JobPlan { rows_known: rows, rows_final: true, up_to_row: u64::MAX, deadline_at: None, ..truth.plan };

@@ -1,4 +1,4 @@
-//! What all checks share: the time, the workers, the effects so far, and the form of their verdicts.
+//! State and types shared by all checks: the time, the workers, the pending effects, and verdicts.
 
 use super::history::MountHistory;
 use crate::types::{Millis, SchedulerEvent};
@@ -23,7 +23,7 @@ pub enum ProbedNode {
     Master,
 }
 
-/// Orders to the shell.
+/// Commands for the shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StorageEffect {
     Probe {
@@ -58,9 +58,9 @@ pub(super) struct ProbedWorker {
 pub(super) struct ProbeContext {
     pub now: Millis,
     pub workers: BTreeMap<WorkerId, ProbedWorker>,
-    /// Workers that have missed a timeout and not answered since. A round does not wait for them.
+    /// Workers that have timed out and not answered since. A round does not wait for them.
     pub silent: BTreeSet<WorkerId>,
-    /// Until then the master is not asked about buckets, because it did not answer in time.
+    /// Time until which the master is not probed for buckets, because such a probe timed out.
     pub buckets_unreachable_until: Millis,
     pub history: MountHistory,
     /// The workers whose verdicts the current check has changed.
@@ -140,7 +140,7 @@ pub(super) struct CheckFailure {
     pub problem: StorageProblem,
     /// Whether the worker has not answered at all.
     pub is_silent: bool,
-    /// Whether it is known to be the worker's fault, and so belongs in the cluster's status.
+    /// Whether the worker is known to be at fault, so that the cluster's status shows the failure.
     pub is_shown: bool,
 }
 
@@ -157,7 +157,7 @@ impl CheckFailure {
 /// The results of a check. A worker that is in neither map has not been judged yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Verdicts {
-    /// With the mount of the output.
+    /// The workers that passed, each with its mount of the output.
     pub passed: BTreeMap<WorkerId, Option<Mount>>,
     pub faults: BTreeMap<WorkerId, CheckFailure>,
     /// When the check is repeated.

@@ -3,28 +3,28 @@
 
 use quipu_spec::storage::{Mount, UsedMount};
 
-/// The list is one record of the job log.
+/// Maximum number of recorded mounts. The whole list is one record of the job log.
 const USED_MAX: usize = 64;
-/// The mounts that are recorded for one dataset. Nodes may mount the same storage in different ways.
+/// Maximum number of mounts recorded for one dataset. Nodes may mount the same storage in different ways.
 const MOUNTS_PER_DATASET_MAX: usize = 4;
 
 /// How a mount compares with those that earlier jobs wrote to, from worst to best.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Standing {
-    /// They were at this mount point, which is now a directory of the file system above it.
+    /// The recorded mounts were at this mount point, which is now a plain directory of the parent file system.
     Unmounted(String),
-    /// Something else is mounted in their place.
+    /// A different file system has replaced the recorded mounts.
     Replaced,
     /// No job has written here.
     Unknown,
     Known,
 }
 
-/// Oldest first.
+/// The recorded mounts, oldest first.
 #[derive(Clone, Debug)]
 pub(super) struct MountHistory(Vec<UsedMount>);
 
-/// Whether a record and a mount describe the same place: each of the two mounts would hold both datasets.
+/// Returns whether a record and a mount cover the same path: each of the two mounts would hold both datasets.
 fn overlaps(used: &UsedMount, folder: &str, mount: &Mount) -> bool {
     folder.starts_with(&used.mount.point) && used.folder.starts_with(&mount.point)
 }
@@ -54,7 +54,7 @@ impl MountHistory {
     pub fn record(&mut self, folder: &str, mounts: Vec<&Mount>) -> Option<Vec<UsedMount>> {
         let before = self.0.clone();
         if !mounts.iter().any(|mount| self.standing(folder, mount) == Standing::Known) {
-            // The storage is new, so what it replaces is no longer right. Datasets beside it stay where they are.
+            // The storage is new, so drop the records of the mount that it replaces. Keep those of datasets beside it.
             let overlapping = |used: &UsedMount| mounts.iter().any(|mount| overlaps(used, folder, mount));
             let points = before.iter().filter(|used| overlapping(used)).map(|used| &used.mount.point);
             if let Some(deepest) = points.max_by_key(|point| point.len()) {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_is_known_for_all_datasets_on_it() {
+    fn mount_is_known_for_all_its_datasets() {
         let history = history(&[("/out/a/", "/out/", "nfs")]);
         assert_eq!(history.standing("/out/b/", &mount("/out/", "nfs")), Standing::Known);
         assert_eq!(history.standing("/out/b/", &mount("/out/", "copy")), Standing::Replaced);
@@ -102,39 +102,39 @@ mod tests {
     }
 
     #[test]
-    fn a_dataset_beside_a_mount_does_not_excuse_its_loss() {
+    fn sibling_dataset_does_not_hide_lost_mount() {
         let history = history(&[("/srv/local/", "/", "disk"), ("/srv/out/a/", "/srv/out/", "nfs")]);
         assert_eq!(history.standing("/srv/out/b/", &mount("/", "disk")), Standing::Unmounted("/srv/out/".into()));
         assert_eq!(history.standing("/srv/b/", &mount("/", "disk")), Standing::Known);
     }
 
     #[test]
-    fn a_new_mount_is_suspect_only_if_it_hides_a_dataset() {
+    fn new_mount_is_suspect_only_over_dataset() {
         let history = history(&[("/srv/a/x/", "/", "disk")]);
         assert_eq!(history.standing("/srv/a/y/", &mount("/srv/a/", "tmpfs")), Standing::Replaced);
         assert_eq!(history.standing("/srv/b/y/", &mount("/srv/b/", "tmpfs")), Standing::Unknown);
     }
 
     #[test]
-    fn new_storage_replaces_the_old() {
+    fn new_storage_replaces_old_record() {
         let history = history(&[("/out/a/", "/out/", "old"), ("/out/b/", "/out/", "new")]);
         assert_eq!(history.standing("/out/a/", &mount("/out/", "old")), Standing::Replaced);
     }
 
     #[test]
-    fn a_file_server_and_its_clients_are_both_known() {
+    fn one_dataset_records_several_mounts() {
         let (mut history, mounts) = (history(&[]), [mount("/", "disk"), mount("/out/", "nfs")]);
         history.record("/out/a/", mounts.iter().collect());
         assert_eq!(mounts.map(|mount| history.standing("/out/b/", &mount)), [Standing::Known, Standing::Known]);
     }
 
     #[test]
-    fn a_repeated_job_records_nothing() {
+    fn repeated_job_records_nothing() {
         assert_eq!(history(&[("/out/a/", "/out/", "nfs")]).record("/out/a/", vec![&mount("/out/", "nfs")]), None);
     }
 
     #[test]
-    fn many_datasets_do_not_displace_a_rarely_used_mount() {
+    fn many_datasets_do_not_evict_rare_mount() {
         let mut history = history(&[("/rare/a/", "/rare/", "one")]);
         for number in 0..2 * USED_MAX {
             history.record(&format!("/out/{number}/"), vec![&mount("/out/", "other")]);

@@ -10,7 +10,7 @@ use quipu_spec::ids::WorkerId;
 use quipu_spec::storage::{PinnedInput, ProbeRequest, StorageProblem};
 use std::collections::BTreeMap;
 
-/// The inputs that are checked beside the sample, because a shard could not read them.
+/// Maximum number of inputs that are checked in addition to the sample, because a shard could not read them.
 const SUSPECTS_MAX: usize = 16;
 
 #[derive(Clone, Debug)]
@@ -21,12 +21,12 @@ pub(super) struct InputCheck {
     suspects: Vec<PinnedInput>,
     /// The nodes that owe an answer, and when they were asked.
     asked: BTreeMap<ProbedNode, Millis>,
-    /// Set once the master has found that the input itself has changed.
+    /// The job's error, once the master has found that the input itself has changed.
     error: Option<(Code, String)>,
     pub verdicts: Verdicts,
 }
 
-/// Whether the problem may be one of the input, and not of the worker.
+/// Returns whether the problem may lie with the input rather than the worker.
 fn may_be_change(problem: &StorageProblem) -> bool {
     matches!(problem, StorageProblem::Missing | StorageProblem::OtherVersion)
 }
@@ -69,7 +69,8 @@ impl InputCheck {
         self.verdicts.forget(worker, context);
     }
 
-    /// Takes an answer, or the fault of an attempt. A late answer does no harm, because each shard checks what it reads.
+    /// Handles a probe's answer, or an attempt's fault. A late answer is harmless, because each shard checks what it
+    /// reads.
     pub fn answered(
         &mut self,
         from: ProbedNode,

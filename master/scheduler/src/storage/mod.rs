@@ -5,8 +5,8 @@
 //!                '--> output check: workers mark and look; one view is chosen -'    admitted to the job's shards
 //! ```
 //! A check is repeated while a worker fails it, and when a worker joins or a shard meets a fault. A job fails once no
-//! worker has been admitted for [`WAIT_MS`]. A check with faults outlives its job, so that the cluster's status shows them
-//! until they are repaired.
+//! worker has been admitted for [`WAIT_MS`]. A check with faults outlives its job, so that the cluster's status shows
+//! them until they are repaired.
 
 mod context;
 mod history;
@@ -34,15 +34,15 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const TICK_MS: Millis = 250;
 /// How long a job waits while every worker has a fault. A healthy worker may be restarting or reconnecting.
 const WAIT_MS: Millis = 10_000;
-/// How long a check with faults outlives its job, and how many do.
+/// How long a check with faults outlives its job. At most `WATCHES_MAX` such checks are kept.
 const WATCH_MS: Millis = 3_600_000;
 const WATCHES_MAX: usize = 16;
-/// The configured output directories are checked this long after a worker has joined, together with later ones.
+/// Delay between a worker's joining and the survey of the output directories, which also covers later arrivals.
 const SURVEY_DELAY_MS: Millis = 1_000;
-/// The workers that an error names, and the paths that are shown for each worker.
+/// Maximum number of workers named in an error, and of paths shown per worker.
 const NAMED_MAX: usize = 3;
 
-/// Events from outside. A job is a job with all its stages, or one stage that has needs of its own.
+/// Events from outside. `job` identifies a job with all its stages, or one stage that has its own storage needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StorageEvent {
     WorkerJoined {
@@ -52,7 +52,7 @@ pub enum StorageEvent {
     WorkerLost {
         worker: WorkerId,
     },
-    /// Comes before the scheduler has the job.
+    /// Must be sent before the scheduler gets the job.
     JobStarted {
         job: JobId,
         needs: StorageNeeds,
@@ -74,7 +74,7 @@ pub enum StorageEvent {
     FilesLost {
         job: JobId,
     },
-    /// Comes after the scheduler has ended the job.
+    /// Must be sent after the scheduler has ended the job.
     JobEnded {
         job: JobId,
     },
@@ -123,7 +123,7 @@ impl Check {
 #[derive(Clone, Copy, Debug)]
 enum CheckOwner {
     Job(JobId),
-    /// It only keeps the status current.
+    /// The check has no job, and only keeps the cluster's status current.
     Watch {
         until: Millis,
     },
@@ -134,7 +134,7 @@ struct CheckedJob {
     input: Option<CheckId>,
     output: Option<CheckId>,
     admitted: BTreeSet<WorkerId>,
-    /// Since when no worker is admitted, and one has reported a fault.
+    /// Time since which no worker is admitted and at least one has reported a fault.
     blocked_since: Option<Millis>,
     is_paused: bool,
 }
@@ -157,14 +157,14 @@ pub struct StorageChecks {
 }
 
 impl StorageChecks {
-    /// `seed` is a random number, from which the names of marks are derived. `used` is the list of the last
-    /// [`StorageEffect::RecordMounts`].
+    /// Creates the checks. `seed` is a random number, from which the names of marks are derived. `used` is the list of
+    /// the last [`StorageEffect::RecordMounts`].
     pub fn new(seed: u64, used: Vec<UsedMount>, roots: Vec<String>) -> Self {
         let (checks, jobs) = Default::default();
         Self { context: ProbeContext::new(seed, used), checks, jobs, roots, survey_at: None }
     }
 
-    /// The sole entry point: state, time and event determine the effects.
+    /// Applies `event` at time `now`, and returns the resulting effects. This is the only entry point.
     pub fn step(&mut self, now: Millis, event: StorageEvent) -> Vec<StorageEffect> {
         self.context.now = now;
         match event {
@@ -255,7 +255,8 @@ impl StorageChecks {
         true
     }
 
-    /// Keeps a check without a job while it has faults or open probes. It replaces an older one of its path.
+    /// Detaches a check from its job, and keeps it while it has faults or open probes. It replaces an older check of
+    /// the same path.
     fn watch(&mut self, id: CheckId) {
         let Some((owner, check)) = self.checks.get_mut(&id) else { return };
         *owner = CheckOwner::Watch { until: self.context.now + WATCH_MS };
@@ -291,7 +292,10 @@ impl StorageChecks {
 
     fn attempt_failed(&mut self, worker: WorkerId, job: JobId, fault: StorageFault) {
         let job = if self.jobs.contains_key(&job) { job } else { job.owner() };
-        let Some(state) = self.jobs.get(&job).filter(|_| self.context.workers.contains_key(&worker)) else { return };
+        let Some(state) = self.jobs.get(&job) else { return };
+        if !self.context.workers.contains_key(&worker) {
+            return;
+        }
         let id = match (&fault, state.input) {
             (StorageFault::Output(_), _) => state.output,
             (StorageFault::Input(..), Some(input)) => Some(input),
@@ -355,16 +359,17 @@ impl StorageChecks {
         }
     }
 
-    /// Tells the scheduler of the workers whose verdicts have changed.
+    /// Updates the scheduler's admitted workers after a change of verdicts.
     fn admit(&mut self, job: JobId) {
         let changed = std::mem::take(&mut self.context.changed);
         let Some(state) = self.jobs.get_mut(&job) else { return };
         let (mut added, mut removed) = (Vec::new(), Vec::new());
         for worker in changed {
             let has_passed = |id| self.checks.get(&id).is_some_and(|(_, check)| check.verdicts().has_passed(worker));
-            match state.checks().all(has_passed) {
-                true => added.extend(state.admitted.insert(worker).then_some(worker)),
-                false => removed.extend(state.admitted.take(&worker)),
+            if state.checks().all(has_passed) {
+                added.extend(state.admitted.insert(worker).then_some(worker));
+            } else {
+                removed.extend(state.admitted.take(&worker));
             }
         }
         if !added.is_empty() || !removed.is_empty() {
@@ -395,7 +400,7 @@ impl StorageChecks {
         let may_fail = Stage::of(job).is_none() || code != Code::StorageUnavailable;
         let is_due = may_fail && since.is_some_and(|since| is_final || since + WAIT_MS <= now);
         let error = is_due.then(|| (code, self.error_message(job, &faults)));
-        self.jobs.get_mut(&job)?.blocked_since = since.filter(|_| !is_due);
+        self.jobs.get_mut(&job)?.blocked_since = if is_due { None } else { since };
         error
     }
 
@@ -445,7 +450,7 @@ impl StorageChecks {
 
 /// Queries. `id` is that of a job or of a stage.
 impl StorageChecks {
-    /// Whether no [`StorageEvent::Tick`] is needed.
+    /// Returns whether no [`StorageEvent::Tick`] is needed.
     pub fn is_idle(&self) -> bool {
         self.checks.is_empty() && self.survey_at.is_none()
     }
@@ -469,7 +474,7 @@ impl StorageChecks {
         Some((check.proof_of(worker)?, worker.0))
     }
 
-    /// Says which workers a job cannot use, and why.
+    /// Describes which workers a job cannot use, and why.
     pub fn explain(&self, id: JobId) -> Vec<String> {
         let Some(state) = self.job(id) else { return Vec::new() };
         let mut lines = self.describe(&self.faults_of(state));
@@ -483,7 +488,10 @@ impl StorageChecks {
     pub fn faults(&self) -> Vec<(&NodeId, &str, &StorageProblem)> {
         let mut found = BTreeMap::<&NodeId, BTreeMap<&str, &StorageProblem>>::new();
         for (worker, finding) in self.checks.values().rev().flat_map(|(_, check)| &check.verdicts().faults) {
-            let Some(member) = self.context.workers.get(worker).filter(|_| finding.is_shown) else { continue };
+            if !finding.is_shown {
+                continue;
+            }
+            let Some(member) = self.context.workers.get(worker) else { continue };
             let paths = found.entry(&member.node).or_default();
             if paths.len() < NAMED_MAX {
                 paths.entry(&finding.path).or_insert(&finding.problem);

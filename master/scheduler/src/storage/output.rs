@@ -1,4 +1,4 @@
-//! Checks that workers reach one and the same storage under the path of a dataset, in rounds.
+//! Checks, in rounds, that all workers reach the same storage under the path of a dataset.
 //!
 //! ```text
 //!   Mark: each worker creates a file --> Look: each looks for these --> Witness: so does the master --> Clean
@@ -16,15 +16,15 @@ use quipu_spec::ids::WorkerId;
 use quipu_spec::storage::{Mount, ProbeAnswer, ProbeFindings, ProbeId, ProbeMark, ProbeRequest, StorageProblem};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The longest time that a phase waits, also if no node has answered.
+/// Maximum duration of a phase, even if no node has answered.
 const PHASE_MAX_MS: Millis = 4 * ANSWER_TIMEOUT_MS;
-/// How long a master that has not answered about a bucket delays no other job.
+/// How long the master is not probed for buckets after a timeout, so that it does not delay other jobs.
 const BUCKETS_UNREACHABLE_MS: Millis = 60_000;
 /// The age of a round after which a bucket is probed again before the commit. A copy that was made since has its marks.
 const BUCKET_PROOF_MS: Millis = 1_000;
 /// A survey of a configured directory probes this dataset in it, which does not exist.
 const SURVEY_DATASET: &str = "_quipu-survey/";
-/// Longer descriptions of a mount are not from a correct worker, and must not reach the job log.
+/// Maximum size of a mount's description. A longer one comes from a faulty worker, and must not reach the job log.
 const MOUNT_BYTES_MAX: usize = 8_192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ enum RoundPhase {
 struct Round {
     probe: ProbeId,
     phase: RoundPhase,
-    /// The workers that were connected at its start.
+    /// The workers that were connected when the round started.
     workers: Vec<WorkerId>,
     /// The nodes that owe an answer in this phase.
     pending: BTreeSet<ProbedNode>,
@@ -128,8 +128,8 @@ impl OutputCheck {
         Self::new(id, folder.clone(), folder, true, context)
     }
 
-    /// Checks a configured directory without a job. Perhaps only mounts below it are shared, so it reports faults only
-    /// if something shows that the directory itself is.
+    /// Checks a configured directory without a job. Reports faults only on evidence that the directory itself is
+    /// shared, since it may just contain shared mounts.
     pub fn survey(id: CheckId, root: String, context: &mut ProbeContext) -> Self {
         Self::new(id, format!("{root}{SURVEY_DATASET}"), root, false, context)
     }
@@ -223,7 +223,7 @@ impl OutputCheck {
 
     pub fn forget(&mut self, worker: WorkerId, context: &mut ProbeContext) {
         self.verdicts.forget(worker, context);
-        // The other workers may need its report to be found in one view.
+        // Grouping the other workers into one view may depend on this worker's report, so restart the round.
         if self.round.as_ref().is_some_and(|round| round.workers.contains(&worker)) {
             self.abandon_round(context);
             self.repeat(context);

@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 /// How long a worker must have been connected before it writes to an unknown mount that no other node shares. Other
 /// workers may be about to join.
 const SETTLE_MS: Millis = 3_000;
-/// The nodes that a message names.
+/// Maximum number of nodes named in a message.
 const NAMED_MAX: usize = 3;
 
 /// Nodes that see the same storage, and the best evidence that any of them has.
 #[derive(Clone, Debug)]
 pub(super) struct SharedView {
     pub nodes: Vec<ProbedNode>,
-    /// Whether one of them could create its mark.
+    /// Whether any of the nodes could create its mark.
     pub has_writer: bool,
     pub is_accepted: bool,
     is_network: bool,
@@ -44,7 +44,7 @@ impl SharedView {
         self.content = self.content.max(other.content);
     }
 
-    /// The evidence that this is the shared storage, strongest first.
+    /// Returns the evidence that this is the shared storage, strongest first.
     fn rank(&self) -> (bool, bool, bool, StorageContent) {
         (self.is_accepted, self.is_network, self.is_known(), self.content)
     }
@@ -53,12 +53,12 @@ impl SharedView {
         self.standing == Standing::Known
     }
 
-    /// Whether it is more than one node with an empty directory.
+    /// Returns whether the view is more than a single node with an empty directory.
     pub fn has_evidence(&self) -> bool {
         self.nodes.len() > 1 || self.rank() > Default::default()
     }
 
-    /// Whether it cannot be the empty mount point of one host.
+    /// Returns whether the view cannot be the empty mount point of one host.
     pub fn is_certain(&self) -> bool {
         self.nodes.len() > 1 && self.rank() > Default::default()
     }
@@ -75,7 +75,7 @@ pub(super) enum ViewChoice<'a> {
 #[derive(Clone, Debug)]
 pub(super) struct Views {
     views: Vec<SharedView>,
-    /// Workers that may see any storage, because they have not answered.
+    /// Number of workers whose storage is unknown, because they have not answered.
     unknown: usize,
     is_bucket: bool,
 }
@@ -92,7 +92,7 @@ impl Views {
         for (&node, found) in reports {
             let own = if let ProbedNode::Worker(worker) = node { marks.get(&worker) } else { None };
             let first = found.seen.first().map(|mark| ProbedNode::Worker(WorkerId(mark.number)));
-            // Sight must be mutual: a worker on an overlay sees the others' files, and keeps its own to itself.
+            // Visibility must be mutual: a worker on an overlay sees the others' files, but they do not see its own.
             let is_seen_by = |first: &ProbedNode| {
                 own.is_none_or(|own| reports.get(first).is_some_and(|report| report.seen.binary_search(own).is_ok()))
             };
@@ -113,8 +113,9 @@ impl Views {
         Self { views, unknown, is_bucket: is_bucket(folder) }
     }
 
-    /// Whether to ask the master: not if several workers agree on a recorded mount, or on a bucket, for which the master
-    /// may have no credentials. A lone worker is never taken at its word, because two stores may have one endpoint name.
+    /// Returns whether to probe the master too. That is unnecessary if several workers agree on a recorded mount, or on
+    /// a bucket, for which the master may have no credentials. A lone worker is never trusted, because two stores may
+    /// share an endpoint name.
     pub fn need_witness(&self, context: &ProbeContext) -> bool {
         let is_settled =
             matches!(&self.views[..], [only] if only.nodes.len() > 1 && (only.is_known() || self.is_bucket));
@@ -125,9 +126,12 @@ impl Views {
         let order = |view: &SharedView| (view.rank(), view.nodes.len());
         let Some(best) = self.views.iter().max_by_key(|view| order(view)) else { return ViewChoice::Undecided };
         let size = best.nodes.len();
-        let is_rival = |other: &SharedView| match other.rank() == best.rank() {
-            true => other.nodes.len() + self.unknown >= size,
-            false => other.nodes.len() > size && !best.is_accepted && other.is_network == best.is_network,
+        let is_rival = |other: &SharedView| {
+            if other.rank() == best.rank() {
+                other.nodes.len() + self.unknown >= size
+            } else {
+                other.nodes.len() > size && !best.is_accepted && other.is_network == best.is_network
+            }
         };
         if self.views.iter().filter(|other| other.nodes != best.nodes).any(is_rival) {
             return ViewChoice::Undecided;

@@ -5,14 +5,14 @@ use crate::{Effect, JobOutcome, JobPlan, SchedulerEvent};
 use quipu_spec::ids::{AttemptId, Epoch, JobId, ShardId, WorkerId};
 use quipu_spec::scheduling::{HeldShard, Lease};
 
-/// An attempt of the epoch before.
+/// Returns a held attempt of the previous epoch.
 fn held(attempt: u64, first_row: u64, rows: u64) -> HeldShard {
     let epoch = Epoch(EPOCH.0 - 1);
     let lease = Lease { epoch, job: JOB, shard: ShardId(attempt), attempt: AttemptId(attempt) };
     HeldShard { lease, first_row, rows }
 }
 
-/// What was adopted: the old lease, and the new one as if it had been sent.
+/// Returns each adoption as its old lease and its new one.
 fn adopted(effects: &[Effect]) -> Vec<(Lease, Sent)> {
     let adoption = |effect: &Effect| match *effect {
         Effect::AdoptShard { worker, held, lease, first_row, rows } => {
@@ -32,7 +32,7 @@ fn assert_ended(effects: &[Effect], held: HeldShard) {
 }
 
 #[test]
-fn held_shard_goes_on_under_a_new_lease_and_its_rows_are_not_cut_again() {
+fn adopted_rows_are_not_cut_again() {
     let mut fixture = Fixture::new();
     fixture.step(SchedulerEvent::JobRecovered { job: JOB, plan: plan(100), done: done(&[(0, 20)], 9, None) });
     let effects = fixture.join_with(1, 4, 8, vec![held(3, 40, 30)]);
@@ -51,7 +51,7 @@ fn held_shard_goes_on_under_a_new_lease_and_its_rows_are_not_cut_again() {
 }
 
 #[test]
-fn adoption_comes_before_leases_and_counts_against_the_credits() {
+fn adoption_takes_credits_before_leases() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let effects = fixture.join_with(1, 1, 2, vec![held(1, 0, 10), held(2, 500, 10), held(3, 600, 10)]);
@@ -62,7 +62,7 @@ fn adoption_comes_before_leases_and_counts_against_the_credits() {
 }
 
 #[test]
-fn held_shard_that_cannot_be_had_is_ended() {
+fn unadoptable_shard_is_ended() {
     let stream = JobPlan { rows_known: 95, rows_final: false, ..plan(0) };
     let cases = [
         (plan(95), held(1, 0, 10), "done"),
@@ -92,14 +92,14 @@ fn held_shard_that_cannot_be_had_is_ended() {
 }
 
 #[test]
-fn last_rows_of_a_job_are_adopted_though_they_are_no_granule() {
+fn partial_last_granule_is_adopted() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(95));
     assert_eq!(adopted(&fixture.join_with(1, 1, 2, vec![held(1, 90, 5)])).len(), 1);
 }
 
 #[test]
-fn rows_in_an_open_shard_are_not_adopted() {
+fn rows_of_open_shard_are_not_adopted() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let sent = leases(&fixture.join(2, 1, 2));
@@ -110,7 +110,7 @@ fn rows_in_an_open_shard_are_not_adopted() {
 }
 
 #[test]
-fn leases_of_this_epoch_and_of_newer_ones_are_left_alone() {
+fn only_older_epochs_are_adopted() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { rows_known: 0, rows_final: false, ..plan(0) });
     let of = |epoch| HeldShard { lease: Lease { epoch, ..held(1, 50, 10).lease }, ..held(1, 50, 10) };
@@ -118,11 +118,11 @@ fn leases_of_this_epoch_and_of_newer_ones_are_left_alone() {
 }
 
 #[test]
-fn adopted_attempt_expires_fails_and_is_rejected_like_any_other() {
+fn adopted_attempt_is_retried_normally() {
     let adopt = || {
         let mut fixture = Fixture::new();
         fixture.submit(plan(100));
-        // Too few rows are left for anyone else to be in the way.
+        // The adopted shard covers all rows, so no other shard interferes.
         let new = adopted(&fixture.join_with(1, 1, 1, vec![held(1, 0, 100)]))[0].1;
         (fixture, new)
     };
@@ -137,7 +137,7 @@ fn adopted_attempt_expires_fails_and_is_rejected_like_any_other() {
 }
 
 #[test]
-fn rows_below_an_adopted_shard_pass_the_window_and_the_shard_itself_does_not() {
+fn adopted_shard_beyond_window_waits() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { up_to_row: 5, ..plan(1_000) });
     let effects = fixture.join_with(1, 2, 4, vec![held(1, 500, 10)]);
@@ -151,7 +151,7 @@ fn rows_below_an_adopted_shard_pass_the_window_and_the_shard_itself_does_not() {
 }
 
 #[test]
-fn adopted_shard_above_a_row_that_fails_is_cancelled() {
+fn failing_row_cancels_adopted_shard_above() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { fail_fast: true, initial_rows: 10, ..plan(1_000) });
     let effects = fixture.join_with(1, 1, 2, vec![held(1, 500, 10)]);

@@ -1,11 +1,11 @@
-//! Circuit breaking: what counts against a worker, and how it comes back.
+//! Circuit breaking: what counts against a worker, and how it recovers.
 
 use super::{Fixture, JOB, Sent, leases, plan};
 use crate::{Effect, JobPlan, SchedulerConfig, SchedulerEvent};
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::scheduling::BreakerState;
 
-/// What people are told of breakers.
+/// Returns the reported changes of breakers, as (worker, state, open time).
 fn shown(effects: &[Effect]) -> Vec<(u64, BreakerState, u64)> {
     effects
         .iter()
@@ -16,7 +16,8 @@ fn shown(effects: &[Effect]) -> Vec<(u64, BreakerState, u64)> {
         .collect()
 }
 
-/// Two workers of one slot and credit; the second has completed a shard, the first holds one. Three failures open.
+/// Returns a fixture with two workers of one slot and one credit, and the first worker's lease. The second has
+/// completed a shard. Three failures open a breaker.
 fn pair() -> (Fixture, Sent) {
     let mut fixture = Fixture::new();
     fixture.core.context.config.settings.breaker_failures = 3;
@@ -27,7 +28,8 @@ fn pair() -> (Fixture, Sent) {
     (fixture, bad)
 }
 
-/// One worker fails whatever it has, the others complete theirs, and some time passes; gives what was shown first.
+/// Fails the attempts of worker `bad`, completes all others, and advances the time. Stops at the first change of a
+/// breaker, and returns it.
 fn work(fixture: &mut Fixture, bad: u64) -> Vec<(u64, BreakerState, u64)> {
     let held: Vec<_> = fixture.core.attempts.iter().map(|attempt| (attempt.worker, attempt.lease)).collect();
     for (worker, lease) in held {
@@ -41,18 +43,18 @@ fn work(fixture: &mut Fixture, bad: u64) -> Vec<(u64, BreakerState, u64)> {
     Vec::new()
 }
 
-/// The same until the worker is in quarantine; gives what was shown of that.
+/// Repeats [`work`] until a breaker changes, and returns that change.
 fn fail_until_open(fixture: &mut Fixture, bad: u64) -> Vec<(u64, BreakerState, u64)> {
     let shown = (0..50).map(|_| work(fixture, bad)).find(|shown| !shown.is_empty());
     shown.expect("it opens")
 }
 
 #[test]
-fn worker_that_fails_what_others_can_do_is_quarantined_and_back_after_a_probe() {
+fn quarantined_worker_returns_after_probe() {
     let (mut fixture, _) = pair();
     assert_eq!(fail_until_open(&mut fixture, 1), [(1, BreakerState::Open, 5_000)]);
     let opened_at = fixture.now;
-    // Until others have done what it could not, it would get nothing on trial either.
+    // Let the other worker complete the failed shards. Until then, a half-open worker would get no probe.
     (0..30).for_each(|_| assert_eq!(work(&mut fixture, 1), []));
     assert!(
         fixture
@@ -72,7 +74,7 @@ fn worker_that_fails_what_others_can_do_is_quarantined_and_back_after_a_probe() 
 }
 
 #[test]
-fn worker_on_trial_is_not_judged_by_what_failed_before() {
+fn half_open_breaker_ignores_old_failures() {
     let mut fixture = Fixture::new();
     fixture.core.context.config.settings.breaker_failures = 1;
     fixture.core.context.config.settings.lease_ttl_ms = 1_000_000;
@@ -81,7 +83,7 @@ fn worker_on_trial_is_not_judged_by_what_failed_before() {
     let mut good = leases(&fixture.join(2, 1, 1))[0];
     bad.iter().for_each(|&sent| drop(fixture.panic(sent)));
     fixture.timer(200);
-    // The other one does the first of the two shards, and holds the second while the first worker is tried again.
+    // The good worker completes the first failed shard, and holds the second while the bad one is probed.
     let mut effects = fixture.complete(good);
     for sent in bad {
         assert_eq!(leases(&effects)[0].lease.shard, sent.lease.shard);
@@ -100,7 +102,7 @@ fn worker_on_trial_is_not_judged_by_what_failed_before() {
 }
 
 #[test]
-fn time_in_quarantine_doubles_with_each_failed_probe_up_to_a_cap() {
+fn failed_probe_doubles_open_time_up_to_cap() {
     let (mut fixture, _) = pair();
     fixture.core.context.config.settings.breaker_open_max_ms = 15_000;
     fixture.core.context.config.settings.lease_ttl_ms = 1_000_000;
@@ -113,7 +115,7 @@ fn time_in_quarantine_doubles_with_each_failed_probe_up_to_a_cap() {
 }
 
 #[test]
-fn worker_on_trial_has_one_shard_however_many_credits() {
+fn half_open_worker_gets_one_shard() {
     let (mut fixture, _) = pair();
     fixture.join(3, 4, 8);
     fail_until_open(&mut fixture, 3);
@@ -124,7 +126,7 @@ fn worker_on_trial_has_one_shard_however_many_credits() {
 }
 
 #[test]
-fn jobs_that_nobody_can_do_end_and_bring_nobody_into_quarantine() {
+fn poisoned_jobs_quarantine_no_worker() {
     let mut fixture = Fixture::new();
     fixture.core.context.config.settings.breaker_failures = 2;
     let mut sent = leases(&fixture.join(1, 1, 2));
@@ -149,7 +151,7 @@ fn jobs_that_nobody_can_do_end_and_bring_nobody_into_quarantine() {
 }
 
 #[test]
-fn group_avoids_where_it_failed_until_others_have_tried_and_other_groups_do_not() {
+fn only_failing_group_avoids_node() {
     let (mut fixture, mut bad) = pair();
     let next = |effects: &[Effect]| leases(effects).into_iter().find(|sent| sent.worker == WorkerId(1));
     for _ in 0..2 {
@@ -159,13 +161,13 @@ fn group_avoids_where_it_failed_until_others_have_tried_and_other_groups_do_not(
     let plan = JobPlan { initial_rows: 10, group: "other".into(), ..plan(10) };
     let effects = fixture.step(SchedulerEvent::JobSubmitted { job: JobId(2), plan });
     assert_eq!(next(&effects).map(|sent| sent.lease.job), Some(JobId(2)));
-    // Without the other worker nobody can show anything.
+    // Without another worker, the group stops avoiding this one.
     fixture.complete(leases(&effects)[0]);
     assert_eq!(next(&fixture.lose(2)).map(|sent| sent.lease.job), Some(JOB));
 }
 
 #[test]
-fn group_avoids_where_it_failed_also_beyond_the_credits() {
+fn spare_lease_avoids_failing_node() {
     let mut fixture = Fixture::with(SchedulerConfig::default());
     fixture.core.context.config.settings.breaker_failures = 1;
     fixture.submit(JobPlan { initial_rows: 10, ..plan(10) });
@@ -179,7 +181,7 @@ fn group_avoids_where_it_failed_also_beyond_the_credits() {
 }
 
 #[test]
-fn shard_that_failed_goes_to_another_worker_although_that_has_work() {
+fn failed_shard_prefers_busy_other_worker() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
     let failed = leases(&fixture.join(1, 1, 1))[0];
@@ -189,7 +191,7 @@ fn shard_that_failed_goes_to_another_worker_although_that_has_work() {
 }
 
 #[test]
-fn breaker_outlives_the_connection_and_the_same_node_is_the_same() {
+fn breaker_survives_reconnect() {
     let (mut fixture, _) = pair();
     fail_until_open(&mut fixture, 1);
     fixture.lose(1);
@@ -204,7 +206,7 @@ fn breaker_outlives_the_connection_and_the_same_node_is_the_same() {
 }
 
 #[test]
-fn where_all_are_in_quarantine_the_longest_is_tried_at_once() {
+fn oldest_breaker_half_opens_if_all_are_open() {
     let (mut fixture, _) = pair();
     fixture.core.context.config.settings.breaker_failures = 1;
     fixture.join(3, 1, 1);
@@ -219,7 +221,7 @@ fn where_all_are_in_quarantine_the_longest_is_tried_at_once() {
 }
 
 #[test]
-fn lost_connection_counts_once_and_rejections_do_not() {
+fn lost_connection_counts_as_one_failure() {
     let mut fixture = Fixture::new();
     fixture.core.context.config.settings.breaker_failures = 2;
     fixture.submit(JobPlan { initial_rows: 10, ..plan(1_000_000) });
@@ -234,15 +236,15 @@ fn lost_connection_counts_once_and_rejections_do_not() {
 }
 
 #[test]
-fn shard_in_quarantine_goes_where_it_has_not_failed() {
+fn quarantined_shard_avoids_failed_node() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(10) });
     let first = leases(&fixture.join(1, 1, 1))[0];
     let second = leases(&fixture.panic_and_wait(first))[0];
     fixture.step(SchedulerEvent::JobSubmitted { job: JobId(2), plan: JobPlan { initial_rows: 10, ..plan(10) } });
     let other = leases(&fixture.join(2, 1, 1))[0];
-    // The first worker is idle and must not get it once the pause is over: the second is emptied for it. (The other job's
-    // shard is no straggler yet, or the first worker would get a second attempt of that.)
+    // The first worker is idle, but must not get the shard after its backoff: the second is emptied for it. The other
+    // job's shard is no straggler yet, or the first worker would get a speculative attempt of it.
     let mut effects = fixture.panic_and_wait(second);
     effects.extend(fixture.timer(fixture.now + 500));
     assert_eq!(leases(&effects), []);
@@ -251,7 +253,7 @@ fn shard_in_quarantine_goes_where_it_has_not_failed() {
 }
 
 #[test]
-fn retries_find_the_only_worker_that_does_not_fail() {
+fn retries_find_only_healthy_worker() {
     let mut fixture = Fixture::new();
     (1..=6).for_each(|worker| drop(fixture.join(worker, 1, 1)));
     let mut effects = fixture.submit(plan(600));

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 const WORKERS: u64 = 100;
 
-/// Runs so many jobs of so many shards at a time to their ends, in so many groups; gives the entries of the most expensive
-/// completion, and of all on average.
+/// Runs `jobs` concurrent jobs of `shards` shards each, in `groups` groups. Returns the maximum and the mean number of
+/// entries visited per completion.
 fn completion_costs(jobs: u64, shards: u64, groups: u64) -> (u64, u64) {
     completion_costs_with(WORKERS, jobs, shards, groups)
 }
@@ -39,7 +39,7 @@ fn completion_costs_with(workers: u64, jobs: u64, shards: u64, groups: u64) -> (
 }
 
 #[test]
-fn step_costs_the_same_with_ten_jobs_and_with_a_thousand() {
+fn step_cost_ignores_job_count() {
     let few = completion_costs(10, 100, 1);
     for groups in [1, 10, 1_000] {
         let many = completion_costs(1_000, 100, groups);
@@ -51,14 +51,14 @@ fn step_costs_the_same_with_ten_jobs_and_with_a_thousand() {
 }
 
 #[test]
-fn step_costs_the_same_with_a_hundred_workers_and_with_ten_thousand() {
+fn step_cost_ignores_worker_count() {
     let [few, many] = [100, 10_000].map(|workers| completion_costs_with(workers, 1, 5 * workers, 1).1);
     assert!(many <= few + few / 4, "{few} and then {many}");
 }
 
-/// A group that has had its rate leaves the order by itself, not job by job.
+/// A rate-limited group leaves the queue as a whole, not job by job.
 #[test]
-fn rate_of_a_group_costs_the_same_with_ten_jobs_and_with_a_thousand() {
+fn rate_limit_cost_ignores_job_count() {
     let costs = |jobs: u64| {
         let mut fixture = Fixture::new();
         let terms = GroupTerms { rows_per_s: Some(100), ..GroupTerms::default() };
@@ -76,7 +76,7 @@ fn rate_of_a_group_costs_the_same_with_ten_jobs_and_with_a_thousand() {
 }
 
 #[test]
-fn end_of_a_job_looks_only_at_workers_that_have_worked_for_it() {
+fn job_end_visits_only_its_workers() {
     let (most, _) = completion_costs(1_000, 1, 1_000);
     assert!(most < WORKERS, "{most}");
 }

@@ -6,7 +6,7 @@ use quipu_spec::ids::{JobId, WorkerId};
 use std::time::{Duration, Instant};
 
 #[test]
-fn shards_are_cut_in_row_order_and_cover_every_row() {
+fn shards_cover_all_rows_in_order() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_234));
     let mut sent = leases(&fixture.join(1, 1, 2));
@@ -24,7 +24,7 @@ fn shards_are_cut_in_row_order_and_cover_every_row() {
 }
 
 #[test]
-fn shard_grows_fourfold_at_most_and_then_takes_a_hundred_ms() {
+fn shards_grow_fourfold_up_to_target_time() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000_000));
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -38,7 +38,7 @@ fn shard_grows_fourfold_at_most_and_then_takes_a_hundred_ms() {
 }
 
 #[test]
-fn shards_with_a_cost_of_their_own_take_longer() {
+fn time_factor_lengthens_shards() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { time_factor: 8, ..plan(1_000_000) });
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -49,7 +49,7 @@ fn shards_with_a_cost_of_their_own_take_longer() {
 }
 
 #[test]
-fn last_rows_are_not_spread_over_the_slots_of_a_draining_worker() {
+fn tail_ignores_slots_of_draining_worker() {
     let mut fixture = Fixture::new();
     fixture.join(1, 500, 1_000);
     fixture.step(SchedulerEvent::WorkerDraining { worker: WorkerId(1), returned: vec![] });
@@ -58,7 +58,7 @@ fn last_rows_are_not_spread_over_the_slots_of_a_draining_worker() {
 }
 
 #[test]
-fn rows_that_a_result_leaves_are_another_shard_and_later_shards_are_smaller() {
+fn partial_result_splits_its_shard() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -87,7 +87,7 @@ fn rows_that_a_result_leaves_are_another_shard_and_later_shards_are_smaller() {
 }
 
 #[test]
-fn slower_worker_gets_smaller_shards_of_the_same_job() {
+fn slower_worker_gets_smaller_shards() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000_000));
     let fast = leases(&fixture.join(1, 1, 1))[0];
@@ -97,7 +97,7 @@ fn slower_worker_gets_smaller_shards_of_the_same_job() {
 }
 
 #[test]
-fn tail_is_spread_over_all_slots_but_not_below_twenty_ms() {
+fn tail_shards_shrink_to_minimum_time() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_200));
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -114,13 +114,13 @@ fn tail_is_spread_over_all_slots_but_not_below_twenty_ms() {
         sent = next;
     }
     assert!(sizes.windows(2).all(|pair| pair[0] >= pair[1]), "{sizes:?}");
-    // What is left at the very end may be less.
+    // The last shard is the remainder, and may be smaller.
     sizes.pop();
     assert_eq!(sizes.last(), Some(&20));
 }
 
 #[test]
-fn only_a_short_job_ends_with_shorter_shards() {
+fn only_short_job_ends_with_shorter_shards() {
     // At 10 rows a millisecond, 20 ms are 200 rows.
     for (rows, short_job_shard_min_ms, expected) in [(800, 20, 200), (800, 2, 100), (8_000, 2, 200)] {
         let config = SchedulerConfig { spare_credits: 0, short_job_shard_min_ms, ..SchedulerConfig::default() };
@@ -135,7 +135,7 @@ fn only_a_short_job_ends_with_shorter_shards() {
 }
 
 #[test]
-fn table_whose_rows_are_counted_later_is_a_short_job_too() {
+fn late_row_count_still_makes_short_job() {
     let config = SchedulerConfig { spare_credits: 0, short_job_shard_min_ms: 2, ..SchedulerConfig::default() };
     let mut fixture = Fixture::with(config);
     fixture.submit(JobPlan { rows_final: false, ..plan(0) });
@@ -147,7 +147,7 @@ fn table_whose_rows_are_counted_later_is_a_short_job_too() {
 }
 
 #[test]
-fn block_at_the_end_of_a_stream_waits_until_it_is_full_or_last() {
+fn partial_block_waits_for_end_of_stream() {
     let mut fixture = Fixture::new();
     fixture.join(1, 4, 8);
     assert_eq!(leases(&fixture.submit(JobPlan { rows_known: 15, rows_final: false, ..plan(0) })).len(), 1);
@@ -157,7 +157,7 @@ fn block_at_the_end_of_a_stream_waits_until_it_is_full_or_last() {
 }
 
 #[test]
-fn stream_does_not_end_before_its_last_row_is_known() {
+fn stream_ends_only_after_final_row_count() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 2);
     let sent = leases(&fixture.submit(JobPlan { rows_final: false, ..plan(10) }))[0];
@@ -167,7 +167,7 @@ fn stream_does_not_end_before_its_last_row_is_known() {
 }
 
 #[test]
-fn window_holds_leases_back_but_for_the_lowest_unfinished_shard() {
+fn only_lowest_shard_may_exceed_window() {
     let mut fixture = Fixture::new();
     fixture.join(1, 4, 8);
     let sent = leases(&fixture.submit(JobPlan { up_to_row: 5, ..plan(1_000) }));
@@ -177,7 +177,7 @@ fn window_holds_leases_back_but_for_the_lowest_unfinished_shard() {
 }
 
 #[test]
-fn full_window_stops_the_job() {
+fn full_window_stops_leasing() {
     let mut fixture = Fixture::new();
     fixture.join(1, 4, 8);
     let sent = leases(&fixture.submit(JobPlan { up_to_row: 10, ..plan(1_000) }));
@@ -185,7 +185,7 @@ fn full_window_stops_the_job() {
 }
 
 #[test]
-fn requeued_shard_beyond_the_window_waits() {
+fn requeued_shard_beyond_window_waits() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 2);
     let sent = leases(&fixture.submit(plan(400)));
@@ -195,7 +195,7 @@ fn requeued_shard_beyond_the_window_waits() {
 }
 
 #[test]
-fn recovered_job_cuts_only_the_gaps_and_uses_no_old_id() {
+fn recovered_job_cuts_gaps_with_new_ids() {
     let mut fixture = Fixture::new();
     fixture.join(1, 8, 16);
     let done = done(&[(30, 50), (0, 20)], 10, None);
@@ -207,7 +207,7 @@ fn recovered_job_cuts_only_the_gaps_and_uses_no_old_id() {
 }
 
 #[test]
-fn recovered_job_with_every_row_done_ends_at_once() {
+fn recovered_complete_job_ends_immediately() {
     let mut fixture = Fixture::new();
     let done = done(&[(0, 10)], 1, None);
     let effects = fixture.step(SchedulerEvent::JobRecovered { job: JOB, plan: plan(10), done });
@@ -215,7 +215,7 @@ fn recovered_job_with_every_row_done_ends_at_once() {
 }
 
 #[test]
-fn hundred_thousand_outstanding_shards_do_not_slow_a_step() {
+fn outstanding_shards_do_not_slow_steps() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { granule: 1, initial_rows: 1, ..plan(100_000) });
     fixture.step(SchedulerEvent::JobSubmitted { job: JobId(2), plan: plan(100_000) });
@@ -232,12 +232,12 @@ fn hundred_thousand_outstanding_shards_do_not_slow_a_step() {
         fixture.complete(sent);
     }
     assert_eq!(fixture.core.job_counts(JOB), None);
-    // Some 300,000 steps take about a second here; were a step linear in what is outstanding, they would take hours.
+    // The 300,000 steps take about a second. If a step were linear in the outstanding shards, they would take hours.
     assert!(begun_at.elapsed() < Duration::from_secs(60), "{:?}", begun_at.elapsed());
 }
 
 #[test]
-fn a_job_without_prefetching_waits_for_idle_slots() {
+fn job_without_prefetch_waits_for_idle_slot() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { prefetches: false, ..plan(1_000_000) });
     let sent = leases(&fixture.join(1, 2, 4));
@@ -248,7 +248,7 @@ fn a_job_without_prefetching_waits_for_idle_slots() {
 }
 
 #[test]
-fn a_short_job_without_prefetching_has_one_shard_per_slot() {
+fn short_job_without_prefetch_splits_evenly() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { prefetches: false, granule: 1, initial_rows: 16, ..plan(13) });
     let sent = leases(&fixture.join(1, 4, 8));

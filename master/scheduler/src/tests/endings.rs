@@ -5,7 +5,7 @@ use crate::{Done, Effect, JobOutcome, JobPlan, SchedulerEvent};
 use quipu_spec::ids::{JobId, ShardId, WorkerId};
 
 #[test]
-fn completion_is_recorded_before_it_is_acknowledged() {
+fn record_precedes_acknowledgement() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -21,13 +21,13 @@ fn completion_is_recorded_before_it_is_acknowledged() {
 }
 
 #[test]
-fn job_without_rows_ends_at_once() {
+fn empty_job_ends_immediately() {
     let mut fixture = Fixture::new();
     assert_eq!(outcome(&fixture.submit(plan(0))), Some(JobOutcome::Succeeded));
 }
 
 #[test]
-fn cancelled_job_cancels_its_attempts_and_frees_credits_only_when_they_are_reported() {
+fn cancelled_attempt_holds_credit_until_reported() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let sent = leases(&fixture.join(1, 1, 2));
@@ -35,13 +35,13 @@ fn cancelled_job_cancels_its_attempts_and_frees_credits_only_when_they_are_repor
     assert_eq!(cancelled(&effects), [sent[0].lease, sent[1].lease]);
     assert_eq!(outcome(&effects), Some(JobOutcome::Cancelled));
     assert_eq!(leases(&fixture.step(SchedulerEvent::JobSubmitted { job: JobId(2), plan: plan(1_000) })), []);
-    // A stopped attempt is no refusal: its worker gets the next shard at once.
+    // The answer to a cancellation causes no backoff, so the worker gets the next shard immediately.
     assert_eq!(leases(&fixture.reject(sent[0])).len(), 1);
     assert_eq!(fixture.step(SchedulerEvent::JobCancelled { job: JOB }), []);
 }
 
 #[test]
-fn shard_that_died_four_times_is_poison_and_named() {
+fn fourth_death_poisons_shard() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     for worker in 1..4 {
@@ -54,7 +54,7 @@ fn shard_that_died_four_times_is_poison_and_named() {
 }
 
 #[test]
-fn handed_back_and_rejected_leases_are_no_deaths() {
+fn returned_lease_is_not_counted_as_death() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     for worker in 1..20 {
@@ -72,7 +72,7 @@ fn handed_back_and_rejected_leases_are_no_deaths() {
 }
 
 #[test]
-fn lease_that_expired_unaccepted_is_no_death() {
+fn unaccepted_expiry_is_not_counted_as_death() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -84,7 +84,7 @@ fn lease_that_expired_unaccepted_is_no_death() {
 }
 
 #[test]
-fn neighbours_of_a_poison_shard_are_not_blamed() {
+fn poison_shard_neighbours_are_not_blamed() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(40) });
     let poison_row = 10;
@@ -111,7 +111,7 @@ fn neighbours_of_a_poison_shard_are_not_blamed() {
 }
 
 #[test]
-fn worker_is_emptied_for_a_shard_in_quarantine() {
+fn worker_is_emptied_for_quarantined_shard() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
     let sent = leases(&fixture.join(1, 1, 2));
@@ -125,7 +125,7 @@ fn worker_is_emptied_for_a_shard_in_quarantine() {
 }
 
 #[test]
-fn lowest_failing_row_ends_the_job_once_all_below_is_done() {
+fn job_fails_with_lowest_failing_row() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { fail_fast: true, initial_rows: 10, ..plan(1_000) });
     let sent = leases(&fixture.join(1, 2, 4));
@@ -136,7 +136,7 @@ fn lowest_failing_row_ends_the_job_once_all_below_is_done() {
 }
 
 #[test]
-fn failing_rows_do_not_end_a_job_that_keeps_them() {
+fn failing_row_ends_only_fail_fast_job() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -144,7 +144,7 @@ fn failing_rows_do_not_end_a_job_that_keeps_them() {
 }
 
 #[test]
-fn recovered_failing_row_still_ends_the_job() {
+fn recovered_failing_row_ends_job() {
     let mut fixture = Fixture::new();
     fixture.join(1, 2, 4);
     let plan = JobPlan { fail_fast: true, ..plan(1_000) };
@@ -157,7 +157,7 @@ fn recovered_failing_row_still_ends_the_job() {
 }
 
 #[test]
-fn deadline_ends_a_job_by_timer() {
+fn deadline_timer_ends_job() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { deadline_at: Some(700), ..plan(10) });
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -167,7 +167,7 @@ fn deadline_ends_a_job_by_timer() {
 }
 
 #[test]
-fn completion_after_the_deadline_comes_too_late() {
+fn completion_after_deadline_is_ignored() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { deadline_at: Some(700), ..plan(10) });
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -176,7 +176,7 @@ fn completion_after_the_deadline_comes_too_late() {
 }
 
 #[test]
-fn job_recovered_after_its_deadline_gets_no_lease() {
+fn overdue_recovered_job_gets_no_lease() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 1);
     fixture.now = 10;
@@ -186,7 +186,7 @@ fn job_recovered_after_its_deadline_gets_no_lease() {
 }
 
 #[test]
-fn lost_worker_is_told_nothing_more() {
+fn lost_worker_gets_no_commands() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     for worker in 1..4 {

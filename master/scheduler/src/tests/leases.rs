@@ -5,7 +5,7 @@ use crate::{Effect, JobPlan, SchedulerEvent, WorkerFacts};
 use quipu_spec::ids::{Epoch, JobId, NodeId, WorkerId};
 
 #[test]
-fn worker_never_gets_more_leases_than_credits() {
+fn leases_never_exceed_credits() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000_000));
     assert_eq!(leases(&fixture.join(1, 2, 3)).len(), 3);
@@ -13,7 +13,7 @@ fn worker_never_gets_more_leases_than_credits() {
 }
 
 #[test]
-fn requeued_shards_go_first_and_the_lowest_before_others() {
+fn requeued_shards_go_first_in_row_order() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000_000));
     let sent = leases(&fixture.join(1, 2, 4));
@@ -44,7 +44,7 @@ fn jobs_take_turns_by_fewest_leases() {
 }
 
 #[test]
-fn first_completion_wins_and_the_other_attempt_is_cancelled() {
+fn first_completion_cancels_other_attempt() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -58,7 +58,7 @@ fn first_completion_wins_and_the_other_attempt_is_cancelled() {
 }
 
 #[test]
-fn completion_after_the_lease_expired_is_recorded() {
+fn completion_after_expiry_is_recorded() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -69,7 +69,7 @@ fn completion_after_the_lease_expired_is_recorded() {
 }
 
 #[test]
-fn completion_resent_on_a_new_connection_is_recorded() {
+fn completion_after_reconnect_is_recorded() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -83,7 +83,7 @@ fn completion_resent_on_a_new_connection_is_recorded() {
 }
 
 #[test]
-fn completion_of_an_older_epoch_is_acknowledged_but_not_recorded() {
+fn older_epoch_completion_is_discarded() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut stale = leases(&fixture.join(1, 1, 1))[0];
@@ -92,7 +92,7 @@ fn completion_of_an_older_epoch_is_acknowledged_but_not_recorded() {
 }
 
 #[test]
-fn completion_of_a_newer_epoch_is_left_to_its_master() {
+fn newer_epoch_completion_gets_no_answer() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut newer = leases(&fixture.join(1, 1, 1))[0];
@@ -101,7 +101,7 @@ fn completion_of_a_newer_epoch_is_left_to_its_master() {
 }
 
 #[test]
-fn completion_of_an_unknown_job_is_acknowledged() {
+fn unknown_job_completion_is_acknowledged() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut unknown = leases(&fixture.join(1, 1, 1))[0];
@@ -110,7 +110,7 @@ fn completion_of_an_unknown_job_is_acknowledged() {
 }
 
 #[test]
-fn completion_of_an_attempt_that_was_never_issued_is_not_recorded() {
+fn unissued_attempt_is_not_recorded() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut forged = leases(&fixture.join(1, 1, 1))[0];
@@ -119,7 +119,7 @@ fn completion_of_an_attempt_that_was_never_issued_is_not_recorded() {
 }
 
 #[test]
-fn expired_lease_requeues_its_shard_and_keeps_its_credit() {
+fn expired_lease_keeps_its_credit() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -133,7 +133,7 @@ fn expired_lease_requeues_its_shard_and_keeps_its_credit() {
 }
 
 #[test]
-fn progress_renews_a_lease() {
+fn progress_renews_lease() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -145,7 +145,7 @@ fn progress_renews_a_lease() {
 }
 
 #[test]
-fn lease_in_a_workers_queue_lives_by_any_sign_of_its_worker() {
+fn other_progress_renews_queued_lease() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(100));
     let sent = leases(&fixture.join(1, 1, 2));
@@ -158,7 +158,7 @@ fn lease_in_a_workers_queue_lives_by_any_sign_of_its_worker() {
 }
 
 #[test]
-fn pause_of_the_master_expires_nothing() {
+fn master_pause_expires_no_lease() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -167,7 +167,7 @@ fn pause_of_the_master_expires_nothing() {
 }
 
 #[test]
-fn silent_worker_is_asked_again_and_closed_in_the_end() {
+fn silent_worker_is_eventually_closed() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -179,7 +179,7 @@ fn silent_worker_is_asked_again_and_closed_in_the_end() {
 }
 
 #[test]
-fn attempt_that_runs_without_a_lease_and_is_of_no_use_is_cancelled() {
+fn unneeded_attempt_without_lease_is_cancelled() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -188,7 +188,7 @@ fn attempt_that_runs_without_a_lease_and_is_of_no_use_is_cancelled() {
 }
 
 #[test]
-fn straggler_gets_one_speculative_attempt_on_another_worker() {
+fn straggler_gets_one_speculative_attempt() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 2, 2))[0];
@@ -214,7 +214,7 @@ fn plan_postpones_a_speculative_attempt() {
 }
 
 #[test]
-fn straggler_is_judged_by_the_rate_of_its_worker() {
+fn straggler_timeout_follows_worker_rate() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -226,7 +226,7 @@ fn straggler_is_judged_by_the_rate_of_its_worker() {
 }
 
 #[test]
-fn first_shards_are_judged_by_the_first_measured_rate() {
+fn first_rate_postpones_straggler_timeout() {
     for (busy_us, due_at) in [(1_000, 1_000), (900_000, 3_600)] {
         let mut fixture = Fixture::new();
         fixture.submit(JobPlan { initial_rows: 10, ..plan(20) });
@@ -240,7 +240,7 @@ fn first_shards_are_judged_by_the_first_measured_rate() {
 }
 
 #[test]
-fn straggler_is_not_duplicated_on_its_own_worker() {
+fn straggler_is_not_duplicated_on_same_worker() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 2, 4))[0];
@@ -252,7 +252,7 @@ fn straggler_is_not_duplicated_on_its_own_worker() {
 }
 
 #[test]
-fn rejections_back_off_and_double() {
+fn rejection_backoff_doubles() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -268,7 +268,7 @@ fn rejections_back_off_and_double() {
 }
 
 #[test]
-fn draining_worker_keeps_its_attempts_and_gets_no_new_ones() {
+fn draining_worker_only_finishes_attempts() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(1_000));
     let sent = leases(&fixture.join(1, 1, 2));
@@ -295,7 +295,7 @@ fn timer_is_armed_once_for_many_leases() {
 }
 
 #[test]
-fn explanation_says_what_a_job_waits_for() {
+fn explain_says_why_job_waits() {
     let mut fixture = Fixture::new();
     fixture.submit(JobPlan { rows_final: false, ..plan(10) });
     assert!(fixture.core.explain(JOB).contains(&"no worker is connected".to_owned()));
@@ -333,7 +333,7 @@ fn each_attempt_has_one_outcome() {
 }
 
 #[test]
-fn what_a_worker_says_of_another_nodes_attempt_changes_nothing() {
+fn report_of_other_nodes_attempt_is_ignored() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
@@ -345,7 +345,7 @@ fn what_a_worker_says_of_another_nodes_attempt_changes_nothing() {
     assert_eq!(fixture.panic(forged), []);
     assert_eq!(fixture.reject(forged), []);
     assert_eq!(fixture.core.worker_load(sent.worker).map(|load| load.leased), Some(1));
-    // Nor after its lease has ended, when any result of it is still good.
+    // The forgery is also ignored after the lease has ended, when its own node's result would still be accepted.
     fixture.lose(1);
     assert_eq!(fixture.complete(forged), [Effect::AcknowledgeShard { worker: WorkerId(2), lease: sent.lease }]);
     fixture.join(1, 1, 1);

@@ -60,7 +60,7 @@ pub(crate) fn plan(rows: u64) -> JobPlan {
     }
 }
 
-/// These ranges (first row, rows) are done, one shard each.
+/// Returns progress in which each range (first row, rows) is one completed shard.
 fn done(ranges: &[(u64, u64)], next_shard: u64, failed_row: Option<u64>) -> Done {
     Done {
         cut: Vec::new(),
@@ -152,7 +152,7 @@ impl Fixture {
         self.step(SchedulerEvent::ShardCompleted { worker, lease, busy_us, failed_row: None, digest, rows_left: 0 })
     }
 
-    /// A result that leaves the last rows of its shard.
+    /// Completes a shard except for its last `rows_left` rows.
     fn complete_but(&mut self, sent: Sent, busy_us: u64, rows_left: u64) -> Vec<Effect> {
         let Sent { worker, lease, .. } = sent;
         let (failed_row, digest) = (None, [0; 32]);
@@ -191,7 +191,7 @@ impl Fixture {
         self.step(SchedulerEvent::ShardFailed { worker: sent.worker, lease: sent.lease })
     }
 
-    /// The same, and what comes once the shard's pause is over.
+    /// Fails an attempt, and advances the time past the shard's backoff. Returns the effects of both.
     fn panic_and_wait(&mut self, sent: Sent) -> Vec<Effect> {
         let mut effects = self.panic(sent);
         effects.extend(self.timer(self.now + 200));

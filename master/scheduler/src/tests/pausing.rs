@@ -6,13 +6,13 @@ use crate::{Effect, JobPlan, Millis};
 use quipu_spec::ids::WorkerId;
 use std::collections::BTreeSet;
 
-/// The time until which the timer is armed next.
+/// Returns the time for which the timer was last armed.
 fn resumes_at(effects: &[Effect]) -> Millis {
     *armed(effects).last().expect("a pause has a timer")
 }
 
 #[test]
-fn shard_whose_attempt_failed_pauses_and_the_pause_doubles() {
+fn failed_shard_backoff_doubles() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let mut sent = leases(&fixture.join(1, 1, 1))[0];
@@ -28,7 +28,7 @@ fn shard_whose_attempt_failed_pauses_and_the_pause_doubles() {
 }
 
 #[test]
-fn pause_is_capped_before_it_is_spread() {
+fn backoff_is_capped_before_jitter() {
     let mut fixture = Fixture::new();
     fixture.core.context.config.settings.attempts_max = 100;
     fixture.submit(plan(10));
@@ -43,7 +43,7 @@ fn pause_is_capped_before_it_is_spread() {
 }
 
 #[test]
-fn shards_that_failed_together_come_back_apart_and_the_same_way_each_time() {
+fn jitter_spreads_retries_deterministically() {
     let pauses = || {
         let mut fixture = Fixture::new();
         fixture.submit(JobPlan { initial_rows: 10, ..plan(1_000) });
@@ -64,7 +64,7 @@ fn shards_that_failed_together_come_back_apart_and_the_same_way_each_time() {
 }
 
 #[test]
-fn shard_of_a_lost_worker_does_not_pause() {
+fn shard_of_lost_worker_has_no_backoff() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     fixture.join(1, 1, 1);
@@ -73,18 +73,18 @@ fn shard_of_a_lost_worker_does_not_pause() {
 }
 
 #[test]
-fn pause_ends_with_its_shard() {
+fn completion_removes_backoff_timer() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];
     fixture.panic(sent);
-    // It was said to have failed, and has a result all the same.
+    // The attempt was reported as failed, but delivers a result anyway.
     assert!(matches!(fixture.complete(sent)[..], [Effect::RecordCompletion { .. }, _, Effect::EndJob { .. }]));
     assert!(fixture.core.context.timers.iter().next().is_none());
 }
 
 #[test]
-fn explanation_says_that_a_shard_pauses() {
+fn explain_shows_shard_backoff() {
     let mut fixture = Fixture::new();
     fixture.submit(plan(10));
     let sent = leases(&fixture.join(1, 1, 1))[0];

@@ -12,7 +12,7 @@ fn press(fixture: &mut Fixture, worker: u64, cpu_pressure: u8) -> Vec<super::Sen
 }
 
 #[test]
-fn worker_past_a_threshold_gets_nothing_unless_all_are() {
+fn strained_worker_is_used_only_if_all_are() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 4);
     fixture.join(2, 1, 2);
@@ -21,7 +21,7 @@ fn worker_past_a_threshold_gets_nothing_unless_all_are() {
     assert_eq!(sent.iter().map(|sent| sent.worker.0).collect::<Vec<_>>(), [2, 2]);
     let lines = fixture.core.explain(JOB);
     assert!(lines.contains(&"workers on overloaded hosts: 1; they get no new shards".to_owned()), "{lines:?}");
-    // At the threshold is not past it.
+    // A pressure equal to the threshold is allowed.
     assert_eq!(press(&mut fixture, 1, 95).len(), 2, "two credits a slot");
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 2);
@@ -32,7 +32,7 @@ fn worker_past_a_threshold_gets_nothing_unless_all_are() {
 }
 
 #[test]
-fn memory_counts_as_the_processor_does() {
+fn memory_pressure_counts_like_cpu_pressure() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 1);
     fixture.join(2, 1, 1);
@@ -47,7 +47,7 @@ fn memory_counts_as_the_processor_does() {
 }
 
 #[test]
-fn policy_changes_while_the_cluster_works_and_is_explained() {
+fn placement_policy_changes_at_runtime() {
     let mut fixture = Fixture::new();
     fixture.join(1, 4, 8);
     fixture.join(2, 4, 8);
@@ -66,7 +66,7 @@ fn policy_changes_while_the_cluster_works_and_is_explained() {
 }
 
 #[test]
-fn weights_share_the_shards_of_a_cluster_with_room() {
+fn idle_cluster_places_shards_by_weight() {
     let mut fixture = Fixture::new();
     fixture.core.context.config.settings.placement = PlacementPolicy::Weighted;
     fixture.join(1, 100, 200);
@@ -78,7 +78,7 @@ fn weights_share_the_shards_of_a_cluster_with_room() {
 }
 
 #[test]
-fn workers_near_the_data_are_filled_first() {
+fn workers_near_data_fill_first() {
     let mut fixture = Fixture::new();
     for (worker, zone) in [(1, "us/a"), (2, "eu/b"), (3, "eu/a")] {
         let node = quipu_spec::ids::NodeId::try_from(format!("worker-{worker}")).expect("a node id");

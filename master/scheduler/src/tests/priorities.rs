@@ -16,7 +16,7 @@ fn jobs(effects: &[Effect]) -> Vec<u64> {
 }
 
 #[test]
-fn higher_priority_is_served_until_it_has_nothing_to_lease() {
+fn higher_priority_is_exhausted_first() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, -1, 1_000);
     submit(&mut fixture, 2, 100, 30);
@@ -25,7 +25,7 @@ fn higher_priority_is_served_until_it_has_nothing_to_lease() {
 }
 
 #[test]
-fn jobs_of_one_priority_share_and_lower_ones_wait() {
+fn equal_priorities_take_turns() {
     let mut fixture = Fixture::new();
     for (job, priority) in [(1, 0), (2, 7), (3, 7)] {
         submit(&mut fixture, job, priority, 1_000);
@@ -34,7 +34,7 @@ fn jobs_of_one_priority_share_and_lower_ones_wait() {
 }
 
 #[test]
-fn higher_priority_gets_the_next_credit_of_a_busy_cluster() {
+fn higher_priority_gets_next_free_credit() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 0, 1_000);
     let sent = leases(&fixture.join(1, 1, 2));
@@ -43,7 +43,7 @@ fn higher_priority_gets_the_next_credit_of_a_busy_cluster() {
     assert_eq!(jobs(&fixture.complete(sent[1])), [1]);
 }
 
-/// Kills the shard at row 0 of a job often enough for quarantine, on a worker of its own; it waits afterwards.
+/// Submits a job, and loses two workers under its only shard, which then waits in quarantine.
 fn quarantine(fixture: &mut Fixture, job: u64, priority: i8) {
     submit(fixture, job, priority, 10);
     for worker in [91, 92] {
@@ -53,7 +53,7 @@ fn quarantine(fixture: &mut Fixture, job: u64, priority: i8) {
 }
 
 #[test]
-fn quarantine_of_a_lower_priority_empties_no_worker_that_a_higher_one_needs() {
+fn low_priority_quarantine_reserves_no_worker() {
     let mut fixture = Fixture::new();
     quarantine(&mut fixture, 1, 0);
     submit(&mut fixture, 2, 3, 50);
@@ -68,7 +68,7 @@ fn quarantine_of_a_lower_priority_empties_no_worker_that_a_higher_one_needs() {
 }
 
 #[test]
-fn quarantine_of_a_higher_priority_comes_first() {
+fn high_priority_quarantine_comes_first() {
     let mut fixture = Fixture::new();
     quarantine(&mut fixture, 1, 3);
     submit(&mut fixture, 2, 0, 50);
@@ -78,7 +78,7 @@ fn quarantine_of_a_higher_priority_comes_first() {
 }
 
 #[test]
-fn straggler_of_a_higher_priority_gets_the_idle_slot() {
+fn high_priority_straggler_gets_idle_slot() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 0, 10);
     submit(&mut fixture, 2, 1, 10);
@@ -95,7 +95,7 @@ fn change(fixture: &mut Fixture, job: u64, priority: i8, is_paused: bool) -> Vec
 }
 
 #[test]
-fn another_priority_holds_from_the_next_credit_on() {
+fn priority_change_applies_to_next_credit() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 5, 1_000);
     submit(&mut fixture, 2, 0, 1_000);
@@ -106,13 +106,13 @@ fn another_priority_holds_from_the_next_credit_on() {
 }
 
 #[test]
-fn paused_job_finishes_what_runs_and_gets_nothing_more() {
+fn paused_job_only_finishes_attempts() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 5, 50);
     let sent = leases(&fixture.join(1, 1, 2));
     assert!(change(&mut fixture, 1, 5, true).is_empty(), "what runs is not cancelled");
     assert!(jobs(&fixture.complete(sent[0])).is_empty());
-    // Neither a shard that waits again nor a straggler is leased, though there are idle workers.
+    // Neither a requeued shard nor a straggler is leased, although workers are idle.
     assert!(jobs(&fixture.panic_and_wait(sent[1])).is_empty());
     assert!(jobs(&fixture.join(2, 1, 2)).is_empty());
     assert_eq!(jobs(&submit(&mut fixture, 2, 0, 10)), [2], "others go on");
@@ -121,7 +121,7 @@ fn paused_job_finishes_what_runs_and_gets_nothing_more() {
 }
 
 #[test]
-fn straggler_of_a_paused_job_gets_no_second_attempt() {
+fn paused_job_gets_no_speculative_attempt() {
     let mut fixture = Fixture::new();
     submit(&mut fixture, 1, 0, 10);
     assert_eq!(jobs(&fixture.join(1, 1, 1)), [1]);

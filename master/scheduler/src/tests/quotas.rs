@@ -14,11 +14,11 @@ fn metered(rows: u64) -> JobPlan {
 }
 
 #[test]
-fn group_in_debt_waits_and_others_do_not() {
+fn only_group_in_debt_waits() {
     let mut fixture = Fixture::new();
     rate(&mut fixture, Some(100));
     fixture.submit(metered(100_000));
-    // A bucket of a second's worth, which is one shard of the first size.
+    // The bucket holds one second of rows, which is one shard of the initial size.
     let sent = leases(&fixture.join(1, 8, 16));
     assert_eq!(sent.iter().map(|sent| sent.rows).sum::<u64>(), 100);
     let lines = fixture.core.explain(JOB);
@@ -33,7 +33,7 @@ fn group_in_debt_waits_and_others_do_not() {
 }
 
 #[test]
-fn rate_is_kept_over_time_and_shards_are_no_larger_than_a_second_of_it() {
+fn rate_limit_holds_over_time() {
     let mut fixture = Fixture::new();
     rate(&mut fixture, Some(1_000));
     fixture.submit(JobPlan { initial_rows: 50_000, ..metered(1_000_000) });
@@ -57,19 +57,19 @@ fn rate_is_kept_over_time_and_shards_are_no_larger_than_a_second_of_it() {
 }
 
 #[test]
-fn a_rate_below_a_granule_still_gets_on() {
+fn rate_below_granule_makes_progress() {
     let mut fixture = Fixture::new();
     rate(&mut fixture, Some(1));
     fixture.submit(metered(20));
     let first = leases(&fixture.join(1, 1, 2));
     assert_eq!(first.iter().map(|sent| sent.rows).collect::<Vec<_>>(), [10], "one granule at least");
-    // Nine rows of debt, and a quarter of a bucket.
+    // The group resumes after repaying nine rows of debt and refilling a quarter of its bucket.
     assert_eq!(leases(&fixture.timer(9_249)), []);
     assert_eq!(leases(&fixture.timer(9_250)).len(), 1);
 }
 
 #[test]
-fn rate_that_is_lifted_lets_its_group_go_and_a_lower_one_keeps_the_debt() {
+fn debt_lasts_until_rate_limit_is_lifted() {
     let mut fixture = Fixture::new();
     rate(&mut fixture, Some(100));
     fixture.submit(metered(100_000));

@@ -37,7 +37,7 @@ fn only(effects: &[Effect]) -> Sent {
 }
 
 #[test]
-fn a_restricted_job_waits_for_an_admission() {
+fn restricted_job_waits_for_admission() {
     let mut fixture = two_workers(2);
     fixture.step(SchedulerEvent::JobRestricted { job: JOB });
     assert!(leases(&fixture.submit(plan(1_000))).is_empty());
@@ -45,7 +45,7 @@ fn a_restricted_job_waits_for_an_admission() {
 }
 
 #[test]
-fn a_stage_has_the_workers_of_its_job_unless_it_has_its_own() {
+fn stage_inherits_restriction_by_default() {
     let mut fixture = two_workers(2);
     restrict(&mut fixture, JOB, 2);
     restrict(&mut fixture, Stage::Commit.id(JOB), 1);
@@ -56,7 +56,7 @@ fn a_stage_has_the_workers_of_its_job_unless_it_has_its_own() {
 }
 
 #[test]
-fn an_excluded_worker_runs_the_jobs_behind() {
+fn excluded_worker_runs_later_jobs() {
     let mut fixture = two_workers(1);
     restrict(&mut fixture, JOB, 2);
     fixture.submit(JobPlan { priority: 5, ..plan(1_000) });
@@ -64,7 +64,7 @@ fn an_excluded_worker_runs_the_jobs_behind() {
 }
 
 #[test]
-fn an_excluded_worker_does_not_spare_one_under_pressure() {
+fn excluded_worker_does_not_spare_strained_one() {
     let mut fixture = two_workers(2);
     press(&mut fixture, 2);
     restrict(&mut fixture, JOB, 2);
@@ -72,7 +72,7 @@ fn an_excluded_worker_does_not_spare_one_under_pressure() {
 }
 
 #[test]
-fn an_excluded_worker_gets_no_speculative_attempt() {
+fn excluded_worker_gets_no_speculative_attempt() {
     let mut fixture = two_workers(1);
     restrict(&mut fixture, JOB, 2);
     let sent = only(&fixture.submit(plan(10)));
@@ -81,7 +81,7 @@ fn an_excluded_worker_gets_no_speculative_attempt() {
 }
 
 #[test]
-fn an_excluded_worker_verifies_nothing() {
+fn excluded_worker_verifies_nothing() {
     let mut fixture = two_workers(1);
     restrict(&mut fixture, JOB, 2);
     let first = only(&fixture.submit(JobPlan { verification: Verification { permille: 1_000, key: 0 }, ..plan(10) }));
@@ -91,11 +91,11 @@ fn an_excluded_worker_verifies_nothing() {
 }
 
 #[test]
-fn an_excluded_worker_gets_no_retry() {
+fn excluded_worker_gets_no_retry() {
     let mut fixture = two_workers(1);
     restrict(&mut fixture, JOB, 2);
     let mut sent = only(&fixture.submit(plan(10)));
-    // The second retry is one in quarantine.
+    // The second retry runs in quarantine.
     for _ in 0..2 {
         sent = only(&fixture.panic_and_wait(sent));
         assert_eq!(sent.worker, WorkerId(2));
@@ -103,7 +103,7 @@ fn an_excluded_worker_gets_no_retry() {
 }
 
 #[test]
-fn a_retry_prefers_a_worker_under_pressure() {
+fn retry_prefers_strained_other_worker() {
     let mut fixture = two_workers(1);
     press(&mut fixture, 2);
     let sent = only(&fixture.submit(plan(10)));
@@ -111,7 +111,7 @@ fn a_retry_prefers_a_worker_under_pressure() {
 }
 
 #[test]
-fn a_retry_in_quarantine_prefers_a_worker_under_pressure() {
+fn quarantine_prefers_strained_other_worker() {
     let mut fixture = Fixture::new();
     fixture.join(1, 1, 1);
     let first = only(&fixture.submit(plan(10)));
@@ -122,7 +122,7 @@ fn a_retry_in_quarantine_prefers_a_worker_under_pressure() {
 }
 
 #[test]
-fn a_retry_waits_for_a_worker_without_a_free_credit() {
+fn retry_waits_for_busy_other_worker() {
     let mut fixture = two_workers(1);
     let [failing, other] = leases(&fixture.submit(plan(20)))[..] else { panic!("not two leases") };
     assert!(leases(&fixture.panic_and_wait(failing)).is_empty());
@@ -130,7 +130,7 @@ fn a_retry_waits_for_a_worker_without_a_free_credit() {
 }
 
 #[test]
-fn a_retry_returns_to_its_worker_once_no_other_is_left() {
+fn retry_reuses_last_remaining_worker() {
     let mut fixture = two_workers(1);
     let [failing, other] = leases(&fixture.submit(plan(20)))[..] else { panic!("not two leases") };
     fixture.panic_and_wait(failing);

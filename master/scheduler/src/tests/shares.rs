@@ -5,7 +5,7 @@ use crate::{Effect, GroupTerms, JobPlan, SchedulerConfig, SchedulerEvent};
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Shards of ten rows, each.
+/// Submits a job whose shards have ten rows each.
 fn submit(fixture: &mut Fixture, job: u64, group: &str, priority: i8, rows: u64) -> Vec<Sent> {
     let plan = JobPlan { group: group.into(), priority, initial_rows: 10, shard_rows_max: 10, ..plan(rows) };
     leases(&fixture.step(SchedulerEvent::JobSubmitted { job: JobId(job), plan }))
@@ -16,8 +16,8 @@ fn weigh(fixture: &mut Fixture, group: &str, weight: u32) {
     fixture.step(SchedulerEvent::GroupChanged { group: group.into(), terms });
 }
 
-/// Completes so many shards in the order in which they were leased, each after the time that `busy_us` gives for its job;
-/// tells the time that each job had.
+/// Completes `shards` shards in lease order, each in the time that `busy_us` returns for its job. Returns the total
+/// time per job.
 fn run(
     fixture: &mut Fixture,
     sent: &mut VecDeque<Sent>,
@@ -36,7 +36,7 @@ fn run(
 }
 
 #[test]
-fn a_thousand_jobs_of_the_highest_priority_do_not_keep_another_group_waiting() {
+fn priority_does_not_starve_other_group() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 2)));
     for job in 1..=1_000 {
@@ -50,7 +50,7 @@ fn a_thousand_jobs_of_the_highest_priority_do_not_keep_another_group_waiting() {
 }
 
 #[test]
-fn a_group_with_nothing_running_does_not_wait_for_the_shards_of_others() {
+fn unserved_group_gets_spare_credit() {
     let mut fixture = Fixture::with(SchedulerConfig::default());
     let mut sent = leases(&fixture.join(1, 1, 2));
     sent.extend(submit(&mut fixture, 1, "greedy", 100, 1_000));
@@ -63,7 +63,7 @@ fn a_group_with_nothing_running_does_not_wait_for_the_shards_of_others() {
 }
 
 #[test]
-fn groups_have_time_by_their_weights_however_long_their_shards_are() {
+fn time_is_shared_by_weight() {
     let mut fixture = Fixture::new();
     weigh(&mut fixture, "heavy", 3);
     let mut sent = VecDeque::from(leases(&fixture.join(1, 4, 8)));
@@ -77,18 +77,18 @@ fn groups_have_time_by_their_weights_however_long_their_shards_are() {
 }
 
 #[test]
-fn shards_that_take_no_time_pay_for_their_round_trip() {
+fn tiny_shards_pay_minimum_charge() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 4, 8)));
     sent.extend(submit(&mut fixture, 1, "tiny", 100, 1 << 40));
     sent.extend(submit(&mut fixture, 2, "steady", 0, 1 << 40));
     let had = run(&mut fixture, &mut sent, 6_000, |job| if job == 1 { 10 } else { 100_000 });
-    // Five of them cost as much as one of the others.
+    // Five tiny shards are charged as much as one steady shard.
     assert!(had[&2] / 100_000 >= 900, "{had:?}");
 }
 
 #[test]
-fn group_that_was_idle_has_saved_nothing_up() {
+fn idle_group_saves_no_credit() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 2)));
     sent.extend(submit(&mut fixture, 1, "idle", 0, 10));
@@ -100,24 +100,24 @@ fn group_that_was_idle_has_saved_nothing_up() {
 }
 
 #[test]
-fn debt_of_a_group_outlives_its_jobs() {
+fn group_debt_outlives_its_jobs() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 1)));
     sent.extend(submit(&mut fixture, 1, "steady", 0, 1 << 40));
-    // One shard a job, each far longer than any that came before it lets expect.
+    // Each job has one shard, which takes far longer than its estimate.
     let mut had = 0;
     for job in 2..100 {
         sent.extend(submit(&mut fixture, job, "long", 100, 10));
         let times = run(&mut fixture, &mut sent, 25, |job| if job == 1 { 100_000 } else { 2_000_000 });
         had += times.iter().filter(|(job, _)| **job != 1).map(|(_, us)| us).sum::<u64>();
     }
-    // In 98 rounds of 25 shards, it may have as much as the other group had.
+    // Over 98 rounds of 25 shards, the slow group may use as much time as the steady one.
     let steady = 98 * 25 * 100_000;
     assert!((steady / 2..=steady * 5 / 4).contains(&had), "{had} us beside {steady}");
 }
 
 #[test]
-fn next_job_of_a_group_waits_until_its_debt_is_paid() {
+fn next_job_waits_for_group_debt() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 1)));
     sent.extend(submit(&mut fixture, 2, "long", 0, 10));
@@ -130,13 +130,13 @@ fn next_job_of_a_group_waits_until_its_debt_is_paid() {
 }
 
 #[test]
-fn attempt_that_runs_for_longer_than_expected_is_paid_for_while_it_does() {
+fn overrun_is_charged_while_running() {
     let mut fixture = Fixture::new();
     let mut sent = leases(&fixture.join(1, 2, 2));
     sent.extend(submit(&mut fixture, 1, "long", 0, 1 << 40));
     assert_eq!(sent.len(), 2);
     assert!(submit(&mut fixture, 2, "short", 0, 1 << 40).is_empty());
-    // One of the two runs on and on; the other group has the second slot until then.
+    // One long attempt keeps running, so the other group gets the second slot meanwhile.
     for second in 0..5 {
         fixture.now = second * 1_000;
         fixture.progress(sent[0]);
@@ -150,7 +150,7 @@ fn attempt_that_runs_for_longer_than_expected_is_paid_for_while_it_does() {
 }
 
 #[test]
-fn group_without_a_job_is_forgotten_once_others_have_had_as_much() {
+fn unused_groups_are_dropped() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 2)));
     sent.extend(submit(&mut fixture, 1, "steady", 0, 1 << 40));
@@ -163,7 +163,7 @@ fn group_without_a_job_is_forgotten_once_others_have_had_as_much() {
 }
 
 #[test]
-fn explain_names_the_weight() {
+fn explain_shows_weight() {
     let mut fixture = Fixture::new();
     weigh(&mut fixture, "heavy", 3);
     submit(&mut fixture, 1, "heavy", 0, 10);
@@ -172,7 +172,7 @@ fn explain_names_the_weight() {
 }
 
 #[test]
-fn explain_names_jobs_of_a_higher_priority_and_counts_groups_that_come_first() {
+fn explain_lists_work_ahead() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 1, 1)));
     sent.extend(submit(&mut fixture, 1, "mine", 0, 1_000));
@@ -192,9 +192,9 @@ fn explain_names_jobs_of_a_higher_priority_and_counts_groups_that_come_first() {
     assert!(!fixture.core.explain(JobId(5)).iter().any(|line| line.contains("higher priority")));
 }
 
-/// Kills shards of one group's jobs until they have a worker for themselves each time.
+/// Every shard of one group fails, so each ends up running alone on a worker.
 #[test]
-fn shards_in_quarantine_take_no_more_than_their_groups_share() {
+fn quarantined_shards_stay_within_share() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::from(leases(&fixture.join(1, 4, 8)));
     sent.extend(leases(&fixture.join(2, 4, 8)));
@@ -224,7 +224,7 @@ fn shards_in_quarantine_take_no_more_than_their_groups_share() {
 }
 
 #[test]
-fn shard_in_quarantine_waits_while_its_group_is_in_debt() {
+fn quarantined_shard_waits_for_group_debt() {
     let mut fixture = Fixture::new();
     let mut sent = VecDeque::new();
     for worker in 1..=2 {

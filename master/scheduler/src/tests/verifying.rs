@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 const RIGHT: ResultDigest = [1; 32];
 const WRONG: ResultDigest = [2; 32];
 
-/// Every shard is verified.
+/// Returns a plan in which every shard is verified.
 fn verified(rows: u64) -> JobPlan {
     let verification = Verification { permille: 1_000, key: 5 };
     JobPlan { initial_rows: 10, shard_rows_max: 10, verification, ..plan(rows) }
@@ -28,7 +28,7 @@ fn quarantined(effects: &[Effect]) -> Vec<WorkerId> {
 }
 
 #[test]
-fn result_counts_once_another_node_has_made_the_same() {
+fn result_counts_after_second_node_agrees() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(10));
     let first = leases(&fixture.join(1, 1, 2))[0];
@@ -37,7 +37,7 @@ fn result_counts_once_another_node_has_made_the_same() {
     assert_eq!((records(&effects), outcome(&effects)), (0, None));
     let second = leases(&effects)[0];
     assert_eq!((second.worker, second.first_row, second.rows), (WorkerId(2), first.first_row, first.rows));
-    // The message comes twice, which is no second result.
+    // A duplicate message does not count as a second result.
     let again = fixture.complete_with(first, 1_000, RIGHT);
     assert_eq!((records(&again), outcome(&again)), (0, None));
     let effects = fixture.complete_with(second, 1_000, RIGHT);
@@ -46,7 +46,7 @@ fn result_counts_once_another_node_has_made_the_same() {
 }
 
 #[test]
-fn second_run_waits_for_another_node_that_is_busy() {
+fn second_run_waits_for_busy_other_node() {
     let mut fixture = Fixture::new();
     let busy = plan(10);
     fixture.join(2, 1, 1);
@@ -58,11 +58,11 @@ fn second_run_waits_for_another_node_that_is_busy() {
 }
 
 #[test]
-fn node_does_not_confirm_itself_beside_another() {
+fn node_cannot_confirm_itself_if_others_exist() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(10));
     let first = leases(&fixture.join(1, 1, 2))[0];
-    // It has turned the shard down, gets it again, and makes both.
+    // The node rejects the shard, gets it again, and completes both attempts.
     fixture.step(SchedulerEvent::ShardRejected { worker: first.worker, lease: first.lease });
     fixture.now += 1_000;
     let second = leases(&fixture.step(SchedulerEvent::TimerFired))[0];
@@ -75,7 +75,7 @@ fn node_does_not_confirm_itself_beside_another() {
 }
 
 #[test]
-fn one_node_alone_makes_both_and_that_is_told() {
+fn lone_node_confirms_itself() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(10));
     let first = leases(&fixture.join(1, 1, 2))[0];
@@ -86,7 +86,7 @@ fn one_node_alone_makes_both_and_that_is_told() {
 }
 
 #[test]
-fn third_worker_settles_who_was_wrong_and_both_are_quarantined() {
+fn third_result_identifies_wrong_worker() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(1_000));
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -107,7 +107,7 @@ fn third_worker_settles_who_was_wrong_and_both_are_quarantined() {
 }
 
 #[test]
-fn dispute_without_a_third_node_ends_the_job_all_the_same() {
+fn dispute_without_third_node_ends_job() {
     let mut fixture = Fixture::new();
     fixture.submit(verified(10));
     let first = leases(&fixture.join(1, 1, 1))[0];
@@ -117,10 +117,10 @@ fn dispute_without_a_third_node_ends_the_job_all_the_same() {
     assert!(matches!(outcome(&effects), Some(JobOutcome::Disputed { wrong: None, .. })), "{effects:?}");
 }
 
-/// One of four workers flips a bit in every result. A job has a hundred shards, of which one in a hundred is verified, and
-/// the worker has a part in half of these: 1 - (1 - 0.01 / 2)^100 of the jobs show it.
+/// One of four workers flips a bit in every result. A job has 100 shards, 1 % of shards are verified, and the worker
+/// takes part in half of those. So a fraction of 1 - (1 - 0.01 / 2)^100 of the jobs detect it.
 #[test]
-fn worker_that_flips_bits_is_caught_at_the_rate_of_its_verified_shards() {
+fn bit_flips_are_caught_at_expected_rate() {
     let (jobs, mut caught) = (1_000, 0);
     for key in 0..jobs {
         let mut fixture = Fixture::new();
@@ -148,7 +148,7 @@ fn worker_that_flips_bits_is_caught_at_the_rate_of_its_verified_shards() {
 }
 
 #[test]
-fn shards_that_are_given_keep_their_rows_and_go_to_other_nodes_first() {
+fn precut_shards_prefer_other_nodes() {
     let mut fixture = Fixture::new();
     let node = |worker: u64| Some(NodeId::try_from(format!("worker-{worker}")).expect("a node id"));
     let cut = [(10, 20, 1), (50, 10, 2), (60, 40, 2)];

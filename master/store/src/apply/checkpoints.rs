@@ -1,5 +1,4 @@
-//! The command that records a checkpoint of merged groups, piece by piece. See
-//! [`StoredRuns`].
+//! The command that records a checkpoint of merged groups, one chunk at a time. See [`StoredRuns`].
 
 use super::Applier;
 use crate::StoreError;
@@ -10,8 +9,8 @@ use crate::shard_key::ShardKey;
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::ids::{JobId, ShardId};
 
-/// Records the next piece of a checkpoint. Ignores a piece that is out of order, or that covers no more rows than the
-/// present checkpoint.
+/// Records the next chunk of a checkpoint. Ignores a chunk that is out of order, or that covers no more rows than the
+/// current checkpoint.
 pub(super) fn add_piece(applier: &mut Applier<'_>, piece: CheckpointPiece) -> Result<CommandOutcome, StoreError> {
     let CheckpointPiece { job, epoch, ranges, number, is_last, partial } = piece;
     if let Err(refused) = applier.open_job(job, epoch)? {

@@ -20,7 +20,8 @@ pub(super) fn find_unsettled(applier: &mut Applier<'_>) -> Result<(), StoreError
     Ok(())
 }
 
-/// Queues the dependents of `ended` that wait for nothing else, and fails those that needed a success it did not have.
+/// Queues the dependents of `ended` that wait for no other job. Unless it succeeded, fails those that needed its
+/// success.
 pub(super) fn settle(applier: &mut Applier<'_>, ended: JobId, succeeded: bool) -> Result<(), StoreError> {
     let waiting = applier.draft.pairs(Table::Waits, &pair_key(ended, 0), &job_key(JobId(ended.0 + 1)))?;
     for key in waiting.keys() {

@@ -9,7 +9,7 @@ use quipu_net::spec_json::SpecJson;
 use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::ScheduleSpec;
 
-/// Returns the outcome to repeat if `key` was used before. `digest` tells whether that was for the same spec.
+/// Returns the outcome to repeat if `key` was used before. `digest` identifies the spec, to detect reuse with another.
 pub(super) fn earlier_outcome(
     applier: &Applier<'_>,
     key: &str,
@@ -19,9 +19,8 @@ pub(super) fn earlier_outcome(
         Some(known) => Some(known),
         None => find_legacy_key(applier, key)?,
     };
-    Ok(known.map(|known| match known.digest == digest {
-        true => CommandOutcome::Known(known.id),
-        false => CommandOutcome::KeyReused(known.id),
+    Ok(known.map(|known| {
+        if known.digest == digest { CommandOutcome::Known(known.id) } else { CommandOutcome::KeyReused(known.id) }
     }))
 }
 

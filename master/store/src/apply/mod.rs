@@ -33,16 +33,16 @@ use quipu_spec::access::Namespace;
 use quipu_spec::ids::{Epoch, JobId, NodeId, ScheduleId, TokenId};
 use serde::de::DeserializeOwned;
 
-/// A clock that is further behind the log than this is trusted, and the earlier one taken to be wrong. Otherwise jobs
+/// How far a clock may be behind the log before the log's time is taken to be wrong instead. Without this limit, jobs
 /// that ended far in the future would never expire.
 const BEHIND_MAX_MS: u64 = 3_600_000;
 
 /// The effects of an entry.
 #[derive(Debug)]
 pub struct Applied {
-    /// In the order of its commands.
+    /// The outcome of each command, in order.
     pub outcomes: Vec<CommandOutcome>,
-    /// Must be committed atomically.
+    /// The writes, which must be committed atomically.
     pub writes: Writes,
     /// The new head of the store, which `writes` includes.
     pub meta: Meta,

@@ -1,4 +1,4 @@
-//! Records how a job is planned when its turn comes: the spec with its inputs resolved, and the jobs that compute its totals.
+//! Records the planning of a job at its start: the spec with its inputs resolved, and the jobs that compute its totals.
 
 use super::{Applier, jobs};
 use crate::StoreError;
@@ -13,7 +13,7 @@ pub(super) fn plan(applier: &mut Applier<'_>, step: PlanStep) -> Result<CommandO
         Ok(record) => record,
         Err(refused) => return Ok(refused),
     };
-    // Recorded shards must stay those of one spec.
+    // All recorded shards of a job must belong to one spec, so a job with progress is not planned again.
     if record.state != JobState::Queued || applier.draft.get(Table::Progress, &job_key(job))?.is_some() {
         return Ok(CommandOutcome::Ignored);
     }

@@ -1,4 +1,4 @@
-//! Commands on shards: record a completion, merge small partials, and take back lost outputs.
+//! Commands on shards: record a completion, merge small partials, and revert shards whose outputs are lost.
 
 use super::Applier;
 use crate::StoreError;
@@ -9,9 +9,9 @@ use crate::shard_key::ShardKey;
 use quipu_calc::reduce::JobReducers;
 use quipu_spec::ids::{Epoch, JobId};
 
-/// Partials of one job that may wait unmerged. Merging each on arrival would rewrite the merged state every time.
+/// Maximum number of unmerged partials per job. Merging each on arrival would rewrite the merged state every time.
 const UNMERGED_MAX: u32 = 64;
-/// A larger partial is merged immediately, because a merge holds all unmerged partials in memory.
+/// Size above which a partial is merged immediately, because a merge holds all unmerged partials in memory.
 pub const UNMERGED_BYTES_MAX: usize = 256 << 10;
 /// Grouped partials grow when merged, so large ones wait until they total about this many bytes. They occur only in an
 /// in-memory store, or while a master does not support [`StoredRuns`](crate::progress::StoredRuns).
@@ -35,15 +35,16 @@ pub(super) fn complete(applier: &mut Applier<'_>, done: Completion) -> Result<Co
     if begins_pass && progress.runs.is_some() {
         progress.partial = JobReducers::start_of_pass(partial);
     }
-    let is_large = match JobReducers::has_groups(partial) {
-        true => partial.len().saturating_mul(progress.unmerged as usize) > UNMERGED_GROUP_BYTES_MAX,
-        false => partial.len() > UNMERGED_BYTES_MAX,
+    let is_large = if JobReducers::has_groups(partial) {
+        partial.len().saturating_mul(progress.unmerged as usize) > UNMERGED_GROUP_BYTES_MAX
+    } else {
+        partial.len() > UNMERGED_BYTES_MAX
     };
     if !matches!(done.output, OutputRecord::None) {
         let record = ShardRecord { shard: done.shard, rows: done.rows, output: done.output, made_by: done.made_by };
         put_output(applier, done.job, done.first_row, &record, done.place);
     }
-    // The merged partial tells which pass it is.
+    // Merge at the start of a pass too, because the merged partial records the pass number.
     if progress.runs.is_none() && (progress.unmerged >= UNMERGED_MAX || is_large || begins_pass) {
         merge_partials(applier, done.job, &mut progress)?;
     }
@@ -62,7 +63,7 @@ pub(super) fn put_output(
     let shard = ShardKey::Shard { first_row }.encode(job);
     match place {
         Some(place) => applier.draft.put(Table::Places, &shard, encode(&place)),
-        // The output is a blob, and a shard that was lost may have begun at the same row.
+        // The output is a blob. Remove any stale offset of a lost shard that began at the same row.
         None if matches!(record.output, OutputRecord::Filed { .. }) => applier.draft.remove(Table::Places, &shard),
         None => {}
     }

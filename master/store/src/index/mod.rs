@@ -1,5 +1,5 @@
-//! The index of all jobs in memory. It has only what is needed to choose the next job and to keep time, since there may
-//! be millions of jobs. It is a pure function of the store's records: no clock, no I/O.
+//! The in-memory index of all jobs. Since there may be millions, it has only what is needed to choose the next job and
+//! to track due times. It is a pure function of the store's records: no clock, no I/O.
 
 mod named_limits;
 
@@ -23,17 +23,17 @@ struct IndexedJob {
     /// When an ended job may be removed.
     kept_until_ms: u64,
     spec_bytes: u32,
-    /// The position of its namespace in [`Index::namespaces`].
+    /// The position of the job's namespace in [`Index::namespaces`].
     namespace: u32,
-    /// Whether it waits, or has waited, for others.
+    /// Whether the job waits, or has waited, for other jobs.
     has_dependencies: bool,
-    /// Whether it was paused by itself.
+    /// Whether the job itself is paused, as opposed to its namespace or the queue.
     is_paused: bool,
-    /// Whether it computes the totals of another job.
+    /// Whether the job computes the totals of another job.
     is_stage: bool,
 }
 
-/// A job that is served, as its namespace counts it.
+/// The facts of an active job that its namespace counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ActiveJob {
     priority: i8,
@@ -54,17 +54,17 @@ pub enum PausedBy {
 pub struct Usage {
     pub pending: usize,
     pub pending_bytes: u64,
-    /// Those that were paused by themselves.
+    /// Jobs that are paused individually.
     pub paused: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobCounts {
-    /// By durable state, in the order of [`JobState::ALL`].
+    /// Current jobs by durable state, in the order of [`JobState::ALL`].
     pub states: [u64; JobState::ALL.len()],
     /// Jobs that were submitted since counting began.
     pub submitted: u64,
-    /// Jobs that have ended since, by state in the same order.
+    /// Jobs that have ended since counting began, by state in the same order.
     pub ended: [u64; JobState::ALL.len()],
 }
 
@@ -93,7 +93,7 @@ struct IndexedNamespace {
     queue: NamespaceQueue,
     /// Jobs that are being submitted.
     arriving: usize,
-    /// The opener, if the namespace counts against one.
+    /// The opener whose limit the open namespace counts against, if any.
     opened_by: Option<Opener>,
 }
 
@@ -112,7 +112,7 @@ pub enum Opener {
 }
 
 impl Opener {
-    /// Its number in records. Tokens are counted from 1.
+    /// Returns the number that records store for this opener: 0 for the cluster, since token ids start at 1.
     pub fn number(self) -> u64 {
         match self {
             Self::Cluster => 0,
@@ -128,36 +128,36 @@ impl Opener {
 /// The queued and the active jobs of a namespace.
 #[derive(Debug, Default)]
 struct NamespaceQueue {
-    /// The next one first: highest priority, then oldest.
+    /// Queued jobs in the order in which they are served: highest priority, then oldest.
     queued: BTreeSet<(i16, JobId)>,
-    /// How many active ones have a priority.
+    /// Number of active jobs per priority key.
     active_of: BTreeMap<i16, usize>,
     active: usize,
-    /// Active ones that are paused: others take their turns, but they stay in memory.
+    /// Number of paused active jobs. They yield their turns to other jobs, but stay in memory.
     paused: usize,
-    /// Bytes of the specs of both.
+    /// Bytes of the specs of all active jobs, paused or not.
     active_bytes: u64,
-    /// Its entry in [`Index::next`].
+    /// The namespace's rank in [`Index::next`].
     rank: Option<usize>,
 }
 
 impl NamespaceQueue {
-    /// Counts another active job, or one less.
+    /// Adds an active job to the counts, or removes it if `is_there` is false.
     fn count(&mut self, job: ActiveJob, is_there: bool) {
         let bytes = u64::from(job.spec_bytes);
         let change = |count: &mut usize| if is_there { *count += 1 } else { *count -= 1 };
-        match job.is_paused {
-            true => change(&mut self.paused),
-            false => {
-                change(&mut self.active);
-                change(self.active_of.entry(queue_key(job.priority)).or_default());
-            }
+        if job.is_paused {
+            change(&mut self.paused);
+        } else {
+            change(&mut self.active);
+            change(self.active_of.entry(queue_key(job.priority)).or_default());
         }
         self.active_bytes = if is_there { self.active_bytes + bytes } else { self.active_bytes.saturating_sub(bytes) };
     }
 
-    /// How much its next job has to compete with: the active ones of its priority or a higher one, so that a flood of
-    /// unimportant jobs does not keep an important one waiting; and a quarter of all, so that priorities have no end.
+    /// Returns how many active jobs compete with the next queued one. Only those of its priority or higher count, so
+    /// that a flood of low-priority jobs does not block it. But at least a quarter of all count, so that rising
+    /// priorities cannot activate jobs without bound.
     fn rank(&self) -> Option<usize> {
         let &(key, _) = self.queued.first()?;
         let as_important: usize = self.active_of.range(..=key).map(|(_, count)| count).sum();
@@ -165,13 +165,13 @@ impl NamespaceQueue {
     }
 }
 
-/// A namespace has at most so many times its part of `limits.jobs_active_max` active, of all priorities together.
+/// Limit on a namespace's active jobs of all priorities, as a multiple of its share of `limits.jobs_active_max`.
 const ACTIVE_FACTOR: usize = 4;
-/// Bytes of the specs of active jobs, of which namespaces have equal parts, and each has room for one job: in memory a spec
-/// of many short formulas takes 14 times its text.
+/// Limit on the spec bytes of all active jobs. Namespaces have equal shares, and each may always activate one job. In
+/// memory, a spec of many short formulas takes 14 times its text.
 const ACTIVE_BYTES_MAX: u64 = 32 << 20;
-/// Active jobs of a namespace that may be paused, where its part of `limits.jobs_active_max` is smaller: with more, no
-/// others take their turns.
+/// Limit on a namespace's paused active jobs, unless its share of `limits.jobs_active_max` is larger. At the limit, no
+/// further job is activated.
 const ACTIVE_PAUSED_MIN: usize = 16;
 
 /// The facts of every job, and the orders in which they are needed.
@@ -180,7 +180,7 @@ pub struct Index {
     jobs: BTreeMap<JobId, IndexedJob>,
     /// Jobs that are being served.
     active: BTreeMap<JobId, ActiveJob>,
-    /// Namespaces with a queued job, by rank: the one that has the fewest active comes first.
+    /// Namespaces with a queued job, by rank: the one with the fewest active jobs comes first.
     next: BTreeSet<(usize, u32)>,
     /// How many namespaces have a queued or an active job.
     sharing: usize,
@@ -188,37 +188,37 @@ pub struct Index {
     deadlines: BTreeSet<(u64, JobId)>,
     kept: BTreeSet<(u64, JobId)>,
     pending_bytes: u64,
-    /// Every namespace that has a job, and others whose place is free.
+    /// Every namespace that has a job, and unused entries, whose numbers are in `free_numbers`.
     namespaces: Vec<IndexedNamespace>,
     namespace_numbers: BTreeMap<Namespace, u32>,
     free_numbers: Vec<u32>,
-    /// How many open namespaces count against somebody.
+    /// Number of open namespaces charged to each opener.
     opened: BTreeMap<Opener, usize>,
     /// Jobs that are being submitted.
     arriving: usize,
     uploads: BTreeMap<JobId, Arc<str>>,
     /// Jobs whose record has an [`OutputState`].
     with_output: BTreeSet<JobId>,
-    /// The jobs whose results others have yet to bind, by those others.
+    /// Maps a job to the job whose results it has yet to bind.
     awaited_totals: BTreeMap<JobId, JobId>,
     /// Jobs of schedules that have not ended.
     unfinished_runs: BTreeSet<(ScheduleId, JobId)>,
-    /// How many jobs read an upload, by digest and place of their namespace.
+    /// Number of jobs that read an upload, by digest and namespace number.
     upload_uses: BTreeMap<(Arc<str>, u32), usize>,
-    /// The job whose spec another one repeats, by that one.
+    /// Maps a retry to the job whose spec it repeats.
     retry_of: BTreeMap<JobId, JobId>,
-    /// The same pairs the other way round.
+    /// The pairs of `retry_of`, reversed.
     retries: BTreeSet<(JobId, JobId)>,
-    /// Namespaces of which nothing is served.
+    /// Namespaces whose jobs are not served.
     paused_namespaces: BTreeSet<Namespace>,
     is_queue_paused: bool,
     named_limits: NamedLimits,
-    /// How long an ended job is kept unless its spec says so.
+    /// How long an ended job is kept, unless its spec sets a retention.
     retention_ms: u64,
 }
 
 impl Index {
-    /// An empty index; ended jobs are kept for `retention_ms`.
+    /// Creates an empty index that keeps ended jobs for `retention_ms`.
     pub fn new(retention_ms: u64) -> Self {
         Self { retention_ms, ..Self::default() }
     }
@@ -264,10 +264,11 @@ impl Index {
             return;
         };
         if let Some(schedule) = record.fixed.schedule {
-            match record.state.is_final() {
-                true => self.unfinished_runs.remove(&(schedule, job)),
-                false => self.unfinished_runs.insert((schedule, job)),
-            };
+            if record.state.is_final() {
+                self.unfinished_runs.remove(&(schedule, job));
+            } else {
+                self.unfinished_runs.insert((schedule, job));
+            }
         }
         if let Some(upload) = &record.fixed.upload
             && !self.uploads.contains_key(&job)
@@ -279,8 +280,10 @@ impl Index {
             }
             self.uploads.insert(job, upload);
         }
-        // A verification names its job there, too, but nobody can wait for it in place of that job.
-        if let Some(earlier) = record.fixed.retry_of.filter(|_| record.recheck().is_none()) {
+        // A verification also sets `retry_of`, but it is no retry: dependents must not move to it.
+        if let Some(earlier) = record.fixed.retry_of
+            && record.recheck().is_none()
+        {
             self.retry_of.insert(job, earlier);
             self.retries.insert((earlier, job));
         }
@@ -289,7 +292,7 @@ impl Index {
             state: record.state,
             priority: record.fixed.priority,
             not_before_ms: record.not_before_ms.unwrap_or(0),
-            deadline_at_ms: record.fixed.deadline_at_ms.filter(|_| !is_aborting),
+            deadline_at_ms: if is_aborting { None } else { record.fixed.deadline_at_ms },
             kept_until_ms: record.ended_at_ms.unwrap_or(0).saturating_add(retention_ms),
             spec_bytes: u32::try_from(record.fixed.spec_bytes).unwrap_or(u32::MAX),
             namespace: self.namespace_number(&record.fixed.namespace),
@@ -297,22 +300,19 @@ impl Index {
             is_paused: record.paused,
             is_stage: matches!(record.totals, Some(TotalsLink::ComputesFor(_))),
         };
-        // A master that has just started finds the namespaces that were open before.
-        let opener = record.opened_by.filter(|_| !indexed.state.is_final()).map(Opener::of);
+        // After a restart, this reopens the namespaces that were open before.
+        let opener = if indexed.state.is_final() { None } else { record.opened_by.map(Opener::of) };
         self.open_namespace(indexed.namespace, opener);
         let counts = &mut self.namespaces[indexed.namespace as usize].counts;
         counts.count(before.map(|indexed| indexed.state), indexed.state);
-        match record.state.is_final() {
-            true => {
-                self.insert_job(job, indexed);
-                self.remove_limits(job);
-            }
-            false => {
-                self.named_limits.insert(job, indexed.namespace, &record.limits);
-                self.named_limits.reserve(job, record.awaited_totals().is_some());
-                self.insert_job(job, indexed);
-                self.queue_held(job);
-            }
+        if record.state.is_final() {
+            self.insert_job(job, indexed);
+            self.remove_limits(job);
+        } else {
+            self.named_limits.insert(job, indexed.namespace, &record.limits);
+            self.named_limits.reserve(job, record.awaited_totals().is_some());
+            self.insert_job(job, indexed);
+            self.queue_held(job);
         }
         self.close_namespace(indexed.namespace);
     }
@@ -323,7 +323,7 @@ impl Index {
         }
     }
 
-    /// Lets the next jobs have their turns that are held by the limits of this one, where there is room again.
+    /// Requeues the next job held by each of this job's named limits that has capacity again.
     fn queue_held(&mut self, job: JobId) {
         for next in self.named_limits.next_for(job) {
             self.queue(next);
@@ -342,7 +342,7 @@ impl Index {
         }
     }
 
-    /// The number of a namespace, which gets one here if it has none.
+    /// Returns the number of a namespace, assigning one if necessary.
     fn namespace_number(&mut self, namespace: &Namespace) -> u32 {
         if let Some(place) = self.namespace_numbers.get(namespace) {
             return *place;
@@ -356,16 +356,19 @@ impl Index {
         place
     }
 
-    /// A namespace that is not open yet counts against `opener` from now on.
+    /// Charges a namespace to `opener`, unless it is already open.
     fn open_namespace(&mut self, number: u32, opener: Option<Opener>) {
         let namespace = &mut self.namespaces[number as usize];
-        if let Some(opener) = opener.filter(|_| !namespace.is_open() && namespace.opened_by.is_none()) {
+        if let Some(opener) = opener
+            && !namespace.is_open()
+            && namespace.opened_by.is_none()
+        {
             namespace.opened_by = Some(opener);
             *self.opened.entry(opener).or_default() += 1;
         }
     }
 
-    /// A namespace whose last job has ended counts against nobody; one whose last job is forgotten is gone.
+    /// Releases a namespace from its opener once its last job has ended, and drops it once its last job is forgotten.
     fn close_namespace(&mut self, number: u32) {
         let namespace = &mut self.namespaces[number as usize];
         if namespace.is_open() {
@@ -433,12 +436,15 @@ impl Index {
         }
     }
 
-    /// The next job to be served, which is active from now on: of the namespace that has the fewest, the one that comes
-    /// first in it. Namespaces with jobs have equal parts of `active_max`, whatever the priorities of their jobs, and each
-    /// has room for one. (What one has beyond its part since another has come is left to end.)
+    /// Activates and returns the next job: the first one of the namespace with the fewest active jobs. Namespaces with
+    /// jobs have equal shares of `active_max`, regardless of priorities, and at least one job each. Jobs beyond a share
+    /// that has since shrunk run to their end.
     pub fn activate_next(&mut self, active_max: usize) -> Option<JobId> {
+        if self.is_queue_paused {
+            return None;
+        }
         loop {
-            let (namespace, order, job) = self.first_in_turn(active_max).filter(|_| !self.is_queue_paused)?;
+            let (namespace, order, job) = self.first_in_turn(active_max)?;
             self.change_queue(namespace, |queue| {
                 queue.queued.remove(&(order, job));
             });
@@ -483,12 +489,12 @@ impl Index {
         }
     }
 
-    /// Pauses these namespaces, or all, and resumes the others.
+    /// Sets the paused namespaces, and whether the whole queue is paused. All other namespaces are resumed.
     pub fn pause(&mut self, namespaces: BTreeSet<Namespace>, is_queue_paused: bool) {
         (self.paused_namespaces, self.is_queue_paused) = (namespaces, is_queue_paused);
     }
 
-    /// Jobs that were paused by themselves, in one namespace or in all.
+    /// Returns the number of individually paused jobs, in one namespace or in all.
     pub fn paused_count(&self, namespace: Option<&Namespace>) -> u64 {
         match namespace {
             Some(namespace) => self.usage(namespace).paused as u64,
@@ -496,12 +502,12 @@ impl Index {
         }
     }
 
-    /// The paused namespaces, and whether the whole queue is paused.
+    /// Returns the paused namespaces, and whether the whole queue is paused.
     pub fn pauses(&self) -> (&BTreeSet<Namespace>, bool) {
         (&self.paused_namespaces, self.is_queue_paused)
     }
 
-    /// Why nothing of a job is leased until somebody resumes it.
+    /// Returns the pause that keeps a job from being leased, if any.
     pub fn paused_by(&self, job: JobId) -> Option<PausedBy> {
         let indexed = self.jobs.get(&job).filter(|indexed| !indexed.state.is_final())?;
         let namespace = &self.namespaces[indexed.namespace as usize].name;
@@ -545,7 +551,7 @@ impl Index {
         }
     }
 
-    /// Puts all other active jobs back into the queue.
+    /// Requeues every active job for which `is_kept` returns false.
     pub fn keep_active(&mut self, is_kept: impl Fn(JobId) -> bool) {
         let lost: Vec<JobId> = self.active.keys().copied().filter(|job| !is_kept(*job)).collect();
         for job in lost {
@@ -561,7 +567,7 @@ impl Index {
         true
     }
 
-    /// The jobs that may have uncommitted files.
+    /// Returns the jobs that may have uncommitted files.
     pub fn with_output(&self) -> Vec<JobId> {
         self.with_output.iter().copied().collect()
     }
@@ -575,7 +581,7 @@ impl Index {
         self.active.contains_key(&job)
     }
 
-    /// The number of queued jobs that are not active, outside paused namespaces.
+    /// Returns the number of queued jobs that are not active, outside paused namespaces.
     pub fn waiting_count(&self) -> u64 {
         let running =
             self.namespaces.iter().filter(|own| !self.is_queue_paused && !self.paused_namespaces.contains(&own.name));
@@ -586,7 +592,8 @@ impl Index {
         self.active.len()
     }
 
-    /// How many jobs of its namespace are served before this one, and the first `named_max` of them with their priorities.
+    /// Returns how many jobs of its namespace precede this one, and the first `named_max` of them with their
+    /// priorities.
     pub fn ahead_of(&self, job: JobId, named_max: usize) -> (usize, Vec<(JobId, i8)>) {
         let Some(indexed) = self.jobs.get(&job) else { return (0, Vec::new()) };
         let queue = &self.namespaces[indexed.namespace as usize].queue;
@@ -595,7 +602,7 @@ impl Index {
         (ahead.clone().count(), ahead.take(named_max).map(named).collect())
     }
 
-    /// The limit that a job names and waits for, with the number of jobs that it allows.
+    /// Returns the named limit that holds a job back, and the number of jobs that the limit allows.
     pub fn held_by(&self, job: JobId) -> Option<(String, u32)> {
         let order = queue_key(self.jobs.get(&job)?.priority);
         self.named_limits.held_by(job, order).map(|(name, jobs)| (name.to_owned(), jobs))
@@ -605,8 +612,8 @@ impl Index {
         self.jobs.get(&job).map(|indexed| indexed.state)
     }
 
-    /// Every job after `after` in the given order, with its durable state; optionally of one namespace. Jobs that
-    /// compute the totals of others are left out.
+    /// Returns the jobs after `after` in the given direction with their durable states, optionally of one namespace.
+    /// Omits jobs that compute the totals of others.
     pub fn after<'a>(
         &'a self,
         after: Option<JobId>,
@@ -626,7 +633,7 @@ impl Index {
         }
     }
 
-    /// The job that was first, where this one was made by trying it again.
+    /// Returns the original job of a chain of retries, which may be `job` itself.
     pub fn first_try(&self, mut job: JobId) -> JobId {
         while let Some(earlier) = self.retry_of.get(&job) {
             job = *earlier;
@@ -634,7 +641,7 @@ impl Index {
         job
     }
 
-    /// The newest job of those that were made by trying the same one again.
+    /// Returns the newest job among `job`, its original and all their retries.
     pub fn last_try(&self, job: JobId) -> JobId {
         let mut last = self.first_try(job);
         let mut open = vec![last];
@@ -645,8 +652,7 @@ impl Index {
         last
     }
 
-    /// The dependencies of a retried job: the last tries of what it waited for. Those that are forgotten count as
-    /// ended.
+    /// Points each dependency of a retried job at its latest retry. Drops forgotten dependencies, which count as ended.
     pub fn move_to_last_tries(&self, after: &mut Vec<Dependency>) {
         for other in after.iter_mut() {
             other.job = self.last_try(other.job);
@@ -654,8 +660,8 @@ impl Index {
         after.retain(|other| self.jobs.contains_key(&other.job));
     }
 
-    /// The last tries of all jobs of its namespace that were submitted after this one and wait or waited for others, with
-    /// their first tries, by which they are ordered: a job comes after those that it waits for.
+    /// Returns (first try, last try) for each job of the same namespace that was submitted after this one and has
+    /// dependencies. The pairs are sorted by first try, so a job follows those that it waits for.
     pub fn waiters_after(&self, job: JobId) -> Vec<(JobId, JobId)> {
         let (first, namespace) = (self.first_try(job), self.jobs.get(&job).map(|indexed| indexed.namespace));
         let later = self
@@ -680,7 +686,7 @@ impl Index {
         Some(self.namespaces[indexed.namespace as usize].name.clone())
     }
 
-    /// The uploads that jobs read, by digest and owner.
+    /// Returns the uploads that jobs read, as digest and owner.
     pub fn used_uploads(&self) -> Vec<(String, Namespace)> {
         self.upload_uses
             .keys()
@@ -688,7 +694,7 @@ impl Index {
             .collect()
     }
 
-    /// Jobs that are being submitted.
+    /// Returns the number of jobs that are being submitted.
     pub fn arriving_count(&self) -> usize {
         self.arriving
     }
@@ -698,19 +704,19 @@ impl Index {
         place.map_or(0, |place| self.namespaces[*place as usize].arriving)
     }
 
-    /// Whether a namespace has jobs that have not ended, or that are being submitted.
+    /// Returns whether a namespace has jobs that have not ended, or that are being submitted.
     pub fn is_open(&self, namespace: &Namespace) -> bool {
         let place = self.namespace_numbers.get(namespace);
         place.is_some_and(|place| self.namespaces[*place as usize].is_open())
     }
 
-    /// How many open namespaces count against somebody, and against anybody.
+    /// Returns the number of open namespaces charged to `opener`, and the total for all openers.
     pub fn opened(&self, opener: Opener) -> (usize, usize) {
         (self.opened.get(&opener).copied().unwrap_or(0), self.opened.values().sum())
     }
 
-    /// Counts jobs that are being submitted, until [`Self::arrived`]. Where that opens their namespace, it counts against
-    /// `opener` from now on.
+    /// Counts jobs that are being submitted, until [`Self::arrived`]. If this opens their namespace, it is charged to
+    /// `opener`.
     pub fn expect(&mut self, namespace: &Namespace, jobs: usize, opener: Option<Opener>) {
         let number = self.namespace_number(namespace);
         self.open_namespace(number, opener);
@@ -718,7 +724,7 @@ impl Index {
         self.arriving += jobs;
     }
 
-    /// Jobs that were being submitted are in the index by now, or were refused.
+    /// Stops counting jobs as being submitted, because they are now in the index or were refused.
     pub fn arrived(&mut self, namespace: &Namespace, jobs: usize) {
         let Some(&number) = self.namespace_numbers.get(namespace) else { return };
         self.namespaces[number as usize].arriving -= jobs;
@@ -734,37 +740,38 @@ impl Index {
         self.pending_bytes
     }
 
-    /// Scheduled jobs whose time has come, at most `most`.
+    /// Returns up to `most` scheduled jobs that are due.
     pub fn due(&self, now_ms: u64, most: usize) -> Vec<JobId> {
         self.scheduled.iter().take_while(|(at_ms, _)| *at_ms <= now_ms).take(most).map(|(_, job)| *job).collect()
     }
 
-    /// Jobs whose deadline has passed while they waited, at most `most`. The scheduler has the deadlines of active
-    /// ones.
+    /// Returns up to `most` inactive jobs whose deadline has passed. The scheduler enforces the deadlines of active
+    /// jobs.
     pub fn overdue(&self, now_ms: u64, most: usize) -> Vec<JobId> {
         let passed = self.deadlines.iter().take_while(|(at_ms, _)| *at_ms <= now_ms).map(|(_, job)| *job);
         passed.filter(|job| !self.is_active(*job)).take(most).collect()
     }
 
-    /// Ended jobs that may be removed: those past their time, and the first of those over `kept_max`; at most `most`.
+    /// Returns up to `most` ended jobs that may be removed: those past their retention, and the earliest to expire
+    /// beyond `kept_max`.
     pub fn outdated(&self, now_ms: u64, kept_max: usize, most: usize) -> Vec<JobId> {
         let over = self.kept.len().saturating_sub(kept_max);
         let passed = |(at, (until_ms, _)): &(usize, &(u64, JobId))| *at < over || *until_ms <= now_ms;
         self.kept.iter().enumerate().take_while(passed).take(most).map(|(_, (_, job))| *job).collect()
     }
 
-    /// When the next job is due, overdue or outdated.
+    /// Returns the earliest due time of a scheduled job, or deadline.
     pub fn next_due_ms(&self) -> Option<u64> {
         self.scheduled.first().into_iter().chain(self.deadlines.first()).map(|(at_ms, _)| *at_ms).min()
     }
 
-    /// The jobs that a schedule has submitted and that have not ended, in their order.
+    /// Returns a schedule's jobs that have not ended, oldest first.
     pub fn unfinished_runs(&self, schedule: ScheduleId) -> Vec<JobId> {
         let runs = self.unfinished_runs.range((schedule, JobId(0))..=(schedule, JobId(u64::MAX)));
         runs.map(|(_, job)| *job).collect()
     }
 
-    /// Whether a job reads this upload: one of a namespace, or any.
+    /// Returns whether a job reads this upload, in the given namespace or in any.
     pub fn uses_upload(&self, digest: &str, namespace: Option<&Namespace>) -> bool {
         let digest: Arc<str> = digest.into();
         match namespace.map(|namespace| self.namespace_numbers.get(namespace)) {
@@ -775,7 +782,7 @@ impl Index {
     }
 }
 
-/// Ascending from the highest priority.
+/// Returns a key that sorts the highest priority first.
 fn queue_key(priority: i8) -> i16 {
     -i16::from(priority)
 }
@@ -801,7 +808,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_are_served_by_priority_and_then_by_age() {
+    fn jobs_are_served_by_priority_then_age() {
         let mut index = index(&[(1, 0), (2, 5), (3, 0), (4, -5)]);
         assert_eq!(index.ahead_of(JobId(3), 1), (2, vec![(JobId(2), 5)]));
         let order: Vec<u64> = std::iter::from_fn(|| index.activate_next(10)).map(|job| job.0).collect();
@@ -809,7 +816,7 @@ mod tests {
     }
 
     #[test]
-    fn unimportant_jobs_do_not_take_the_places_of_important_ones() {
+    fn low_priority_does_not_block_activation() {
         let mut index = index(&[(1, 0), (2, 0), (3, 0)]);
         assert_eq!(
             [index.activate_next(2), index.activate_next(2), index.activate_next(2)].map(|j| j.is_some()),
@@ -824,7 +831,7 @@ mod tests {
     }
 
     #[test]
-    fn paused_jobs_leave_their_turns_to_others_and_come_back() {
+    fn paused_jobs_yield_their_turns() {
         let mut index = index(&[(1, 0), (2, 0), (3, 0)]);
         let pause = |index: &mut Index, job: u64, paused: bool| {
             index.apply(JobId(job), Some(&JobRecord { paused, ..record(JobState::Queued, 0) }));
@@ -839,7 +846,7 @@ mod tests {
         index.apply(JobId(3), Some(&record(JobState::Succeeded, 0)));
         assert_eq!(index.activate_next(1), Some(JobId(2)));
         index.apply(JobId(2), Some(&record(JobState::Succeeded, 0)));
-        // So many of those in memory may be paused, and no more.
+        // At most `ACTIVE_PAUSED_MIN` active jobs may be paused.
         for job in 10..10 + 2 * ACTIVE_PAUSED_MIN as u64 {
             pause(&mut index, job, false);
             if index.activate_next(1).is_some() {
@@ -854,7 +861,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_that_name_a_limit_are_served_so_many_at_once_and_others_pass_them() {
+    fn named_limit_holds_only_its_jobs() {
         let mut index = Index::new(1_000);
         let limited = |state: JobState, priority: i8, limits: &[(&str, u32)]| {
             let limits = limits.iter().map(|(name, jobs)| ((*name).to_owned(), *jobs)).collect();
@@ -872,7 +879,7 @@ mod tests {
         put(&mut index, 7, JobState::Queued, -1, &[]);
         assert_eq!(served(&mut index), [1, 2, 7]);
         assert_eq!((index.held_by(JobId(3)), index.held_by(JobId(1))), (Some(("license".into(), 2)), None));
-        // What is more important still comes first, and who leaves the queue keeps nobody waiting.
+        // A higher priority still comes first, and a job that leaves the queue blocks no other.
         put(&mut index, 8, JobState::Queued, 5, license);
         put(&mut index, 3, JobState::Cancelled, 0, license);
         put(&mut index, 1, JobState::Succeeded, 0, license);
@@ -880,7 +887,7 @@ mod tests {
         put(&mut index, 2, JobState::Failed, 0, license);
         put(&mut index, 4, JobState::Cancelled, 0, license);
         assert_eq!(served(&mut index), [5]);
-        // The newest one says how many; with two names, both must have room.
+        // The newest job sets the limit. A job with two limits needs capacity in both.
         put(&mut index, 9, JobState::Queued, 0, &[("license", 4), ("disk", 1)]);
         put(&mut index, 10, JobState::Queued, 0, &[("disk", 1)]);
         assert_eq!(served(&mut index), [6, 9]);
@@ -896,7 +903,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_a_paused_namespace_or_queue_has_its_turn() {
+    fn pause_blocks_activation() {
         let mut index = index(&[(1, 0)]);
         let (default, other) = (Namespace::default(), "other".parse::<Namespace>().unwrap());
         index.pause([default.clone()].into(), false);
@@ -912,7 +919,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_with_large_specs_are_served_one_after_the_other_and_keep_nobody_out() {
+    fn large_specs_block_only_their_namespace() {
         let mut index = Index::new(1_000);
         let add = |index: &mut Index, job: u64, state: JobState, bytes: u64, namespace: &str| {
             let mut large = record(state, 0);
@@ -933,7 +940,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_important_jobs_does_not_keep_those_of_another_namespace_out() {
+    fn priority_flood_spares_other_namespaces() {
         let (greedy, small): (Namespace, Namespace) = ("greedy".parse().unwrap(), "small".parse().unwrap());
         let mut index = Index::new(1_000);
         let queue = |index: &mut Index, jobs: std::ops::Range<u64>, namespace: &Namespace, priority: i8| {
@@ -950,11 +957,11 @@ mod tests {
         assert_eq!(served(&mut index).len(), 10, "one that is alone has all of it");
         queue(&mut index, 1_000..1_020, &small, 0);
         assert_eq!(served(&mut index), (1_000..1_005).collect::<Vec<_>>(), "equal parts");
-        // Whatever ends, the greedy one is over its part.
+        // Even after one of its jobs ends, the greedy namespace is over its share.
         index.apply(JobId(1_000), Some(&record(JobState::Succeeded, 0)));
         index.apply(JobId(0), Some(&record(JobState::Succeeded, 100)));
         assert_eq!(served(&mut index), [1_005]);
-        // Priorities that grow without an end help it up to four times its part.
+        // Ever higher priorities raise its active jobs to at most four times its share.
         for priority in 101..120 {
             let first = 10_000 * priority as u64;
             queue(&mut index, first..first + 100, &greedy, priority);
@@ -966,7 +973,7 @@ mod tests {
     }
 
     #[test]
-    fn time_brings_jobs_back_and_takes_them_away() {
+    fn index_tracks_due_times() {
         let mut index = Index::new(1_000);
         let mut later = record(JobState::Scheduled, 0);
         later.not_before_ms = Some(50);
@@ -988,7 +995,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_are_counted_by_state_and_ends_once() {
+    fn job_end_is_counted_once() {
         let mut index = index(&[(1, 0), (2, 0)]);
         index.apply(JobId(3), Some(&record(JobState::Failed, 0)));
         index.begin_counting();
@@ -1005,7 +1012,7 @@ mod tests {
     }
 
     #[test]
-    fn namespaces_are_counted_and_listed_apart() {
+    fn namespaces_are_tracked_separately() {
         let (mine, other): (Namespace, Namespace) = ("mine".parse().unwrap(), "other".parse().unwrap());
         let mut index = Index::new(1_000);
         let mut job = record(JobState::Queued, 0);
@@ -1026,7 +1033,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_counts_against_who_opened_it_until_its_jobs_have_ended() {
+    fn open_namespace_is_charged_to_opener() {
         let name: Namespace = "new".parse().unwrap();
         let (token, other) = (Opener::Token(TokenId(1)), Opener::Token(TokenId(2)));
         let mut index = Index::new(1_000);
@@ -1038,7 +1045,7 @@ mod tests {
         index.apply(JobId(1), Some(&job));
         index.arrived(&name, 3);
         assert_eq!((index.opened(token), index.arriving_count(), index.is_open(&name)), ((1, 1), 0, true));
-        // A job that changes does not close it for a moment.
+        // Updating a job does not close its namespace, even briefly.
         index.apply(JobId(1), Some(&job));
         assert_eq!(index.opened(token), (1, 1));
         job.state = JobState::Succeeded;
@@ -1065,7 +1072,7 @@ mod tests {
     }
 
     #[test]
-    fn tries_of_one_job_belong_together_whichever_of_them_was_tried_again() {
+    fn branching_retries_share_one_chain() {
         let mut index = index(&[(1, 0), (2, 0)]);
         let retry = |index: &mut Index, job: u64, of: u64, after: &[u64]| {
             let mut again = record(JobState::Queued, 0);
@@ -1100,7 +1107,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_is_in_use_until_its_last_job_is_gone() {
+    fn upload_is_used_until_last_job_is_removed() {
         let mut index = Index::new(1_000);
         let mut reader = record(JobState::Queued, 0);
         reader.fixed.upload = Some("abc".into());

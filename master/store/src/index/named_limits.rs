@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 struct NamedLimit {
-    /// Jobs with the name that have not ended, and how many each allows.
+    /// Unfinished jobs that name this limit, each with the maximum that it sets.
     jobs: BTreeMap<JobId, u32>,
     active: u32,
     /// Jobs whose turn came while the limit was reached, by their order in the queue.
@@ -24,7 +24,7 @@ impl NamedLimit {
     }
 }
 
-/// A namespace by its number in the index, and a name.
+/// A namespace's number in the index, and the name of a limit.
 type LimitKey = (u32, Arc<str>);
 
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub struct NamedLimits {
     limits: BTreeMap<LimitKey, NamedLimit>,
     /// The limits of each job that has any and has not ended.
     of_job: BTreeMap<JobId, Vec<LimitKey>>,
-    /// Jobs that count although they are not served.
+    /// Jobs that count against their limits although they are not active.
     reserved: BTreeSet<JobId>,
 }
 
@@ -50,7 +50,7 @@ impl NamedLimits {
         self.of_job.insert(job, keys);
     }
 
-    /// Forgets a job that has ended, and that is neither active nor held. Gives the jobs that may have their turns for it.
+    /// Removes an ended job, which must be neither active nor held. Returns the held jobs that may now be requeued.
     pub fn remove(&mut self, job: JobId) -> Vec<JobId> {
         self.reserve(job, false);
         let next = self.next_for(job);
@@ -65,7 +65,7 @@ impl NamedLimits {
         next
     }
 
-    /// Counts a job that is served from now on, or no more.
+    /// Counts a job against its limits, or stops counting it if `is_active` is false.
     pub fn count(&mut self, job: JobId, is_active: bool) {
         for key in self.of_job.get(&job).into_iter().flatten() {
             if let Some(limit) = self.limits.get_mut(key) {
@@ -74,7 +74,7 @@ impl NamedLimits {
         }
     }
 
-    /// Lets a job that has begun keep its limits while it waits for its totals, or ends that.
+    /// Sets whether a started job keeps counting against its limits while it waits for its totals.
     pub fn reserve(&mut self, job: JobId, is_reserved: bool) {
         let has_changed = if is_reserved { self.reserved.insert(job) } else { self.reserved.remove(&job) };
         if has_changed {
@@ -82,8 +82,8 @@ impl NamedLimits {
         }
     }
 
-    /// Whether a job whose turn has come must wait for one of its limits; it is held there until [`Self::next_for`] gives it
-    /// back.
+    /// Holds a job whose turn has come if one of its limits is reached, until [`Self::next_for`] returns it. Returns
+    /// whether the job is now held.
     pub fn hold(&mut self, job: JobId, order: i16) -> bool {
         if self.reserved.contains(&job) {
             return false;
@@ -94,7 +94,7 @@ impl NamedLimits {
         limit.held.insert((order, job))
     }
 
-    /// A held job leaves the queue, or changes its place there.
+    /// Stops holding a job that leaves the queue or changes its position there.
     pub fn release(&mut self, job: JobId, order: i16) {
         for key in self.of_job.get(&job).into_iter().flatten() {
             if let Some(limit) = self.limits.get_mut(key) {
@@ -103,8 +103,8 @@ impl NamedLimits {
         }
     }
 
-    /// The next held job of each of this job's limits that has room. Whenever one of those takes its turn, ends or is held
-    /// elsewhere, the next one follows, so that one at a time is enough.
+    /// Removes and returns the next held job of each of this job's limits that has capacity. One at a time is enough:
+    /// when that job starts, ends or is held elsewhere, the next one follows.
     pub fn next_for(&mut self, job: JobId) -> Vec<JobId> {
         let keys = self.of_job.get(&job).map_or(&[][..], Vec::as_slice);
         let mut next = Vec::new();
@@ -120,7 +120,7 @@ impl NamedLimits {
         self.limits.is_empty() && self.of_job.is_empty()
     }
 
-    /// The limit that a job is held by, with its number of jobs.
+    /// Returns the name and the maximum of the limit that holds a job.
     pub fn held_by(&self, job: JobId, order: i16) -> Option<(&str, u32)> {
         let key = self.of_job.get(&job)?.iter().find(|key| self.limits[*key].held.contains(&(order, job)))?;
         Some((&key.1, self.limits[key].max()))

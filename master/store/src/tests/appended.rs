@@ -1,22 +1,22 @@
-//! Only the end of a record may stand for an appended field.
+//! An appended field gets its default only if the record ends exactly before it.
 
 use crate::progress::{Checkpoint, Progress, StoredRuns};
 use crate::record::{FORMAT_VERSION, Meta, OutputRecord, ShardRecord, Table, decode, encode};
 use crate::shard_key::PieceId;
 use quipu_spec::ids::{NodeId, ShardId};
 
-/// Shard 1 with 2 rows and no output, followed by `made_by`.
+/// Decodes a record of shard 1 with 2 rows and no output, followed by the bytes `made_by`.
 fn shard(made_by: &[u8]) -> Option<ShardRecord> {
     decode(Table::Shards, &[&[FORMAT_VERSION, 1, 2, 0], made_by].concat()).ok()
 }
 
-/// An empty progress record, followed by `end`.
+/// Decodes an empty progress record followed by the bytes `end`.
 fn progress(end: &[u8]) -> Option<Progress> {
     decode(Table::Progress, &[&encode(&Progress::default()), end].concat()).ok()
 }
 
 #[test]
-fn absent_field_is_the_default() {
+fn absent_field_decodes_as_default() {
     let expected = ShardRecord { shard: ShardId(1), rows: 2, output: OutputRecord::None, made_by: None };
     assert_eq!(shard(&[]), Some(expected));
 }
@@ -27,31 +27,31 @@ fn present_field_is_decoded() {
 }
 
 #[test]
-fn damaged_field_is_an_error() {
+fn damaged_field_is_rejected() {
     assert_eq!(shard(&[7, 1, b'w']), None);
 }
 
 #[test]
-fn truncated_field_is_an_error() {
+fn truncated_field_is_rejected() {
     assert_eq!(shard(&[1]), None);
     assert_eq!(shard(&[1, 2, b'w']), None);
 }
 
 #[test]
-fn truncated_number_is_an_error() {
+fn truncated_number_is_rejected() {
     let bytes = encode(&Meta { last_ms: 300, ..Meta::default() });
     assert!(decode::<Meta>(Table::Meta, &bytes[..bytes.len() - 1]).is_err());
 }
 
 #[test]
-fn progress_may_end_with_a_file_length() {
+fn progress_may_end_with_file_length() {
     for length in [0_u64, 4_097, 1 << 40] {
         assert_eq!(progress(&encode(&length)[1..]), Some(Progress::default()), "{length}");
     }
 }
 
 #[test]
-fn damaged_runs_are_an_error() {
+fn damaged_runs_are_rejected() {
     let checkpoint = Checkpoint::without_pieces(5, PieceId(9));
     let runs = encode(&Some(StoredRuns { present: checkpoint.clone(), coming: checkpoint })).split_off(1);
     assert!(progress(&runs).expect("decodes").runs.is_some());

@@ -18,8 +18,8 @@ fn real_job(key: Option<&str>) -> NewJob {
     NewJob { spec: Bytes::from_static(SPEC.as_bytes()), ..new_job(key) }
 }
 
-/// A folder with something of everything: job 1 has its rows in a file, job 2 in the store, job 3 goes on with a partial
-/// and reads an upload, job 4 waits for it, job 5 was cancelled; and a schedule.
+/// Returns a data directory with every kind of record. Job 1 has its rows in a file, job 2 in the store, job 3 is
+/// running with a partial and reads an upload, job 4 waits for it, and job 5 was cancelled. There is also a schedule.
 fn full() -> (tempfile::TempDir, PathBuf) {
     let folder = tempfile::tempdir().expect("folder");
     let data_dir = folder.path().join("data");
@@ -62,7 +62,7 @@ fn full() -> (tempfile::TempDir, PathBuf) {
 
 type Everything = BTreeMap<(&'static str, Vec<u8>), Vec<u8>>;
 
-/// Every record but the head, and every file.
+/// Returns every record except the head, and every file.
 fn everything(data_dir: &Path) -> Everything {
     let opened = Opened::on_disk(data_dir).expect("opens");
     let mut all = Everything::new();
@@ -98,7 +98,7 @@ fn problems(data_dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn what_is_whole_is_counted_and_has_no_problem() {
+fn intact_store_has_no_problems() {
     let (_folder, data_dir) = full();
     let report = verify(&data_dir, false).expect("read");
     assert_eq!(report.problems, [""; 0]);
@@ -111,7 +111,7 @@ fn what_is_whole_is_counted_and_has_no_problem() {
 }
 
 #[test]
-fn each_damage_is_told() {
+fn each_kind_of_damage_is_reported() {
     let bad_results = |data_dir: &Path| {
         let path = Layout::new(data_dir).results().join("1");
         let mut bytes = fs::read(&path).expect("read");
@@ -178,7 +178,7 @@ fn each_damage_is_told() {
 }
 
 #[test]
-fn compacting_changes_nothing_that_is_there() {
+fn compaction_preserves_contents() {
     let (_folder, data_dir) = full();
     let before = everything(&data_dir);
     let done = compact(&data_dir).expect("compacted");
@@ -188,7 +188,7 @@ fn compacting_changes_nothing_that_is_there() {
 }
 
 #[test]
-fn a_restored_store_has_everything_and_another_id() {
+fn restore_keeps_contents_under_new_id() {
     let (folder, data_dir) = full();
     let (file, restored) = (folder.path().join("backup.tar"), folder.path().join("restored"));
     let exported = export(&data_dir, &file).expect("exported");
@@ -204,14 +204,14 @@ fn a_restored_store_has_everything_and_another_id() {
 }
 
 #[test]
-fn a_damaged_backup_is_refused_and_leaves_nothing() {
+fn damaged_backup_imports_nothing() {
     let (folder, data_dir) = full();
     let file = folder.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
     let (bytes, before) = (fs::read(&file).expect("read"), everything(&data_dir));
     let (bad, target) = (folder.path().join("bad.tar"), folder.path().join("target"));
     let mut refused = 0;
-    // Every part of it, the padding too: what matters to nobody may pass, and then nothing is missing.
+    // Flip bits throughout the archive. A flip in padding may go undetected, but then nothing may be missing.
     let places: Vec<usize> = (0..bytes.len()).step_by(bytes.len() / 11).collect();
     for at in &places {
         let mut damaged = bytes.clone();
@@ -239,7 +239,7 @@ fn a_damaged_backup_is_refused_and_leaves_nothing() {
 }
 
 #[test]
-fn a_folder_in_use_or_with_jobs_is_no_target() {
+fn import_refuses_used_directory() {
     let (folder, data_dir) = full();
     let file = folder.path().join("backup.tar");
     export(&data_dir, &file).expect("exported");
@@ -262,7 +262,7 @@ fn a_folder_in_use_or_with_jobs_is_no_target() {
 }
 
 #[test]
-fn what_a_killed_import_has_left_is_no_store_and_goes_with_the_next() {
+fn import_removes_leftovers_of_killed_import() {
     let (folder, data_dir) = full();
     let (file, target) = (folder.path().join("backup.tar"), folder.path().join("target"));
     export(&data_dir, &file).expect("exported");
@@ -276,7 +276,7 @@ fn what_a_killed_import_has_left_is_no_store_and_goes_with_the_next() {
 }
 
 #[test]
-fn nothing_is_made_where_there_is_no_store() {
+fn missing_store_is_not_created() {
     let folder = tempfile::tempdir().expect("folder");
     let target = folder.path().join("backup.tar");
     for missing in [folder.path().to_owned(), folder.path().join("missing")] {
@@ -289,7 +289,7 @@ fn nothing_is_made_where_there_is_no_store() {
 }
 
 #[test]
-fn an_accepted_loss_makes_a_store_of_its_own() {
+fn accepted_loss_gives_store_new_id() {
     let (folder, data_dir) = full();
     let id = stats(&data_dir).expect("read").store;
     cut_journal(&data_dir);

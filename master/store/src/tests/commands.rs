@@ -15,7 +15,7 @@ use quipu_spec::block::RowError;
 use quipu_spec::ids::{NodeId, ScheduleId, TokenId};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A store whose clock stands at 100 ms.
+/// Returns an in-memory store whose clock is fixed at 100 ms, and its epoch.
 fn memory() -> (Store, Epoch) {
     by_clock(&Arc::new(AtomicU64::new(100)))
 }
@@ -27,7 +27,7 @@ fn by_clock(clock: &Arc<AtomicU64>) -> (Store, Epoch) {
     (store, epoch)
 }
 
-/// How many jobs wait for another one, each counted for each.
+/// Returns the number of pending dependencies over all jobs.
 fn waits(store: &Store) -> usize {
     Draft::new(store.kv()).pairs(Table::Waits, &[], &[0xff; 17]).expect("read").len()
 }
@@ -37,7 +37,7 @@ fn state(store: &Store, job: u64) -> JobState {
 }
 
 #[test]
-fn one_key_is_one_job_and_another_body_is_refused() {
+fn idempotency_key_identifies_one_job() {
     let (store, _) = memory();
     let mut other = new_job(Some("k"));
     other.digest = [2; 32];
@@ -48,7 +48,7 @@ fn one_key_is_one_job_and_another_body_is_refused() {
 }
 
 #[test]
-fn a_notification_stands_until_it_is_dropped_or_its_job_is_forgotten() {
+fn webhook_stays_until_dropped_or_forgotten() {
     let (store, epoch) = memory();
     let told = || {
         let mut job = new_job(None);
@@ -69,7 +69,7 @@ fn a_notification_stands_until_it_is_dropped_or_its_job_is_forgotten() {
 }
 
 #[test]
-fn output_state_outlasts_only_a_job_that_did_not_succeed() {
+fn only_success_clears_output_state() {
     let (store, epoch) = memory();
     let set = |job, state| Command::SetOutput { job: JobId(job), epoch, state };
     let outputs = || [1, 2].map(|job| store.job(JobId(job)).expect("read").expect("there").output);
@@ -101,7 +101,7 @@ fn planned_job_waits_for_its_totals() {
 }
 
 #[test]
-fn a_row_is_recorded_once() {
+fn row_is_recorded_once() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None))]);
     let inline = |text: &'static str| OutputRecord::Inline(Bytes::from_static(text.as_bytes()));
@@ -131,7 +131,7 @@ fn a_row_is_recorded_once() {
 }
 
 #[test]
-fn rows_run_again_whose_output_another_master_had() {
+fn rows_with_lost_output_run_again() {
     let (store, epoch) = memory();
     let filed = || OutputRecord::Filed { len: 3, digest: [7; 32] };
     let again = |job, epoch, shards: &[u64]| Command::RunAgain { job: JobId(job), epoch, shards: shards.to_vec() };
@@ -144,7 +144,7 @@ fn rows_run_again_whose_output_another_master_had() {
     assert_eq!((progress.ranges, progress.shards), (vec![(5, 10)], 1), "what is in the log stays");
     assert_eq!(decide(&store, vec![complete(1, epoch, 0, 5, filed())]), [CommandOutcome::Done], "it counts again");
 
-    // Of failed rows only their number is known: all run again.
+    // Failed rows are not recorded per shard, so all shards run again.
     let mut failed = complete(2, epoch, 0, 5, filed());
     if let Command::Complete(done) = &mut failed {
         done.failed = 2;
@@ -155,7 +155,7 @@ fn rows_run_again_whose_output_another_master_had() {
 }
 
 #[test]
-fn a_master_that_leads_no_more_changes_nothing() {
+fn stale_epoch_changes_nothing() {
     let (store, old) = memory();
     decide(&store, vec![submit(new_job(None))]);
     let new = lead(&store);
@@ -167,7 +167,7 @@ fn a_master_that_leads_no_more_changes_nothing() {
 }
 
 #[test]
-fn an_end_is_final() {
+fn ended_job_ignores_later_commands() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None)), conclude(1, epoch, JobState::Succeeded)]);
     let outcomes =
@@ -177,7 +177,7 @@ fn an_end_is_final() {
 }
 
 #[test]
-fn unmerged_partials_are_merged_and_gone_with_the_end() {
+fn partials_are_merged_in_batches() {
     use quipu_calc::reduce::{ReducerSet, parse_reductions};
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None))]);
@@ -207,7 +207,7 @@ fn unmerged_partials_are_merged_and_gone_with_the_end() {
 }
 
 #[test]
-fn a_checkpoint_counts_from_its_last_piece_on_and_in_the_place_of_its_rows() {
+fn complete_checkpoint_replaces_its_partials() {
     use CommandOutcome::{Done, Ignored};
     let (store, epoch) = memory();
     let run = |row, text: &'static str| complete(1, epoch, row, 1, OutputRecord::Run(text.into()));
@@ -215,7 +215,7 @@ fn a_checkpoint_counts_from_its_last_piece_on_and_in_the_place_of_its_rows() {
         let (job, ranges, partial) = (JobId(1), vec![(0, rows)], text.into());
         Command::AddPiece(Box::new(CheckpointPiece { job, epoch, ranges, number, is_last, partial }))
     };
-    // What counts, and in brackets what is kept beside it.
+    // Lists the stored partials. Those that do not count yet are in parentheses.
     let kept = || {
         let (progress, mut texts) = (store.progress(JobId(1)).expect("read"), Vec::new());
         let mut each = |place, shard: crate::record::ShardRecord| {
@@ -244,7 +244,7 @@ fn a_checkpoint_counts_from_its_last_piece_on_and_in_the_place_of_its_rows() {
 }
 
 #[test]
-fn the_lowest_failed_rows_are_kept_whatever_their_order() {
+fn lowest_failed_rows_are_kept() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None))]);
     for row in (0..30_u64).rev() {
@@ -260,7 +260,7 @@ fn the_lowest_failed_rows_are_kept_whatever_their_order() {
 }
 
 #[test]
-fn jobs_wait_for_others_and_fail_with_them() {
+fn dependents_follow_dependency_outcome() {
     let (store, epoch) = memory();
     let (success, any) = (DependencyEnd::Success, DependencyEnd::Any);
     decide(
@@ -284,7 +284,7 @@ fn jobs_wait_for_others_and_fail_with_them() {
     );
     let error = store.job(JobId(5)).expect("read").expect("there").error.expect("why");
     assert_eq!((error.code.as_str(), error.message.contains("job 4")), ("dependency_failed", true));
-    // One that has ended decides at once, and one that is not there is refused: so there are no cycles.
+    // An ended dependency takes effect immediately, and an unknown one is refused, so there are no cycles.
     let outcomes = decide(
         &store,
         vec![
@@ -301,7 +301,7 @@ fn jobs_wait_for_others_and_fail_with_them() {
 }
 
 #[test]
-fn a_long_chain_fails_link_by_link() {
+fn failure_propagates_along_long_chain() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None))]);
     for job in 1..2_000 {
@@ -323,7 +323,7 @@ fn too_many_dependents_are_refused() {
 }
 
 #[test]
-fn a_job_runs_when_its_time_has_come() {
+fn scheduled_job_is_released_when_due() {
     let clock = Arc::new(AtomicU64::new(100));
     let (store, epoch) = by_clock(&clock);
     let mut later = new_job(None);
@@ -350,7 +350,7 @@ fn a_job_runs_when_its_time_has_come() {
 }
 
 #[test]
-fn nothing_is_left_of_a_forgotten_job() {
+fn forgotten_job_leaves_no_records() {
     let (store, epoch) = memory();
     let forget = || Command::Forget { job: JobId(1) };
     decide(
@@ -377,7 +377,7 @@ fn nothing_is_left_of_a_forgotten_job() {
 }
 
 #[test]
-fn a_run_of_a_schedule_is_submitted_once() {
+fn scheduled_run_is_submitted_once() {
     let (store, _) = memory();
     let add = || Command::AddSchedule { spec: Bytes::from_static(b"{}"), key: Some(("s".into(), [3; 32])) };
     assert_eq!(
@@ -416,7 +416,7 @@ fn a_run_of_a_schedule_is_submitted_once() {
 }
 
 #[test]
-fn a_schedule_knows_how_its_runs_have_ended_when_they_are_forgotten() {
+fn run_history_outlives_forgotten_jobs() {
     let (store, epoch) = memory();
     let schedule = ScheduleId(1);
     decide(&store, vec![Command::AddSchedule { spec: Bytes::from_static(b"{}"), key: None }]);
@@ -447,7 +447,7 @@ fn a_schedule_knows_how_its_runs_have_ended_when_they_are_forgotten() {
 }
 
 #[test]
-fn a_run_that_somebody_wants_now_leaves_the_pattern_alone() {
+fn manual_run_keeps_decided_time() {
     let (store, _) = memory();
     let schedule = ScheduleId(1);
     decide(&store, vec![Command::AddSchedule { spec: Bytes::from_static(b"{}"), key: None }]);
@@ -470,7 +470,7 @@ fn a_run_that_somebody_wants_now_leaves_the_pattern_alone() {
 }
 
 #[test]
-fn runs_that_a_wrong_clock_has_decided_do_not_silence_a_schedule() {
+fn wrong_clock_does_not_block_schedule() {
     const DAY: u64 = 86_400_000;
     let clock = Arc::new(AtomicU64::new(200 * DAY));
     let (store, _) = by_clock(&clock);
@@ -484,11 +484,11 @@ fn runs_that_a_wrong_clock_has_decided_do_not_silence_a_schedule() {
 }
 
 #[test]
-fn the_same_commands_give_the_same_state() {
+fn same_commands_give_same_state() {
     let bytes = |store: &Store| {
         let mut all = Vec::new();
         for table in crate::record::Table::ALL {
-            // The store's own name is no part of what commands do.
+            // The store's id does not depend on the commands.
             if table == crate::record::Table::Meta {
                 continue;
             }
@@ -550,7 +550,7 @@ fn with_key(owner: KeyOwner, namespace: &str, key: &str, digest: u8) -> Command 
 }
 
 #[test]
-fn namespaces_jobs_and_schedules_share_no_keys() {
+fn idempotency_keys_are_scoped() {
     use KeyOwner::{Job, Schedule};
     let (store, _) = memory();
     let keys = [
@@ -577,10 +577,10 @@ fn namespaces_jobs_and_schedules_share_no_keys() {
 }
 
 #[test]
-fn keys_that_an_earlier_version_stored_still_stand_for_their_owners_alone() {
+fn legacy_keys_match_only_their_owners() {
     use KeyOwner::{Job, Schedule};
     let (store, epoch) = memory();
-    // As earlier versions wrote them: `key` in the default namespace, `namespace/key` in others; schedules without.
+    // The legacy format: `key` in the default namespace and for schedules, `namespace/key` otherwise.
     let old = decide(
         &store,
         vec![
@@ -607,7 +607,7 @@ fn keys_that_an_earlier_version_stored_still_stand_for_their_owners_alone() {
     ];
     assert_eq!(decide(&store, again), [1, 2, 3, 1].map(CommandOutcome::Known));
     assert_eq!(decide(&store, vec![with_key(Job, "n", "k", 2)]), [CommandOutcome::KeyReused(2)]);
-    // What only has the same text is somebody else's.
+    // A key with the same legacy text but another owner is a new key.
     let others = vec![
         with_key(Job, "m", "k", 1),
         with_key(Job, "default", "n/k", 1),
@@ -620,12 +620,12 @@ fn keys_that_an_earlier_version_stored_still_stand_for_their_owners_alone() {
         accepted.iter().all(|outcome| matches!(outcome, CommandOutcome::Accepted(_) | CommandOutcome::Scheduled(_))),
         "{accepted:?}"
     );
-    // A job that is forgotten takes its old key along.
+    // Forgetting a job removes its legacy key.
     decide(&store, vec![conclude(2, epoch, JobState::Failed), Command::Forget { job: JobId(2) }]);
     assert!(matches!(decide(&store, vec![with_key(Job, "n", "k", 1)])[..], [CommandOutcome::Accepted(_)]));
 }
 
-/// With a certificate up to 1,100 ms.
+/// Returns a join command whose certificate expires at 1,100 ms.
 fn join(token: u64, node: &str, request: u8) -> Command {
     Command::Join(Box::new(JoinCommand {
         token: TokenId(token),
@@ -637,7 +637,7 @@ fn join(token: u64, node: &str, request: u8) -> Command {
 }
 
 #[test]
-fn join_token_is_good_for_its_uses_and_its_time() {
+fn join_token_limits_are_enforced() {
     let clock = Arc::new(AtomicU64::new(50));
     let (store, _) = by_clock(&clock);
     let at = |now_ms, commands| {
@@ -675,7 +675,7 @@ fn join_token_is_good_for_its_uses_and_its_time() {
 }
 
 #[test]
-fn revoked_worker_is_gone_with_its_token() {
+fn revoking_worker_revokes_its_token() {
     let (store, _) = memory();
     let record =
         JoinTokenRecord { digest: [7; 32], zone: String::new(), uses_left: 9, created_at_ms: 0, expires_at_ms: 200 };
@@ -695,7 +695,7 @@ fn revoked_worker_is_gone_with_its_token() {
 }
 
 #[test]
-fn pauses_and_priorities_outlive_the_master() {
+fn queue_changes_survive_restart() {
     let folder = tempfile::tempdir().expect("folder");
     let team: Namespace = "team".parse().expect("a name");
     {
@@ -727,7 +727,7 @@ fn pauses_and_priorities_outlive_the_master() {
 }
 
 #[test]
-fn shards_that_are_verified_again_are_counted_once() {
+fn reverified_shards_are_counted_once() {
     let (store, epoch) = memory();
     let verify = |job: u64, shards, alone| match conclude(job, epoch, JobState::Succeeded) {
         Command::Conclude(mut end) => {
@@ -747,13 +747,13 @@ fn shards_that_are_verified_again_are_counted_once() {
 }
 
 #[test]
-fn what_the_last_leader_owed_is_settled_when_the_next_one_begins() {
+fn new_leader_settles_waiting_dependents() {
     let (store, epoch) = memory();
     decide(&store, vec![submit(new_job(None)), submit(waiting_job(&[(1, DependencyEnd::Success)]))]);
     let (waits_key, waits_for) = (pair_key(JobId(1), 2), |store: &Store| state(store, 2));
     decide(&store, vec![conclude(1, epoch, JobState::Succeeded)]);
     assert_eq!(waits_for(&store), JobState::Queued);
-    // As if it had died before.
+    // Recreate the state of a leader that died before settling the job.
     let mut waiting = store.job(JobId(2)).expect("read").expect("there");
     waiting.state = JobState::Waiting;
     let writes = [
@@ -766,7 +766,7 @@ fn what_the_last_leader_owed_is_settled_when_the_next_one_begins() {
 }
 
 #[test]
-fn time_does_not_go_back_with_a_leader_that_is_ten_minutes_behind() {
+fn lagging_clock_does_not_rewind_log_time() {
     const NOW_MS: u64 = 1_800_000_000_000;
     const MINUTE_MS: u64 = 60_000;
     let folder = tempfile::tempdir().expect("folder");
@@ -791,7 +791,7 @@ fn time_does_not_go_back_with_a_leader_that_is_ten_minutes_behind() {
     }
 }
 
-/// A state, and what was said of it.
+/// The tables and the head of one replica.
 #[derive(Default)]
 struct Replica {
     tables: MemoryKv,
@@ -812,7 +812,7 @@ impl Replica {
     }
 }
 
-/// A command of one of the kinds that change jobs, on a few jobs.
+/// Returns a command that changes jobs, chosen by `kind`.
 fn any_command(kind: u8, job: u64, number: u64) -> Command {
     let (id, epoch) = (JobId(job), Epoch(1));
     match kind {
@@ -838,7 +838,7 @@ fn any_command(kind: u8, job: u64, number: u64) -> Command {
 
 proptest! {
     #[test]
-    fn whoever_applies_the_same_entries_has_the_same_state(
+    fn same_entries_give_same_state(
         steps in vec(vec((0..40_u8, 1..8_u64, 0..9_u64), 1..6), 1..40),
     ) {
         let (mut leader, mut follower) = (Replica::default(), Replica::default());

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 /// `NAME:N`: die when NAME is reached for the Nth time.
 const POINT: &str = "QUIPU_TEST_FAILPOINT";
-/// The data folder of a child.
+/// The data directory of a child process.
 const FOLDER: &str = "QUIPU_TEST_FOLDER";
 const POINTS: [&str; 4] = ["store::before_apply", "store::after_apply", "store::after_commit", "store::after_mark"];
 
-/// Dies here if that was asked for.
+/// Aborts the process if this failpoint was requested and its count is reached.
 pub fn reach(name: &str) {
     static ASKED: OnceLock<Option<(String, AtomicI64)>> = OnceLock::new();
     let asked = ASKED.get_or_init(|| {
@@ -31,7 +31,7 @@ pub fn reach(name: &str) {
     }
 }
 
-/// The child: works on a store and says what it was told is durable, until it dies.
+/// The child process: writes to a store and prints each acknowledged command, until it is aborted.
 #[test]
 fn child() {
     let Ok(folder) = std::env::var(FOLDER) else { return };
@@ -64,7 +64,7 @@ fn say(line: &str) {
     std::io::stdout().flush().expect("the parent listens");
 }
 
-/// Runs a child on a folder until it dies, and gives what it said.
+/// Runs a child process on a directory until it dies, and returns the lines that it printed.
 fn run_child(folder: &Path, point: &str) -> Vec<String> {
     let mut child = Process::new(std::env::current_exe().expect("this test"))
         .args(["--exact", "tests::crash::child", "--nocapture"])
@@ -81,7 +81,7 @@ fn run_child(folder: &Path, point: &str) -> Vec<String> {
 }
 
 #[test]
-fn what_was_said_to_be_durable_is_there_wherever_the_process_dies() {
+fn acknowledged_commands_survive_crashes() {
     let folder = tempfile::tempdir().expect("folder");
     let mut said: Vec<String> = Vec::new();
     for round in 1..=12_usize {

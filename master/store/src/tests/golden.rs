@@ -53,7 +53,7 @@ fn error_record(kind: ErrorKind) -> ErrorRecord {
 }
 
 #[test]
-fn records_have_the_bytes_that_stores_have_on_their_disks() {
+fn records_match_golden_bytes() {
     let mut golden = Golden { lines: GOLDEN.lines(), differences: String::new() };
     golden.check(
         "meta",
@@ -240,7 +240,7 @@ fn function() -> FunctionRecord {
 }
 
 #[test]
-fn a_schedule_of_before_refused_runs_were_recorded_reads() {
+fn schedule_without_refusals_decodes() {
     let older = [FORMAT_VERSION, 2, b'{', b'}', 0xac, 2, 1, 1, 1, 2, 1, 3, 4, 5, 1, 1, b'k'];
     let record: ScheduleRecord = decode(Table::Schedules, &older).expect("reads");
     assert_eq!((record.missed, record.idempotency_key.as_deref(), record.refused), (5, Some("k"), None));
@@ -249,7 +249,7 @@ fn a_schedule_of_before_refused_runs_were_recorded_reads() {
 }
 
 #[test]
-fn a_head_of_before_entries_had_their_time_reads() {
+fn head_without_time_decodes() {
     let id = uuid::Uuid::from_u128(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef);
     let mut older = vec![FORMAT_VERSION, 16];
     older.extend_from_slice(id.as_bytes());
@@ -258,7 +258,7 @@ fn a_head_of_before_entries_had_their_time_reads() {
     assert_eq!((head.id, head.last_token, head.last_ms), (id, 5, 0));
 }
 
-/// One of each kind.
+/// Returns one command of each kind.
 fn commands() -> Vec<Command> {
     let (job, epoch, schedule) = (JobId(300), Epoch(4), ScheduleId(5));
     let node = || NodeId::try_from("w-1".to_owned()).expect("a node id");
@@ -361,7 +361,7 @@ fn commands() -> Vec<Command> {
 }
 
 #[test]
-fn entries_have_the_bytes_that_other_masters_read() {
+fn entries_match_golden_bytes() {
     let (mut lines, mut differences) = (ENTRIES.lines(), String::new());
     for (number, command) in commands().into_iter().enumerate() {
         let entry = LogEntry { now_ms: 300, commands: vec![command] };
@@ -385,21 +385,21 @@ fn entries_have_the_bytes_that_other_masters_read() {
 }
 
 #[test]
-fn conclusion_without_estimates_reads() {
+fn conclusion_without_estimates_decodes() {
     let command = commands().into_iter().find(|command| matches!(command, Command::Conclude(_))).expect("one of each");
     let bytes = postcard::to_extend(&command, Vec::<u8>::new()).expect("in memory");
     assert_eq!(postcard::from_bytes(&bytes[..bytes.len() - 1]), Ok(command));
 }
 
 #[test]
-fn progress_of_before_places_had_a_table_reads() {
+fn progress_with_file_length_decodes() {
     let older = [FORMAT_VERSION, 1, 0, 9, 2, 3, 0, 0, 0, 0, 5];
     let progress: Progress = decode(Table::Progress, &older).expect("reads");
     assert_eq!(progress, Progress { ranges: vec![(0, 9)], shards: 2, next_shard: 3, ..Progress::default() });
 }
 
 #[test]
-fn a_submission_of_before_jobs_had_owners_reads() {
+fn submission_without_owner_decodes() {
     let submit = |owner| Command::Submit(Box::new(NewJob { owner, ..new_job(None) }));
     let bytes = postcard::to_extend(&submit(Some(TokenId(6))), Vec::<u8>::new()).expect("in memory");
     assert_eq!(postcard::from_bytes(&bytes), Ok(submit(Some(TokenId(6)))));
@@ -407,13 +407,13 @@ fn a_submission_of_before_jobs_had_owners_reads() {
 }
 
 #[test]
-fn an_entry_that_needs_more_is_refused_by_its_level() {
+fn entry_of_higher_level_is_refused() {
     let mut bytes = LogEntry { now_ms: 1, commands: vec![Command::BeginLeader] }.to_bytes();
     assert_eq!(bytes[..2], [1, 1], "version and level");
     let refusal = |bytes: &[u8]| LogEntry::from_bytes(bytes).expect_err("refused").to_string();
     bytes[1] = 99;
     assert!(refusal(&bytes).contains("needs feature level 99"), "{}", refusal(&bytes));
-    // Whatever comes behind it.
+    // The level is checked before the rest is decoded.
     assert!(refusal(&[1, 99]).contains("needs feature level 99"));
     assert!(
         refusal(&[2, 1]).contains("version 2") && refusal(&[]).contains("empty") && refusal(&[1, 1]).contains("read")
@@ -421,7 +421,7 @@ fn an_entry_that_needs_more_is_refused_by_its_level() {
 }
 
 #[test]
-fn a_number_that_no_variant_has_is_refused() {
+fn unknown_variant_is_refused() {
     let mut bytes = encode(&job_record(JobState::Queued));
     assert_eq!(bytes[1], 2, "the state comes first");
     bytes[1] = JobState::ALL.len() as u8;

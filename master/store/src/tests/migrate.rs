@@ -1,4 +1,5 @@
-//! Owners for the uploads of release 7276611. `scripts/releases check` opens a directory that it really wrote.
+//! Tests the migration that assigns owners to the uploads of release 7276611. `scripts/releases check` opens a
+//! directory that this release really wrote.
 
 use super::*;
 use crate::Layout;
@@ -9,7 +10,7 @@ use std::fs;
 
 const DIGEST: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-/// A directory with one ownerless upload, after these commands.
+/// Returns a data directory with one ownerless upload, after applying `commands`.
 fn directory_after(commands: Vec<Command>) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory");
     let store = open(directory.path());
@@ -46,14 +47,14 @@ fn map_job(namespace: &str) -> Command {
 }
 
 #[test]
-fn upload_goes_to_the_namespaces_of_its_jobs() {
+fn upload_goes_to_namespaces_of_its_jobs() {
     let directory = directory_after(vec![map_job("a"), map_job("b")]);
     downgrade(directory.path());
     assert_eq!(owners_after_opening(directory.path()), ["a", "b"]);
 }
 
 #[test]
-fn upload_goes_to_the_namespace_of_its_schedule() {
+fn upload_goes_to_namespace_of_its_schedule() {
     let schema = serde_json::json!({"format": "csv", "delimiter": 44, "columns": []});
     let input = serde_json::json!({"uploaded": {"digest": DIGEST}});
     let map = serde_json::json!({"formula": "1", "name": "result", "schema": schema, "input": input});
@@ -64,14 +65,14 @@ fn upload_goes_to_the_namespace_of_its_schedule() {
 }
 
 #[test]
-fn unused_upload_goes_to_the_default_namespace() {
+fn unused_upload_goes_to_default_namespace() {
     let directory = directory_after(Vec::new());
     downgrade(directory.path());
     assert_eq!(owners_after_opening(directory.path()), ["default"]);
 }
 
 #[test]
-fn owned_upload_is_not_given_to_the_default_namespace() {
+fn owned_upload_gets_no_default_owner() {
     let directory = directory_after(Vec::new());
     fs::write(Layout::new(directory.path()).uploads().join(format!("{DIGEST}.a")), "").expect("an owner");
     downgrade(directory.path());

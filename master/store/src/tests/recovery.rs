@@ -20,7 +20,7 @@ fn refusal(folder: &Path) -> StoreError {
 }
 
 #[test]
-fn what_was_decided_is_there_after_a_restart() {
+fn committed_commands_survive_restart() {
     let folder = filled(3);
     let store = open(folder.path());
     let mut jobs = Vec::new();
@@ -35,7 +35,7 @@ fn what_was_decided_is_there_after_a_restart() {
 }
 
 #[test]
-fn a_folder_serves_one_master() {
+fn data_directory_is_locked_by_one_master() {
     let folder = filled(1);
     let _first = open(folder.path());
     let second = refusal(folder.path());
@@ -46,7 +46,7 @@ fn a_folder_serves_one_master() {
 }
 
 #[test]
-fn a_store_of_another_version_is_refused() {
+fn store_of_other_version_is_refused() {
     let folder = filled(1);
     fs::write(Layout::new(folder.path()).store().join("format"), "quipu store 99\n").expect("written");
     let refused = refusal(folder.path());
@@ -59,7 +59,7 @@ fn a_store_of_another_version_is_refused() {
 }
 
 #[test]
-fn a_cut_journal_is_noticed() {
+fn truncated_journal_is_detected() {
     let folder = filled(20);
     cut_journal(folder.path());
     let refused = refusal(folder.path());
@@ -81,7 +81,7 @@ fn unacknowledged_torn_tail_is_tolerated() {
 }
 
 #[test]
-fn damage_in_the_middle_of_a_journal_is_noticed() {
+fn corrupt_journal_is_detected() {
     let folder = filled(20);
     let path = journal(folder.path());
     let mut bytes = fs::read(&path).expect("read");
@@ -95,7 +95,7 @@ fn damage_in_the_middle_of_a_journal_is_noticed() {
 }
 
 #[test]
-fn missing_files_are_noticed() {
+fn missing_files_are_detected() {
     let folder = filled(5);
     fs::remove_dir_all(Layout::new(folder.path()).store().join("tables")).expect("removed");
     let refused = refusal(folder.path());
@@ -106,7 +106,7 @@ fn missing_files_are_noticed() {
 }
 
 #[test]
-fn many_proposals_share_one_wait_for_the_disk() {
+fn queued_proposals_are_answered_in_order() {
     let folder = tempfile::tempdir().expect("folder");
     let store = open(folder.path());
     lead(&store);
@@ -125,7 +125,7 @@ fn many_proposals_share_one_wait_for_the_disk() {
 }
 
 #[test]
-fn a_large_result_that_waits_for_the_disk_keeps_no_submission_out() {
+fn large_result_does_not_block_submissions() {
     use crate::{WAITING_BYTES_MAX, sequencer};
     let Command::Conclude(mut end) = conclude(1, Epoch(1), JobState::Succeeded) else { panic!("a conclusion") };
     end.result = Some(crate::record::ResultHead::Document(vec![0; WAITING_BYTES_MAX + 1].into()));
@@ -133,7 +133,7 @@ fn a_large_result_that_waits_for_the_disk_keeps_no_submission_out() {
 }
 
 #[test]
-fn small_partials_of_groups_are_merged_by_the_store_only_while_their_job_has_few() {
+fn many_small_grouped_partials_become_runs() {
     let folder = filled(0);
     let (store, of_groups, other) = (open(folder.path()), [0xf2; 100], [2; 100]);
     assert!(!store.takes_as_run(&of_groups, 24 << 20) && store.takes_as_run(&of_groups, (24 << 20) + 1));

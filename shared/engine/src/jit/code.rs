@@ -14,11 +14,11 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 pub(super) struct MachineCode {
     entries: Vec<Entry>,
-    /// Owns the memory of `entries`; only the drop takes it.
+    /// Owns the memory of `entries`. Only `drop` takes it.
     module: Mutex<Option<JITModule>>,
 }
 
-/// Takes the table of addresses and the number of rows; returns other than 0 if a row failed.
+/// Takes the address table and the number of rows. Returns nonzero if a row failed.
 type Entry = unsafe extern "C" fn(*const usize, u64) -> u64;
 
 impl MachineCode {
@@ -35,7 +35,7 @@ impl MachineCode {
         let mut builder = JITBuilder::with_isa(isa()?, Box::new(|libcall| format!("{libcall:?}")));
         builder.memory_provider(memory);
         let mut code = Self { entries: Vec::new(), module: Mutex::new(Some(JITModule::new(builder))) };
-        // A defect of the compiler must not take more than this formula's code: the interpreter does the work.
+        // A compiler bug must affect only this formula, which then runs on the interpreter.
         let compiled = catch_unwind(AssertUnwindSafe(|| code.define(formula, plan, checks)));
         compiled.unwrap_or_else(|_| Err(JitError::Compile("the compiler panicked".into())))?;
         Ok(code)
@@ -77,13 +77,13 @@ impl MachineCode {
     /// Runs a segment; returns whether a row failed.
     ///
     /// # Safety
-    /// `table` is laid out as [`emit::AddressTable`] says for this code's formula and plan. Each address in it is of at least
-    /// `rows` values that nothing else writes during the call; those of result and slots are writable and overlap
-    /// nothing. `rows` is a positive multiple of [`emit::pass_rows`].
+    /// `table` must have the layout of [`emit::AddressTable`] for this code's formula and plan. Each address in it must
+    /// point to at least `rows` values that nothing else writes during the call. Results and slots must be writable and
+    /// overlap nothing. `rows` must be a positive multiple of [`emit::pass_rows`].
     #[allow(unsafe_code, reason = "its caller answers for the addresses")]
     pub(crate) unsafe fn call(&self, segment: usize, table: &[usize], rows: usize) -> bool {
         let entry = self.entries[segment];
-        // SAFETY: the caller answers for the arguments; the code lives as long as `self`.
+        // SAFETY: the caller guarantees that the arguments are valid, and the code lives as long as `self`.
         unsafe { entry(table.as_ptr(), rows as u64) != 0 }
     }
 }
@@ -92,8 +92,8 @@ impl Drop for MachineCode {
     fn drop(&mut self) {
         self.entries.clear();
         if let Some(module) = self.module.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
-            // SAFETY: nobody runs this code, since `self` is borrowed for every call, and its addresses went nowhere
-            // else than into `entries`.
+            // SAFETY: the code is not running, since every call borrows `self`, and its addresses were stored only in
+            // `entries`.
             #[allow(unsafe_code, reason = "memory of machine code is freed by hand")]
             unsafe {
                 module.free_memory();
@@ -115,14 +115,14 @@ fn of_module(error: ModuleError) -> JitError {
     }
 }
 
-/// This machine as the compiler sees it, found once.
+/// Returns the compiler's description of the host processor, which is detected once.
 pub(super) fn isa() -> Result<OwnedTargetIsa, JitError> {
     static ISA: OnceLock<Result<OwnedTargetIsa, String>> = OnceLock::new();
     ISA.get_or_init(find_isa).clone().map_err(JitError::Processor)
 }
 
 fn find_isa() -> Result<OwnedTargetIsa, String> {
-    // Without these, rounding becomes a call of a function that the compiler would look up by name.
+    // Without these features, rounding becomes a library call that the compiler would look up by name.
     #[cfg(target_arch = "x86_64")]
     if !(std::is_x86_feature_detected!("sse4.1") && std::is_x86_feature_detected!("sse4.2")) {
         return Err("it has no SSE 4.2".into());
@@ -135,7 +135,7 @@ fn find_isa() -> Result<OwnedTargetIsa, String> {
         ("opt_level", "speed"),
         ("is_pic", "false"),
         ("use_colocated_libcalls", "false"),
-        // Large frames touch their pages in line, without a call.
+        // Large frames probe their pages inline, without a call.
         ("probestack_strategy", "inline"),
         ("unwind_info", "false"),
         ("enable_verifier", if cfg!(test) { "true" } else { "false" }),

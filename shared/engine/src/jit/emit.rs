@@ -24,13 +24,14 @@ pub(super) const VALUE_BYTES: usize = 8;
 /// Vectors on the stack start at multiples of 16 bytes.
 const VECTOR_ALIGNMENT_SHIFT: u8 = 4;
 
-/// Formulas up to so many instructions do four vectors a pass, so that the loop's own instructions don't count.
+/// Formulas up to this many instructions process four vectors per pass, to amortise the loop's overhead.
 const QUAD_INSTRUCTIONS_MAX: usize = 16;
 
-/// Formulas up to so many instructions do two vectors a pass; for longer ones a second copy only costs compile time.
+/// Formulas up to this many instructions process two vectors per pass. In longer ones, unrolling only adds compile
+/// time.
 const DOUBLE_INSTRUCTIONS_MAX: usize = 64;
 
-/// Rows that a pass of the loops takes.
+/// Returns the number of rows per loop iteration.
 pub(super) fn pass_rows(formula: &TypedFormula) -> usize {
     VECTOR_ROWS * copies(formula)
 }
@@ -74,10 +75,10 @@ pub(super) struct Shape<'a> {
     pub formula: &'a TypedFormula,
     pub plan: &'a CodePlan,
     pub table: AddressTable,
-    /// Whether failing rows are noticed.
+    /// Whether the code detects failing rows.
     pub checked: bool,
-    /// Whether ints that allow both forms are computed one by one: if other operations of the formula have no vector
-    /// form.
+    /// Whether to prefer scalars for int operations that also have a vector instruction. Set if the formula has other
+    /// operations that are scalar only.
     pub pairs_first: bool,
 }
 
@@ -94,7 +95,7 @@ impl<'a> Shape<'a> {
         }
     }
 
-    /// The source of a register that the segment does not compute.
+    /// Returns the position in the address table of a register that lives in an input or a slot.
     pub(super) fn position(&self, register: Register) -> Option<usize> {
         match self.formula.instructions()[register as usize].operation {
             Operation::Input(index) => Some(self.table.input(index)),
@@ -103,7 +104,7 @@ impl<'a> Shape<'a> {
     }
 }
 
-/// Whether there are operations on ints that have no vector form.
+/// Returns whether the formula has int operations without a vector instruction.
 fn has_only_by_one(formula: &TypedFormula) -> bool {
     formula.instructions().iter().any(|instruction| only_by_one(formula, instruction.operation))
 }
@@ -119,7 +120,8 @@ fn only_by_one(formula: &TypedFormula, operation: Operation) -> bool {
     }
 }
 
-/// The table of addresses and the number of rows in, whether a row failed out.
+/// Returns the signature of a segment, which takes the address table and the row count, and returns whether a row
+/// failed.
 pub(super) fn signature(module: &JITModule) -> Signature {
     let mut signature = module.make_signature();
     signature.params.extend([AbiParam::new(types::I64), AbiParam::new(types::I64)]);
@@ -127,8 +129,8 @@ pub(super) fn signature(module: &JITModule) -> Signature {
     signature
 }
 
-/// Builds the function of one segment, which expects at least one pass of rows. Returns whether it may be run: anything
-/// else is a defect.
+/// Builds the function of one segment, which expects at least one pass of rows. Returns whether the function is safe to
+/// run; `false` indicates a bug.
 pub(super) fn segment(
     shape: &Shape<'_>,
     segment: &Segment,

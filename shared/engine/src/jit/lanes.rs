@@ -1,4 +1,4 @@
-//! The two forms of a value during code generation: one vector, or one scalar per lane.
+//! The two representations of a value during code generation: one vector, or one scalar per lane.
 //!
 //! | type | vector | scalars |
 //! |---|---|---|
@@ -6,8 +6,8 @@
 //! | int | `I64X2` | `I64` twice |
 //! | boolean | `I64X2`, all bits set for true | `I8` twice, 0 or 1 |
 //!
-//! A value is converted at most once, when an operation needs the other form. Columns and constants are available in
-//! either form at no cost. In memory, a boolean is 0 or 1 in an input or result, and a full mask in a slot.
+//! A value is converted at most once, when an operation needs the other representation. Columns and constants are
+//! available as either at no cost. In memory, a boolean is 0 or 1 in an input or result, and a full mask in a slot.
 
 use super::emit::{Shape, VALUE_BYTES, VECTOR_ROWS};
 use cranelift_codegen::ir::{InstBuilder, MemFlagsData, StackSlot, Type, Value, condcodes::FloatCC, types};
@@ -15,10 +15,10 @@ use cranelift_frontend::{FuncInstBuilder, FunctionBuilder};
 use quipu_formula::typed::{Operation, Register, RegisterType};
 use quipu_kernel::math::CANONICAL_NAN;
 
-/// Address, value: any alignment of 8 bytes, never a trap.
+/// Flags of loads and stores, which need only 8-byte alignment and never trap.
 const ACCESS: MemFlagsData = MemFlagsData::new().with_notrap();
 
-/// Failures that may be apart from each other, each in a register.
+/// Most failure flags that may occupy separate registers before they are combined.
 const FAILURES_APART_MAX: usize = 8;
 
 #[derive(Clone, Copy)]
@@ -31,7 +31,7 @@ pub(super) enum LaneRows {
 struct Lanes {
     vector: Option<Value>,
     pair: Option<[Value; VECTOR_ROWS]>,
-    /// Whether this code computed it one by one; `None` for values from memory.
+    /// Whether this code computed the value as scalars. `None` for values from memory.
     computed_by_one: Option<bool>,
 }
 
@@ -47,10 +47,10 @@ pub(super) struct Body<'a, 'f> {
     known: Vec<Lanes>,
     failed_vector: Option<Value>,
     failed_pair: Option<Value>,
-    /// The stack slot that failures are written to regularly, see [`Self::anchor`].
+    /// The stack slot to which failure flags are periodically stored. See [`Self::anchor`].
     anchor: StackSlot,
     noted: usize,
-    /// Whether a value was needed that does not exist: a defect, and the code must not run.
+    /// Whether a required value had no location. That is a bug, and the code must not run.
     misplaced: bool,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct LaneOutcome {
     pub signs: Option<Value>,
     /// An `I8` that is 1 if a row failed.
     pub failed: Option<Value>,
-    /// Whether all values were where they should be.
+    /// Whether every required value had a location.
     pub is_sound: bool,
 }
 
@@ -68,7 +68,7 @@ fn vector_type(ty: RegisterType) -> Type {
     match ty {
         RegisterType::Float => types::F64X2,
         RegisterType::Int | RegisterType::Boolean | RegisterType::Date | RegisterType::Timestamp => types::I64X2,
-        // Such formulas are not compiled.
+        // Formulas with these types are not compiled.
         RegisterType::Decimal | RegisterType::Text => types::I64X2,
     }
 }
@@ -107,14 +107,14 @@ impl<'a, 'f> Body<'a, 'f> {
         self.shape.formula.instructions()[register as usize].ty
     }
 
-    /// Whether an operation on these is done one by one, where both forms are possible: if one of them was computed so,
-    /// or if none was computed but the formula has other operations that must be.
+    /// Returns whether to use scalars for an operation that also has a vector instruction. That is so if an operand was
+    /// computed as scalars, or if no operand was computed and the formula has scalar-only operations.
     pub(crate) fn by_one(&self, operands: &[Register]) -> bool {
         let computed = operands.iter().filter_map(|register| self.known[*register as usize].computed_by_one);
         computed.fold(None, |any, by_one| Some(any.unwrap_or(false) | by_one)).unwrap_or(self.shape.pairs_first)
     }
 
-    /// Whether a register was computed as a vector.
+    /// Returns whether a register was computed as a vector.
     pub(crate) fn is_vector(&self, register: Register) -> bool {
         self.known[register as usize].computed_by_one == Some(false)
     }
@@ -138,8 +138,8 @@ impl<'a, 'f> Body<'a, 'f> {
         self.anchor(all);
     }
 
-    /// The compiler computes a value where it is first needed. For failures that would be the end of the loop, and all
-    /// of them would be kept until there; a store that nobody reads makes the compiler combine them earlier.
+    /// Forces the compiler to combine failure flags early, with a store that is never read. The compiler computes a
+    /// value at its first use, so it would otherwise keep every flag alive until the end of the loop.
     fn anchor(&mut self, failures: Value) {
         self.noted += 1;
         if self.noted.is_multiple_of(FAILURES_APART_MAX) {
@@ -148,7 +148,6 @@ impl<'a, 'f> Body<'a, 'f> {
         }
     }
 
-    /// Ends the body.
     pub(super) fn finish(self) -> LaneOutcome {
         LaneOutcome { signs: self.failed_vector, failed: self.failed_pair, is_sound: !self.misplaced }
     }
@@ -174,7 +173,7 @@ impl<'a, 'f> Body<'a, 'f> {
         vector
     }
 
-    /// An int or boolean, one by one.
+    /// Returns an int or boolean register as one scalar per row.
     pub(crate) fn pair(&mut self, register: Register) -> [Value; VECTOR_ROWS] {
         if let Some(pair) = self.known[register as usize].pair {
             return pair;
@@ -207,7 +206,7 @@ impl<'a, 'f> Body<'a, 'f> {
         self.ins().splat(vector_type(ty), one)
     }
 
-    /// Two rows as a vector.
+    /// Combines two scalars into a vector.
     pub(super) fn join(&mut self, ty: Type, [low, high]: [Value; VECTOR_ROWS]) -> Value {
         let both = self.ins().splat(ty, low);
         self.ins().insertlane(both, high, 1)
@@ -220,7 +219,7 @@ impl<'a, 'f> Body<'a, 'f> {
         self.ins().bitcast(ty, MemFlagsData::new(), value)
     }
 
-    /// `yes` where the mask's bits are set, else `no`.
+    /// Selects `yes` where the mask's bits are set, and `no` elsewhere.
     pub(crate) fn blend(&mut self, mask: Value, yes: Value, no: Value) -> Value {
         let ty = self.builder.func.dfg.value_type(yes);
         let mask = self.cast(ty, mask);
@@ -242,7 +241,7 @@ impl<'a, 'f> Body<'a, 'f> {
         }
     }
 
-    /// Stores one of the formula's values: floats with the one NaN, booleans as 0 and 1.
+    /// Stores one of the formula's results: floats with the canonical NaN, booleans as 0 or 1.
     pub(crate) fn store_result(&mut self, place: usize) {
         let register = self.shape.formula.results()[place];
         let position = self.shape.table.result(place);
@@ -283,13 +282,13 @@ impl<'a, 'f> Body<'a, 'f> {
         matches!(self.shape.formula.instructions()[register as usize].operation, Operation::Input(_))
     }
 
-    /// All bits of a word from an `I8` that is 0 or 1.
+    /// Expands an `I8` that is 0 or 1 to a full-word mask.
     fn mask_of(&mut self, row: Value) -> Value {
         let word = self.ins().uextend(types::I64, row);
         self.ins().ineg(word)
     }
 
-    /// An `I8` that is 0 or 1 from a word that is 0, 1 or all bits.
+    /// Narrows a word that is 0, 1 or all ones to an `I8` that is 0 or 1.
     fn low_bit(&mut self, word: Value) -> Value {
         let byte = self.ins().ireduce(types::I8, word);
         self.ins().band_imm_u(byte, 1)

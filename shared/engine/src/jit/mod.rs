@@ -24,22 +24,22 @@ use quipu_kernel::math::Argument;
 use quipu_kernel::prefetch::{BlockPrefetcher, LINE_BYTES};
 use std::ops::Range;
 
-/// Most work of a formula that is compiled: an operation counts 1, and one whose rows are checked five times as much.
-/// Compiling takes 4 us an operation of short formulas and grows faster than they do, for checked ints above all: this
-/// much takes some 30 to 60 ms. Longer formulas stay with the interpreter.
+/// Most work in a formula that is compiled. An operation counts 1, and a checked operation 5. Compiling takes 4 us per
+/// operation in short formulas and grows superlinearly, above all for checked ints, so this limit takes about 30 to 60
+/// ms. Longer formulas run on the interpreter.
 pub const COMPILED_WORK_MAX: usize = 2048;
 
 /// Cost of checking an operation, as a multiple of the operation itself.
 const CHECK_WORK: usize = 4;
 
-/// Rows between two kernels: with a handful of buffers of 8 KiB everything stays in the nearest caches, and the calls
-/// cost nothing beside the work.
+/// Rows per chunk between kernels. A few buffers of 8 KiB stay in the nearest caches, and the call overhead is
+/// negligible.
 const CHUNK_ROWS: usize = 1024;
 
-/// Least rows of a chunk, however many buffers a formula needs.
+/// Fewest rows per chunk, however many buffers a formula needs.
 const CHUNK_ROWS_MIN: usize = 64;
 
-/// Values of all buffers of a chunk together, 1 MiB: what a core's second cache holds.
+/// Values in all buffers of a chunk together: 1 MiB, the size of a core's L2 cache.
 const CHUNK_VALUES: usize = 128 * 1024;
 
 /// A formula as machine code. Its memory is freed on drop.
@@ -51,14 +51,14 @@ pub struct Compiled {
     results: usize,
     /// Rows of one pass of the loops.
     pass_rows: usize,
-    /// Rows from kernel to kernel; everything at once where there are none.
+    /// Rows per chunk. Unlimited if the formula has no kernels.
     chunk_rows: usize,
 }
 
 /// Whether rows may fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checks {
-    /// Failing rows are noticed.
+    /// The code detects failing rows.
     Checked,
     /// The caller has proven that no row fails: nothing is checked, ints wrap.
     Proven,
@@ -76,27 +76,27 @@ pub enum JitError {
         /// The formula's work.
         work: usize,
     },
-    /// It calls a function of ints, which takes many steps in any tier.
+    /// The formula calls an int function, which takes many steps in any tier.
     #[error("gcd, lcm, binomial and factorial are interpreted")]
     IntFunction,
-    /// No code is made for this machine.
+    /// The JIT does not support this processor.
     #[error("the JIT does not support this processor: {0}")]
     Processor(String),
-    /// The system refuses memory for code, as a hardened one may.
+    /// The system refuses executable memory, as a hardened system may.
     #[error("get executable memory: {0}; allow it to this process or switch the compiler off")]
     Memory(String),
-    /// A defect of the compiler.
+    /// A bug in the compiler.
     #[error("compile the formula: {0}")]
     Compile(String),
 }
 
-/// Buffers of one thread, for any number of formulas. They grow to the largest formula's need and stay.
+/// Per-thread buffers, reused across formulas. They grow to fit the largest formula and never shrink.
 #[derive(Debug, Default)]
 pub struct Scratch {
     slots: Vec<SlotBuffer>,
     /// Addresses of columns, results and slots, as the code takes them.
     table: Vec<usize>,
-    /// The last rows of each column, made up to a whole pass.
+    /// The last rows of each column, padded to a whole pass.
     padded: Vec<u64>,
     padded_out: Vec<u64>,
     prefetcher: BlockPrefetcher,
@@ -125,7 +125,7 @@ impl SlotBuffer {
 }
 
 impl Compiled {
-    /// Makes machine code for `formula`.
+    /// Compiles `formula` to machine code.
     ///
     /// # Errors
     /// If the formula is too long, the processor too old, or the system refuses executable memory.
@@ -141,7 +141,7 @@ impl Compiled {
         let pass_rows = emit::pass_rows(formula);
         let chunk_rows = match plan.slots {
             0 => usize::MAX - usize::MAX % pass_rows,
-            // All bounds are multiples of every pass.
+            // Every chunk size is a multiple of every pass size.
             slots => (CHUNK_VALUES / slots).clamp(CHUNK_ROWS_MIN, CHUNK_ROWS) / CHUNK_ROWS_MIN * CHUNK_ROWS_MIN,
         };
         let code = MachineCode::compile(formula, &plan, checks)?;
@@ -149,12 +149,12 @@ impl Compiled {
         Ok(Self { code, plan, inputs, results, pass_rows, chunk_rows })
     }
 
-    /// Evaluates rows: `inputs[i]` holds the bits of the formula's input i (booleans 0 or 1), at least as many as each of
-    /// `outs`, one for each of its results, which gets their bits (booleans 0 or 1, every NaN as
-    /// [`quipu_kernel::math::canonical`]). Returns whether any row failed; `outs` are meaningless for such rows.
+    /// Evaluates the formula into `outs`, one slice per result. `inputs[i]` holds the bits of input i, for at least as
+    /// many rows as each of `outs`. Booleans are 0 or 1, and every NaN in a result is
+    /// [`quipu_kernel::math::canonical`]. Returns whether any row failed; the results of such rows are meaningless.
     ///
     /// # Panics
-    /// If there are fewer inputs, results or rows than that.
+    /// If the number of inputs, results or rows does not match.
     pub fn run(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]]) -> bool {
         let rows = outs.first().map_or(0, |out| out.len());
         assert!(inputs.len() == self.inputs && outs.len() == self.results, "as many columns as inputs and results");
@@ -175,13 +175,13 @@ impl Compiled {
         failed
     }
 
-    /// Has the kernels of the next [`Self::run`] load `columns` into the cache.
+    /// Makes the kernels of the next [`Self::run`] prefetch `columns`.
     pub(crate) fn prefetch<'a>(&self, scratch: &mut Scratch, columns: impl Iterator<Item = &'a [u8]>) {
         let prefetches = |step: &&CodeStep| matches!(step, CodeStep::Kernel(Kernel { call: Call::One(..), .. }));
         scratch.prefetcher.start(columns, self.plan.steps.iter().filter(prefetches).count());
     }
 
-    /// The rows beyond the last whole pass, with the last row repeated: that fails if it fails.
+    /// Evaluates the rows after the last whole pass. The padding repeats the last row, so it adds no new failure.
     fn tail(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]], rows: Range<usize>) -> bool {
         let mut padded = std::mem::take(&mut scratch.padded);
         let mut padded_out = std::mem::take(&mut scratch.padded_out);
@@ -201,7 +201,8 @@ impl Compiled {
         failed
     }
 
-    /// Whole passes of one chunk, whose rows `outs` have at `range`; `column` gives exactly the chunk's rows of an input.
+    /// Evaluates one chunk of whole passes into `range` of `outs`. `column` returns exactly the chunk's rows of an
+    /// input.
     fn chunk<'a>(
         &self,
         scratch: &mut Scratch,
@@ -222,18 +223,18 @@ impl Compiled {
         for step in &self.plan.steps {
             match step {
                 CodeStep::Segment(_) => {
-                    // SAFETY: the table holds, in the order of `emit::Table`, the addresses of every input, of every
-                    // result and of every slot of the plan; each has at least `rows` values, which is a positive multiple
-                    // of the rows of a pass (`range` is a non-empty chunk of whole passes, and `reserve` made slots of
-                    // `chunk_rows`); results and slots are writable and none overlaps another. The slots are not moved or
-                    // resized while the table is used: kernels below only borrow their contents.
+                    // SAFETY: the table holds, in the order of `emit::AddressTable`, the addresses of every input, of
+                    // every result and of every slot of the plan; each has at least `rows` values, which is a positive
+                    // multiple of the rows of a pass (`range` is a non-empty chunk of whole passes, and `reserve` made
+                    // slots of `chunk_rows`); results and slots are writable and none overlaps another. The slots are
+                    // not moved or resized while the table is used: kernels below only borrow their contents.
                     #[allow(unsafe_code, reason = "machine code is called by address")]
                     let failed_here = unsafe { self.code.call(segment, table, rows) };
                     failed |= failed_here;
                     segment += 1;
                 }
                 CodeStep::Kernel(kernel) => {
-                    // Taken out, so that the arguments' slots can be borrowed beside it; never one of them.
+                    // Take the output slot out so that the argument slots can be borrowed. It is never an argument.
                     let mut values = std::mem::take(&mut slots[kernel.out]);
                     let each = |source: Operand| match source {
                         Operand::Input(index) => Argument::Each(bytemuck::cast_slice(column(index))),
@@ -256,7 +257,7 @@ impl Compiled {
     }
 }
 
-/// The work of compiling a formula, as [`COMPILED_WORK_MAX`] counts.
+/// Returns the work of compiling a formula, in the units of [`COMPILED_WORK_MAX`].
 fn work(formula: &TypedFormula, checks: Checks) -> usize {
     let instructions = formula.instructions();
     let checked = match checks {

@@ -5,13 +5,13 @@ use cranelift_codegen::ir::{InstBuilder, Value, condcodes::FloatCC, condcodes::I
 use quipu_formula::typed::{BinaryOperation, Comparison, Operation, Register, RegisterType, UnaryOperation};
 use quipu_kernel::math::TWO_63;
 
-/// The greatest float below one half: added before cutting off, it rounds halves away from 0 and nothing else up.
+/// The greatest float below one half. Adding it before truncation rounds halves away from 0, and nothing smaller up.
 const BELOW_HALF: f64 = 0.499_999_999_999_999_94;
 
 /// Computes one register of a segment.
 pub(super) fn compute(body: &mut Body<'_, '_>, register: Register) {
     let rows = match body.shape.formula.instructions()[register as usize].operation {
-        // Read where they are used; kernels are steps of their own.
+        // Inputs and constants are read where they are used, and kernels are separate steps.
         Operation::Input(_)
         | Operation::Constant(_)
         | Operation::Unary(UnaryOperation::Math(_), _)
@@ -39,7 +39,7 @@ fn unary(body: &mut Body<'_, '_>, operation: UnaryOperation, a: Register) -> Lan
     }
 }
 
-/// The operation for one row's int or boolean.
+/// Emits the scalar version of an operation on an int or boolean.
 fn unary_one(body: &mut Body<'_, '_>, operation: UnaryOperation, a: Value) -> Value {
     match operation {
         UnaryOperation::NegateInt | UnaryOperation::AbsInt => {
@@ -60,7 +60,7 @@ fn unary_vector(body: &mut Body<'_, '_>, operation: UnaryOperation, a: Value) ->
         U::NegateInt => {
             let negated = body.ins().ineg(a);
             if body.shape.checked {
-                // Only the least int is negative on both sides.
+                // Only `i64::MIN` is negative both before and after negation.
                 let failed = body.ins().band(a, negated);
                 body.fail_signs(failed);
             }
@@ -106,7 +106,8 @@ fn compare_magnitude(body: &mut Body<'_, '_>, condition: FloatCC, a: Value, boun
     body.ins().fcmp(condition, magnitude, bound)
 }
 
-/// Values from memory are converted one by one: x86 has no conversion of a vector before AVX-512.
+/// Converts ints to floats. Values from memory are converted as scalars, since x86 has no vector conversion before
+/// AVX-512.
 fn int_to_float(body: &mut Body<'_, '_>, a: Register) -> LaneRows {
     if body.is_vector(a) {
         let a = body.vector(a);
@@ -116,7 +117,7 @@ fn int_to_float(body: &mut Body<'_, '_>, a: Register) -> LaneRows {
     LaneRows::Vector(body.join(types::F64X2, floats))
 }
 
-/// One by one, for the same reason. Values that no int can hold come out as the nearest one, and fail.
+/// Converts floats to ints as scalars, like `int_to_float`. Values outside the int range saturate, and fail.
 fn float_to_int(body: &mut Body<'_, '_>, a: Register) -> LaneRows {
     let a = body.vector(a);
     if body.shape.checked {
@@ -198,7 +199,7 @@ fn binary(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Register, b: R
     LaneRows::Vector(binary_vector(body, operation, a, b))
 }
 
-/// The operation for one row's ints or booleans.
+/// Emits the scalar version of an operation on ints or booleans.
 fn binary_one(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value) -> Value {
     use BinaryOperation as B;
     match operation {
@@ -232,7 +233,7 @@ fn binary_one(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: 
     }
 }
 
-/// The processor traps where a division fails, so it divides by 1 there, proven or not.
+/// Emits a division or remainder. A failing division would trap, so such rows divide by 1, even in unchecked code.
 fn divide(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value, constant: Option<i64>) -> Value {
     let divisor = if constant.is_some_and(|divisor| !matches!(divisor, 0 | -1)) {
         b
@@ -264,8 +265,8 @@ fn binary_vector(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, 
             let is_sum = operation == B::AddInt;
             let value = if is_sum { body.ins().iadd(a, b) } else { body.ins().isub(a, b) };
             if body.shape.checked {
-                // A sum overflows where its sign is neither operand's, a difference where the operands' signs differ
-                // and the first one's is lost.
+                // A sum overflows if its sign differs from both operands'. A difference overflows if the operands'
+                // signs differ and its own differs from the first operand's.
                 let changed = body.ins().bxor(a, value);
                 let other = if is_sum { body.ins().bxor(b, value) } else { body.ins().bxor(a, b) };
                 let failed = body.ins().band(changed, other);
@@ -288,20 +289,19 @@ fn binary_vector(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, 
             body.blend(first, a, b)
         }
         B::MinFloat | B::MaxFloat => extreme_float(body, operation, a, b),
-        // Operations without a vector form are handled elsewhere.
+        // Operations without a vector instruction are handled elsewhere.
         _ => body.ins().band(a, b),
     }
 }
 
-/// An int with a float, as [`quipu_kernel::math::order`] has it: as floats, and where those are equal by what the int loses as a
-/// float.
+/// Compares an int with a float like [`quipu_kernel::math::order`]: as floats first, then by the int's rounding error.
 fn compare_mixed(body: &mut Body<'_, '_>, comparison: Comparison, int: Register, float: Register) -> Value {
     let ints = body.pair(int);
     let nearest = ints.map(|int| body.ins().fcvt_from_sint(types::F64, int));
     let lost = [0, 1].map(|row| {
         let whole = body.ins().fcvt_to_sint_sat(types::I64, nearest[row]);
         let lost = body.ins().isub(ints[row], whole);
-        // 2^63 was cut to the greatest int, which is one less.
+        // 2^63 saturated to `i64::MAX`, which is one less.
         let above = body.ins().f64const(TWO_63);
         let is_cut = body.ins().fcmp(FloatCC::GreaterThanOrEqual, nearest[row], above);
         let is_cut = body.ins().uextend(types::I64, is_cut);
@@ -316,16 +316,16 @@ fn compare_mixed(body: &mut Body<'_, '_>, comparison: Comparison, int: Register,
     body.blend(is_equal, by_loss, as_floats)
 }
 
-/// The same as [`quipu_kernel::math::lower`] and `higher`: NaN gives way, and -0 is below +0.
+/// Emits [`quipu_kernel::math::lower`] or `higher`: a number wins over NaN, and -0 is below +0.
 fn extreme_float(body: &mut Body<'_, '_>, operation: BinaryOperation, a: Value, b: Value) -> Value {
     let is_min = operation == BinaryOperation::MinFloat;
     let condition = if is_min { FloatCC::LessThan } else { FloatCC::GreaterThan };
-    // The second wherever the first is NaN or they are equal.
+    // This selects `b` if `a` is NaN or both are equal.
     let wins = body.ins().fcmp(condition, a, b);
     let value = body.blend(wins, a, b);
     let second_is_nan = body.ins().fcmp(FloatCC::Unordered, b, b);
     let value = body.blend(second_is_nan, a, value);
-    // Equal floats have the same bits but for the sign of 0: any sign makes the lower, only two make the higher.
+    // Equal floats differ at most in the sign of 0. The minimum is negative if either is, the maximum if both are.
     let equal = body.ins().fcmp(FloatCC::Equal, a, b);
     let zero = if is_min { body.ins().bor(a, b) } else { body.ins().band(a, b) };
     body.blend(equal, zero, value)

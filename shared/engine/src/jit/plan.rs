@@ -12,9 +12,9 @@ use quipu_kernel::math::{Function1, Function2};
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct CodePlan {
     pub steps: Vec<CodeStep>,
-    /// The slot of each register that goes through one.
+    /// The slot of each register that is stored in one.
     pub slot_of: Vec<Option<usize>>,
-    /// How many slots are needed at most at one time.
+    /// The peak number of live slots.
     pub slots: usize,
 }
 
@@ -24,11 +24,11 @@ pub(super) enum CodeStep {
     Kernel(Kernel),
 }
 
-/// The registers that one piece of machine code computes.
+/// The registers that one compiled function computes.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Segment {
     pub computed: Vec<Register>,
-    /// The values that it writes, by their places among the formula's results.
+    /// Indexes of the formula's results that this segment writes.
     pub results: Vec<usize>,
 }
 
@@ -48,12 +48,12 @@ pub(super) enum Call {
 pub(super) enum Operand {
     Input(usize),
     Slot(usize),
-    /// The same for all rows.
+    /// One value for all rows.
     Constant(f64),
 }
 
 impl CodePlan {
-    /// `None` would be a defect of this file.
+    /// Plans the steps of `formula`. `None` indicates a bug in this module.
     pub(super) fn new(formula: &TypedFormula) -> Option<Self> {
         let levels = levels(formula);
         let places = places(formula, &levels);
@@ -99,12 +99,12 @@ fn operands(operation: Operation) -> impl Iterator<Item = Register> {
     operands.into_iter().take(count)
 }
 
-/// A column or constant: there wherever it is read.
+/// Returns whether the operation is a column or constant, which is available to every step.
 fn is_free(operation: Operation) -> bool {
     matches!(operation, Operation::Input(_) | Operation::Constant(_))
 }
 
-/// The first level at which each register can be computed.
+/// Returns the first level at which each register can be computed.
 fn levels(formula: &TypedFormula) -> Vec<usize> {
     let mut levels: Vec<usize> = Vec::with_capacity(formula.instructions().len());
     for instruction in formula.instructions() {
@@ -114,7 +114,8 @@ fn levels(formula: &TypedFormula) -> Vec<usize> {
     levels
 }
 
-/// The level at which each register is computed: kernels at once, everything else just before its first reader.
+/// Returns the level at which each register is computed: kernels as early as possible, and everything else just before
+/// its first reader.
 fn places(formula: &TypedFormula, levels: &[usize]) -> Vec<usize> {
     let mut needed_by = vec![usize::MAX; levels.len()];
     let mut places = levels.to_vec();
@@ -125,7 +126,7 @@ fn places(formula: &TypedFormula, levels: &[usize]) -> Vec<usize> {
         if !is_kernel && needed_by[index] != usize::MAX {
             places[index] = needed_by[index];
         }
-        // A kernel runs before the code of its level, so its arguments are there one level earlier.
+        // A kernel runs before the segment of its level, so its arguments must be ready one level earlier.
         let before = places[index].saturating_sub(usize::from(is_kernel));
         for operand in operands(operation) {
             let needed = &mut needed_by[operand as usize];
@@ -145,7 +146,7 @@ struct Planner<'a> {
     plan: CodePlan,
 }
 
-/// Time within the steps: kernels of a level, then its code.
+/// Returns a step's position in execution order: the kernels of a level come before its segment.
 fn time(level: usize, is_kernel: bool) -> usize {
     2 * level + usize::from(!is_kernel)
 }
@@ -213,9 +214,8 @@ impl<'a> Planner<'a> {
                 }
             }
         }
-        let is_written_here = |result: Register| match is_free(operation(self.formula, result)) {
-            true => level == 0,
-            false => self.places[result as usize] == level,
+        let is_written_here = |result: Register| {
+            if is_free(operation(self.formula, result)) { level == 0 } else { self.places[result as usize] == level }
         };
         let results = self.formula.results().iter().enumerate().filter(|(_, result)| is_written_here(**result));
         segment.results = results.map(|(place, _)| place).collect();
@@ -225,8 +225,8 @@ impl<'a> Planner<'a> {
         self.free(time(level, false));
     }
 
-    /// Frees the slots that were read for the last time. Called at the end of a step, which so never writes a slot that
-    /// it reads.
+    /// Frees the slots that were read for the last time. This runs after a step, so no step writes a slot that it
+    /// reads.
     fn free(&mut self, now: usize) {
         for (register, until) in self.read_until.iter().enumerate() {
             if *until == Some(now)

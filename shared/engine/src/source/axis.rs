@@ -8,13 +8,13 @@ use quipu_kernel::math::{Function1, Function2};
 use quipu_spec::block::Column;
 use quipu_spec::job::{Axis, AxisValues, ColumnType, Scalar};
 
-/// Points of one axis; as many as a job may have rows, and few enough that every index is an exact float.
+/// Most points of one axis. This is the row limit of a job, and small enough that every index is an exact float.
 pub const AXIS_POINTS_MAX: u64 = ROWS_MAX;
 
-/// Largest whole number in which decimals are counted: 15 digits, so that two of them are never the same float.
+/// Largest integer to which a decimal is scaled. With 15 digits, no two such decimals round to the same float.
 const WHOLE_MAX: i64 = 1_000_000_000_000_000;
 
-/// Reads one axis.
+/// Parses one axis.
 pub fn parse_axis(text: &str) -> Result<Axis, SourceError> {
     let fail = |problem: String| SourceError::Axis { input: text.to_owned(), problem };
     let Some((name, rest)) = split_name(text) else {
@@ -103,7 +103,7 @@ fn number(text: &str) -> Result<Scalar, String> {
     }
 }
 
-/// An integer of a float axis must be a float without rounding.
+/// Converts an integer of a float axis to a float. Fails if that would round.
 fn as_float(number: Scalar) -> Result<Scalar, String> {
     match number {
         Scalar::Int(x) if x as f64 as i128 != i128::from(x) => {
@@ -127,11 +127,11 @@ pub(super) enum PointsKind {
         start: i64,
         step: i64,
     },
-    /// (start + i * step) / divisor, except that the last may be given.
+    /// (start + i * step) / divisor, except that `last` may give the last point.
     ///
-    /// Axes are written in decimals, and so are their points: `0:1:0.1` has 0.3, where 3 * 0.1 is above it. The three are
-    /// therefore whole numbers, which floats hold exactly, and each point is rounded once. Where an axis needs more than
-    /// 15 digits, its step is a float, and the divisor 1.
+    /// Axes are written in decimal, and so are their points: `0:1:0.1` contains 0.3, although 3 * 0.1 is above it.
+    /// `start`, `step` and `divisor` are therefore integers, which floats hold exactly, and each point is rounded once.
+    /// If an axis needs more than 15 digits, its step is a float and the divisor is 1.
     Floats {
         start: f64,
         step: f64,
@@ -142,7 +142,7 @@ pub(super) enum PointsKind {
 }
 
 impl Points {
-    /// Checks an axis; the error is a problem for people.
+    /// Validates an axis. The error is a message for the user.
     pub(super) fn new(values: &AxisValues) -> Result<Self, String> {
         let points = match values {
             AxisValues::IntRange { start, stop, step } => Self::int_range(*start, *stop, *step)?,
@@ -179,7 +179,7 @@ impl Points {
         if value(1) == start {
             return Err(format!("the step {step} is too small to change {start}"));
         }
-        // Values never turn back, so the number of those before STOP can be searched for.
+        // The values are monotonic, so binary search finds how many lie before STOP.
         let before = |i: u64| if step > 0.0 { value(i) < stop } else { value(i) > stop };
         if before(AXIS_POINTS_MAX) {
             return Err(format!("it has more than {AXIS_POINTS_MAX} points, which is the limit; take a larger step"));
@@ -192,7 +192,7 @@ impl Points {
         Ok(Self { len: outside, kind: PointsKind::Floats { start, step, divisor: 1.0, last: None } })
     }
 
-    /// Points that are whole numbers of a unit: `start + i * step` of them, each divided by how many make 1.
+    /// Builds the points `(start + i * step) / divisor`.
     fn decimals(len: u64, start: i64, step: i64, divisor: i64) -> Self {
         let (start, step, divisor) = (start as f64, step as f64, divisor as f64);
         Self { len, kind: PointsKind::Floats { start, step, divisor, last: None } }
@@ -259,7 +259,8 @@ fn finite(scalar: &Scalar) -> Result<f64, String> {
     }
 }
 
-/// Finite floats as whole numbers of one decimal unit, and how many of it make 1; none where that takes too many digits.
+/// Scales finite floats to integers by a common power of ten. Returns them with that power, or `None` if they need too
+/// many digits.
 fn whole<const N: usize>(numbers: [f64; N]) -> Option<([i64; N], i64)> {
     let mut decimals = [(0, 0); N];
     for (slot, number) in decimals.iter_mut().zip(numbers) {

@@ -11,12 +11,12 @@ use quipu_kernel::math::{Function1, normal};
 use quipu_spec::job::{Correlation, Scalar};
 use std::collections::BTreeMap;
 
-/// Variables that depend on each other: the work of Cholesky's factor grows with their cube.
+/// Most correlated variables. The cost of the Cholesky factorisation grows with their cube.
 const CORRELATED_MAX: usize = 64;
-/// The least rest of a variable's variance when the others are known: below it, rounding would decide.
+/// Smallest variance of a variable conditional on the others. Below it, rounding errors would dominate.
 const VARIANCE_MIN: f64 = 1e-9;
 
-/// Reads one correlation.
+/// Parses one correlation.
 pub fn parse_correlation(text: &str) -> Result<Correlation, SourceError> {
     let fail = |problem: String| SourceError::Correlation { input: text.to_owned(), problem };
     let usage = || fail("write two variables, = and a number, as in x,y=0.7".into());
@@ -35,7 +35,7 @@ pub fn parse_correlation(text: &str) -> Result<Correlation, SourceError> {
     Ok(correlation)
 }
 
-/// A correlation as [`parse_correlation`] reads it.
+/// Formats a correlation in the syntax of [`parse_correlation`].
 pub fn correlation_text(correlation: &Correlation) -> String {
     format!("{},{} = {}", correlation.first, correlation.second, correlation.r)
 }
@@ -53,17 +53,17 @@ fn check(correlation: &Correlation) -> Result<(), String> {
     Ok(())
 }
 
-/// The normal variables behind those that depend on each other.
+/// The latent normal variables of the correlated draws.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Mixture {
-    /// Places of the variables, in the order of the factor.
+    /// Indexes of the correlated variables, in the order of the factor's rows.
     places: Vec<usize>,
-    /// Cholesky's factor: of each variable the parts of those up to it.
+    /// The Cholesky factor. Each row has a variable's coefficients for the variables up to itself.
     factor: Vec<Vec<f64>>,
 }
 
 impl Mixture {
-    /// Of variables in alphabetical order, so that no order of options changes a draw.
+    /// Factors the correlations. `names` must be sorted, so that the order of options never changes a draw.
     pub(super) fn new(names: &[&String], correlations: &[Correlation]) -> Result<Self, SourceError> {
         let mut pairs = BTreeMap::new();
         for correlation in correlations {
@@ -104,14 +104,14 @@ impl Mixture {
         Ok(Self { places, factor })
     }
 
-    /// Returns the places of the variables that have [`Self::scores`].
+    /// Returns the indexes of the variables that have [`Self::scores`].
     pub(super) fn mixed_places(&self) -> impl Iterator<Item = usize> {
         let is_mixed = |parts: &[f64]| parts.iter().filter(|part| **part != 0.0).count() > 1;
         self.places.iter().zip(&self.factor).filter(move |(_, parts)| is_mixed(parts)).map(|(place, _)| *place)
     }
 
-    /// For each variable that depends on others, by its place, the normal variable behind its draws. The first of each
-    /// group depends on none.
+    /// Returns the latent normal values of each variable that depends on others, by index. The first variable of each
+    /// correlated group depends on none.
     pub(super) fn scores(&self, spreads: &[Spread], first_row: u64, len: usize) -> BTreeMap<usize, Vec<f64>> {
         if self.places.is_empty() {
             return BTreeMap::new();
@@ -139,7 +139,7 @@ impl Mixture {
     }
 }
 
-/// Words with the same probability below them as standard normal values.
+/// Converts standard normal values to random words with the same cumulative probability.
 pub(super) fn words_of_scores(scores: &[f64], out: &mut [u64]) {
     const TWO_64: f64 = 18_446_744_073_709_551_616.0;
     let lower: Vec<f64> = scores.iter().map(|z| -z.abs()).collect();

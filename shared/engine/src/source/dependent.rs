@@ -22,7 +22,7 @@ pub struct DependentSampler {
     has_bounds: [bool; 2],
     /// The values of the constant formulas, with a placeholder for each other one.
     constants: Vec<DrawNumber>,
-    /// The indexes of the other formulas.
+    /// The indexes of the formulas that are not constant.
     varying: Vec<usize>,
     /// Set if all formulas are constant.
     folded: Option<Inversion>,
@@ -31,11 +31,11 @@ pub struct DependentSampler {
 }
 
 impl DependentSampler {
-    /// `constants` has the value of each of [`DependentDistribution::formulas`] that is the same for all rows. `label`
-    /// names the draw in an error.
+    /// Creates a sampler. `constants` has the value of each of [`DependentDistribution::formulas`] that is the same for
+    /// all rows. `label` names the draw in an error.
     ///
     /// # Errors
-    /// The number of parameters is wrong, a constant is no number, or all are constant and out of range.
+    /// If the number of parameters is wrong, a constant is not a number, or all are constant and out of range.
     pub fn new(
         label: &str,
         dependent: &DependentDistribution,
@@ -61,7 +61,7 @@ impl DependentSampler {
         Ok(sampler)
     }
 
-    /// Estimated nanoseconds per row, without the formulas.
+    /// Returns the estimated nanoseconds per row, without the formulas.
     pub fn cost_ns(&self) -> f64 {
         use DrawFamily::{Beta, Binomial, Gamma, Pert, Poisson, Student};
         match self.family {
@@ -86,7 +86,7 @@ impl DependentSampler {
     /// parameters are out of range. `varying` has the values of the formulas that are not constant.
     ///
     /// # Panics
-    /// `variates` is not the column that a [`SampleSource`](super::SampleSource) yields for the distribution.
+    /// If `variates` is not the column that a [`SampleSource`](super::SampleSource) yields for the distribution.
     pub fn draw(&self, variates: &Column, varying: &[Values], states: &[RowState]) -> (Column, Vec<(usize, String)>) {
         let variate = |row: usize| match variates {
             Column::Float(scores) => Variate::Score(scores[row]),
@@ -134,7 +134,7 @@ impl DependentSampler {
                 Column::Int(ints) => DrawNumber::Int(ints[row]),
                 column => DrawNumber::new(&column.get(row))?,
             };
-            // By bits, so that the sign of a zero does not depend on the previous row.
+            // Compare bits, so that the sign of a zero does not depend on the previous row.
             has_changed |= match (std::mem::replace(&mut numbers[*index], number), number) {
                 (DrawNumber::Float(old), DrawNumber::Float(new)) => old.to_bits() != new.to_bits(),
                 (old, new) => old != new,

@@ -97,7 +97,7 @@ fn unknown(name: &str) -> String {
     format!("unknown distribution {name:?}{hint}; known are {KNOWN}")
 }
 
-/// A draw as [`parse_draw`] reads it, with at most so many values of a list.
+/// Formats a draw in the syntax of [`parse_draw`], showing at most `values_max` values of a list.
 pub fn draw_text(draw: &Draw, values_max: usize) -> String {
     let distribution = distribution_text(&draw.distribution, values_max);
     if let Some(formula) = &draw.formula {
@@ -123,7 +123,7 @@ pub(super) fn distribution_text(distribution: &Distribution, values_max: usize) 
         Scalar::Float(x) => format!("{x:?}"),
         Scalar::Boolean(x) => x.to_string(),
         Scalar::String(text) => format!("{text:?}"),
-        // Others are in no list.
+        // Lists contain no other types.
         _ => "()".into(),
     };
     let floats = |name: &str, values: &[f64]| listed(name, values, values_max, f64::to_string);

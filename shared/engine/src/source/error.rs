@@ -3,7 +3,7 @@
 /// Why axes or draws are refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SourceError {
-    /// An axis that can't be read, or has no sensible values.
+    /// An axis that cannot be parsed, or has no valid points.
     #[error("axis {input:?}: {problem}")]
     Axis {
         /// The text, or the variable's name.
@@ -11,7 +11,7 @@ pub enum SourceError {
         /// The problem and its solution.
         problem: String,
     },
-    /// A draw that can't be read, or has parameters that make no distribution.
+    /// A draw that cannot be parsed, or has invalid parameters.
     #[error("draw {input:?}: {problem}")]
     Draw {
         /// The text, or the variable's name.
@@ -19,7 +19,7 @@ pub enum SourceError {
         /// The problem and its solution.
         problem: String,
     },
-    /// A correlation that can't be read, or is none of these draws.
+    /// A correlation that cannot be parsed, or does not fit the draws.
     #[error("correlation {input:?}: {problem}")]
     Correlation {
         /// The text.
@@ -27,15 +27,15 @@ pub enum SourceError {
         /// The problem and its solution.
         problem: String,
     },
-    /// Correlations that no variables can have.
+    /// Correlations that are jointly impossible.
     #[error(
         "the correlations of {name} with {others} contradict those of the others: no variables have them all (the \
          matrix is not positive definite); bring them nearer to 0"
     )]
     Contradiction {
-        /// The first variable, in alphabetical order, that can't be had.
+        /// The first variable, in alphabetical order, whose correlations are impossible.
         name: String,
-        /// Those before it that it is correlated with.
+        /// The earlier variables that it is correlated with.
         others: String,
     },
     /// A name that a formula can't use.
@@ -43,21 +43,21 @@ pub enum SourceError {
     Name {
         /// The text as it was given.
         name: String,
-        /// Why not.
+        /// The reason.
         problem: String,
     },
-    /// Two axes or draws of one name.
+    /// Two axes or draws with the same name.
     #[error("variable {0} is given twice; rename one of the two")]
     Repeated(String),
     /// No axis or draw.
     #[error("no {0} is given; at least one is needed")]
     Missing(&'static str),
-    /// Too many of something.
+    /// A count exceeds its limit.
     #[error("{found} {what}; at most {max} are allowed")]
     TooMany {
-        /// The kind of things that are too many.
+        /// What was counted.
         what: &'static str,
-        /// How many were asked for, as text because it may not fit a number.
+        /// The requested count, as text because it may overflow an integer.
         found: String,
         /// The limit.
         max: u64,

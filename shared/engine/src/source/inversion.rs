@@ -47,7 +47,7 @@ enum Method {
         kept: f64,
         bounds: Bounds,
     },
-    /// The sampler of literal parameters, which is slower to set up but keeps its precision in far tails and wide ranges.
+    /// The sampler used for literal parameters. It is slower to set up, but stays precise in far tails and wide ranges.
     Literal(Box<Law>),
 }
 
@@ -59,7 +59,7 @@ struct CountCache {
 }
 
 impl Inversion {
-    /// Fails as a draw with these literal parameters and bounds does.
+    /// Validates the parameters and bounds, with the same errors as for literals.
     #[inline(always)]
     pub(super) fn new(
         distribution: Distribution,
@@ -77,9 +77,10 @@ impl Inversion {
             Distribution::Triangular(lo, _, hi) | Distribution::Pert(lo, _, hi) => !WIDTHS.contains(&(hi - lo)),
             _ => false,
         };
-        let method = match is_truncated || is_extreme {
-            true => Method::new(&distribution, ty, limits, is_extreme)?,
-            false => Method::Untruncated,
+        let method = if is_truncated || is_extreme {
+            Method::new(&distribution, ty, limits, is_extreme)?
+        } else {
+            Method::Untruncated
         };
         Ok(Self { distribution, method, cache: OnceLock::new() })
     }
@@ -176,8 +177,12 @@ impl Method {
                 _ => (lo, hi, 0.0),
             };
             // Without `range`, the bounds exclude nothing, even if they touch a value that has all the probability.
-            let below = lo.filter(|_| range.is_some()).map_or(0.0, |lo| cdf(distribution, lo - step));
-            let kept = hi.filter(|_| range.is_some()).map_or(1.0, |hi| cdf(distribution, hi)) - below;
+            let (below, at_most) = if range.is_some() {
+                (lo.map_or(0.0, |lo| cdf(distribution, lo - step)), hi.map_or(1.0, |hi| cdf(distribution, hi)))
+            } else {
+                (0.0, 1.0)
+            };
+            let kept = at_most - below;
             if kept >= DIFFERENCE_MIN {
                 let bounds = Bounds { lo: lo.unwrap_or(f64::NEG_INFINITY), hi: hi.unwrap_or(f64::INFINITY) };
                 return Ok(Self::Rescaled { below, kept, bounds });
@@ -194,7 +199,8 @@ impl CountCache {
     }
 
     fn get(&self, count: f64, compute: impl Fn() -> f64) -> f64 {
-        let Some(slot) = self.bits.get((count - self.first) as usize).filter(|_| count >= self.first) else {
+        let slot = if count >= self.first { self.bits.get((count - self.first) as usize) } else { None };
+        let Some(slot) = slot else {
             return compute();
         };
         match slot.load(Ordering::Relaxed) {

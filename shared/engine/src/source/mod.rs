@@ -35,28 +35,29 @@ use quipu_spec::block::{Block, Column, Texts};
 use quipu_spec::job::{ColumnType, Scalar};
 use std::sync::Arc;
 
-/// Rows of one job: at a thousand million rows a second, eleven days of one executor.
+/// Most rows of one job. At 10^9 rows per second, they take one executor eleven days.
 pub const ROWS_MAX: u64 = 1_000_000_000_000_000;
-/// Axes of a sweep; a block has a column of each.
+/// Most axes of a sweep. A block has a column for each.
 pub const AXES_MAX: usize = 64;
-/// Draws of a sample: as many as Sobol's sequence has dimensions here.
+/// Most draws of a sample: the number of dimensions in our table for the Sobol sequence.
 pub const DRAWS_MAX: usize = 1000;
 
-/// Rows by their numbers.
+/// A source that generates any range of rows from their numbers.
 pub trait RowSource: Send + Sync {
-    /// Names of the columns, in their order.
+    /// Returns the names of the columns, in order.
     fn variables(&self) -> &[String];
-    /// Types of the columns, in the same order.
+    /// Returns the types of the columns, in order.
     fn column_types(&self) -> &[ColumnType];
-    /// How many rows there are.
+    /// Returns the number of rows.
     fn rows(&self) -> u64;
-    /// The largest size of the texts of a row.
+    /// Returns the most bytes that the strings of one row can take.
     fn text_bytes_max(&self) -> u64;
-    /// Makes `block` the rows from `first_row` on, reusing its buffers. The rows must be within [`RowSource::rows`].
+    /// Fills `block` with `len` rows from `first_row` on, reusing its buffers. The rows must be within
+    /// [`RowSource::rows`].
     fn fill(&self, first_row: u64, len: usize, block: &mut Block);
 }
 
-/// Makes the block one of `columns` columns without nulls or bad rows.
+/// Resets `block` to `columns` columns without nulls or bad rows.
 fn begin_block(block: &mut Block, columns: usize, first_row: u64, len: usize) {
     block.first_row = first_row;
     block.len = len;
@@ -66,7 +67,7 @@ fn begin_block(block: &mut Block, columns: usize, first_row: u64, len: usize) {
     block.columns.resize_with(columns, || Column::Float(Vec::new()));
 }
 
-/// Listed values as a column.
+/// Converts the values of a list to a column.
 fn list_column(values: &[Scalar], ty: ColumnType) -> Column {
     fn all<T>(values: &[Scalar], one: impl Fn(&Scalar) -> Option<T>) -> Vec<T> {
         values.iter().filter_map(one).collect()
@@ -88,7 +89,7 @@ fn list_column(values: &[Scalar], ty: ColumnType) -> Column {
     }
 }
 
-/// Bytes of the longest text in a list; 0 for other types.
+/// Returns the bytes of the longest string in a list, or 0 for other types.
 fn longest_text(values: &Column) -> u64 {
     match values {
         Column::String(texts) => texts.longest() as u64,
@@ -96,7 +97,7 @@ fn longest_text(values: &Column) -> u64 {
     }
 }
 
-/// The buffer of a column that has this type or is made to.
+/// Returns the buffer of an int column, replacing a column of another type first.
 fn ints(column: &mut Column) -> &mut Vec<i64> {
     if !matches!(column, Column::Int(_)) {
         *column = Column::Int(Vec::new());
@@ -127,7 +128,7 @@ fn booleans(column: &mut Column) -> &mut Vec<bool> {
     }
 }
 
-/// Makes the column one of the strings of `list`, and returns its codes: indexes into the list.
+/// Makes `column` a dictionary-encoded column over `list`, and returns its codes, which index the list.
 fn codes<'c>(column: &'c mut Column, list: &Texts) -> &'c mut Vec<u32> {
     let Texts::Coded { dictionary, .. } = list else { unreachable!("`list_column` made it") };
     if !matches!(column, Column::String(Texts::Coded { dictionary: own, .. }) if Arc::ptr_eq(own, dictionary)) {

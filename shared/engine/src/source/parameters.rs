@@ -1,4 +1,4 @@
-//! The parameters of distributions and their one check, whether they are literals or the values of formulas.
+//! The parameters of distributions, validated by the same code whether they are literals or the values of formulas.
 
 use super::draw::distribution_text;
 use super::quantile::{Bounds, Quantile, Tail};
@@ -7,7 +7,7 @@ use quipu_kernel::decimal::to_float;
 use quipu_kernel::math::{COUNT_VARIANCE_MAX, TRIALS_MAX, TWO_63, is_shape};
 use quipu_spec::job::{ColumnType, DependentDistribution, Distribution, DrawFamily, Scalar};
 
-/// Values of a list in an error.
+/// Most values of a list that an error shows.
 const VALUES_SHOWN_MAX: usize = 8;
 /// The least probability of a geometric distribution: the greatest draw is 37 times its inverse, and an exact float.
 const GEOMETRIC_MIN: f64 = 1e-14;
@@ -26,7 +26,7 @@ pub(super) enum DrawNumber {
 }
 
 impl DrawNumber {
-    /// Converts a decimal to a float, and refuses what is no number.
+    /// Converts a scalar to a number. A decimal becomes a float, and a non-numeric value is an error.
     pub(super) fn new(value: &Scalar) -> Result<Self, String> {
         match value {
             Scalar::Int(x) => Ok(Self::Int(*x)),
@@ -67,12 +67,13 @@ impl DrawNumber {
     pub(super) fn bounds(values: &[Self], given: [bool; 2]) -> Result<[Option<f64>; 2], String> {
         let bound =
             |value: Option<&Self>, open: f64| value.filter(|x| x.float() != open).map(|x| x.finite()).transpose();
-        let (lo, hi) = (values.first().filter(|_| given[0]), values.last().filter(|_| given[1]));
+        let lo = if given[0] { values.first() } else { None };
+        let hi = if given[1] { values.last() } else { None };
         Ok([bound(lo, f64::NEG_INFINITY)?, bound(hi, f64::INFINITY)?])
     }
 }
 
-/// Returns the number of a family's parameters, unless it is a list, and their description.
+/// Returns the number of a family's parameters (`None` for a list), and their description.
 fn signature(family: DrawFamily) -> (Option<usize>, &'static str) {
     use DrawFamily as F;
     match family {
@@ -95,7 +96,7 @@ fn signature(family: DrawFamily) -> (Option<usize>, &'static str) {
     }
 }
 
-/// Says which parameters a family takes.
+/// Returns a message that says which parameters a family takes.
 pub(super) fn usage(family: DrawFamily) -> String {
     format!("{} takes {}", family.name(), signature(family).1)
 }
@@ -216,7 +217,7 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
         let text = || distribution_text(distribution, VALUES_SHOWN_MAX);
         if is_wrong { Err(format!("{}: {problem}", text())) } else { Ok(()) }
     };
-    // `is_safe` spares most rows the quantiles of both tails.
+    // `is_safe` lets most rows skip computing the quantiles of both tails.
     let within_range = |is_safe: bool| {
         refuse(!is_safe && overflows(distribution), "its greatest values overflow a float")?;
         Ok(ColumnType::Float)

@@ -18,7 +18,7 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// The key is the first eight bytes of BLAKE3 over a tag, the seed and the name.
+    /// Creates the stream whose key is the first eight bytes of BLAKE3 over a tag, the seed and the name.
     pub(super) fn new(seed: u64, name: &str) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(b"quipu/v1/draw").update(&seed.to_le_bytes()).update(name.as_bytes());
@@ -27,15 +27,15 @@ impl Stream {
         Self { keys: keys([u32::from_le_bytes(words[0]), u32::from_le_bytes(words[1])]) }
     }
 
-    /// The word of draw `i` at its `attempt`-th try: half of the block at counter (i / 2, attempt).
+    /// Returns the random word for `attempt` of draw `i`: half of the block at counter (i / 2, attempt).
     pub(super) fn word(&self, i: u64, attempt: u32) -> u64 {
         let [low, high] = self.pair(i / 2, attempt);
         if i.is_multiple_of(2) { low } else { high }
     }
 
-    /// The words of draws from `first` on, at their first try.
+    /// Writes the first-attempt words of the draws from `first` on.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
-        // The second half of a block, where the range begins with it.
+        // A range with an odd start begins with the second half of a block.
         let odd = usize::from(!first.is_multiple_of(2)).min(out.len());
         let (head, out) = out.split_at_mut(odd);
         head.fill_with(|| self.word(first, 0));
@@ -53,10 +53,10 @@ impl Stream {
     }
 }
 
-/// Counters that go through the rounds together: enough for the widest vectors, four times over to hide their latency.
+/// Counters processed together: four times the widest vector, to hide latency.
 const LANES: usize = 32;
 
-/// Writes the words of consecutive counters, whose other half is `rest`.
+/// Writes the words of consecutive counters. `rest` is the upper half of each 128-bit counter.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn write_pairs(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]]) {
     let mut counter = counter;
@@ -72,8 +72,8 @@ fn write_pairs(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]]
     }
 }
 
-/// Only the lower half of each word counts. What stands above is left there: a compiler that knew it to be 0 would take
-/// slower products.
+/// Runs the rounds for `LANES` counters. Only the lower half of each word matters. The upper half is deliberately not
+/// cleared: a compiler that knew it to be 0 would choose slower multiplications.
 #[inline(always)]
 fn write_lanes(keys: &Keys, counter: u64, rest: [u64; 2], pairs: &mut [[u64; 2]; LANES]) {
     let (mut a, mut b, mut c, mut d) = ([0; LANES], [0; LANES], [rest[0]; LANES], [rest[1]; LANES]);
@@ -109,7 +109,7 @@ fn high(x: u64) -> u64 {
     x >> 32
 }
 
-/// The ten rounds. Words of 32 bits stand in 64, as vector units multiply them.
+/// Runs the ten rounds. Each 32-bit word is held in 64 bits, which is how vector units multiply them.
 #[inline(always)]
 fn philox([mut a, mut b, mut c, mut d]: [u64; 4], keys: &Keys) -> [u64; 4] {
     for key in keys {
@@ -127,7 +127,7 @@ mod tests {
 
     /// Known answers published with Random123 (`kat_vectors`, philox4x32 10).
     #[test]
-    fn published_answers_come_out() {
+    fn output_matches_published_vectors() {
         let cases = [
             ([0; 4], [0; 2], [0x6627_e8d5, 0xe169_c58d, 0xbc57_ac4c, 0x9b00_dbd8]),
             ([u32::MAX; 4], [u32::MAX; 2], [0x408f_276d, 0x41c8_3b0e, 0xa20b_c7c6, 0x6d54_51fd]),
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn any_range_of_words_has_the_words_of_its_draws() {
+    fn word_ranges_match_single_words() {
         let stream = Stream::new(7, "u");
         for first in [0, 1, 5, 16, u64::from(u32::MAX) * 2 - 3] {
             for len in [0, 1, 2, 15, 16, 17, 100] {
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn seed_name_and_attempt_all_change_the_words() {
+    fn every_input_changes_word() {
         let word = Stream::new(7, "u").word(3, 0);
         assert_ne!(word, Stream::new(8, "u").word(3, 0));
         assert_ne!(word, Stream::new(7, "v").word(3, 0));

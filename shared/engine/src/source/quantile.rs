@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 /// 2^-52: the spacing of the probabilities of draws.
 const SPACING: f64 = 1.0 / 4_503_599_627_370_496.0;
 
-/// The probability that a value is below, or above, what is looked for: whichever is at most 1/2.
+/// The probability below or above a quantile, whichever is at most 1/2.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tail {
     pub(super) p: f64,
@@ -18,11 +18,11 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Beyond what any word gives, on either side.
+    /// Tails on both sides that are more extreme than any that a random word yields.
     pub(super) const ENDS: [Self; 2] =
         [Self { p: SPACING / 4.0, above: false }, Self { p: SPACING / 4.0, above: true }];
 
-    /// The upper 52 bits of a word, in the middle of their step.
+    /// Converts the upper 52 bits of a word to the probability at the midpoint of their interval.
     #[inline(always)]
     pub(super) fn of_word(word: u64) -> Self {
         let below = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
@@ -40,7 +40,7 @@ impl Tail {
         if self.above { self.p } else { 1.0 - self.p }
     }
 
-    /// By the probabilities to be below a value and above it.
+    /// Returns the smaller of the two tails of a value.
     #[inline(always)]
     fn shorter([below, above]: [f64; 2]) -> Self {
         if above < below { Self { p: above, above: true } } else { Self { p: below, above: false } }
@@ -59,7 +59,7 @@ impl normal::Probability for Tail {
     }
 }
 
-/// From where to where the values of a distribution go, both ends included.
+/// The range of a distribution's values, including both ends.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Bounds {
     pub(super) lo: f64,
@@ -69,7 +69,7 @@ pub(super) struct Bounds {
 impl Bounds {
     pub(super) const NONE: Self = Self { lo: f64::NEG_INFINITY, hi: f64::INFINITY };
 
-    /// Where both are.
+    /// Returns the intersection of both ranges.
     pub(super) fn within(self, other: Self) -> Self {
         Self { lo: self.lo.max(other.lo), hi: self.hi.min(other.hi) }
     }
@@ -79,21 +79,22 @@ impl Bounds {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Truncation {
     bounds: Bounds,
-    /// The probabilities to be below the bounds, above them, and between them.
+    /// The probabilities below, above and between the bounds.
     below: f64,
     above: f64,
     between: f64,
 }
 
-/// The least probability that is drawn from; smaller ones would lose digits.
+/// The smallest tail probability that can be drawn from. Smaller ones would lose precision.
 const BETWEEN_MIN: f64 = 1e-290;
-/// The least part of its end's tail that a truncated distribution may be: so many draws differ that none can tell.
+/// The smallest fraction of its tail that a truncated range may cover. It leaves enough distinct draws to hide
+/// rounding.
 const PART_MIN: f64 = 1e-7;
 /// From this probability on, a difference of two cumulative probabilities has enough digits wherever it lies.
 pub(super) const DIFFERENCE_MIN: f64 = 1e-9;
 
 impl Truncation {
-    /// Of a distribution that is given by its quantile function and lies partly within the bounds and partly not.
+    /// Truncates the distribution of `quantile` to `bounds`, which must include part of its `support` but not all.
     pub(super) fn new(quantile: &Quantile, support: Bounds, bounds: Bounds) -> Result<Self, &'static str> {
         let lo = if bounds.lo > support.lo { quantile.tails_at(bounds.lo, false) } else { [0.0, 1.0] };
         let hi = if bounds.hi < support.hi { quantile.tails_at(bounds.hi, true) } else { [1.0, 0.0] };
@@ -113,14 +114,14 @@ impl Truncation {
         Ok(Self { bounds, below: lo[0], above: hi[1], between })
     }
 
-    /// Of the probability in the middle of a word's step, as in [`Tail::of_word`].
+    /// Maps a word into the truncated range, using the midpoint of its interval as [`Tail::of_word`] does.
     #[inline(always)]
     fn tail(&self, word: u64) -> Tail {
         let u = ((word >> 12) as i64 as f64 + 0.5) * SPACING;
         Tail::shorter([self.below + u * self.between, self.above + (1.0 - u) * self.between])
     }
 
-    /// Writes the draws of words.
+    /// Writes the draw of each random word.
     pub(super) fn over(&self, quantile: &Quantile, words: &[u64], out: &mut [f64]) {
         let mut tails = [Tail::ENDS[0]; PIECE];
         for (words, out) in words.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
@@ -142,7 +143,7 @@ pub(super) enum Quantile {
     Exponential {
         rate: f64,
     },
-    /// Of the logarithm.
+    /// `mean` and `sd` are those of the logarithm.
     LogNormal {
         mean: f64,
         sd: f64,
@@ -160,19 +161,19 @@ pub(super) enum Quantile {
     Geometric {
         rate: f64,
     },
-    /// `mean` times the variable over its shape.
+    /// A standard gamma variable divided by its shape, times `mean`.
     Gamma {
         mean: f64,
         table: OddsTable,
     },
-    /// A beta variable, stretched from 0 and 1 to `lo` and `hi`; `odds` are those of the shapes.
+    /// A beta variable, scaled from 0..1 to `lo`..`hi`. `odds` is the ratio of the shapes.
     Beta {
         odds: f64,
         lo: f64,
         hi: f64,
         table: OddsTable,
     },
-    /// The square over `df` is the odds of a beta variable of shapes 1/2 and df/2.
+    /// The variable's square divided by `df` is the odds of a beta variable with shapes 1/2 and df/2.
     Student {
         table: OddsTable,
     },
@@ -180,13 +181,14 @@ pub(super) enum Quantile {
 }
 
 impl Quantile {
-    /// Of a distribution with valid parameters; none for those without one. Of counts only those within the bounds.
+    /// Returns the quantile function of a distribution with valid parameters, or `None` if it has none here. A table of
+    /// counts covers only those within `bounds`.
     pub(super) fn new(distribution: &Distribution, bounds: Bounds) -> Option<Self> {
-        // Beyond the bounds, tables go as far as a truncated distribution may.
+        // With bounds, tables reach as far into the tails as a truncated distribution may.
         Self::with_octaves(distribution, bounds, if bounds == Bounds::NONE { OCTAVES } else { OCTAVES_MAX })
     }
 
-    /// The same without interpolation tables, which pay off only over many draws.
+    /// Like [`Self::new`], without interpolation tables, which pay off only over many draws.
     pub(super) fn direct(distribution: &Distribution, bounds: Bounds) -> Option<Self> {
         Self::with_octaves(distribution, bounds, 0)
     }
@@ -200,7 +202,7 @@ impl Quantile {
             Distribution::LogNormal(mean, sd) => Self::LogNormal { mean, sd },
             Distribution::Triangular(lo, mode, hi) => Self::Triangular { lo, mode, hi },
             Distribution::Pert(lo, mode, hi) => {
-                // A beta variable whose mean weighs the mode by four.
+                // A beta variable whose mean gives the mode a weight of four.
                 let part = 4.0 * ((mode - lo) / (hi - lo));
                 beta(1.0 + part, 5.0 - part, lo, hi)
             }
@@ -222,21 +224,21 @@ impl Quantile {
         })
     }
 
-    /// Whether it is a table, which has only the values that are kept.
+    /// Returns whether this is a table of counts, which holds only the values within the bounds.
     pub(super) fn is_table(&self) -> bool {
         matches!(self, Self::Steps(_))
     }
 
-    /// How many values its table has.
+    /// Returns the number of values in the table of counts, or 0 if there is none.
     pub(super) fn table_len(&self) -> usize {
         if let Self::Steps(steps) = self { steps.above.len() } else { 0 }
     }
 
-    /// The probabilities to be below a value within the distribution's ends, and above it. The value of a count belongs
-    /// to the bound that it is.
+    /// Returns the probabilities below and above `x`, which must be within the support. For a count, `x` itself is on
+    /// the inner side of the bound: below an upper bound, and above a lower one.
     fn tails_at(&self, x: f64, is_upper: bool) -> [f64; 2] {
         let normal = |z: f64| [z, -z].map(|z| Function1::NormCdf.of(z));
-        // Of an exponential variable of rate 1.
+        // The tails of an exponential variable of rate 1.
         let exponential = |x: f64| [-Function1::Expm1.of(-x), Function1::Exp.of(-x)];
         let ln = |x: f64| Function1::Ln.of(x);
         match self {
@@ -258,7 +260,7 @@ impl Quantile {
             Self::Gamma { mean, table } => table.law.tails(ln(x) - ln(*mean)),
             Self::Beta { odds, lo, hi, table } => table.law.tails(ln((x - lo) / (hi - x)) - ln(*odds)),
             Self::Student { table } => {
-                // Of the square, whose upper tail is both tails of the variable.
+                // The tails of the square, whose upper tail covers both tails of the variable.
                 let [within, beyond] = table.law.tails(2.0 * ln(x.abs()));
                 let (longer, shorter) = (0.5 + 0.5 * within, 0.5 * beyond);
                 if x < 0.0 { [shorter, longer] } else { [longer, shorter] }
@@ -267,7 +269,8 @@ impl Quantile {
         }
     }
 
-    /// The value of each tail, a whole one where the distribution has no others; `out` is as long as `tails`.
+    /// Writes the quantile of each tail, which is an integer for a discrete distribution. `out` must be as long as
+    /// `tails`.
     pub(super) fn over(&self, tails: &[Tail], out: &mut [f64]) {
         match self {
             Self::Normal { mean, sd } => normal::quantiles(tails, out, *mean, *sd),
@@ -290,7 +293,7 @@ impl Quantile {
             }
             Self::Weibull { shape, scale } => {
                 exponentials(tails, out);
-                // A power is that of its logarithm: to 1e-13 of it, which no draw can tell.
+                // Compute the power through its logarithm. The relative error of 1e-13 is undetectable in draws.
                 apply(Function1::Ln, out);
                 out.iter_mut().for_each(|ln| *ln /= shape);
                 apply(Function1::Exp, out);
@@ -335,10 +338,10 @@ fn each(tails: &[Tail], out: &mut [f64], value: impl Fn(Tail) -> f64) {
     }
 }
 
-/// Values that are made together: they stay in the first-level cache.
+/// Values computed in one batch, few enough to stay in the L1 cache.
 const PIECE: usize = 512;
 
-/// The function of each value, in its place.
+/// Applies `function` to each value in place.
 fn apply(function: Function1, values: &mut [f64]) {
     let mut arguments = [0.0; PIECE];
     for piece in values.chunks_mut(PIECE) {
@@ -348,7 +351,7 @@ fn apply(function: Function1, values: &mut [f64]) {
     }
 }
 
-/// Exponential values of rate 1.
+/// Writes the quantiles of the exponential distribution of rate 1.
 fn exponentials(tails: &[Tail], out: &mut [f64]) {
     let mut logs = [0.0; PIECE];
     for (tails, out) in tails.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
@@ -358,23 +361,23 @@ fn exponentials(tails: &[Tail], out: &mut [f64]) {
         each(tails, out, |tail| -tail.p);
         apply(Function1::Log1p, out);
         for ((log, near), tail) in out.iter_mut().zip(logs).zip(tails) {
-            // Taken from 0, so that no value is -0.
+            // Subtract from 0, so that no value is -0.
             *log = 0.0 - if tail.above { *near } else { *log };
         }
     }
 }
 
-/// Powers of two down to the least probability of a draw.
+/// Octaves (powers of two) down to the smallest probability of a draw.
 const OCTAVES: usize = 52;
-/// Down to those of a truncated distribution.
+/// Octaves down to the smallest probability of a truncated distribution.
 const OCTAVES_MAX: usize = 970;
-/// Parts of an octave with a polynomial each.
+/// Intervals per octave, each with its own polynomial.
 const PARTS: usize = 8;
-/// The exponent's bits of 1/4, with which the first octave begins.
+/// The biased exponent of 1/4, where the first octave begins.
 const FIRST_EXPONENT: u64 = 1021;
 const FRACTION: u64 = 0x000f_ffff_ffff_ffff;
 
-/// Where polynomials meet the function: cos((k + 1/2) pi / 9).
+/// The Chebyshev nodes at which the polynomials interpolate: cos((k + 1/2) pi / 9).
 const NODES: [f64; 9] = [
     0.984_807_753_012_208,
     -0.984_807_753_012_208,
@@ -387,14 +390,14 @@ const NODES: [f64; 9] = [
     -0.342_020_143_325_668_7,
 ];
 
-/// Newton's form of the polynomials of an octave.
+/// The polynomials of an octave, in Newton form.
 type Octave = [[f64; NODES.len()]; PARTS];
 
-/// Quantiles of logarithmic odds by polynomials, each made when it is first needed.
+/// Polynomial approximations of the quantiles of log-odds, built on first use.
 #[derive(Clone, Debug)]
 pub(super) struct OddsTable {
     law: LogOdds,
-    /// Below and above, by turns.
+    /// Octaves of the lower and the upper tail, interleaved.
     octaves: Arc<[OnceLock<Box<Octave>>]>,
 }
 
@@ -403,7 +406,7 @@ impl OddsTable {
         Self { law, octaves: (0..2 * octaves).map(|_| OnceLock::new()).collect() }
     }
 
-    /// Within 1e-10 of the quantile, or that part of it.
+    /// Returns the quantile, with an absolute or relative error below 1e-10.
     #[inline(always)]
     fn of(&self, tail: Tail) -> f64 {
         let bits = tail.p.to_bits();
@@ -435,21 +438,21 @@ impl OddsTable {
     }
 }
 
-/// Weights below this part of the greatest one are less likely than any word.
+/// Weights below this fraction of the greatest are too unlikely for any random word to select.
 const WEIGHT_MIN: f64 = 1e-20;
 
-/// Whole numbers in a row, each with its probability.
+/// A distribution over consecutive integers.
 #[derive(Clone, Debug)]
 pub(super) struct Steps {
     first: f64,
-    /// Probabilities to be at most a number.
+    /// The probability of a value up to each integer.
     at_most: Vec<f64>,
-    /// Probabilities to be above it.
+    /// The probability of a value above each integer.
     above: Vec<f64>,
 }
 
 impl Steps {
-    /// Numbers from `first` on, as likely as their weights say.
+    /// Builds the distribution of the integers from `first` on, with the given relative weights.
     fn new(first: f64, weights: &[f64]) -> Self {
         let total: f64 = weights.iter().sum();
         let running = |sum: &mut f64, weight: &f64| {
@@ -463,7 +466,7 @@ impl Steps {
         Self { first, at_most, above }
     }
 
-    /// 0, 1 and so on, as likely as their weights say.
+    /// Builds the distribution of 0, 1 and so on with the given relative weights, restricted to `bounds`.
     fn discrete(weights: &[f64], bounds: Bounds) -> Self {
         let first = bounds.lo.max(0.0);
         let kept = weights.iter().enumerate().skip(first as usize).take_while(|(k, _)| *k as f64 <= bounds.hi);
@@ -479,8 +482,8 @@ impl Steps {
         Self::around(((n + 1.0) * p).floor().min(n), bounds, |k| (n - k) / (k + 1.0) * odds)
     }
 
-    /// From 0 on, where `ratio(k)` is how much likelier k + 1 is than k, and `mode` is the likeliest; of these, the whole
-    /// numbers within the bounds.
+    /// Builds a distribution of the non-negative integers within `bounds`, working outwards from `mode`. `ratio(k)` is
+    /// the probability of k + 1 divided by that of k.
     fn around(mode: f64, bounds: Bounds, ratio: impl Fn(f64) -> f64) -> Self {
         let bounds = bounds.within(Bounds { lo: 0.0, ..Bounds::NONE });
         let mode = mode.clamp(bounds.lo, bounds.hi);
@@ -514,9 +517,9 @@ impl Steps {
 mod tests {
     use super::{LogOdds, OCTAVES, OddsTable, PARTS, Tail};
 
-    /// At the ends of polynomials and between their nodes, for shapes of every kind.
+    /// Checks the ends of the polynomials and points between their nodes, for a wide range of shapes.
     #[test]
-    fn tables_are_as_exact_as_they_say() {
+    fn tables_meet_documented_accuracy() {
         let gammas = [0.05, 0.2, 0.5, 1.0, 30.0, 1e4, 1e9].map(LogOdds::gamma);
         let betas = [(0.5, 0.05), (0.5, 2.5), (0.05, 0.05), (2.0, 3.0), (1e3, 0.2), (1e9, 1e9)];
         for law in gammas.into_iter().chain(betas.map(|(a, b)| LogOdds::beta(a, b))) {

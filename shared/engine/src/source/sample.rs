@@ -2,8 +2,8 @@
 //!
 //! Draw i of a variable is a pure function of the seed, the variable's name and i. It is a monotonic function of one
 //! 64-bit word ([`Spread`]):
-//! - `uniform(a,b)`: a + (b - a) * u with the upper 53 bits as u in [0, 1); what rounds up to b becomes the float
-//!   below b.
+//! - `uniform(a,b)`: a + (b - a) * u with the upper 53 bits as u in [0, 1); a value that rounds up to b becomes the
+//!   float below b.
 //! - `normal(mean,sd)`: mean + sd * z, where z is the normal quantile of (k + 1/2) / 2^52 with the upper 52 bits as k.
 //! - `exponential(rate)`: -ln(u) / rate with 1 - k / 2^53 as u in (0, 1].
 //! - `bernoulli(p)`: 1 - (k + 1) / 2^53 < p.
@@ -28,11 +28,11 @@ use quipu_kernel::math::{Function1, normal};
 use quipu_spec::block::{Block, Column};
 use quipu_spec::job::{ColumnType, Correlation, Distribution, Draw, DrawFamily, SampleMethod};
 
-/// Words that are made at once: they stay in the first-level cache.
+/// Random words generated in one batch, few enough to stay in the L1 cache.
 const CHUNK: usize = 512;
 /// 2^-53: the spacing of uniform fractions.
 pub(super) const SPACING_53: f64 = 1.0 / 9_007_199_254_740_992.0;
-/// Numbers in the tables of all counts and weights of a sample: 64 of the longest lists.
+/// Most entries in the tables of counts and weights of a whole sample: 64 lists of the maximum length.
 const TABLED_MAX: usize = 64 * LIST_LEN_MAX;
 
 /// The draws of a sample.
@@ -41,7 +41,7 @@ pub struct SampleSource {
     variables: Vec<String>,
     types: Vec<ColumnType>,
     draws: Vec<Variable>,
-    /// By the variables' ranks.
+    /// The word generator of each variable, indexed by rank.
     spreads: Vec<Spread>,
     mixture: Mixture,
     rows: u64,
@@ -49,13 +49,13 @@ pub struct SampleSource {
 
 #[derive(Clone, Debug)]
 struct Variable {
-    /// Its place in alphabetical order, so that the order of the draws changes nothing.
+    /// The variable's index in alphabetical order, so that the order of the draws does not affect them.
     rank: usize,
     stream: Stream,
     law: Law,
 }
 
-/// A distribution, with what can be computed ahead.
+/// The sampler of a distribution, with its precomputed state.
 #[derive(Clone, Debug)]
 pub(super) enum Law {
     Uniform {
@@ -72,19 +72,19 @@ pub(super) enum Law {
     Bernoulli {
         p: f64,
     },
-    /// `span` is how many there are; 0 stands for 2^64.
+    /// `span` is the number of values; 0 stands for 2^64.
     Integer {
         lo: i64,
         span: u64,
     },
     Choice(Column),
     Float(Quantile, Option<Truncation>),
-    /// Of whole values.
+    /// A distribution of integers.
     Int(Quantile, Option<Truncation>),
 }
 
 impl Law {
-    /// Checks a draw, and returns its sampler and the type of what that yields.
+    /// Validates a draw. Returns its sampler and the type of the sampler's values.
     pub(super) fn new(draw: &Draw) -> Result<(Self, ColumnType), String> {
         let ty = check(&draw.distribution)?;
         match &draw.distribution {
@@ -120,7 +120,7 @@ impl Law {
             (Distribution::Uniform(a, b), None) => Self::Uniform { a: *a, b: *b },
             (Distribution::Uniform(..), Some((kept, _))) => Self::Uniform { a: kept.lo, b: kept.hi },
             (Distribution::Integer(lo, hi), kept) => {
-                // Bounds that floats can't hold are those of the distribution.
+                // Clamp to the distribution's own bounds, which a float may not represent exactly.
                 let least = kept.map_or(*lo, |(kept, _)| (kept.lo as i64).max(*lo));
                 let greatest = kept.map_or(*hi, |(kept, _)| (kept.hi as i64).min(*hi));
                 Self::Integer { lo: least, span: least.abs_diff(greatest).wrapping_add(1) }
@@ -163,10 +163,10 @@ impl Law {
 }
 
 impl SampleSource {
-    /// Checks draws, which are independent of each other.
+    /// Creates a sample of independent draws.
     ///
     /// # Errors
-    /// For names, distributions and numbers of rows that can't be taken.
+    /// If a name, a distribution or the number of rows is invalid.
     pub fn new(draws: &[Draw], rows: u64, seed: u64) -> Result<Self, SourceError> {
         let variables = check_names("draw", DRAWS_MAX, draws.iter().map(|draw| &draw.name))?;
         if rows > ROWS_MAX {
@@ -195,7 +195,7 @@ impl SampleSource {
         Ok(source.spread(SampleMethod::Random))
     }
 
-    /// The same draws, spread in another way.
+    /// Sets the sampling method.
     #[must_use]
     pub fn spread(mut self, method: SampleMethod) -> Self {
         let mut streams: Vec<(usize, Stream)> = self.draws.iter().map(|draw| (draw.rank, draw.stream)).collect();
@@ -205,10 +205,10 @@ impl SampleSource {
         self
     }
 
-    /// The same draws, of which some depend on others.
+    /// Adds correlations between the draws.
     ///
     /// # Errors
-    /// For correlations that are none of these draws, or that no variables can have.
+    /// If a correlation does not fit these draws, or the correlations are jointly impossible.
     pub fn correlate(mut self, correlations: &[Correlation]) -> Result<Self, SourceError> {
         let mut names: Vec<&String> = self.variables.iter().collect();
         names.sort_unstable();
@@ -266,7 +266,7 @@ impl RowSource for SampleSource {
 #[derive(Clone, Copy)]
 struct Words<'a> {
     spread: &'a Spread,
-    /// The normal variable behind it, where it depends on others.
+    /// The latent normal values, if the variable depends on others.
     scores: Option<&'a [f64]>,
     first_row: u64,
 }
@@ -315,20 +315,21 @@ fn fill(law: &Law, stream: Stream, words: Words<'_>, len: usize, column: &mut Co
     }
 }
 
-/// The upper 53 bits as a fraction in [0, 1).
+/// Returns the upper 53 bits as a fraction in [0, 1).
 #[inline(always)]
 pub(super) fn fraction(word: u64) -> f64 {
-    // Through i64, which machines convert in one instruction.
+    // Convert through i64, which takes a single instruction.
     (word >> 11) as i64 as f64 * SPACING_53
 }
 
-/// Uniform below `span` (0 stands for 2^64), from the word of draw `i` and, where that is refused, its next attempts.
+/// Returns a uniform integer below `span` (0 stands for 2^64) from the word of draw `i`. A rejected word is replaced by
+/// that of the draw's next attempt.
 #[inline(always)]
 fn below(stream: Stream, span: u64, i: u64, word: u64) -> u64 {
     if span == 0 {
         return word;
     }
-    // Two words of 64 bits can't overflow 128, and a check would cost more than the product.
+    // A product of two 64-bit words cannot overflow 128 bits, and a check would cost more than the product.
     let product = |word: u64| u128::from(word).wrapping_mul(u128::from(span));
     let mut scaled = product(word);
     if (scaled as u64) < span {
@@ -342,7 +343,7 @@ fn below(stream: Stream, span: u64, i: u64, word: u64) -> u64 {
     (scaled >> 64) as u64
 }
 
-/// Floats over `[a, b)`.
+/// Writes uniform floats in `[a, b)`.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn uniform(words: &[u64], out: &mut [f64], a: f64, b: f64) {
     let (width, top) = (b - a, b.next_down());
@@ -352,7 +353,7 @@ fn uniform(words: &[u64], out: &mut [f64], a: f64, b: f64) {
     }
 }
 
-/// True for the greatest words.
+/// Writes Bernoulli draws, which are true for the greatest words.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn bernoulli(words: &[u64], out: &mut [bool], p: f64) {
     for (slot, word) in out.iter_mut().zip(words) {
@@ -370,7 +371,7 @@ fn quantiles(words: &[u64], out: &mut [f64], quantile: &Quantile, truncation: &O
     quantile.over(tails, out);
 }
 
-/// Writes a draw for each row, piece by piece: `law(first row, words, draws)`.
+/// Writes a draw for each row, chunk by chunk, by calling `law(first row, words, draws)`.
 #[inline(always)]
 fn pieces<T: Clone + Default>(
     source: Words<'_>,
@@ -404,7 +405,7 @@ fn exponential(words: Words<'_>, len: usize, rate: f64, out: &mut Vec<f64>) {
         let logs = &mut logs[..piece.len()];
         Function1::Ln.over(piece, logs);
         for (slot, log) in piece.iter_mut().zip(logs) {
-            // Taken from 0, so that ln 1 gives +0.
+            // Subtract from 0, so that ln 1 gives +0.
             *slot = (0.0 - *log) / rate;
         }
     }

@@ -7,10 +7,10 @@ use super::ROWS_MAX;
 use super::philox::Stream;
 use quipu_spec::job::SampleMethod;
 
-/// The attempt whose words are no draws, but settle how draws are spread.
+/// The attempt number reserved for words that set up the permutation or scrambling, and are never draws.
 const SETUP: u32 = u32::MAX;
 
-/// The words of one variable.
+/// The generator of one variable's random words.
 #[derive(Clone, Debug)]
 pub(super) enum Spread {
     Random(Stream),
@@ -19,7 +19,7 @@ pub(super) enum Spread {
 }
 
 impl Spread {
-    /// Of all variables, given by their streams in alphabetical order of their names.
+    /// Returns a generator for each variable. `streams` must be in alphabetical order of the variables' names.
     pub(super) fn of_all(method: SampleMethod, rows: u64, streams: &[Stream]) -> Vec<Self> {
         match method {
             SampleMethod::Random => streams.iter().copied().map(Self::Random).collect(),
@@ -31,7 +31,7 @@ impl Spread {
         }
     }
 
-    /// The words of draws from `first` on.
+    /// Writes the words of the draws from `first` on.
     pub(super) fn words(&self, first: u64, out: &mut [u64]) {
         match self {
             Self::Random(stream) => stream.words(first, out),
@@ -41,18 +41,18 @@ impl Spread {
     }
 }
 
-/// A permutation's rounds: more than enough that each bit depends on all others.
+/// Rounds of the permutation: more than enough for each bit to depend on all others.
 const ROUNDS: usize = 6;
 
-/// One word in each of as many equal intervals as there are rows, in a random order.
+/// A Latin hypercube dimension: one equal interval per row, in random order, with one word in each.
 #[derive(Clone, Debug)]
 pub(super) struct Latin {
     stream: Stream,
-    /// Rows, but at least 2.
+    /// The number of rows, but at least 2.
     intervals: u64,
-    /// 2^128 by the number of intervals, rounded up.
+    /// 2^128 divided by the number of intervals, rounded up.
     width: u128,
-    /// A factor and a summand for each round.
+    /// A multiplier and an addend for each round.
     keys: [[u64; 2]; ROUNDS],
 }
 
@@ -65,7 +65,7 @@ impl Latin {
 
     fn words(&self, first: u64, out: &mut [u64]) {
         self.stream.words(first, out);
-        // Intervals begin at multiples of 2^64 by their number, rounded; past the last one stands 2^64, which is 0.
+        // Intervals start at rounded multiples of 2^64 / `intervals`. The last one ends at 2^64, which wraps to 0.
         let start = |interval: u64| (u128::from(interval).wrapping_mul(self.width) >> 64) as u64;
         for (row, word) in (first..).zip(out) {
             let interval = self.interval(row);
@@ -76,7 +76,8 @@ impl Latin {
         }
     }
 
-    /// Another one for each row: a permutation of a power of 2, repeated until it is back among the intervals.
+    /// Maps each row to a distinct interval by cycle walking: a permutation of a power-of-two range is repeated until
+    /// the result is a valid interval.
     fn interval(&self, row: u64) -> u64 {
         let bits = u64::BITS - (self.intervals - 1).leading_zeros();
         let mask = u64::MAX >> (u64::BITS - bits);
@@ -93,28 +94,28 @@ impl Latin {
     }
 }
 
-/// Bits of a row's number.
+/// Bits of a row number.
 const ROW_BITS: usize = 50;
 const _: () = assert!(ROWS_MAX < 1 << ROW_BITS, "every row has a point");
 
-/// For each bit of a point's number what it changes.
+/// The direction numbers: the value that each bit of a point's index XORs into the point.
 type Directions = [u64; ROW_BITS];
 
 /// One dimension of Sobol's sequence, scrambled.
 ///
-/// Scrambled by a random matrix and a random shift (Matousek 1998): each word is uniform by itself, and all together are
-/// as even as before.
+/// The scrambling is a random matrix and a random shift (Matousek 1998). It makes each word uniform by itself, and
+/// keeps the points as evenly spread as before.
 #[derive(Clone, Debug)]
 pub(super) struct Sobol {
     shift: u64,
     directions: Directions,
-    /// Of the lowest bits up to each one: what a row changes after which they are all turned.
+    /// Prefix XORs of `directions`: the change to the point when the row number flips all bits up to that one.
     steps: Directions,
 }
 
 impl Sobol {
     fn new(stream: &Stream, directions: Directions) -> Self {
-        // Each bit is joined with some of those above it.
+        // Each bit is XORed with a random subset of the bits above it.
         let rows: [u64; 64] = std::array::from_fn(|row| {
             let own = 1 << 63 >> row;
             own | stream.word(row as u64, SETUP) & !(u64::MAX >> row)
@@ -133,13 +134,13 @@ impl Sobol {
         let mut point = bits.fold(self.shift, |point, (_, direction)| point ^ direction);
         for (next, word) in (first + 1..).zip(out) {
             *word = point;
-            // The lowest bits that are 1 become 0, and the one above them 1.
+            // Incrementing the row number clears its trailing ones and sets the next bit.
             point ^= self.steps[next.trailing_zeros() as usize];
         }
     }
 }
 
-/// The directions of each dimension.
+/// Returns the direction numbers of each dimension.
 fn dimensions() -> impl Iterator<Item = Directions> {
     let first = std::array::from_fn(|bit| 1 << 63 >> bit);
     let lines = include_str!("joe-kuo.txt").lines().filter(|line| !line.starts_with('#'));
@@ -168,9 +169,9 @@ mod tests {
     use crate::source::philox::Stream;
     use quipu_spec::job::SampleMethod;
 
-    /// Points 1, 2, 3, 5 and 1,000 as another implementation has them (SciPy's, unscrambled).
+    /// Compares points 1, 2, 3, 5 and 1,000 with SciPy's unscrambled sequence.
     #[test]
-    fn directions_are_those_of_joe_and_kuo() {
+    fn directions_match_joe_kuo_reference() {
         assert_eq!(dimensions().count(), DRAWS_MAX);
         let known = [
             (1, [0.5, 0.25, 0.75, 0.625, 0.092_773_437_5]),
@@ -203,7 +204,7 @@ mod tests {
         points.iter().map(words).collect()
     }
 
-    /// How many words each of so many equal intervals has.
+    /// Counts the words in each of `intervals` equal intervals.
     fn counts(words: &[u64], intervals: usize) -> Vec<u32> {
         let mut counts = vec![0; intervals];
         for word in words {
@@ -226,9 +227,9 @@ mod tests {
         assert_eq!(all(SampleMethod::Latin, 1, 1)[0].len(), 1);
     }
 
-    /// The first two dimensions are a net: each of 256 rectangles of equal area has one of 256 points, whatever their form.
+    /// Each of 256 rectangles of equal area contains one of 256 points, whatever the aspect ratio.
     #[test]
-    fn two_dimensions_of_sobol_s_sequence_are_even_together() {
+    fn first_two_sobol_dimensions_form_net() {
         let words = all(SampleMethod::Sobol, 256, 2);
         for bits in 0..=8 {
             let mut seen = [false; 256];
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn any_range_has_the_words_of_its_draws() {
+    fn word_ranges_match_single_words() {
         let stream = Stream::new(3, "x");
         let last = crate::source::ROWS_MAX - 9;
         let directions = dimensions().nth(2).unwrap();
@@ -259,9 +260,9 @@ mod tests {
         }
     }
 
-    /// Pairs of neighbours, and of the same row in two variables, fall into each of 64 cells alike.
+    /// Pairs from neighbouring rows, and from the same row of two variables, are uniform over 64 cells.
     #[test]
-    fn order_of_a_latin_hypercube_is_random() {
+    fn latin_hypercube_order_is_random() {
         let words = all(SampleMethod::Latin, 50_000, 2);
         let check = |what: &str, pairs: &mut dyn Iterator<Item = (&u64, &u64)>| {
             let mut cells = [0.0_f64; 64];
@@ -272,7 +273,7 @@ mod tests {
             }
             let expected = count / 64.0;
             let chi: f64 = cells.iter().map(|cell| (cell - expected) * (cell - expected) / expected).sum();
-            // With 49 degrees of freedom, since rows and columns are full.
+            // There are 49 degrees of freedom, since the row and column totals are fixed.
             assert!(chi < 100.0, "{what}: {chi}");
         };
         check("neighbours", &mut words[0].iter().zip(&words[0][1..]));

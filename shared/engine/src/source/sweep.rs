@@ -21,15 +21,15 @@ pub struct SweepSource {
 #[derive(Clone, Debug)]
 struct Walk {
     points: Points,
-    /// Rows for which a point stays: the product of the later axes' lengths.
+    /// Consecutive rows that share a point: the product of the later axes' lengths.
     stride: u64,
 }
 
 impl SweepSource {
-    /// Checks axes.
+    /// Creates a sweep over `axes`.
     ///
     /// # Errors
-    /// For names, values and numbers of points that can't be taken.
+    /// If a name or value is invalid, or there are too many points.
     pub fn new(axes: &[Axis]) -> Result<Self, SourceError> {
         let variables = check_names("axis", AXES_MAX, axes.iter().map(|axis| &axis.name))?;
         let mut walks = Vec::with_capacity(axes.len());
@@ -90,7 +90,7 @@ impl RowSource for SweepSource {
                         _ => (start + i as f64 * step) / divisor,
                     };
                     walk.fill(first_row, len, floats(column), at, |i, out| {
-                        // Indices stay below 2^53, so adding them as floats is exact; conversions of 32 bits are fast.
+                        // Indexes stay below 2^53, so adding them as floats is exact, and 32-bit conversions are fast.
                         for (chunk, piece) in out.chunks_mut(BLOCK_ROWS as usize).enumerate() {
                             let base = (i + chunk as u64 * BLOCK_ROWS) as f64;
                             write_floats(piece, start, base, step);
@@ -123,7 +123,7 @@ impl RowSource for SweepSource {
     }
 }
 
-/// `start + (base + k) * step` for each k; there are at most a block's.
+/// Writes `start + (base + k) * step` for each k, for at most one block of rows.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn write_floats(out: &mut [f64], start: f64, base: f64, step: f64) {
     for (slot, k) in out.iter_mut().zip(0..BLOCK_ROWS as i32) {
@@ -131,7 +131,7 @@ fn write_floats(out: &mut [f64], start: f64, base: f64, step: f64) {
     }
 }
 
-/// Apart from what it divides, which is read from the cache: most axes of floats need it not.
+/// Divides each value. This is a separate pass over cached values, because most float axes need no division.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn divide(out: &mut [f64], divisor: f64) {
     for slot in out {
@@ -139,7 +139,7 @@ fn divide(out: &mut [f64], divisor: f64) {
     }
 }
 
-/// `first + k * step` for each k.
+/// Writes `first + k * step` for each k.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn write_ints(out: &mut [i64], first: i64, step: i64) {
     let mut value = first;
@@ -150,7 +150,7 @@ fn write_ints(out: &mut [i64], first: i64, step: i64) {
 }
 
 impl Walk {
-    /// Writes the rows' points: `at` gives one, `run` consecutive ones from an index on.
+    /// Writes the point of each row. `at` returns one point, and `run` writes consecutive points from an index on.
     fn fill<T: Copy + Default>(
         &self,
         first_row: u64,

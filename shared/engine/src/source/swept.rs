@@ -9,7 +9,7 @@ use quipu_spec::job::{Axis, AxisValues, ColumnType};
 /// The rows of a sample for each point: the axes, then the draws.
 #[derive(Debug)]
 pub struct SweptSample {
-    /// With a last axis that counts the draws.
+    /// The axes, plus a last one that numbers the draws.
     grid: SweepSource,
     sample: SampleSource,
     variables: Vec<String>,

@@ -1,4 +1,4 @@
-//! The common text forms of axes and draws: `name=...`, lists of literals, names.
+//! The syntax shared by axes and draws: `name=...`, lists of literals, and names.
 
 use super::error::SourceError;
 use quipu_formula::{Definitions, Evaluator, Formula, FormulaLimits, Symbols, parse_literal};
@@ -6,17 +6,17 @@ use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 use quipu_spec::job::{ColumnType, Division, Scalar, SymbolPolicy};
 use std::collections::HashSet;
 
-/// Listed values of one variable; they travel in the job's record.
+/// Most values in one variable's list, which is stored in the job's record.
 pub const LIST_LEN_MAX: usize = 100_000;
-/// Bytes of all strings in one list, for the same reason.
+/// Most bytes of all strings in one list, which is stored in the job's record.
 pub const LIST_BYTES_MAX: usize = 1 << 20;
 
-/// Splits `name=rest`; the name is checked.
+/// Splits `name=rest`, and trims both parts.
 pub(super) fn split_name(text: &str) -> Option<(&str, &str)> {
     text.split_once('=').map(|(name, rest)| (name.trim(), rest.trim()))
 }
 
-/// Splits at a separator outside double quotes, within which a backslash takes the next character along.
+/// Splits at each separator outside double quotes. Within quotes, a backslash escapes the next character.
 pub(super) fn split(text: &str, separator: char) -> Vec<&str> {
     let mut parts = Vec::new();
     let (mut start, mut quoted, mut escaped) = (0, false, false);
@@ -49,7 +49,7 @@ pub(super) fn constant_float(text: &str) -> Option<Scalar> {
     Evaluator::new(&formula, &[], &[], &limits).evaluate_once().ok().filter(|value| matches!(value, Scalar::Float(_)))
 }
 
-/// Reads a list of literals of one type. Integers beside floats become floats, as long as that loses nothing.
+/// Parses a list of literals of one type. Integers among floats become floats, if that is exact.
 pub(super) fn list(parts: &[&str]) -> Result<Vec<Scalar>, String> {
     if let Some(i) = parts.iter().position(|part| part.is_empty()) {
         return Err(format!("value {} of the list is empty", i + 1));
@@ -126,7 +126,7 @@ pub(super) fn check_name(name: &str) -> Result<(), SourceError> {
     Err(SourceError::Name { name: name.to_owned(), problem })
 }
 
-/// Refuses what no source can have as its variables.
+/// Validates the variables of a source: their number, their names, and that none is repeated.
 pub(super) fn check_names<'a>(
     what: &'static str,
     max: usize,

@@ -1,4 +1,5 @@
-//! The column kernels of string functions. Each gives the value of the function's body, or leaves the row to it.
+//! The column kernels of string functions. Each computes the same value as the function's body, or leaves the row to
+//! the tree evaluator.
 
 use super::{CallArgument, CallRows, Target, TextLanes, watch};
 use crate::lanes::Lanes;
@@ -20,7 +21,7 @@ impl<'a> Arguments<'a> {
         if let CallArgument::Bits(_, ints) = self.0.get(index)? { Some(*ints) } else { None }
     }
 
-    /// An int argument that must not be negative.
+    /// Returns an int argument, or `None` if it is negative.
     #[inline(always)]
     fn count(self, index: usize, row: usize) -> Option<usize> {
         usize::try_from(self.int(index)?.at(row).cast_signed()).ok()
@@ -133,7 +134,9 @@ fn to_texts(kernel: TextKernel, arguments: Arguments<'_>, rows: &mut CallRows<'_
                 let (mut rest, from, start) = (a.at(row), b.at(row), buffer.len());
                 let find =
                     |rest: &str| finder.as_ref().map_or_else(|| rest.find(from), |own| own.find(rest.as_bytes()));
-                while let Some(at) = find(rest).filter(|_| !from.is_empty()) {
+                while !from.is_empty()
+                    && let Some(at) = find(rest)
+                {
                     (buffer.len() - start <= bytes_max).then_some(())?;
                     buffer.push_str(&rest[..at]);
                     buffer.push_str(to.at(row));

@@ -14,9 +14,9 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 use std::sync::Arc;
 
-/// The bytes of strings that one formula may build for a block. The rows beyond them are marked.
+/// Most bytes of strings that one formula may build for a block. Rows beyond the limit are marked.
 pub(super) const BLOCK_BYTES_MAX: usize = 8 << 20;
-/// Rows between two checks whether the run is over: each takes a millisecond at most.
+/// Rows between two checks for the end of the run. A row takes at most a millisecond.
 const ROWS_UNCHECKED: usize = 64;
 
 /// A string operand.
@@ -74,21 +74,21 @@ impl<'a> CallArgument<'a> {
     }
 }
 
-/// Where the values of a call go.
+/// The output buffer of a call.
 pub(super) enum Target<'a> {
     Bits(RegisterType, &'a mut [u64]),
     Decimal(&'a mut [Decimal]),
     Text(&'a mut Texts),
 }
 
-/// What a call may use.
+/// The resource limits of a call.
 #[derive(Clone, Copy)]
 pub(super) struct TextLimits<'a> {
     /// The fuel of the call in one row.
     pub(super) fuel: u64,
-    /// The longest string that it may build.
+    /// Bytes of the longest string that the call may build.
     pub(super) text_bytes: usize,
-    /// The bytes of all strings that it may build.
+    /// Bytes of all strings that the call may build.
     pub(super) block_bytes: usize,
     pub(super) control: Option<&'a RunControl>,
 }
@@ -96,13 +96,13 @@ pub(super) struct TextLimits<'a> {
 /// The rows of a call.
 struct CallRows<'a> {
     limits: TextLimits<'a>,
-    /// Not 0 for a row that is not computed.
+    /// Nonzero for each row that is not computed.
     skipped: &'a [u64],
     failed: Vec<usize>,
 }
 
 impl CallRows<'_> {
-    /// Writes the value of each row; one without a value has failed.
+    /// Writes the value of each row. A row for which `of` returns `None` has failed.
     #[inline(always)]
     fn values<T>(&mut self, out: &mut [T], mut of: impl FnMut(usize) -> Option<T>) {
         for (row, (out, _)) in out.iter_mut().zip(self.skipped).enumerate().filter(|(_, (_, skipped))| **skipped == 0) {
@@ -113,7 +113,7 @@ impl CallRows<'_> {
         }
     }
 
-    /// The same for strings, which `write` appends to a buffer.
+    /// Like [`Self::values`], for strings, which `write` appends to a buffer.
     #[inline(always)]
     fn texts(&mut self, out: &mut Texts, mut write: impl FnMut(usize, &mut String) -> Option<()>) {
         out.clear();
@@ -131,8 +131,8 @@ impl CallRows<'_> {
     }
 }
 
-/// Returns a function that says whether the run is over, and looks only every few calls. The values of a run that is
-/// over are not used.
+/// Returns a closure that reports whether the run has ended, polling only every few calls. The values of an ended run
+/// are discarded.
 fn watch(control: Option<&RunControl>) -> impl FnMut() -> bool {
     let (mut calls, mut is_over) = (0_usize, false);
     move || {
@@ -150,7 +150,7 @@ pub(super) fn call(
     limits: TextLimits<'_>,
     target: Target<'_>,
 ) -> Vec<usize> {
-    let combinations = Combinations::of(arguments, skipped).filter(|_| !matches!(target, Target::Decimal(_)));
+    let combinations = if matches!(target, Target::Decimal(_)) { None } else { Combinations::of(arguments, skipped) };
     let Some(Combinations { count, columns, codes }) = combinations else {
         return call_rows(function, arguments, skipped, limits, target);
     };
@@ -194,7 +194,7 @@ struct Combinations {
 }
 
 impl Combinations {
-    /// `None` unless all arguments are constant or dictionary-encoded, and have fewer combinations than there are rows.
+    /// Returns `None` unless all arguments are constant or dictionary-encoded, with fewer combinations than rows.
     fn of(arguments: &[CallArgument<'_>], skipped: &[u64]) -> Option<Self> {
         let mut coded = Vec::new();
         for argument in arguments.iter().filter(|argument| !argument.is_constant()) {
@@ -301,7 +301,7 @@ pub(super) fn select(
     rows.failed
 }
 
-/// Answers a test for the first `len` rows.
+/// Evaluates a string test for the first `len` rows.
 pub(super) fn answer(test: &TextTest, texts: &Texts, len: usize, answers: &mut Vec<u64>) {
     answers.clear();
     match texts {

@@ -10,8 +10,8 @@ use quipu_spec::job::Scalar;
 /// Functions of one number that IEEE 754 defines exactly.
 const EXACT: &[&str] = &["floor", "ceil", "round", "math::sqrt", "math::abs"];
 
-/// Functions of one number that it does not, with the ulps allowed between us and the platform. The platform is not
-/// right either: the standard library computes the inverse hyperbolic functions by formulas of its own.
+/// Unary functions that IEEE 754 does not define exactly, with the allowed distance from the platform's result in ULPs.
+/// The platform is inexact too: the standard library has its own formulas for the inverse hyperbolic functions.
 const NEAR: &[(&str, u64)] = &[
     ("math::cbrt", 2),
     ("math::exp", 2),
@@ -98,7 +98,8 @@ const ROUNDED: &[(&str, f64, f64)] = &[
     ("math::atanh", -0.9999999999999999, -18.714973875118524),
 ];
 
-/// Where the standard library's formulas lose what they compute: overflow of large numbers, cancellation near 1.
+/// Returns whether the standard library's formula is inaccurate at `x`: it overflows for large numbers, and cancels
+/// near 1.
 fn platform_is_wrong(name: &str, x: f64) -> bool {
     let overflows = x.is_finite() && x.abs() > 8e307;
     match name {
@@ -145,7 +146,7 @@ fn edges() -> Vec<f64> {
     edges
 }
 
-/// A fixed sequence of floats of every size.
+/// Returns a deterministic sequence of floats of varied magnitudes.
 fn scattered(count: u32) -> Vec<f64> {
     let mut state: u64 = 0x9e37_79b9_7f4a_7c15;
     (0..count)
@@ -172,7 +173,7 @@ fn distance(text: &str, bindings: &[(&str, Scalar)]) -> u64 {
 }
 
 #[test]
-fn exact_functions_are_bit_equal_to_evalexpr() {
+fn exact_functions_match_evalexpr() {
     for name in EXACT {
         for x in edges().into_iter().chain(scattered(2_000)) {
             assert_eq!(distance(&format!("{name}(x)"), &[("x", Scalar::Float(x))]), 0, "{name}({x:?})");
@@ -181,7 +182,7 @@ fn exact_functions_are_bit_equal_to_evalexpr() {
 }
 
 #[test]
-fn arithmetic_operators_are_bit_equal_to_evalexpr() {
+fn arithmetic_operators_match_evalexpr() {
     for operator in ["+", "-", "*", "/", "%"] {
         for a in edges() {
             for b in edges() {
@@ -206,7 +207,7 @@ fn transcendental_functions_are_near_evalexpr() {
 }
 
 #[test]
-fn functions_of_two_numbers_are_near_evalexpr() {
+fn binary_functions_are_near_evalexpr() {
     for (name, ulps_max) in PAIRS {
         let scattered = scattered(400);
         let pairs = edges().into_iter().flat_map(|a| edges().into_iter().map(move |b| (a, b)));
@@ -218,7 +219,7 @@ fn functions_of_two_numbers_are_near_evalexpr() {
 }
 
 #[test]
-fn transcendental_functions_are_within_2_ulps_of_the_rounded_result() {
+fn transcendental_error_is_within_2_ulps() {
     for (name, x, rounded) in ROUNDED {
         let text = format!("{name}(x)");
         let found = float_of(eval_with(&text, &[("x", Scalar::Float(*x))]).expect("a number has a result"), &text);
@@ -226,9 +227,9 @@ fn transcendental_functions_are_within_2_ulps_of_the_rounded_result() {
     }
 }
 
-/// Two machines that compute other bits must not share a job: they would be of different numerics versions.
+/// Machines whose results differ must not share a job, so any change of results needs a new numerics version.
 #[test]
-fn every_function_computes_the_bits_of_this_numerics_version() {
+fn results_match_numerics_version_digest() {
     let mut hash = blake3::Hasher::new();
     let mut add = |result: Result<Scalar, FormulaError>| match result {
         Ok(Scalar::Float(float)) => {

@@ -5,7 +5,7 @@ use crate::ErrorCode;
 use quipu_spec::job::Scalar;
 
 #[test]
-fn the_second_value_stands_for_a_failure() {
+fn failure_gives_fallback_value() {
     for (text, value) in [
         ("try(12 / 0, -1)", Scalar::Int(-1)),
         ("try(12 / 4, 1 / 0)", Scalar::Int(3)),
@@ -15,7 +15,7 @@ fn the_second_value_stands_for_a_failure() {
         ("try(part(\"a/b\", \"\", 1), \"none\")", Scalar::String("none".into())),
         ("try(null, 3)", Scalar::Empty),
         ("coalesce(try(1 / 0, null), 4)", Scalar::Int(4)),
-        // What fails has assigned nothing.
+        // The assignments of a failed expression are undone.
         ("t = 1; try((t = 2; t / 0), t)", Scalar::Int(1)),
         ("t = 1; try((t = 2; t / 0), 0); t", Scalar::Int(1)),
         ("t = 1; try((t = 2; t), 0); t", Scalar::Int(2)),
@@ -25,7 +25,7 @@ fn the_second_value_stands_for_a_failure() {
 }
 
 #[test]
-fn types_and_limits_are_not_caught() {
+fn type_or_limit_errors_are_not_caught() {
     assert_eq!(code("try(\"a\" * 2, 0)"), ErrorCode::WrongType);
     assert_eq!(code("try(sqrt(1, 2), 0)"), ErrorCode::WrongArgumentCount);
     assert_eq!(code("try(1)"), ErrorCode::WrongArgumentCount);

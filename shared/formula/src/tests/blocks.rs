@@ -30,7 +30,7 @@ fn ints(values: &[i64]) -> Column {
 }
 
 #[test]
-fn numeric_columns_give_a_typed_column() {
+fn numeric_columns_give_typed_column() {
     let block = block(vec![Column::Float(vec![1.0, 2.0, 3.0]), ints(&[1, 2, 3])]);
     let values = evaluate("a*x*x + 1.0", &["x", "a"], &block);
     assert_eq!(values.column, Column::Float(vec![2.0, 9.0, 28.0]));
@@ -43,7 +43,7 @@ fn numeric_columns_give_a_typed_column() {
 }
 
 #[test]
-fn values_of_several_types_give_a_mixed_column() {
+fn mixed_types_give_mixed_column() {
     let block = block(vec![ints(&[1, 2, 3])]);
     let mixed = vec![Scalar::Int(1), Scalar::Float(0.5), Scalar::Float(0.5)];
     assert_eq!(evaluate("if(a < 2, a, 0.5)", &["a"], &block).column, Column::Mixed(mixed));
@@ -52,7 +52,7 @@ fn values_of_several_types_give_a_mixed_column() {
 }
 
 #[test]
-fn failed_rows_become_what_on_error_says_and_are_listed() {
+fn failed_rows_follow_on_error() {
     let block = block(vec![ints(&[0, 1, 0, 2])]);
     for (on_error, state) in
         [(OnError::Fail, RowState::Hole), (OnError::Skip, RowState::Hole), (OnError::Null, RowState::Null)]
@@ -94,12 +94,12 @@ fn rows_never_see_each_others_assignments() {
     assert_eq!(evaluate("a = a + 1; a", &["a"], &block).column, ints(&[2, 3, 4]));
     let mut once = evaluator("n = k; k += 1; k", &[], &[("k", Scalar::Int(1))]);
     assert_eq!((once.evaluate_once(), once.evaluate_once()), (Ok(Scalar::Int(2)), Ok(Scalar::Int(2))));
-    // What only some rows assign is unknown in the others' eyes too.
+    // A row cannot read a variable that an earlier row assigned.
     assert_eq!(evaluate("b; b = a", &["a"], &block).errors.len(), 3);
 }
 
 #[test]
-fn columns_hide_bindings_of_the_same_name() {
+fn columns_shadow_bindings() {
     let block = block(vec![ints(&[1, 2])]);
     let values = evaluator("a", &["a"], &[("a", Scalar::Int(9))]).evaluate(&block, OnError::Fail);
     assert_eq!(values.column, ints(&[1, 2]));
@@ -119,13 +119,13 @@ fn text_columns_are_metered() {
 }
 
 #[test]
-fn an_empty_block_gives_no_values() {
+fn empty_block_gives_no_values() {
     let values = evaluate("a", &["a"], &block(vec![ints(&[])]));
     assert!(values.column.is_empty() && values.states.is_empty() && values.errors.is_empty());
 }
 
 #[test]
-fn a_block_without_the_column_fails_its_rows() {
+fn missing_column_fails_rows() {
     let mut short = block(vec![ints(&[1])]);
     short.len = 2;
     let values = evaluate("a + b", &["a", "b"], &short);

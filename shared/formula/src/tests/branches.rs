@@ -12,7 +12,7 @@ fn int(text: &str) -> i64 {
 }
 
 #[test]
-fn branch_that_is_not_taken_cannot_fail() {
+fn untaken_branch_cannot_fail() {
     assert_eq!(int("x = 0; if(x == 0, 0, 12 / x)"), 0);
     assert_eq!(int("x = 4; if(x == 0, 0, 12 / x)"), 3);
     assert_eq!(eval("x = 0; x != 0 && 12 / x > 3"), Ok(Scalar::Boolean(false)));
@@ -22,7 +22,7 @@ fn branch_that_is_not_taken_cannot_fail() {
 }
 
 #[test]
-fn branch_that_is_taken_fails_as_ever() {
+fn taken_branch_can_fail() {
     assert_eq!(code("x = 0; if(x != 0, 0, 12 / x)"), ErrorCode::DivisionByZero);
     assert_eq!(code("x = 0; x == 0 && 12 / x > 3"), ErrorCode::DivisionByZero);
     assert_eq!(code("if(1 / 0 == 1, 2, 3)"), ErrorCode::DivisionByZero);
@@ -30,7 +30,7 @@ fn branch_that_is_taken_fails_as_ever() {
 }
 
 #[test]
-fn assignments_happen_only_in_the_branch_that_is_taken() {
+fn only_taken_branch_assigns() {
     assert_eq!(int("a = 1; if(true, (a = 2; 0), (a = 3; 0)); a"), 2);
     assert_eq!(int("a = 1; if(false, (a = 2; 0), 0); a"), 1);
     assert_eq!(int("a = 1; false && (a = 2; true); a"), 1);
@@ -39,7 +39,7 @@ fn assignments_happen_only_in_the_branch_that_is_taken() {
 }
 
 #[test]
-fn variable_of_one_branch_is_an_input_after_it() {
+fn conditional_assignment_leaves_input() {
     let inputs = |text: &str| {
         let formula = Formula::parse(text, &FormulaLimits::default()).expect("it parses");
         formula.variables().join(" ")
@@ -88,7 +88,7 @@ fn wrong_types_are_refused_in_every_branch() {
 }
 
 #[test]
-fn every_value_of_if_keeps_its_type() {
+fn if_keeps_type_of_taken_branch() {
     assert_eq!(eval_with("if(b, 1, 2.5)", &[("b", Scalar::Boolean(true))]), Ok(Scalar::Int(1)));
     assert_eq!(eval_with("if(b, 1, 2.5)", &[("b", Scalar::Boolean(false))]), Ok(Scalar::Float(2.5)));
 }

@@ -23,7 +23,7 @@ fn values_are_converted() {
 }
 
 #[test]
-fn values_that_can_not_be_converted_are_errors() {
+fn unconvertible_values_are_errors() {
     for text in ["int(\"12.5\")", "int(\"\")", "float(\"1,5\")", "bool(\"maybe\")", "int(\"9223372036854775808\")"] {
         assert_eq!(code(text), ErrorCode::UnreadableText, "{text}");
     }
@@ -36,7 +36,7 @@ fn values_that_can_not_be_converted_are_errors() {
 }
 
 #[test]
-fn numbers_are_read_as_people_write_them() {
+fn localised_numbers_are_parsed() {
     for (text, language, value) in [
         ("1,234.50", "en", 1234.5),
         ("$1,234", "en-US", 1234.0),

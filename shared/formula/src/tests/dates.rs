@@ -17,7 +17,7 @@ fn said(text: &str) -> String {
 }
 
 #[test]
-fn dates_take_days() {
+fn date_arithmetic_gives_expected_values() {
     for (text, value) in [
         ("date(\"2024-02-28\") + 1", "2024-02-29"),
         ("1 + date(\"2024-02-29\")", "2024-03-01"),
@@ -41,7 +41,7 @@ fn dates_take_days() {
 }
 
 #[test]
-fn dates_compare_with_each_other_and_with_texts() {
+fn dates_compare_with_dates_or_strings() {
     for (text, value) in [
         ("date(2024) < date(2024) + 1", "true"),
         ("date(2024) == \"2024-01-01\"", "true"),
@@ -58,7 +58,7 @@ fn dates_compare_with_each_other_and_with_texts() {
 }
 
 #[test]
-fn what_is_no_date_or_beyond_all_dates_is_an_error() {
+fn invalid_date_operations_are_errors() {
     for (text, expected) in [
         ("date(\"2023-02-29\")", ErrorCode::UnreadableText),
         ("date(\"29.02.2024\")", ErrorCode::UnreadableText),
@@ -88,7 +88,7 @@ fn what_is_no_date_or_beyond_all_dates_is_an_error() {
 }
 
 #[test]
-fn errors_say_what_to_write() {
+fn errors_suggest_fix() {
     let columns = [("d", ColumnType::Date), ("t", ColumnType::Timestamp), ("s", ColumnType::String)];
     let symbols =
         Symbols { variables: columns.map(|(name, ty)| (name.to_owned(), Some(ty))).into(), ..Symbols::default() };

@@ -73,7 +73,7 @@ fn long_float_is_rounded_to_15_digits() {
 }
 
 #[test]
-fn decimals_are_equal_by_value_and_floats_are_what_is_written() {
+fn decimals_compare_by_value() {
     for text in [
         "dec(\"0.10\") == dec(\"0.1\")",
         "dec(\"3.00\") == 3",
@@ -93,7 +93,7 @@ fn decimals_are_equal_by_value_and_floats_are_what_is_written() {
 }
 
 #[test]
-fn what_would_lose_a_digit_is_an_error() {
+fn invalid_decimal_operations_are_errors() {
     let most = "9".repeat(38);
     for (text, expected) in [
         (format!("dec(\"{most}\") + 1"), ErrorCode::DecimalOverflow),
@@ -122,7 +122,7 @@ fn what_would_lose_a_digit_is_an_error() {
 }
 
 #[test]
-fn errors_say_what_to_write() {
+fn errors_suggest_fix() {
     let columns = [("price", ColumnType::Decimal(Some(2))), ("s", ColumnType::String), ("b", ColumnType::Boolean)];
     let symbols =
         Symbols { variables: columns.map(|(name, ty)| (name.to_owned(), Some(ty))).into(), ..Symbols::default() };
@@ -144,7 +144,7 @@ fn errors_say_what_to_write() {
 }
 
 #[test]
-fn declared_variables_become_decimals_that_lose_nothing() {
+fn declared_decimals_convert_losslessly() {
     for (value, places, expected) in [
         (Scalar::String("12.50".into()), None, Some("12.50")),
         (Scalar::Float(12.5), Some(2), Some("12.50")),

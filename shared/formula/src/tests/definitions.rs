@@ -27,7 +27,7 @@ fn eval(text: &str) -> Result<Scalar, FormulaError> {
     Evaluator::new(&parse(text, &LIBRARY)?, &[], &bindings, &FormulaLimits::default()).evaluate_once()
 }
 
-/// The error of definitions alone.
+/// Returns the error from parsing the definitions alone.
 fn refused(definitions: &[&str]) -> (ErrorCode, String) {
     match parse("1", definitions) {
         Ok(_) => panic!("{definitions:?} must be refused"),
@@ -39,7 +39,7 @@ fn refused(definitions: &[&str]) -> (ErrorCode, String) {
 }
 
 #[test]
-fn calls_give_what_the_functions_formula_gives() {
+fn call_evaluates_function_body() {
     for (text, value) in [
         ("bmi(80.0, 2)", Scalar::Float(20.0)),
         ("bmi(70.0 + 10.0, 1 + 1) * 2", Scalar::Float(40.0)),
@@ -62,8 +62,8 @@ fn calls_give_what_the_functions_formula_gives() {
 }
 
 #[test]
-fn functions_see_their_parameters_and_nothing_else() {
-    // Neither the caller's pi nor its t; and what they assign is theirs.
+fn functions_see_only_their_parameters() {
+    // A function sees neither the caller's `pi` nor its `t`, and its assignments are local.
     assert_eq!(eval("area(1)"), Ok(Scalar::Float(std::f64::consts::PI)));
     assert_eq!(eval("area(pi)"), Ok(Scalar::Float(9.0 * std::f64::consts::PI)));
     assert_eq!(eval("x = 1; steps(x); capped(20); x + t"), Ok(Scalar::Int(6)));
@@ -79,20 +79,20 @@ fn functions_see_their_parameters_and_nothing_else() {
 }
 
 #[test]
-fn errors_name_the_function_and_the_place_in_it() {
+fn errors_give_position_in_function() {
     let error = eval("1 + bmi(3, 0)").unwrap_err();
     assert_eq!(error.code, ErrorCode::DivisionByZero);
     assert!(error.message.starts_with("in the function bmi (at character 17): "), "{error}");
     assert_eq!((error.column, error.range.clone()), (Some(5), Some(4..7)));
     assert!(error.to_string().ends_with(" (at character 5)"), "{error}");
-    // The function that fails, and the call in the formula.
+    // The message names the failing function, and the column points to the call in the formula.
     let error = parse("2 * area(\"a\")", &LIBRARY).unwrap().check(&Symbols::default()).unwrap_err();
     assert!(error.message.starts_with("in the function square (at character 15): * takes a number"), "{error}");
     assert_eq!(error.column, Some(5));
     let error = eval("bmi(3)").unwrap_err();
     assert_eq!((error.code, error.column), (ErrorCode::WrongArgumentCount, Some(1)));
     assert_eq!(error.message, "bmi takes 2 arguments, not 1");
-    // What stands in the formula itself has its place there.
+    // An error in an argument has its position in the formula itself.
     let error = parse("bmi(1, nope)", &LIBRARY).unwrap().check(&Symbols::default()).unwrap_err();
     assert_eq!((error.code, error.column), (ErrorCode::UnknownVariable, Some(8)));
     let error = parse("shere(1, 2)", &LIBRARY).unwrap().check(&Symbols::default()).unwrap_err();
@@ -106,7 +106,7 @@ fn errors_name_the_function_and_the_place_in_it() {
 }
 
 #[test]
-fn definitions_that_are_none_are_refused() {
+fn invalid_definitions_are_rejected() {
     for (definition, code, part) in [
         ("x = 3", ErrorCode::BadFunction, "x = 3 defines no function: write name(a, b) = formula"),
         ("f(x)", ErrorCode::BadFunction, "defines no function"),
@@ -137,7 +137,7 @@ fn definitions_that_are_none_are_refused() {
 }
 
 #[test]
-fn limits_hold_for_what_is_written_out() {
+fn limits_apply_after_inlining() {
     // Each doubles the one before: the last one would have 2^60 tokens.
     let mut doubling = vec!["f0(x) = x + 1".to_owned()];
     doubling.extend((1..60).map(|index| format!("f{index}(x) = f{0}(x) + f{0}(x)", index - 1)));
@@ -154,7 +154,7 @@ fn limits_hold_for_what_is_written_out() {
     assert!(error.message.contains("are inlined"), "{error}");
     let long = format!("f(x) = \"{}\"", "a".repeat(3_000));
     assert_eq!(parse("f(1) + f(2) + f(3)", &[&long]).unwrap_err().code, ErrorCode::FormulaTooLong);
-    // As deep as may be, on the stack of a test.
+    // The deepest allowed call chain fits on a test's stack.
     let mut chain = vec!["g0(x) = x".to_owned()];
     chain.extend((1..99).map(|index| format!("g{index}(x) = g{}(x + 1)", index - 1)));
     let chain: Vec<&str> = chain.iter().map(String::as_str).collect();
@@ -163,7 +163,7 @@ fn limits_hold_for_what_is_written_out() {
 }
 
 #[test]
-fn notes_name_the_function() {
+fn warnings_name_called_function() {
     let notes = parse("share(1, 4)", &LIBRARY).unwrap().notes(&Symbols::default());
     assert_eq!(
         notes,
@@ -174,7 +174,7 @@ fn notes_name_the_function() {
 }
 
 #[test]
-fn a_file_has_one_definition_a_line_that_may_go_on() {
+fn indented_lines_continue_definition() {
     let text = "// Of the sales team\nf(x) = x\n\ng(x) =\n  t = f(x); // twice\n  t + t\r\n";
     assert_eq!(split_definitions(text), ["f(x) = x", "g(x) =\n  t = f(x); // twice\n  t + t"]);
     assert_eq!(split_definitions("\u{feff}f(x) = x"), ["f(x) = x"]);

@@ -22,12 +22,12 @@ fn table(page: &str, heading: &str) -> Vec<Vec<String>> {
     .collect()
 }
 
-/// The code within a cell's backticks.
+/// Strips a cell's backticks.
 fn code(cell: &str) -> &str {
     cell.trim_matches('`')
 }
 
-/// A result as the page writes it.
+/// Formats a result as the documentation does.
 fn written(value: &Scalar) -> String {
     match value {
         Scalar::Int(int) => int.to_string(),
@@ -43,7 +43,7 @@ fn written(value: &Scalar) -> String {
 }
 
 #[test]
-fn surprises_are_as_documented() {
+fn pitfalls_are_as_documented() {
     let rows = table("FORMULAS.md", "Pitfalls");
     assert!(rows.len() > 20);
     for row in rows {
@@ -55,7 +55,7 @@ fn surprises_are_as_documented() {
     }
 }
 
-/// The table of functions as the page has it.
+/// Renders the function table as Markdown.
 fn table_of_functions() -> String {
     let mut table = String::from("| function | set | result | example | errors |\n|---|---|---|---|---|\n");
     for info in FUNCTIONS {
@@ -69,7 +69,7 @@ fn table_of_functions() -> String {
 }
 
 #[test]
-fn the_section_of_functions_is_made_from_their_table() {
+fn function_reference_is_made_from_table() {
     const BEGIN: &str = "<!-- made from shared/formula/src/table.rs -->\n";
     const END: &str = "<!-- end -->\n";
     let path = &format!("{DOCS}/FUNCTIONS.md");
@@ -85,7 +85,7 @@ fn the_section_of_functions_is_made_from_their_table() {
 }
 
 #[test]
-fn examples_of_functions_give_what_they_say() {
+fn function_examples_are_correct() {
     for info in FUNCTIONS {
         let (call, value) = info.example;
         let found = eval(call).unwrap_or_else(|error| panic!("{call}: {error}"));
@@ -96,13 +96,13 @@ fn examples_of_functions_give_what_they_say() {
 }
 
 #[test]
-fn nulls_do_what_the_help_says() {
+fn null_handling_matches_help() {
     for info in FUNCTIONS.iter().filter(|info| info.nulls == NULL_IN_NULL_OUT) {
         let count = match info.arguments {
             Arguments::One | Arguments::Any => 1,
             Arguments::Exactly(count) | Arguments::Between(count, _) | Arguments::AtLeast(count) => count,
         };
-        // One null among values: what they are does not matter.
+        // Make one argument null. The values of the others do not matter.
         for place in 0..count {
             let arguments: Vec<_> = (0..count).map(|at| if at == place { "null" } else { "1" }).collect();
             let call = format!("{}({})", info.name, arguments.join(", "));
@@ -124,7 +124,7 @@ fn nulls_do_what_the_help_says() {
 }
 
 #[test]
-fn formulas_for_those_of_elsewhere_have_values() {
+fn migration_examples_evaluate() {
     let text = Scalar::String("12.5".into());
     let rows = table("FORMULAS.md", "From Excel, SQL and Python");
     assert!(rows.len() > 15);
@@ -146,7 +146,7 @@ fn every_error_code_is_documented() {
 }
 
 #[test]
-fn every_function_has_one_largest_cost() {
+fn every_function_has_one_documented_cost() {
     let rows = table("FUNCTIONS.md", "Costs");
     let names = rows.iter().flat_map(|row| row[0].split(' ')).map(code);
     let mut named: Vec<&str> = names.map(|name| find(name).unwrap_or_else(|| panic!("{name}")).name).collect();

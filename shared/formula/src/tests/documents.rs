@@ -29,7 +29,7 @@ fn json_is_read_by_path() {
         assert_eq!(eval_with(formula, &[("d", Scalar::String(DOCUMENT.into()))]), Ok(value), "{formula}");
     }
     assert_eq!(code("json(\"{\", \"a\")"), ErrorCode::UnreadableText);
-    // As deep as the parser goes, and deeper.
+    // Nesting within the JSON parser's depth limit, and beyond it.
     for (levels, wanted) in [(100, ErrorCode::ValueTooDeep), (20_000, ErrorCode::UnreadableText)] {
         let nested = Scalar::String("[".repeat(levels) + &"]".repeat(levels.min(100)));
         let error = eval_with("json(d, \"\")", &[("d", nested)]).expect_err("too deep");
@@ -38,7 +38,7 @@ fn json_is_read_by_path() {
 }
 
 #[test]
-fn values_are_laid_out() {
+fn format_specifiers_are_applied() {
     for (arguments, text) in [
         (r#""{} and {}", 1, "b""#, "1 and b"),
         (r#""{1}{0}{1}", 1, true"#, "true1true"),

@@ -27,7 +27,7 @@ fn check(text: &str, symbols: &Symbols) -> Result<(), FormulaError> {
 }
 
 #[test]
-fn syntax_errors_name_their_place() {
+fn syntax_errors_have_positions() {
     assert_error("1 +", ErrorCode::UnexpectedEnd, Some((1, 4)));
     assert_error("1 +  ", ErrorCode::UnexpectedEnd, Some((1, 6)));
     assert_error("a =", ErrorCode::UnexpectedEnd, Some((1, 4)));
@@ -52,13 +52,13 @@ fn syntax_errors_name_their_place() {
 }
 
 #[test]
-fn places_count_lines_and_characters() {
+fn positions_use_character_columns() {
     assert_error("\"\u{e9}\u{e9}\" +\n  \"\u{1f600}\" + 1 +", ErrorCode::UnexpectedEnd, Some((2, 12)));
     assert_error("1;\n\n  nope", ErrorCode::UnknownVariable, Some((3, 3)));
 }
 
 #[test]
-fn evaluation_errors_name_their_place() {
+fn evaluation_errors_have_positions() {
     assert_error("1 + nope", ErrorCode::UnknownVariable, Some((1, 5)));
     assert_error("1 + nope(2)", ErrorCode::UnknownFunction, Some((1, 5)));
     assert_error("1 + 7 / 0", ErrorCode::DivisionByZero, Some((1, 7)));
@@ -76,7 +76,7 @@ fn evaluation_errors_name_their_place() {
 }
 
 #[test]
-fn unknown_names_come_with_the_nearest_known_one() {
+fn unknown_names_get_suggestions() {
     let bindings = [("price", Scalar::Int(1)), ("quantity", Scalar::Int(2))];
     let message = |text: &str| match eval_with(text, &bindings) {
         Err(error) => error.message,
@@ -91,7 +91,7 @@ fn unknown_names_come_with_the_nearest_known_one() {
 }
 
 #[test]
-fn messages_never_repeat_much_of_a_formula() {
+fn messages_truncate_quoted_source() {
     let long = "v".repeat(5_000);
     let limits = FormulaLimits::default();
     for text in [
@@ -119,7 +119,7 @@ fn messages_never_repeat_much_of_a_formula() {
 }
 
 #[test]
-fn check_finds_the_first_unknown_name() {
+fn check_finds_first_unknown_name() {
     let known = symbols(&[("x", None)], SymbolPolicy::default());
     assert_eq!(
         check("x + a; a = 1; b", &known).map_err(|e| (e.code, e.column)),
@@ -147,7 +147,7 @@ fn check_counts_arguments() {
 }
 
 #[test]
-fn policies_narrow_names_and_functions() {
+fn policies_restrict_symbols() {
     let only = |functions, vars_only| SymbolPolicy { functions, vars_only, ..SymbolPolicy::default() };
     let variables = [("x", Some(ColumnType::Int)), ("y", Some(ColumnType::Float))];
     let none = symbols(&variables, only(FunctionSet::None, None));
@@ -170,7 +170,7 @@ fn policies_narrow_names_and_functions() {
 }
 
 #[test]
-fn notes_tell_what_surprises() {
+fn pitfalls_cause_warnings() {
     let known = symbols(
         &[("i", Some(ColumnType::Int)), ("f", Some(ColumnType::Float)), ("inf", Some(ColumnType::Int)), ("u", None)],
         SymbolPolicy::default(),
@@ -212,7 +212,7 @@ fn notes_tell_what_surprises() {
 }
 
 #[test]
-fn names_and_signs_of_others_lead_to_ours() {
+fn foreign_syntax_gets_suggestions() {
     for (text, ours) in [
         ("AVERAGE(1, 2)", "did you mean mean?"),
         ("Power(2, 3)", "did you mean math::pow?"),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// The slowest case took 20 ms in an unoptimised build, most of them microseconds.
 const CASE_MAX: Duration = Duration::from_secs(2);
 
-/// What each case gives within the default limits; `None` is a value.
+/// The error of each case under the default limits, or `None` if it gives a value.
 const OUTCOMES: &[(&str, Option<ErrorCode>)] = &[
     ("parentheses_10k", Some(ErrorCode::FormulaTooLong)),
     ("parentheses_200k", Some(ErrorCode::FormulaTooLong)),
@@ -80,7 +80,7 @@ const OUTCOMES: &[(&str, Option<ErrorCode>)] = &[
     ("commas_only", Some(ErrorCode::ValueTooLarge)),
 ];
 
-/// Limits that are as high as any configuration can make them.
+/// Returns the highest limits that a configuration can request.
 fn ceiling() -> FormulaLimits {
     FormulaLimits {
         formula_bytes_max: usize::MAX,
@@ -104,7 +104,7 @@ fn eval_within(text: &str, limits: &FormulaLimits) -> Result<Scalar, FormulaErro
 }
 
 #[test]
-fn every_case_ends_soon_with_its_value_or_error() {
+fn every_case_finishes_with_expected_outcome() {
     let cases = hostile::cases();
     assert_eq!(cases.len(), OUTCOMES.len());
     for (name, formula) in cases {
@@ -122,7 +122,7 @@ fn every_case_ends_soon_with_its_value_or_error() {
 }
 
 #[test]
-fn harmless_cases_have_the_right_value() {
+fn harmless_cases_have_correct_values() {
     let value = |wanted: &str| {
         let (_, formula) = hostile::cases().into_iter().find(|(name, _)| *name == wanted).expect("the case is listed");
         eval(&formula)
@@ -133,9 +133,9 @@ fn harmless_cases_have_the_right_value() {
     assert_eq!(value("separators_only"), Ok(Scalar::Empty));
 }
 
-/// The caps behind the byte cap hold by themselves: here it lets sixteen times as much through, as every other one does.
+/// Raising the byte limit to its ceiling lets larger cases reach the other limits, which must hold on their own.
 #[test]
-fn every_case_ends_soon_with_every_limit_at_its_ceiling() {
+fn every_case_finishes_at_ceiling_limits() {
     let limits = ceiling();
     for (name, formula) in hostile::cases() {
         let begun = Instant::now();
@@ -145,9 +145,9 @@ fn every_case_ends_soon_with_every_limit_at_its_ceiling() {
     }
 }
 
-/// The shapes of the full-size cases at sizes that pass the byte cap: another cap stops each.
+/// The same shapes as the full-size cases, but small enough for the byte limit, so another limit must stop each.
 #[test]
-fn shapes_are_capped_where_bytes_are_not() {
+fn short_cases_hit_structural_limits() {
     let repeat = |open: &str, middle: &str, close: &str, count: usize| {
         format!("{}{middle}{}", open.repeat(count), close.repeat(count))
     };
@@ -170,7 +170,7 @@ fn shapes_are_capped_where_bytes_are_not() {
 }
 
 #[test]
-fn bound_values_are_bounded_too() {
+fn bindings_obey_value_limits() {
     let large = Scalar::String("x".repeat(40_000));
     let error = eval_with("len(s)", &[("s", large.clone())]).map_err(|error| error.code);
     assert_eq!(error, Err(ErrorCode::ValueTooLarge));
@@ -179,7 +179,7 @@ fn bound_values_are_bounded_too() {
     assert_eq!(eval_with("len(t)", &[("t", deep)]).map_err(|error| error.code), Err(ErrorCode::ValueTooDeep));
 }
 
-/// The worst values of a type, as signatures name it.
+/// Returns the worst-case values of a type, given its name in signatures.
 fn worst(ty: &str) -> Vec<Scalar> {
     let text = |text: &str| Scalar::String(text.repeat(32_768 / text.len()));
     match ty {
@@ -197,7 +197,7 @@ fn worst(ty: &str) -> Vec<Scalar> {
 }
 
 #[test]
-fn every_function_ends_soon_with_its_worst_arguments() {
+fn worst_case_arguments_finish_quickly() {
     for info in FUNCTIONS {
         let count = match info.arguments {
             Arguments::One | Arguments::Any => 1,

@@ -75,7 +75,7 @@ const DOCUMENTED: &[&str] = &[
     "five * five",
 ];
 
-/// One call or more of every builtin function, and one use or more of every operator.
+/// At least one call of every built-in function, and at least one use of every operator.
 const EVERY_FUNCTION_AND_OPERATOR: &[&str] = &[
     "min(4.0, 3)",
     "min(3, 4.0)",
@@ -282,7 +282,7 @@ const EVERY_FUNCTION_AND_OPERATOR: &[&str] = &[
     "1; 2",
 ];
 
-/// Expressions of evalexpr's own tests that need no functions of the host.
+/// Expressions from evalexpr's own tests that need no host functions.
 const TESTED: &[&str] = &[
     "3.3",
     "blub",
@@ -390,7 +390,7 @@ const TESTED: &[&str] = &[
     "a = 2.0; a ^= (a = 3.0; 2.0); a",
 ];
 
-/// What DESIGN names as worth knowing.
+/// Expressions with surprising results.
 const SURPRISING: &[&str] = &[
     "7/2",
     "-7/2",
@@ -423,7 +423,7 @@ const SURPRISING: &[&str] = &[
 ];
 
 #[test]
-fn documented_expressions_have_evalexprs_values() {
+fn documented_expressions_match_evalexpr() {
     let bindings = [
         ("five", Scalar::Int(5)),
         ("twelve", Scalar::Int(12)),
@@ -438,21 +438,21 @@ fn documented_expressions_have_evalexprs_values() {
 }
 
 #[test]
-fn every_function_and_operator_has_evalexprs_values() {
+fn builtins_match_evalexpr() {
     for text in EVERY_FUNCTION_AND_OPERATOR {
         let _ = assert_same(text, &[], 2);
     }
 }
 
 #[test]
-fn expressions_of_evalexprs_tests_have_its_values() {
+fn upstream_test_cases_match_evalexpr() {
     for text in TESTED.iter().chain(SURPRISING) {
         let _ = assert_same(text, &[("five", Scalar::Int(5))], 2);
     }
 }
 
 #[test]
-fn integers_are_exact_or_an_error() {
+fn integer_arithmetic_is_exact_or_fails() {
     assert_eq!(eval("10 + 2 * 3"), Ok(Scalar::Int(16)));
     assert_eq!(eval("9223372036854775807"), Ok(Scalar::Int(i64::MAX)));
     assert_eq!(eval("9223372036854775808"), Ok(Scalar::Float(9_223_372_036_854_775_808.0)));
@@ -467,7 +467,7 @@ fn integers_are_exact_or_an_error() {
 }
 
 #[test]
-fn power_is_a_float_and_works_from_the_left() {
+fn power_is_left_associative_float() {
     assert_eq!(eval("2^3^2"), Ok(Scalar::Float(64.0)));
     assert_eq!(eval("-2^2"), Ok(Scalar::Float(-4.0)));
     assert_eq!(eval("a = 2.0; a ^= 3; a"), Ok(Scalar::Float(8.0)));
@@ -490,7 +490,7 @@ fn substrings_are_cut_at_characters() {
 }
 
 #[test]
-fn minimum_and_maximum_have_one_definition() {
+fn min_max_edge_cases_are_defined() {
     let zero = |text: &str| match eval(text) {
         Ok(Scalar::Float(zero)) => zero.is_sign_negative(),
         other => panic!("{text} is {other:?}"),
@@ -500,7 +500,7 @@ fn minimum_and_maximum_have_one_definition() {
     assert_eq!(eval("min(nan, 1.0)"), Ok(Scalar::Float(1.0)));
     assert_eq!(eval("max(1.0, nan)"), Ok(Scalar::Float(1.0)));
     assert_eq!(eval("max(nan, 3)"), Ok(Scalar::Int(3)));
-    // evalexpr gives its greatest int for these two.
+    // evalexpr returns its greatest int for these two arguments.
     assert_eq!(eval("min(1e19, 2e19)"), Ok(Scalar::Float(1e19)));
     assert!(matches!(eval("min(nan, nan)"), Ok(Scalar::Float(nan)) if nan.is_nan()));
     assert!(matches!(eval("max(nan, nan)"), Ok(Scalar::Float(nan)) if nan.is_nan()));
@@ -533,7 +533,7 @@ fn numbers_are_equal_by_value() {
 }
 
 #[test]
-fn nan_has_one_pattern_of_bits() {
+fn nan_bits_are_canonical() {
     for text in ["0.0/0.0", "-(0.0/0.0)", "nan", "-nan", "inf - inf", "math::sqrt(-1)", "math::acosh(-5e6)"] {
         match eval(text) {
             Ok(Scalar::Float(nan)) => assert_eq!(nan.to_bits(), 0x7ff8_0000_0000_0000, "{text}"),

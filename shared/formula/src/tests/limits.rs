@@ -9,7 +9,7 @@ fn eval(text: &str, limits: &FormulaLimits) -> Result<Scalar, FormulaError> {
     Evaluator::new(&Formula::parse(text, limits)?, &[], &[], limits).evaluate_once()
 }
 
-/// Asserts that a text fits within limits and another one, one past them, does not.
+/// Asserts that `fits` is within the limits, and that `exceeds` fails with `code`.
 fn assert_bound(limits: &FormulaLimits, fits: &str, exceeds: &str, code: ErrorCode) {
     if let Err(error) = eval(fits, limits) {
         panic!("{fits:.40} fits, but: {error}");
@@ -18,7 +18,7 @@ fn assert_bound(limits: &FormulaLimits, fits: &str, exceeds: &str, code: ErrorCo
 }
 
 #[test]
-fn bytes_of_a_formula() {
+fn formula_size_is_limited() {
     let limits = FormulaLimits { formula_bytes_max: 5, ..FormulaLimits::default() };
     assert_bound(&limits, "1 + 2", "1  + 2", ErrorCode::FormulaTooLong);
     let limits = FormulaLimits::default();
@@ -27,7 +27,7 @@ fn bytes_of_a_formula() {
 }
 
 #[test]
-fn tokens() {
+fn token_count_is_limited() {
     let limits = FormulaLimits { tokens_max: 3, ..FormulaLimits::default() };
     assert_bound(&limits, "1 + 2", "-1 + 2", ErrorCode::TooManyTokens);
     let chain = format!("-1{}", ";1".repeat(999));
@@ -35,7 +35,7 @@ fn tokens() {
 }
 
 #[test]
-fn nesting() {
+fn nesting_is_limited() {
     let limits = FormulaLimits { nesting_max: 2, ..FormulaLimits::default() };
     assert_bound(&limits, "((1))", "(((1)))", ErrorCode::NestedTooDeep);
     let nested = |levels| format!("{}1{}", "(".repeat(levels), ")".repeat(levels));
@@ -43,7 +43,7 @@ fn nesting() {
 }
 
 #[test]
-fn runs_of_unary_operators_functions_and_assignments() {
+fn operator_runs_are_limited() {
     let limits = FormulaLimits::default();
     for prefix in ["-", "floor ", "- - "] {
         let each = prefix.split_whitespace().count();
@@ -60,14 +60,14 @@ fn runs_of_unary_operators_functions_and_assignments() {
 }
 
 #[test]
-fn nodes() {
+fn node_count_is_limited() {
     // The root, the sum and its operands.
     let limits = FormulaLimits { nodes_max: 4, ..FormulaLimits::default() };
     assert_bound(&limits, "1 + 2", "1 + -2", ErrorCode::TooManyNodes);
 }
 
 #[test]
-fn depth_of_the_tree() {
+fn tree_depth_is_limited() {
     let limits = FormulaLimits { tree_depth_max: 3, ..FormulaLimits::default() };
     assert_bound(&limits, "1 + 2", "1 + 2 + 3", ErrorCode::TreeTooDeep);
     let limits = FormulaLimits { tokens_max: 4_000, ..FormulaLimits::default() };
@@ -76,7 +76,7 @@ fn depth_of_the_tree() {
 }
 
 #[test]
-fn bytes_of_a_value() {
+fn value_size_is_limited() {
     let limits = FormulaLimits { value_bytes_max: 64, ..FormulaLimits::default() };
     let string = |bytes: usize| format!("\"{}\"", "x".repeat(bytes));
     assert_bound(&limits, &string(64), &string(65), ErrorCode::ValueTooLarge);
@@ -92,7 +92,7 @@ fn bytes_of_a_value() {
 }
 
 #[test]
-fn depth_of_a_value() {
+fn value_depth_is_limited() {
     let limits = FormulaLimits { value_depth_max: 2, ..FormulaLimits::default() };
     assert_bound(&limits, "(1, (2, 3))", "(1, (2, (3, 4)))", ErrorCode::ValueTooDeep);
     assert_bound(
@@ -104,7 +104,7 @@ fn depth_of_a_value() {
 }
 
 #[test]
-fn work() {
+fn fuel_per_row_is_limited() {
     let limits = FormulaLimits { fuel_max: 1_000, ..FormulaLimits::default() };
     let reads = |count: usize| format!("a = \"{}\"; {}1", "x".repeat(97), "a == a;".repeat(count));
     assert_bound(&limits, &reads(2), &reads(5), ErrorCode::TooMuchWork);
@@ -115,13 +115,13 @@ fn work() {
 }
 
 #[test]
-fn a_row_of_numbers_needs_no_fuel() {
+fn numeric_row_needs_no_fuel() {
     let limits = FormulaLimits { fuel_max: 0, ..FormulaLimits::default() };
     assert_eq!(eval("a = 1; min(a, 2) + if(a > 0, 3, 4) ^ 2", &limits), Ok(Scalar::Float(10.0)));
 }
 
 #[test]
-fn nothing_raises_a_limit_above_its_ceiling() {
+fn limits_are_clamped_to_ceiling() {
     let all = FormulaLimits {
         formula_bytes_max: usize::MAX,
         tokens_max: usize::MAX,
@@ -150,7 +150,7 @@ fn unknown_keys_are_refused() {
 }
 
 #[test]
-fn the_deepest_formula_parses_evaluates_and_drops_on_a_small_stack() {
+fn deepest_formula_works_on_small_stack() {
     let limits = FormulaLimits { tokens_max: 16_000, tree_depth_max: 8_000, ..FormulaLimits::CEILING };
     let work = move || {
         let sum = Formula::parse(&format!("x{}", "+x".repeat(7_900)), &limits)?;
@@ -175,9 +175,9 @@ fn the_deepest_formula_parses_evaluates_and_drops_on_a_small_stack() {
 }
 
 #[test]
-fn what_the_parser_refuses_halfway_drops_on_a_small_stack() {
+fn partial_tree_drops_on_small_stack() {
     let limits = FormulaLimits::CEILING;
-    // The parser itself refuses the name of a target among operands only after it has built the rest.
+    // The parser rejects a target's name among the operands only after it has built the rest of the tree.
     let text = format!("1{} + (x)(", "+1".repeat(7_000));
     let work = move || Formula::parse(&text, &limits).map(|_| ());
     let result = thread::Builder::new().stack_size(256 * 1024).spawn(work).expect("a thread starts").join();
@@ -185,7 +185,7 @@ fn what_the_parser_refuses_halfway_drops_on_a_small_stack() {
 }
 
 #[test]
-fn formulas_travel_between_threads() {
+fn formulas_can_cross_threads() {
     fn shared<T: Send + Sync + Clone + 'static>() {}
     fn sent<T: Send + 'static>() {}
     shared::<Formula>();

@@ -47,7 +47,7 @@ fn literals_have_their_formula_values() {
 }
 
 #[test]
-fn anything_else_is_refused() {
+fn non_literals_are_rejected() {
     for text in [
         "",
         "()",

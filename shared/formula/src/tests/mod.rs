@@ -38,7 +38,7 @@ fn eval_with(text: &str, bindings: &[(&str, Scalar)]) -> Result<Scalar, FormulaE
     Evaluator::new(&Formula::parse(text, &limits)?, &[], &bindings, &limits).evaluate_once()
 }
 
-/// The code of an evaluation that must fail.
+/// Returns the error code of an evaluation that must fail.
 fn code(text: &str) -> ErrorCode {
     match eval(text) {
         Err(error) => error.code,

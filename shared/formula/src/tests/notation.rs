@@ -18,7 +18,7 @@ fn notes(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn remedy_gives_the_intended_value() {
+fn suggested_fix_gives_intended_value() {
     for (text, remedy, corrected, value) in [
         ("round(19.987;2)", "with a comma", "round(19.987,2)", Scalar::Float(19.99)),
         ("x * 15% - 20", "write 0.15 for 15%", "x * 0.15 - 20", Scalar::Float(205.0)),
@@ -93,7 +93,7 @@ fn ordinary_formulas_have_no_warning() {
 }
 
 #[test]
-fn any_name_may_be_a_divisor_among_unknown_variables() {
+fn unknown_variable_may_be_divisor() {
     let formula = Formula::parse("a // b", &FormulaLimits::default()).unwrap();
     assert!(formula.notes_with_unknown_variables(&Symbols::default())[0].contains("floor_div"));
 }

@@ -5,7 +5,7 @@ use crate::{ErrorCode, Evaluator, Formula, FormulaLimits, Symbols};
 use quipu_spec::block::{Block, Column, RowState};
 use quipu_spec::job::{ColumnType, OnError, Scalar, SymbolPolicy};
 
-/// Rows of a, b and the text s: all there, a null, b null, all null.
+/// Returns four rows of `a`, `b` and the string `s`: no nulls, `a` null, `b` null, and all null.
 fn block() -> Block {
     Block {
         first_row: 0,
@@ -24,7 +24,7 @@ fn block() -> Block {
     }
 }
 
-/// The values of the rows; none for a null.
+/// Returns the value of each row, or `None` for null.
 fn rows(text: &str) -> Vec<Option<Scalar>> {
     let limits = FormulaLimits::default();
     let formula = Formula::parse(text, &limits).unwrap_or_else(|error| panic!("{text}: {error}"));
@@ -39,7 +39,7 @@ fn ints(values: [Option<i64>; 4]) -> Vec<Option<Scalar>> {
 }
 
 #[test]
-fn null_is_found_and_replaced() {
+fn nulls_can_be_tested_or_replaced() {
     let is_null = [false, true, false, true].map(|value| Some(Scalar::Boolean(value)));
     assert_eq!(rows("is_null(a)"), is_null);
     assert_eq!(rows("is_null(a + 1)"), is_null);
@@ -51,7 +51,7 @@ fn null_is_found_and_replaced() {
 }
 
 #[test]
-fn null_is_made() {
+fn formulas_can_produce_null() {
     assert_eq!(rows("nullif(coalesce(a, 0), 8)"), ints([None, Some(0), Some(3), Some(0)]));
     assert_eq!(rows("nullif(a, b)"), ints([Some(8), None, Some(3), None]));
     assert_eq!(rows("if(coalesce(a, 0) > 5, null, 1)"), ints([None, Some(1), Some(1), Some(1)]));
@@ -62,18 +62,18 @@ fn null_is_made() {
 }
 
 #[test]
-fn everything_else_is_null_in_null_out() {
+fn other_operations_propagate_null() {
     for text in
         ["a + b", "min(a, b)", "a == b", "len((a, b))", "(a, b); 1", "t = a; u = b; t + u", "a > 1 && b > 1; a; b"]
     {
         assert_eq!(rows(text)[1..], [None, None, None], "{text}");
     }
-    // Whatever else fails in such a row.
+    // The row is null even if another part of it would fail.
     assert_eq!(rows("1 / (b - 5) + a")[1], None);
 }
 
 #[test]
-fn only_nulls_that_are_needed_count() {
+fn unneeded_nulls_do_not_propagate() {
     assert_eq!(rows("if(b > 3, b, a)"), ints([Some(8), Some(5), None, None]));
     assert_eq!(rows("if(is_null(b), 1, 2) * 12 / coalesce(a, 1)"), ints([Some(3), Some(24), Some(4), Some(12)]));
     assert_eq!(rows("t = a; coalesce(t, 0)"), ints([Some(8), Some(0), Some(3), Some(0)]));
@@ -82,7 +82,7 @@ fn only_nulls_that_are_needed_count() {
 }
 
 #[test]
-fn value_bound_to_a_column_stands_for_its_nulls() {
+fn binding_replaces_column_nulls() {
     let limits = FormulaLimits::default();
     let formula = Formula::parse("a * 2 + if(is_null(a), 100, 0)", &limits).expect("it parses");
     let names = ["a", "b", "s"].map(String::from);
@@ -91,7 +91,7 @@ fn value_bound_to_a_column_stands_for_its_nulls() {
 }
 
 #[test]
-fn null_is_a_literal() {
+fn null_is_parsed_as_literal() {
     assert_eq!(code("null = 3"), ErrorCode::InvalidAssignment);
     assert_eq!(code("coalesce(1)"), ErrorCode::WrongArgumentCount);
     let symbols = Symbols::new(&[("a".into(), ColumnType::Int)], &[], &SymbolPolicy::default());
@@ -103,7 +103,7 @@ fn null_is_a_literal() {
 }
 
 #[test]
-fn a_null_in_a_variable_counts_only_where_that_is_read() {
+fn assigned_null_propagates_only_if_read() {
     assert_eq!(rows("t = b; a"), rows("a"));
     assert_eq!(rows("t = b; u = t + 1; u += a; u"), rows("a + b + 1"));
     assert_eq!(rows("t = b; if(a > 5, t, a)"), rows("if(a > 5, b, a)"));

@@ -12,7 +12,7 @@ fn float(text: &str) -> f64 {
 }
 
 #[test]
-fn functions_of_numbers_have_their_values() {
+fn numeric_functions_give_expected_values() {
     for (text, value) in [
         ("round(2.675, 2)", 2.68),
         ("round(1.005, 2)", 1.01),
@@ -59,7 +59,7 @@ fn functions_of_numbers_have_their_values() {
 }
 
 #[test]
-fn arguments_without_a_value_are_errors() {
+fn invalid_arguments_are_errors() {
     for (text, expected) in [
         ("round(1.5, 23)", ErrorCode::ArgumentOutOfRange),
         ("round(1.5, 0.5)", ErrorCode::WrongType),
@@ -81,7 +81,7 @@ fn arguments_without_a_value_are_errors() {
 }
 
 #[test]
-fn a_module_may_be_left_out() {
+fn module_prefix_is_optional() {
     assert_eq!(eval("sqrt(16) + abs(-2)"), Ok(Scalar::Float(6.0)));
     assert_eq!(eval("to_uppercase(\"a\")"), Ok(Scalar::String("A".into())));
     let limits = FormulaLimits::default();
@@ -91,7 +91,7 @@ fn a_module_may_be_left_out() {
 }
 
 #[test]
-fn a_variable_wins_over_a_constant_of_its_name() {
+fn variable_shadows_constant() {
     assert_eq!(eval("tau == 2 * pi && e > 2.718"), Ok(Scalar::Boolean(true)));
     assert_eq!(eval_with("pi + 1", &[("pi", Scalar::Int(3))]), Ok(Scalar::Int(4)));
     assert_eq!(eval("e = 3; e + 1"), Ok(Scalar::Int(4)));
@@ -101,9 +101,9 @@ fn a_variable_wins_over_a_constant_of_its_name() {
     assert_eq!(formula.check(&Symbols::default()).map_err(|error| error.column), Err(Some(5)));
 }
 
-/// `scripts/distributions` writes the values, which are those of mpmath.
+/// `scripts/distributions` generates the expected values with mpmath.
 #[test]
-fn functions_of_distributions_have_eleven_digits() {
+fn distributions_are_accurate_to_11_digits() {
     for line in include_str!("distributions.txt").lines() {
         let (call, exact) = line.split_once(" = ").expect("a call and its value");
         let exact: f64 = exact.parse().expect("a number");

@@ -7,7 +7,7 @@ use crate::value::Value;
 use evalexpr::{ContextWithMutableVariables, EvalexprResult, HashMapContext};
 use quipu_spec::job::Scalar;
 
-/// A value as evalexpr has it.
+/// Converts a scalar to evalexpr's value type.
 fn of_evalexpr(scalar: &Scalar) -> evalexpr::Value {
     match scalar {
         Scalar::Int(int) => evalexpr::Value::Int(*int),
@@ -20,7 +20,7 @@ fn of_evalexpr(scalar: &Scalar) -> evalexpr::Value {
     }
 }
 
-/// What evalexpr makes of a formula, with its own context and functions.
+/// Evaluates a formula with evalexpr's own context and functions.
 pub(super) fn evalexpr_says(text: &str, bindings: &[(&str, Scalar)]) -> EvalexprResult<Scalar> {
     let mut context = HashMapContext::new();
     for (name, value) in bindings {
@@ -29,7 +29,7 @@ pub(super) fn evalexpr_says(text: &str, bindings: &[(&str, Scalar)]) -> Evalexpr
     evalexpr::eval_with_context_mut(text, &mut context).map(|value| into_scalar(Value::from(&value)))
 }
 
-/// Steps between two floats; 0 where they are the same, zeros of both signs and every NaN told apart by kind only.
+/// Returns the distance between two floats in ULPs. All NaNs are equal, and zeros of opposite sign are 1 apart.
 pub(super) fn ulps(a: f64, b: f64) -> u64 {
     if a.is_nan() && b.is_nan() {
         return 0;
@@ -45,7 +45,7 @@ pub(super) fn ulps(a: f64, b: f64) -> u64 {
     u64::try_from((ordered(a) - ordered(b)).unsigned_abs()).unwrap_or(u64::MAX).max(zeros_differ)
 }
 
-/// Whether two values have one type and one value, floats within a number of ulps.
+/// Returns whether two values have the same type and value. Floats may differ by `ulps_max`.
 pub(super) fn same(ours: &Scalar, theirs: &Scalar, ulps_max: u64) -> bool {
     match (ours, theirs) {
         (Scalar::Float(a), Scalar::Float(b)) => ulps(*a, *b) <= ulps_max,
@@ -61,7 +61,8 @@ pub(super) fn has_branches(text: &str) -> bool {
     ["if", "&&", "||"].iter().any(|sign| text.contains(sign))
 }
 
-/// Asserts that we and evalexpr agree on a formula: value and type, or that it fails, where no branch hides that.
+/// Asserts that we and evalexpr give the same value and type, or both fail. We may succeed where a branch skips the
+/// failure.
 pub(super) fn assert_same(text: &str, bindings: &[(&str, Scalar)], ulps_max: u64) -> Result<Scalar, FormulaError> {
     let ours = eval_with(text, bindings);
     let theirs = evalexpr_says(text, bindings);

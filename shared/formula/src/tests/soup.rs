@@ -106,10 +106,10 @@ fn bindings() -> Vec<(&'static str, Scalar)> {
     ]
 }
 
-/// What evalexpr evaluates and we refuse on purpose in well-formed text: names computed at run time, assignments that
-/// are operands, and `1;2,3;4`, which evalexpr takes for `1;(2,3,4)`.
+/// Errors for well-formed text that evalexpr accepts and we reject on purpose: names computed at run time, assignments
+/// used as operands, and `1;2,3;4`, which evalexpr reads as `1;(2,3,4)`.
 const REFUSED: &[ErrorCode] = &[ErrorCode::InvalidAssignment, ErrorCode::MixedSequence];
-/// In any text also operators before their operands (`+ 1 2`), and parentheses that evalexpr drops (`2 + 3 ()`).
+/// In arbitrary text we also reject prefix notation (`+ 1 2`), and parentheses that evalexpr drops (`2 + 3 ()`).
 const REFUSED_IN_SOUP: &[ErrorCode] = &[
     ErrorCode::InvalidAssignment,
     ErrorCode::MixedSequence,
@@ -123,7 +123,7 @@ fn soup(count: usize) -> impl Strategy<Value = String> {
     proptest::collection::vec(piece, 0..count).prop_map(|pieces| pieces.concat())
 }
 
-/// Well-formed expressions, so that evaluation is reached more often than by soup.
+/// Generates well-formed expressions, which reach evaluation more often than random tokens do.
 fn expression() -> impl Strategy<Value = String> {
     let leaf = select(&["1", "0", "2.5", "-3", "true", "\"a\"", "x", "y", "s", "t", "b", "nan", "()", "1e300"][..])
         .prop_map(str::to_string);
@@ -146,14 +146,14 @@ fn expression() -> impl Strategy<Value = String> {
     })
 }
 
-/// Whether a formula may have another value here on purpose: by `min` and `max`, because an int may equal a float, or
-/// because an assignment in a branch that is not taken does not happen.
+/// Returns whether our result may differ from evalexpr's on purpose: because of `min` and `max`, because an int may
+/// equal a float, or because an untaken branch does not assign.
 fn outside_comparison(text: &str) -> bool {
     let assigns = || Formula::parse(text, &FormulaLimits::default()).is_ok_and(|formula| formula.assigns());
     ["min", "max", "==", "!=", "contains"].iter().any(|sign| text.contains(sign)) || has_branches(text) && assigns()
 }
 
-/// Asserts that no formula with a value is refused for its types.
+/// Asserts that the type checker accepts a formula that evaluates successfully.
 fn assert_not_refused(text: &str) {
     let owned: Vec<_> = bindings().into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
     let symbols = Symbols::new(&[], &owned, &SymbolPolicy::default());
@@ -161,7 +161,7 @@ fn assert_not_refused(text: &str) {
     assert!(checked.as_ref().err().is_none_or(|error| error.code != ErrorCode::WrongType), "{text}: {checked:?}");
 }
 
-/// evalexpr has no constants.
+/// Returns whether a formula reads a constant, which evalexpr does not have.
 fn reads_constant(text: &str) -> bool {
     let formula = Formula::parse(text, &FormulaLimits::default());
     formula.is_ok_and(|formula| formula.variables().iter().any(|name| constant(name).is_some()))
@@ -190,7 +190,7 @@ fn agree(text: &str, refused: &[ErrorCode]) {
     }
 }
 
-/// What a formula says, whatever its blanks and comments.
+/// Returns a formula's tokens, without whitespace and comments.
 fn said(formula: &Formula) -> Vec<String> {
     let text = |token: &crate::scan::FormulaToken| match token.name.as_str() {
         "" => format!("{:?} {}", token.kind, &formula.text()[token.start..token.end]),
@@ -211,28 +211,28 @@ fn check_layout(text: &str, width: usize) {
 
 proptest! {
     #[test]
-    fn layout_says_the_same_and_is_one(soup in soup(12), formula in expression(), width in 1_usize..60) {
+    fn layout_is_lossless_fixed_point(soup in soup(12), formula in expression(), width in 1_usize..60) {
         check_layout(&soup, width);
         check_layout(&formula, width);
     }
 
     #[test]
-    fn token_soup_means_what_evalexpr_takes_it_to_mean(text in soup(12)) {
+    fn random_tokens_match_evalexpr(text in soup(12)) {
         agree(&text, REFUSED_IN_SOUP);
     }
 
     #[test]
-    fn expressions_mean_what_evalexpr_takes_them_to_mean(text in expression()) {
+    fn random_expressions_match_evalexpr(text in expression()) {
         agree(&text, REFUSED);
     }
 
     #[test]
-    fn long_token_soup_ends(text in soup(400)) {
+    fn long_random_token_sequences_terminate(text in soup(400)) {
         let _ = eval_with(&text, &bindings());
     }
 
     #[test]
-    fn functions_of_any_arguments_end(
+    fn calls_with_random_arguments_terminate(
         index in 0..FUNCTIONS.len(),
         arguments in proptest::collection::vec(select(&["s", "u", "n", "m", "x", "b", "t"][..]), 0..5),
         s in any::<String>(),
@@ -254,13 +254,13 @@ proptest! {
     }
 
     #[test]
-    fn any_text_ends(text in any::<String>()) {
+    fn arbitrary_text_terminates(text in any::<String>()) {
         let _ = eval_with(&text, &bindings());
         let _ = parse_literal(&text);
     }
 
     #[test]
-    fn any_bytes_end(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn parsing_arbitrary_bytes_terminates(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let text = String::from_utf8_lossy(&bytes);
         let _ = Formula::parse(&text, &FormulaLimits::default());
     }

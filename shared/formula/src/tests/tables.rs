@@ -5,7 +5,7 @@ use crate::{ErrorCode, Evaluator, Formula, FormulaLimits};
 use quipu_spec::job::Scalar;
 
 #[test]
-fn tables_give_what_stands_in_them() {
+fn table_functions_give_expected_values() {
     for (text, value) in [
         ("lookup(2, (1, 10), (2.0, 20), (2, 30), 0)", Scalar::Int(20)),
         ("lookup(3, (1, 10), (2, 20), 0)", Scalar::Int(0)),
@@ -30,7 +30,7 @@ fn tables_give_what_stands_in_them() {
 }
 
 #[test]
-fn null_entry_matters_only_if_the_result_depends_on_it() {
+fn null_entry_propagates_only_if_needed() {
     for (text, value) in [
         ("lookup(\"NL\", (\"NL\", 21), null)", Scalar::Int(21)),
         ("lookup(\"DE\", (\"NL\", 21), null)", Scalar::Empty),
@@ -55,7 +55,7 @@ fn null_entry_matters_only_if_the_result_depends_on_it() {
 }
 
 #[test]
-fn tables_that_are_none_are_refused() {
+fn malformed_tables_are_rejected() {
     for (text, wanted) in [
         ("interpolate(1, (2, 1), (2, 3))", ErrorCode::ArgumentOutOfRange),
         ("interpolate(1, (2, 1), (1, 3))", ErrorCode::ArgumentOutOfRange),
@@ -74,14 +74,14 @@ fn tables_that_are_none_are_refused() {
     }
 }
 
-/// A set of so many numbers, none of which is `x`.
+/// Returns a formula that searches a set of `elements` numbers, none of which is `x`.
 fn set(elements: usize) -> String {
     let elements: Vec<String> = (0..elements).map(|number| (2 * number).to_string()).collect();
     format!("contains(({}), x)", elements.join(","))
 }
 
 #[test]
-fn numbers_in_tables_cost_no_fuel_and_are_no_value() {
+fn inline_numeric_tables_are_not_metered() {
     let limits = FormulaLimits { fuel_max: 1, value_bytes_max: 32, ..FormulaLimits::default() };
     let bindings = [("x".to_owned(), Scalar::Int(7))];
     let value = |text: &str| Evaluator::new(&Formula::parse(text, &limits)?, &[], &bindings, &limits).evaluate_once();
@@ -92,7 +92,7 @@ fn numbers_in_tables_cost_no_fuel_and_are_no_value() {
 }
 
 #[test]
-fn a_line_between_huge_values_does_not_overflow() {
+fn interpolation_does_not_overflow() {
     for (x, y) in [(0.0, 1e308), (0.5, 0.0), (1.0, -1e308)] {
         assert_eq!(super::eval(&format!("interpolate({x}, (0, 1e308), (1, -1e308))")), Ok(Scalar::Float(y)));
     }

@@ -18,7 +18,7 @@ fn characters_are_never_cut() {
         (r#"part("a,b", ",", -2)"#, "a"),
         (r#"regex_replace("John Smith", "([A-Za-z]+) ([A-Za-z]+)", "$2 $1")"#, "Smith John"),
         (r#"regex_extract("abc", "[0-9]")"#, ""),
-        // As evalexpr's documentation has it.
+        // An example from evalexpr's documentation.
         (r#"str::regex_replace("foobar", ".*?(o+)", "b$1")"#, "boobar"),
     ] {
         assert_eq!(eval(text), Ok(Scalar::String(value.into())), "{text}");
@@ -26,7 +26,7 @@ fn characters_are_never_cut() {
 }
 
 #[test]
-fn patterns_of_like_are_those_of_sql() {
+fn like_follows_sql_patterns() {
     for (text, pattern, expected) in [
         ("abc", "abc", true),
         ("abc", "a_c", true),
@@ -46,7 +46,7 @@ fn patterns_of_like_are_those_of_sql() {
 }
 
 #[test]
-fn arguments_without_a_value_are_errors() {
+fn invalid_arguments_are_errors() {
     for text in [
         r#"left("abc", -1)"#,
         r#"split("abc", "")"#,
@@ -64,7 +64,7 @@ fn arguments_without_a_value_are_errors() {
 }
 
 #[test]
-fn large_results_and_much_work_are_refused_before_they_are_made() {
+fn costly_calls_are_rejected_up_front() {
     let long = [("s", Scalar::String("ab".repeat(10_000)))];
     for (text, expected) in [
         (r#"repeat(s, 1000000000)"#, ErrorCode::ValueTooLarge),
@@ -83,7 +83,7 @@ fn large_results_and_much_work_are_refused_before_they_are_made() {
 }
 
 #[test]
-fn a_hash_is_that_of_blake3() {
+fn hash_is_blake3_prefix() {
     let hash = blake3::hash(b"1");
     let expected = i64::from_le_bytes(hash.as_bytes()[..8].try_into().expect("8 bytes"));
     assert_eq!(eval("hash(1)"), Ok(Scalar::Int(expected)));

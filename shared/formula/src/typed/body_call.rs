@@ -14,7 +14,7 @@ pub struct BodyCall {
 }
 
 impl BodyCall {
-    /// Each call gets `fuel`, and may build strings of up to `text_bytes_max`.
+    /// Creates a call site. Each call gets `fuel`, and may build strings of up to `text_bytes_max`.
     pub fn new(function: u16, arguments: usize, fuel: u64, text_bytes_max: usize) -> Self {
         let limits = FormulaLimits { fuel_max: fuel, value_bytes_max: text_bytes_max, ..FormulaLimits::default() };
         let argument = if arguments == 1 { Value::Empty } else { Value::Tuple(vec![Value::Empty; arguments]) };

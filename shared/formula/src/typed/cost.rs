@@ -4,7 +4,7 @@ use super::{BinaryOperation, ExpensiveFunction, Operation, TypedFormula, UnaryOp
 use crate::parse::Formula;
 use quipu_kernel::math::{Function1, Function2};
 
-/// Nanoseconds a row of an operation over blocks that are in cache, on a machine of 2020s make with 256-bit vectors.
+/// Nanoseconds per row of an operation on cached blocks, on a 2020s CPU with 256-bit vectors.
 const SIMPLE_NS: f64 = 0.15;
 const DIVIDE_NS: f64 = 0.6;
 const CHECKED_NS: f64 = 0.4;
@@ -17,16 +17,16 @@ const INT_FUNCTION_NS: f64 = 30.0;
 const DATE_NS: f64 = 5.0;
 const DECIMAL_NS: f64 = 4.0;
 const DISTRIBUTION_NS: f64 = 500.0;
-/// What a module does is not known.
+/// A guess, because the cost of a WebAssembly function is unknown.
 const MODULE_NS: f64 = 100.0;
 const TEXT_TEST_NS: f64 = 4.0;
 const TEXT_KERNEL_NS: f64 = 10.0;
 const BODY_NS: f64 = 80.0;
-/// Nanoseconds of one node of evalexpr's tree.
+/// Nanoseconds per node of evalexpr's tree.
 const TREE_NODE_NS: f64 = 25.0;
 
 impl TypedFormula {
-    /// Nanoseconds a row, over blocks.
+    /// Returns the estimated nanoseconds per row of vectorised evaluation.
     pub fn cost_ns(&self) -> f64 {
         let tests = self.tests().len() as f64 * TEXT_TEST_NS;
         tests + self.instructions().iter().map(|instruction| cost_of(instruction.operation)).sum::<f64>()
@@ -34,7 +34,7 @@ impl TypedFormula {
 }
 
 impl Formula {
-    /// Nanoseconds a row where evalexpr evaluates it.
+    /// Returns the estimated nanoseconds per row of the tree-walking evaluator.
     pub fn tree_cost_ns(&self) -> f64 {
         self.tree().nodes() as f64 * TREE_NODE_NS
     }

@@ -1,4 +1,5 @@
-//! Rewrites a formula for blocks without nulls. Three-valued logic reads a null flag for each column, and all are then false.
+//! Rewrites a formula for blocks without nulls. Three-valued logic reads a null flag for each column, and all are then
+//! false.
 
 use super::{BinaryOperation as B, Instruction, Operation, Register, TypedFormula, UnaryOperation as U};
 

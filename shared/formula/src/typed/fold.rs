@@ -30,7 +30,7 @@ pub fn apply_unary(operation: UnaryOperation, a: u64) -> Option<u64> {
         U::Factorial => math::factorial(int)? as u64,
         U::Date(precision, function) => function.of(precision, int)? as u64,
         U::Math(function) => function.of(float).to_bits(),
-        // Decimals are no 64 bits: `typed::decimals` folds them, and `engine::wide` computes them.
+        // Decimals do not fit in 64 bits: `lower::decimals` folds them, and `quipu_engine::wide` computes them.
         U::IntToDecimal | U::FloatToDecimal | U::DecimalToInt | U::DecimalToFloat | U::Decimal(_) => return None,
     })
 }

@@ -5,17 +5,17 @@ use super::{Input, Instruction, Operation, Register, RegisterType, TypedFormula}
 use quipu_spec::decimal::Decimal;
 use std::collections::HashMap;
 
-/// Where a formula of a join finds one of its columns.
+/// The source of a column that a joined formula reads.
 #[derive(Clone, Copy, Debug)]
 pub enum JoinSource {
-    /// In a column of the join.
+    /// An input column of the join.
     Column(usize),
-    /// In the value of a formula that was added before.
+    /// The value of a formula that was added earlier.
     Value(Register),
 }
 
-/// Formulas that are being joined. Nothing is rewritten: each value has the operations that its formula has, and a row
-/// fails where it fails in one of them.
+/// Formulas that are being joined. Nothing is rewritten: each value keeps its formula's operations, and a row fails if
+/// it fails in any of the formulas.
 #[derive(Debug, Default)]
 pub struct Join {
     inputs: Vec<Input>,
@@ -25,8 +25,8 @@ pub struct Join {
 }
 
 impl Join {
-    /// Adds a formula whose columns are at `sources`; gives the register of its value. Other formulas' values count as
-    /// never null.
+    /// Adds a formula whose columns come from `sources`, and returns the register of its value. The values of other
+    /// formulas are treated as never null.
     pub fn add(&mut self, typed: &TypedFormula, sources: &[JoinSource]) -> Register {
         if self.decimals.is_empty() {
             self.decimals.extend(&typed.decimals[..PLACEHOLDERS]);
@@ -76,7 +76,7 @@ impl Join {
         }) as u32
     }
 
-    /// The joined form, whose values are in these registers; none without a value.
+    /// Returns the joined formula with its values in `results`, or `None` if `results` is empty.
     pub fn finish(self, results: Vec<Register>) -> Option<TypedFormula> {
         let Self { inputs, instructions, decimals, .. } = self;
         let joined = TypedFormula { inputs, instructions, decimals, results, ..TypedFormula::default() };

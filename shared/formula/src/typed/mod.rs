@@ -35,7 +35,7 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::ColumnType;
 use std::fmt;
 
-/// Most instructions of a typed form; a longer formula stays with evalexpr.
+/// Maximum number of instructions in the IR. A longer formula runs on the tree-walking evaluator.
 pub const INSTRUCTIONS_MAX: usize = 4096;
 
 /// Type of a register.
@@ -47,11 +47,11 @@ pub enum RegisterType {
     Float,
     /// Boolean.
     Boolean,
-    /// i64, as dates count.
+    /// An i64 of days since 1970-01-01.
     Date,
-    /// i64, as timestamps count.
+    /// An i64 of microseconds since 1970-01-01T00:00:00Z.
     Timestamp,
-    /// A decimal: more than 64 bits, so that only `quipu-engine`'s interpreter has registers for it.
+    /// A decimal. It is wider than 64 bits, so only `quipu-engine`'s interpreter has registers for it.
     Decimal,
     /// A string. Like decimals, strings are only interpreted.
     Text,
@@ -60,12 +60,12 @@ pub enum RegisterType {
 /// An instruction's value, by the index of the instruction.
 pub type Register = u32;
 
-/// One instruction. Operands are registers before it.
+/// One instruction. Its operands are earlier registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Instruction {
     /// The operation and its operands.
     pub operation: Operation,
-    /// The type of its value.
+    /// The type of the result.
     pub ty: RegisterType,
 }
 
@@ -88,53 +88,53 @@ pub enum Operation {
 /// Operations of one operand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum UnaryOperation {
-    /// For an int; fails for the least one.
+    /// Negates an int; fails for `i64::MIN`.
     NegateInt,
-    /// For a float.
+    /// Negates a float.
     NegateFloat,
-    /// For a boolean.
+    /// Negates a boolean.
     Not,
     /// An int as a float, rounded to nearest.
     IntToFloat,
-    /// The whole part of a float; fails beyond 64 bits and for NaN.
+    /// Truncates a float to an int; fails on overflow and for NaN.
     FloatToInt,
-    /// For an int; fails for the least one.
+    /// Absolute value of an int; fails for `i64::MIN`.
     AbsInt,
-    /// For a float.
+    /// Absolute value of a float.
     AbsFloat,
-    /// Greatest whole number not above.
+    /// Rounds a float down.
     Floor,
-    /// Least whole number not below.
+    /// Rounds a float up.
     Ceil,
-    /// Nearest whole number, halves away from 0.
+    /// Rounds a float to the nearest integer, half away from zero.
     Round,
-    /// The whole number towards 0.
+    /// Rounds a float towards zero.
     Trunc,
     /// Square root.
     Sqrt,
-    /// A float to a boolean.
+    /// Whether a float is NaN.
     IsNan,
-    /// A float to a boolean.
+    /// Whether a float is finite.
     IsFinite,
-    /// A float to a boolean.
+    /// Whether a float is infinite.
     IsInfinite,
-    /// A float to a boolean.
+    /// Whether a float is normal.
     IsNormal,
     /// Bitwise complement of an int.
     BitNot,
-    /// [`quipu_kernel::math::factorial`]; fails where that has no value.
+    /// [`quipu_kernel::math::factorial`]; fails if that returns `None`.
     Factorial,
     /// A function of a date or timestamp.
     Date(Precision, DateFunction),
     /// An int as a decimal.
     IntToDecimal,
-    /// [`quipu_kernel::decimal::of_rounded_float`]; fails where that has no value.
+    /// [`quipu_kernel::decimal::of_rounded_float`]; fails if that returns `None`.
     FloatToDecimal,
-    /// The whole part of a decimal; fails beyond 64 bits.
+    /// Truncates a decimal to an int; fails on overflow.
     DecimalToInt,
-    /// The nearest float.
+    /// Converts a decimal to the nearest float.
     DecimalToFloat,
-    /// A function of a decimal; fails where it has no value.
+    /// A function of a decimal; may fail.
     Decimal(DecimalFunction),
     /// A function that [`quipu_kernel::math`] defines.
     Math(Function1),
@@ -143,15 +143,15 @@ pub enum UnaryOperation {
 /// Operations of two operands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum BinaryOperation {
-    /// Fails on overflow.
+    /// Int addition; fails on overflow.
     AddInt,
-    /// Fails on overflow.
+    /// Int subtraction; fails on overflow.
     SubInt,
-    /// Fails on overflow.
+    /// Int multiplication; fails on overflow.
     MulInt,
-    /// Towards 0; fails for a divisor of 0 and on overflow.
+    /// Int division, rounded towards zero; fails for a divisor of 0 and on overflow.
     DivInt,
-    /// With the sign of the first; fails for a divisor of 0 and on overflow.
+    /// Int remainder, with the sign of the dividend; fails for a divisor of 0 and on overflow.
     RemInt,
     /// IEEE 754 addition.
     AddFloat,
@@ -173,9 +173,9 @@ pub enum BinaryOperation {
     EqualBoolean,
     /// Whether two booleans differ.
     NotEqualBoolean,
-    /// For booleans.
+    /// Logical and.
     And,
-    /// For booleans.
+    /// Logical or.
     Or,
     /// The lower int.
     MinInt,
@@ -185,39 +185,39 @@ pub enum BinaryOperation {
     MinFloat,
     /// [`quipu_kernel::math::higher`].
     MaxFloat,
-    /// Bitwise.
+    /// Bitwise and.
     BitAnd,
-    /// Bitwise.
+    /// Bitwise or.
     BitOr,
-    /// Bitwise.
+    /// Bitwise exclusive or.
     BitXor,
-    /// Fails for a shift outside 0 to 63.
+    /// Left shift; fails for a count outside 0 to 63.
     ShiftLeft,
-    /// Keeps the sign; fails for a shift outside 0 to 63.
+    /// Arithmetic right shift; fails for a count outside 0 to 63.
     ShiftRight,
-    /// A function of ints; fails where it has no value.
+    /// A function of two ints; may fail.
     Whole(IntFunction),
-    /// A function of a date or timestamp and something else; fails where it has no value.
+    /// A binary function on dates or timestamps; may fail.
     Date(Precision, DatePair),
     /// A comparison of decimals.
     CompareDecimal(Comparison),
-    /// A function of two decimals; fails where it has no value.
+    /// A function of two decimals; may fail.
     Decimal(DecimalPair),
-    /// A list of arguments with one more at its end. It has no value: a call reads the arguments themselves.
+    /// Appends the second operand to an argument list. It has no value: a call reads the argument registers directly.
     Argument,
-    /// A call with such a list, in the rows where the second operand is true; fails where it has no value or needs more than
-    /// its share of the row's fuel.
+    /// Calls a function with an argument list, in the rows where the second operand is true. Fails if the function
+    /// fails or needs more than its share of the row's fuel.
     Call(ExpensiveFunction),
 }
 
-/// A function of any number of arguments that takes fuel.
+/// A function that consumes fuel. It may have any number of arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ExpensiveFunction {
-    /// One in WebAssembly, by its place among the formula's own functions.
+    /// A WebAssembly function, by its index among the formula's custom functions.
     Module(u32),
-    /// One of a distribution.
+    /// A function of a probability distribution.
     Distribution(DistributionFunction),
-    /// One of strings that has a column kernel.
+    /// A string function that has a column kernel.
     Text(TextKernel),
     /// Any other built-in function, by its index in [`crate::FUNCTIONS`]. [`BodyCall`] calls it.
     Body(u16),
@@ -226,40 +226,41 @@ pub enum ExpensiveFunction {
 /// A column that the formula reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Input {
-    /// Its index among the variables that the form was made for.
+    /// The column's index among the variables that the formula was lowered for.
     pub column: usize,
-    /// Its type.
+    /// The type of the input's register.
     pub ty: RegisterType,
-    /// Whether the formula reads where the column is null, rather than its values.
+    /// Whether the input is the column's null flags rather than its values.
     pub nulls: bool,
-    /// Of a column of text, which of [`TypedFormula::tests`] its values answer.
+    /// For a text column, the index in [`TypedFormula::tests`] of the predicate that gives this input.
     pub test: Option<usize>,
-    /// The scale of a column of decimals, if its type names one. An int with a scale is read from the units of decimals.
+    /// The scale of a column of decimals, if its type names one. An int with a scale is read from the units of
+    /// decimals.
     pub scale: Option<u8>,
 }
 
 impl Input {
-    /// The values of a column.
+    /// Returns the input for a column's values.
     fn values(column: usize, ty: RegisterType) -> Self {
         Self { column, ty, nulls: false, test: None, scale: None }
     }
 
-    /// The null flags of a column.
+    /// Returns the input for a column's null flags.
     fn nulls(column: usize) -> Self {
         Self { nulls: true, ..Self::values(column, RegisterType::Boolean) }
     }
 }
 
-/// A column that the formula mentions in a place where its value counts, even if it is of no use.
+/// A column that the formula reads, even if the value does not affect the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadColumn {
-    /// Its index among the variables that the form was made for.
+    /// The column's index among the variables that the formula was lowered for.
     pub column: usize,
-    /// Whether a null of it makes the row null in any case.
+    /// Whether a null in this column always makes the row null.
     pub is_strict: bool,
 }
 
-/// A formula in typed form.
+/// A formula in the intermediate representation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TypedFormula {
     inputs: Vec<Input>,
@@ -268,7 +269,7 @@ pub struct TypedFormula {
     texts: Vec<String>,
     has_texts: bool,
     tests: Vec<TextTest>,
-    /// The registers of its values: one, or more where formulas were joined.
+    /// The result registers: one, or several if formulas were joined.
     results: Vec<Register>,
     /// In a [`Self::scaled`] formula, the scale of each result that stands for decimals.
     result_scales: Vec<Option<u8>>,
@@ -283,37 +284,37 @@ pub struct TypedFormula {
 }
 
 impl TypedFormula {
-    /// The columns that it reads, in the order of their first use.
+    /// Returns the columns that the source formula reads, in order of first use.
     pub fn reads(&self) -> &[ReadColumn] {
         &self.reads
     }
 
-    /// The columns that it reads, each once. A column that is only overwritten is not among them.
+    /// Returns the distinct inputs of the instructions. A column that is only overwritten is not among them.
     pub fn inputs(&self) -> &[Input] {
         &self.inputs
     }
 
-    /// The instructions, operands before those that use them; each is used, gives the result, or can fail.
+    /// Returns the instructions, operands before their users. Each is used, gives a result, or can fail.
     pub fn instructions(&self) -> &[Instruction] {
         &self.instructions
     }
 
-    /// The register of the formula's value.
+    /// Returns the register of the formula's value.
     pub fn result(&self) -> Register {
         self.results[0]
     }
 
-    /// The registers of all values: several where formulas were joined.
+    /// Returns all result registers. Joined formulas have several.
     pub fn results(&self) -> &[Register] {
         &self.results
     }
 
-    /// The type of a register.
+    /// Returns the type of a register.
     pub fn type_of(&self, register: Register) -> RegisterType {
         self.instructions[register as usize].ty
     }
 
-    /// The type of the formula's value.
+    /// Returns the type of the formula's value.
     pub fn result_type(&self) -> RegisterType {
         self.type_of(self.result())
     }
@@ -326,7 +327,7 @@ impl TypedFormula {
         }
     }
 
-    /// The type of a column of the formula's values: of decimals with their places, where those do not depend on the row.
+    /// Returns the type of the result column. A decimal type includes its scale unless that depends on the row.
     pub fn column_type(&self) -> ColumnType {
         match self.result_type() {
             RegisterType::Decimal => ColumnType::Decimal(self.places),
@@ -334,43 +335,44 @@ impl TypedFormula {
         }
     }
 
-    /// The most decimal places of a result that is a decimal, if they do not depend on the row.
+    /// Returns the maximum scale of a decimal result, unless it depends on the row.
     pub fn places(&self) -> Option<u8> {
         self.places
     }
 
-    /// Constants that are decimals.
+    /// Returns the decimal constants.
     pub fn decimals(&self) -> &[Decimal] {
         &self.decimals
     }
 
-    /// Constants that are strings.
+    /// Returns the string constants.
     pub fn texts(&self) -> &[String] {
         &self.texts
     }
 
-    /// Whether it has strings as values, or calls a function's body. Such a formula consumes fuel for its strings.
+    /// Returns whether the formula has string values or calls a function's body. If so, it consumes fuel for strings.
     pub fn has_texts(&self) -> bool {
         self.has_texts
     }
 
-    /// The scale of the result at this index, if its ints are the units of decimals.
+    /// Returns the scale of the result at `index`, if its ints are the units of decimals.
     pub fn result_scale(&self, index: usize) -> Option<u8> {
         self.result_scales.get(index).copied().flatten()
     }
 
-    /// Its tests of text columns.
+    /// Returns the predicates on text columns.
     pub fn tests(&self) -> &[TextTest] {
         &self.tests
     }
 
-    /// Whether it computes with decimals.
+    /// Returns whether the formula computes with decimals.
     pub fn has_decimals(&self) -> bool {
         self.instructions.iter().any(|instruction| instruction.ty == RegisterType::Decimal)
             || self.nulls().is_some_and(Self::has_decimals)
     }
 
-    /// Which other rows are null, where any can be: a formula of booleans, whose failures don't count.
+    /// Returns a boolean formula for the rows that are null without a null in a strict column, if there can be any. Its
+    /// failures are ignored.
     pub fn nulls(&self) -> Option<&Self> {
         self.nulls.as_deref()
     }
@@ -380,24 +382,24 @@ impl TypedFormula {
         self.makes_nulls
     }
 
-    /// The most calls of expensive functions that a row makes.
+    /// Returns the maximum number of expensive calls per row.
     pub fn calls(&self) -> u64 {
         self.calls
     }
 
-    /// Whether a row that fails here may have a value, which evalexpr then gives: `try` may catch the failure, and a call may
-    /// need more than its share of fuel.
+    /// Returns whether a row that fails here may still succeed on the tree-walking evaluator, because `try` catches the
+    /// failure or a call needs more than its share of fuel.
     pub fn defers(&self) -> bool {
         self.defers
     }
 
-    /// Whether its value is an int in some rows and a float or decimal in others. Its results are then that number, the
-    /// int, and whether it is the int.
+    /// Returns whether the value is an int in some rows and a float or decimal in others. There are then three results:
+    /// the float or decimal, the int, and a flag that selects the int.
     pub fn is_mixed(&self) -> bool {
         self.is_mixed
     }
 
-    /// Whether any of its values is an int in some rows and a decimal in others.
+    /// Returns whether any value is an int in some rows and a decimal in others.
     pub fn mixes_decimals(&self) -> bool {
         self.mixes_decimals
     }
@@ -428,7 +430,7 @@ impl TypedFormula {
 }
 
 impl Operation {
-    /// Whether it is a function that takes many steps, as those of ints and dates do: those are not compiled.
+    /// Returns whether this is a multi-step int or date function, or a call. These operations are not compiled.
     pub fn is_int_function(self) -> bool {
         matches!(
             self,
@@ -471,7 +473,7 @@ impl Operation {
         }
     }
 
-    /// The registers that it reads; the number says how many count.
+    /// Returns the operand registers, and how many of the three are used.
     pub fn operands(self) -> ([Register; 3], usize) {
         match self {
             Self::Input(_) | Self::Constant(_) => ([0; 3], 0),
@@ -483,7 +485,7 @@ impl Operation {
 }
 
 impl RegisterType {
-    /// The type of a column's register.
+    /// Returns the register type for a column type.
     pub fn of_column(ty: ColumnType) -> Self {
         match ty {
             ColumnType::Int => Self::Int,
@@ -496,7 +498,7 @@ impl RegisterType {
         }
     }
 
-    /// The type of a column of such values.
+    /// Returns the column type for this register type.
     pub fn column_type(self) -> ColumnType {
         match self {
             Self::Int => ColumnType::Int,
@@ -509,13 +511,13 @@ impl RegisterType {
         }
     }
 
-    /// Its name for users.
+    /// Returns the name that messages use.
     pub fn name(self) -> &'static str {
         self.column_type().name()
     }
 }
 
-/// One instruction a line, as `%3 = AddInt %0 %1: int`, and the result.
+/// Writes one instruction per line, such as `%3 = AddInt %0 %1: int`, and then the result.
 impl fmt::Display for TypedFormula {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (register, instruction) in self.instructions.iter().enumerate() {

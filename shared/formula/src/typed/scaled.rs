@@ -12,13 +12,13 @@ use quipu_kernel::decimal::{DecimalFunction, DecimalPair, Rounding};
 use quipu_spec::decimal::DIGITS_MAX;
 use std::collections::HashMap;
 
-/// A product with this overflows if an int has more bits than a float's mantissa.
+/// Multiplying by this factor overflows if an int has more bits than a float's mantissa.
 const MANTISSA_CHECK: i64 = 1 << (63 - f64::MANTISSA_DIGITS);
 
-/// What stands for a register of the original formula.
+/// The replacement for a register of the original formula.
 #[derive(Clone, Copy)]
 enum Replacement {
-    /// It is no decimal.
+    /// A register that is not a decimal.
     Same(Register),
     Units(Units),
     /// A decimal constant whose value reaches no result. It fits any scale.
@@ -184,7 +184,7 @@ impl Rewriter {
         let (taken, signs) = (self.binary(B::MulInt, whole, b), self.binary(B::BitXor, a, b));
         let rest = self.binary(B::SubInt, a, taken);
         let (rest, is_negative) = (self.unary(U::AbsInt, rest), self.compare(Comparison::Less, signs, zero));
-        // The magnitude grows by one where the rest is above a threshold.
+        // The magnitude grows by one if the remainder is above a threshold.
         let (threshold, if_negative, if_positive) = match rounding {
             Rounding::Down | Rounding::Floor => (zero, minus_one, zero),
             Rounding::Ceil => (zero, zero, one),
@@ -201,7 +201,7 @@ impl Rewriter {
         self.binary(B::AddInt, whole, step)
     }
 
-    /// One division of two exact floats rounds correctly.
+    /// Converts to the nearest float. A single division of two exact floats rounds correctly.
     fn nearest_float(&mut self, a: Units) -> Option<Register> {
         let check = self.int(MANTISSA_CHECK);
         self.binary(B::MulInt, a.register, check);

@@ -23,7 +23,7 @@ fn shown(text: &str) -> String {
 }
 
 #[test]
-fn equal_operations_share_a_register() {
+fn equal_operations_share_register() {
     assert_eq!(
         shown("x * x + x * x"),
         "%0 = column 0: float\n%1 = MulFloat %0 %0: float\n%2 = AddFloat %1 %1: float\nresult %2"
@@ -31,13 +31,13 @@ fn equal_operations_share_a_register() {
 }
 
 #[test]
-fn constants_are_bound_and_folded() {
+fn constant_expressions_are_folded() {
     assert_eq!(shown("k * 3 + 1"), "%0 = 7: int\nresult %0");
     assert_eq!(shown("x + k"), "%0 = column 0: float\n%1 = 2.0: float\n%2 = AddFloat %0 %1: float\nresult %2");
 }
 
 #[test]
-fn operations_that_can_fail_stay() {
+fn unused_fallible_operations_are_kept() {
     assert_eq!(
         shown("i / j; 1.5"),
         "%0 = column 2: int\n%1 = column 3: int\n%2 = DivInt %0 %1: int\n%3 = 1.5: float\nresult %3"
@@ -46,14 +46,14 @@ fn operations_that_can_fail_stay() {
 }
 
 #[test]
-fn operations_of_a_branch_get_operands_that_cannot_fail_where_it_is_not_taken() {
+fn fallible_branch_operations_are_guarded() {
     assert_eq!(
         shown("i; j; if(b, i / j, 0)"),
         "%0 = column 2: int\n%1 = column 3: int\n%2 = column 4: boolean\n%3 = 1: int\n%4 = Select %2 %1 %3: int\n\
          %5 = DivInt %0 %4: int\n%6 = 0: int\n%7 = Select %2 %5 %6: int\nresult %7"
     );
     assert!(shown("b && i / j > 1").contains("Select"));
-    // Nothing is guarded that can't fail, or that the row computes anyway.
+    // An operation needs no guard if it can't fail, or if the row computes it anyway.
     assert!(!shown("b && i / 3 > 1").contains("Select"));
     assert!(!shown("b && x / y > 1.0").contains("Select"));
     assert!(!shown("i / j > 2 || i / j < -2").contains("Select"));
@@ -61,7 +61,7 @@ fn operations_of_a_branch_get_operands_that_cannot_fail_where_it_is_not_taken() 
 }
 
 #[test]
-fn harmless_operands_are_harmless() {
+fn harmless_operands_never_fail() {
     use super::BinaryOperation as B;
     use super::{UnaryOperation as U, apply_binary, apply_unary, lower};
     use quipu_kernel::math::IntFunction;
@@ -88,7 +88,7 @@ fn assignments_become_registers() {
 }
 
 #[test]
-fn tests_of_text_columns_are_inputs() {
+fn text_predicates_become_inputs() {
     for text in [
         "s == \"a\"",
         "t != s && x > 1.0",
@@ -100,12 +100,12 @@ fn tests_of_text_columns_are_inputs() {
         let typed = typed(text).unwrap_or_else(|error| panic!("{text}: {error}"));
         assert!(!typed.tests().is_empty(), "{text}");
     }
-    // Each is asked once.
+    // Equal predicates share one input.
     assert_eq!(typed("s == \"a\" || s == \"a\"").unwrap().inputs().len(), 1);
 }
 
 #[test]
-fn what_it_does_not_take_has_a_reason_and_a_place() {
+fn lowering_errors_explain_reason() {
     for (text, reason) in [
         ("if(b, 1, true)", "the type of if depends on the row: int or boolean at character 1"),
         ("x = min(i, x); x", "whether x keeps its type depends on the row at character 3"),
@@ -124,7 +124,7 @@ fn what_it_does_not_take_has_a_reason_and_a_place() {
 }
 
 #[test]
-fn comparisons_of_other_types_are_never_equal() {
+fn different_types_are_never_equal() {
     assert_eq!(shown("b == 1"), "%0 = false: boolean\nresult %0");
     assert_eq!(shown("b != 1"), "%0 = true: boolean\nresult %0");
 }
@@ -148,7 +148,7 @@ fn ints_compare_with_floats_by_value() {
     ] {
         assert_eq!(shown(mixed), shown(same), "{mixed}");
     }
-    // No float is this int.
+    // This int is not representable as a float.
     assert!(shown("x == 9007199254740993").contains("9007199254740993"));
 }
 

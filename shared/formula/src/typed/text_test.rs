@@ -1,5 +1,5 @@
-//! Predicates that compare a text column with constants. A formula reads their results as boolean inputs, so that it needs
-//! no string registers for them and can be compiled.
+//! Predicates that compare a text column with constants. A formula reads their results as boolean inputs, so that it
+//! needs no string registers for them and can be compiled.
 
 use super::Comparison;
 

@@ -14,37 +14,38 @@ use wasm_encoder::{
 };
 use wasmparser::{BinaryReader, Operator};
 
-/// The exported function `(first row, end of rows, fuel of each row)`. It counts rows by their first byte in a column.
+/// The exported function `(first row, end row, fuel per row)`. Rows are given as byte offsets into a column.
 pub(super) const BATCH: &str = "batch";
 /// The exported second memory.
 pub(super) const SCRATCH: &str = "scratch";
-/// Rows of a column there, of 8 bytes each.
+/// Rows per column in the second memory. Each takes 8 bytes.
 pub(super) const BATCH_ROWS: usize = 1024;
 
-/// The address of the units that the row has left; below 0 where it has run out.
+/// The address of the row's remaining fuel, which is negative once exhausted.
 pub(super) const FUEL: usize = 0;
-/// The address of the stack slots that open calls take.
+/// The address of the number of stack slots that active calls use.
 pub(super) const DEPTH: usize = 8;
-/// The address of the first row that is not done.
+/// The address of the offset of the first unfinished row.
 pub(super) const ROW: usize = 16;
 /// The address of the number of bytes in the log.
 pub(super) const LOGGED: usize = 24;
-/// The address of the log. An entry has an address of the module's memory, and the 8 bytes that stood there.
+/// The address of the undo log. An entry holds an address in the module's memory, and the 8 bytes that were there.
 const LOG: usize = 64;
 const ENTRY_BYTES: i32 = 16;
-/// The log of so many stores takes longer to write than a new instance takes to make.
+/// Capacity of the undo log. Logging this many stores is already slower than creating a new instance.
 pub(super) const LOG_BYTES: i32 = 65_536 * ENTRY_BYTES;
-/// The address of the column that says which rows are left out.
+/// The address of the column that marks skipped rows.
 pub(super) const SKIPPED: usize = LOG + LOG_BYTES as usize;
 /// The address of the column of values.
 pub(super) const RESULTS: usize = SKIPPED + 8 * BATCH_ROWS;
 
-/// Stack slots of all open calls.
+/// Maximum total stack slots of all active calls.
 pub(super) const DEPTH_MAX: i32 = 16_384;
-/// Slots that a call takes beside one for each local, and one for so many instructions, whose values a compiler may keep.
+/// Base stack slots of a call. Each local adds one, as does every `INSTRUCTIONS_A_SLOT` instructions, whose values a
+/// compiler may spill.
 const FRAME_SLOTS: u32 = 12;
 const INSTRUCTIONS_A_SLOT: usize = 8;
-/// Units of an instruction that the log can't undo, for the new instance that the next row needs.
+/// Fuel for an instruction that the log can't undo. It pays for the new instance that the next row needs.
 const NEW_INSTANCE_UNITS: i64 = 10_000;
 /// Locals that each function gets, to hold operands while something is logged.
 const TEMPORARIES: [ValType; 6] = [I32, I32, I64, F32, F64, V128];
@@ -54,7 +55,7 @@ pub(super) fn argument_column(place: usize) -> usize {
     RESULTS + 8 * BATCH_ROWS * (place + 1)
 }
 
-/// The module with a loop over rows around one of its functions.
+/// Returns the instrumented module, with a loop over rows around `function`.
 pub(super) fn instrumented(
     survey: &ModuleSurvey<'_>,
     function: u32,
@@ -116,7 +117,7 @@ fn function_type(takes: &[ValType], gives: &[ValType]) -> Vec<u8> {
     [vec![0x60], encoded(takes), encoded(gives)].concat()
 }
 
-/// A vector of the binary format, which begins with the number of its items, with more of them.
+/// Appends items to a vector in the binary format, which begins with its item count.
 pub(super) fn appended(vector: Option<&[u8]>, more: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     let (vector, more) = (vector.unwrap_or(&[0]), Vec::from_iter(more));
     let mut reader = BinaryReader::new(vector, 0);
@@ -124,15 +125,15 @@ pub(super) fn appended(vector: Option<&[u8]>, more: impl IntoIterator<Item = Vec
     [&encoded(&count), &vector[reader.current_position()..], &more.concat()].concat()
 }
 
-/// Declarations of locals, with more of them.
+/// Appends locals of `types` to encoded declarations.
 fn with_locals(declarations: Option<&[u8]>, types: &[ValType]) -> Vec<u8> {
     appended(declarations, types.iter().map(|ty| [vec![1], encoded(ty)].concat()))
 }
 
-/// The units that are paid on entering a function, and then those of a pass through each of its loops, in their order: one for
-/// each instruction that is in no inner loop, whether it is reached or not.
+/// Returns the fuel for entering a function, followed by the fuel per iteration of each of its loops. Each instruction
+/// outside an inner loop costs one unit, whether it is reached or not.
 fn units(function: &FunctionSurvey<'_>) -> Vec<i64> {
-    // For each open block, the place among `units` that pays for it.
+    // For each open block, the index in `units` that pays for it.
     let (mut units, mut open) = (vec![i64::from(function.locals)], vec![0]);
     for (operator, _) in &function.instructions {
         let payer = open.last().copied().unwrap_or_default();
@@ -150,7 +151,7 @@ fn units(function: &FunctionSurvey<'_>) -> Vec<i64> {
     units
 }
 
-/// Of an instruction that stores, the type of its value and its offset.
+/// Returns the value type and offset of a store instruction.
 fn stored(operator: &Operator<'_>) -> Option<(ValType, i32)> {
     use Operator as O;
     let (ty, memarg) = match operator {
@@ -187,7 +188,7 @@ impl Instrumenter<'_> {
         MemArg { offset: address as u64, align: 0, memory_index: self.scratch }
     }
 
-    /// The body of one of the module's functions.
+    /// Returns the instrumented body of one of the module's functions.
     fn function(&self, function: &FunctionSurvey<'_>) -> Vec<u8> {
         let mut body = with_locals(Some(function.declarations), &TEMPORARIES);
         let slots = (FRAME_SLOTS + function.locals) as i32 + (function.instructions.len() / INSTRUCTIONS_A_SLOT) as i32;
@@ -206,7 +207,7 @@ impl Instrumenter<'_> {
         body
     }
 
-    /// What precedes an instruction in a function of so many locals and stack slots.
+    /// Emits the code that precedes an instruction. `locals` and `slots` are the counts of the enclosing function.
     fn before(&self, code: &mut InstructionSink<'_>, operator: &Operator<'_>, locals: u32, slots: i32) {
         use Operator as O;
         if let Some((ty, offset)) = stored(operator) {
@@ -248,7 +249,7 @@ impl Instrumenter<'_> {
         }
     }
 
-    /// Takes fuel, and traps where there is not enough.
+    /// Emits code that consumes fuel, and traps if it runs out.
     fn charge(&self, code: &mut InstructionSink<'_>, units: i64) {
         let fuel = self.at(FUEL);
         code.i32_const(0).i32_const(0).i64_load(fuel).i64_const(units).i64_sub().i64_store(fuel);
@@ -259,12 +260,13 @@ impl Instrumenter<'_> {
         code.i32_const(0).i32_const(0).i32_load(self.at(DEPTH)).i32_const(slots).i32_add().i32_store(self.at(DEPTH));
     }
 
-    /// The address of the last 8 bytes that the memory begins with. A store beyond them traps, or follows a growth.
+    /// Returns the address of the last 8 bytes of the initial memory. A store beyond them traps, unless the memory
+    /// grew.
     fn last_word(&self) -> Option<i32> {
         self.survey.memory_bytes?.checked_sub(8).map(|address| address as i32)
     }
 
-    /// `(address, offset) -> address`: logs 8 bytes.
+    /// Returns the body of `(address, offset) -> address`, which logs 8 bytes.
     fn log_word(&self) -> Vec<u8> {
         let [address, offset, word, logged] = [0, 1, 2, 3];
         let mut body = with_locals(None, &[I32, I32]);
@@ -282,7 +284,8 @@ impl Instrumenter<'_> {
         body
     }
 
-    /// `(address, bytes) -> address`: logs a range, for a unit each 8 bytes. One that is longer than the memory will trap.
+    /// Returns the body of `(address, bytes) -> address`, which logs a range for one unit of fuel per 8 bytes. It skips
+    /// a range longer than the memory, whose write will trap.
     fn log_range(&self) -> Vec<u8> {
         let [address, bytes, done] = [0, 1, 2];
         let mut body = with_locals(None, &[I32]);
@@ -295,7 +298,7 @@ impl Instrumenter<'_> {
         body
     }
 
-    /// Plays the log back from its end, or returns where it is full.
+    /// Emits code that replays the log in reverse, or returns if the log is full.
     fn undo(&self, code: &mut InstructionSink<'_>, logged: u32) {
         code.i32_const(0).i32_load(self.at(LOGGED)).local_tee(logged).if_(Empty);
         code.local_get(logged).i32_const(LOG_BYTES).i32_eq().if_(Empty).return_().end();
@@ -304,7 +307,7 @@ impl Instrumenter<'_> {
         code.i32_const(0).i32_const(0).i32_store(self.at(LOGGED)).end();
     }
 
-    /// The body of [`BATCH`]. A row begins with the reset, so that what a trap has left is undone too.
+    /// Returns the body of [`BATCH`]. Each row starts with the reset, so that writes before a trap are undone too.
     fn batch(&self, function: u32, parameters: &[ColumnType], result: ColumnType) -> Vec<u8> {
         let [row, end, fuel, logged] = [0, 1, 2, 3];
         let mut body = with_locals(None, &[I32]);

@@ -29,22 +29,22 @@ pub struct WasmFunction {
     result: ColumnType,
 }
 
-/// Why a call has no value.
+/// The reason why a call failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum CallFailure {
-    /// It needs more units than there are.
+    /// The call exhausted its fuel.
     OutOfFuel,
-    /// It has trapped.
+    /// The call trapped.
     Trapped(String),
-    /// Its run was cancelled or is late, and has no use for values any more.
+    /// The run was cancelled or passed its deadline.
     Interrupted,
 }
 
 impl WasmFunction {
-    /// The function that a module exports under this name, with these types. It is compiled when it is first called.
+    /// Loads the function that a module exports under this name, with these types. It is compiled on its first call.
     ///
     /// # Errors
-    /// What is wrong with the module.
+    /// The module is invalid, exceeds a limit, or lacks a matching export.
     pub(crate) fn new(
         wasm: &[u8],
         export: &str,
@@ -58,12 +58,12 @@ impl WasmFunction {
         Ok(Self { module, parameters: parameters.to_vec(), result })
     }
 
-    /// Bytes of memory that its code takes, about.
+    /// Returns the approximate size of the compiled code in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.module.memory_bytes()
     }
 
-    /// Whether a call would not wait for the compiler. Has it compiled for an owner, and waits so long for that.
+    /// Returns whether the module is compiled. Starts compilation for `owner` and waits for at most `patience`.
     pub(crate) fn is_compiled(&self, owner: &str, patience: Duration) -> bool {
         self.module.compiled_within(owner, patience).is_some()
     }
@@ -76,7 +76,8 @@ impl WasmFunction {
         self.result
     }
 
-    /// Calls it once with the bits of its arguments and at most so many units; gives how many it took.
+    /// Calls the function once with the bits of its arguments and `units_max` fuel. Returns the result and the fuel
+    /// used.
     pub(crate) fn call(
         &self,
         arguments: &[u64],
@@ -93,8 +94,9 @@ impl WasmFunction {
         called.unwrap_or_else(|failure| (Err(failure), 0))
     }
 
-    /// Calls it for the rows of `out`, at most [`BATCH_ROWS`], each with at most so many units. `argument` writes the column of
-    /// each argument. Rows whose word in `skipped` is not 0 are left out; `failed` is told the others that have no value.
+    /// Calls the function for each row of `out`, at most [`BATCH_ROWS`], with `units_max` fuel per row. `argument`
+    /// fills the column of each argument. Rows whose word in `skipped` is not 0 are skipped. `failed` is called with
+    /// each row that fails.
     pub fn call_rows(
         &self,
         argument: impl Fn(usize, &mut [u64]),
@@ -131,7 +133,7 @@ impl WasmFunction {
         for (place, ty) in self.parameters.iter().enumerate() {
             let column = instance.words(argument_column(place), rows);
             argument(place, column);
-            // A function can look at the bits of a NaN, which differ from tier to tier.
+            // A function can observe the bits of a NaN, which differ between tiers.
             if *ty == ColumnType::Float {
                 column.iter_mut().for_each(|bits| *bits = math::canonical(f64::from_bits(*bits)).to_bits());
             }

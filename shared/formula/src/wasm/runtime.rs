@@ -19,20 +19,20 @@ use wasmtime::{
     UpdateDeadline,
 };
 
-/// How often a call, or who waits for the compiler, looks whether its run is over.
+/// Interval at which a running call, or a caller that waits for the compiler, checks for cancellation.
 const TICK: Duration = Duration::from_millis(20);
-/// Stack for the calls of a row: four times what [`DEPTH_MAX`] slots of the widest values take.
+/// Stack bytes for the calls of a row: four times what [`DEPTH_MAX`] slots of the widest values take.
 const STACK_BYTES: usize = 4 * 16 * DEPTH_MAX as usize;
-/// Stack for wasmtime itself, beside that.
+/// Additional stack bytes for wasmtime itself.
 const HOST_STACK_BYTES: usize = 128 * 1024;
-/// Memory of compiled code: a multiple of its module, and some pages for any.
+/// The size of compiled code is estimated as this multiple of the module's size, plus `CODE_BYTES_MIN`.
 const CODE_FACTOR: usize = 8;
 const CODE_BYTES_MIN: usize = 32 * 1024;
-/// Memory of the modules that a process keeps although no formula has them.
+/// Maximum memory of the process's module cache, which keeps modules that no formula references.
 const KEPT_BYTES_MAX: usize = 32 << 20;
-/// Instances that a thread keeps; each has at most 6 MiB.
+/// Maximum cached instances per thread; each has at most 6 MiB.
 const INSTANCES_MAX: usize = 8;
-/// Modules that are compiled at once, each for another owner.
+/// Maximum concurrent compilations, each for a different owner.
 const COMPILERS_MAX: usize = 2;
 
 /// Unmapped bytes around a memory whose accesses are bounds-checked.
@@ -59,7 +59,7 @@ enum Compilation {
     Done(Result<Module, String>),
 }
 
-/// The right of an owner to have one module compiled.
+/// An owner's permit to compile one module.
 pub(super) struct CompilerPermit(String);
 
 pub(super) struct ModuleInstance {
@@ -74,7 +74,7 @@ struct HostState {
     control: Option<Arc<RunControl>>,
 }
 
-/// Modules that were asked for last, the latest at the end.
+/// The module cache, most recently used last.
 static KEPT: Mutex<VecDeque<Arc<PreparedModule>>> = Mutex::new(VecDeque::new());
 
 /// The owners that have a [`CompilerPermit`].
@@ -108,7 +108,7 @@ fn begin_ticks(engine: &'static Engine) {
 }
 
 thread_local! {
-    /// The instances that this thread has used last, the latest at the end.
+    /// This thread's cached instances, most recently used last.
     static INSTANCES: RefCell<Vec<(blake3::Hash, ModuleInstance)>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -119,7 +119,7 @@ fn config() -> Config {
         .epoch_interruption(true)
         .max_wasm_stack(STACK_BYTES)
         .wasm_backtrace_max_frames(None)
-        // It would keep a file open for each module.
+        // Copy-on-write initialisation would keep a file open for each module.
         .memory_init_cow(false);
     // By default a memory reserves 4 GiB, which makes bounds checks unnecessary. Results are the same either way.
     if *IS_ADDRESS_SPACE_LIMITED {
@@ -128,7 +128,7 @@ fn config() -> Config {
     config
 }
 
-/// Fails where the system refuses executable memory.
+/// Returns the shared engine. Fails if the system refuses executable memory.
 pub(super) fn engine() -> Result<&'static Engine, String> {
     /// `(module (func))`
     const PROBE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x0a\x04\x01\x02\0\x0b";
@@ -141,8 +141,8 @@ pub(super) fn engine() -> Result<&'static Engine, String> {
     })
 }
 
-/// Fails if the address space has no room for an instance on each core. Once rows are computed, that cannot be reported
-/// as an error of the job.
+/// Fails if the address space cannot hold an instance for each core. This must be checked early: during evaluation, it
+/// cannot be reported as an error of the job.
 pub(super) fn check_address_space(engine: &Engine) -> Result<(), String> {
     if !*IS_ADDRESS_SPACE_LIMITED {
         return Ok(());
@@ -167,7 +167,7 @@ impl PreparedModule {
         Self { digest, wasm, compilation: Mutex::new(Compilation::NotBegun), is_compiled: Condvar::new() }
     }
 
-    /// The one that the process has with these bytes, or a new one.
+    /// Returns the cached module with these bytes, adding it if it is new.
     pub(super) fn shared(wasm: Vec<u8>) -> Arc<Self> {
         let new = Self::new(wasm);
         let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
@@ -185,7 +185,7 @@ impl PreparedModule {
     }
 
     fn compile(&self, engine: &Engine, permit: CompilerPermit) {
-        // Who waits must hear of a module that finds a bug in the compiler.
+        // Waiters must be notified even if the module makes the compiler panic.
         let compiled = match panic::catch_unwind(AssertUnwindSafe(|| Module::new(engine, &self.wasm))) {
             Ok(compiled) => compiled.map_err(|error| format!("the module can't be compiled: {error:#}")),
             Err(_) => Err("the module can't be compiled".into()),
@@ -195,8 +195,8 @@ impl PreparedModule {
         self.is_compiled.notify_all();
     }
 
-    /// Has it compiled if its owner may now, and waits so long for that. Nothing is queued, so that no module is compiled for
-    /// somebody who has left.
+    /// Starts compilation if `owner` gets a permit, and waits for at most `patience`. Nothing is queued, so no module
+    /// is compiled for a caller that has given up.
     pub(super) fn compiled_within(self: &Arc<Self>, owner: &str, patience: Duration) -> Option<Result<Module, String>> {
         let mut compilation = self.compilation.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(*compilation, Compilation::NotBegun)
@@ -224,7 +224,7 @@ impl PreparedModule {
         Err(CallFailure::Interrupted)
     }
 
-    /// Lends an instance that is usable, on a stack that is deep enough for it.
+    /// Runs `work` with a usable instance, on a stack that is deep enough for it.
     pub(super) fn with_instance<R>(
         self: &Arc<Self>,
         control: Option<&Arc<RunControl>>,
@@ -254,7 +254,7 @@ impl PreparedModule {
 }
 
 impl ModuleInstance {
-    /// Drops the instances in `kept` if their memory is needed.
+    /// Instantiates a module. If that fails without a trap, drops the instances in `kept` to free memory and retries.
     fn new(module: &Module, kept: &mut Vec<(blake3::Hash, Self)>) -> Result<Self, CallFailure> {
         let mut created = Self::instantiate(module);
         if created.as_ref().is_err_and(|error| !error.is::<Trap>()) {
@@ -284,17 +284,18 @@ impl ModuleInstance {
         Ok(Self { store, batch, scratch, is_interrupted: false })
     }
 
-    /// So many words of the second memory from an address on.
+    /// Returns `count` words of the second memory, starting at `address`.
     pub(super) fn words(&mut self, address: usize, count: usize) -> &mut [u64] {
         bytemuck::cast_slice_mut(&mut self.scratch.data_mut(&mut self.store)[address..address + 8 * count])
     }
 
-    /// Whether another row can run in it as in a new one.
+    /// Returns whether the instance can be reset to its initial state for another row.
     pub(super) fn is_usable(&mut self) -> bool {
         !self.is_interrupted && self.words(LOGGED, 1)[0] < LOG_BYTES as u64
     }
 
-    /// Computes rows until one fails or leaves the instance unusable; gives the first that has no value, and its failure.
+    /// Computes rows until one fails or leaves the instance unusable. Returns the first unfinished row, and its
+    /// failure.
     pub(super) fn run(&mut self, rows: Range<usize>, units_max: u64) -> (usize, Option<CallFailure>) {
         self.words(ROW, 1)[0] = 8 * rows.start as u64;
         let called = self.batch.call(&mut self.store, (8 * rows.start as u32, 8 * rows.end as u32, units_max));
@@ -310,7 +311,8 @@ impl ModuleInstance {
 }
 
 /// # Panics
-/// For what is no trap, such as a lack of memory: that says nothing about a row, and must never become part of a result.
+/// If the error is not a trap, such as a lack of memory. That says nothing about a row, and must never become part of a
+/// result.
 fn trap_of(error: &wasmtime::Error) -> Trap {
     *error.downcast_ref::<Trap>().unwrap_or_else(|| panic!("run a function in WebAssembly: {error:#}"))
 }

@@ -9,19 +9,19 @@ use wasmparser::{
     WasmFeatures,
 };
 
-/// Bytes of a module.
+/// Maximum size of a module in bytes.
 const MODULE_BYTES_MAX: u64 = 256 * 1024;
-/// Memory of an instance: 64 pages.
+/// Maximum memory of an instance: 64 pages.
 pub(super) const MEMORY_BYTES_MAX: u64 = 4 << 20;
-/// Elements of the table of an instance.
+/// Maximum number of elements in an instance's table.
 pub(super) const TABLE_ELEMENTS_MAX: u64 = 10_000;
-/// Functions, types, globals and segments of a module, each.
+/// Maximum number each of functions, types, globals and segments in a module.
 const ITEMS_MAX: u64 = 2_000;
-/// Parameters of a function, and its results.
+/// Maximum number each of parameters and results of a function.
 const VALUES_MAX: u64 = 64;
-/// Branches of a function. The compiler's time grows faster than their number.
+/// Maximum number of branches in a function. Compile time grows superlinearly with them.
 const BRANCHES_MAX: u64 = 10_000;
-/// Locals times branches, summed over all functions: the compiler may keep something for each such pair.
+/// Maximum of locals times branches, summed over all functions. The compiler may keep state for each such pair.
 const COMPLEXITY_MAX: u64 = 4_000_000;
 
 /// WebAssembly 2.0 without references to the host, with tail calls and extended constants.
@@ -41,9 +41,9 @@ pub(super) struct ModuleSurvey<'a> {
     /// The type of each function.
     signatures: Vec<u32>,
     pub(super) functions: Vec<FunctionSurvey<'a>>,
-    /// What its memory begins with, if it has one.
+    /// The initial size of the module's memory, if it has one.
     pub(super) memory_bytes: Option<u64>,
-    /// For each global, the instructions that give its first value.
+    /// The initialiser expression of each global.
     pub(super) globals: Vec<&'a [u8]>,
     pub(super) assigned_globals: BTreeSet<u32>,
     /// Functions that an instruction takes a reference to.
@@ -53,9 +53,9 @@ pub(super) struct ModuleSurvey<'a> {
 }
 
 pub(super) struct FunctionSurvey<'a> {
-    /// Its declarations of locals, with their number before them.
+    /// The encoded declarations of locals, including their count.
     pub(super) declarations: &'a [u8],
-    /// Parameters and locals.
+    /// The number of parameters and locals.
     pub(super) locals: u32,
     /// Each instruction with its bytes.
     pub(super) instructions: Vec<(Operator<'a>, &'a [u8])>,
@@ -115,7 +115,7 @@ impl<'a> ModuleSurvey<'a> {
                 at_most(globals.count().into(), ITEMS_MAX, "globals")?;
                 for global in globals {
                     let Range { start, end } = global?.init_expr.get_binary_reader().range();
-                    // Without its `end`.
+                    // Strip the final `end` instruction.
                     self.globals.push(&wasm[start..end - 1]);
                 }
             }
@@ -127,7 +127,7 @@ impl<'a> ModuleSurvey<'a> {
             }
             Payload::ElementSection(segments) => {
                 at_most(segments.count().into(), ITEMS_MAX, "segments of elements")?;
-                // An index of a function has two bytes at most.
+                // A function index takes two bytes at most.
                 at_most(segments.range().len() as u64, 2 * TABLE_ELEMENTS_MAX, "bytes of elements for its table")?;
             }
             Payload::DataSection(segments) => {
@@ -173,7 +173,7 @@ impl<'a> ModuleSurvey<'a> {
         Ok(())
     }
 
-    /// The basic blocks that an instruction becomes, about; several values that pass through them count as more.
+    /// Estimates the basic blocks that an instruction compiles to. Multiple values that pass through them add weight.
     fn branches_of(&self, operator: &Operator<'_>) -> u64 {
         use Operator as O;
         let values = |block: &BlockType| match block {

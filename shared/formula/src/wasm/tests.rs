@@ -20,7 +20,7 @@ fn function(wasm: &[u8]) -> Result<WasmFunction, String> {
     WasmFunction::new(wasm, "f", &[Int, Float], Int)
 }
 
-/// The value of a row; none where it traps.
+/// Returns wasmi's value for a row, or `None` if it traps.
 fn oracle(wasm: &[u8], row: (i64, f64)) -> Option<u64> {
     let engine = wasmi::Engine::new(wasmi::Config::default().consume_fuel(true).set_max_recursion_depth(10_000));
     let limits = wasmi::StoreLimitsBuilder::new().memory_size(4 << 20).table_elements(10_000).build();
@@ -32,7 +32,7 @@ fn oracle(wasm: &[u8], row: (i64, f64)) -> Option<u64> {
     instance.get_typed_func::<(i64, f64), u64>(&store, "f").unwrap().call(&mut store, row).ok()
 }
 
-/// The values of [`ROWS`], computed as one batch.
+/// Returns the values of [`ROWS`], computed as one batch.
 fn batch(function: &WasmFunction) -> Vec<Option<u64>> {
     let columns = [ROWS.map(|row| row.0.cast_unsigned()), ROWS.map(|row| row.1.to_bits())];
     let (mut out, mut failed) = ([0; ROWS.len()], Vec::new());
@@ -41,14 +41,14 @@ fn batch(function: &WasmFunction) -> Vec<Option<u64>> {
     out.iter().enumerate().map(|(row, value)| (!failed.contains(&row)).then_some(*value)).collect()
 }
 
-/// Gives how many rows have a value.
+/// Compares batched, single and oracle results. Returns how many rows have a value.
 fn compare(function: &WasmFunction, wasm: &[u8], what: &str) -> usize {
     let values = batch(function);
     for (row, value) in ROWS.into_iter().zip(&values) {
         let (alone, _) = function.call(&[row.0.cast_unsigned(), row.1.to_bits()], UNITS, None);
         assert_eq!(alone.as_ref().ok(), value.as_ref(), "{what}: {row:?}");
         match alone {
-            // The oracle counts both in its own way.
+            // The oracle counts fuel and call depth differently.
             Err(CallFailure::OutOfFuel) => {}
             Err(CallFailure::Trapped(why)) if why.contains("call stack") => {}
             alone => assert_eq!(*value, oracle(wasm, row), "{what}: {row:?}: {alone:?}"),
@@ -57,7 +57,8 @@ fn compare(function: &WasmFunction, wasm: &[u8], what: &str) -> usize {
     values.iter().flatten().count()
 }
 
-/// A module of wasm-smith whose first function that takes numbers is called by `f`, which mixes its results and all globals.
+/// Generates a module with wasm-smith, and adds `f`, which calls the first function and mixes its results with all
+/// globals.
 fn generated(seed: u64) -> Option<Vec<u8>> {
     use wasm_encoder::{Encode, ExportKind, ExportSection, InstructionSink, Module, RawSection};
     use wasmparser::ValType;
@@ -132,7 +133,7 @@ fn generated(seed: u64) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn generated_modules_give_what_another_engine_gives() {
+fn generated_modules_match_wasmi() {
     let count = std::env::var("QUIPU_WASM_MODULES").map_or(100, |count| count.parse().expect("a number"));
     let (mut modules, mut values) = (0, 0);
     for seed in 0..count {
@@ -145,10 +146,10 @@ fn generated_modules_give_what_another_engine_gives() {
 }
 
 #[test]
-fn every_kind_of_write_is_undone_also_after_a_trap() {
+fn writes_are_undone_even_after_trap() {
     let items = r#"(memory 1) (table 1 funcref) (data $d "abcdefgh") (data (i32.const 65530) "end") (global $g (mut i64) (i64.const 5))"#;
     let at = "(i32.wrap_i64 (local.get 0))";
-    // What the row finds stays on the stack while it writes.
+    // The state that the row reads stays on the stack during its write, and becomes its result.
     let found = "(i64.load (i32.const 0)) (i64.load (i32.const 9)) i64.add (i64.load (i32.const 65528)) i64.add
         (global.get $g) i64.add (i64.extend_i32_u (i32.add (memory.size) (ref.is_null (table.get (i32.const 0))))) i64.add";
     for write in [
@@ -159,7 +160,7 @@ fn every_kind_of_write_is_undone_also_after_a_trap() {
         format!("(memory.init $d {at} (i32.const 0) (i32.const 8)) (data.drop $d)"),
         "(drop (memory.grow (i32.const 1)))".into(),
         "(table.set (i32.const 0) (ref.func $f))".into(),
-        // More than the log holds.
+        // Overflows the undo log.
         "(memory.fill (i32.const 100) (i32.const 1) (i32.const 60000))".repeat(9)
             + "(i32.store (i32.const 0) (i32.const 1))",
     ] {
@@ -171,7 +172,7 @@ fn every_kind_of_write_is_undone_also_after_a_trap() {
 }
 
 #[test]
-fn fuel_and_depth_are_counted_by_a_fixed_law() {
+fn metering_is_deterministic() {
     let body = "(loop $again (br_if $again (i64.ne (local.tee 0 (i64.sub (local.get 0) (i64.const 1))) (i64.const 0)))) (i64.const 7)";
     let passes = function(&module("", body)).unwrap();
     assert_eq!(passes.call(&[100, 0], 805, None), (Ok(7), 805));
@@ -184,7 +185,7 @@ fn fuel_and_depth_are_counted_by_a_fixed_law() {
 }
 
 #[test]
-fn a_call_with_fuel_for_years_ends_with_its_run() {
+fn endless_call_stops_at_deadline() {
     for body in ["(loop $again (br $again)) (i64.const 0)", "(return_call $f (local.get 0) (local.get 1))"] {
         let endless = function(&module("", body)).unwrap();
         assert_eq!(endless.call(&[0, 0], 100, None).0, Err(CallFailure::OutOfFuel));
@@ -196,7 +197,7 @@ fn a_call_with_fuel_for_years_ends_with_its_run() {
 }
 
 #[test]
-fn modules_that_would_take_long_to_compile_are_refused() {
+fn overly_complex_modules_are_rejected() {
     let table = format!("(block (br_table {} (i32.const 0))) (i64.const 0)", "0 ".repeat(20_000));
     let locals = format!("(local {}) {} (i64.const 0)", "i64 ".repeat(5_000), "(block)".repeat(1_000));
     for (body, why) in [(table, "branches and calls"), (locals, "locals times branches")] {
@@ -205,7 +206,7 @@ fn modules_that_would_take_long_to_compile_are_refused() {
 }
 
 #[test]
-fn a_module_waits_for_those_of_its_owner_alone() {
+fn compilation_waits_only_for_same_owner() {
     let [own, others] = [1, 2].map(|number| function(&module("", &format!("(i64.const 7700{number})"))).unwrap());
     let deadline = Instant::now() + Duration::from_secs(60);
     let until = |is_there: &mut dyn FnMut() -> bool| {
@@ -226,7 +227,7 @@ fn a_module_waits_for_those_of_its_owner_alone() {
 }
 
 #[test]
-fn small_modules_are_limited_in_number() {
+fn module_count_is_limited() {
     let wasm = module("", "(i64.const 0)");
     let define = |number| define_module(&format!("m{number}::f(int, float) -> int"), &wasm);
     let parse = |count| Definitions::parse(&(0..count).map(define).collect::<Vec<_>>(), &Default::default(), &[]);

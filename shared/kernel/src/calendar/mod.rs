@@ -1,6 +1,6 @@
-//! Dates and timestamps: the one definition of what formulas do with them.
+//! The single definition of formula operations on dates and timestamps.
 //!
-//! [`quipu_spec::calendar`] says what the numbers mean. What is outside of [`DATES`] and [`TIMESTAMPS`] does not exist.
+//! [`quipu_spec::calendar`] defines their representation. Values outside [`DATES`] and [`TIMESTAMPS`] are invalid.
 
 mod pattern;
 #[cfg(test)]
@@ -17,7 +17,7 @@ use quipu_spec::calendar::{DATES, MICROSECONDS_A_DAY, TIMESTAMPS, YEARS, month_l
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// The error text for a value that is no date or timestamp although its type is.
+/// The error message for a date or timestamp that is out of range.
 pub const NO_DATE: &str = "a date outside of the years 1 to 9999";
 
 /// The unit of a value, and its time zone.
@@ -25,9 +25,9 @@ pub const NO_DATE: &str = "a date outside of the years 1 to 9999";
 pub enum Precision {
     /// Days: a date.
     Day,
-    /// Microseconds: a timestamp, seen in UTC.
+    /// Microseconds: a timestamp, interpreted in UTC.
     Microsecond,
-    /// A timestamp, seen in a time zone.
+    /// A timestamp, interpreted in a time zone.
     Zoned(Zone),
 }
 
@@ -40,9 +40,9 @@ pub enum DateField {
     Quarter,
     /// 1 to 12.
     Month,
-    /// Of the year as ISO 8601 counts them: 1 to 53.
+    /// The ISO 8601 week of the year, 1 to 53.
     Week,
-    /// Of the month.
+    /// Day of the month.
     Day,
     /// 1 for Monday to 7 for Sunday.
     Weekday,
@@ -66,19 +66,19 @@ pub enum DateUnit {
     Minute,
     Hour,
     Day,
-    /// From Monday.
+    /// A week, starting on Monday.
     Week,
     Month,
     Quarter,
     Year,
 }
 
-/// Functions of one date or timestamp. With a time zone some fail at the ends of [`TIMESTAMPS`].
+/// Functions of one date or timestamp. With a time zone, some fail at the ends of [`TIMESTAMPS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DateFunction {
-    /// A part of it.
+    /// Extracts a field.
     Field(DateField),
-    /// The beginning of the unit that it is in.
+    /// Truncates to the start of a unit.
     Truncate(DateUnit),
     /// The timestamp where a date begins in UTC, or the date of a timestamp.
     Convert,
@@ -86,16 +86,16 @@ pub enum DateFunction {
     BeginIn(Zone),
 }
 
-/// Functions of a date or timestamp and something else.
+/// Date and timestamp functions with two operands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DatePair {
-    /// It and a number of units; fails outside of the years 1 to 9999. A day that the month does not have becomes its last.
+    /// Adds a number of units. Fails outside the years 1 to 9999. A day beyond the month's end becomes its last day.
     Add(DateUnit),
-    /// The whole units up to another one: as many as can be added without going beyond it. Never fails.
+    /// Counts the whole units that can be added to the first value without passing the second. Never fails.
     Difference(DateUnit),
-    /// Of two ints, a year and a month: its first day. Fails where there is none.
+    /// The first day of a month, from two ints: the year and the month. Fails if they are out of range.
     FirstOfMonth,
-    /// Of such a first day and an int: that day of the month. Fails where there is none.
+    /// A day of a month, from the month's first day and an int. Fails if the month has no such day.
     DayOfMonth,
 }
 
@@ -113,19 +113,19 @@ impl DateUnit {
         ("year", Self::Year),
     ];
 
-    /// The unit of this name, in singular or plural.
+    /// Returns the unit with this singular or plural name.
     pub fn named(name: &str) -> Option<Self> {
         let singular = name.strip_suffix('s').unwrap_or(name);
         Self::NAMES.iter().find(|(known, _)| *known == singular).map(|(_, unit)| *unit)
     }
 
-    /// The names of all units that values of this precision have, for messages.
+    /// Lists the units that apply to `precision`, for messages.
     pub fn names(precision: Precision) -> String {
         let units = Self::NAMES.iter().filter(|(_, unit)| unit.is_of(precision));
         units.map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
     }
 
-    /// Whether values of this precision have such units.
+    /// Returns whether the unit applies to values of `precision`.
     pub fn is_of(self, precision: Precision) -> bool {
         precision != Precision::Day || matches!(self.length(), Length::Months(_) | Length::Days(_))
     }
@@ -146,7 +146,7 @@ impl DateUnit {
     }
 }
 
-/// How long a unit is: months and days have no common measure.
+/// The length of a unit. Months and days have no common measure.
 enum Length {
     Microseconds(i64),
     Days(i64),
@@ -161,13 +161,14 @@ impl Precision {
         }
     }
 
-    /// Clamps a value of an input to the range that exists.
+    /// Clamps an input value to the supported range.
     #[inline(always)]
     fn nearest(self, value: i64) -> i64 {
         value.clamp(*self.range().start(), *self.range().end())
     }
 
-    /// A value's day and what has passed of it. In a time zone the day can be one beyond [`DATES`].
+    /// Splits a value into its day and the microseconds since midnight. In a time zone, the day can be one beyond
+    /// [`DATES`].
     #[inline(always)]
     fn split(self, value: i64) -> (i64, i64) {
         let value = self.nearest(value);
@@ -179,7 +180,7 @@ impl Precision {
         (value.div_euclid(MICROSECONDS_A_DAY), value.rem_euclid(MICROSECONDS_A_DAY))
     }
 
-    /// The inverse of [`Precision::split`], if it is in the range.
+    /// Inverts [`Precision::split`]. Returns `None` if the result is out of range.
     #[inline(always)]
     fn join(self, days: i64, rest: i64) -> Option<i64> {
         let value = match self {
@@ -191,7 +192,7 @@ impl Precision {
     }
 }
 
-/// The time zone in which a timestamp is seen, where that is not UTC.
+/// Writes the time zone, unless it is UTC.
 impl fmt::Display for Precision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -201,20 +202,21 @@ impl fmt::Display for Precision {
     }
 }
 
-/// 1 for Monday to 7 for Sunday.
+/// Returns 1 for Monday to 7 for Sunday.
 #[inline(always)]
 fn weekday(days: i64) -> i64 {
-    // A Monday is 7 * 150,000 days and 3 before 1970-01-01.
+    // The day 7 * 150,000 + 3 days before 1970-01-01 is a Monday.
     i64::from((days + 1_050_003) as u32 % 7) + 1
 }
 
-/// Days from 0000-03-01 to 1970-01-01, and 400 years more, so that every day of [`DATES`] and its neighbours count up.
+/// Days from 0000-03-01 to 1970-01-01, plus 400 years, so that all of [`DATES`] and its neighbours shift to positive
+/// numbers.
 const SHIFT_DAYS: i64 = 719_468 + 146_097;
 const SHIFT_YEARS: u32 = 400;
 
-/// Year, month and day, as [`quipu_spec::calendar::civil`], but for [`DATES`] and the days beside them alone: numbers of
-/// 32 bits go through vectors. The algorithm is that of Neri and Schneider (Euclidean affine functions and their
-/// application to calendar algorithms, 2022).
+/// Returns year, month and day, like [`quipu_spec::calendar::civil`], but only for [`DATES`] and the adjacent days, so
+/// that 32-bit arithmetic suffices and vectorises. The algorithm is that of Neri and Schneider (Euclidean affine
+/// functions and their application to calendar algorithms, 2022).
 #[inline(always)]
 fn civil(days: i64) -> [i64; 3] {
     let [year, day_of_year] = year_from_march(days);
@@ -225,7 +227,7 @@ fn civil(days: i64) -> [i64; 3] {
     [i64::from(year + u32::from(is_next)) - i64::from(SHIFT_YEARS), month.into(), day.into()]
 }
 
-/// The year that began in March, and the days that have passed of it.
+/// Returns the shifted year, counted from March, and the days elapsed in it.
 #[inline(always)]
 fn year_from_march(days: i64) -> [u32; 2] {
     let days = 4 * (days + SHIFT_DAYS) as u32 + 3;
@@ -236,7 +238,7 @@ fn year_from_march(days: i64) -> [u32; 2] {
     [100 * century + year, product as u32 / 2_939_745 / 4]
 }
 
-/// The inverse of [`civil`], for a month of 1 to 12.
+/// Inverts [`civil`], for a month from 1 to 12.
 #[inline(always)]
 fn days_of(year: i64, month: i64, day: i64) -> i64 {
     let is_before = month <= 2;
@@ -248,7 +250,7 @@ fn days_of(year: i64, month: i64, day: i64) -> i64 {
 }
 
 impl DateFunction {
-    /// Its value for a date or timestamp.
+    /// Applies the function to a date or timestamp. Returns `None` if the result is out of range.
     #[inline(always)]
     pub fn of(self, precision: Precision, value: i64) -> Option<i64> {
         let (days, rest) = precision.split(value);
@@ -260,10 +262,10 @@ impl DateFunction {
             },
             Self::BeginIn(zone) => Precision::Zoned(zone).join(days, 0),
             Self::Truncate(unit) => match unit.length() {
-                // What has passed of it is the same in every zone.
+                // The time elapsed within the unit is subtracted from the instant, whatever the zone.
                 Length::Microseconds(length) => Some(precision.nearest(value) - rest % length),
                 Length::Days(1) => precision.join(days, 0),
-                // The first day of all is a Monday.
+                // 0001-01-01 is a Monday, so no week starts out of range.
                 Length::Days(_) => precision.join(days - (weekday(days) - 1), 0),
                 Length::Months(length) => {
                     let [year, month, _] = civil(days);
@@ -273,7 +275,7 @@ impl DateFunction {
         }
     }
 
-    /// Whether it has no value for some operands.
+    /// Returns whether the function fails for some operands.
     pub fn can_fail(self, precision: Precision) -> bool {
         match self {
             Self::Field(_) => false,
@@ -284,7 +286,7 @@ impl DateFunction {
 }
 
 impl DateField {
-    /// Whether values of this precision have it.
+    /// Returns whether values of `precision` have this field.
     pub fn is_of(self, precision: Precision) -> bool {
         precision != Precision::Day || !matches!(self, Self::Hour | Self::Minute | Self::Second)
     }
@@ -299,7 +301,7 @@ impl DateField {
             Self::Weekday => weekday(days),
             Self::YearDay => days - days_of(civil(days)[0], 1, 1) + 1,
             Self::Week => {
-                // A week belongs to the year that has its Thursday.
+                // A week belongs to the year that contains its Thursday.
                 let thursday = days + 4 - weekday(days);
                 (thursday - days_of(civil(thursday)[0], 1, 1)) / 7 + 1
             }
@@ -311,7 +313,7 @@ impl DateField {
 }
 
 impl DatePair {
-    /// Its value for a date or timestamp and another operand.
+    /// Applies the function. Returns `None` if the result does not exist.
     #[inline(always)]
     pub fn of(self, precision: Precision, a: i64, b: i64) -> Option<i64> {
         match self {
@@ -325,7 +327,7 @@ impl DatePair {
         }
     }
 
-    /// Whether it has no value for some operands.
+    /// Returns whether the function fails for some operands.
     pub fn can_fail(self) -> bool {
         !matches!(self, Self::Difference(_))
     }
@@ -334,7 +336,7 @@ impl DatePair {
 #[inline(always)]
 fn add(precision: Precision, value: i64, count: i64, unit: DateUnit) -> Option<i64> {
     let value = precision.nearest(value);
-    // A time that there is twice stays the one that it is.
+    // Adding 0 must not move an ambiguous local time to its other instant.
     if count == 0 {
         return Some(value);
     }
@@ -364,7 +366,7 @@ fn add(precision: Precision, value: i64, count: i64, unit: DateUnit) -> Option<i
 fn difference(precision: Precision, from: i64, to: i64, unit: DateUnit) -> i64 {
     let ((from_days, from_rest), (to_days, to_rest)) = (precision.split(from), precision.split(to));
     match unit.length() {
-        // What passes is the same in every zone.
+        // Elapsed time is the same in every zone.
         Length::Microseconds(length) => (precision.nearest(to) - precision.nearest(from)) / length,
         Length::Days(length) if precision == Precision::Day => (to_days - from_days) / length,
         Length::Days(length) => {
@@ -373,7 +375,7 @@ fn difference(precision: Precision, from: i64, to: i64, unit: DateUnit) -> i64 {
         Length::Months(length) => {
             let [[from_year, from_month, from_day], [to_year, to_month, to_day]] = [civil(from_days), civil(to_days)];
             let months = 12 * (to_year - from_year) + to_month - from_month;
-            // In that month, the day from which it counted as whole.
+            // The day and time in the target month at which the last month is complete.
             let due = (from_day.min(month_length(to_year, to_month)), from_rest);
             let is_short = match months.signum() {
                 1 => (to_day, to_rest) < due,

@@ -7,10 +7,10 @@ use jiff::fmt::strtime::{self, BrokenDownTime};
 use jiff::tz::Offset;
 use quipu_spec::calendar::{MICROSECONDS_A_DAY, TIMESTAMPS, civil, date_of};
 
-/// Longest pattern: each of its bytes can make some 20 of text.
+/// Longest pattern, in bytes. Each byte can expand to about 20 bytes of output.
 const PATTERN_BYTES_MAX: usize = 256;
 
-/// Refuses what would make long texts, or texts that depend on more than the pattern.
+/// Rejects patterns that are too long or depend on the locale.
 fn check(pattern: &str) -> Result<(), String> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(format!("it is longer than {PATTERN_BYTES_MAX} bytes"));
@@ -27,10 +27,10 @@ fn check(pattern: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// A date or timestamp by a pattern.
+/// Formats a date or timestamp with a `strftime` pattern.
 ///
 /// # Errors
-/// What is wrong with the pattern.
+/// If the pattern is invalid.
 pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String, String> {
     check(pattern)?;
     let (days, rest) = precision.split(value);
@@ -61,9 +61,9 @@ fn days_of(date: Date) -> Result<i64, String> {
 
 fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, String> {
     check(pattern)?;
-    // The error may hold all of the text.
+    // The error may contain the whole text, so truncate it.
     let parts = strtime::parse(pattern, text).map_err(|error| format!("{:.300}", error.to_string()))?;
-    // `%Y` would take 24 for a year of the Romans.
+    // `%Y` would parse "24" as the year 24.
     let is_short = parts.year().is_some_and(|year| (0..1000).contains(&year) && !text.contains(&format!("{year:04}")));
     if is_short && pattern.contains("%Y") {
         return Err("%Y is a year of four digits, and %y one of two".into());
@@ -71,19 +71,20 @@ fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, String> {
     Ok(parts)
 }
 
-/// Reads a date by a pattern.
+/// Parses a date with a `strptime` pattern.
 ///
 /// # Errors
-/// Why the text has none.
+/// If the pattern is invalid, or the text is not a matching date.
 pub fn parse_date_as(pattern: &str, text: &str) -> Result<i64, String> {
     let date = parse(pattern, text)?.to_date().map_err(|error| error.to_string())?;
     days_of(date)
 }
 
-/// Reads a timestamp by a pattern. Where the text has neither offset nor zone, it is of the one that is given, else of UTC.
+/// Parses a timestamp with a `strptime` pattern. A text with neither offset nor zone is interpreted in `zone`, or else
+/// in UTC.
 ///
 /// # Errors
-/// Why the text has none.
+/// If the pattern is invalid, or the text is not a matching timestamp.
 pub fn parse_timestamp_as(pattern: &str, text: &str, zone: Option<Zone>) -> Result<i64, String> {
     let parts = parse(pattern, text)?;
     let moment = if let Some(moment) = parts.timestamp() {

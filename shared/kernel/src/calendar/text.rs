@@ -1,45 +1,45 @@
-//! Dates and timestamps as ISO 8601 writes them.
+//! Dates and timestamps in ISO 8601 format.
 
 use super::{Precision, Zone};
 use jiff::civil::Time;
 use jiff::fmt::temporal::Pieces;
 use quipu_spec::calendar::{self, MICROSECONDS_A_DAY, TIMESTAMPS, write_date, write_timestamp};
 
-/// Longest text of a timestamp that is read.
+/// Longest timestamp text that is parsed, in bytes.
 const TEXT_BYTES_MAX: usize = 64;
 
-/// Appends a date of a formula: `2024-02-29`.
+/// Appends a date as `2024-02-29`, clamped to the supported range.
 pub fn write_day(out: &mut Vec<u8>, days: i64) {
     write_date(out, Precision::Day.nearest(days));
 }
 
-/// Appends a timestamp of a formula: `2024-02-29T13:05:00.25Z`.
+/// Appends a timestamp as `2024-02-29T13:05:00.25Z`, clamped to the supported range.
 pub fn write_moment(out: &mut Vec<u8>, microseconds: i64) {
     write_timestamp(out, Precision::Microsecond.nearest(microseconds), 1_000_000, true);
 }
 
-/// A date as text.
+/// Formats a date.
 pub fn date_text(days: i64) -> String {
     calendar::date_text(Precision::Day.nearest(days))
 }
 
-/// A timestamp as text.
+/// Formats a timestamp.
 pub fn timestamp_text(microseconds: i64) -> String {
     calendar::timestamp_text(Precision::Microsecond.nearest(microseconds))
 }
 
-/// Reads `2024-02-29`.
+/// Parses a date such as `2024-02-29`.
 pub fn parse_date(text: &[u8]) -> Option<i64> {
     calendar::parse_date(text.trim_ascii())
 }
 
-/// Reads `2024-02-29T10:00:00+01:00`: without an offset it is of UTC, without a time the beginning of the day. What is
-/// below a microsecond is cut off.
+/// Parses a timestamp such as `2024-02-29T10:00:00+01:00`. The offset defaults to UTC, and the time to midnight. Digits
+/// below a microsecond are truncated.
 pub fn parse_timestamp(text: &[u8]) -> Option<i64> {
     parse_timestamp_in(text, None)
 }
 
-/// The same, where a text without an offset is of a time zone.
+/// Like [`parse_timestamp`], but interprets a text without an offset in `zone`.
 pub fn parse_timestamp_in(text: &[u8], zone: Option<Zone>) -> Option<i64> {
     let text = text.trim_ascii();
     let moment = |local: i64| Some(zone.map_or(local, |zone| zone.moment(local)));
@@ -60,7 +60,7 @@ pub fn parse_timestamp_in(text: &[u8], zone: Option<Zone>) -> Option<i64> {
     found.filter(|moment| TIMESTAMPS.contains(moment))
 }
 
-/// Microseconds since midnight; what is below a microsecond is cut off.
+/// Returns the whole microseconds since midnight.
 pub(super) fn microseconds_of(time: Time) -> i64 {
     let seconds = 3600 * i64::from(time.hour()) + 60 * i64::from(time.minute()) + i64::from(time.second());
     1_000_000 * seconds + i64::from(time.subsec_nanosecond() / 1_000)

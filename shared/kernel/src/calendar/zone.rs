@@ -1,6 +1,6 @@
 //! Time zones by their names in the IANA database.
 //!
-//! The database is the one that is compiled in: with the machine's own, results would depend on where a row is computed.
+//! The database is compiled in. With the system's, results would depend on where a row is computed.
 
 use super::Precision;
 use jiff::Timestamp;
@@ -9,11 +9,11 @@ use quipu_spec::calendar::{ERA_DAYS, MICROSECONDS_A_DAY, TIMESTAMPS};
 use std::fmt;
 use std::sync::{LazyLock, OnceLock};
 
-/// 2100-01-01: from there on every zone keeps to rules that repeat with the calendar.
+/// 2100-01-01, from which every zone follows rules that repeat with the 400-year calendar cycle.
 const RULES_FROM: i64 = 47_482 * MICROSECONDS_A_DAY;
 const ERA: i64 = ERA_DAYS * MICROSECONDS_A_DAY;
 
-/// A time zone, by its place among all.
+/// A time zone, as an index into the sorted list of all zones.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Zone(u16);
 
@@ -30,13 +30,13 @@ static ZONES: LazyLock<Vec<Entry>> = LazyLock::new(|| {
     names.into_iter().map(|name| Entry { name, changes: OnceLock::new() }).collect()
 });
 
-/// When a zone's offset from UTC changes, in microseconds like all numbers here.
+/// The transitions of a zone's UTC offset. All times and offsets are in microseconds.
 struct Changes {
-    /// In UTC.
+    /// The transition times in UTC.
     at: Timeline,
-    /// In the zone's own time: of what there is twice the first counts, and what is left out is counted on from before.
+    /// The transition times in local time. An ambiguous or skipped local time uses the offset before the transition.
     local: Timeline,
-    /// The offset before the first change, and that after each.
+    /// The offset before the first transition, and after each one.
     offsets: Vec<i64>,
 }
 
@@ -65,7 +65,7 @@ impl Changes {
     }
 }
 
-/// Times in their order, with how many there are before each span of 2^[`SPAN_BITS`] microseconds, some 100 days.
+/// Sorted times, indexed by how many precede each span of 2^[`SPAN_BITS`] microseconds (about 100 days).
 struct Timeline {
     times: Vec<i64>,
     before: Vec<u16>,
@@ -82,7 +82,7 @@ impl Timeline {
         Self { times, before }
     }
 
-    /// How many of them are not later than a time. After the last one it all begins anew every 400 years.
+    /// Returns how many of the times are at or before `time`. Beyond the table, transitions repeat every 400 years.
     #[inline]
     fn passed(&self, time: i64) -> usize {
         let eras = ((time - RULES_FROM) / ERA).max(0);
@@ -97,12 +97,12 @@ impl Timeline {
 }
 
 impl Zone {
-    /// The zone of this name.
+    /// Returns the zone with this IANA name.
     pub fn named(name: &str) -> Option<Self> {
         ZONES.binary_search_by(|entry| entry.name.as_str().cmp(name)).ok().map(|at| Self(at as u16))
     }
 
-    /// The name that somebody may have meant: `Europe/Berlin` for `berlin`.
+    /// Suggests a zone name for a near miss: `Europe/Berlin` for `berlin`.
     pub fn like(name: &str) -> Option<&'static str> {
         let is_meant = |known: &str| {
             let city = known.rsplit('/').next().unwrap_or_default();
@@ -111,12 +111,12 @@ impl Zone {
         ZONES.iter().map(|entry| entry.name.as_str()).find(|known| is_meant(known))
     }
 
-    /// Returns its IANA name.
+    /// Returns the zone's IANA name.
     pub fn name(self) -> &'static str {
         &ZONES[usize::from(self.0)].name
     }
 
-    /// How timestamps are seen in this zone.
+    /// Returns the [`Precision`] of timestamps in this zone.
     pub fn precision(self) -> Precision {
         let changes = self.changes();
         if changes.offsets == [0] { Precision::Microsecond } else { Precision::Zoned(self) }
@@ -127,15 +127,15 @@ impl Zone {
         entry.changes.get_or_init(|| Changes::read(&entry.name))
     }
 
-    /// The zone's offset from UTC at a moment.
+    /// Returns the zone's UTC offset at an instant, in microseconds.
     #[inline]
     pub fn offset(self, moment: i64) -> i64 {
         let changes = self.changes();
         changes.offsets[changes.at.passed(moment)]
     }
 
-    /// The moment at which its clocks show a time: the first one if there are two, and if there is none, as if they had
-    /// not been put forward yet.
+    /// Converts a local time to an instant. An ambiguous time gives the earlier instant, and a skipped time uses the
+    /// offset before the transition.
     #[inline]
     pub(crate) fn moment(self, local: i64) -> i64 {
         let changes = self.changes();
@@ -143,7 +143,7 @@ impl Zone {
     }
 }
 
-/// The names of all zones.
+/// Returns the names of all zones.
 #[cfg(test)]
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     ZONES.iter().map(|entry| entry.name.as_str())

@@ -1,4 +1,4 @@
-//! Decimals against Python's, and where they meet ints and floats.
+//! Tests of decimals against Python's, and of their conversions to and from floats.
 
 use super::{DecimalFunction, DecimalPair, Rounding, i256, mean, of_float, order, order_float, to_float, with_places};
 use proptest::prelude::{any, prop_assert_eq, proptest};
@@ -13,9 +13,9 @@ fn written(value: Option<Decimal>) -> String {
     value.map_or_else(String::new, |value| value.to_string())
 }
 
-/// Cases that `scripts/decimals --record` has written; it also compares a million.
+/// Checks the cases recorded by `scripts/decimals --record`. That script also compares a million more.
 #[test]
-fn results_are_those_of_python() {
+fn results_match_python_decimal() {
     let mut count = 0;
     for line in include_str!("python.csv").lines() {
         let fields: Vec<&str> = line.split(',').collect();
@@ -43,13 +43,13 @@ fn results_are_those_of_python() {
 }
 
 #[test]
-fn digits_are_kept_or_there_is_no_result() {
+fn operations_keep_every_digit_or_fail() {
     let most = "9".repeat(38);
     let pair = |pair: DecimalPair, a: &str, b: &str| written(pair.of(read(a), read(b)));
     for (function, a, b, expected) in [
         (DecimalPair::Add, "0.10", "0.2", "0.30"),
         (DecimalPair::Add, &most, "1", ""),
-        // The larger operand has 39 digits in the places of the other one, the sum has not.
+        // At the common scale, the larger operand has 39 digits, but the sum does not.
         (DecimalPair::Add, "10000000000000000000000000000000000000", "-0.1", "9999999999999999999999999999999999999.9"),
         (
             DecimalPair::Subtract,
@@ -90,7 +90,7 @@ fn digits_are_kept_or_there_is_no_result() {
 }
 
 #[test]
-fn floats_are_what_they_are_written_as() {
+fn floats_convert_as_they_print() {
     for (float, text) in [
         (0.1, "0.1"),
         (-2.50, "-2.5"),
@@ -110,7 +110,7 @@ fn floats_are_what_they_are_written_as() {
 }
 
 #[test]
-fn decimals_have_an_order_beside_every_float() {
+fn decimals_compare_with_any_float() {
     for (decimal, float, order) in [
         ("0.10", 0.1, Some(Ordering::Equal)),
         ("0.30", 0.1 + 0.2, Some(Ordering::Less)),
@@ -138,14 +138,14 @@ fn means_are_rounded_once() {
 
 proptest! {
     #[test]
-    fn nearest_floats_are_those_of_the_standard_parser(units in any::<i128>(), shift in 0_u32..128, scale in 0_u8..39) {
+    fn to_float_matches_standard_parser(units in any::<i128>(), shift in 0_u32..128, scale in 0_u8..39) {
         let value = Decimal::new((units >> shift) % 10_i128.pow(37), scale);
         let value = value.expect("within the range");
         prop_assert_eq!(to_float(value), value.to_string().parse::<f64>().unwrap());
     }
 
     #[test]
-    fn order_is_that_of_the_difference(a in any::<i64>(), b in any::<i64>(), places in 0_u8..19, others in 0_u8..19) {
+    fn order_matches_sign_of_difference(a in any::<i64>(), b in any::<i64>(), places in 0_u8..19, others in 0_u8..19) {
         let (a, b) = (Decimal::new(a.into(), places).unwrap(), Decimal::new(b.into(), others).unwrap());
         let difference = DecimalPair::Subtract.of(a, b).expect("few digits");
         prop_assert_eq!(order(a, b), difference.units().cmp(&0));

@@ -1,9 +1,9 @@
-//! Kernels over blocks of rows, compiled for the vector widths of several machines and chosen at run time.
+//! Kernels over blocks of rows, compiled for several vector widths and selected at run time.
 
 use crate::prefetch::BlockPrefetcher;
 use multiversion::multiversion;
 
-/// Rows between two checks for hard arguments; they stay in the L1 cache.
+/// Rows between two checks for hard arguments, few enough to stay in the L1 cache.
 const CHUNK_ROWS: usize = 512;
 /// Rows that a staged kernel computes at once.
 pub(super) const BATCH_ROWS: usize = 128;
@@ -23,31 +23,31 @@ pub(super) fn exceeds(x: f64, limit: f64) -> i64 {
 
 /// A function of one float.
 pub(super) trait Kernel1 {
-    /// Whether it implements [`Self::in_stages`].
+    /// Whether the kernel implements [`Self::in_stages`].
     const IS_STAGED: bool = false;
 
-    /// The value, wherever the argument is not hard; without branches.
+    /// Computes the function without branches. Valid for any argument that is not hard.
     fn fast(x: f64) -> f64;
 
-    /// Whether the value is [`Self::slow`]'s.
+    /// Returns whether the argument needs [`Self::slow`].
     #[inline(always)]
     fn is_hard(_x: f64) -> bool {
         false
     }
 
-    /// The value of a hard argument.
+    /// Computes the function of a hard argument.
     fn slow(x: f64) -> f64 {
         Self::fast(x)
     }
 
-    /// Computes a batch of ordinary arguments in several short loops, whose rows a processor overlaps better than those
-    /// of one long chain of operations. Returns false for other arguments.
+    /// Computes a batch of ordinary arguments in several short loops, which a processor pipelines better than one long
+    /// dependency chain. Returns false if any argument is not ordinary.
     #[inline(always)]
     fn in_stages(_x: &Batch, _out: &mut Batch, _scratch: &mut [Batch; 3]) -> bool {
         false
     }
 
-    /// The function of one value.
+    /// Computes the function of one value.
     #[inline(always)]
     fn of(x: f64) -> f64 {
         if Self::is_hard(x) { Self::slow(x) } else { Self::fast(x) }
@@ -56,21 +56,21 @@ pub(super) trait Kernel1 {
 
 /// A function of two floats.
 pub(super) trait Kernel2 {
-    /// The value, wherever the arguments are not hard; without branches.
+    /// Computes the function without branches. Valid for any arguments that are not hard.
     fn fast(x: f64, y: f64) -> f64;
 
-    /// Whether the value is [`Self::slow`]'s.
+    /// Returns whether the arguments need [`Self::slow`].
     #[inline(always)]
     fn is_hard(_x: f64, _y: f64) -> bool {
         false
     }
 
-    /// The value of hard arguments.
+    /// Computes the function of hard arguments.
     fn slow(x: f64, y: f64) -> f64 {
         Self::fast(x, y)
     }
 
-    /// The function of one pair.
+    /// Computes the function of one pair.
     #[inline(always)]
     fn of(x: f64, y: f64) -> f64 {
         if Self::is_hard(x, y) { Self::slow(x, y) } else { Self::fast(x, y) }
@@ -118,7 +118,7 @@ pub(super) fn each2<K: Kernel2>(x: &[f64], y: &[f64], out: &mut [f64]) {
     }
 }
 
-/// With the same second argument for all rows.
+/// Applies `K` to each of `x`, with the same second argument for all rows.
 #[multiversion(targets("x86_64+avx512f+avx512dq+avx512vl+avx512bw+avx2+avx", "x86_64+avx2+avx"))]
 pub(super) fn each_first<K: Kernel2>(x: &[f64], y: f64, out: &mut [f64]) {
     for (x, out) in x.chunks(CHUNK_ROWS).zip(out.chunks_mut(CHUNK_ROWS)) {

@@ -1,18 +1,18 @@
-//! The beta function, and the distributions that rest on it, for parameters that differ from row to row.
+//! The beta function and the distributions built on it, for parameters that vary by row.
 
 use super::exp::exp;
 use super::log::ln;
 use super::normal;
 use super::odds::LogOdds;
 
-/// Shapes of beta and gamma distributions: between them, quantiles are as exact as they say.
+/// The range of beta and gamma shapes within which quantiles have their documented accuracy.
 const SHAPE_MIN: f64 = 0.05;
 const SHAPE_MAX: f64 = 1e9;
-/// Variance of counts. Samples list their probabilities: some 17 standard deviations of them.
+/// Largest variance of a count distribution. Samples tabulate the probabilities over about 17 standard deviations.
 pub const COUNT_VARIANCE_MAX: f64 = 1e6;
-/// Trials of a binomial distribution.
+/// Most trials of a binomial distribution.
 pub const TRIALS_MAX: u64 = 1_000_000_000_000;
-/// Work units of any call, and those for the root of the lesser shape, with which continued fractions grow.
+/// Work units per call, and per unit of the square root of the smaller shape, with which continued fractions grow.
 const CALL_UNITS: f64 = 1_000.0;
 const UNITS_A_ROOT: f64 = 8.0;
 /// A bound on the relative error of a count's tail, in ulps. It grows with the standard deviation and the tail's logarithm.
@@ -24,29 +24,29 @@ pub fn is_shape(shape: &f64) -> bool {
     (SHAPE_MIN..=SHAPE_MAX).contains(shape)
 }
 
-/// Distributions that differ in their parameters alone.
+/// A family of distributions that differ only in their parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DistributionFamily {
-    /// Of two shapes.
+    /// The beta distribution, with two shapes.
     Beta,
-    /// Of a shape, with the scale 1.
+    /// The gamma distribution, with a shape and scale 1.
     Gamma,
-    /// Of degrees of freedom.
+    /// Student's t distribution, with its degrees of freedom.
     Student,
-    /// Of a mean.
+    /// The Poisson distribution, with a mean.
     Poisson,
-    /// Of trials and a probability.
+    /// The binomial distribution, with a number of trials and a probability.
     Binomial,
 }
 
-/// A function of two or three floats; a third that it does not take is 0.
+/// A function of two or three floats. An unused third argument is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DistributionFunction {
     /// Euler's beta function.
     Beta,
-    /// The probability of the first argument or less; the others are parameters.
+    /// The cumulative probability at the first argument. The other arguments are parameters.
     Cdf(DistributionFamily),
-    /// The least value of which that is the first argument or more.
+    /// The least value whose cumulative probability reaches the first argument.
     Quantile(DistributionFamily),
 }
 
@@ -57,23 +57,24 @@ impl DistributionFunction {
         2 + usize::from(matches!(self, Self::Cdf(Beta | Binomial) | Self::Quantile(Beta | Binomial)))
     }
 
-    /// Whether its values are ints.
+    /// Returns whether the function's values are ints.
     pub fn gives_counts(self) -> bool {
         matches!(self, Self::Quantile(DistributionFamily::Poisson | DistributionFamily::Binomial))
     }
 
-    /// What a call costs; none where it has no value.
+    /// Returns the work units of a call, or `None` if the arguments are outside the domain.
     pub fn units(self, [x, a, b]: [f64; 3]) -> Option<u64> {
         let size = match self {
             Self::Beta => [x, a].iter().all(|shape| (1e-100..=1e100).contains(shape)).then_some(0.0),
-            Self::Cdf(family) => family.size(a, b).filter(|_| !x.is_nan()),
+            Self::Cdf(_) if x.is_nan() => None,
             Self::Quantile(DistributionFamily::Poisson) if x == 1.0 => None,
-            Self::Quantile(family) => family.size(a, b).filter(|_| (0.0..=1.0).contains(&x)),
+            Self::Quantile(_) if !(0.0..=1.0).contains(&x) => None,
+            Self::Cdf(family) | Self::Quantile(family) => family.size(a, b),
         };
         size.map(|size| (CALL_UNITS + UNITS_A_ROOT * size.sqrt()) as u64)
     }
 
-    /// The arguments for which it has a value, for messages.
+    /// Describes the function's domain, for messages.
     pub fn domain(self) -> String {
         let (first, family) = match self {
             Self::Beta => return "numbers from 1e-100 to 1e100".into(),
@@ -91,7 +92,7 @@ impl DistributionFunction {
         format!("{first} and {parameters}")
     }
 
-    /// Its value, for arguments that have [`Self::units`].
+    /// Evaluates the function. [`Self::units`] must have accepted the arguments.
     pub fn of(self, [x, a, b]: [f64; 3]) -> f64 {
         match self {
             Self::Beta => exp(LogOdds::beta(x, a).ln_beta()),
@@ -102,7 +103,7 @@ impl DistributionFunction {
 }
 
 impl DistributionFamily {
-    /// The lesser shape of the beta distribution behind it, about; none for parameters that it does not take.
+    /// Returns roughly the smaller shape of the underlying beta distribution, or `None` for invalid parameters.
     fn size(self, a: f64, b: f64) -> Option<f64> {
         let variance = |variance: f64| (0.0..=COUNT_VARIANCE_MAX).contains(&variance).then_some(variance);
         match self {
@@ -112,7 +113,7 @@ impl DistributionFamily {
             Self::Poisson => variance(a),
             Self::Binomial => {
                 let is_valid = (0.0..=TRIALS_MAX as f64).contains(&a) && a.fract() == 0.0 && (0.0..=1.0).contains(&b);
-                variance(a * b * (1.0 - b)).filter(|_| is_valid)
+                if is_valid { variance(a * b * (1.0 - b)) } else { None }
             }
         }
     }
@@ -120,14 +121,14 @@ impl DistributionFamily {
     fn cdf(self, x: f64, a: f64, b: f64) -> f64 {
         match self {
             Self::Student => {
-                // The square of the variable is the odds of a beta variable, over those of its shapes.
+                // The variable's square is the odds of a beta variable, divided by the ratio of its shapes.
                 let beyond = LogOdds::beta(0.5, a / 2.0).tails(2.0 * ln(x.abs()))[1] / 2.0;
                 if x < 0.0 { beyond } else { 1.0 - beyond }
             }
             Self::Poisson | Self::Binomial => self.count_tails(x.floor(), a, b)[0],
             _ if x < 0.0 => 0.0,
             Self::Beta => beta_tails(x.min(1.0), a, b)[0],
-            // So far out, the beta variable that stands for it is none any more.
+            // This far out, the beta variable no longer approximates the gamma variable.
             Self::Gamma if x > a * SHAPE_MAX => 1.0,
             Self::Gamma => LogOdds::gamma(a).tails(ln(x / a))[0],
         }
@@ -150,7 +151,7 @@ impl DistributionFamily {
         if self == Self::Poisson { [a, a] } else { [a * b, a * b * (1.0 - b)] }
     }
 
-    /// Returns the quantile `p` of a Poisson or binomial distribution, where `is_low` tells whether the cumulative
+    /// Returns the quantile `p` of a Poisson or binomial distribution. `is_low` returns whether the cumulative
     /// probability of a count is below `p`.
     pub fn least_count(self, p: f64, a: f64, b: f64, is_low: impl Fn(f64) -> bool) -> f64 {
         let [mean, variance] = self.count_moments(a, b);
@@ -188,13 +189,13 @@ fn beta_tails(x: f64, a: f64, b: f64) -> [f64; 2] {
     LogOdds::beta(a, b).tails(ln(x / (1.0 - x) * (b / a)))
 }
 
-/// The quantile with these probabilities on its sides, found from the lesser one, which has more digits.
+/// Returns the quantile with these tail probabilities, computed from the smaller one, which is more precise.
 fn log_odds(law: LogOdds, below: f64, above: f64) -> f64 {
     let tail = below.min(above);
     if tail == 0.0 { f64::INFINITY.copysign(below - above) } else { law.quantile(tail, above < below) }
 }
 
-/// The least whole number that is not too low, by steps that double from a guess, and then by bisection.
+/// Returns the least integer that is not `is_low`, by exponential search from `guess` and then bisection.
 fn search_count(guess: f64, is_low: impl Fn(f64) -> bool) -> f64 {
     let mut near = guess.round().max(0.0);
     let goes_up = is_low(near);

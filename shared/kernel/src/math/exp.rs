@@ -1,7 +1,7 @@
-//! e and 2 to a power.
+//! The exponential functions to the bases e and 2.
 //!
-//! e^x = 2^k e^r with k the integer nearest x / ln 2 and |r| <= ln 2 / 2, where a polynomial serves. r is kept as two
-//! floats, so that little more than the last rounding is lost.
+//! e^x = 2^k e^r, where k is the integer nearest x / ln 2 and |r| <= ln 2 / 2, so a polynomial approximates e^r. r is
+//! kept as two floats, so the error is little more than the final rounding.
 
 use super::blocks::{BATCH_ROWS, Batch, exceeds};
 use super::parts::{Pair, canonicalize_nan, halves, nearest, polynomial, scale, select};
@@ -13,7 +13,7 @@ pub(super) const LN_2_LOWER: f64 = 5.497_923_018_708_371e-14;
 /// ln 2 minus [`LN_2`].
 const LN_2_REST: f64 = 2.319_046_813_846_299_6e-17;
 
-/// Beyond these the result is infinite or 0.
+/// Beyond these arguments the result is infinite or 0.
 const EXP_MAX: f64 = 710.0;
 const EXP_MIN: f64 = -746.0;
 const EXP2_MAX: f64 = 1025.0;
@@ -21,7 +21,7 @@ const EXP2_MIN: f64 = -1076.0;
 /// Up to this magnitude the result is a normal number.
 const EXP_NORMAL_MAX: f64 = 700.0;
 
-/// (e^r - 1 - r) / r^2 for |r| <= ln 2 / 2: minimax, to 2^-57 of e^r.
+/// Minimax polynomial for (e^r - 1 - r) / r^2 on |r| <= ln 2 / 2. The relative error of e^r is 2^-57.
 pub(super) const EXP: [f64; 10] = [
     0.500_000_000_000_001,
     0.166_666_666_666_664_16,
@@ -35,14 +35,14 @@ pub(super) const EXP: [f64; 10] = [
     2.499_903_940_701_841e-8,
 ];
 
-/// e^r for |r| at most about ln 2 / 2.
+/// Returns e^r, for |r| up to about ln 2 / 2.
 #[inline(always)]
 fn near_one(r: Pair) -> Pair {
     let one = Pair::sum_ordered(1.0, r.hi);
     one.plus(r.lo + r.hi * r.hi * polynomial(r.hi, &EXP))
 }
 
-/// x = k ln 2 + r: r, and k in the lowest bits; |x| is below 800.
+/// Splits x into k ln 2 + r, for |x| below 800. Returns r, and k in the lowest bits of a word.
 #[inline(always)]
 fn reduce(x: Pair) -> (Pair, u64) {
     let (k, bits) = nearest(x.hi * LOG2_E);
@@ -54,7 +54,7 @@ pub(super) fn exp(x: f64) -> f64 {
     exp_of_pair(Pair { hi: x, lo: 0.0 })
 }
 
-/// [`exp`] of a batch, unless a value is near the ends of its range.
+/// Computes [`exp`] of a batch. Returns false if a value is near the ends of the range.
 #[inline(always)]
 pub(super) fn exp_in_stages(x: &Batch, out: &mut Batch, [highs, lows, scales]: &mut [Batch; 3]) -> bool {
     let mut excess = 0;
@@ -78,7 +78,7 @@ pub(super) fn exp_in_stages(x: &Batch, out: &mut Batch, [highs, lows, scales]: &
     true
 }
 
-/// e to the sum of two floats.
+/// Returns e raised to the sum of two floats.
 #[inline(always)]
 pub(super) fn exp_of_pair(x: Pair) -> f64 {
     let inside = x.hi < EXP_MAX && x.hi > EXP_MIN;
@@ -87,7 +87,7 @@ pub(super) fn exp_of_pair(x: Pair) -> f64 {
     canonicalize_nan(scale(near_one(r).rounded(), k))
 }
 
-/// e^x as two floats that are still to be multiplied by 2^k, which stands in the lowest bits; |x| is below 800.
+/// Returns e^x / 2^k as two floats, and k in the lowest bits of a word, for |x| below 800.
 #[inline(always)]
 pub(super) fn exp_unscaled(x: f64) -> (Pair, u64) {
     let (r, k) = reduce(Pair { hi: x, lo: 0.0 });

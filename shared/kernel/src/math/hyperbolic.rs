@@ -5,11 +5,11 @@ use super::inverse::root;
 use super::log::ln_plus;
 use super::parts::{Pair, canonicalize_nan, flip_sign, polynomial, power_of_two, scale, select, sign_bit};
 
-/// Beyond this the hyperbolic sine and cosine are infinite.
+/// Beyond this argument the hyperbolic sine and cosine are infinite.
 const SINH_MAX: f64 = 711.0;
-/// Beyond this the hyperbolic tangent rounds to 1.
+/// Beyond this argument the hyperbolic tangent rounds to 1.
 const TANH_MAX: f64 = 22.0;
-/// Beyond these e^x - 1 is infinite, or rounds to -1.
+/// Beyond these arguments e^x - 1 is infinite, or rounds to -1.
 const EXPM1_MAX: f64 = 710.0;
 const EXPM1_MIN: f64 = -40.0;
 /// Bounds up to which polynomials are used.
@@ -19,12 +19,12 @@ const TANH_NEAR: f64 = 0.55;
 const ASINH_NEAR: f64 = 0.5;
 const ACOSH_NEAR: f64 = 1.5;
 const ATANH_NEAR: f64 = 0.5;
-/// From this on x + sqrt(x^2 +- 1) is 2 x.
+/// From this argument on, x + sqrt(x^2 +- 1) rounds to 2 x.
 const ROOT_IS_X: f64 = 268_435_456.0;
-/// Exponents whose inverse power is below the last bit anyway.
+/// From this exponent k on, 2^-k is too small to affect the last bit.
 const NEGLIGIBLE: u64 = 100;
 
-/// (sinh(x) / x - 1) / x^2 by x^2, for x up to 1: minimax, to 2^-62 of sinh(x) / x.
+/// Minimax polynomial in x^2 for (sinh(x) / x - 1) / x^2, for x up to 1. The relative error of sinh is 2^-62.
 const SINH: [f64; 7] = [
     0.166_666_666_666_666_69,
     0.008_333_333_333_333_174,
@@ -35,7 +35,7 @@ const SINH: [f64; 7] = [
     7.760_411_617_749_025e-13,
 ];
 
-/// (tanh(x) / x - 1) / x^2 by x^2, for x up to 0.55: minimax, to 2^-57 of tanh(x) / x.
+/// Minimax polynomial in x^2 for (tanh(x) / x - 1) / x^2, for x up to 0.55. The relative error of tanh is 2^-57.
 const TANH: [f64; 11] = [
     -0.333_333_333_333_333_15,
     0.133_333_333_333_290_3,
@@ -50,7 +50,7 @@ const TANH: [f64; 11] = [
     -1.944_523_797_315_286e-5,
 ];
 
-/// (asinh(x) / x - 1) / x^2 by x^2, for x up to 1/2: minimax, to 2^-59 of asinh(x) / x.
+/// Minimax polynomial in x^2 for (asinh(x) / x - 1) / x^2, for x up to 1/2. The relative error of asinh is 2^-59.
 const ASINH: [f64; 12] = [
     -0.166_666_666_666_666_4,
     0.074_999_999_999_901_03,
@@ -66,7 +66,7 @@ const ASINH: [f64; 12] = [
     0.001_706_991_857_250_824,
 ];
 
-/// (atanh(x) / x - 1) / x^2 by x^2, for x up to 1/2: minimax, to 2^-59 of atanh(x) / x.
+/// Minimax polynomial in x^2 for (atanh(x) / x - 1) / x^2, for x up to 1/2. The relative error of atanh is 2^-59.
 const ATANH: [f64; 14] = [
     0.333_333_333_333_333_15,
     0.200_000_000_000_092_52,
@@ -84,7 +84,7 @@ const ATANH: [f64; 14] = [
     0.241_345_192_437_365_32,
 ];
 
-/// e^x and e^-x, both still to be multiplied by 2^k, for 0 <= x <= 800.
+/// Returns e^x / 2^k, e^-x / 2^k and k, for 0 <= x <= 800.
 #[inline(always)]
 fn exp_both(x: f64) -> (Pair, f64, u64) {
     let (up, k) = exp_unscaled(x);
@@ -93,12 +93,12 @@ fn exp_both(x: f64) -> (Pair, f64, u64) {
     (up, down, k)
 }
 
-/// e^x - 1: near 0 by x + x^2/2 + .., beyond by the power and its rounding error.
+/// Returns e^x - 1, from the series x + x^2/2 + .. near 0, and elsewhere from e^x with its rounding error.
 #[inline(always)]
 pub(super) fn expm1(x: f64) -> f64 {
     let bounded = select(x > EXPM1_MAX, EXPM1_MAX, select(x < EXPM1_MIN, EXPM1_MIN, x));
     let (up, k) = exp_unscaled(bounded);
-    // k is negative too: the ends of the range are far from those of i64.
+    // k may be negative, so compare it as an i64, whose limits it is far from.
     let k_down = if (k as i64) < NEGLIGIBLE as i64 { k } else { NEGLIGIBLE };
     let sum = Pair::sum(up.hi, -power_of_two(k_down.wrapping_neg()));
     let far = scale(sum.hi + (sum.lo + up.lo), k);
@@ -144,7 +144,7 @@ pub(super) fn tanh(x: f64) -> f64 {
     canonicalize_nan(flip_sign(select(size < TANH_NEAR, near, far), sign_bit(x)))
 }
 
-/// ln(x + sqrt(x^2 + one)), for x > 0 and one = 1 or -1.
+/// Returns ln(x + sqrt(x^2 + one)), for x > 0 and one = 1 or -1.
 #[inline(always)]
 fn log_of_root(x: f64, one: f64) -> f64 {
     let far = x > ROOT_IS_X;
@@ -167,7 +167,7 @@ pub(super) fn asinh(x: f64) -> f64 {
 
 #[inline(always)]
 pub(super) fn acosh(x: f64) -> f64 {
-    // 2 asinh of the root of (x - 1) / 2
+    // acosh(x) = 2 asinh(sqrt((x - 1) / 2))
     let z = 0.5 * (x - 1.0);
     let s = root(Pair { hi: z, lo: 0.0 });
     let near = 2.0 * (s.hi + (s.lo + s.hi * z * polynomial(z, &ASINH)));

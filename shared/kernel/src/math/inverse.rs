@@ -1,4 +1,4 @@
-//! Arc functions.
+//! Inverse trigonometric functions.
 
 use super::parts::{Pair, canonicalize_nan, flip_sign, polynomial, select, sign_bit};
 use std::f64::consts::{FRAC_PI_2, FRAC_PI_4, PI};
@@ -8,19 +8,20 @@ const FRAC_PI_2_REST: f64 = 6.123_233_995_736_766e-17;
 /// The tangents of pi/8 and 3 pi/8.
 const TAN_PI_8: f64 = 0.414_213_562_373_095_03;
 const TAN_3_PI_8: f64 = 2.414_213_562_373_095;
-/// A tangent from which on only the last bits of pi/2 change.
+/// Arguments of atan are clamped to this, where the result is pi/2 to within the last bits.
 const TAN_MAX: f64 = 1e300;
 /// Below this ratio an angle and its tangent are the same float.
 const SAME_AS_TANGENT: f64 = 3.725_290_298_461_914e-9;
-/// Keeps a quotient 0 / 0 out, and changes no divisor that is larger.
+/// Added to a divisor to avoid 0 / 0. It is too small to change a larger divisor.
 pub(super) const NOT_ZERO: f64 = f64::MIN_POSITIVE;
-/// 2^-600 and 2^600, and the magnitudes that are brought nearer 1 by them: so that squares and inverses stay normal.
+/// The factors 2^-600 and 2^600, and the magnitudes beyond which they rescale a value so that its square and inverse
+/// stay normal.
 pub(super) const SHRINK: f64 = f64::from_bits((1023 - 600) << 52);
 pub(super) const GROW: f64 = f64::from_bits((1023 + 600) << 52);
 pub(super) const LARGE: f64 = 1e140;
 pub(super) const SMALL: f64 = 1e-140;
 
-/// (asin(s) / s - 1) / s^2 by s^2, for s up to 1/2: minimax, to 2^-58 of asin(s) / s.
+/// Minimax polynomial in s^2 for (asin(s) / s - 1) / s^2, for s up to 1/2. The relative error of asin is 2^-58.
 const ASIN: [f64; 13] = [
     0.166_666_666_666_667_02,
     0.074_999_999_999_845_11,
@@ -37,7 +38,7 @@ const ASIN: [f64; 13] = [
     0.032_716_104_830_977_31,
 ];
 
-/// (atan(t) / t - 1) / t^2 by t^2, for t up to tan(pi/8): minimax, to 2^-59 of atan(t) / t.
+/// Minimax polynomial in t^2 for (atan(t) / t - 1) / t^2, for t up to tan(pi/8). The relative error of atan is 2^-59.
 const ATAN: [f64; 12] = [
     -0.333_333_333_333_333_3,
     0.199_999_999_999_985_33,
@@ -53,7 +54,7 @@ const ATAN: [f64; 12] = [
     0.015_127_265_063_025_006,
 ];
 
-/// The root of `square`, and what it lacks.
+/// Returns the square root of `square`, with its rounding error.
 #[inline(always)]
 pub(super) fn root(square: Pair) -> Pair {
     let hi = square.hi.sqrt();
@@ -61,8 +62,8 @@ pub(super) fn root(square: Pair) -> Pair {
     Pair { hi, lo: (((square.hi - back.hi) - back.lo) + square.lo) / (hi + hi + NOT_ZERO) }
 }
 
-/// What asin and acos share: whether |x| >= 1/2; s, which is |x| or else, with asin x = pi/2 - 2 asin s, the root of
-/// (1 - |x|) / 2; and asin s - s.
+/// Reduces the argument of asin and acos. Returns whether |x| >= 1/2, s, and asin s - s. Below 1/2, s is |x|. Otherwise
+/// s is sqrt((1 - |x|) / 2), so that asin |x| = pi/2 - 2 asin s.
 #[inline(always)]
 fn arc(x: f64) -> (bool, f64, f64) {
     let size = x.abs();
@@ -85,7 +86,7 @@ pub(super) fn asin(x: f64) -> f64 {
 pub(super) fn acos(x: f64) -> f64 {
     let (outer, s, rest) = arc(x);
     let negative = sign_bit(x);
-    // 2 asin s, pi - 2 asin s or pi/2 - asin x, all as a start minus or plus an arc.
+    // The result is 2 asin s, pi - 2 asin s or pi/2 - asin x: always a multiple of pi/2 plus or minus an arc sine.
     let (turns, double) = (select(negative == 1, 2.0, 0.0), select(outer, 2.0, 1.0));
     let turns = select(outer, turns, 1.0);
     let flip = if outer { negative } else { negative ^ 1 };
@@ -93,7 +94,7 @@ pub(super) fn acos(x: f64) -> f64 {
     canonicalize_nan(sum.hi + (sum.lo + (turns * FRAC_PI_2_REST + flip_sign(double * rest, flip))))
 }
 
-/// The angle in [0, pi/2] whose tangent is a / b, for a and b >= 0 with normal inverses.
+/// Returns the angle in [0, pi/2] whose tangent is a / b, for a and b >= 0 with normal inverses.
 #[inline(always)]
 fn angle(a: f64, b: f64) -> Pair {
     let (low, high) = (a <= TAN_PI_8 * b, a >= TAN_3_PI_8 * b);
@@ -121,7 +122,7 @@ pub(super) fn atan(x: f64) -> f64 {
 pub(super) fn atan2(y: f64, x: f64) -> f64 {
     let (a, b) = (y.abs(), x.abs());
     let infinite = a == f64::INFINITY || b == f64::INFINITY;
-    // Two infinities count as equal, and beside an infinity all else counts as 0.
+    // Two infinities count as equal, and a finite value beside an infinity counts as 0.
     let a = select(infinite, select(a == f64::INFINITY, 1.0, 0.0), a);
     let b = select(infinite, select(b == f64::INFINITY, 1.0, 0.0), b);
     let b = select(a == 0.0 && b == 0.0, 1.0, b);

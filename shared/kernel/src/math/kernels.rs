@@ -1,4 +1,4 @@
-//! The one table of functions and their kernels.
+//! The table of functions and their kernels.
 
 use super::blocks::{Batch, Kernel1, Kernel2};
 use super::{exp, hyperbolic, inverse, log, power, root, round, special, trig};
@@ -66,7 +66,7 @@ macro_rules! plain2 {
     )+};
 }
 
-/// Functions of two floats and their exact remainder, for which machines have no instruction.
+/// Defines kernels of two floats that build on their exact remainder, for which processors have no instruction.
 macro_rules! of_remainder {
     ($($name:ident = $function:path),+ $(,)?) => {$(
         pub(super) struct $name;

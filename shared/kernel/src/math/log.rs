@@ -10,15 +10,16 @@ use super::parts::{Pair, canonicalize_nan, halves, polynomial, select};
 /// The bits of the square root of 1/2.
 const SQRT_HALF: u64 = 0x3fe6_a09e_667f_3bcd;
 const FRACTION: u64 = 0x000f_ffff_ffff_ffff;
-/// The bits of 2^52: an integer below 2^52 in the lowest bits makes 2^52 plus that integer.
+/// The bits of 2^52. With an integer below 2^52 in the lowest bits, the float is 2^52 plus that integer.
 const TWO_52: u64 = 0x4330_0000_0000_0000;
-/// 2^52 plus the exponents' bias.
+/// 2^52 plus the exponent bias.
 const TWO_52_BIASED: f64 = 4_503_599_627_371_519.0;
-/// Lifts a subnormal number among the normal ones.
+/// 2^54, which scales a subnormal number into the normal range.
 const LIFT: f64 = 18_014_398_509_481_984.0;
 const LIFT_EXPONENT: f64 = 54.0;
 
-/// 2 (atanh(s) / s - 1) / s^2 by s^2, for s up to that of the square root of 2: minimax, to 2^-57 of atanh(s) / s.
+/// Minimax polynomial in s^2 for 2 (atanh(s) / s - 1) / s^2, for s up to its value at m = sqrt(2). The relative error
+/// of atanh is 2^-57.
 const ATANH_TWICE: [f64; 7] = [
     0.666_666_666_666_671,
     0.399_999_999_995_171_8,
@@ -29,7 +30,8 @@ const ATANH_TWICE: [f64; 7] = [
     0.148_119_362_411_350_8,
 ];
 
-/// (atanh(s) / s - 1 - s^2 / 3) / s^4 by s^2, for the same s: minimax, to 2^-69 of atanh(s) / s.
+/// Minimax polynomial in s^2 for (atanh(s) / s - 1 - s^2 / 3) / s^4, on the same range. The relative error of atanh is
+/// 2^-69.
 const ATANH_TAIL: [f64; 8] = [
     0.199_999_999_999_999_98,
     0.142_857_142_857_164_67,
@@ -48,16 +50,16 @@ const SAME_AS_LOG1P: f64 = 1e-17;
 const THIRD: f64 = 0.333_333_333_333_333_3;
 const THIRD_REST: f64 = 1.850_371_707_708_594e-17;
 
-/// 1 / ln 2 and 1 / ln 10: 26 bits, and the rest.
+/// 1 / ln 2 and 1 / ln 10, each split into its upper 26 bits and the rest.
 const LOG2_E_UPPER: f64 = 1.442_695_021_629_333_5;
 const LOG2_E_LOWER: f64 = 1.925_962_991_126_617_5e-8;
 const LOG10_E_UPPER: f64 = 0.434_294_477_105_140_7;
 const LOG10_E_LOWER: f64 = 4.798_111_141_615_973e-9;
-/// The decimal logarithm of 2: 40 bits, whose product with an exponent is exact, and the rest.
+/// log10(2), split into its upper 40 bits, whose product with an exponent is exact, and the rest.
 const LOG10_2_UPPER: f64 = 0.301_029_995_663_611_77;
 const LOG10_2_LOWER: f64 = 3.694_239_077_158_931e-13;
 
-/// x = 2^e m with m in [sqrt(1/2), sqrt(2)): (e, m), for finite x > 0.
+/// Returns (e, m) with x = 2^e m and m in [sqrt(1/2), sqrt(2)), for finite x > 0.
 #[inline(always)]
 fn split(x: f64) -> (f64, f64) {
     let subnormal = x < f64::MIN_POSITIVE;
@@ -73,7 +75,7 @@ fn split_normal(x: f64) -> (f64, f64) {
     (e, m)
 }
 
-/// The result where x is 0, infinite, negative or NaN.
+/// Replaces `log` with the special result if x is 0, infinite, negative or NaN.
 #[inline(always)]
 fn at_the_edges(x: f64, log: f64) -> f64 {
     let log = select(x == 0.0, f64::NEG_INFINITY, log);
@@ -81,7 +83,7 @@ fn at_the_edges(x: f64, log: f64) -> f64 {
     select(x >= 0.0, log, f64::NAN)
 }
 
-/// The parts of ln m: f, f^2/2 and s (f^2/2 + R).
+/// Returns the terms of ln m: f, f^2/2 and s (f^2/2 + R).
 #[inline(always)]
 fn log_parts(m: f64) -> (f64, f64, f64) {
     let f = m - 1.0;
@@ -93,11 +95,11 @@ fn log_parts(m: f64) -> (f64, f64, f64) {
 
 #[inline(always)]
 pub(super) fn ln(x: f64) -> f64 {
-    // To add -0 changes nothing, and compilers know it.
+    // Adding -0 changes nothing, so the compiler removes the additions.
     ln_plus(x, -0.0, -0.0)
 }
 
-/// [`ln`] of a batch, if all its values are positive normal numbers.
+/// Computes [`ln`] of a batch. Returns false unless all its values are positive normal numbers.
 #[inline(always)]
 pub(super) fn ln_in_stages(x: &Batch, out: &mut Batch, [e, f, s]: &mut [Batch; 3]) -> bool {
     let mut excess = 0;
@@ -123,16 +125,16 @@ pub(super) fn ln_in_stages(x: &Batch, out: &mut Batch, [e, f, s]: &mut [Batch; 3
     true
 }
 
-/// ln(1 + x), with what the sum loses.
+/// Returns ln(1 + x), corrected for the rounding error of the sum.
 #[inline(always)]
 pub(super) fn log1p(x: f64) -> f64 {
     let sum = Pair::sum(1.0, x);
     let log = ln_plus(sum.hi, -0.0, sum.lo / sum.hi);
-    // Also keeps the sign of 0.
+    // Returning x for tiny arguments also keeps the sign of 0.
     canonicalize_nan(select(x.abs() < SAME_AS_LOG1P, x, log))
 }
 
-/// ln(2^k x) + small.
+/// Returns ln(2^k x) + small.
 #[inline(always)]
 pub(super) fn ln_plus(x: f64, k: f64, small: f64) -> f64 {
     let (e, m) = split(x);
@@ -142,7 +144,7 @@ pub(super) fn ln_plus(x: f64, k: f64, small: f64) -> f64 {
     at_the_edges(x, sum.hi + (sum.lo - (half_square - (rest + (e * LN_2_LOWER + small)))))
 }
 
-/// ln m as an upper half and the rest.
+/// Returns ln m, split into its upper half and the rest.
 #[inline(always)]
 fn log_halves(m: f64) -> (f64, f64) {
     let (f, half_square, rest) = log_parts(m);
@@ -168,7 +170,7 @@ pub(super) fn log10(x: f64) -> f64 {
     at_the_edges(x, sum.hi + (sum.lo + small))
 }
 
-/// ln x to about 2^-65 of it, for finite x > 0; the second part is up to 2^-43 of the first.
+/// Returns ln x with a relative error of about 2^-65, for finite x > 0. The low part is at most 2^-43 of the high part.
 #[inline(always)]
 pub(super) fn ln_pair(x: f64) -> Pair {
     let (e, m) = split(x);

@@ -1,14 +1,13 @@
-//! The one definition of each math function, named by [`NUMERICS_VERSION`].
+//! The single definition of each math function, versioned by [`NUMERICS_VERSION`].
 //!
-//! Every path of the product computes a function of a value here: the interpreter of rows through its table of
-//! functions, the engine a block at a time. A block's value at an index is what the function of one value gives, bit
-//! for bit, whatever the vector width of the machine.
+//! Every tier computes its functions here: the row interpreter through its function table, and the engine a block at a
+//! time. A block's results are bit-identical to those of single values, whatever the machine's vector width.
 //!
-//! Functions that IEEE 754 defines exactly are the standard library's. The rest are kernels of our own, without
-//! branches, tables or fused operations, so that the compiler makes vector code of a loop over them, with bit-identical
-//! results for every width. No crate gives that: `sleef` needs nightly; `wide` and `pxfm` fuse where the target can, and their
-//! bits differ with it; `pxfm`, `core-math` (C) and `libm` compute one value at a time. libm's sine, cosine and tangent
-//! serve arguments beyond 26 million, and its error and gamma functions all arguments.
+//! Functions that IEEE 754 defines exactly come from the standard library. The rest are our own kernels, without
+//! branches, tables or fused operations, so that loops over them vectorise with bit-identical results at every width.
+//! No crate offers that: `sleef` needs nightly; `wide` and `pxfm` fuse operations where the target can, so their
+//! results depend on it; `pxfm`, `core-math` (C) and `libm` compute one value at a time. libm supplies the sine, cosine
+//! and tangent of arguments beyond 26 million, and the error and gamma functions.
 
 mod blocks;
 mod distributions;
@@ -41,10 +40,10 @@ use blocks::{Kernel1, Kernel2};
 use kernels::Swapped;
 use std::cmp::Ordering;
 
-/// Names the set of math definitions; attempts of one job run on one numerics version only.
+/// The version of the math definitions. All attempts of one job run on the same version.
 pub const NUMERICS_VERSION: u32 = 6;
 
-/// `$body` with the kernel of a function as type `$kernel`.
+/// Evaluates `$body` with `$kernel` bound to the kernel type of `$function`.
 macro_rules! with_kernel1 {
     ($function:expr, $kernel:ident => $body:expr) => {
         with_kernel1!(@ $function, $kernel => $body; Cbrt Exp Exp2 Ln Log2 Log10 Sin Cos Tan Asin Acos Atan Sinh Cosh Tanh Asinh Acosh Atanh Expm1 Log1p Erf Erfc Gamma LnGamma NormCdf NormInv Degrees Radians)
@@ -59,7 +58,7 @@ macro_rules! with_kernel1 {
     };
 }
 
-/// `$body` with the kernel of a function as type `$kernel`.
+/// Evaluates `$body` with `$kernel` bound to the kernel type of `$function`.
 macro_rules! with_kernel2 {
     ($function:expr, $kernel:ident => $body:expr) => {
         with_kernel2!(@ $function, $kernel => $body; Pow Log Atan2 Hypot Rem Mod FloorDiv RoundTo RoundEven)
@@ -79,9 +78,9 @@ macro_rules! with_kernel2 {
 pub enum Function1 {
     /// Cube root.
     Cbrt,
-    /// e to the power.
+    /// e^x.
     Exp,
-    /// 2 to the power.
+    /// 2^x.
     Exp2,
     /// Natural logarithm.
     Ln,
@@ -113,7 +112,7 @@ pub enum Function1 {
     Acosh,
     /// Inverse hyperbolic tangent.
     Atanh,
-    /// e to the power, minus 1.
+    /// e^x - 1.
     Expm1,
     /// Natural logarithm of 1 plus the value.
     Log1p,
@@ -125,13 +124,13 @@ pub enum Function1 {
     Gamma,
     /// Natural logarithm of the gamma function's magnitude.
     LnGamma,
-    /// Probability that a standard normal variable is below.
+    /// Cumulative distribution function of the standard normal distribution.
     NormCdf,
     /// Inverse of [`Self::NormCdf`].
     NormInv,
-    /// Degrees of an angle in radians.
+    /// Converts radians to degrees.
     Degrees,
-    /// Radians of an angle in degrees.
+    /// Converts degrees to radians.
     Radians,
 }
 
@@ -152,16 +151,16 @@ pub enum Function2 {
     Mod,
     /// Greatest whole number not above the quotient.
     FloorDiv,
-    /// The first rounded to as many decimal places as the second says, halves away from 0.
+    /// Rounds the first argument to as many decimal places as the second, with halves away from 0.
     RoundTo,
-    /// The same with halves to the even digit.
+    /// Like [`Self::RoundTo`], with halves to the even digit.
     RoundEven,
 }
 
 /// An argument over a block of rows.
 #[derive(Clone, Copy, Debug)]
 pub enum Argument<'a> {
-    /// One value a row.
+    /// One value per row.
     Each(&'a [f64]),
     /// The same value for all rows.
     All(f64),
@@ -200,8 +199,8 @@ impl Function1 {
         Self::Radians,
     ];
 
-    /// Units of the last place within which every value is of the exact one; above 1 for those that come from libm and
-    /// from Wichura's algorithm.
+    /// Returns the function's error bound in ulps. It exceeds 1 for some functions from libm, and for Wichura's
+    /// algorithm.
     pub fn ulps_max(self) -> f64 {
         match self {
             Self::Gamma => 12.0,
@@ -211,12 +210,12 @@ impl Function1 {
         }
     }
 
-    /// The function of one value.
+    /// Applies the function to one value.
     pub fn of(self, x: f64) -> f64 {
         with_kernel1!(self, K => K::of(x))
     }
 
-    /// The function of each value of a block; `out` is as long as `x`.
+    /// Applies the function to each value of a block. `out` must be as long as `x`.
     pub fn over(self, x: &[f64], out: &mut [f64]) {
         self.over_prefetching(x, out, &mut BlockPrefetcher::default());
     }
@@ -241,12 +240,12 @@ impl Function2 {
         Self::RoundEven,
     ];
 
-    /// The function of one pair; `Pow` of (1, y) and (x, 0) is 1 for every x and y, NaN included.
+    /// Applies the function to one pair. `Pow` of (1, y) and (x, 0) is 1 for every x and y, NaN included.
     pub fn of(self, x: f64, y: f64) -> f64 {
         with_kernel2!(self, K => K::of(x, y))
     }
 
-    /// The function of each pair of a block; slices are as long as `out`.
+    /// Applies the function to each pair of a block. Slices must be as long as `out`.
     pub fn over(self, x: Argument<'_>, y: Argument<'_>, out: &mut [f64]) {
         match (x, y) {
             (Argument::Each(x), Argument::Each(y)) => with_kernel2!(self, K => blocks::each2::<K>(x, y, out)),
@@ -258,7 +257,7 @@ impl Function2 {
         }
     }
 
-    /// One second argument for all rows, which for powers may be one that takes a single operation.
+    /// Applies the function with a constant second argument. Some powers then take a single operation.
     fn over_firsts(self, x: &[f64], y: f64, out: &mut [f64]) {
         match self {
             Self::Pow if y == 2.0 => blocks::each1::<kernels::Square>(x, out, &mut BlockPrefetcher::default()),
@@ -269,7 +268,7 @@ impl Function2 {
     }
 }
 
-/// The lower of two floats: NaN gives way to a number, and -0 is below +0.
+/// Returns the smaller float. A number wins over NaN, and -0 is below +0.
 #[inline(always)]
 pub fn lower(a: f64, b: f64) -> f64 {
     if a.is_nan() {
@@ -281,7 +280,7 @@ pub fn lower(a: f64, b: f64) -> f64 {
     }
 }
 
-/// The higher of two floats: NaN gives way to a number, and +0 is above -0.
+/// Returns the larger float. A number wins over NaN, and +0 is above -0.
 #[inline(always)]
 pub fn higher(a: f64, b: f64) -> f64 {
     if a.is_nan() {
@@ -293,17 +292,17 @@ pub fn higher(a: f64, b: f64) -> f64 {
     }
 }
 
-/// How an int compares with a float; `None` for NaN. Neither is rounded: 2^53 + 1 is above the float 2^53.
+/// Compares an int with a float exactly: 2^53 + 1 is above the float 2^53. Returns `None` for NaN.
 pub fn order(int: i64, float: f64) -> Option<Ordering> {
     let nearest = int as f64;
-    // Rounding never changes the order of two numbers except to make them equal, and equal ones are whole.
+    // Rounding can make two numbers equal but never reverses their order, and a float equal to `nearest` is an integer.
     if nearest == float { Some(i128::from(int).cmp(&(float as i128))) } else { nearest.partial_cmp(&float) }
 }
 
-/// Bits of the one NaN of tables and results, so that its sign and payload never depend on the platform.
+/// The bits of the only NaN in tables and results, so that its sign and payload never depend on the platform.
 pub const CANONICAL_NAN: u64 = 0x7ff8_0000_0000_0000;
 
-/// The float, with [`CANONICAL_NAN`] for every NaN.
+/// Returns `x`, or [`CANONICAL_NAN`] if it is NaN.
 #[inline(always)]
 pub fn canonical(x: f64) -> f64 {
     if x.is_nan() { f64::from_bits(CANONICAL_NAN) } else { x }

@@ -1,7 +1,7 @@
 //! The quantile function of the normal distribution.
 //!
-//! Wichura's algorithm AS 241 (1988), routine PPND16: ratios of polynomials, good to about 1e-16 of the result. In the
-//! middle 85 % it takes no function at all; in the tails a square root, which IEEE 754 defines exactly, and a logarithm
+//! Wichura's algorithm AS 241 (1988), routine PPND16: ratios of polynomials, with a relative error of about 1e-16. The
+//! central 85 % needs no other function. The tails need a square root, which IEEE 754 defines exactly, and a logarithm
 //! from `libm`, which is the same code on every machine.
 
 // The digits are those published, though a float keeps fewer.
@@ -34,7 +34,7 @@ const MIDDLE: [[f64; 8]; 2] = [
         1.0,
     ],
 ];
-/// For tails down to exp(-25).
+/// Coefficients for tail probabilities down to exp(-25).
 const TAIL: [[f64; 8]; 2] = [
     [
         7.745_450_142_783_414_076_4e-4,
@@ -57,7 +57,7 @@ const TAIL: [[f64; 8]; 2] = [
         1.0,
     ],
 ];
-/// For tails beyond.
+/// Coefficients for tail probabilities below exp(-25).
 const FAR_TAIL: [[f64; 8]; 2] = [
     [
         2.010_334_399_292_288_132_65e-7,
@@ -81,10 +81,10 @@ const FAR_TAIL: [[f64; 8]; 2] = [
     ],
 ];
 
-/// How far from 1/2 the middle goes.
+/// The half-width of the central region around 1/2.
 const MIDDLE_MAX: f64 = 0.425;
 
-/// The z with probability `u` below it, for 0 < u < 1.
+/// Returns the z with probability `u` below it, for 0 < u < 1.
 pub(crate) fn quantile(u: f64) -> f64 {
     let q = u - 0.5;
     if q.abs() <= MIDDLE_MAX {
@@ -103,21 +103,22 @@ fn middle(q: f64) -> f64 {
 
 /// A probability between 0 and 1.
 pub trait Probability: Copy {
-    /// What it has above 1/2.
+    /// Returns the probability minus 1/2.
     fn above_half(self) -> f64;
 
-    /// It, or what it has below 1: whichever is less.
+    /// Returns the smaller of the probability and its complement.
     #[inline(always)]
     fn tail(self) -> f64 {
         0.5 - self.above_half().abs()
     }
 }
 
-/// The upper 52 bits of a random word, in the middle of their step.
+/// A random word, whose upper 52 bits stand for the midpoint of their interval.
 impl Probability for u64 {
     #[inline(always)]
     fn above_half(self) -> f64 {
-        // As the fraction of a float from 1 to 2: only the widest vectors convert ints. Nothing is rounded.
+        // Use the bits as the fraction of a float in [1, 2), since only the widest vectors can convert ints. This is
+        // exact.
         (f64::from_bits(1.0_f64.to_bits() | self >> 12) - 1.5) + STEP / 2.0
     }
 }
@@ -127,8 +128,8 @@ const STEP: f64 = 1.0 / 4_503_599_627_370_496.0;
 
 /// Writes the values of a normal distribution that have these probabilities below them.
 ///
-/// Within 1e-11 of [`quantile`], as a part of it, and several times as fast: a wider middle takes 96 % of all
-/// probabilities, and what is left is computed together.
+/// The results have a relative error of at most 1e-11 against [`quantile`], and are several times faster: a wider
+/// central region covers 96 % of all probabilities, and the tails are batched.
 pub fn quantiles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64, sd: f64) {
     let (mut places, mut tails) = ([0; PIECE], [0.0; PIECE]);
     for (probabilities, out) in probabilities.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
@@ -138,7 +139,7 @@ pub fn quantiles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64
         for (tail, place) in tails.iter_mut().zip(places) {
             *tail = probability(place).tail();
         }
-        // Whole vectors: what stands beyond the tails is not looked at.
+        // Round up to whole vectors. The extra values are ignored.
         near_tails(&mut tails[..places.len().next_multiple_of(LANES)]);
         for (z, place) in tails.iter().zip(places) {
             let probability = probability(place);
@@ -149,14 +150,14 @@ pub fn quantiles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64
     }
 }
 
-/// Values that are made together.
+/// Values computed in one batch.
 const PIECE: usize = 512;
-/// Floats of the widest vectors.
+/// Floats in the widest vector.
 const LANES: usize = 8;
-/// How far from 1/2 the middle of [`quantiles`] goes.
+/// The half-width of the central region of [`quantiles`].
 const WIDE_MAX: f64 = 0.48;
-/// Numerator and denominator of z / q by [`WIDE_MAX`]^2 - q^2, lowest power first: a rational least-squares fit on
-/// Chebyshev's nodes, to 2.01e-12.
+/// Numerator and denominator of z / q as polynomials in [`WIDE_MAX`]^2 - q^2, lowest power first. A rational
+/// least-squares fit on Chebyshev nodes, accurate to 2.01e-12.
 const WIDE: [[f64; 8]; 2] = [
     [
         2.737_271_028_336_653e-6,
@@ -180,7 +181,7 @@ const WIDE: [[f64; 8]; 2] = [
     ],
 ];
 
-/// Treats every probability as one of the middle.
+/// Applies the formula of the central region to every probability.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn wide_middles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64, sd: f64) {
     for (value, probability) in out.iter_mut().zip(probabilities) {
@@ -190,14 +191,14 @@ fn wide_middles<P: Probability>(probabilities: &[P], out: &mut [f64], mean: f64,
     }
 }
 
-/// The places of probabilities outside the wide middle.
+/// Returns the indexes of the probabilities outside the central region.
 fn tail_places<'a, P: Probability>(probabilities: &[P], places: &'a mut [u16; PIECE]) -> &'a [u16] {
     let mut marks = [0; PIECE];
     mark_tails(probabilities, &mut marks);
     let mut count = 0;
     for (first, marks) in (0..).step_by(8).zip(marks.as_chunks::<8>().0) {
         let mut marks = u64::from_le_bytes(*marks);
-        // The first of eight is written without a branch, which no machine could predict.
+        // The first index of each eight is written unconditionally, because a branch would be unpredictable.
         loop {
             places[count] = first + (marks.trailing_zeros() / 8) as u16;
             count += usize::from(marks != 0);
@@ -220,7 +221,7 @@ fn mark_tails<P: Probability>(probabilities: &[P], marks: &mut [u8; PIECE]) {
 /// A little above exp(-25), where [`FAR_TAIL`] begins.
 const FAR_TAIL_MAX: f64 = 1.4e-11;
 
-/// Makes probabilities below the wide middle standard normal values, as if none were far out.
+/// Converts lower-tail probabilities to standard normal values in place. The results are wrong in the far tail.
 #[multiversion(targets("x86_64+avx512f+avx512bw+avx512dq+avx512vl", "x86_64+avx2"))]
 fn near_tails(values: &mut [f64]) {
     for value in values {
@@ -238,16 +239,16 @@ fn ratio([numerator, denominator]: &[[f64; 8]; 2], x: f64) -> f64 {
 mod tests {
     use super::{Probability, quantile};
 
-    /// Probability below z, by the complementary error function.
+    /// Returns the probability below z, from the complementary error function.
     fn below(z: f64) -> f64 {
         libm::erfc(-z / std::f64::consts::SQRT_2) / 2.0
     }
 
     #[test]
-    fn quantile_inverts_the_distribution() {
+    fn quantile_inverts_distribution() {
         let mut z = -8.2;
         while z <= 8.2 {
-            // Above 0 the probability is near 1 and has lost its digits: use the symmetry.
+            // Above 0 the probability is near 1 and imprecise, so use the symmetry.
             let found = if z <= 0.0 { quantile(below(z)) } else { -quantile(below(-z)) };
             assert!((found - z).abs() <= 2e-14 * f64::max(1.0, z.abs()), "{z} came back as {found}");
             z += 0.013;
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn many_at_once_are_what_one_by_one_is_to_11_digits() {
+    fn batches_match_scalars_to_11_digits() {
         let ends = (0..52).flat_map(|bit| [1 << 12 << bit, !(1 << 12 << bit)]);
         let words: Vec<u64> = (0..50_000).map(|i| i << 48).chain(ends).collect();
         let mut found = vec![0.0; words.len()];
@@ -264,14 +265,14 @@ mod tests {
             let expected = quantile(0.5 + word.above_half());
             assert!((z - expected).abs() <= 1e-11 * expected.abs(), "{z} and not {expected}");
         }
-        // What stands beside a value changes nothing.
+        // A result does not depend on its neighbours.
         let mut alone = vec![0.0; words.len()];
         words.chunks(7).zip(alone.chunks_mut(7)).for_each(|(of, out)| super::quantiles(of, out, 0.0, 1.0));
         assert_eq!(found, alone);
     }
 
     #[test]
-    fn words_are_the_middles_of_their_steps() {
+    fn words_map_to_interval_midpoints() {
         let step = 0.5_f64.powi(52);
         for (word, u) in [(0, step / 2.0), (u64::MAX, 1.0 - step / 2.0), (3 << 62 | 0xfff, 0.75 + step / 2.0)] {
             assert_eq!(0.5 + word.above_half(), u);

@@ -1,9 +1,9 @@
 //! The beta and gamma distributions: their tails, and their quantiles.
 //!
-//! A beta variable x of shapes a and b is looked at as the logarithm of its odds, d = ln(x / (1 - x)) - ln(a / b). There
-//! the density is log-concave for all shapes, and so is each tail: Newton's method on the logarithm of a tail finds a
-//! quantile from wherever it begins. The larger b is, the closer b x / (1 - x) comes to a gamma variable of shape a; with
-//! [`GAMMA`] for b no float differs, so that one code serves both.
+//! A beta variable x with shapes a and b is represented by its log-odds, d = ln(x / (1 - x)) - ln(a / b). The density
+//! of d is log-concave for all shapes, and so is each tail, so Newton's method on the logarithm of a tail converges
+//! from any start. As b grows, b x / (1 - x) approaches a gamma variable of shape a. With [`GAMMA`] for b they agree to
+//! the last bit, so the same code serves both.
 //!
 //! Tails come from the continued fraction of DiDonato and Morris (1992).
 
@@ -13,25 +13,25 @@ use super::log::{ln, log1p};
 use super::normal;
 use super::special::ln_gamma;
 
-/// The second shape of a gamma variable.
+/// The second shape that makes a beta variable behave as a gamma variable.
 const GAMMA: f64 = 1.267_650_600_228_229_4e30;
 /// ln(2 pi) / 2.
 const HALF_LN_TAU: f64 = 0.918_938_533_204_672_7;
-/// From here on Stirling's series is as exact as a float.
+/// From this argument on, Stirling's series is accurate to the last bit.
 const STIRLING_MIN: f64 = 16.0;
-/// Where the continued fraction ends: no term changes the last bit any more.
+/// The tolerance of the continued fraction, below which no term changes the last bit.
 const FRACTION_END: f64 = 2.5e-16;
-/// Terms and steps are bounded, though no shapes are known that need as many.
+/// Iteration limits. No known shapes reach them.
 const TERMS_MAX: u32 = 100_000;
 const STEPS_MAX: u32 = 200;
-/// Newton's method squares its error: after a step as small as this, in lengths over which the tail changes, it is done.
+/// Newton's method squares its error, so it stops after a step this small, relative to the tail's length scale.
 const LAST_STEP: f64 = 1e-8;
-/// A distance at which both tails are powers, whatever the shapes.
+/// A log-odds magnitude beyond which both tails follow a power law, whatever the shapes.
 const FAR: f64 = 100.0;
-/// Shapes below this have no bell, so that the normal distribution is no good place to begin from.
+/// Below this shape the density is not bell-shaped, so the normal approximation is a poor starting point.
 const BELL_MIN: f64 = 0.5;
 
-/// The distribution of the logarithm of odds, less that of a / b.
+/// The distribution of a beta variable's log-odds, minus ln(a / b).
 #[derive(Clone, Copy, Debug)]
 pub struct LogOdds {
     a: f64,
@@ -44,7 +44,7 @@ pub struct LogOdds {
 }
 
 impl LogOdds {
-    /// Of a beta variable.
+    /// Returns the log-odds distribution of a beta variable with shapes `a` and `b`.
     pub fn beta(a: f64, b: f64) -> Self {
         let n = a + b;
         let (x, y) = (a / n, b / n);
@@ -52,22 +52,23 @@ impl LogOdds {
         Self { a, b, x, y, top }
     }
 
-    /// Of a gamma variable over its shape.
+    /// Returns the distribution of the logarithm of a gamma variable divided by its shape.
     pub fn gamma(shape: f64) -> Self {
         Self::beta(shape, GAMMA)
     }
 
-    /// The logarithm of the beta function of its shapes.
+    /// Returns the logarithm of the beta function of the shapes.
     pub(super) fn ln_beta(self) -> f64 {
         -self.a * log1p(self.b / self.a) - self.b * log1p(self.a / self.b) - self.top
     }
 
-    /// With both sides exchanged.
+    /// Returns the distribution of -d, which swaps the shapes.
     fn mirrored(self) -> Self {
         Self { a: self.b, b: self.a, x: self.y, y: self.x, top: self.top }
     }
 
-    /// The form of the lesser shape loses no digits where the other shape is huge; far out, only one form stays finite.
+    /// Returns the logarithm of the density at `d`. The formula based on the smaller shape stays precise when the other
+    /// is huge. Far out, only one of the two formulas stays finite.
     fn ln_density(self, d: f64) -> f64 {
         let n = self.a + self.b;
         let by_a = if d.abs() < FAR { self.a <= self.b } else { d < 0.0 };
@@ -78,7 +79,7 @@ impl LogOdds {
         }
     }
 
-    /// The probability to be below `d`, or above it, by the density there.
+    /// Returns the probability below or above `d`, divided by the density at `d`.
     fn tail_by_density(self, d: f64, above: bool) -> f64 {
         if d > 0.0 {
             return self.mirrored().tail_by_density(-d, !above);
@@ -87,7 +88,8 @@ impl LogOdds {
         let scale = 1.0 / (1.0 + self.x * e);
         let (x, y) = (self.x * exp(d) * scale, self.y * scale);
         let left = -self.a * self.y * e * scale;
-        // The fraction of one tail converges here; the other tail is the rest. The lesser shape tells which, as above.
+        // The continued fraction converges for one tail, and the other is its complement. The test uses the smaller
+        // shape, for precision.
         let n = self.a + self.b + 2.0;
         let is_left = if self.a <= self.b { x * n < self.a + 1.0 } else { y * n > self.b + 1.0 };
         let tail = if is_left { fraction(self.a, self.b, x, left) } else { fraction(self.b, self.a, y, -left) };
@@ -98,7 +100,7 @@ impl LogOdds {
         tail
     }
 
-    /// The probabilities to be below `d` and above it.
+    /// Returns the probabilities below and above `d`.
     pub fn tails(self, d: f64) -> [f64; 2] {
         let density = exp(self.ln_density(d));
         if density > 0.0 {
@@ -110,11 +112,11 @@ impl LogOdds {
         }
     }
 
-    /// The d with probability `p` below it.
+    /// Returns the d with probability `p` below it.
     fn lower_quantile(self, p: f64) -> f64 {
         let ln_p = ln(p);
         let mut d = if self.a < BELL_MIN {
-            // As if the density were a power up to there.
+            // Approximate the lower tail by a power law.
             (ln_p - self.top + ln(self.a)) / self.a
         } else if self.b < BELL_MIN || self.a == GAMMA {
             -log1p((-2.0 * ln_p / self.b).sqrt() - ln_p / self.b)
@@ -132,16 +134,16 @@ impl LogOdds {
         d
     }
 
-    /// The d with probability `p` below it, or above it.
+    /// Returns the d with probability `p` below it, or above it if `above`.
     pub fn quantile(self, p: f64, above: bool) -> f64 {
         if above { -self.mirrored().lower_quantile(p) } else { self.lower_quantile(p) }
     }
 }
 
-/// The beta variable's lower tail at `x` by the density of its logarithmic odds; `left` is a - (a + b) x.
+/// Returns the beta variable's lower tail at `x`, divided by the density of its log-odds. `left` is a - (a + b) x.
 fn fraction(a: f64, b: f64, x: f64, left: f64) -> f64 {
     let mut value = a * (left + 1.0) / (a + 1.0);
-    // It is a divisor below, and 0 where the tails meet. Any number that is too small to count will do (Lentz).
+    // `value` is a divisor below, and is 0 where the tails meet. Any negligible number can replace it (Lentz).
     if value == 0.0 {
         value = 1e-150;
     }
@@ -164,7 +166,7 @@ fn fraction(a: f64, b: f64, x: f64, left: f64) -> f64 {
     1.0 / value
 }
 
-/// ln gamma(z) - (z - 1/2) ln z + z - ln(2 pi) / 2.
+/// Returns ln gamma(z) - (z - 1/2) ln z + z - ln(2 pi) / 2.
 fn stirling_rest(z: f64) -> f64 {
     if z < STIRLING_MIN {
         return ln_gamma(z) - ((z - 0.5) * ln(z) - z + HALF_LN_TAU);
@@ -178,8 +180,8 @@ fn stirling_rest(z: f64) -> f64 {
 mod tests {
     use super::{GAMMA, LogOdds, exp, ln};
 
-    /// Tails of gamma variables from `mpmath`, which are the less likely ones: shape, value by the shape, probability,
-    /// whether it is the one above.
+    /// The smaller tails of gamma variables, from `mpmath`: shape, value divided by the shape, probability, and whether
+    /// the tail is the upper one.
     const GAMMA_TAILS: [(f64, f64, f64, bool); 19] = [
         (0.01, 0.001, 0.103_663_201_732_802_8, true),
         (0.01, 0.95, 0.040_140_314_977_568_89, true),
@@ -203,7 +205,7 @@ mod tests {
     ];
 
     #[test]
-    fn gamma_quantiles_are_those_of_the_reference() {
+    fn gamma_quantiles_match_mpmath() {
         for (shape, value, p, above) in GAMMA_TAILS {
             let d = LogOdds::gamma(shape).quantile(p, above);
             let error = (d - ln(value)).abs();
@@ -211,9 +213,9 @@ mod tests {
         }
     }
 
-    /// The tail of x^a for b = 1, of the arc sine for 1/2 and 1/2, and of the polynomial for 2 and 3.
+    /// The tail is x^a for b = 1, an arc sine for shapes 1/2 and 1/2, and a polynomial for shapes 2 and 3.
     #[test]
-    fn beta_quantiles_are_those_of_known_distributions() {
+    fn beta_quantiles_match_closed_forms() {
         let value = |a: f64, b: f64, p: f64, above: bool| {
             let odds = a / b * exp(LogOdds::beta(a, b).quantile(p, above));
             1.0 / (1.0 + 1.0 / odds)
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn few_steps_find_any_quantile() {
+    fn quantiles_converge_for_extreme_shapes() {
         for a in [1e-3, 0.02, 0.4, 0.6, 1.0, 3.0, 50.0, 1e3, 1e6, 1e9] {
             for b in [1e-3, 0.02, 0.4, 0.6, 1.0, 3.0, 50.0, 1e3, 1e6, 1e9, GAMMA] {
                 let law = LogOdds::beta(a, b);

@@ -1,15 +1,16 @@
-//! Building blocks of the kernels: choices without branches, sums and products with their rounding error.
+//! Building blocks of the kernels: branch-free selection, and sums and products with their rounding errors.
 //!
-//! Products are never fused with sums (no `mul_add`): not every machine has that instruction, and the bits differ.
+//! Products are never fused with sums (no `mul_add`): not every machine has that instruction, and it changes the
+//! results.
 
-/// 1.5 * 2^52: a float below 2^51 that is added to it is rounded to an integer, which stands in the lowest bits.
+/// 1.5 * 2^52. Adding it to a float below 2^51 rounds that to an integer, which ends up in the lowest bits.
 const SHIFTER: f64 = 6_755_399_441_055_744.0;
-/// The upper 26 bits of a fraction: the product of two such numbers is exact.
+/// Masks the upper 26 bits of a significand. The product of two such numbers is exact.
 const UPPER_HALF: u64 = !0x7ff_ffff;
 const FRACTION_BITS: u32 = 52;
 const EXPONENT_BIAS: u64 = 1023;
 
-/// `a` where `condition` holds, else `b`; both are computed.
+/// Returns `a` if `condition` holds, and `b` otherwise. Both are already computed, so this needs no branch.
 #[inline(always)]
 pub(super) fn select(condition: bool, a: f64, b: f64) -> f64 {
     if condition { a } else { b }
@@ -21,8 +22,8 @@ pub(super) fn canonicalize_nan(x: f64) -> f64 {
     select(x.is_nan(), f64::NAN, x)
 }
 
-/// The value of a polynomial, given by its coefficients from the lowest power on. Even and odd powers are summed apart:
-/// the chains of operations that wait for each other are half as long.
+/// Evaluates a polynomial whose coefficients start at the lowest power. Even and odd powers are summed separately,
+/// which halves the dependency chain.
 #[inline(always)]
 pub(super) fn polynomial<const N: usize>(x: f64, coefficients: &[f64; N]) -> f64 {
     let square = x * x;
@@ -34,40 +35,41 @@ pub(super) fn polynomial<const N: usize>(x: f64, coefficients: &[f64; N]) -> f64
     sums[0] + sums[1] * x
 }
 
-/// The nearest integer of a float below 2^51, and that integer modulo 2^51 in the lowest bits of a word.
+/// Rounds a float below 2^51 to the nearest integer. Returns that as a float, and modulo 2^51 in the lowest bits of a
+/// word.
 #[inline(always)]
 pub(super) fn nearest(x: f64) -> (f64, u64) {
     let shifted = x + SHIFTER;
     (shifted - SHIFTER, shifted.to_bits().wrapping_sub(SHIFTER.to_bits()))
 }
 
-/// `x` with its sign flipped where the lowest bit of `odd` is set.
+/// Flips the sign of `x` if the lowest bit of `odd` is set.
 #[inline(always)]
 pub(super) fn flip_sign(x: f64, odd: u64) -> f64 {
     f64::from_bits(x.to_bits() ^ (odd << 63))
 }
 
-/// 1 where the sign bit is set.
+/// Returns 1 if the sign bit is set, and 0 otherwise.
 #[inline(always)]
 pub(super) fn sign_bit(x: f64) -> u64 {
     x.to_bits() >> 63
 }
 
-/// x * 2^k, for |k| up to 2044, in two steps so that results near the ends of the range come out right.
+/// Returns x * 2^k, for |k| up to 2044. Two steps keep results near the ends of the range correct.
 #[inline(always)]
 pub(super) fn scale(x: f64, k: u64) -> f64 {
-    // Shifted as a positive number: not every machine shifts signed words.
+    // Bias k to be positive, since not every processor has a signed 64-bit shift.
     let half = (k.wrapping_add(4096) >> 1).wrapping_sub(2048);
     x * power_of_two(half) * power_of_two(k.wrapping_sub(half))
 }
 
-/// 2^k, for -1022 <= k <= 1023.
+/// Returns 2^k, for -1022 <= k <= 1023.
 #[inline(always)]
 pub(super) fn power_of_two(k: u64) -> f64 {
     f64::from_bits(k.wrapping_add(EXPONENT_BIAS) << FRACTION_BITS)
 }
 
-/// The upper half of a fraction's bits, and the rest; exact.
+/// Splits `x` exactly into the upper half of its significand and the rest.
 #[inline(always)]
 pub(super) fn halves(x: f64) -> (f64, f64) {
     let upper = f64::from_bits(x.to_bits() & UPPER_HALF);
@@ -82,14 +84,14 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    /// The exact sum, where |a| >= |b| or a is 0 (Dekker).
+    /// Returns the exact sum, provided that |a| >= |b| or a is 0 (Dekker).
     #[inline(always)]
     pub(super) fn sum_ordered(a: f64, b: f64) -> Self {
         let hi = a + b;
         Self { hi, lo: (a - hi) + b }
     }
 
-    /// The exact sum (Knuth).
+    /// Returns the exact sum (Knuth).
     #[inline(always)]
     pub(super) fn sum(a: f64, b: f64) -> Self {
         let hi = a + b;
@@ -97,7 +99,7 @@ impl Pair {
         Self { hi, lo: (a - (hi - from_b)) + (b - from_b) }
     }
 
-    /// The product, to about 2^-105 of it (Dekker, with halves by mask).
+    /// Returns the product with a relative error of about 2^-105 (Dekker, splitting by mask).
     #[inline(always)]
     pub(super) fn product(a: f64, b: f64) -> Self {
         let hi = a * b;
@@ -105,13 +107,13 @@ impl Pair {
         Self { hi, lo: ((a_hi * b_hi - hi) + a_hi * b_lo + a_lo * b_hi) + a_lo * b_lo }
     }
 
-    /// Another small part.
+    /// Adds `small` to the low part.
     #[inline(always)]
     pub(super) fn plus(self, small: f64) -> Self {
         Self { hi: self.hi, lo: self.lo + small }
     }
 
-    /// The quotient, to about 2^-75 of it.
+    /// Returns the quotient with a relative error of about 2^-75.
     #[inline(always)]
     pub(super) fn quotient(self, by: Self) -> Self {
         let inverse = 1.0 / by.hi;
@@ -121,7 +123,7 @@ impl Pair {
         Self { hi, lo: (rest + (self.lo - hi * by.lo)) * inverse }
     }
 
-    /// Rounded to one float.
+    /// Rounds the pair to one float.
     #[inline(always)]
     pub(super) fn rounded(self) -> f64 {
         self.hi + self.lo

@@ -1,22 +1,22 @@
-//! Powers, logarithms to any base, roots of sums.
+//! Powers, and logarithms to any base.
 
 use super::exp::exp_of_pair;
 use super::log::{ln, ln_pair};
 use super::parts::{Pair, canonicalize_nan, flip_sign, select, sign_bit};
 
-/// 2^52 and 2^53: floats from there on are integers, and even integers.
+/// 2^52 and 2^53, from which all floats are integers and even integers, respectively.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
 const EVEN: f64 = 9_007_199_254_740_992.0;
-/// 2^65: an exponent beyond gives 0 or infinity for every base but 1, so that it may stand for all of them.
+/// 2^65. Exponents are clamped to this, since a larger one gives 0 or infinity for every base but 1.
 const EXPONENT_MAX: f64 = 36_893_488_147_419_103_232.0;
 
-/// Exponents whose power is one exact operation of IEEE 754, and is defined as that.
+/// Returns whether x^y is defined as a single IEEE 754 operation for this exponent.
 #[inline(always)]
 pub(super) fn is_plain(y: f64) -> bool {
     y == 2.0 || y == 0.5 || y == -1.0
 }
 
-/// x^y where [`is_plain`]`(y)`.
+/// Returns x^y for an exponent that [`is_plain`].
 #[inline(always)]
 pub(super) fn pow_plain(x: f64, y: f64) -> f64 {
     if y == 2.0 {
@@ -33,7 +33,7 @@ pub(super) fn square(x: f64) -> f64 {
     canonicalize_nan(x * x)
 }
 
-/// As a power: that of -0 is +0, and that of minus infinity is infinite.
+/// Returns x^0.5. Unlike a square root, it is +0 for -0, and infinity for minus infinity.
 #[inline(always)]
 pub(super) fn root(x: f64) -> f64 {
     canonicalize_nan(select(x == f64::NEG_INFINITY, f64::INFINITY, (x + 0.0).sqrt()))
@@ -44,7 +44,7 @@ pub(super) fn inverse(x: f64) -> f64 {
     canonicalize_nan(1.0 / x)
 }
 
-/// x^y for every other y: e^(y ln |x|), with the logarithm to 65 bits and the product to as many.
+/// Returns x^y for all other exponents, as e^(y ln |x|), with the logarithm and the product accurate to 65 bits.
 #[inline(always)]
 pub(super) fn pow(x: f64, y: f64) -> f64 {
     let base = x.abs();
@@ -68,7 +68,7 @@ pub(super) fn pow(x: f64, y: f64) -> f64 {
     canonicalize_nan(select(x == 1.0 || y == 0.0, 1.0, power))
 }
 
-/// ln x / ln base, rounded once.
+/// Returns ln x / ln base, rounded once.
 #[inline(always)]
 pub(super) fn log(x: f64, base: f64) -> f64 {
     let (above, below) = (ln_pair(x), ln_pair(base));

@@ -4,16 +4,16 @@ use super::inverse::{GROW, LARGE, SHRINK, SMALL, root};
 use super::parts::{Pair, canonicalize_nan, flip_sign, nearest, polynomial, power_of_two, select, sign_bit};
 
 const FRACTION: u64 = 0x000f_ffff_ffff_ffff;
-/// The bits of 2^52: an integer below 2^52 in the lowest bits makes 2^52 plus that integer.
+/// The bits of 2^52. With an integer below 2^52 in the lowest bits, the float is 2^52 plus that integer.
 const TWO_52: u64 = 0x4330_0000_0000_0000;
-/// 2^52 plus the exponents' bias.
+/// 2^52 plus the exponent bias.
 const TWO_52_BIASED: f64 = 4_503_599_627_371_519.0;
-/// 2^54 lifts a subnormal number among the normal ones; its cube root is 2^18.
+/// 2^54, which scales a subnormal number into the normal range, and its cube root 2^18.
 const LIFT: f64 = 18_014_398_509_481_984.0;
 const LIFT_ROOT: f64 = 262_144.0;
 const THIRD: f64 = 1.0 / 3.0;
 
-/// The inverse cube root on [1/2, 4]: minimax, to 2^-8.
+/// Minimax polynomial for the inverse cube root on [1/2, 4], accurate to 2^-8.
 const INVERSE_CUBE_ROOT: [f64; 6] = [
     1.795_253_670_618_892_4,
     -1.503_505_575_815_745_2,
@@ -33,7 +33,7 @@ pub(super) fn cbrt(x: f64) -> f64 {
     let (thirds, shift) = nearest(e * THIRD);
     let (_, rest) = nearest(e - 3.0 * thirds);
     let m = f64::from_bits((bits & FRACTION) | 1.0_f64.to_bits()) * power_of_two(rest);
-    // Two steps of third order towards the inverse root, then one for the root itself with its cube kept exactly.
+    // Take two third-order steps towards the inverse root, then one towards the root itself, using its exact cube.
     let mut y = polynomial(m, &INVERSE_CUBE_ROOT);
     for _ in 0..2 {
         let miss = 1.0 - m * y * y * y;

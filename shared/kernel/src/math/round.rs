@@ -8,14 +8,14 @@ pub(crate) const FLOAT_POWERS_OF_TEN: [f64; PLACES_MAX as usize + 1] = [
     1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
     1e21, 1e22,
 ];
-/// 2^52: floats from there on are whole numbers.
+/// 2^52, from which all floats are integers.
 const INTEGERS: f64 = 4_503_599_627_370_496.0;
-/// 2^25: [`Pair::product`] of a whole number up to it is exact.
+/// 2^25. [`Pair::product`] is exact if one factor is an integer up to this value.
 const QUOTIENT_MAX: f64 = 33_554_432.0;
 
-/// `x` rounded to `places` after the point, or before it where that is negative. A float stands for the shortest decimal
-/// number that reads as it, so 2.675 becomes 2.68 though the float is a little less: it is a half if the decimal number
-/// of the half reads as `x`.
+/// Rounds `x` to `places` after the point, or before it if `places` is negative. A float stands for the shortest
+/// decimal number that parses as it, so 2.675 becomes 2.68 although the float is slightly less: `x` is a tie if the
+/// decimal midpoint parses as `x`.
 #[inline(always)]
 fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
     // A NaN becomes 0 here.
@@ -28,7 +28,7 @@ fn to_places(x: f64, places: f64, at_half: impl Fn(f64) -> bool) -> f64 {
     let half = times(whole + 0.5, !after);
     let up = size > half || (size == half && at_half(whole));
     let rounded = times(whole + select(up, 1.0, 0.0), !after);
-    // Larger numbers have no digits there, and infinite and NaN ones none at all.
+    // Larger numbers have no digits at that position, and neither do infinities and NaN.
     canonicalize_nan(select(units < INTEGERS, rounded, size).copysign(x))
 }
 
@@ -42,13 +42,14 @@ pub(super) fn half_even(x: f64, places: f64) -> f64 {
     select(places.is_nan(), f64::NAN, to_places(x, places, |whole| (whole * 0.5).floor() != whole * 0.5))
 }
 
-/// Whether [`near_remainder`] takes them: the quotient is small, and no part of a product is too large or too small.
+/// Returns whether [`near_remainder`] is valid: the quotient is small, and no partial product overflows or underflows.
 #[inline(always)]
 pub(super) fn are_near(x: f64, y: f64) -> bool {
     (y.abs() > 1e-100) & (y.abs() < 1e100) & (x.abs() < y.abs() * QUOTIENT_MAX)
 }
 
-/// `x % y` without a loop. The rounded quotient is right or 1 too large, and what its exact product leaves of `x` is a float.
+/// Returns `x % y` without a loop. The rounded quotient is correct or 1 too large, and `x` minus its exact product with
+/// `y` is representable.
 #[inline(always)]
 pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
     let taken = Pair::product((x / y).abs().floor(), y.abs());
@@ -56,20 +57,20 @@ pub(super) fn near_remainder(x: f64, y: f64) -> f64 {
     select(rest < 0.0, rest + y.abs(), rest).copysign(x)
 }
 
-/// The remainder with the sign of `x`, which is `rest`.
+/// Returns the remainder with the sign of `x`, which is `rest`.
 #[inline(always)]
 pub(super) fn remainder(_x: f64, _y: f64, rest: f64) -> f64 {
     canonicalize_nan(rest)
 }
 
-/// The remainder with the sign of `y`.
+/// Returns the remainder with the sign of `y`.
 #[inline(always)]
 pub(super) fn modulo(_x: f64, y: f64, rest: f64) -> f64 {
     let rest = if rest == 0.0 { rest.copysign(y) } else { rest };
     canonicalize_nan(if rest * y.signum() < 0.0 { rest + y } else { rest })
 }
 
-/// The greatest whole number not above x / y, found from the exact remainder.
+/// Returns the floor of x / y, computed from the exact remainder.
 #[inline(always)]
 pub(super) fn floor_div(x: f64, y: f64, rest: f64) -> f64 {
     let quotient = x / y;
@@ -88,12 +89,12 @@ mod tests {
     use super::{PLACES_MAX, half_away, half_even};
     use proptest::prelude::{any, prop_assert_eq, proptest};
 
-    /// `x` rounded as the decimal number that it prints as, digit by digit.
+    /// Rounds the decimal digits that `x` prints as.
     fn rounded_as_text(x: f64, places: i64, even: bool) -> f64 {
         let text = format!("{:e}", x.abs());
         let (digits, exponent) = text.split_once('e').expect("an exponent");
         let digits: Vec<u64> = digits.bytes().filter(u8::is_ascii_digit).map(|digit| u64::from(digit - b'0')).collect();
-        // Digits that stay, counted from the first.
+        // The number of leading digits that are kept.
         let kept = exponent.parse::<i64>().expect("a whole exponent") + 1 + places;
         let kept = match usize::try_from(kept) {
             Err(_) => return 0.0_f64.copysign(x),
@@ -109,7 +110,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn near_remainders_are_those_of_ieee_754(y in 0.5_f64..1.0, scale in -330..330, times in any::<u64>()) {
+        fn near_remainder_matches_ieee_754(y in 0.5_f64..1.0, scale in -330..330, times in any::<u64>()) {
             let y = y * 2_f64.powi(scale);
             for multiple in (11..64).map(|shift| (times >> shift) as f64 * y) {
                 for x in [multiple, multiple.next_down(), -multiple.next_up(), multiple * 0.7, -0.0] {
@@ -120,11 +121,11 @@ mod tests {
         }
 
         #[test]
-        fn rounding_is_that_of_the_decimal_number(cents in -10_000_000_i64..10_000_000, wide in any::<f64>(), places in -6_i64..=12) {
+        fn rounding_follows_printed_digits(cents in -10_000_000_i64..10_000_000, wide in any::<f64>(), places in -6_i64..=12) {
             let wide = wide % 1e9;
             for x in [cents as f64 / 1000.0, cents as f64 / 64.0, cents as f64, wide] {
                 let scaled = x.abs() * 10_f64.powi(places as i32);
-                // Beyond 15 digits several decimal numbers read as one float.
+                // Beyond 15 digits, several decimal numbers parse as the same float.
                 if scaled < 1e15 {
                     prop_assert_eq!(half_away(x, places as f64).to_bits(), rounded_as_text(x, places, false).to_bits(), "{} to {}", x, places);
                     prop_assert_eq!(half_even(x, places as f64).to_bits(), rounded_as_text(x, places, true).to_bits(), "{} to {}", x, places);
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_without_such_digits_stay() {
+    fn numbers_with_fewer_places_are_unchanged() {
         for x in [1e300, -4_503_599_627_370_497.0, f64::INFINITY, 0.1, -0.0] {
             assert_eq!(half_away(x, PLACES_MAX as f64).to_bits(), x.to_bits(), "{x}");
         }

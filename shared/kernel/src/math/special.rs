@@ -5,9 +5,9 @@ use super::normal::quantile;
 use super::parts::{Pair, canonicalize_nan, select};
 use std::f64::consts::{FRAC_1_SQRT_2, FRAC_2_SQRT_PI};
 
-/// The inverse of the root of 2 minus the float [`FRAC_1_SQRT_2`].
+/// 1 / sqrt(2) minus the float [`FRAC_1_SQRT_2`].
 const FRAC_1_SQRT_2_REST: f64 = -4.833_646_656_726_457e-17;
-/// Beyond this the normal distribution is 0 or 1 as a float.
+/// Beyond this magnitude the normal CDF rounds to 0 or 1.
 const NORMAL_MAX: f64 = 40.0;
 
 pub(super) fn erf(x: f64) -> f64 {
@@ -26,8 +26,8 @@ pub(super) fn ln_gamma(x: f64) -> f64 {
     canonicalize_nan(libm::lgamma(x))
 }
 
-/// erfc(-x / sqrt(2)) / 2. In the tail the function changes by up to 1400 times what its argument does, so the
-/// argument's rounding error is counted through the derivative.
+/// Returns erfc(-x / sqrt(2)) / 2. In the tail, the function amplifies its argument's rounding error up to 1400 times,
+/// so the derivative is used to correct for it.
 pub(super) fn norm_cdf(x: f64) -> f64 {
     let x = select(x > NORMAL_MAX, NORMAL_MAX, select(x < -NORMAL_MAX, -NORMAL_MAX, x));
     let z = Pair::product(-x, FRAC_1_SQRT_2).plus(-x * FRAC_1_SQRT_2_REST);

@@ -15,7 +15,7 @@ pub(super) const REDUCED_MAX: f64 = 26_000_000.0;
 const FRAC_PI_2: [f64; 4] =
     [1.570_796_325_802_803, 9.920_935_774_287_987e-10, 2.251_741_770_634_657_8e-18, 3.521_559_865_183_2e-27];
 
-/// (sin(r) / r - 1) / r^2 by r^2, for |r| <= pi/4: minimax, to 2^-56 of sin(r) / r.
+/// Minimax polynomial in r^2 for (sin(r) / r - 1) / r^2, for |r| <= pi/4. The relative error of sin is 2^-56.
 const SIN: [f64; 6] = [
     -0.166_666_666_666_666_4,
     0.008_333_333_333_323_662,
@@ -25,7 +25,7 @@ const SIN: [f64; 6] = [
     1.589_471_058_326_95e-10,
 ];
 
-/// (cos(r) - 1 + r^2 / 2) / r^4 by r^2, for |r| <= pi/4: minimax, to 2^-61.
+/// Minimax polynomial in r^2 for (cos(r) - 1 + r^2 / 2) / r^4, for |r| <= pi/4, accurate to 2^-61.
 const COS: [f64; 6] = [
     0.041_666_666_666_666_65,
     -0.001_388_888_888_888_284,
@@ -35,7 +35,7 @@ const COS: [f64; 6] = [
     -1.136_798_188_149_192_6e-11,
 ];
 
-/// |x| modulo pi/2, and the number of quarter turns in the lowest bits.
+/// Returns |x| modulo pi/2, and the number of quarter turns in the lowest bits of a word.
 #[inline(always)]
 fn reduce(x: f64) -> (Pair, u64) {
     let (n, turns) = nearest(x * FRAC_2_PI);
@@ -45,19 +45,19 @@ fn reduce(x: f64) -> (Pair, u64) {
 /// Subtracts `n` times all parts of pi/2 except the first.
 #[inline(always)]
 fn subtract_lower_parts(first: f64, n: f64) -> Pair {
-    // Each difference is on the grid of the next product, so that Dekker's sum gives its error exactly.
+    // Each difference is a multiple of the next product's ulp, so Dekker's sum gives its error exactly.
     let second = Pair::sum_ordered(first, -(n * FRAC_PI_2[1]));
     let third = Pair::sum_ordered(second.hi, -(n * FRAC_PI_2[2]));
     Pair { hi: third.hi, lo: (second.lo + third.lo) - n * FRAC_PI_2[3] }
 }
 
-/// The polynomial of the sine, or for odd `turns` that of the cosine.
+/// Evaluates the sine's polynomial, or the cosine's for odd `turns`.
 #[inline(always)]
 fn series_tail(r: f64, turns: u64) -> f64 {
     select(turns & 1 != 0, polynomial(r * r, &COS), polynomial(r * r, &SIN))
 }
 
-/// Sine of r and `turns` quarter turns.
+/// Returns the sine of r plus `turns` quarter turns.
 #[inline(always)]
 fn sin_reduced(r: Pair, turns: u64) -> f64 {
     sin_from_tail(r, turns, series_tail(r.hi, turns))
@@ -70,7 +70,7 @@ fn sin_from_tail(r: Pair, turns: u64, tail: f64) -> f64 {
     let half = 0.5 * z;
     let one_less = Pair::sum_ordered(1.0, -half);
     let series = z * select(odd, z, r.hi) * tail;
-    // The derivative, for what r.lo adds.
+    // The derivative, which accounts for r.lo.
     let slope = select(odd, -r.hi, one_less.hi);
     let sum = select(odd, one_less.hi, r.hi) + (select(odd, one_less.lo, 0.0) + (series + r.lo * slope));
     flip_sign(sum, turns >> 1)
@@ -88,7 +88,7 @@ pub(super) fn cos(x: f64) -> f64 {
     canonicalize_nan(sin_reduced(r, turns.wrapping_add(1)))
 }
 
-/// [`sin`] or [`cos`] of a batch, if no magnitude exceeds [`REDUCED_MAX`].
+/// Computes [`sin`] or [`cos`] of a batch. Returns false if a magnitude exceeds [`REDUCED_MAX`].
 #[inline(always)]
 pub(super) fn in_stages<const IS_COS: bool>(x: &Batch, out: &mut Batch, [highs, lows, turns]: &mut [Batch; 3]) -> bool {
     let mut excess = 0;
@@ -129,13 +129,13 @@ pub(super) fn tan(x: f64) -> f64 {
     canonicalize_nan(flip_sign(flip_sign(quotient, turns), sign_bit(x)))
 }
 
-/// Whether an argument is left to libm.
+/// Returns whether an argument is left to libm.
 #[inline(always)]
 pub(super) fn is_far(x: f64) -> bool {
     x.abs() > REDUCED_MAX
 }
 
-/// Both factors are within a third of a unit of the last place.
+/// Converts radians to degrees. The factors here and in [`radians`] are accurate to a third of an ulp.
 #[inline(always)]
 pub(super) fn degrees(x: f64) -> f64 {
     canonicalize_nan(x * (180.0 / PI))

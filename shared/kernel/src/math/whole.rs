@@ -1,4 +1,4 @@
-//! Functions of whole numbers. Each takes at most some 100 steps.
+//! Integer functions. Each takes at most about 100 steps.
 
 /// 2^63, the least float above every int.
 pub const TWO_63: f64 = 9_223_372_036_854_775_808.0;
@@ -10,12 +10,12 @@ pub enum IntFunction {
     Gcd,
     /// Least common multiple.
     Lcm,
-    /// How many sets of the second size a set of the first has.
+    /// The binomial coefficient.
     Binomial,
 }
 
 impl IntFunction {
-    /// The value; `None` where it does not fit, or a binomial coefficient has a negative argument.
+    /// Applies the function. Returns `None` on overflow, or if a binomial coefficient has a negative argument.
     pub fn of(self, a: i64, b: i64) -> Option<i64> {
         match self {
             Self::Gcd => i64::try_from(gcd(a.unsigned_abs(), b.unsigned_abs())).ok(),
@@ -37,7 +37,7 @@ fn gcd(mut a: u64, mut b: u64) -> u64 {
     a
 }
 
-/// Coefficients on the way only grow, so it ends within 33 steps, with the value or where one no longer fits.
+/// Returns n choose k. Intermediate coefficients only grow, so the loop finishes or overflows within 33 steps.
 fn binomial(n: u64, k: u64) -> Option<i64> {
     if k > n {
         return Some(0);
@@ -50,13 +50,13 @@ fn binomial(n: u64, k: u64) -> Option<i64> {
     i64::try_from(found).ok()
 }
 
-/// The whole part of a float, where an int can hold it.
+/// Returns the integer part of a float, if it fits in an int.
 #[inline(always)]
 pub fn float_to_int(x: f64) -> Option<i64> {
     (-TWO_63..TWO_63).contains(&x).then_some(x as i64)
 }
 
-/// The product of all ints from 1 to `n`; `None` below 0 and above 20, where it does not fit.
+/// Returns `n!`, or `None` if `n` is negative or above 20, where it overflows.
 #[inline]
 pub fn factorial(n: i64) -> Option<i64> {
     const ALL: [i64; 21] = {
@@ -71,7 +71,7 @@ pub fn factorial(n: i64) -> Option<i64> {
 }
 
 #[test]
-fn functions_of_ints_are_exact_or_none() {
+fn int_functions_are_exact_or_fail() {
     let of = IntFunction::of;
     assert_eq!((of(IntFunction::Gcd, -12, 18), of(IntFunction::Gcd, 0, 0)), (Some(6), Some(0)));
     assert_eq!((of(IntFunction::Gcd, i64::MIN, 0), of(IntFunction::Gcd, i64::MIN, 6)), (None, Some(2)));

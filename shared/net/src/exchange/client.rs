@@ -24,7 +24,7 @@ enum PeerConnection {
     Unreachable(Instant),
 }
 
-/// By node name.
+/// Connections by node name.
 type PeerConnections = BTreeMap<String, Arc<tokio::sync::Mutex<PeerConnection>>>;
 
 pub struct ExchangeClient {

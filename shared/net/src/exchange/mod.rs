@@ -1,7 +1,8 @@
 //! Byte ranges of runs between workers, over mutual TLS.
 //!
-//! A request is a 16-bit length and the postcard form of a [ticket](crate::ticket) and a [`RunPart`](crate::wire::RunPart). The answer is a status
-//! byte, and then the bytes. This is no actor, because every peer of `ractor_cluster` can call every remotable actor.
+//! A request is a 16-bit length and the postcard encoding of a [ticket](crate::ticket) and a
+//! [`RunPart`](crate::wire::RunPart). The response is a status byte, and then the bytes. This is not an actor, because
+//! every peer of `ractor_cluster` can call every remotable actor.
 
 mod client;
 mod server;

@@ -19,11 +19,11 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 
-/// Connections that are not authenticated yet. Further ones wait in the listener's backlog.
+/// Maximum number of unauthenticated connections. Further ones wait in the listener's backlog.
 const HANDSHAKES_MAX: usize = 64;
-/// Each reader needs one connection, which holds at most one chunk.
+/// Maximum number of connections. Each reader needs one, which buffers at most one chunk.
 const CONNECTIONS_MAX: usize = 4096;
-/// Readers close idle connections sooner.
+/// How long a connection may be idle. Readers close theirs sooner.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after a failed accept, which usually means that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -31,7 +31,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Reads a part of a run, if it belongs to this job of this namespace. May block.
 pub type ReadRun = Arc<dyn Fn(&Namespace, JobId, RunPart) -> Option<Vec<u8>> + Send + Sync>;
 
-/// Serves until it is dropped.
+/// The server of a worker's runs. It stops when dropped.
 pub struct ExchangeServer {
     service: Arc<RunService>,
     task: AbortHandle,
@@ -93,7 +93,8 @@ impl RunService {
             let (ticket, part): (RunTicket, RunPart) = postcard::from_bytes(&request).map_err(io::Error::other)?;
             let is_admitted = self.gate().admits(&ticket, &reader, number);
             let mut chunks = part.chunks();
-            let (status, first) = match chunks.next().filter(|_| is_admitted) {
+            let requested = if is_admitted { chunks.next() } else { None };
+            let (status, first) = match requested {
                 Some(chunk) => self.read(&ticket, chunk).await.map_or((MISSING, Vec::new()), |bytes| (FOUND, bytes)),
                 None => (REFUSED, Vec::new()),
             };

@@ -24,7 +24,7 @@ fn worker(secret: u8) -> (NodeName, PeerChannel) {
     (name, PeerChannel::new(Arc::new(trust), PROTOCOL).unwrap())
 }
 
-/// A holder of all runs of every job, and a reader with its ticket.
+/// Returns a server that holds every job's runs, and a reader with a ticket for it.
 async fn holder_and_reader(reader_secret: u8) -> (ExchangeServer, PeerChannel, PeerAccess) {
     let ((holder, serving), (reader, reading)) = (worker(1), worker(reader_secret));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -46,7 +46,7 @@ async fn ticket_is_valid_on_one_connection() {
 }
 
 #[tokio::test]
-async fn ticket_opens_no_other_job_or_namespace() {
+async fn ticket_is_bound_to_its_job() {
     let (_server, channel, access) = holder_and_reader(1).await;
     let client = ExchangeClient::new(channel);
     let changes: [fn(&mut RunTicket); 2] =
@@ -65,7 +65,7 @@ async fn ticket_is_useless_to_another_worker() {
 }
 
 #[tokio::test]
-async fn ticket_ends_with_its_key() {
+async fn key_rotation_invalidates_tickets() {
     let (server, channel, access) = holder_and_reader(1).await;
     server.rotate_key();
     assert!(ExchangeClient::new(channel).fetch(access, PART).await == RunAnswer::Refused);
@@ -78,7 +78,7 @@ async fn worker_of_another_cluster_cannot_connect() {
 }
 
 #[tokio::test]
-async fn another_worker_at_the_address_is_not_asked() {
+async fn wrong_worker_at_address_is_unreachable() {
     let (_server, channel, access) = holder_and_reader(1).await;
     let access = PeerAccess { name: worker(1).0.to_string(), ..access };
     assert!(ExchangeClient::new(channel).fetch(access, PART).await == RunAnswer::Unreachable);

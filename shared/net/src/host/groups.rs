@@ -1,40 +1,40 @@
-//! Reads the memory limits and the CPU pressure of a process's control groups. A container is such a group, and the groups
-//! around it may have limits too. `std::thread::available_parallelism` reads their CPU limits.
+//! Reads the memory limits and the CPU pressure of a process's control groups. A container is such a group, and the
+//! groups around it may have limits too. `std::thread::available_parallelism` reads their CPU limits.
 
 use procfs_core::process::{MountInfo, MountInfos};
 use procfs_core::{CpuPressure, FromBufRead, ProcessCGroup, ProcessCGroups};
 use std::path::{Component, Path, PathBuf};
 
-/// The files of a version of control groups.
+/// The file names of one cgroup version.
 struct GroupFiles {
     limits: &'static [&'static str],
     used: &'static str,
-    /// Key in `memory.stat` of file pages in memory that the kernel drops first.
+    /// The key in `memory.stat` for the page cache that the kernel reclaims first.
     droppable: &'static str,
 }
 
 const VERSION_1: GroupFiles =
     GroupFiles { limits: &["memory.limit_in_bytes"], used: "memory.usage_in_bytes", droppable: "total_inactive_file" };
-/// Above `memory.high` a group is slowed down until it has less.
+/// The files of cgroup v2. Above `memory.high`, a group is throttled until its usage falls.
 const VERSION_2: GroupFiles =
     GroupFiles { limits: &["memory.max", "memory.high"], used: "memory.current", droppable: "inactive_file" };
 
-/// Memory of the tightest groups around a process; `None` where there is no limit.
+/// The tightest memory limits of a process's cgroups; `None` if there is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupMemory {
     pub limit_bytes: Option<u64>,
-    /// The free memory, with what the kernel can drop.
+    /// Free plus reclaimable memory.
     pub available_bytes: Option<u64>,
 }
 
-/// The groups of a process that have a say about its memory, its own first.
+/// The cgroups that can limit a process's memory, from its own up to the root.
 pub(super) struct ControlGroups {
     folders: Vec<PathBuf>,
     files: &'static GroupFiles,
 }
 
 impl ControlGroups {
-    /// Finds them by the texts of `/proc/self/cgroup` and `/proc/self/mountinfo`.
+    /// Finds the groups from the contents of `/proc/self/cgroup` and `/proc/self/mountinfo`.
     pub fn find(groups: &str, mounts: &str) -> Option<Self> {
         let groups = ProcessCGroups::from_buf_read(groups.as_bytes()).ok()?.0;
         let mounts = MountInfos::from_buf_read(mounts.as_bytes()).ok()?.0;
@@ -58,13 +58,13 @@ impl ControlGroups {
         Some(Self { folders, files })
     }
 
-    /// The process's own group.
+    /// Returns the directory of the process's own group.
     pub fn own(&self) -> Option<&Path> {
         self.folders.first().map(PathBuf::as_path)
     }
 
-    /// Returns the percentage of time in which the process's own group waits for a CPU, if that group is a container or has
-    /// a CPU quota. Otherwise it competes with the whole host, whose pressure applies.
+    /// Returns the percentage of time in which the process's own group waits for a CPU, if that group is a container or
+    /// has a CPU quota. Otherwise it competes with the whole host, whose pressure applies.
     pub fn cpu_pressure(&self, read: impl Fn(&Path) -> Option<String>) -> Option<f32> {
         let has_quota = |folder: &PathBuf| read(&folder.join("cpu.max")).is_some_and(|max| !max.starts_with("max"));
         // Of all groups, only the host's root lacks this file. So a mount that has it shows a container.
@@ -76,18 +76,18 @@ impl ControlGroups {
         CpuPressure::from_buf_read(text.as_bytes()).ok().map(|pressure| pressure.some.avg10)
     }
 
-    /// `read` gives the text of a file, if it is there.
+    /// Returns the tightest limits. `read` returns the contents of a file, if it exists.
     pub fn memory(&self, read: impl Fn(&Path) -> Option<String>) -> GroupMemory {
         let mut tightest = GroupMemory::default();
         for folder in &self.folders {
             let number = |file: &str| read(&folder.join(file))?.trim().parse::<u64>().ok();
-            // Without a limit the text is "max", or a number beyond every memory.
+            // An unlimited group has "max", or a number larger than any real memory.
             let Some(limit) = self.files.limits.iter().filter_map(|file| number(file)).min() else { continue };
             let stat = read(&folder.join("memory.stat")).unwrap_or_default();
             let of_stat =
                 |key: &str| stat.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse().ok());
             let used = number(self.files.used).unwrap_or(0).saturating_sub(of_stat(self.files.droppable).unwrap_or(0));
-            // Version 1 knows here of groups around the container, too.
+            // In version 1, this key also covers the groups outside the container.
             let limit = of_stat("hierarchical_memory_limit").map_or(limit, |outer: u64| outer.min(limit));
             let least = |known: Option<u64>, new: u64| Some(known.map_or(new, |known| known.min(new)));
             tightest.limit_bytes = least(tightest.limit_bytes, limit);
@@ -111,7 +111,7 @@ mod tests {
     const MOUNT_2: &str = "30 23 0:26 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n";
 
     #[test]
-    fn container_of_version_2_has_what_its_group_leaves() {
+    fn v2_container_memory_is_read() {
         let files = [
             ("/sys/fs/cgroup/memory.max", "536870912\n"),
             ("/sys/fs/cgroup/memory.high", "max\n"),
@@ -126,7 +126,7 @@ mod tests {
     fn tightest_of_nested_groups_counts() {
         let groups = "0::/kubepods.slice/pod1/worker\n";
         let files = [
-            // Its own group has no limit, and its neighbours have used the pod's.
+            // The process's own group has no limit, and its siblings have used most of the pod's.
             ("/sys/fs/cgroup/kubepods.slice/pod1/worker/memory.max", "max\n"),
             ("/sys/fs/cgroup/kubepods.slice/pod1/memory.max", "104857600\n"),
             ("/sys/fs/cgroup/kubepods.slice/pod1/memory.current", "99614720\n"),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn container_of_version_1_is_found_though_its_path_is_the_hosts() {
+    fn v1_container_with_host_path_is_found() {
         let groups = "9:name=systemd:/docker/1a\n4:cpu,cpuacct:/docker/1a\n3:memory:/docker/1a\n0::/\n";
         let mounts = "35 32 0:32 /docker/1a /sys/fs/cgroup/cpu,cpuacct ro - cgroup cgroup rw,cpu,cpuacct\n\
                       36 32 0:33 /docker/1a /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n\
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn strange_texts_mean_no_limit() {
+    fn malformed_files_mean_no_limit() {
         assert!(ControlGroups::find("", MOUNT_2).is_none());
         assert!(ControlGroups::find("0::/\n", "").is_none());
         assert!(ControlGroups::find("nonsense", "nonsense").is_none());

@@ -1,8 +1,8 @@
 //! Bulk frames: chunks of tables and outputs that share the link's stream, but bypass ractor_cluster, which would copy
 //! them several times.
 //!
-//! A bulk frame has the length prefix of ractor_cluster with the top bit set, the encoded message without its chunk, and
-//! the chunk. An actor message without a payload follows it, and gives it its position among the other messages.
+//! A bulk frame has the length prefix of ractor_cluster with the top bit set, the encoded message without its chunk,
+//! and the chunk. An actor message without a payload follows it, and gives it its position among the other messages.
 
 use super::frames::{FrameWalk, HEADER_BYTES};
 use super::guard::Gate;

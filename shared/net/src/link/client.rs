@@ -1,4 +1,4 @@
-//! The worker's end of the link: connects to masters, again and again.
+//! The worker's end of the link: connects to masters, and reconnects.
 
 use super::config::{LinkConfig, LinkLimits, MasterStatus};
 use super::handshake::{Channel, HandshakeError, read_preface, read_status, write_preface};
@@ -144,8 +144,8 @@ impl Dialer {
     }
 }
 
-/// Pauses between dials: they double up to a maximum, and each is drawn from its upper half, so that the workers of a
-/// master that comes back do not all dial in the same moment.
+/// The delay between dials. It doubles up to a maximum, with jitter in its upper half, so that workers do not all dial
+/// a restarted master at once.
 struct Pause {
     backoff: Backoff,
     failures: u32,
@@ -173,7 +173,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn pauses_double_with_jitter_up_to_the_maximum_and_start_over() {
+    fn redial_pause_doubles_until_reset() {
         let limits = LinkLimits {
             redial_pause_min: Duration::from_millis(100),
             redial_pause_max: Duration::from_secs(1),

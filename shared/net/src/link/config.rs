@@ -14,8 +14,8 @@ pub struct LinkConfig {
     pub limits: LinkLimits,
     /// For a master: the registry of workers without the secret. `None` means that none can join.
     pub registry: Option<Arc<dyn WorkerRegistry>>,
-    /// For a master: what it says of itself to workers that dial it. When that changes, its links have to be closed
-    /// ([`MasterLink::close_all`](super::MasterLink::close_all)): workers ask again then.
+    /// For a master: the status that it reports to workers that dial it. When the status changes, its links must be
+    /// closed ([`MasterLink::close_all`](super::MasterLink::close_all)), so that workers reconnect and read it again.
     pub status: Arc<dyn Fn() -> MasterStatus + Send + Sync>,
     /// For a master: the leader's address for workers, if another master leads.
     pub leader: Arc<dyn Fn() -> Option<SocketAddr> + Send + Sync>,
@@ -36,13 +36,12 @@ impl LinkConfig {
     }
 }
 
-/// A master's store and term, as it tells them to workers.
+/// A master's store and term, as reported to workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MasterStatus {
-    /// The store that it has.
+    /// The id of the master's store.
     pub store: Uuid,
-    /// The term in which it leads; `None` while another master of the store does, or nobody. The only master of a store
-    /// leads in term 0.
+    /// The term in which the master leads, or `None` if it does not lead. A store's only master leads in term 0.
     pub leads: Option<u64>,
 }
 
@@ -55,31 +54,31 @@ impl Default for MasterStatus {
 /// Limits of a link. All sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkLimits {
-    /// For TLS and the preface together, which need three round trips.
+    /// Timeout for TLS and the preface together, which need three round trips.
     pub handshake_timeout: Duration,
-    /// Concurrent handshakes; a further one replaces the oldest, so that silent clients do not keep others out.
+    /// Maximum concurrent handshakes. A further one evicts the oldest, so that silent clients cannot block others.
     pub handshakes_max: usize,
-    /// Log lines a second about connections that were refused; the next one counts those that were left out.
+    /// Maximum log lines per second about refused connections. The next line counts the suppressed ones.
     pub refusals_logged_per_s_max: u32,
-    /// Concurrent peers; a further one is refused.
+    /// Maximum concurrent peers. A further one is refused.
     pub peers_max: usize,
-    /// Read from a peer before ractor_cluster has authenticated it: its handshake takes about 400 bytes, the rest is
-    /// what a peer sends right after it.
+    /// Maximum bytes read from a peer before ractor_cluster authenticates it. That handshake takes about 400 bytes; the
+    /// rest is for what a peer sends right after it.
     pub preauth_bytes_max: usize,
-    /// From the hand-over to ractor_cluster until it has authenticated the peer.
+    /// Timeout for ractor_cluster to authenticate the peer, from when it gets the stream.
     pub preauth_timeout: Duration,
-    /// Without a byte from the peer for this long, the link is closed. Peers ping every 1 to 5 s.
+    /// How long a peer may be silent before the link is closed. Peers ping every 1 to 5 s.
     pub idle_timeout: Duration,
-    /// If the peer takes no bytes for this long although some are to be written, the link is closed.
+    /// How long a write may make no progress before the link is closed.
     pub write_stall_timeout: Duration,
     /// Largest inbound frame; a larger one closes the link.
     pub frame_bytes_max: usize,
-    /// Largest encoded message; `send` refuses a larger one, which does no other harm. Well under a frame.
+    /// Largest encoded message, well below the frame limit. `send` refuses a larger one without affecting the link.
     pub message_bytes_max: usize,
-    /// Messages to one peer that are not yet written to its socket; with more, `send` refuses. ractor_cluster's own
-    /// queue is unbounded.
+    /// Maximum bytes queued for one peer and not yet written. `send` refuses more, because ractor_cluster's own queue
+    /// is unbounded.
     pub outbound_bytes_max: usize,
-    /// Messages of one peer that `recv` has not yet returned; with more, the socket is not read.
+    /// Maximum bytes from one peer that `recv` has not yet returned. Above this, the socket is not read.
     pub inbound_bytes_max: usize,
     /// Shortest pause between two dials of one address.
     pub redial_pause_min: Duration,

@@ -1,5 +1,5 @@
-//! Finds the frames of ractor_cluster in a stream: a length (8 bytes, big endian), and a protobuf message whose first byte
-//! has its type.
+//! Finds the frames of ractor_cluster in a stream: a length (8 bytes, big endian), and a protobuf message whose first
+//! byte has its type.
 
 /// The protobuf tag of a frame that carries an actor message.
 pub(super) const TAG_NODE: u8 = 0x12;
@@ -20,7 +20,7 @@ impl FrameWalk {
         self.header_len == 0
     }
 
-    /// Returns those of the next bytes that belong to the current frame.
+    /// Returns the prefix of `bytes` that belongs to the current frame.
     pub(super) fn rest_of_frame<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
         let len = match (self.header_len, bytes.first_chunk()) {
             (HEADER_BYTES, _) => self.body_left,

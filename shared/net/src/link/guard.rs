@@ -1,8 +1,8 @@
 //! Wraps the stream that ractor_cluster reads and writes.
 //!
-//! The wrapper limits the bytes and the time of a peer before its authentication; closes a link that is silent or takes
-//! no bytes; stops reading while the owner is behind; counts messages that are queued and not yet written; and can be
-//! closed from outside. Both halves and the hub share the state in [`Gate`].
+//! The wrapper limits a peer's bytes and time before authentication; closes a link that is silent or stalled; stops
+//! reading while the link's owner is behind; counts messages that are queued and not yet written; and can be closed
+//! from outside. Both halves and the hub share the state in [`Gate`].
 
 use super::bulk::{BulkFrame, BulkReader};
 use super::config::LinkLimits;
@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 use tokio_util::io::poll_write_buf;
 
-/// Two TLS records: ractor_cluster reads in small pieces.
+/// Enough for two TLS records, because ractor_cluster makes small reads.
 const READ_BUFFER_BYTES: usize = 32 * 1024;
 /// Bytes of one read before authentication; a handshake message is smaller.
 const PREAUTH_READ_BYTES: usize = 1024;
@@ -38,8 +38,8 @@ pub(super) struct Gate {
     writer: AtomicWaker,
     inbound_bytes: AtomicUsize,
     inbound_bytes_max: usize,
-    /// Bulk frames that have arrived, and wait for their actor messages. The last does not count as inbound yet, so that
-    /// it cannot keep its own message from being read.
+    /// Bulk frames that have arrived, and wait for their actor messages. The last does not count as inbound yet, so
+    /// that it cannot keep its own message from being read.
     bulk_bodies: Mutex<VecDeque<Bytes>>,
     /// The size of each message that is not flushed, and its bulk frame until the writer takes it.
     outbound: Mutex<VecDeque<(usize, Option<BulkFrame>)>>,
@@ -53,13 +53,13 @@ impl Gate {
         Self { inbound_bytes_max: limits.inbound_bytes_max, ..Self::default() }
     }
 
-    /// Ends the limits before authentication.
+    /// Lifts the limits that apply before authentication.
     pub(super) fn authenticate(&self) {
         self.authenticated.store(true, Ordering::Release);
         self.reader.wake();
     }
 
-    /// Ends both halves; the first reason is kept.
+    /// Closes both halves. Only the first reason is kept.
     pub(super) fn close(&self, reason: &'static str) {
         self.reason.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(reason);
         self.closed.store(true, Ordering::Release);
@@ -68,12 +68,12 @@ impl Gate {
         self.outbound_empty.notify_waiters();
     }
 
-    /// Why this end closed the stream, if it did.
+    /// Returns why this end closed the stream, if it did.
     pub(super) fn reason(&self) -> Option<&'static str> {
         *self.reason.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A message has arrived and waits for the owner.
+    /// Counts a received message until the link's owner takes it.
     pub(super) fn add_inbound(&self, bytes: usize) {
         self.inbound_bytes.fetch_add(bytes, Ordering::AcqRel);
     }
@@ -107,8 +107,7 @@ impl Gate {
         Some(frame)
     }
 
-    /// Counts a message that is about to be queued. If that would be too much, returns the bytes that are queued
-    /// already.
+    /// Counts a message that is about to be queued. If that would exceed `max`, fails with the bytes already queued.
     pub(super) fn add_outbound(
         &self,
         bytes: usize,
@@ -171,13 +170,13 @@ impl Gate {
     }
 }
 
-/// A stream with its limits. The label connects the node server's events with the stream.
+/// A stream with its limits. The label identifies the stream in the node server's events.
 pub(super) struct Guard<S> {
     pub(super) stream: S,
     pub(super) label: String,
     pub(super) gate: Arc<Gate>,
     pub(super) limits: LinkLimits,
-    /// Dropped with the stream, wherever that happens.
+    /// The session's admission to the hub, which is released when the stream is dropped.
     pub(super) admission: Box<dyn Send + Sync>,
 }
 

@@ -1,8 +1,8 @@
 //! The handshake of both ends right after TLS, before ractor_cluster gets the stream.
 //!
-//! The accepting end speaks first: its name, its clock, and its proofs of the cluster's secret; then the dialing end
-//! sends the same. So a worker that has a link to this master already closes the connection before the master does
-//! anything for it.
+//! The accepting end sends first: its name, its clock, and its proofs of the cluster's secret. The dialing end then
+//! sends the same. So a worker that is already linked to this master closes the connection before the master does any
+//! work for it.
 
 use super::LINK_VERSION;
 use super::config::MasterStatus;
@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 /// First bytes of a preface: distinguishes another protocol from another version.
 const MAGIC: [u8; 4] = *b"QLNK";
-/// A larger difference of the clocks is reported: gossip drops datagrams that are older.
+/// A larger clock skew is logged, because gossip drops datagrams that are older than this.
 const CLOCK_SKEW_S_MAX: u64 = 60;
 /// TLS exporter label (RFC 8446, section 7.5); its context distinguishes the two uses.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-quipu-link";
@@ -63,11 +63,11 @@ pub(super) enum HandshakeError {
     LeaderChanged,
 }
 
-/// Advice for a refused certificate.
+/// Returns advice for a refused certificate.
 fn certificate_hint(error: &io::Error) -> &'static str {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {
-        // Derived authorities are called like their cluster.
+        // Derived authorities are named after their cluster.
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
             ": the peer has another cluster id, or other authorities"
         }
@@ -119,9 +119,9 @@ impl Channel {
         Ok(channel)
     }
 
-    /// The peer, if it is a worker without the secret and this node's authority has signed its certificate.
+    /// Returns the peer, if it is a worker without the secret and this node's authority signed its certificate.
     pub(super) fn joined(&self, trust: &NodeTrust) -> Option<&JoinedWorker> {
-        self.joined.as_ref().filter(|_| trust.fingerprint().is_some())
+        if trust.fingerprint().is_some() { self.joined.as_ref() } else { None }
     }
 }
 
@@ -198,13 +198,13 @@ pub(super) async fn read_preface<S: AsyncRead + Unpin>(
     Ok(name)
 }
 
-/// Tells a worker, after the preface, which store this master has, and in which term it leads.
+/// Sends this master's store and leadership term to a worker, after the preface.
 pub(super) async fn write_status<S: AsyncWrite + Unpin>(
     stream: &mut S,
     status: MasterStatus,
 ) -> Result<(), HandshakeError> {
     stream.write_all(status.store.as_bytes()).await?;
-    // 0 is for who does not lead.
+    // 0 means that this master does not lead.
     stream.write_u64(status.leads.map_or(0, |term| term.saturating_add(1))).await?;
     stream.flush().await?;
     Ok(())

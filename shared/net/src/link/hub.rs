@@ -36,11 +36,11 @@ impl fmt::Display for PeerId {
 /// A master at the other end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LinkedMaster {
-    /// The store that it has.
+    /// The id of the master's store.
     pub store: Uuid,
-    /// The term in which it leads, if it does. The link ends when that changes.
+    /// The term in which the master leads, if it does. The link closes when that changes.
     pub leads: Option<u64>,
-    /// Where it was dialed.
+    /// The address that was dialed.
     pub address: SocketAddr,
 }
 
@@ -50,24 +50,24 @@ pub enum LinkEvent<In> {
     Connected {
         peer: PeerId,
         node_name: NodeName,
-        /// The same of a worker without the secret, as its certificate has it.
+        /// The identity in the certificate, if the peer is a worker without the secret.
         joined: Option<JoinedWorker>,
-        /// Set where this node has dialed a master.
+        /// The master's status, if this node dialed one.
         master: Option<LinkedMaster>,
     },
     Frame {
         peer: PeerId,
         message: In,
     },
-    /// The peer is gone; frames that were on their way may be lost, and none comes after this.
+    /// The peer is gone. Frames in flight may be lost, and none follows this event.
     Disconnected {
         peer: PeerId,
-        /// Whether the same process has dialed again: it lives.
+        /// Whether the same process has reconnected, which shows that it is alive.
         is_replaced: bool,
     },
 }
 
-/// Why a session is closed whose process has another one.
+/// The close reason for a session that a newer one from the same process replaces.
 pub(super) const REPLACED: &str = "the worker has a newer link";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -77,7 +77,7 @@ pub enum SendError {
     /// The message is larger than allowed; the link is not affected.
     #[error("a message of {bytes} bytes is larger than the link's limit of {max} bytes")]
     TooLarge { bytes: usize, max: usize },
-    /// The peer takes messages more slowly than they come.
+    /// The peer reads messages more slowly than they are sent.
     #[error("{queued_bytes} bytes wait for peer {peer} already")]
     QueueFull { peer: PeerId, queued_bytes: usize },
     /// The message can't be encoded, which is a defect.
@@ -93,11 +93,11 @@ pub struct LinkStats {
     pub outbound_bytes: usize,
     pub frames_sent: u64,
     pub frames_received: u64,
-    /// Bytes of messages sent, before TLS and framing.
+    /// Bytes of messages sent, excluding TLS and framing.
     pub bytes_sent: u64,
-    /// Bytes of messages received, after TLS and framing.
+    /// Bytes of messages received, excluding TLS and framing.
     pub bytes_received: u64,
-    /// Messages that were refused because too many bytes waited for their peer.
+    /// Messages that were refused because the peer's outbound queue was full.
     pub frames_refused: u64,
     pub frames_undecodable: u64,
     /// Messages without a live session.
@@ -158,14 +158,14 @@ pub(super) struct Admitted<In: WireMessage, Out: WireMessage> {
 }
 
 impl<In: WireMessage, Out: WireMessage> Admitted<In, Out> {
-    /// Says which master the session is with.
+    /// Records the master at the other end of the session.
     pub(super) fn leads_to(&self, master: LinkedMaster) {
         if let Some(session) = self.hub.lock().sessions.get_mut(&self.peer) {
             session.master = Some(master);
         }
     }
 
-    /// The guarded stream, whose label identifies the session in the node server's events.
+    /// Wraps the stream in a guard, whose label identifies the session in the node server's events.
     pub(super) fn guard<S>(self, stream: S) -> Guard<S> {
         let (gate, limits) = (self.gate.clone(), self.hub.limits.clone());
         Guard { stream, label: format!("link-{}", self.peer), gate, limits, admission: Box::new(self) }
@@ -205,7 +205,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
     }
 
     fn lock(&self) -> MutexGuard<'_, HubState<In>> {
-        // A panic under this lock leaves the maps as they are between two statements, which is valid.
+        // The maps are valid between any two statements, so a poisoned lock is safe to use.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -245,8 +245,8 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         session.peer_addr.strip_prefix("link-")?.parse().ok().map(PeerId)
     }
 
-    /// The node server has authenticated a session: it must be known here and have announced the name of its
-    /// certificate.
+    /// Handles the node server's authentication of a session. The session must be known to the hub, and must have
+    /// announced the name in its certificate.
     pub(super) fn authenticated(&self, event: &NodeServerSessionInformation) {
         let mut state = self.lock();
         let Some(peer) = Self::peer_of(event) else {
@@ -258,7 +258,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
             return;
         };
         let Some(session) = state.sessions.get_mut(&peer) else {
-            // Its stream has ended in the meantime.
+            // The session's stream has ended in the meantime.
             event.actor.stop(Some("the stream is gone".to_owned()));
             return;
         };
@@ -274,7 +274,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         session.gate.authenticate();
     }
 
-    /// The session is usable: both ends know each other's port.
+    /// Marks a session as connected, once both ends know each other's port.
     pub(super) fn ready(&self, event: &NodeServerSessionInformation) {
         let mut state = self.lock();
         let HubState { sessions, events, .. } = &mut *state;
@@ -306,7 +306,8 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         }
     }
 
-    /// A stream has ended. The node server reports that too, except for a session that it never opened.
+    /// Removes an unauthenticated session whose stream ended. The node server reports the end too, but not for a
+    /// session that it never opened.
     fn stream_ended(&self, peer: PeerId) {
         self.remove(peer, |session| !session.authenticated);
     }
@@ -409,7 +410,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         let state = self.lock();
         let found = state.sessions.get(&peer).and_then(|session| session.port.as_ref().map(|port| (session, port)));
         let Some((session, port)) = found else { return Err(SendError::NotConnected(peer)) };
-        // Under the lock, so that the gate counts messages in the order of the frames.
+        // Count under the lock, so that the gate sees messages in the order of their frames.
         if let Err(queued_bytes) = session.gate.add_outbound(bytes, bulk, self.limits.outbound_bytes_max) {
             bump(&self.counters.frames_refused);
             return Err(SendError::QueueFull { peer, queued_bytes });
@@ -422,7 +423,7 @@ impl<In: WireMessage, Out: WireMessage> Hub<In, Out> {
         Ok(())
     }
 
-    /// Waits until everything sent to a peer is written to its socket; false if the peer is gone before.
+    /// Waits until everything sent to a peer is written to its socket. Returns false if the peer disconnects first.
     pub(super) async fn flush(&self, peer: PeerId) -> bool {
         let gate = self.lock().sessions.get(&peer).map(|session| session.gate.clone());
         match gate {
@@ -502,7 +503,7 @@ impl<In: WireMessage, Out: WireMessage> Inbox for Hub<In, Out> {
     }
 }
 
-/// The next event; its bytes are given back to the peer's budget.
+/// Returns the next event, and releases its bytes from the peer's inbound budget.
 pub(super) async fn recv<In>(events: &Events<In>) -> Option<LinkEvent<In>> {
     let (event, held) = events.lock().await.recv().await?;
     if let Some((gate, bytes)) = held {

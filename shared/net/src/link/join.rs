@@ -1,6 +1,6 @@
-//! How a worker without the cluster's secret gets its certificate, and a new one before that ends.
+//! Issues and renews the certificate of a worker that lacks the cluster's secret.
 //!
-//! It dials the link's port with an application protocol of its own (ALPN), sends one request and reads one answer:
+//! The worker dials the link's port with a separate ALPN protocol, sends one request and reads one response:
 //!
 //! ```text
 //!  worker                                                       master
@@ -10,7 +10,8 @@
 //!     |------------------------------------------------------------->| counts a use, notes the worker: durable
 //!     |<-------------------------------------------------------------| certificate and authorities, or why not
 //! ```
-//! The [`WorkerRegistry`] decides who may join and who still belongs to the cluster; it is asked again for each link.
+//! The [`WorkerRegistry`] decides which workers may join and which are still members. It is consulted again for each
+//! link.
 
 use super::handshake::HandshakeError;
 use crate::backoff::Backoff;
@@ -35,27 +36,27 @@ use zeroize::Zeroizing;
 
 /// Largest request or answer: a few certificates.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
-/// How long a master may take to answer; it waits for its disk.
+/// How long a master may take to answer, which includes a disk sync.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest delay between two requests to the masters.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The delay between two rounds of join requests.
 const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_PAUSE_MIN, Duration::from_secs(5));
-/// How often a worker looks whether its certificate is due, or it has no link and should ask whether it still belongs here.
-/// One that was revoked hears of it before it wonders why it has no master.
+/// Interval at which a worker checks whether its certificate is due for renewal or, if it has no link, whether it is
+/// still a member. It is short, so that a revoked worker learns the cause before it reports a missing master.
 const RENEWAL_CHECK: Duration = Duration::from_secs(2);
 
-/// The workers without the secret, as a master keeps them.
+/// A master's registry of the workers without the secret.
 #[async_trait]
 pub trait WorkerRegistry: Send + Sync + 'static {
-    /// Counts a use of a join token and notes the worker; durable when this returns. The same request again is answered
-    /// likewise, and counts once.
+    /// Counts a use of a join token and durably records the worker. Idempotent: a repeated request gets the same
+    /// answer, and counts once.
     async fn join(&self, application: JoinApplication<'_>) -> Result<JoinedWorker, JoinRefusal>;
-    /// Notes that a worker gets another certificate.
+    /// Records the renewal of a worker's certificate.
     async fn renew(&self, worker: &JoinedWorker) -> Result<(), JoinRefusal>;
     /// Whether a worker belongs to the cluster now.
     fn has(&self, worker: &JoinedWorker) -> bool;
-    /// How long certificates are good for.
+    /// Returns the lifetime of the certificates that are issued.
     fn certificate_life(&self) -> Duration;
 }
 
@@ -70,7 +71,7 @@ pub struct JoinApplication<'a> {
     pub request: [u8; 32],
 }
 
-/// Why a worker is not taken.
+/// The reason why a worker may not join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum JoinRefusal {
     #[error("the join token is unknown, used up, or has expired; `quipu token join` makes another one")]
@@ -99,7 +100,7 @@ impl JoinRefusal {
 
 #[derive(Serialize, Deserialize)]
 struct JoinRequest {
-    /// Number and secret of the join token; none where a certificate is shown.
+    /// The id and secret of the join token; `None` if a certificate is presented instead.
     token: Option<(TokenId, String)>,
     node_id: NodeId,
     /// PKCS #10, DER.
@@ -125,7 +126,7 @@ async fn read_message<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)
     if len > MESSAGE_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a message of {len} bytes")));
     }
-    // Holds a token's secret.
+    // The message may contain a token's secret.
     let mut bytes = Zeroizing::new(vec![0; len]);
     stream.read_exact(&mut bytes).await?;
     postcard::from_bytes(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -139,8 +140,8 @@ async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &impl Se
     stream.flush().await
 }
 
-/// The master's end. `certified` is whom the worker's certificate names, if it has shown one. `leader` is set at a
-/// follower.
+/// Answers a join or renewal request on the master. `certified` is the worker named in the client certificate, if one
+/// was presented. `leader` is set on a follower.
 pub(super) async fn answer(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     certified: Option<JoinedWorker>,
@@ -158,7 +159,7 @@ pub(super) async fn answer(
         (None, None) => Err(JoinRefusal::BadToken),
     };
     let decided = decided.map_err(|refusal| match (refusal, leader) {
-        // A follower may lack a new token.
+        // A follower may not have replicated a new token yet.
         (JoinRefusal::Trouble(_) | JoinRefusal::BadToken, Some(leader)) => JoinRefusal::NotLeader(leader),
         (refusal, _) => refusal,
     });
@@ -178,7 +179,7 @@ pub(super) async fn answer(
         }
         Err(refusal) => {
             write_message(stream, &JoinAnswer::Refused(refusal.clone())).await?;
-            // Closed in order, or the answer could be lost with the connection.
+            // Shut down cleanly, or the response could be lost with the connection.
             stream.shutdown().await?;
             return Err(HandshakeError::NotJoined(refusal));
         }
@@ -189,17 +190,17 @@ pub(super) async fn answer(
 /// Why a worker has no certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The master has decided.
+    /// The master refused the request.
     #[error("the master refuses this worker: {0}")]
     Refused(#[from] JoinRefusal),
-    /// No answer, or none that can be trusted.
+    /// No response, or an untrusted one.
     #[error("ask {master} for a certificate: {problem}")]
     Unanswered {
         master: String,
-        /// The answer or error that came instead.
+        /// The error that occurred instead.
         problem: String,
     },
-    /// A certificate can't be made, or is not what was asked for.
+    /// The certificate can't be created, or does not match the request.
     #[error(transparent)]
     Trust(#[from] TrustError),
 }
@@ -229,7 +230,8 @@ async fn ask_leader(
     }
 }
 
-/// Asks the masters at these `HOST:PORT`, one after the other, until one decides. Fails where the token is refused.
+/// Requests a certificate from each master (`HOST:PORT`) in turn, retrying until one decides. Fails on a permanent
+/// refusal.
 pub async fn join(masters: &[String], token: &JoinToken, node_id: &NodeId) -> Result<WorkerCredentials, JoinError> {
     let tls = join_client_config(token.authority)?;
     let made = CertificateRequest::new().map_err(TrustError::from)?;
@@ -266,7 +268,7 @@ pub async fn join(masters: &[String], token: &JoinToken, node_id: &NodeId) -> Re
     }
 }
 
-/// Asks one master for a new certificate, with the one that there is.
+/// Requests a new certificate from one master, authenticating with the current one.
 pub(super) async fn renew(
     address: SocketAddr,
     trust: &NodeTrust,
@@ -280,9 +282,9 @@ pub(super) async fn renew(
     }
 }
 
-/// Keeps a joined worker's certificate good and in its file. Ends only when the worker does not belong to the cluster any
-/// more: the file is removed then, so that the next start joins anew. `is_linked` says whether there is a link, since who is
-/// revoked has none.
+/// Renews a joined worker's certificate and saves it to `file`. Returns only when the worker is no longer a member, and
+/// then removes the file so that the next start joins again. `is_linked` reports whether there is a link; a revoked
+/// worker has none.
 pub async fn keep_joined(
     trust: Arc<NodeTrust>,
     credentials: WorkerCredentials,
@@ -305,7 +307,7 @@ async fn keep_renewed(
     is_linked: impl Fn() -> bool,
 ) -> JoinRefusal {
     let node_id = credentials.worker().node_id.clone();
-    // A link takes a moment after the start.
+    // Assume a link at first, because connecting takes a moment after startup.
     let mut was_linked = true;
     loop {
         tokio::time::sleep(renewal_check(&credentials)).await;
@@ -340,7 +342,7 @@ async fn keep_renewed(
     }
 }
 
-/// A certificate with a very short life is looked at more often.
+/// Returns the interval between renewal checks, which is shorter for a very short-lived certificate.
 fn renewal_check(credentials: &WorkerCredentials) -> Duration {
     let life = credentials.expires_at().duration_since(credentials.made_at()).unwrap_or_default();
     RENEWAL_CHECK.min(life / 8).max(RETRY_PAUSE_MIN)

@@ -18,10 +18,10 @@
 //! is a constant. A frame names its session by a token that both ends export from their TLS session, so that a frame of
 //! an old or foreign session is dropped, whatever path it took. Chunks of data travel beside its frames ([`bulk`]).
 //!
-//! A worker without the secret has a certificate instead, which a master has signed ([`mod@join`]); then the certificates alone
-//! authenticate both ends.
+//! A worker without the secret has a certificate instead, which a master has signed ([`mod@join`]); then the
+//! certificates alone authenticate both ends.
 //!
-//! Masters open connections to each other for protocols of their own, with the same handshake ([`PeerChannel`]).
+//! Masters connect to each other for other protocols, with the same handshake ([`PeerChannel`]).
 //!
 //! A process can have only one link, because ractor's registries of actors and process groups are global.
 
@@ -86,7 +86,7 @@ pub type WorkerLink = Link<WorkerCommand, WorkerEvent>;
 pub type MasterLink = Link<WorkerEvent, WorkerCommand>;
 
 impl<In: WireMessage, Out: WireMessage> Link<In, Out> {
-    /// `connect` makes the connections, until the link stops.
+    /// Creates a link. `connect` establishes its connections until the link stops.
     fn new(
         hub: Arc<Hub<In, Out>>,
         events: Events<In>,
@@ -105,7 +105,7 @@ impl<In: WireMessage, Out: WireMessage> Link<In, Out> {
         Self { hub, events, node, tasks: Mutex::new(tasks) }
     }
 
-    /// The next event; `None` after the link has stopped. Only one task may call this.
+    /// Returns the next event, or `None` after the link has stopped. Only one task may call this.
     pub async fn recv(&self) -> Option<LinkEvent<In>> {
         hub::recv(&self.events).await
     }
@@ -114,7 +114,7 @@ impl<In: WireMessage, Out: WireMessage> Link<In, Out> {
         self.hub.send(peer, message)
     }
 
-    /// Waits until everything queued for a peer is written; false if the peer is gone before.
+    /// Waits until everything queued for a peer is written. Returns false if the peer disconnects first.
     pub async fn flush(&self, peer: PeerId) -> bool {
         self.hub.flush(peer).await
     }
@@ -129,7 +129,7 @@ impl<In: WireMessage, Out: WireMessage> Link<In, Out> {
         self.hub.stats()
     }
 
-    /// Closes everything and waits for the end; `recv` then returns the remaining events.
+    /// Closes all connections and waits for the link to stop. `recv` then returns the remaining events.
     pub async fn stop(&self) {
         self.tasks.lock().await.shutdown().await;
         self.hub.stop();

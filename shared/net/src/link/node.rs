@@ -18,12 +18,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio_rustls::TlsAcceptor;
 
-/// ractor_cluster's own handshake is no protection (it can be reflected, and with one cookie the secret could not be
-/// rotated), so its cookie is a constant: TLS and the preface have authenticated the peer before.
+/// The cookie of ractor_cluster's handshake. It is a constant, because TLS and the preface have already authenticated
+/// the peer. That handshake is no protection: it can be reflected, and a single cookie would prevent rotating the
+/// secret.
 const COOKIE: &str = "quipu/v1/link";
 
-/// The name of a node for ractor_cluster. It also replaces the host name, because ractor_cluster takes equal connection
-/// strings for a connection to itself, and the ports of two nodes may be equal.
+/// Returns a node's name for ractor_cluster. The name is also used as the host, because ractor_cluster treats equal
+/// connection strings as a connection to itself, and two nodes may have the same port.
 pub(super) fn cluster_name(name: &NodeName) -> String {
     format!("{name}@{name}")
 }
@@ -88,12 +89,12 @@ impl Node {
         Ok(node)
     }
 
-    /// Passes an accepted or dialed stream on; if the node server is gone, the stream is dropped, and so closed.
+    /// Hands an accepted or dialed stream to the node server. If that is gone, the stream is dropped and so closed.
     pub(super) fn open(&self, stream: Box<dyn ClusterBidiStream>, is_server: bool) {
         let _ = self.server.cast(NodeServerMessage::ConnectionOpenedExternal { stream, is_server });
     }
 
-    /// Waits until the node server ends by itself: a defect, after which the link does not work any more.
+    /// Waits until the node server stops unexpectedly. That is a bug, and the link no longer works afterwards.
     pub(super) async fn failed(&self) {
         let _ = self.server.wait(None).await;
     }
@@ -137,7 +138,7 @@ impl<In: WireMessage, Out: WireMessage> NodeEventSubscription for Subscription<I
     }
 }
 
-/// An acceptor without a certificate: every handshake with the node server's own listener fails.
+/// Returns an acceptor without a certificate, so that every handshake with the node server's own listener fails.
 fn refusing_acceptor() -> Result<TlsAcceptor, LinkError> {
     #[derive(Debug)]
     struct NoCertificate;

@@ -24,7 +24,7 @@ pub struct PeerChannel {
 }
 
 impl PeerChannel {
-    /// The protocol's name (ALPN) tells its connections from others to the same port.
+    /// Creates a channel. The ALPN name `protocol` distinguishes its connections from others on the same port.
     pub fn new(trust: Arc<NodeTrust>, protocol: &'static [u8]) -> Result<Self, TrustError> {
         let mut server = Arc::unwrap_or_clone(trust.link_server_config()?);
         let mut client = Arc::unwrap_or_clone(trust.link_client_config()?);
@@ -33,7 +33,7 @@ impl PeerChannel {
         Ok(Self { trust, protocol, server: Arc::new(server), client: Arc::new(client) })
     }
 
-    /// Whether a connection that begins so is one of these.
+    /// Returns whether a client hello offers this channel's protocol.
     pub fn is_meant(&self, hello: &ClientHello<'_>) -> bool {
         hello.alpn().is_some_and(|mut protocols| protocols.any(|name| name == self.protocol))
     }
@@ -93,7 +93,8 @@ mod tests {
         PeerChannel::new(Arc::new(trust), protocol).unwrap()
     }
 
-    /// What the accepting end thinks of who dials it, and whether that one is content.
+    /// Connects `here` to `there`. Returns whether the protocol matched, the name that `there` authenticated, and
+    /// whether `here` received the greeting.
     async fn meet(there: PeerChannel, here: &PeerChannel) -> (bool, io::Result<String>, bool) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_masters_with_the_secret_meet() {
+    async fn only_masters_with_secret_connect() {
         let (secret, other) = (ClusterSecret::generate().unwrap(), ClusterSecret::generate().unwrap());
         let there = || channel(&secret, Role::Master, b"a/1");
         let here = channel(&secret, Role::Master, b"a/1");
@@ -134,7 +135,7 @@ mod tests {
             let (_, met, greeted) = meet(there(), &stranger).await;
             assert!(met.is_err() && !greeted, "{stranger:?}");
         }
-        // A master that has been told its own address.
+        // A master that dials its own address.
         assert!(!meet(here.clone(), &here).await.2);
     }
 }

@@ -1,7 +1,7 @@
 //! The only actor of a process that peers can call.
 //!
 //! Any peer can call every actor whose messages are serialisable, so there is exactly one, which only passes bytes to
-//! the hub. It has no supervisor and never fails: any bytes of a peer are a value.
+//! the hub. It has no supervisor and never fails: any bytes from a peer decode to some message.
 
 use super::handshake::SessionToken;
 use ractor::message::{BoxedDowncastErr, SerializedMessage};
@@ -16,7 +16,7 @@ const VARIANT: &str = "frame";
 /// Receives the messages of peers.
 pub(super) trait Inbox: Send + Sync + 'static {
     fn frame(&self, token: SessionToken, payload: Vec<u8>);
-    /// Bytes that are no message.
+    /// Handles bytes that are not a valid message.
     fn malformed(&self);
 }
 
@@ -26,7 +26,7 @@ pub(super) enum PortMessage {
     Malformed,
 }
 
-// By hand, because the decoder that ractor_cluster derives panics on malformed bytes, and they would not be counted.
+// Implemented by hand: the decoder that ractor_cluster derives panics on malformed bytes, and would not count them.
 impl Message for PortMessage {
     fn serializable() -> bool {
         true
@@ -84,7 +84,7 @@ impl Actor for Port {
     }
 }
 
-/// The port at the other end of a session, once it is known.
+/// Returns the port at the other end of a session, once it is known.
 pub(super) fn remote_port(session_node: ractor_cluster::NodeId) -> Option<ActorCell> {
     pg::get_members(&GROUP.to_owned())
         .into_iter()

@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio_rustls::LazyConfigAcceptor;
 
-/// Pause after a failed accept: the process has no free descriptors, and trying again at once would only use a core.
+/// Pause after a failed accept. The process is out of file descriptors, and retrying at once would only spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 type MasterHub = Hub<WorkerEvent, WorkerCommand>;
@@ -53,12 +53,12 @@ impl MasterLink {
         Ok((Self::new(hub, events, node, server.run(listener)), local_addr))
     }
 
-    /// Closes every link, however far it has come: workers dial again, and learn of this master's new status.
+    /// Closes every link, including those not yet connected. Workers reconnect and read this master's new status.
     pub fn close_all(&self) {
         self.hub.close_all("the master has begun or ceased to lead");
     }
 
-    /// Closes the links of a worker without the secret, however far they have come.
+    /// Closes the links of a worker without the secret, including those not yet connected.
     pub fn close_joined(&self, node_id: &NodeId) {
         self.hub.close_joined(node_id);
     }
@@ -66,7 +66,7 @@ impl MasterLink {
 
 struct Acceptance {
     tls: Arc<ServerConfig>,
-    /// The workers without the secret, and what they are met with when they want a certificate.
+    /// The registry of workers without the secret, and the TLS configuration for their certificate requests.
     joining: Option<(Arc<dyn WorkerRegistry>, Arc<ServerConfig>)>,
     trust: Arc<NodeTrust>,
     status: Arc<dyn Fn() -> MasterStatus + Send + Sync>,
@@ -74,11 +74,11 @@ struct Acceptance {
     limits: LinkLimits,
     hub: Arc<MasterHub>,
     node: Arc<Node>,
-    /// Anybody can be refused as often as they like.
+    /// Rate limit for logging refusals, which any client can cause without limit.
     refusals: LogPace,
 }
 
-/// Ends the running handshakes with the accept loop.
+/// The handshakes in progress. They are aborted when the accept loop ends.
 #[derive(Default)]
 struct Handshakes(VecDeque<AbortHandle>);
 
@@ -130,7 +130,7 @@ impl Acceptance {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let is_for_certificate =
             start.client_hello().alpn().is_some_and(|mut protocols| protocols.any(|name| name == JOIN_PROTOCOL));
-        if let Some((registry, tls)) = self.joining.as_ref().filter(|_| is_for_certificate) {
+        if is_for_certificate && let Some((registry, tls)) = &self.joining {
             let mut stream = start.into_stream(Arc::clone(tls)).await?;
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let certified = certificate.and_then(JoinedWorker::of);
@@ -151,7 +151,7 @@ impl Acceptance {
         self.hub.close_name(&name, hub::REPLACED);
         self.hub.gone(&name).await;
         let admission = self.hub.admit(&name, channel.token, joined.clone())?;
-        // Again: who was revoked meanwhile was not yet there to be closed.
+        // Check again: a revocation since the first check found no session to close.
         self.check_member(joined.as_ref())?;
         if (self.status)() != told {
             return Err(HandshakeError::LeaderChanged);
@@ -161,7 +161,7 @@ impl Acceptance {
         Ok(())
     }
 
-    /// Whether a worker without the secret belongs to the cluster now.
+    /// Checks that a worker without the secret is still a member of the cluster.
     fn check_member(&self, joined: Option<&JoinedWorker>) -> Result<(), HandshakeError> {
         match joined {
             Some(worker) if !self.joining.as_ref().is_some_and(|(registry, _)| registry.has(worker)) => {

@@ -1,9 +1,9 @@
 //! SWIM without socket, clock and random source: bytes, time and seeds are arguments; bytes, timers and events are
 //! results.
 //!
-//! The crate foca implements the protocol. This module adds: sealing, joining through seeds, the difference between a
-//! leave and a failure and between an old and a new incarnation, and caution after a pause of this process. A caller
-//! calls `handle_*`, then empties `poll_*`, and calls [`Driver::handle_timeout`] when [`Driver::next_timeout`] is due.
+//! The foca crate implements the protocol. This module adds sealing, joining through seeds, telling a leave from a
+//! failure and an old incarnation from a new one, and a grace period after this process was paused. A caller calls
+//! `handle_*`, then drains `poll_*`, and calls [`Driver::handle_timeout`] when [`Driver::next_timeout`] is due.
 
 use super::Now;
 use super::identity::{Member, Peer};
@@ -23,39 +23,40 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Largest message of the protocol: about a hundred members, so that one answer tells a joining node of the whole group.
+/// Maximum size of a protocol message. It fits about a hundred members, so one answer gives a joining node the whole
+/// group.
 const PACKET_BYTES_MAX: usize = 8 * 1024;
-/// How often every seed is asked while this node knows no others, or learns of many new ones.
+/// Interval between requests to the seeds while this node knows no members, or is learning of many new ones.
 const SEED_PERIOD_JOINING: Duration = Duration::from_secs(1);
-/// How often every seed is asked later: that joins the parts of a cluster again after a split that was longer than
+/// Interval between requests to the seeds after joining. They heal a partition that lasted longer than
 /// [`FORGET_DOWN_AFTER`].
 const SEED_PERIOD_JOINED: Duration = Duration::from_secs(10);
-/// If the members have grown by one in this many since the seeds were asked last, the node is still joining: each
-/// answer is too small for all members, or was sent too early.
+/// A node is still joining if its member list grew by more than `1 / GROWTH_PART` since it last asked the seeds. The
+/// answers were then too small for all members, or were sent too early.
 const GROWTH_PART: usize = 8;
-/// How often a random member is asked for all members, and two members that are down whether they are back.
+/// Interval at which a random member is asked for its member list, and two down members whether they are back.
 const SYNC_PERIOD: Duration = Duration::from_secs(5);
 /// How long a member that is down is remembered, and so can't return under the same identity.
 const FORGET_DOWN_AFTER: Duration = Duration::from_secs(600);
-/// If two calls are this many periods apart, the process was paused, not the others silent; and for as many periods
-/// after it no member is declared lost.
+/// A gap of more than this many periods between two calls means that this process was paused, not that its peers were
+/// silent. No member is declared failed for the same number of periods afterwards.
 const PAUSE_PERIODS: u32 = 2;
-/// At most one report of a sender's clock in this time.
+/// Minimum interval between two clock skew reports for one sender.
 const SKEW_REPORT_PERIOD: Duration = Duration::from_secs(10);
-/// By how much the clock differs from the timer's time, to have been set.
+/// A larger jump of the wall clock against the monotonic clock means that the clock was set.
 const CLOCK_SET_MS: u64 = 1_000;
-/// How long after that datagrams may be read that were sealed before, also on busy machines.
+/// How long after the clock was set a datagram sealed earlier may still be read, even on a busy machine.
 const ON_THEIR_WAY: Duration = Duration::from_secs(10);
-/// Senders whose last report is remembered.
+/// Maximum number of senders whose last skew report is remembered.
 const SKEW_SENDERS_MAX: usize = 256;
-/// At most one report of a stranger in this time.
+/// Minimum interval between two reports of one stranger.
 const STRANGER_REPORT_PERIOD: Duration = Duration::from_secs(60);
-/// Strangers that are reported in that time: anybody can be one, under any address.
+/// Maximum strangers reported per interval. They are unauthenticated, and can use any address.
 const STRANGERS_MAX: usize = 16;
-/// How often a suspect is told directly of the suspicion before its time is up. With gossip alone, and one datagram in
-/// five lost, a third of simulated runs evicted a live node within two minutes; with these messages, none.
+/// Number of direct notices that a suspect gets before it is declared down. With gossip alone and one datagram in five
+/// lost, a third of simulated runs evicted a live node within two minutes; with these messages, none did.
 const APPEALS: u32 = 4;
-/// How often a leaving node says so to three random members.
+/// Number of times that a leaving node announces its departure to three random members.
 const GOODBYES: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,15 +64,15 @@ const GOODBYES: usize = 3;
 pub enum MemberEvent {
     Up(Member),
     Down(Member, DownReason),
-    /// A node was restarted before anybody noticed its end: work of the previous incarnation is lost.
+    /// A node restarted before its failure was detected. The work of its previous incarnation is lost.
     NewGeneration {
         member: Member,
         previous: Member,
     },
-    /// A member says something new of itself, such as that it leads now.
+    /// A member announced a change, such as that it now leads.
     Changed(Member),
-    /// An authentic datagram was refused for its time: the sender's clock or ours is wrong (or an old datagram is
-    /// replayed).
+    /// An authentic datagram was refused for its timestamp: the sender's clock or ours is wrong, or an old datagram was
+    /// replayed.
     ClockSkew {
         /// The sender's name, if the datagram has it.
         node: Option<NodeId>,
@@ -79,10 +80,10 @@ pub enum MemberEvent {
         /// The sender's clock minus ours.
         skew_ms: i64,
     },
-    /// A node that does not belong to this cluster gossips with it.
+    /// A node outside this cluster sent gossip.
     Stranger {
         from: SocketAddr,
-        /// Its cluster id, if it has the same secret.
+        /// The stranger's cluster id, if it has the same secret.
         cluster_id: Option<String>,
     },
 }
@@ -104,7 +105,7 @@ pub struct DriverStats {
     pub clock_skews: u64,
 }
 
-/// Members by state, without this node.
+/// Counts of the other members by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberCounts {
     pub alive: u64,
@@ -115,9 +116,9 @@ pub struct MemberCounts {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Time between two probes, each of another member.
+    /// Time between two probes, each of a different member.
     pub period: Duration,
-    /// How long a suspect may answer before it is down.
+    /// How long a suspect has to answer before it is declared down.
     pub suspicion: Duration,
 }
 
@@ -127,15 +128,15 @@ pub struct Timing {
 #[expect(clippy::large_enum_variant, reason = "few are alive at a time")]
 enum Envelope<'a> {
     Protocol(&'a [u8]),
-    /// "This is my identity, what is yours?"
+    /// Announces the sender's identity, and asks for the receiver's.
     Knock(Peer),
-    /// "I suspect you": a chance to prove the opposite.
+    /// Notifies a member that it is suspected, so that it can refute that.
     Suspicion {
         of: Peer,
         incarnation: Incarnation,
         by: Peer,
     },
-    /// The answer to a knock, with the generation under which the asking address was known before, if that was later.
+    /// The answer to a knock. `newer` is the generation already known for the asker's address, if it is not older.
     Answer {
         me: Peer,
         newer: Option<Generation>,
@@ -144,10 +145,10 @@ enum Envelope<'a> {
     Referral(Vec<SocketAddr>),
 }
 
-/// Nodes with the same secret and another cluster id can't read each other's gossip. With keys that all of them have they
-/// can say so.
+/// A channel to nodes with the same secret but another cluster id. They can't read each other's gossip, so they report
+/// the mismatch under keys that they all share.
 pub struct Relatives {
-    /// Of this node.
+    /// This node's cluster id.
     pub cluster_id: String,
     pub sealer: Sealer,
 }
@@ -160,7 +161,7 @@ struct RelativeMessage {
 
 enum TimerTask {
     Protocol(Timer<Peer>),
-    /// Tell the suspect; `left` more times.
+    /// Notify a suspect, `left` more times.
     Appeal {
         suspect: Peer,
         incarnation: Incarnation,
@@ -175,7 +176,7 @@ pub struct Driver {
     protocol: Protocol,
     runtime: AccumulatingRuntime<Peer>,
     sealer: Sealer,
-    /// By time due, then in the order of their creation.
+    /// Timers by due time, then by order of creation.
     timers: BTreeMap<(Duration, u64), TimerTask>,
     timers_made: u64,
     seeds: Vec<SocketAddr>,
@@ -184,16 +185,16 @@ pub struct Driver {
     known_before: usize,
     tick_due: Duration,
     seen: Duration,
-    /// Until then no member is reported as failed.
+    /// The end of the grace period in which no member is reported as failed.
     cautious_until: Option<Duration>,
     reported: BTreeMap<NodeId, Member>,
     skews: BTreeMap<SocketAddr, Duration>,
-    /// The clock's time when the timer began.
+    /// The wall-clock time at the origin of the monotonic clock.
     origin_ms: u64,
-    /// Until then datagrams may be from before a pause, or by a clock that was set since: their times say nothing.
+    /// Until this time, datagrams may predate a pause or a change of the clock, so their timestamps prove no skew.
     outdated_until: Duration,
     relatives: Option<Relatives>,
-    /// When each was reported.
+    /// When each stranger was last reported.
     strangers: BTreeMap<SocketAddr, Duration>,
     cluster_size: u32,
     reservations: Reservations,
@@ -210,8 +211,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// A node without other members yet. `sealer` must have a fresh session; `seed` determines which members are
-    /// probed.
+    /// Creates a node that knows no other members yet. `sealer` must have a fresh session; `seed` determines which
+    /// members are probed.
     pub fn new(now: Now, me: Member, timing: Timing, sealer: Sealer, seed: u64) -> Self {
         let protocol = Foca::new(Peer::new(me), foca_config(timing, 1), StdRng::seed_from_u64(seed), PostcardCodec);
         Self {
@@ -247,17 +248,17 @@ impl Driver {
         }
     }
 
-    /// Lets the node talk to those of the same secret and another cluster id.
+    /// Lets the node talk to nodes with the same secret but another cluster id.
     pub fn with_relatives(self, relatives: Relatives) -> Self {
         Self { relatives: Some(relatives), ..self }
     }
 
-    /// This node as others see it. Its generation is raised if the cluster knew a later one.
+    /// Returns this node as others see it. Its generation is raised if the cluster knew a later one.
     pub fn me(&self) -> &Member {
         &self.protocol.identity().member
     }
 
-    /// All other members, by name.
+    /// Returns all other members, ordered by name.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.reported.values()
     }
@@ -266,7 +267,7 @@ impl Driver {
         DriverStats { seal: self.sealer.stats(), ..self.stats }
     }
 
-    /// The members by state; reads all of them.
+    /// Counts the members by state, in linear time.
     pub fn member_counts(&self) -> MemberCounts {
         let mut counts = MemberCounts::default();
         for member in self.protocol.iter_membership_state() {
@@ -290,7 +291,7 @@ impl Driver {
     /// Sets whether this worker is linked to a leader.
     pub fn set_linked(&mut self, now: Now, is_linked: bool) {
         let has_lost_link = std::mem::replace(&mut self.is_linked, is_linked) && !is_linked;
-        if let Some(observer) = self.observer.as_mut().filter(|_| has_lost_link) {
+        if has_lost_link && let Some(observer) = &mut self.observer {
             observer.start_search(now.mono);
             self.seeds_due = now.mono;
         }
@@ -341,8 +342,8 @@ impl Driver {
         }
     }
 
-    /// When to call [`Self::handle_timeout`]. For a member it is at most a period away, so that a pause of the process is
-    /// noticed. An observer probes no one, and sleeps until it has to knock.
+    /// Returns when to call [`Self::handle_timeout`]. For a member that is at most a period away, so that a pause of
+    /// the process is noticed. An observer sends no probes, and sleeps until it has to knock.
     pub fn next_timeout(&self) -> Duration {
         let protocol = self.timers.first_key_value().map(|(key, _)| key.0);
         let tick = self.observer.is_none().then_some(self.tick_due);
@@ -386,7 +387,7 @@ impl Driver {
             return;
         };
         match envelope {
-            // They are meant for a member that had this address before.
+            // These messages are meant for an earlier member at this address.
             Envelope::Protocol(_) | Envelope::Suspicion { .. } if self.observer.is_some() => {}
             Envelope::Protocol(bytes) => {
                 let result = self.protocol.handle_data(bytes, &mut self.runtime);
@@ -447,7 +448,7 @@ impl Driver {
         for seed in contacts {
             if seed != me.member.gossip {
                 if self.reported.is_empty() {
-                    // First, so that the receiver knows more of this node when it can't read the next one.
+                    // Send this first, so that a receiver that can't open the knock can report this node's cluster id.
                     self.tell_relative(now, seed, true);
                 }
                 self.send(now, seed, &Envelope::Knock(me.clone()));
@@ -463,7 +464,7 @@ impl Driver {
         }
     }
 
-    /// Handles a datagram that is not of this cluster, or was damaged on its way, where its key is known.
+    /// Handles a datagram from outside this cluster, or one with a known key that was damaged in transit.
     fn handle_stranger(&mut self, now: Now, from: SocketAddr, datagram: &mut [u8], has_unknown_key: bool) {
         let Some(relatives) = &mut self.relatives else { return };
         let cluster_id = match relatives.sealer.open(now, datagram) {
@@ -524,7 +525,7 @@ impl Driver {
         }
     }
 
-    /// Says of this node which store it has, and whether it leads.
+    /// Announces this node's store, and the term in which it leads.
     pub fn announce(&mut self, now: Now, store: Option<Uuid>, leads: Option<u64>) {
         let mut me = self.protocol.identity().clone();
         let said = &mut me.member.identity;
@@ -534,19 +535,19 @@ impl Driver {
         (said.store, said.leads) = (store, leads);
         me.renewal = me.renewal.saturating_add(1);
         let result = self.protocol.change_identity(me, &mut self.runtime);
-        // Members are known, so that probes go on at once.
+        // Apply an empty update: the members are already known, so probing resumes at once.
         let result = result.and_then(|()| self.protocol.apply_many(std::iter::empty(), false, &mut self.runtime));
         self.settle(now, result);
     }
 
-    /// Whether a suspicion still holds: to refute it, the member raises its incarnation.
+    /// Returns whether a suspicion still holds. A member refutes one by raising its incarnation.
     fn is_suspect(&self, peer: &Peer, incarnation: Incarnation) -> bool {
         self.protocol
             .iter_members()
             .any(|known| known.id() == peer && known.state() == State::Suspect && known.incarnation() == incarnation)
     }
 
-    /// Tells a suspect of the suspicion, unless it has refuted it.
+    /// Notifies a suspect of the suspicion, unless it has been refuted.
     fn appeal(&mut self, now: Now, suspect: Peer, incarnation: Incarnation, left: u32) {
         if left == 0 || !self.is_suspect(&suspect, incarnation) {
             return;
@@ -557,7 +558,7 @@ impl Driver {
         self.schedule(due, TimerTask::Appeal { suspect, incarnation, left: left - 1 });
     }
 
-    /// Refutes a suspicion: to random members, and to the one that sent it.
+    /// Refutes a suspicion to random members, and to the member that sent it.
     fn refute(&mut self, now: Now, incarnation: Incarnation, by: Peer) {
         let suspicion = foca::Member::new(self.protocol.identity().clone(), incarnation, State::Suspect);
         let result = self.protocol.apply_many(std::iter::once(suspicion), false, &mut self.runtime);
@@ -611,7 +612,7 @@ impl Driver {
         }
     }
 
-    /// Adapts the number of repetitions to the cluster's size.
+    /// Adapts the number of retransmissions to the cluster's size.
     fn resize(&mut self) {
         let size = u32::try_from(self.protocol.num_members()).unwrap_or(u32::MAX).saturating_add(1);
         if size > self.cluster_size.saturating_mul(2) || size < self.cluster_size / 2 {
@@ -643,10 +644,10 @@ impl Driver {
                 let known = known.id();
                 known.leaving && known.member.is_same_incarnation(member) && known.member.gossip == member.gossip
             });
-            match (left, cautious) {
-                (true, _) => gone.push((member.clone(), DownReason::Left)),
-                (false, false) => gone.push((member.clone(), DownReason::Failed)),
-                (false, true) => {}
+            if left {
+                gone.push((member.clone(), DownReason::Left));
+            } else if !cautious {
+                gone.push((member.clone(), DownReason::Failed));
             }
         }
         let here: Vec<Member> = current.into_values().map(|peer| peer.member.clone()).collect();
@@ -666,8 +667,8 @@ impl Driver {
         }
     }
 
-    /// Notices that the clock was set, and accounts for a pause of this process: all timers move by its length, and no
-    /// member is declared lost before the waiting datagrams were read and every suspect had time to answer.
+    /// Detects a change of the wall clock or a pause of this process. After a pause, all timers move by its length, and
+    /// no member is declared failed until the queued datagrams are read and every suspect has had time to answer.
     fn notice_pause(&mut self, now: Now) {
         let origin_ms = origin_ms(now);
         if std::mem::replace(&mut self.origin_ms, origin_ms).abs_diff(origin_ms) > CLOCK_SET_MS {
@@ -733,7 +734,7 @@ fn origin_ms(now: Now) -> u64 {
 }
 
 fn foca_config(timing: Timing, cluster_size: u32) -> foca::Config {
-    // Below a hundred nodes the formula gives too few repetitions to survive a lossy network.
+    // Below a hundred nodes, foca's formula gives too few retransmissions to survive a lossy network.
     let size = NonZeroU32::new(cluster_size.max(100)).unwrap_or(NonZeroU32::MIN);
     let every =
         |frequency, members| NonZeroUsize::new(members).map(|num_members| PeriodicParams { frequency, num_members });

@@ -1,7 +1,7 @@
 //! The task that owns the gossip socket.
 //!
-//! Its starter supervises it: [`GossipHandle::ended`] resolves when it ends, through [`Membership::leave`] or a panic,
-//! and a new start (with a later generation) replaces it. Errors of received datagrams are counted and never end the
+//! The caller supervises it: [`GossipHandle::ended`] resolves when it ends, through [`Membership::leave`] or a panic,
+//! and a new start with a later generation replaces it. Errors in received datagrams are counted and never end the
 //! task.
 
 use super::Now;
@@ -22,13 +22,13 @@ use uuid::Uuid;
 
 /// How often names of seeds are resolved again, so that a seed may move.
 const RESOLVE_PERIOD: Duration = Duration::from_secs(60);
-/// Datagrams that are handled before timers are checked.
+/// Maximum datagrams that are handled before timers are checked.
 const BATCH_MAX: usize = 64;
-/// Pause after an error of the socket itself, so that a lasting error does not use a core.
+/// Pause after a socket error, so that a persistent error does not spin.
 const SOCKET_RETRY: Duration = Duration::from_millis(20);
-/// How often the members are counted by state: counting reads all of them, which would be too much for every datagram.
+/// Interval at which members are counted by state. Counting scans all of them, which is too slow for every datagram.
 pub const MEMBERS_COUNTED_EVERY: Duration = Duration::from_secs(1);
-/// Changes that a subscriber may be behind before its stream ends.
+/// Maximum number of events that a subscriber may fall behind before its stream ends.
 const EVENTS_MAX: usize = 4096;
 
 #[derive(Clone)]
@@ -39,22 +39,22 @@ pub struct GossipConfig {
     pub advertise: Option<SocketAddr>,
     /// `HOST:PORT` of nodes to join through; this node's own is skipped.
     pub seeds: Vec<String>,
-    /// The first seals, all open.
+    /// The gossip keys. The first seals, and any of them opens.
     pub keys: Vec<[u8; 32]>,
-    /// The cluster's id, for nodes with the same secret and another one.
+    /// The cluster's id, which is reported to nodes with the same secret but another id.
     pub cluster_id: String,
-    /// Keys that those nodes have, too.
+    /// The keys shared by all nodes with this secret, whatever their cluster id.
     pub relative_keys: Vec<[u8; 32]>,
     /// The identity of this node. An address on `0.0.0.0` is announced with the advertised IP.
     pub identity: Identity,
     /// Time between two probes.
     pub period_ms: u64,
-    /// How long a suspect may answer before it is down.
+    /// How long a suspect has to answer before it is declared down.
     pub suspicion_ms: u64,
 }
 
 impl GossipConfig {
-    /// After this time a member that has died is down for all others.
+    /// Returns the time after which all members see a dead member as down.
     pub fn verdict_after(&self) -> Duration {
         Duration::from_millis(2 * self.suspicion_ms + 4 * self.period_ms)
     }
@@ -62,7 +62,7 @@ impl GossipConfig {
 
 #[derive(Debug, thiserror::Error)]
 pub enum GossipError {
-    /// The bound address means "all", to which nobody can send.
+    /// The bound address is the wildcard, which peers cannot send to.
     #[error(
         "gossip is bound to {0}, which others can't send to; set gossip.advertise (--advertise) to an address that they reach, or to `auto`"
     )]
@@ -82,8 +82,8 @@ pub enum GossipError {
     Random(getrandom::Error),
 }
 
-/// Changes, beginning with a [`MemberEvent::Up`] for every present member. Ends with gossip, or if the receiver is
-/// [`EVENTS_MAX`] changes behind.
+/// A stream of changes, beginning with a [`MemberEvent::Up`] for every current member. It ends when gossip stops, or if
+/// the receiver falls [`EVENTS_MAX`] events behind.
 pub type MemberEvents = mpsc::Receiver<MemberEvent>;
 
 /// The members of the cluster, whatever mechanism finds them.
@@ -188,7 +188,7 @@ fn check(config: &GossipConfig) -> Result<(), GossipError> {
 }
 
 impl GossipError {
-    /// Whether a person has to change the configuration.
+    /// Returns whether the error needs a change of the configuration.
     pub fn is_of_configuration(&self) -> bool {
         match self {
             Self::Bind { source, .. } => source.kind() == std::io::ErrorKind::AddrNotAvailable,
@@ -244,14 +244,14 @@ impl GossipHandle {
         let _ = self.commands.send(Order::Announce { store, leads }).await;
     }
 
-    /// Sets whether this worker is linked to a leader. Outside the gossip group, it looks for masters only while it is not.
+    /// Sets whether this worker is linked to a leader. An observer looks for masters only while it is not linked.
     pub async fn set_linked(&self, is_linked: bool) {
         // An error means that the task has ended.
         let _ = self.commands.send(Order::Linked(is_linked)).await;
     }
 
-    /// Calls `tell` for all members and for every change, until gossip ends. `None` means that all members follow
-    /// again: it comes first, and whenever the caller was too slow for a change.
+    /// Calls `tell` for each member and each change, until gossip ends. `None` means that the full member list follows.
+    /// It comes first, and again whenever the caller fell behind.
     pub async fn follow(&self, mut tell: impl FnMut(Option<MemberEvent>)) {
         loop {
             let mut events = self.events();
@@ -259,7 +259,7 @@ impl GossipHandle {
             while let Some(event) = events.recv().await {
                 tell(Some(event));
             }
-            // The stream ends with gossip, or because this task was too slow; then it starts again.
+            // The stream ends when gossip stops or this task falls behind. In the second case, subscribe again.
             tokio::select! {
                 () = self.ended() => return,
                 () = tokio::task::yield_now() => {}
@@ -282,7 +282,7 @@ impl Membership for GossipHandle {
         let mut shared = lock(&self.shared);
         let (sender, receiver) = mpsc::channel(EVENTS_MAX + shared.members.len());
         for member in shared.members.values() {
-            // The channel was created with room for all of them.
+            // The channel has capacity for all members.
             let _ = sender.try_send(MemberEvent::Up(member.clone()));
         }
         // After the task's end nothing would drop the sender, and the receiver would wait for ever.
@@ -332,7 +332,7 @@ impl GossipState {
     }
 }
 
-/// Code under this lock does not panic, and the data is always valid.
+/// Locks the state, ignoring poison: code under this lock does not panic, and the data is always valid.
 fn lock(shared: &Mutex<GossipState>) -> MutexGuard<'_, GossipState> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -387,7 +387,7 @@ impl GossipTask {
 
     fn take_seeds(&mut self) {
         let mut seeds = Vec::from_iter(self.seeds.borrow_and_update().iter().copied());
-        // A socket of one family can't send to the other.
+        // A socket can't send to the other address family.
         seeds.retain(|seed| self.socket.local_addr().is_ok_and(|local| local.is_ipv4() == seed.is_ipv4()));
         self.driver.set_seeds(self.clock.now(), seeds);
     }
@@ -442,7 +442,7 @@ impl GossipTask {
 }
 
 impl Drop for GossipTask {
-    /// Ends the subscribers' streams, also after a panic; no members are known then.
+    /// Ends the subscribers' streams and clears the member list, even after a panic.
     fn drop(&mut self) {
         self.orders.close();
         let mut shared = lock(&self.shared);

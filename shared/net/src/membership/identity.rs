@@ -8,11 +8,11 @@ use uuid::Uuid;
 /// Longest zone and version, in bytes: one message contains dozens of identities.
 pub const LABEL_BYTES_MAX: usize = 64;
 
-/// The facts of a node that hardly ever change. Those that do every second (load, rates, draining) are sent on the link
-/// instead.
+/// The properties of a node that rarely change. Those that change every second (load, rates, draining) are sent on the
+/// link instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its name, unique in the cluster.
+    /// The node's name, unique in the cluster.
     pub node_id: NodeId,
     /// Must rise on every start under the same name.
     pub generation: Generation,
@@ -23,18 +23,18 @@ pub struct Identity {
     pub http: Option<SocketAddr>,
     /// The store that a master leads. Masters of different stores know nothing of each other's jobs.
     pub store: Option<Uuid>,
-    /// Executors; 0 for a master.
+    /// The number of executors; 0 for a master.
     pub slots: u32,
-    /// For people and placement; at most [`LABEL_BYTES_MAX`] bytes.
+    /// The failure domain, for display and placement; at most [`LABEL_BYTES_MAX`] bytes.
     pub zone: String,
     /// Version of the product; at most [`LABEL_BYTES_MAX`] bytes.
     pub version: String,
     /// Identifies this start of the process.
     pub boot_id: Uuid,
-    /// Set for a master that shares its log.
+    /// The Raft address of a master that replicates its log.
     pub log: Option<LogAddress>,
-    /// The term in which a master leads those that share its log. Only the highest one counts: who has lost it may not
-    /// know yet.
+    /// The term in which a master leads its replicated log. Only the highest term counts, since a deposed leader may
+    /// not know yet.
     pub leads: Option<u64>,
 }
 
@@ -45,10 +45,10 @@ impl Identity {
     }
 }
 
-/// Who a master is for the others of its log, and where it talks with them.
+/// A master's member id and address in its replicated log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogAddress {
-    /// Belongs to its data folder.
+    /// The member id, which belongs to the master's data directory.
     pub member: u64,
     pub address: SocketAddr,
 }
@@ -56,7 +56,7 @@ pub struct LogAddress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub identity: Identity,
-    /// The address of its gossip.
+    /// The member's gossip address.
     pub gossip: SocketAddr,
 }
 
@@ -75,8 +75,8 @@ impl Member {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Peer {
     pub(super) member: Member,
-    /// Counts how often this start said something new of itself, or was wrongly declared down and came back: an identity
-    /// that is down stays down.
+    /// How often this incarnation announced a change, or rejoined after being wrongly declared down. An identity that
+    /// is down stays down, so rejoining needs a new one.
     pub(super) renewal: u32,
     /// Set before a node leaves, so that others can distinguish that from a failure.
     pub(super) leaving: bool,

@@ -2,8 +2,8 @@
 //!
 //! Bottom up: [`seal`] turns messages into datagrams that only nodes with the cluster's key can make or read;
 //! [`identity`] has the facts that a node announces; [`driver`] is SWIM (the crate foca) without socket and clock;
-//! `observer` bounds the size of the group; [`gossip`] is the task that owns the socket; [`probe`] looks at a seed that
-//! does not answer. Leases decide what happens to work; gossip only finds nodes and gives hints.
+//! `observer` bounds the size of the group; [`gossip`] is the task that owns the socket; [`probe`] diagnoses a seed
+//! that does not answer. Leases decide what happens to work; gossip only finds nodes and gives hints.
 
 pub mod driver;
 pub mod gossip;

@@ -11,14 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Each seed admits workers until it knows this many members. Masters always join.
+/// Maximum size of the gossip group. Each seed admits workers until it knows this many members; masters always join.
 pub const GROUP_SIZE: usize = 64;
-/// How long a place in the group is reserved for an admitted worker.
+/// How long an admitted worker's membership is reserved.
 const RESERVATION: Duration = Duration::from_secs(10);
 /// A searching observer forgets a master that no answer has listed for this long.
 const MASTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a member tells a worker. It follows the answer to a knock, where releases without observers ignore it.
+/// The list of masters that a member sends to a worker. It is appended to the answer to a knock, where releases without
+/// observers ignore it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ObservedMasters {
     pub(super) is_group_full: bool,
@@ -30,7 +31,7 @@ pub(super) struct ObservedMasters {
 pub(super) struct Reservations(BTreeMap<SocketAddr, Duration>);
 
 impl Reservations {
-    /// Returns whether the worker at `address` may join a group of `members`, and reserves its place if so.
+    /// Returns whether the worker at `address` may join a group of `members`, and reserves its membership if so.
     pub(super) fn admit(&mut self, now: Duration, address: SocketAddr, mut members: BTreeSet<SocketAddr>) -> bool {
         self.0.retain(|_, admitted| now.saturating_sub(*admitted) < RESERVATION);
         members.extend(self.0.keys());

@@ -1,4 +1,4 @@
-//! What can be found out about a seed that does not answer.
+//! Diagnoses a seed that does not answer.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -7,18 +7,18 @@ use std::time::Duration;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
-/// How long a refusal or a connection may take: several round trips around the world.
+/// Timeout for each step of a probe: several round trips around the world.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeedFinding {
-    /// Its name leads to no address.
+    /// The seed's name does not resolve.
     Unresolved(String),
-    /// Its port takes connections and no datagrams: it is that of a link, or of HTTP.
+    /// The port accepts TCP but refuses UDP, so it is a link or HTTP port.
     NotGossip,
-    /// Nothing takes datagrams there.
+    /// Nothing listens on the UDP port.
     Closed,
-    /// Datagrams go there, and nothing comes back.
+    /// Datagrams are not refused, but get no answer.
     Silent,
 }
 
@@ -39,7 +39,7 @@ impl fmt::Display for SeedFinding {
     }
 }
 
-/// Looks at a seed, as `HOST:PORT`. Takes some seconds at most.
+/// Probes a seed given as `HOST:PORT`. Takes a few seconds at most.
 pub async fn probe_seed(seed: &str) -> SeedFinding {
     let address = match timeout(PATIENCE, lookup_host(seed)).await {
         Ok(Ok(mut addresses)) => addresses.next().ok_or("it has no address".to_owned()),
@@ -56,7 +56,7 @@ pub async fn probe_seed(seed: &str) -> SeedFinding {
     }
 }
 
-/// Whether the other side says that nobody takes datagrams there.
+/// Returns whether a datagram to `address` is refused.
 async fn refuses_datagrams(address: SocketAddr) -> bool {
     let any: SocketAddr =
         if address.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
@@ -75,7 +75,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[tokio::test]
-    async fn link_port_is_told_from_a_closed_and_a_silent_one() {
+    async fn probe_classifies_unresponsive_seeds() {
         let link = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let gossip = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let of = async |address: std::io::Result<SocketAddr>| probe_seed(&address.unwrap().to_string()).await;

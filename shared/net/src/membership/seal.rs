@@ -13,7 +13,8 @@ use quipu_aead::{AeadKey, NONCE_BYTES, TAG_BYTES};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Largest datagram: IPv6's least MTU (1,280) without its header (40) and UDP's (8), so that no path splits or drops it.
+/// Largest datagram: IPv6's minimum MTU (1,280) minus the IPv6 (40) and UDP (8) headers, so no path fragments or drops
+/// it.
 pub const DATAGRAM_BYTES_MAX: usize = 1232;
 /// Largest message. Twice what the driver sends, so that a newer driver may send more.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024;
@@ -22,15 +23,15 @@ pub const OVERHEAD_BYTES: usize = HEADER_BYTES + INNER_BYTES + TAG_BYTES;
 /// How far the sender's clock may be off. The replay window must remember datagrams for this long; older ones are
 /// stale.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
-/// Sessions that are remembered against replay; about 300 bytes each. Datagrams of further nodes are refused.
+/// Maximum sessions tracked against replay; about 300 bytes each. Datagrams of further nodes are refused.
 pub const SESSIONS_MAX: usize = 8192;
-/// Unfinished messages that are kept; with [`MESSAGE_BYTES_MAX`] this bounds reassembly at 4 MiB.
+/// Maximum incomplete messages. With [`MESSAGE_BYTES_MAX`] this bounds reassembly at 4 MiB.
 pub const PARTIALS_MAX: usize = 256;
-/// Unfinished messages of one session, so that one sender can't push out all others.
+/// Maximum incomplete messages of one session, so that one sender can't evict all others.
 pub const PARTIALS_PER_SESSION_MAX: usize = 16;
-/// After this time, a fragment of an unfinished message is lost.
+/// How long an incomplete message waits for its missing fragments.
 const PARTIAL_TTL: Duration = Duration::from_secs(3);
-/// Datagrams of one session that may overtake each other.
+/// Size of the replay window: how many datagrams of one session may be reordered.
 const WINDOW: u64 = 2048;
 
 const MAGIC: [u8; 2] = *b"qG";
@@ -104,7 +105,7 @@ pub struct Sealer {
 type PartialId = ([u8; 16], u32);
 
 struct SealKey {
-    /// Tells a node which key to try; one byte of a one-way function of the key.
+    /// One byte of a one-way function of the key, which tells a receiver which key to try.
     id: u8,
     aead: AeadKey,
 }
@@ -116,8 +117,8 @@ struct Partial {
 }
 
 impl Sealer {
-    /// The first key seals, all open. `session` must be random and new for every start of a process; `keys` must not be
-    /// empty: without a key nothing is sealed and nothing opens.
+    /// Creates a sealer. The first key seals, and any key opens; without keys, nothing is sealed or opened. `session`
+    /// must be random and new for every start of a process.
     pub fn new(keys: &[[u8; 32]], session: [u8; 16]) -> Self {
         let keys = keys
             .iter()
@@ -244,10 +245,10 @@ impl Sealer {
         Err(refused)
     }
 
-    /// The replay window of a session, a new one if there is room.
+    /// Returns a session's replay window, and creates it if the table has capacity.
     fn window(&mut self, now: Now, session: [u8; 16]) -> Result<&mut Window, SealError> {
         if self.sessions.len() >= SESSIONS_MAX && !self.sessions.contains_key(&session) {
-            // Datagrams from before this time are stale, so no session is removed that could be replayed.
+            // Datagrams of a session that is idle this long are stale, so removing it allows no replay.
             self.sessions.retain(|_, window| now.mono.saturating_sub(window.seen) <= CLOCK_SKEW_MAX * 2);
             if self.sessions.len() >= SESSIONS_MAX {
                 return Err(SealError::Full);
@@ -308,7 +309,7 @@ impl Sealer {
     }
 }
 
-/// Which of a session's last [`WINDOW`] counters were seen.
+/// A replay window: which of a session's last [`WINDOW`] counters were seen.
 struct Window {
     newest: u64,
     bits: [u64; (WINDOW / 64) as usize],

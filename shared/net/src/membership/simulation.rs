@@ -1,4 +1,4 @@
-//! Drivers in virtual time on a network in one struct: the same seed gives the same run.
+//! Deterministic simulation of drivers on a virtual network, in virtual time. The same seed gives the same run.
 
 use super::Now;
 use super::driver::{DownReason, Driver, MemberEvent, Timing};
@@ -33,7 +33,7 @@ struct Network {
     loss: f64,
     /// The nodes that start as masters.
     masters: Vec<usize>,
-    /// Nodes on different sides don't hear each other.
+    /// Each node's side of a partition. Nodes on different sides can't reach each other.
     sides: Vec<u8>,
     nodes: Vec<Node>,
     wire: BTreeMap<(Duration, u64), (SocketAddr, usize, Vec<u8>)>,
@@ -66,7 +66,7 @@ fn member(n: usize, generation: u64) -> Member {
 }
 
 impl Network {
-    /// `count` nodes; all are given the first `seeds` of them.
+    /// Creates `count` nodes, which all use the first `seeds` of them as seeds.
     fn new(seed: u64, count: usize, seeds: usize) -> Self {
         Self::with_masters(seed, count, seeds, Vec::new())
     }
@@ -135,7 +135,7 @@ impl Network {
         self.nodes[n].alive = false;
     }
 
-    /// Wakes a paused node: timers first, which is the worst order, then what waits in the socket.
+    /// Resumes a paused node. Its timers fire before its queued datagrams are read, which is the worst order.
     fn resume(&mut self, n: usize) {
         self.nodes[n].paused = false;
         let now = self.now(n);
@@ -146,7 +146,7 @@ impl Network {
         self.drain(n);
     }
 
-    /// Puts on the wire what node `n` has to say, and keeps what it has seen.
+    /// Sends the pending datagrams of node `n`, and records its events.
     fn drain(&mut self, n: usize) {
         while let Some((to, datagram)) = self.nodes[n].driver.poll_datagram() {
             self.sent += 1;
@@ -163,7 +163,7 @@ impl Network {
         }
     }
 
-    /// Does the next thing, or gives false when it is after `end`.
+    /// Runs the next event. Returns false if there is none until `end`.
     fn step(&mut self, end: Duration) -> bool {
         let timeout = self.nodes.iter().enumerate().filter(|(_, node)| node.alive && !node.paused);
         let timeout = timeout.map(|(n, node)| (node.driver.next_timeout().max(self.now), n)).min();
@@ -208,7 +208,7 @@ impl Network {
         self.now - start
     }
 
-    /// Whether every living node sees just the living others of its side.
+    /// Returns whether every live node sees exactly the other live nodes on its side.
     fn agrees(&self) -> bool {
         (0..self.nodes.len()).filter(|n| self.nodes[*n].alive).all(|n| {
             let seen = self.nodes[n].driver.members().map(|member| member.gossip);
@@ -235,7 +235,7 @@ impl Network {
         }
     }
 
-    /// A worker that is outside the group.
+    /// Returns a worker that is outside the gossip group.
     fn observer(&self) -> usize {
         (1..self.nodes.len()).find(|n| self.nodes[*n].driver.member_counts().alive == 0).unwrap()
     }
@@ -268,7 +268,7 @@ fn joined(seed: u64, count: usize) -> Network {
 }
 
 #[test]
-fn all_join_through_seeds_that_are_workers() {
+fn nodes_join_through_worker_seeds() {
     for seed in 0..20 {
         let mut network = Network::new(seed, 8, 1);
         let took = network.run_until(seconds(5), "join", Network::agrees);
@@ -286,7 +286,7 @@ fn sixty_nodes_join_within_seconds() {
     assert_eq!(network.downs(Duration::ZERO), []);
 }
 
-/// One master, and workers that have found it and are linked.
+/// Returns one master, and workers that have found it and are linked.
 fn large_cluster(count: usize) -> Network {
     let mut network = Network::with_masters(1, count, 1, vec![0]);
     network.run_for(seconds(3));
@@ -296,7 +296,7 @@ fn large_cluster(count: usize) -> Network {
 }
 
 #[test]
-fn traffic_of_an_idle_cluster_does_not_grow_with_its_size() {
+fn idle_traffic_is_independent_of_size() {
     let datagrams = [GROUP_SIZE, 400].map(|count| {
         let mut network = large_cluster(count);
         network.run_for(seconds(4));
@@ -310,7 +310,7 @@ fn traffic_of_an_idle_cluster_does_not_grow_with_its_size() {
 }
 
 #[test]
-fn observer_finds_a_master_at_a_new_address_and_forgets_the_old_one() {
+fn observer_follows_master_to_new_address() {
     let mut network = large_cluster(GROUP_SIZE + 3);
     let observer = network.observer();
     let moved = (observer + 1..GROUP_SIZE + 3).chain(1..observer).next().unwrap();
@@ -325,7 +325,7 @@ fn observer_finds_a_master_at_a_new_address_and_forgets_the_old_one() {
 }
 
 #[test]
-fn observer_serves_as_a_seed() {
+fn observer_serves_as_seed() {
     let mut network = large_cluster(GROUP_SIZE + 3);
     let observer = network.observer();
     let newcomer = if observer == 1 { 2 } else { 1 };
@@ -378,7 +378,7 @@ fn node_that_left_can_come_back() {
 }
 
 #[test]
-fn quick_restart_is_a_new_generation_and_no_failure() {
+fn quick_restart_is_not_failure() {
     for seed in 0..20 {
         let mut network = joined(seed, 5);
         network.run_for(seconds(3));
@@ -396,7 +396,7 @@ fn quick_restart_is_a_new_generation_and_no_failure() {
 }
 
 #[test]
-fn restart_with_a_clock_set_back_still_wins() {
+fn restart_wins_despite_clock_set_back() {
     let mut network = Network::new(1, 4, 2);
     network.restart(3, 1_000_000, 2);
     network.run_until(seconds(10), "join", Network::agrees);
@@ -415,7 +415,7 @@ fn restart_with_a_clock_set_back_still_wins() {
 }
 
 #[test]
-fn restart_on_another_port_replaces_the_old_address() {
+fn restart_on_new_port_replaces_old_address() {
     let mut network = joined(1, 5);
     let start = network.now;
     network.nodes[4].alive = false;
@@ -440,7 +440,7 @@ fn restart_on_another_port_replaces_the_old_address() {
 }
 
 #[test]
-fn partition_splits_and_heals() {
+fn partitioned_cluster_heals() {
     for seed in 0..10 {
         let mut network = joined(seed, 6);
         network.sides = vec![0, 0, 0, 1, 1, 1];
@@ -456,7 +456,7 @@ fn partition_splits_and_heals() {
 }
 
 #[test]
-fn partition_longer_than_memory_heals_through_seeds() {
+fn long_partition_heals_through_seeds() {
     let mut network = joined(3, 4);
     network.sides = vec![0, 0, 1, 1];
     network.run_for(seconds(700));
@@ -466,7 +466,7 @@ fn partition_longer_than_memory_heals_through_seeds() {
 }
 
 #[test]
-fn paused_node_wakes_without_evicting_anybody() {
+fn resumed_node_evicts_no_member() {
     for seed in 0..10 {
         for pause in [2, 10, 60] {
             let mut network = joined(seed, 6);
@@ -488,18 +488,18 @@ fn paused_node_wakes_without_evicting_anybody() {
 }
 
 #[test]
-fn suspicions_from_before_a_pause_evict_nobody() {
+fn suspicions_before_pause_evict_no_member() {
     for seed in 0..20 {
         for before_ms in [1_200, 1_500, 1_900] {
             let mut network = joined(seed, 6);
-            // Cut off for so long that it suspects others, but has not given them up yet; then paused.
+            // Isolate node 0 until it suspects others but has not declared them down, then pause it.
             network.sides[0] = 1;
             network.run_for(Duration::from_millis(before_ms));
             network.sides[0] = 0;
             network.nodes[0].paused = true;
             network.run_for(seconds(20));
             let woke = network.now;
-            // The datagrams sent in the meantime did not fit its socket.
+            // The datagrams sent in the meantime overflowed its socket buffer.
             network.nodes[0].socket.clear();
             network.resume(0);
             network.run_for(seconds(30));
@@ -513,7 +513,7 @@ fn suspicions_from_before_a_pause_evict_nobody() {
 }
 
 #[test]
-fn old_news_in_the_socket_of_a_paused_node_evicts_nobody() {
+fn stale_queued_gossip_evicts_no_member() {
     let mut delivered = 0;
     for seed in 0..20 {
         let mut network = joined(seed, 6);
@@ -522,7 +522,7 @@ fn old_news_in_the_socket_of_a_paused_node_evicts_nobody() {
             (1..6).any(|n| n != 4 && network.nodes[n].driver.members().count() == 4)
         });
         if network.nodes[0].driver.members().count() < 5 {
-            continue; // It has heard of it already.
+            continue; // Node 0 already knows of the eviction.
         }
         network.nodes[0].paused = true;
         network.run_for(seconds(5));
@@ -540,7 +540,7 @@ fn old_news_in_the_socket_of_a_paused_node_evicts_nobody() {
 }
 
 #[test]
-fn node_that_wakes_reports_who_died_meanwhile_after_two_periods() {
+fn resumed_node_delays_failure_reports() {
     let mut network = joined(5, 5);
     network.nodes[0].paused = true;
     network.run_for(seconds(1));
@@ -556,7 +556,7 @@ fn node_that_wakes_reports_who_died_meanwhile_after_two_periods() {
 }
 
 #[test]
-fn node_declared_down_while_alive_comes_back_by_itself() {
+fn wrongly_evicted_node_rejoins() {
     let mut network = joined(2, 5);
     let start = network.now;
     network.sides[4] = 1;
@@ -571,7 +571,7 @@ fn node_declared_down_while_alive_comes_back_by_itself() {
 }
 
 #[test]
-fn lost_datagrams_evict_nobody() {
+fn packet_loss_evicts_no_member() {
     for (seed, loss) in (0..4).flat_map(|seed| [(seed, 0.1), (seed, 0.2)]) {
         let mut network = Network::new(seed, 10, 2);
         network.loss = loss;
@@ -587,12 +587,12 @@ fn lost_datagrams_evict_nobody() {
 }
 
 #[test]
-fn clocks_that_are_set_together_are_no_wrong_ones_and_neither_is_a_long_pause() {
+fn joint_clock_jump_or_pause_is_not_skew() {
     let mut network = Network::new(1, 5, 1);
     network.run_until(seconds(10), "join", Network::agrees);
     let start = network.now;
     for off_ms in [3_600_000, 0, -3_600_000, 86_400_000] {
-        // While datagrams are on their way.
+        // Set the clocks while datagrams are in flight.
         network.run_until(seconds(5), "a datagram", |network| !network.wire.is_empty());
         network.nodes.iter_mut().for_each(|node| node.clock_off_ms = off_ms);
         network.run_for(seconds(30));
@@ -609,7 +609,7 @@ fn clocks_that_are_set_together_are_no_wrong_ones_and_neither_is_a_long_pause() 
 }
 
 #[test]
-fn wrong_clock_is_reported_by_name_on_both_sides() {
+fn clock_skew_is_reported_on_both_sides() {
     for off_ms in [-3_600_000, 90_000] {
         let mut network = Network::new(1, 3, 1);
         network.nodes[2].clock_off_ms = off_ms;
@@ -636,7 +636,7 @@ fn wrong_clock_is_reported_by_name_on_both_sides() {
 }
 
 #[test]
-fn junk_and_replays_change_nothing() {
+fn junk_or_replays_change_nothing() {
     let mut network = joined(1, 3);
     let start = network.now;
     let mut rng = StdRng::seed_from_u64(9);

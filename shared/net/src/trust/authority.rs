@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use zeroize::Zeroizing;
 
-/// The bytes before an Ed25519 seed in its PKCS#8 version 1 form (RFC 8410, section 7).
+/// The bytes before an Ed25519 seed in its PKCS#8 version 1 encoding (RFC 8410, section 7).
 const PKCS8_ED25519_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 /// Serial number of every derived authority: it must not vary between nodes.
@@ -22,7 +22,7 @@ pub const VALID_BEFORE: Duration = Duration::from_secs(60 * 60);
 /// A certificate is valid for this long after its creation.
 pub const VALID_AFTER: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// A key or certificate could not be created; contains the name of the thing.
+/// An error in creating a key or certificate. It names what could not be created.
 #[derive(Debug, thiserror::Error)]
 #[error("make {what}: {problem}")]
 pub struct NodeKeyError {
@@ -56,7 +56,7 @@ pub struct Signed {
 }
 
 impl Authority {
-    /// The authorities of all secrets; the first signs, all are trusted.
+    /// Derives the authorities of all secrets. The first signs, and all are trusted.
     pub fn derive_all(secret: &ClusterSecret, cluster_id: &str) -> Result<Vec<Self>, NodeKeyError> {
         secret.derive_all(cluster_id, INFO_CA).into_iter().map(|seed| Self::from_seed(seed, cluster_id)).collect()
     }
@@ -88,19 +88,19 @@ impl Authority {
         self.certificate.pem()
     }
 
-    /// Signs bytes that are no certificate, and can't be taken for one: those begin with 0x30.
+    /// Signs arbitrary bytes. They must not be mistakable for a certificate, which begins with 0x30.
     pub fn sign_bytes(&self, bytes: &[u8]) -> Result<Vec<u8>, NodeKeyError> {
         self.key.sign(bytes).map_err(|error| NodeKeyError::new("a signature", error))
     }
 
-    /// A certificate for a node's link, for both ends of it.
+    /// Issues a node's link certificate, valid for both server and client use.
     pub fn sign_node(&self, node_name: &str, now: SystemTime) -> Result<Signed, NodeKeyError> {
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(node_name, &[node_name.to_owned()], usages, now)
     }
 
-    /// A certificate for a worker that has made its key itself and asks for one (PKCS #10, DER): good for dialing a
-    /// master, and for nothing else. Of the request only the key counts.
+    /// Issues a certificate for a worker's signing request (PKCS #10, DER). It is valid only for dialing a master. Only
+    /// the public key is taken from the request.
     pub fn sign_worker(
         &self,
         request: &[u8],
@@ -124,7 +124,7 @@ impl Authority {
         Ok(params.signed_by(&request.public_key, &issuer).map_err(fail)?.der().clone())
     }
 
-    /// A certificate for an HTTP server with these host names and addresses.
+    /// Issues a certificate for an HTTP server with these host names and addresses.
     pub fn sign_http(&self, hosts: &[String], now: SystemTime) -> Result<Signed, NodeKeyError> {
         self.sign("quipu", hosts, vec![ExtendedKeyUsagePurpose::ServerAuth], now)
     }

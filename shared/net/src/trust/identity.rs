@@ -24,13 +24,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use uuid::Uuid;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Application protocol (ALPN) of connections to the link's port that are for a certificate and not for a link.
+/// The ALPN name of connections to the link's port that request a certificate rather than a link.
 pub(crate) const JOIN_PROTOCOL: &[u8] = b"quipu-join/1";
-/// How often certificates are checked: far more often than they expire, so that one failure does no harm.
+/// Interval between certificate checks. It is far shorter than their lifetime, so that one failure does no harm.
 const RENEWAL_CHECK: Duration = Duration::from_secs(60 * 60);
-/// How often it is looked whether that time has passed by the clock.
+/// Interval at which the wall clock is polled for the next renewal check.
 const CLOCK_CHECK: Duration = Duration::from_secs(10);
-/// Days before the end of an operator's certificate from which on the log warns, once a day.
+/// Number of days before an operator's certificate expires at which daily warnings begin.
 const WARNING_DAYS: f64 = 14.0;
 const DAY_S: f64 = 86_400.0;
 
@@ -53,14 +53,14 @@ pub enum TrustError {
 #[derive(Clone, Debug)]
 pub enum Pki {
     Derived,
-    /// From files; the derived authority is then not trusted.
+    /// The operator's certificate, from files. The derived authority is then not trusted.
     Own(OwnCertificate),
 }
 
 /// `--tls-cert`, `--tls-key` and `--tls-ca`: PEM files, for the link and for HTTP.
 ///
-/// One DNS name of the certificate must begin with the node's id as its first label, and the certificate must be good
-/// for server and client use.
+/// One DNS name of the certificate must have the node's id as its first label, and the certificate must be valid for
+/// server and client use.
 #[derive(Clone, Debug)]
 pub struct OwnCertificate {
     pub files: CertificateFiles,
@@ -68,12 +68,12 @@ pub struct OwnCertificate {
     pub authorities: PathBuf,
 }
 
-/// A certificate as PEM files, which are read again regularly: to renew it, only write new files.
+/// A certificate in PEM files. They are reread regularly, so writing new files renews it.
 #[derive(Clone, Debug)]
 pub struct CertificateFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// Whether one that has expired is shown, too.
+    /// Whether an expired certificate is still served.
     pub accept_expired: bool,
 }
 
@@ -96,7 +96,7 @@ fn read_certificates(what: &'static str, path: &PathBuf) -> Result<Vec<Certifica
     if found.is_empty() { Err(fail("it holds no certificate".to_owned())) } else { Ok(found) }
 }
 
-/// When the first certificate of a chain expires.
+/// Returns the earliest expiry time in a certificate chain.
 fn end_of(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     let ends = chain.iter().filter_map(|certificate| {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
@@ -105,14 +105,14 @@ fn end_of(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     ends.min().and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)))
 }
 
-/// How long a certificate that this node shows is good for.
+/// The remaining lifetime of a certificate that this node presents.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct CertificateLife {
     /// `link` or `http`.
     pub certificate: &'static str,
-    /// Whether an operator has to renew it.
+    /// Whether the operator supplies the certificate, and so must renew it.
     pub is_own: bool,
-    /// Less than 0 where it has expired.
+    /// Days until expiry; negative once expired.
     pub days_left: f64,
 }
 
@@ -137,7 +137,7 @@ impl CertifiedIdentity {
         self.current.read().unwrap_or_else(PoisonError::into_inner).key.clone()
     }
 
-    /// Whether half of its life is over, or the clock was set back to before its creation.
+    /// Returns whether half of the certificate's lifetime has passed, or the clock was set back to before its creation.
     fn is_due(&self, now: SystemTime) -> bool {
         let made_at = self.current.read().unwrap_or_else(PoisonError::into_inner).made_at;
         now.duration_since(made_at).map_or(true, |age| age >= VALID_AFTER / 2)
@@ -149,7 +149,7 @@ impl CertifiedIdentity {
 }
 
 impl CertifiedIdentity {
-    /// Reads the files again; returns whether they have another certificate.
+    /// Rereads the files. Returns whether the certificate changed.
     fn reread(&self, files: &CertificateFiles, provider: &CryptoProvider, now: SystemTime) -> Result<bool, TrustError> {
         let key = certify_own(files, provider, now)?;
         let renewed = key.cert != self.current().cert;
@@ -193,13 +193,14 @@ enum HttpSource {
 
 enum CertificateSource {
     Derived {
-        /// Its certificate goes with the link's where a worker joins that knows only its fingerprint.
+        /// The signing authority. Its certificate is sent with the link's to a joining worker, which knows only its
+        /// fingerprint.
         authority: Box<Authority>,
         /// Certificates of the authorities of all secrets.
         certificates: Vec<CertificateDer<'static>>,
     },
     Own(OwnCertificate),
-    /// A master, for this worker that does not hold the secret.
+    /// A master issued the certificate, because this worker does not hold the secret.
     Master,
 }
 
@@ -210,7 +211,7 @@ impl fmt::Debug for NodeTrust {
 }
 
 impl NodeTrust {
-    /// Certificates for a node of this name, valid from `now`.
+    /// Creates the certificates of a node with this name, valid from `now`.
     pub fn new(
         secret: &ClusterSecret,
         cluster_id: &str,
@@ -242,7 +243,7 @@ impl NodeTrust {
                 certify(authority.sign_node(name.as_str(), now)?, &provider)?
             }
             CertificateSource::Own(own) => certify_own(&own.files, &provider, now)?,
-            // Made by `of_joined`.
+            // Only `of_joined` creates this source.
             CertificateSource::Master => {
                 return Err(NodeKeyError::new("a node's certificate", "it holds no secret").into());
             }
@@ -255,7 +256,7 @@ impl NodeTrust {
         Ok(trust)
     }
 
-    /// For a worker that has joined without the secret, as the node that its certificate names.
+    /// Creates the trust of a worker that joined without the secret, under the node id in its certificate.
     pub fn of_joined(credentials: &WorkerCredentials, boot_id: Uuid) -> Result<Self, TrustError> {
         let provider = crypto_provider();
         let mut roots = RootCertStore::empty();
@@ -268,7 +269,7 @@ impl NodeTrust {
         Ok(Self { name, source, roots, provider, proof: SecretProof::none(), link, http: Mutex::default() })
     }
 
-    /// New links show this certificate from now on. Authorities that are new to the node count from its next start.
+    /// Replaces the certificate that new links present. New authorities take effect only at the node's next start.
     pub fn replace_joined(&self, credentials: &WorkerCredentials) -> Result<(), TrustError> {
         self.link.replace(certify_joined(credentials, &self.provider)?, credentials.made_at());
         Ok(())
@@ -279,7 +280,8 @@ impl NodeTrust {
         !matches!(self.source, CertificateSource::Master)
     }
 
-    /// The authority by which workers without the secret know this cluster; `None` with the operator's own.
+    /// Returns the fingerprint by which workers without the secret identify this cluster, or `None` if this node has no
+    /// derived authority.
     pub fn fingerprint(&self) -> Option<Fingerprint> {
         match &self.source {
             CertificateSource::Derived { authority, .. } => Some(Fingerprint::of(authority.certificate())),
@@ -287,7 +289,7 @@ impl NodeTrust {
         }
     }
 
-    /// Signs bytes with the authority's key; `None` where this node has none.
+    /// Signs bytes with the authority's key. Returns `None` if this node has no authority.
     pub fn sign_bytes(&self, bytes: &[u8]) -> Option<Vec<u8>> {
         match &self.source {
             CertificateSource::Derived { authority, .. } => authority.sign_bytes(bytes).ok(),
@@ -295,7 +297,7 @@ impl NodeTrust {
         }
     }
 
-    /// Signs the request of a worker that may join; gives its certificate and the authorities that it is to trust.
+    /// Signs the request of an admitted worker. Returns its certificate and the authorities that it must trust.
     pub fn sign_worker(
         &self,
         request: &[u8],
@@ -313,7 +315,7 @@ impl NodeTrust {
         }
     }
 
-    /// Reports an own certificate with the wrong name at the start, not at the first refused connection.
+    /// Reports an operator's certificate with the wrong name at startup, rather than at the first refused connection.
     fn check_own_name(&self) -> Result<(), TrustError> {
         let current = self.link.current();
         let names = current
@@ -332,7 +334,7 @@ impl NodeTrust {
         })
     }
 
-    /// The same certificate under a name that it is not for.
+    /// Returns a copy that announces a name which its certificate does not cover.
     #[cfg(test)]
     pub(crate) fn posing_as(&self, name: NodeName) -> Self {
         let Self { roots, provider, proof, link, .. } = self;
@@ -357,12 +359,12 @@ impl NodeTrust {
         match self.source {
             CertificateSource::Derived { .. } => names.is_exactly(announced),
             CertificateSource::Own(_) => names.begins_with(announced),
-            // Only who holds the secret can sign a name like this one.
+            // Only a holder of the secret can sign a master's name.
             CertificateSource::Master => names.is_exactly(announced) && announced.role() == Role::Master,
         }
     }
 
-    /// The TLS configuration of the link's accepting end: TLS 1.3, and a client certificate is required.
+    /// Returns the TLS configuration of the link's accepting end: TLS 1.3, with a required client certificate.
     pub fn link_server_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
         let fail = |problem: String| TrustError::Tls { what: "the link's certificate".to_owned(), problem };
         let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), self.provider.clone())
@@ -373,14 +375,14 @@ impl NodeTrust {
             .map_err(|error| fail(error.to_string()))?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(self.link.clone());
-        // Links live long, so resuming sessions saves nothing, and every session must show its certificate.
+        // Links are long-lived, so resuming sessions saves nothing, and every session must present its certificate.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }
 
-    /// The accepting end for workers that join, or renew their certificate: they show one if they have it. None with
-    /// own certificates.
+    /// Returns the server configuration for join and renewal requests, where a client certificate is optional. Returns
+    /// `None` without a derived authority.
     pub fn join_server_config(&self) -> Result<Option<Arc<ServerConfig>>, TrustError> {
         let CertificateSource::Derived { authority, .. } = &self.source else { return Ok(None) };
         let fail = |problem: String| TrustError::Tls { what: "the link's certificate".to_owned(), problem };
@@ -401,7 +403,7 @@ impl NodeTrust {
         Ok(Some(Arc::new(config)))
     }
 
-    /// The dialing end of a worker that has joined, for a new certificate.
+    /// Returns the client configuration with which a joined worker renews its certificate.
     pub fn renew_client_config(&self) -> Result<Arc<ClientConfig>, TrustError> {
         let mut config = Arc::unwrap_or_clone(self.link_client_config()?);
         config.alpn_protocols = vec![JOIN_PROTOCOL.to_vec()];
@@ -423,11 +425,11 @@ impl NodeTrust {
         Ok(Arc::new(config))
     }
 
-    /// The TLS configuration of the HTTP server: with the certificate of these files, else with the node's own, else
-    /// with one that the derived authority signs for these host names and addresses.
+    /// Returns the TLS configuration of the HTTP server. It uses the certificate in `files`, else the operator's node
+    /// certificate, else one that the derived authority signs for `hosts`.
     ///
-    /// TLS 1.2 and 1.3, no client certificate. A derived authority signs with Ed25519, which browsers do not accept:
-    /// they need files.
+    /// It allows TLS 1.2 and 1.3, without client certificates. A derived authority signs with Ed25519, which browsers
+    /// do not accept, so they need `files`.
     pub fn http_server_config(
         &self,
         hosts: &[String],
@@ -460,8 +462,8 @@ impl NodeTrust {
         Ok(Arc::new(config))
     }
 
-    /// Warns of certificates that end soon, and checks every hour whether one is due, for as long as it is polled: the
-    /// node has to spawn it once it has all that it shows.
+    /// Warns about certificates that expire soon, and checks hourly whether one is due for renewal. Never returns. The
+    /// node must spawn this after creating all its certificates.
     pub async fn keep_renewed(self: Arc<Self>) {
         let mut told = HashMap::new();
         loop {
@@ -476,7 +478,7 @@ impl NodeTrust {
         }
     }
 
-    /// Reads and signs what is due; the log has the outcome.
+    /// Renews the certificates that are due, and logs the outcome.
     pub fn renew(&self) {
         match self.renew_if_due(SystemTime::now()) {
             Ok(true) => tracing::info!(node_name = %self.name, "renewed the node's certificates"),
@@ -485,7 +487,7 @@ impl NodeTrust {
         }
     }
 
-    /// The certificates of this node, and how long they last.
+    /// Returns the remaining lifetime of each of this node's certificates.
     pub fn lives(&self, now: SystemTime) -> Vec<CertificateLife> {
         let life = |certificate, is_own, identity: &CertifiedIdentity| {
             let end = end_of(&identity.current().cert)?;
@@ -499,15 +501,15 @@ impl NodeTrust {
         [life("link", is_own, &self.link)].into_iter().chain(http).flatten().collect()
     }
 
-    /// Those that an operator should renew.
+    /// Returns the certificates that the operator should renew.
     fn ends_soon(&self, now: SystemTime) -> Vec<CertificateLife> {
         let mut lives = self.lives(now);
         lives.retain(|life| life.is_own && life.days_left < WARNING_DAYS);
         lives
     }
 
-    /// Signs new certificates when half of their life is over (own ones are read again each time); returns whether it
-    /// did. After an error the old certificate stays in use, and the others are renewed all the same.
+    /// Replaces derived certificates that are past half their lifetime, and rereads the operator's. Returns whether any
+    /// changed. After an error the old certificate stays in use, and the others are still renewed.
     pub fn renew_if_due(&self, now: SystemTime) -> Result<bool, TrustError> {
         let mut outcomes = vec![self.renew_link(now)];
         let http = self.http.lock().unwrap_or_else(PoisonError::into_inner);
@@ -545,8 +547,8 @@ impl NodeTrust {
     }
 }
 
-/// Waits for [`RENEWAL_CHECK`] by the timer or by the clock, whichever ends first: a host that slept, or whose clock was
-/// set, has certificates that are older than the timer says, and may have expired.
+/// Waits for [`RENEWAL_CHECK`] on the monotonic or the wall clock, whichever is first. After a host sleeps or its clock
+/// is set, its certificates are older than the monotonic clock says, and may have expired.
 pub(super) async fn until_next_check(clock: impl Fn() -> SystemTime) {
     let (begun, begun_at) = (tokio::time::Instant::now(), clock());
     let has_passed = |now: SystemTime| now.duration_since(begun_at).map_or(true, |passed| passed >= RENEWAL_CHECK);
@@ -556,13 +558,13 @@ pub(super) async fn until_next_check(clock: impl Fn() -> SystemTime) {
 }
 
 impl ClusterSecret {
-    /// The certificates of the derived authorities as PEM, for `--ca-file` of an HTTP client.
+    /// Returns the certificates of the derived authorities as PEM, for an HTTP client's `--ca-file`.
     pub fn ca_pem(&self, cluster_id: &str) -> Result<String, NodeKeyError> {
         Ok(Authority::derive_all(self, cluster_id)?.iter().map(Authority::pem).collect())
     }
 }
 
-/// The TLS configuration of an HTTP client that trusts only the certificates of a PEM text.
+/// Returns the TLS configuration of an HTTP client that trusts only the certificates in `ca_pem`.
 pub fn http_client_config(ca_pem: &[u8]) -> Result<ClientConfig, TrustError> {
     let fail = |problem: String| TrustError::Tls { what: "the given authorities".to_owned(), problem };
     let mut roots = RootCertStore::empty();
@@ -580,7 +582,7 @@ pub fn http_client_config(ca_pem: &[u8]) -> Result<ClientConfig, TrustError> {
         .with_no_client_auth())
 }
 
-/// The dialing end of a worker that joins: it trusts masters of the authority with this fingerprint.
+/// Returns the client configuration of a joining worker, which trusts masters of the authority with this fingerprint.
 pub fn join_client_config(authority: Fingerprint) -> Result<Arc<ClientConfig>, TrustError> {
     let provider = crypto_provider();
     let verifier = Arc::new(ChainVerifier { anchor: TrustAnchor::Fingerprint(authority), provider: provider.clone() });
@@ -596,7 +598,7 @@ pub fn join_client_config(authority: Fingerprint) -> Result<Arc<ClientConfig>, T
     Ok(Arc::new(config))
 }
 
-/// The link's certificate, with that of its authority behind it.
+/// Serves the link's certificate, followed by its authority's.
 #[derive(Debug)]
 struct WithAuthority {
     link: Arc<CertifiedIdentity>,

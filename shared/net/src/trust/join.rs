@@ -1,9 +1,8 @@
-//! Workers without the cluster's secret: the token with which one joins, and the certificate that it has then.
+//! The join token and the certificate of a worker without the cluster's secret.
 //!
-//! A join token names the authority by its fingerprint, so that the first contact is authenticated in both directions. The
-//! worker makes its key itself; the master signs a certificate for its node id and zone, good for the dialing end of a link
-//! and for nothing else. What such a worker is never told: the secret, and with it the keys of gossip, the authority's key
-//! and the cluster's token.
+//! A join token names the authority by its fingerprint, so that the first contact is mutually authenticated. The worker
+//! generates its own key; the master signs a certificate for its node id and zone, valid only for dialing a link. Such
+//! a worker never learns the secret, and so neither the gossip keys, the authority's key nor the cluster's token.
 
 use super::authority::NodeKeyError;
 use super::identity::TrustError;
@@ -22,7 +21,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 use zeroize::Zeroizing;
 
-/// The beginning of a join token's text, by which people and scanners for secrets recognise it.
+/// The prefix of a join token, by which people and secret scanners recognise it.
 const JOIN_TOKEN_PREFIX: &str = "qpj";
 /// Last label of the name in a joined worker's certificate. Names of nodes that hold the secret have no dots.
 const JOINED_LABEL: &str = "joined";
@@ -59,7 +58,7 @@ impl FromStr for Fingerprint {
     }
 }
 
-/// Text that is no join token. Says nothing of the text.
+/// The error for text that is not a join token. It does not quote the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this is not a join token from `quipu token join`")]
 pub struct JoinTokenError;
@@ -67,7 +66,7 @@ pub struct JoinTokenError;
 /// The right to join as a worker: `qpj.ID.FINGERPRINT.SECRET`.
 #[derive(Clone)]
 pub struct JoinToken {
-    /// Its number at the master.
+    /// The token's id at the master.
     pub id: TokenId,
     /// The authority whose masters are to be trusted.
     pub authority: Fingerprint,
@@ -82,22 +81,22 @@ impl fmt::Debug for JoinToken {
 }
 
 impl JoinToken {
-    /// A new secret for a token. Fails where the operating system gives no random bytes.
+    /// Generates a token's secret. Fails if the operating system provides no random bytes.
     pub fn new_secret() -> Result<Zeroizing<String>, SecretError> {
         random_token("")
     }
 
-    /// The digest of a secret, which the master keeps.
+    /// Returns the digest of a secret, which is what the master stores.
     pub fn digest_of(secret: &str) -> [u8; 32] {
         *blake3::hash(secret.as_bytes()).as_bytes()
     }
 
-    /// The whole token as text.
+    /// Formats the whole token as text.
     pub fn to_text(&self) -> Zeroizing<String> {
         Zeroizing::new(format!("{JOIN_TOKEN_PREFIX}.{}.{}.{}", self.id, self.authority, *self.secret))
     }
 
-    /// Reads a token; blanks around it do not matter. Fails where the text is none.
+    /// Parses a token, ignoring surrounding whitespace.
     pub fn parse(text: &str) -> Result<Self, JoinTokenError> {
         let parts: Vec<&str> = text.trim().split('.').collect();
         let [JOIN_TOKEN_PREFIX, id, authority, secret] = parts[..] else { return Err(JoinTokenError) };
@@ -109,11 +108,11 @@ impl JoinToken {
     }
 }
 
-/// A worker without the secret, as its certificate has it.
+/// The identity of a worker without the secret, as stated in its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedWorker {
     pub node_id: NodeId,
-    /// Tells this joining from others under the same node id.
+    /// The number that distinguishes this join from others under the same node id.
     pub number: u64,
     /// The zone from its join token.
     pub zone: String,
@@ -124,7 +123,7 @@ impl JoinedWorker {
         format!("{}.{}.{JOINED_LABEL}", self.node_id, self.number)
     }
 
-    /// Reads a certificate that was verified; none if it is of a node that holds the secret.
+    /// Reads the identity from a verified certificate. Returns `None` for a node that holds the secret.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let names = parsed.subject_alternative_name().ok()??;
@@ -152,17 +151,17 @@ pub struct CertificateRequest {
 }
 
 impl CertificateRequest {
-    /// Makes a key pair. Fails where the cryptography fails.
+    /// Generates a key pair and its signing request.
     pub fn new() -> Result<Self, NodeKeyError> {
         let fail = |error: rcgen::Error| NodeKeyError::new("a certificate request", error);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(fail)?;
-        // The master decides about every name.
+        // The request has no names, because the master assigns them all.
         let der = CertificateParams::default().serialize_request(&key).map_err(fail)?.der().to_vec();
         Ok(Self { key, der })
     }
 
-    /// With the certificate that the master has signed, and the authorities that it named. Fails where that is not the
-    /// certificate of a joined worker.
+    /// Combines the key with the signed certificate and the master's authorities. Fails if the certificate is not that
+    /// of a joined worker.
     pub fn granted(self, certificate: Vec<u8>, authorities: Vec<Vec<u8>>) -> Result<WorkerCredentials, TrustError> {
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.serialize_der()));
         let authorities = authorities.into_iter().map(CertificateDer::from).collect();
@@ -209,7 +208,7 @@ impl WorkerCredentials {
         Ok(Self { key, certificate, authorities, worker, made_at, expires_at })
     }
 
-    /// Reads what [`Self::to_pem`] gives; `path` is for messages. Fails where it is something else.
+    /// Parses the output of [`Self::to_pem`]. `path` is only for error messages.
     pub fn from_pem(pem: &[u8], path: &Path) -> Result<Self, TrustError> {
         let fail = |problem: String| TrustError::Pem { what: "a worker's certificate", path: path.to_owned(), problem };
         let key = PrivateKeyDer::from_pem_slice(pem).map_err(|error| fail(error.to_string()))?;
@@ -221,9 +220,9 @@ impl WorkerCredentials {
         Self::new(key, certificate, certificates.collect())
     }
 
-    /// Key, certificate and authorities, for a file that nobody else can read.
+    /// Returns the key, certificate and authorities as PEM, for a file that only its owner can read.
     pub fn to_pem(&self) -> Zeroizing<String> {
-        // Reserved in full, so that growing leaves no copy of the key behind.
+        // Reserve the full size, so that a reallocation leaves no copy of the key behind.
         let certificates = || std::iter::once(&self.certificate).chain(&self.authorities);
         let bytes = self.key.secret_der().len() + certificates().map(|certificate| certificate.len()).sum::<usize>();
         let mut text = Zeroizing::new(String::with_capacity(2 * bytes + 128 * (2 + self.authorities.len())));
@@ -232,34 +231,34 @@ impl WorkerCredentials {
         text
     }
 
-    /// Keeps them for the next start. Fails where the file can't be written.
+    /// Saves the credentials for the next start.
     pub fn write(&self, path: &Path) -> Result<(), SecretError> {
         write_guarded(path, self.to_pem().as_bytes())
     }
 
-    /// The subject of the certificate.
+    /// Returns the subject of the certificate.
     pub fn worker(&self) -> &JoinedWorker {
         &self.worker
     }
 
-    /// When it was signed.
+    /// Returns when the certificate was signed.
     pub fn made_at(&self) -> SystemTime {
         self.made_at
     }
 
-    /// From when on no master takes it.
+    /// Returns when the certificate expires.
     pub fn expires_at(&self) -> SystemTime {
         self.expires_at
     }
 
-    /// Whether half of its life is over, or the clock is far behind that of the master which signed it.
+    /// Returns whether half of the certificate's lifetime has passed, or the clock is far behind the signing master's.
     pub fn is_due(&self, now: SystemTime) -> bool {
         let life = self.expires_at.duration_since(self.made_at).unwrap_or_default();
         now.duration_since(self.made_at).map_or_else(|early| early.duration() > life / 4, |age| age >= life / 2)
     }
 }
 
-/// One block of a PEM text (RFC 7468).
+/// Appends one PEM block (RFC 7468).
 fn push_pem(label: &str, der: &[u8], text: &mut String) {
     let body = Zeroizing::new(STANDARD.encode(der));
     text.extend(["-----BEGIN ", label, "-----\n"]);

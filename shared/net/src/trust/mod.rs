@@ -1,15 +1,16 @@
 //! Trust between nodes, which is based on one secret of the cluster.
 //!
 //! From the cluster secret every node derives the same keys and the same certificate authority, byte for byte, and
-//! signs a certificate for itself with it. So an operator only distributes a secret file, and its holder has full
-//! access to the cluster. With own certificates ([`Pki::Own`]) the derived authority is not trusted; the secret is
+//! signs its own certificate with it. So an operator distributes only a secret file, whose holder has full access to
+//! the cluster. With the operator's certificates ([`Pki::Own`]) the derived authority is not trusted; the secret is
 //! still needed, since both ends of a link prove that they have it ([`proof`]).
 //!
-//! A worker may do without the secret: a master signs a certificate for it, which is good for its own links alone
+//! A worker can run without the secret: a master signs a certificate that is valid only for that worker's links
 //! ([`join`]).
 //!
 //! Reading order: [`secret`] (the file and what is derived from it), [`authority`] (the certificate authority),
-//! [`identity`] (a node's certificate and its TLS configurations), [`verify`] (names in certificates), [`proof`], [`join`].
+//! [`identity`] (a node's certificate and its TLS configurations), [`verify`] (names in certificates), [`proof`],
+//! [`join`].
 
 pub mod authority;
 pub mod identity;
@@ -30,12 +31,12 @@ pub use verify::{CertificateNames, NodeName, NodeNameError, is_signed_by, node_n
 use rustls::crypto::CryptoProvider;
 use std::sync::Arc;
 
-/// The cryptography of every TLS configuration here; none uses the process's default.
+/// Returns the crypto provider of every TLS configuration here. None uses the process's default.
 pub fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// Makes the same cryptography the process default, for libraries that ask for one (reqwest). May be called again.
+/// Installs the same provider as the process default, for libraries that need one (reqwest). Idempotent.
 pub fn install_crypto_provider() {
     // An error means that there is a default already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();

@@ -39,7 +39,7 @@ impl SecretProof {
         Self { keys: secret.derive_all(cluster_id, INFO_LINK_PROOF) }
     }
 
-    /// For a node without the secret: it makes no proof, and accepts none.
+    /// Creates the proof of a node without the secret, which makes no proof and accepts none.
     pub(super) fn none() -> Self {
         Self { keys: Vec::new() }
     }

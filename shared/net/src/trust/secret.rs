@@ -18,11 +18,11 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 /// Bytes of a secret: a full HKDF-SHA256 key, so that it can't be guessed.
 pub const SECRET_BYTES: usize = 32;
-/// Secrets in one file: a rotation needs two; more than this is a mistake.
+/// Maximum secrets in one file. A rotation needs two, so more than this is a mistake.
 pub const SECRETS_MAX: usize = 8;
 /// Longest secret file that is read; a valid one has a few short lines and comments.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
-/// The variable with the folder of a service's credentials.
+/// The environment variable that names a systemd service's credentials directory.
 const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
 /// Permission bits of group and others, none of which a secret file may have.
 const MODE_OTHERS: u32 = 0o077;
@@ -31,17 +31,17 @@ const MODE_GROUP_READS: u32 = 0o040;
 
 /// HKDF info of the keys that seal gossip.
 pub const INFO_GOSSIP: &str = "quipu/v1/gossip";
-/// HKDF info of the keys by which nodes of one secret and several cluster ids tell each other so.
+/// HKDF info of the keys with which nodes that share a secret report differing cluster ids.
 const INFO_RELATIVES: &str = "quipu/v1/relatives";
-/// HKDF info of the mark by which a token of one secret and another cluster id is recognised.
+/// HKDF info of the mark that identifies a token with the same secret but another cluster id.
 const INFO_TOKEN_MARK: &str = "quipu/v1/http-token-mark";
-/// Bytes of that mark. It gives no rights.
+/// Length of a token's mark in bytes. The mark grants no rights.
 const TOKEN_MARK_BYTES: usize = 9;
 /// HKDF info of the certificate authority's seed.
 pub const INFO_CA: &str = "quipu/v1/ca";
 /// HKDF info of the HTTP bearer token.
 pub const INFO_HTTP_TOKEN: &str = "quipu/v1/http-token";
-/// HKDF info of the keys that sign what webhooks get; the namespace comes after it.
+/// HKDF info prefix of the keys that sign webhook requests. The namespace is appended.
 const INFO_WEBHOOK: &str = "quipu/v1/webhook/";
 /// HKDF info of the keys that seal browsers' sessions.
 const INFO_SESSION: &str = "quipu/v1/session";
@@ -56,7 +56,7 @@ pub(super) const BASE64URL: GeneralPurpose = GeneralPurpose::new(
 
 const POD_SETTINGS: &str = "; in a pod, set `securityContext.fsGroup`, and `defaultMode: 0440` on the Secret's volume";
 
-/// Why there is no secret. Never contains any of its text.
+/// An error in reading or creating a secret. It never contains the secret's text.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     #[error("{doing} secret file {path}: {source}{}", if .source.kind() == io::ErrorKind::PermissionDenied { POD_SETTINGS } else { "" })]
@@ -86,10 +86,10 @@ struct SecretBytes([u8; SECRET_BYTES]);
 
 /// The secrets of a cluster: the first signs, all are accepted, so that a secret can be replaced node by node.
 ///
-/// Wiped from memory when dropped; its `Debug` form shows only their number.
+/// Wiped from memory when dropped. `Debug` shows only the number of secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret {
-    /// At least one, at most [`SECRETS_MAX`].
+    /// The secrets: at least one, at most [`SECRETS_MAX`].
     keys: Vec<SecretBytes>,
 }
 
@@ -110,15 +110,14 @@ impl ClusterSecret {
         Self { keys: vec![SecretBytes(bytes)] }
     }
 
-    /// The first secret as the line of a secret file, without its newline.
+    /// Returns the first secret as a line of a secret file, without its newline.
     pub fn to_line(&self) -> Zeroizing<String> {
         Zeroizing::new(BASE64URL.encode(self.keys[0].0))
     }
 
-    /// All secrets as the lines of a secret file, each with its newline: the form in which a node reads them from
-    /// standard input.
+    /// Returns all secrets as newline-terminated lines, the format in which a node reads them from standard input.
     pub fn to_lines(&self) -> Zeroizing<String> {
-        // Reserved in full, because growing would leave a copy in memory.
+        // Reserve the full size, because a reallocation would leave a copy in memory.
         let mut lines = Zeroizing::new(String::with_capacity(self.keys.len() * (SECRET_BYTES.div_ceil(3) * 4 + 1)));
         for key in &self.keys {
             lines.push_str(&Zeroizing::new(BASE64URL.encode(key.0)));
@@ -131,7 +130,7 @@ impl ClusterSecret {
         self.keys.len()
     }
 
-    /// Reads a secret file: one secret a line; blank lines and lines that begin with `#` are skipped.
+    /// Reads a secret file with one secret per line. Blank lines and lines that begin with `#` are skipped.
     pub fn read(path: &Path) -> Result<Self, SecretError> {
         Self::parse(&read_guarded(path)?, path)
     }
@@ -183,7 +182,7 @@ impl ClusterSecret {
                 File::open(folder).and_then(|folder| folder.sync_all()).map_err(io)?;
                 Ok(secret)
             }
-            // Another process was first: its secret is the cluster's.
+            // Another process won the race, so its secret is the cluster's.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Self::read(path),
             Err(error) => Err(io(error)),
         }
@@ -197,22 +196,22 @@ impl ClusterSecret {
         file.sync_all()
     }
 
-    /// HKDF-SHA256 of the first secret, with the cluster id as salt.
+    /// Derives a key from the first secret with HKDF-SHA256, salted with the cluster id.
     pub fn derive(&self, cluster_id: &str, info: &str) -> [u8; 32] {
         expand(&self.keys[0], cluster_id, info)
     }
 
-    /// The same for every secret, in the file's order.
+    /// Derives a key like [`Self::derive`] from every secret, in the file's order.
     pub fn derive_all(&self, cluster_id: &str, info: &str) -> Vec<[u8; 32]> {
         self.keys.iter().map(|key| expand(key, cluster_id, info)).collect()
     }
 
-    /// Keys that seal gossip; the first seals, all open.
+    /// Returns the gossip keys. The first seals, and any of them opens.
     pub fn gossip_keys(&self, cluster_id: &str) -> Vec<[u8; 32]> {
         self.derive_all(cluster_id, INFO_GOSSIP)
     }
 
-    /// Keys that all nodes with this secret have, whatever their cluster id.
+    /// Returns the keys shared by all nodes with this secret, whatever their cluster id.
     pub fn relative_keys(&self) -> Vec<[u8; 32]> {
         self.derive_all("", INFO_RELATIVES)
     }
@@ -226,20 +225,20 @@ impl ClusterSecret {
         HttpTokens { tokens: tokens.collect() }
     }
 
-    /// Keys that seal the sessions of browsers, for all masters.
+    /// Returns the keys that seal browser sessions. They are the same on all masters.
     pub fn session_keys(&self, cluster_id: &str) -> SessionKeys {
         SessionKeys::new(&self.derive_all(cluster_id, INFO_SESSION))
     }
 
-    /// The key by which a receiver of webhooks knows that a call is this cluster's. Each namespace has its own, since
-    /// whoever can check a signature can make one.
+    /// Returns the key with which a receiver verifies this cluster's webhook requests. Each namespace has its own,
+    /// because any party that can verify a signature can also forge one.
     pub fn webhook_key(&self, cluster_id: &str, namespace: &str) -> WebhookKey {
         let key = Zeroizing::new(expand(&self.keys[0], cluster_id, &format!("{INFO_WEBHOOK}{namespace}")));
         WebhookKey(Zeroizing::new(BASE64URL.encode(*key)))
     }
 }
 
-/// Signs the calls of webhooks. The key is its text, as receivers have it.
+/// Signs webhook requests. The HMAC key is the text that receivers are given.
 pub struct WebhookKey(Zeroizing<String>);
 
 impl fmt::Debug for WebhookKey {
@@ -249,13 +248,12 @@ impl fmt::Debug for WebhookKey {
 }
 
 impl WebhookKey {
-    /// The text for a receiver.
+    /// Returns the key as text, for a receiver.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// HMAC-SHA256 of the time, a dot and the body, in hex. The time lets receivers refuse old calls that somebody sends
-    /// again.
+    /// Returns the hex HMAC-SHA256 of the time, a dot and the body. The time lets receivers reject replayed requests.
     pub fn sign(&self, at_s: u64, body: &[u8]) -> String {
         // HMAC takes keys of any length.
         let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(self.0.as_bytes()) else { return String::new() };
@@ -265,8 +263,7 @@ impl WebhookKey {
     }
 }
 
-/// Reads a file that holds a secret of any sort: only its owner may be able to. Fails where others can read it, or it
-/// is no such file.
+/// Reads a file that holds any kind of secret. Fails if the file is missing, too large, or accessible to other users.
 pub fn read_guarded(path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretError> {
     let io = |source| SecretError::Io { doing: "read", path: path.to_owned(), source };
     let file = File::open(path).map_err(io)?;
@@ -279,7 +276,7 @@ pub fn read_guarded(path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretError> {
     Ok(text)
 }
 
-/// Writes such a file whole, in the place of one that is there (mode 0600).
+/// Atomically writes or replaces a secret file, with mode 0600.
 pub(super) fn write_guarded(path: &Path, text: &[u8]) -> Result<(), SecretError> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let fresh = folder.join(format!(".{}.new", uuid::Uuid::new_v4().simple()));
@@ -292,14 +289,13 @@ pub(super) fn write_guarded(path: &Path, text: &[u8]) -> Result<(), SecretError>
         File::open(folder)?.sync_all()
     };
     write().map_err(|source| {
-        // It may not be there.
+        // The temporary file may not exist.
         let _ = std::fs::remove_file(&fresh);
         SecretError::Io { doing: "write", path: path.to_owned(), source }
     })
 }
 
-/// A text of 256 random bits after a prefix, for tokens. Fails where the operating system gives no random
-/// bytes.
+/// Returns `prefix` followed by 256 random bits as text. Fails if the operating system provides no random bytes.
 pub fn random_token(prefix: &str) -> Result<Zeroizing<String>, SecretError> {
     let mut key = SecretBytes([0; SECRET_BYTES]);
     getrandom::fill(&mut key.0).map_err(|error| SecretError::Random(error.to_string()))?;
@@ -316,9 +312,9 @@ fn is_credential(path: &Path, folder: Option<&OsStr>) -> bool {
     plain && folder.map(Path::new).is_some_and(|folder| folder.is_absolute() && path.starts_with(folder))
 }
 
-/// Refuses a file with a secret that others can get at.
+/// Refuses a secret file that other users can access.
 pub(super) fn check_mode(path: &Path, file: &File) -> Result<(), SecretError> {
-    // The open file is asked, not the path, so that it can't be exchanged in between.
+    // Check the open file, not the path, so that the file can't be swapped in between.
     let metadata =
         file.metadata().map_err(|source| SecretError::Io { doing: "read", path: path.to_owned(), source })?;
     let mode = metadata.mode() & 0o7777;
@@ -328,8 +324,8 @@ pub(super) fn check_mode(path: &Path, file: &File) -> Result<(), SecretError> {
     Err(SecretError::ModeTooWide { path: path.to_owned(), mode })
 }
 
-/// Whether a file is its owner's alone. Container platforms mount a secret as root's, and let the service read it by its
-/// group.
+/// Returns whether only a file's owner can access it. Group read access is allowed for files owned by root, which is
+/// how container platforms mount secrets.
 fn is_private(mode: u32, owner: u32) -> bool {
     mode & MODE_OTHERS == 0 || (owner == 0 && mode & MODE_OTHERS == MODE_GROUP_READS)
 }
@@ -342,8 +338,8 @@ fn expand(key: &SecretBytes, cluster_id: &str, info: &str) -> [u8; 32] {
     out
 }
 
-/// Bearer tokens, one for each secret: `TOKEN.MARK`, where the mark is the same for all cluster ids. `Debug` shows only their
-/// number.
+/// Bearer tokens, one for each secret: `TOKEN.MARK`, where the mark is the same for all cluster ids. `Debug` shows only
+/// their number.
 #[derive(Clone)]
 pub struct HttpTokens {
     tokens: Vec<Zeroizing<String>>,
@@ -356,23 +352,23 @@ impl fmt::Debug for HttpTokens {
 }
 
 impl HttpTokens {
-    /// The token that a client sends.
+    /// Returns the token that a client sends.
     pub fn first(&self) -> &str {
         &self.tokens[0]
     }
 
-    /// Whether a client's token is one of these. The time of the check reveals nothing of them.
+    /// Returns whether a client's token is one of these, in constant time.
     pub fn verify(&self, presented: &str) -> bool {
         let mut found = Choice::from(0);
         for token in &self.tokens {
-            // Earlier versions printed it without the mark.
+            // Earlier versions printed tokens without the mark.
             let bare = token.split('.').next().unwrap_or_default();
             found |= token.as_bytes().ct_eq(presented.as_bytes()) | bare.as_bytes().ct_eq(presented.as_bytes());
         }
         found.into()
     }
 
-    /// Whether a token that is not good was derived from one of these secrets, for another cluster id.
+    /// Returns whether an invalid token was derived from one of these secrets, but for another cluster id.
     pub fn is_relative(&self, presented: &str) -> bool {
         let Some((_, presented)) = presented.split_once('.') else { return false };
         let marks = self.tokens.iter().filter_map(|token| token.split_once('.'));
@@ -387,7 +383,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn signatures_are_hmac_sha256_and_each_namespace_has_its_key() {
+    fn webhooks_use_hmac_key_per_namespace() {
         let key = |namespace: &str| ClusterSecret::from_bytes([1; 32]).webhook_key("test", namespace);
         // python3 -c 'import hmac; print(hmac.new(b"key", b"7.body", "sha256").hexdigest())'
         let known = super::WebhookKey(zeroize::Zeroizing::new("key".into()));
@@ -397,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn only_files_of_the_credentials_folder_are_guarded_by_systemd() {
+    fn credentials_are_confined_to_directory() {
         let folder = Some(OsStr::new("/run/credentials/quipu.service"));
         assert!(is_credential(Path::new("/run/credentials/quipu.service/secret"), folder));
         assert!(!is_credential(Path::new("/run/credentials/quipu.service/../secret"), folder));
@@ -407,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_their_owners_or_mounted_by_root_for_a_group() {
+    fn private_mode_allows_group_only_for_root() {
         for (mode, owner, private) in [
             (0o600, 1000, true),
             (0o400, 0, true),

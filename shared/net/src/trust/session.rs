@@ -1,4 +1,4 @@
-//! Seals what a browser keeps for the masters: only who holds the cluster's secret can read it, or make one.
+//! Seals browser session cookies. Only a holder of the cluster's secret can read or create one.
 
 use super::SecretError;
 use super::secret::BASE64URL;
@@ -6,7 +6,7 @@ use base64::Engine;
 use quipu_aead::{AeadKey, NONCE_BYTES, TAG_BYTES};
 use std::fmt;
 
-/// Keys for the cookies of browsers. The first one seals, all open. Wiped from memory when dropped.
+/// Keys for browser cookies. The first seals, and any of them opens. Wiped from memory when dropped.
 pub struct SessionKeys(Vec<AeadKey>);
 
 impl fmt::Debug for SessionKeys {
@@ -20,11 +20,11 @@ impl SessionKeys {
         Self(keys.iter().map(AeadKey::new).collect())
     }
 
-    /// Seals bytes into a text that differs each time. Fails where the operating system gives no random bytes, or there is
-    /// no key.
+    /// Seals bytes into text, with a fresh nonce each time. Fails if the operating system provides no random bytes, or
+    /// there is no key.
     pub fn seal<const N: usize>(&self, mut plain: [u8; N]) -> Result<String, SecretError> {
         let failed = |problem: &str| SecretError::Random(problem.to_owned());
-        // The nonce is long enough to be drawn: none comes twice.
+        // The nonce is long enough that random ones never repeat.
         let mut nonce = [0; NONCE_BYTES];
         getrandom::fill(&mut nonce).map_err(|error| failed(&error.to_string()))?;
         let key = self.0.first().ok_or_else(|| failed("there is no key"))?;
@@ -32,7 +32,7 @@ impl SessionKeys {
         Ok(BASE64URL.encode([&nonce[..], &plain, &tag].concat()))
     }
 
-    /// The plain bytes; `None` where that was done by somebody else, or with a key that is gone.
+    /// Opens sealed text. Returns `None` if it is forged, or was sealed with a key that is no longer in use.
     pub fn open<const N: usize>(&self, sealed: &str) -> Option<[u8; N]> {
         if sealed.len() > (NONCE_BYTES + N + TAG_BYTES).div_ceil(3) * 4 {
             return None;
@@ -53,7 +53,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn sealed_texts_open_for_who_has_the_secret_and_the_cluster_id() {
+    fn cookies_open_only_within_their_cluster() {
         let (one, two) = (ClusterSecret::from_bytes([1; 32]), ClusterSecret::from_bytes([2; 32]));
         let sealed = one.session_keys("a").seal(*b"plain").unwrap();
         assert_eq!(one.session_keys("a").open(&sealed), Some(*b"plain"), "at any master");

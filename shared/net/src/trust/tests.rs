@@ -48,7 +48,7 @@ fn handshake(
 ) -> Result<(ClientConnection, ServerConnection), rustls::Error> {
     let mut client = ClientConnection::new(client, ServerName::try_from(host.to_owned()).unwrap())?;
     let mut server = ServerConnection::new(server)?;
-    // TLS 1.3 needs three flights; a few more than any version needs.
+    // TLS 1.3 needs three flights, and this is enough for any version.
     for _ in 0..8 {
         let mut wire = Vec::new();
         while client.wants_write() {
@@ -74,7 +74,7 @@ fn handshake(
 }
 
 #[test]
-fn secret_file_takes_comments_blanks_and_several_secrets() {
+fn secret_file_may_hold_several_secrets() {
     let folder = tempfile::tempdir().unwrap();
     let text = format!("# a comment\n\n  {}  \r\n{}=\n", *secret(1).to_line(), *secret(2).to_line());
     let read = ClusterSecret::read(&write(folder.path(), "s", &text, 0o600)).unwrap();
@@ -86,7 +86,7 @@ fn secret_file_takes_comments_blanks_and_several_secrets() {
 #[test]
 fn wide_mode_is_refused_with_its_fix() {
     let folder = tempfile::tempdir().unwrap();
-    // 0640 is good where root owns the file, as it does where root runs the tests.
+    // 0640 is left out: it is accepted if root owns the file, as when root runs the tests.
     for mode in [0o644, 0o604, 0o660, 0o601] {
         let path = write(folder.path(), &format!("s{mode}"), &secret(1).to_line(), mode);
         let error = ClusterSecret::read(&path).unwrap_err();
@@ -98,7 +98,7 @@ fn wide_mode_is_refused_with_its_fix() {
 }
 
 #[test]
-fn bad_lines_name_file_and_line_and_no_content() {
+fn parse_errors_do_not_leak_secret() {
     let line = secret(7).to_line().to_string();
     let short = &line[..40];
     let long = format!("{line}{line}");
@@ -115,14 +115,14 @@ fn bad_lines_name_file_and_line_and_no_content() {
 }
 
 #[test]
-fn debug_forms_show_no_secret() {
+fn debug_output_shows_no_secret() {
     let shown = format!("{:?} {:?} {:?}", secret(7), secret(7).http_tokens("c"), SecretProof::new(&secret(7), "c"));
     assert!(!shown.contains(&secret(7).to_line()[..6]) && !shown.contains("7, 7"), "{shown}");
     assert!(!shown.contains(&secret(7).http_tokens("c").first()[..6]), "{shown}");
 }
 
 #[test]
-fn missing_secret_file_is_made_once_with_a_narrow_mode() {
+fn missing_secret_file_is_created_once() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("deep/state/secret");
     let threads: Vec<_> = (0..8)
@@ -150,7 +150,7 @@ fn unreadable_file_is_not_replaced() {
 }
 
 #[test]
-fn derived_keys_differ_by_cluster_purpose_and_secret() {
+fn derived_keys_depend_on_every_input() {
     let derived = [
         secret(1).derive("a", INFO_GOSSIP),
         secret(1).derive("b", INFO_GOSSIP),
@@ -164,7 +164,7 @@ fn derived_keys_differ_by_cluster_purpose_and_secret() {
 }
 
 #[test]
-fn http_tokens_of_all_secrets_are_accepted_and_no_others() {
+fn only_tokens_of_known_secrets_verify() {
     let tokens = both(1, 2).http_tokens("c");
     assert!(tokens.verify(secret(1).http_tokens("c").first()));
     assert!(tokens.verify(secret(2).http_tokens("c").first()));
@@ -187,7 +187,7 @@ fn token_of_another_cluster_id_is_recognised() {
 }
 
 #[test]
-fn authority_is_the_same_byte_for_byte() {
+fn derived_authority_is_reproducible() {
     let make = |secret: &ClusterSecret, id: &str| Authority::derive_all(secret, id).unwrap().remove(0);
     let one = make(&secret(1), "prod");
     assert_eq!(one.certificate(), make(&secret(1), "prod").certificate());
@@ -200,7 +200,7 @@ fn authority_is_the_same_byte_for_byte() {
 }
 
 #[test]
-fn node_certificates_serve_both_ends_of_a_link() {
+fn node_certificates_serve_both_link_ends() {
     let now = SystemTime::now();
     let (master, worker) = (trust(&secret(1), Role::Master, now), trust(&secret(1), Role::Worker, now));
     let (client, server) =
@@ -213,7 +213,7 @@ fn node_certificates_serve_both_ends_of_a_link() {
 }
 
 #[test]
-fn certificates_of_another_cluster_are_refused_at_both_ends() {
+fn foreign_certificates_fail_at_both_ends() {
     let now = SystemTime::now();
     let ours = trust(&secret(1), Role::Master, now);
     let theirs = trust(&secret(2), Role::Worker, now);
@@ -227,7 +227,7 @@ fn certificates_of_another_cluster_are_refused_at_both_ends() {
 }
 
 #[test]
-fn link_needs_a_client_certificate() {
+fn link_needs_client_certificate() {
     let now = SystemTime::now();
     let master = trust(&secret(1), Role::Master, now);
     let bare = http_client_config(secret(1).ca_pem("test").unwrap().as_bytes()).unwrap();
@@ -236,7 +236,7 @@ fn link_needs_a_client_certificate() {
 
 #[test]
 fn rotation_links_neighbouring_steps() {
-    // Old; old and new; new and old; new: each step talks with the one before and after it.
+    // The steps are: old; old and new; new and old; new. Each must connect to its neighbours.
     let steps = [secret(1), both(1, 2), both(2, 1), secret(2)];
     let now = SystemTime::now();
     let nodes: Vec<NodeTrust> = steps.iter().map(|secret| trust(secret, Role::Worker, now)).collect();
@@ -252,7 +252,7 @@ fn rotation_links_neighbouring_steps() {
 }
 
 #[test]
-fn proof_is_bound_to_side_session_and_name() {
+fn proof_is_bound_to_its_context() {
     let proof = SecretProof::new(&secret(1), "c");
     let made = proof.make(Side::Client, &[1; 32], "n");
     assert!(proof.check(Side::Client, &[1; 32], "n", &made));
@@ -263,7 +263,7 @@ fn proof_is_bound_to_side_session_and_name() {
 }
 
 #[test]
-fn certificates_are_renewed_at_half_life_under_a_running_server() {
+fn certificates_renew_at_half_life() {
     let day = Duration::from_secs(24 * 3600);
     let start = SystemTime::now();
     let master = trust(&secret(1), Role::Master, start - 4 * day);
@@ -283,8 +283,9 @@ fn certificates_are_renewed_at_half_life_under_a_running_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn running_node_looks_after_its_certificates_every_hour() {
-    // Made four days ago by the system's clock, which does not move with the paused one: due at the first look.
+async fn renewal_is_checked_hourly() {
+    // The certificate is four days old by the system clock, which ignores Tokio's paused time, so the first check
+    // renews it.
     let master = Arc::new(trust(&secret(1), Role::Master, SystemTime::now() - Duration::from_secs(4 * 24 * 3600)));
     let before = master.link_identity().current();
     let keeper = tokio::spawn(master.clone().keep_renewed());
@@ -296,7 +297,7 @@ async fn running_node_looks_after_its_certificates_every_hour() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn host_that_slept_for_days_looks_after_its_certificates_within_seconds() {
+async fn clock_jump_triggers_renewal_check() {
     let (begun, begun_at) = (tokio::time::Instant::now(), SystemTime::now());
     let woken = Duration::from_secs(60);
     until_next_check(|| if begun.elapsed() < woken { begun_at } else { begun_at + Duration::from_secs(8 * 24 * 3600) })
@@ -305,7 +306,7 @@ async fn host_that_slept_for_days_looks_after_its_certificates_within_seconds() 
 }
 
 #[test]
-fn expired_and_future_certificates_are_refused() {
+fn certificate_validity_period_is_enforced() {
     let day = Duration::from_secs(24 * 3600);
     let now = SystemTime::now();
     let worker = trust(&secret(1), Role::Worker, now);
@@ -317,7 +318,7 @@ fn expired_and_future_certificates_are_refused() {
 }
 
 #[test]
-fn http_certificate_has_the_hosts_and_no_others() {
+fn http_certificate_covers_only_its_hosts() {
     let now = SystemTime::now();
     let master = trust(&secret(1), Role::Master, now);
     let server = master.http_server_config(&["calc.example".to_owned(), "127.0.0.1".to_owned()], None, now).unwrap();
@@ -331,7 +332,7 @@ fn http_certificate_has_the_hosts_and_no_others() {
 }
 
 #[test]
-fn http_may_have_a_certificate_of_its_own_beside_derived_ones() {
+fn http_can_use_separate_certificate() {
     let now = SystemTime::now();
     let folder = tempfile::tempdir().unwrap();
     let own = own_files(folder.path(), &["calc.example"]);
@@ -340,7 +341,7 @@ fn http_may_have_a_certificate_of_its_own_beside_derived_ones() {
     let client =
         |own: &OwnCertificate| Arc::new(http_client_config(&std::fs::read(&own.authorities).unwrap()).unwrap());
     handshake(client(&own), server.clone(), "calc.example").unwrap();
-    // One that has connected before would go on with its session.
+    // Use a fresh client, because one that has connected before would resume its session.
     let before = client(&own);
     assert!(!master.renew_if_due(now).unwrap(), "unchanged files");
     let renewed = own_files(folder.path(), &["calc.example"]);
@@ -351,7 +352,7 @@ fn http_may_have_a_certificate_of_its_own_beside_derived_ones() {
     assert!(master.http_server_config(&[], Some(&nowhere), now).is_err());
 }
 
-/// An own authority, new at each call, and a certificate with these names in files.
+/// Writes a new custom authority and a certificate with these names to files.
 fn own_files(folder: &Path, dns: &[&str]) -> OwnCertificate {
     let hosts: Vec<String> = dns.iter().map(|&host| host.to_owned()).collect();
     let key = rcgen::KeyPair::generate().unwrap();
@@ -374,7 +375,7 @@ fn own_files(folder: &Path, dns: &[&str]) -> OwnCertificate {
 }
 
 #[test]
-fn own_certificates_replace_the_derived_authority() {
+fn own_certificates_replace_derived_authority() {
     let folder = tempfile::tempdir().unwrap();
     let files = own_files(folder.path(), &["worker-7.example", "localhost"]);
     let now = SystemTime::now();
@@ -399,7 +400,7 @@ fn own_certificates_replace_the_derived_authority() {
 }
 
 #[test]
-fn an_expired_certificate_is_shown_only_where_that_is_wanted() {
+fn expired_certificate_needs_opt_in() {
     let folder = tempfile::tempdir().unwrap();
     let OwnCertificate { files, .. } = own_files(folder.path(), &["calc.example"]);
     let (now, master) = (SystemTime::now(), trust(&secret(1), Role::Master, SystemTime::now()));
@@ -416,7 +417,7 @@ fn an_expired_certificate_is_shown_only_where_that_is_wanted() {
 }
 
 #[test]
-fn own_certificate_of_another_name_is_refused_at_the_start() {
+fn misnamed_certificate_fails_at_startup() {
     let folder = tempfile::tempdir().unwrap();
     let files = own_files(folder.path(), &["worker-8.example"]);
     let own_name = node_name(Role::Worker, &NodeId::try_from("worker-7".to_owned()).unwrap(), Uuid::new_v4());
@@ -426,7 +427,7 @@ fn own_certificate_of_another_name_is_refused_at_the_start() {
 }
 
 #[test]
-fn node_names_begin_with_the_role_and_end_with_the_boot_id() {
+fn node_name_is_role_id_boot_id() {
     let boot = Uuid::new_v4();
     let id = |text: &str| NodeId::try_from(text.to_owned()).unwrap();
     let made = node_name(Role::Worker, &id("worker-1a2b"), boot);
@@ -442,7 +443,7 @@ fn node_names_begin_with_the_role_and_end_with_the_boot_id() {
 }
 
 #[test]
-fn other_text_is_no_node_name() {
+fn malformed_node_names_are_rejected() {
     let boot = Uuid::new_v4();
     let long = format!("worker-{}-{boot}", "a".repeat(100));
     let upper = format!("worker-A-{boot}");
@@ -456,7 +457,7 @@ fn other_text_is_no_node_name() {
 }
 
 #[test]
-fn own_certificate_names_match_by_their_first_label() {
+fn own_certificate_matches_by_first_label() {
     let names = |dns: &[&str]| {
         let folder = tempfile::tempdir().unwrap();
         let files = own_files(folder.path(), dns);
@@ -483,7 +484,7 @@ fn provider_can_be_installed_twice() {
 }
 
 #[test]
-fn signed_bytes_are_known_by_the_authorities_certificate_alone() {
+fn signature_verifies_against_authority() {
     let [ours, others] = [1, 2].map(|byte| Authority::from_seed([byte; 32], "test").unwrap());
     let signature = ours.sign_bytes(b"a statement").unwrap();
     let both = others.pem() + &ours.pem();

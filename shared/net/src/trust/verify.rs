@@ -19,10 +19,9 @@ pub const NODE_NAME_BYTES_MAX: usize = 6 + 1 + 64 + 1 + UUID_CHARS;
 /// Characters of a UUID with hyphens.
 const UUID_CHARS: usize = 36;
 
-/// The name of one start of one node: its role, its id and the boot id, so that a restarted node differs from its
-/// earlier start.
+/// Returns the name of one start of a node: its role, its id and its boot id. A restarted node thus has a new name.
 ///
-/// A random node id begins with its role already; a chosen one may not, and gets it here.
+/// A random node id already begins with its role. A chosen id may not, and then gets the role as a prefix.
 pub fn node_name(role: Role, id: &NodeId, boot_id: Uuid) -> NodeName {
     let role_text = role.to_string();
     let named = id.as_str().strip_prefix(&role_text).is_some_and(|rest| rest.starts_with('-'));
@@ -71,7 +70,7 @@ impl NodeName {
         self.boot_id
     }
 
-    /// The name without its boot id, as in a certificate of an own authority.
+    /// Returns the name without its boot id, as in a certificate from the operator's authority.
     pub fn without_boot(&self) -> &str {
         &self.text[..self.text.len() - UUID_CHARS - 1]
     }
@@ -83,7 +82,7 @@ impl fmt::Display for NodeName {
     }
 }
 
-/// Whether one of the authorities whose certificates these are (PEM) has signed the bytes
+/// Returns whether one of the authorities in `authorities_pem` signed the bytes
 /// ([`Authority::sign_bytes`](super::Authority::sign_bytes)).
 pub fn is_signed_by(authorities_pem: &[u8], bytes: &[u8], signature: &[u8]) -> bool {
     let provider = super::crypto_provider();
@@ -121,8 +120,8 @@ impl CertificateNames {
         matches!(&self.0[..], [name] if NodeName::parse(name).is_ok_and(|name| name.role() == Role::Master))
     }
 
-    /// Whether the first label of one of the names is this node's id, with or without its role: an own authority can't
-    /// know the boot id.
+    /// Returns whether the first label of any name is this node's id, with or without its role. The operator's
+    /// authority can't know the boot id.
     pub fn begins_with(&self, name: &NodeName) -> bool {
         let with_role = name.without_boot();
         let bare = with_role.split_once('-').map_or(with_role, |(_, id)| id);
@@ -144,19 +143,19 @@ impl fmt::Display for CertificateNames {
 pub(crate) enum TrustAnchor {
     /// The cluster's authorities.
     Roots(Arc<RootCertStore>),
-    /// On the first contact nothing is known but the fingerprint of the authority; the server has to be a master.
+    /// The authority's fingerprint, which is all that a joining worker knows. The server must be a master.
     Fingerprint(Fingerprint),
 }
 
-/// Verifies that a server's certificate chains to its anchor. Names are checked after the handshake, against the name that
-/// the peer announces: links are dialed by address.
+/// Verifies that a server's certificate chains to its anchor. Names are checked after the handshake, against the name
+/// that the peer announces: links are dialed by address.
 #[derive(Debug)]
 pub(crate) struct ChainVerifier {
     pub(crate) anchor: TrustAnchor,
     pub(crate) provider: Arc<CryptoProvider>,
 }
 
-/// The authority with this fingerprint, from the chain that a master has sent.
+/// Returns the authority with this fingerprint, from the chain that a master sent.
 fn authority_of_master(
     wanted: Fingerprint,
     end_entity: &CertificateDer<'_>,
@@ -165,7 +164,7 @@ fn authority_of_master(
     let authority = chain.iter().find(|certificate| Fingerprint::of(certificate) == wanted);
     let mut roots = RootCertStore::empty();
     roots.add(authority.ok_or(CertificateError::UnknownIssuer)?.clone().into_owned())?;
-    // Names like a master's are signed by who holds the secret alone.
+    // Only a holder of the secret can sign a master's name.
     if !CertificateNames::of(end_entity).is_of_a_master() {
         return Err(CertificateError::ApplicationVerificationFailure.into());
     }

@@ -9,32 +9,32 @@ use quipu_spec::stage::{Stage, StageRun};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// Concurrent fetches of one attempt.
+/// Maximum concurrent fetches of one attempt.
 pub const FETCHES_PER_SLOT: usize = 4;
 
 /// The runs that a shard reads.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RunSources {
-    /// In the order of their stages and first rows.
+    /// The runs, ordered by stage and first row.
     pub runs: Vec<RunSource>,
     pub holders: Vec<RunHolder>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunSource {
-    /// The stage that computes it.
+    /// The stage that computes the run.
     pub stage: Stage,
     pub run: StageRun,
     /// An index into [`RunSources::holders`], if its worker is known.
     pub holder: Option<u32>,
-    /// How often it has been computed again, which tells a new loss from a late report.
+    /// How often the run has been recomputed, which distinguishes a new loss from a late report.
     pub losses: u32,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunHolder {
     pub node: NodeId,
-    /// `None` if it does not listen for other workers.
+    /// How to reach the holder; `None` if it does not listen for other workers.
     pub access: Option<PeerAccess>,
 }
 
@@ -55,7 +55,7 @@ pub struct RunPart {
 }
 
 impl RunPart {
-    /// Cuts it into parts of at most [`CHUNK_BYTES`].
+    /// Splits the range into parts of at most [`CHUNK_BYTES`].
     pub fn chunks(self) -> impl Iterator<Item = Self> {
         let end = self.offset.saturating_add(self.len);
         let chunk = move |offset| Self { offset, len: (end - offset).min(CHUNK_BYTES as u64), ..self };

@@ -1,5 +1,5 @@
-//! The bytes of every message, as nodes of this version send them: `golden.txt` has one message a line, its name and its
-//! bytes in hex, behind the version of the protocol.
+//! Pins the encoding of every message. `golden.txt` has the protocol version, and then one message per line: its name
+//! and its bytes in hex.
 
 use super::*;
 use crate::PROTOCOL_VERSION;
@@ -26,7 +26,7 @@ const PART: RunPart = RunPart { run: RUN, offset: 1, len: 300 };
 const SOURCE: RunSource = RunSource { stage: Stage::Window(1, WindowStep::Scan), run: RUN, holder: Some(0), losses: 2 };
 const STORE: uuid::Uuid = uuid::Uuid::from_u128(0x0123_4567_89ab_cdef_0123_4567_89ab_cdef);
 
-/// Adds a line for each message, of which there is one of each variant at least.
+/// Appends a line for each message, and checks that every variant is covered.
 fn add<T: Serialize + DeserializeOwned + Clone + Send + 'static>(written: &mut String, name: &str, messages: &[T]) {
     let mut variants = BTreeSet::new();
     for message in messages {
@@ -71,7 +71,7 @@ fn spec(kind: JobKind) -> JobSpec {
     }
 }
 
-/// Every variant of everything that a spec is made of.
+/// Returns specs that cover every variant of every part of a spec.
 fn specs() -> Vec<JobSpec> {
     let scalars = vec![
         Scalar::Int(-2),
@@ -347,7 +347,7 @@ fn specs_arrive_unchanged() {
 }
 
 #[test]
-fn messages_have_the_bytes_of_their_version() {
+fn messages_match_golden_bytes() {
     let mut written = format!("PROTOCOL_VERSION {PROTOCOL_VERSION}\n");
     add(&mut written, "WorkerCommand", &commands());
     add(&mut written, "WorkerEvent", &events());

@@ -1,9 +1,9 @@
-//! Addresses as people write them: `[::1]` and `::1` are one address, and the usual port may be left out.
+//! Parses addresses leniently: `[::1]` equals `::1`, and the default port may be omitted.
 
 use serde::{Deserialize, Deserializer, de::Error};
 use std::net::{IpAddr, SocketAddr};
 
-/// An IP address, in brackets or not.
+/// Parses an IP address. IPv6 may be in brackets.
 pub fn parse_ip(text: &str) -> Option<IpAddr> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     match bare {
@@ -12,7 +12,7 @@ pub fn parse_ip(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// `IP:PORT`, or an `IP` with its usual port. The error says what is right.
+/// Parses `IP:PORT`, or a bare `IP` with `usual_port`. The error shows valid examples.
 pub fn parse_address(text: &str, usual_port: u16) -> Result<SocketAddr, String> {
     let address = text.parse().ok().or_else(|| Some(SocketAddr::new(parse_ip(text)?, usual_port)));
     address.ok_or_else(|| format!("{text:?} is not an address such as 10.0.0.7:{usual_port} or [::1]:{usual_port}"))
@@ -34,7 +34,7 @@ mod tests {
     use super::{parse_address, parse_ip};
 
     #[test]
-    fn brackets_and_the_usual_port_may_be_left_out() {
+    fn address_may_omit_brackets_or_port() {
         for (text, wanted) in [
             ("::1", "[::1]:7400"),
             ("[::1]", "[::1]:7400"),

@@ -1,7 +1,7 @@
-//! Contexts: clusters by name, for commands that use one.
+//! Contexts: named clusters for client commands.
 //!
-//! A context is a configuration file in the user's directory, and a file beside it names the current one. `quipu up` has
-//! one called [`LOCAL`] while it runs; a lock on the file says that it does.
+//! A context is a configuration file in the user's directory, and a file beside it names the current one. `quipu up`
+//! provides the context [`LOCAL`], and holds a lock on its file while it runs.
 
 use super::{Config, ConfigError, Surroundings};
 use crate::private::own_folder;
@@ -10,11 +10,11 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
-/// The cluster of `quipu up`.
+/// Name of the context for the cluster of `quipu up`.
 pub const LOCAL: &str = "local";
-/// The environment variable for a context.
+/// The environment variable that selects a context.
 pub(super) const CONTEXT_VARIABLE: &str = "QUIPU_CONTEXT";
-/// Characters of a name, which is that of a file too.
+/// Maximum length of a context's name, which is also a file name.
 const NAME_CHARS_MAX: usize = 64;
 const ENDING: &str = "toml";
 
@@ -25,12 +25,12 @@ pub struct Contexts {
 }
 
 impl Contexts {
-    /// `None` for a user without a home.
+    /// Returns the user's contexts, or `None` if the user has no home directory.
     pub fn of(surroundings: &Surroundings) -> Option<Self> {
         surroundings.user_folder().map(|folder| Self { folder: folder.join("contexts") })
     }
 
-    /// Whether a context may have this name: letters, digits, `-`, `_` and inner points.
+    /// Whether `name` is a valid context name: letters, digits, `-`, `_` and `.`, without a leading dot.
     pub fn is_name(name: &str) -> bool {
         let fits = |sign: char| sign.is_ascii_alphanumeric() || "-_.".contains(sign);
         !name.is_empty() && name.len() <= NAME_CHARS_MAX && !name.starts_with('.') && name.chars().all(fits)
@@ -44,13 +44,13 @@ impl Contexts {
         self.folder.join("in-use")
     }
 
-    /// The name of the one in use.
+    /// Returns the name of the current context.
     pub fn in_use(&self) -> Option<String> {
         let name = fs::read_to_string(self.chosen()).ok()?;
         Some(name.trim().to_owned()).filter(|name| Self::is_name(name))
     }
 
-    /// The names in their order, without that of a local cluster that has gone.
+    /// Returns the sorted names of all contexts. Omits [`LOCAL`] if its cluster has stopped.
     pub fn names(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
         let name = |entry: fs::DirEntry| {
@@ -63,7 +63,7 @@ impl Contexts {
         names
     }
 
-    /// Whether there is such a context. [`LOCAL`] is there while its cluster is.
+    /// Whether the context exists. [`LOCAL`] exists only while its cluster runs.
     pub(super) fn is_there(&self, name: &str) -> bool {
         match File::open(self.file(name)) {
             Ok(file) if name == LOCAL => file.try_lock_shared().is_err(),
@@ -71,18 +71,19 @@ impl Contexts {
         }
     }
 
-    /// Makes a context of how this configuration reaches its cluster, or changes it.
+    /// Creates or replaces a context with the connection settings of `config`.
     pub fn save(&self, name: &str, config: &Config) -> io::Result<()> {
         own_folder(&self.folder, |_| true)?;
         let path = self.file(name);
-        // Whole or not at all: another command may read it now.
+        // Replace the file atomically, because another command may be reading it.
         let new = path.with_extension("new");
         let mut file = OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(&new)?;
         file.write_all(text(config).as_bytes())?;
         fs::rename(new, path)
     }
 
-    /// The same for the cluster of `quipu up`, for as long as the file is held. `None` while another one has the name.
+    /// Saves the context of `quipu up`, which lasts until the returned file is closed. Returns `None` if another local
+    /// cluster holds the name.
     pub fn hold_local(&self, config: &Config) -> io::Result<Option<File>> {
         own_folder(&self.folder, |_| true)?;
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(self.file(LOCAL))?;
@@ -94,7 +95,7 @@ impl Contexts {
         Ok(Some(file))
     }
 
-    /// Uses this one from now on, or none.
+    /// Makes `name` the current context, or selects none.
     pub fn choose(&self, name: Option<&str>) -> io::Result<()> {
         match name {
             Some(name) => {
@@ -108,7 +109,7 @@ impl Contexts {
         }
     }
 
-    /// Removes a context; if it is in use, none is afterwards.
+    /// Removes a context, and deselects it if it is the current one.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         fs::remove_file(self.file(name))?;
         if self.in_use().as_deref() == Some(name) { self.choose(None) } else { Ok(()) }
@@ -119,11 +120,11 @@ impl Contexts {
     }
 }
 
-/// The keys that a context has, so that nothing of another cluster is sent to its own: neither token nor namespace.
+/// The keys that a context always sets, so that another cluster's token or namespace is never sent to its cluster.
 pub(super) const KEYS: [&str; 6] =
     ["client.cluster", "client.token_file", "client.ca_file", "client.namespace", "cluster.id", "cluster.secret_file"];
 
-/// The file of a context.
+/// Returns the contents of a context's file.
 fn text(config: &Config) -> String {
     let leaves = super::layers::leaves(config);
     let mut text = String::new();

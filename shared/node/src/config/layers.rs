@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 
 const DEFAULT_SOURCE: &str = "default";
 const FILE_NAME: &str = "quipu.toml";
-/// Folder of the system's file.
+/// Directory of the system-wide configuration file.
 const SYSTEM_FOLDER: &str = "/etc/quipu";
 /// The prefix of all environment variables.
 const PREFIX: &str = "QUIPU_";
@@ -43,11 +43,11 @@ const VARIABLES: [(&str, &str); 14] = [
 const SECRET_VARIABLES: [(&str, &str); 2] =
     [("QUIPU_SECRET", "QUIPU_SECRET_FILE"), ("QUIPU_TOKEN", "QUIPU_TOKEN_FILE")];
 
-/// The section whose next name is chosen by the user.
+/// The section whose subsections have user-chosen names.
 const NAMESPACES: &str = "namespaces";
 
-/// Keys of paths. In a file, a relative one starts at that file's folder, because the working folder of a service is
-/// arbitrary.
+/// Keys whose values are paths. In a file, a relative path is resolved against that file's directory, because the
+/// working directory of a service is arbitrary.
 const PATH_KEYS: [&str; 12] = [
     "worker.cache_dir",
     "worker.spill_dir",
@@ -71,7 +71,7 @@ pub enum ConfigError {
     #[error("configuration {} is not valid TOML: {problem}", path.display())]
     Syntax {
         path: PathBuf,
-        /// With line and column.
+        /// The parser's message, with line and column.
         problem: String,
     },
     /// A key that does not exist.
@@ -80,7 +80,7 @@ pub enum ConfigError {
         key: String,
         /// The file, variable or flag.
         place: String,
-        /// The known key that looks most like it.
+        /// The most similar known key.
         nearest: Option<String>,
     },
     /// A value of the wrong type or outside its range.
@@ -140,12 +140,12 @@ pub struct Overrides {
 /// How a command uses contexts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ContextUse {
-    /// It is a node, or changes no cluster.
+    /// Ignores contexts: the command starts a node, or changes no cluster.
     #[default]
     Never,
-    /// It goes to the cluster that was chosen, if any.
+    /// Uses the selected context, if any.
     Chosen,
-    /// It needs a cluster: where none was chosen, the local one is meant.
+    /// Uses the selected context, or else the local one, because the command needs a cluster.
     OrLocal,
 }
 
@@ -169,7 +169,7 @@ impl Overrides {
         self
     }
 
-    /// Lets contexts count, and chooses one, if given.
+    /// Sets how contexts are used, and selects the context `name`, if given.
     pub fn context(&mut self, contexts: ContextUse, name: Option<String>) -> &mut Self {
         (self.contexts, self.context) = (contexts, name);
         self
@@ -185,14 +185,14 @@ impl Overrides {
 /// The sources of the layers.
 #[derive(Clone, Debug)]
 pub struct Surroundings {
-    /// The folder of `./quipu.toml`.
+    /// The directory of `./quipu.toml`.
     pub working_folder: PathBuf,
     pub environment: BTreeMap<String, String>,
     pub system_folder: PathBuf,
 }
 
 impl Surroundings {
-    /// The surroundings of this process.
+    /// Returns the sources of the current process.
     pub fn of_process() -> Self {
         let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
         Self {
@@ -202,12 +202,12 @@ impl Surroundings {
         }
     }
 
-    /// A variable that is set; an empty one counts as unset.
+    /// Returns an environment variable. An empty one counts as unset.
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
         self.environment.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// The folder of the user's file.
+    /// Returns the directory of the user's configuration file.
     pub(super) fn user_folder(&self) -> Option<PathBuf> {
         match (self.variable("XDG_CONFIG_HOME"), self.variable("HOME")) {
             (Some(folder), _) => Some(PathBuf::from(folder).join("quipu")),
@@ -216,7 +216,7 @@ impl Surroundings {
         }
     }
 
-    /// The searched files, the weakest first.
+    /// Returns the files to search, lowest precedence first.
     fn files(&self) -> Vec<PathBuf> {
         let folders = [Some(self.system_folder.clone()), self.user_folder(), Some(self.working_folder.clone())];
         folders.into_iter().flatten().map(|folder| folder.join(FILE_NAME)).collect()
@@ -232,7 +232,7 @@ pub struct Loaded {
     /// Probable mistakes that are not errors, for stderr.
     pub warnings: Vec<String>,
     pub profile: Option<String>,
-    /// The context that says which cluster is meant.
+    /// Name of the context that selected the cluster.
     pub context: Option<String>,
     /// Files that were read, or searched for.
     pub files: Vec<PathBuf>,
@@ -241,7 +241,7 @@ pub struct Loaded {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Shown {
     pub key: String,
-    /// In TOML; empty if it is not set.
+    /// The value in TOML; empty if the key is not set.
     pub value: String,
     pub source: String,
 }
@@ -252,7 +252,7 @@ impl Loaded {
         self.sources.get(key).map_or(DEFAULT_SOURCE, String::as_str)
     }
 
-    /// Every key with its value and source, by section and key.
+    /// Returns every key with its value and source, sorted by section and key.
     pub fn show(&self) -> Vec<Shown> {
         let value = |value: &serde_json::Value| if value.is_null() { String::new() } else { value.to_string() };
         let line = |(key, leaf): (String, serde_json::Value)| Shown {
@@ -265,8 +265,8 @@ impl Loaded {
 }
 
 impl Config {
-    /// Reads all layers and checks the result. Fails where a file can't be read, a key is unknown or a value is wrong;
-    /// the exit code for all of them is 78.
+    /// Reads all layers and validates the result. Fails if a file can't be read, a key is unknown or a value is
+    /// invalid; the exit code is 78 in each case.
     pub fn load(surroundings: &Surroundings, overrides: &Overrides) -> Result<Loaded, ConfigError> {
         let mut figment = Figment::new();
         let of_variable = || surroundings.variable(PROFILE_VARIABLE).map(|name| (name.to_owned(), PROFILE_VARIABLE));
@@ -355,25 +355,26 @@ fn resolve(layers: Figment) -> Result<(Config, BTreeMap<String, String>), Config
     Ok((config, sources))
 }
 
-/// The context that counts.
+/// The selected context.
 struct Chosen {
     name: String,
     layer: Layer,
-    /// Whether it stands above the variables, as flags do.
+    /// Whether `--context` selected it, in which case it overrides environment variables.
     is_flag: bool,
 }
 
-/// The context of the flag, of the variable, the one in use, or the local one. All but the first give way to a cluster that
-/// is given by itself: their tokens are not for it.
+/// Selects the context from the flag, the variable, the current context or the local one, in that order. An explicitly
+/// given cluster overrides all but the flag, because the context's token is not meant for that cluster.
 fn chosen_context(
     surroundings: &Surroundings,
     overrides: &Overrides,
     is_given: bool,
     has_cluster: bool,
 ) -> Result<Option<Chosen>, ConfigError> {
-    let Some(contexts) = Contexts::of(surroundings).filter(|_| overrides.contexts != ContextUse::Never) else {
+    if overrides.contexts == ContextUse::Never {
         return Ok(None);
-    };
+    }
+    let Some(contexts) = Contexts::of(surroundings) else { return Ok(None) };
     let of_variable = || surroundings.variable(CONTEXT_VARIABLE).map(|name| (name.to_owned(), CONTEXT_VARIABLE));
     let in_use = || contexts.in_use().map(|name| (name, "quipu context use"));
     let is_local = || !has_cluster && overrides.contexts == ContextUse::OrLocal && contexts.is_there(context::LOCAL);
@@ -425,7 +426,7 @@ impl Provider for Layer {
     }
 }
 
-/// The general values of a file, and those of each of its profiles.
+/// Returns the base layer of a file, and a layer for each of its profiles.
 fn file_layers(path: &Path, text: &str) -> Result<(Layer, Vec<(String, Layer)>), ConfigError> {
     use figment::providers::{Format, Toml};
     let mut values = Toml::string(text)
@@ -450,7 +451,7 @@ fn file_layers(path: &Path, text: &str) -> Result<(Layer, Vec<(String, Layer)>),
     Ok((layer(place.clone(), values)?, profiles))
 }
 
-/// Keys that a release had and that have no effect, as section and name. Files and variables may still set them.
+/// Keys of earlier releases that no longer have an effect, as section and name. Files and variables may still set them.
 const RETIRED_KEYS: [(&str, &str); 1] = [("limits", "sessions_max")];
 
 fn remove_retired(values: &mut Dict) {
@@ -461,7 +462,7 @@ fn remove_retired(values: &mut Dict) {
     }
 }
 
-/// Makes relative paths start at the folder of their file.
+/// Resolves relative paths against the directory of their configuration file.
 fn start_paths_at(folder: &Path, values: &mut Dict) {
     for key in PATH_KEYS {
         let Some((section, name)) = key.split_once('.') else { continue };
@@ -498,7 +499,7 @@ fn refuse_unknown(layer: &Layer) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The environment's values as (variable, key, text).
+/// Returns the settings in the environment as (variable, key, text).
 fn variables(
     surroundings: &Surroundings,
     warnings: &mut Vec<String>,
@@ -525,7 +526,7 @@ fn variables(
                 let nearest = nearest(&key, KNOWN_KEYS.keys().map(String::as_str));
                 return Err(ConfigError::UnknownKey { key, place: name.clone(), nearest });
             }
-            // Other programs set such names too: Kubernetes does for a service with the name quipu.
+            // Only warn, because other programs set such variables too, as Kubernetes does for a service named quipu.
             None => {
                 if let Some(nearest) = nearest(name, VARIABLES.iter().map(|(variable, _)| *variable)) {
                     warnings.push(format!("environment variable {name} is not known; did you mean {nearest}?"));
@@ -533,12 +534,13 @@ fn variables(
             }
         }
     }
-    // A short name is weaker than the full one, whatever the order of their letters.
+    // Full names override short ones, regardless of alphabetical order.
     found.sort_by_key(|(name, ..)| name.contains("__"));
     Ok(found)
 }
 
-/// A variable's text as the type of the key's default. Keys without a default have text.
+/// Parses a variable's text as the type of the key's default. A key without a default is text, unless it accepts a
+/// number.
 fn from_text(key: &str, text: &str, default: Option<&serde_json::Value>) -> Result<Value, String> {
     let whole_number =
         || text.trim().parse::<u64>().map(Value::from).map_err(|_| format!("{text:?} is not a whole number"));
@@ -567,7 +569,7 @@ fn bad_value(error: &figment::Error) -> ConfigError {
     ConfigError::BadValue { key: error.path.join("."), place, problem: error.kind.to_string() }
 }
 
-/// The known name, or section of one, that is most like `name`, if any is like it.
+/// Returns the known name or section that is most similar to `name`, if any is close.
 fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     // For typing errors only; more distant suggestions would confuse.
     const EDITS_MAX: usize = 2;
@@ -593,7 +595,7 @@ fn figment_dict(config: &Config) -> Dict {
 
 static KNOWN_KEYS: LazyLock<BTreeMap<String, serde_json::Value>> = LazyLock::new(known_keys);
 
-/// Every key with its default. Names that the user chooses are `*`.
+/// Returns every key with its default. User-chosen names appear as `*`.
 pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {
     let any = Namespace::default();
     let mut config = Config::default();
@@ -603,7 +605,7 @@ pub(super) fn known_keys() -> BTreeMap<String, serde_json::Value> {
     leaves(&config).into_iter().map(|(key, value)| (rename(key), value)).collect()
 }
 
-/// A key with `*` for what the user names.
+/// Replaces the user-chosen name in a key by `*`.
 fn generic(key: &str) -> String {
     let mut parts: Vec<&str> = key.split('.').collect();
     if let [NAMESPACES, name, ..] = &mut parts[..] {
@@ -612,7 +614,7 @@ fn generic(key: &str) -> String {
     parts.join(".")
 }
 
-/// Every key with its value, in the order of the names.
+/// Returns every key with its value, sorted by key.
 pub(super) fn leaves(config: &impl Serialize) -> BTreeMap<String, serde_json::Value> {
     let mut found = BTreeMap::new();
     let mut open = vec![(String::new(), serde_json::to_value(config).unwrap_or_default())];

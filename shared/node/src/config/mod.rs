@@ -1,7 +1,8 @@
 //! Layered configuration: flag > `QUIPU_*` > context > `./quipu.toml` > the user's file > the system's file > default.
 //!
-//! One struct for everything, so that one file can serve all machines of a cluster. Unknown keys are refused, values are
-//! checked once, and each error names the key, where it stands, and the fix. [`Loaded`] knows where each value came from.
+//! One struct holds all settings, so that one file can serve all machines of a cluster. Unknown keys are refused,
+//! values are checked once, and each error names the key, its source, and the fix. [`Loaded`] records where each value
+//! came from.
 
 mod address;
 mod context;
@@ -33,13 +34,13 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-/// Where gossip listens unless told otherwise; one port for all nodes makes seeds easy to write.
+/// Default gossip port. Using one port on all nodes makes seeds easy to write.
 pub const GOSSIP_PORT: u16 = 7400;
-/// Where masters listen for workers.
+/// Default port on which masters listen for workers.
 pub const RPC_PORT: u16 = 7401;
-/// Where masters serve clients.
+/// Default port on which masters serve clients.
 pub const HTTP_PORT: u16 = 7402;
-/// Of masters for each other.
+/// Default port on which masters listen for other masters.
 pub const PEERS_PORT: u16 = 7403;
 /// The maximum number of masters. Each additional master slows every commit, and seven tolerate three failures.
 pub const MASTERS_MAX: usize = 7;
@@ -58,9 +59,9 @@ pub struct Config {
     pub cluster: ClusterConfig,
     /// How nodes find each other.
     pub gossip: GossipSettings,
-    /// Of `quipu master`.
+    /// Settings of `quipu master`.
     pub master: MasterConfig,
-    /// Of `quipu worker`, and of embedded clusters.
+    /// Settings of `quipu worker` and of embedded clusters.
     pub worker: WorkerConfig,
     /// Limits on the work that is accepted.
     pub limits: LimitsConfig,
@@ -77,13 +78,13 @@ pub struct Config {
 }
 
 impl Config {
-    /// The folders whose tables this node opens by their paths, for whatever namespace.
+    /// Returns the directories whose tables this node may open by path, across all namespaces.
     pub fn shared_folders(&self) -> SharedFolders {
         let own = self.namespaces.values().filter_map(|quota| quota.shared_paths.as_ref()).flatten();
         SharedFolders::Below(self.cluster.shared_paths.iter().chain(own).cloned().collect())
     }
 
-    /// The directories in which this worker writes datasets, for whatever namespace.
+    /// Returns the directories in which this worker may write datasets, across all namespaces.
     pub fn output_folders(&self) -> SharedFolders {
         let own = self.namespaces.values().filter_map(|quota| quota.output_paths.as_ref()).flatten();
         SharedFolders::Below(self.cluster.output_paths.iter().chain(own).cloned().collect())
@@ -146,7 +147,7 @@ pub struct FunctionsConfig {
     pub define: String,
 }
 
-/// Form of results, as `-O` takes it.
+/// Output format, as accepted by `-O`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OutputFormat {
@@ -232,25 +233,25 @@ pub struct GossipSettings {
 
 impl Default for GossipSettings {
     fn default() -> Self {
-        // Found dead in 2.3 to 3.3 s, at about 1 kB/s a node.
+        // These values detect a dead node in 2.3 to 3.3 s, at about 1 kB/s per node.
         Self { seeds: Vec::new(), advertise: None, period_ms: 500, suspicion_ms: 1500 }
     }
 }
 
 impl GossipSettings {
-    /// [`Self::advertise`] as an address; port 0 stands for the bound one. `None` where it is not set, or `auto` (or not
-    /// valid, which [`Config::load`] does not let through).
+    /// Returns [`Self::advertise`] as an address; port 0 stands for the bound port. Returns `None` if the key is unset,
+    /// `auto`, or invalid (which [`Config::load`] rejects).
     pub fn advertise_address(&self) -> Option<SocketAddr> {
         parse_address(self.advertise.as_deref()?, 0).ok()
     }
 
-    /// Whether the node has to find out by itself where others reach it.
+    /// Whether the node must detect its advertised address itself.
     pub fn advertises_route(&self) -> bool {
         self.advertise.as_deref() == Some("auto")
     }
 }
 
-/// Of `quipu master`.
+/// Settings of `quipu master`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MasterConfig {
@@ -304,7 +305,7 @@ pub struct MasterConfig {
 
 impl Default for MasterConfig {
     fn default() -> Self {
-        // Nothing but loopback is bound unless somebody says so.
+        // Bind only to loopback by default.
         let loopback = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self {
             node_id: None,
@@ -332,7 +333,7 @@ impl Default for MasterConfig {
     }
 }
 
-/// Of `quipu worker`, and of embedded clusters.
+/// Settings of `quipu worker` and of embedded clusters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkerConfig {
@@ -382,13 +383,13 @@ pub struct WorkerConfig {
     pub memory_bytes_max: u64,
 }
 
-/// Memory for the runs of a worker with one slot. With its other memory the process stays under 512 MB.
+/// Memory for the runs of a worker with one slot. With all other allocations, the process stays under 512 MB.
 const SLOT_MEMORY_BYTES: u64 = 256 << 20;
-/// Memory for each further slot. It is less, because slots that need much wait for each other.
+/// Memory for each further slot. It is smaller, because slots that need much memory wait for each other.
 const FURTHER_SLOT_MEMORY_BYTES: u64 = 64 << 20;
 
 impl WorkerConfig {
-    /// [`Self::memory_bytes_max`] for so many slots in a process that can have so much memory.
+    /// Returns the effective [`Self::memory_bytes_max`] for `slots` slots in a process limited to `process_bytes_max`.
     pub fn memory_bytes(&self, slots: u32, process_bytes_max: Option<u64>) -> u64 {
         match self.memory_bytes_max {
             0 => {
@@ -593,7 +594,7 @@ pub struct LimitsConfig {
     pub eval_deadline_ms: u64,
     /// Estimated cost up to which a request skips the thread pool; 0 sends all to the pool.
     pub eval_inline_cost_ns_max: u32,
-    /// On each formula. Nothing raises them above [`FormulaLimits::CEILING`].
+    /// Limits per formula. They cannot exceed [`FormulaLimits::CEILING`].
     pub formula: FormulaLimits,
 }
 
@@ -635,14 +636,14 @@ impl Default for LimitsConfig {
             body_memory_bytes_max: 256 << 20,
             output_memory_bytes_max: 192 << 20,
             job_memory_bytes_max: 192 << 20,
-            // 64 connections of one client, each with a request, and some for people beside them.
+            // One request on each of a client's 64 connections, plus some for interactive use.
             requests_per_client_max: 96,
             namespaces_max: 10_000,
             namespaces_per_token_max: 1_000,
             tokens_max: 10_000,
             joined_workers_max: 10_000,
             worker_certificate_ms: 24 * 3_600_000,
-            // Several times what a worker of a hundred slots says of the smallest shards.
+            // Several times the rate of a worker with a hundred slots that runs the smallest shards.
             worker_messages_per_s_max: 20_000,
             token_requests_per_s_max: 10_000,
             refusals_per_s_max: 500,
@@ -666,14 +667,14 @@ impl Default for LimitsConfig {
             webhooks_in_flight_max: 32,
             audit_bytes_max: 64 << 20,
             batch_jobs_max: 10_000,
-            // An idle one takes 20 to 30 kB.
+            // An idle connection takes 20 to 30 kB.
             connections_max: 8_192,
             eval_batch_max: 1_000,
             eval_bytes_max: 1 << 20,
             eval_cache_bytes_max: 32 << 20,
             eval_queue_max: 256,
             eval_deadline_ms: 2_000,
-            // About what the way to another thread and back costs.
+            // About the cost of a round trip to another thread.
             eval_inline_cost_ns_max: 20_000,
             formula: FormulaLimits::default(),
         }
@@ -701,7 +702,7 @@ impl Default for LogConfig {
     }
 }
 
-/// Form of log lines.
+/// Format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {

@@ -1,4 +1,4 @@
-//! Networks, as the configuration names them.
+//! IP networks in the configuration.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::LazyLock;
 
-/// Addresses that are not of the public Internet. They may only be called where an operator lists their network.
+/// Networks outside the public Internet. A node may connect to them only if an operator lists them.
 static NOT_PUBLIC: LazyLock<Vec<Network>> = LazyLock::new(|| {
     let networks = [
         "0.0.0.0/8",
@@ -24,7 +24,7 @@ static NOT_PUBLIC: LazyLock<Vec<Network>> = LazyLock::new(|| {
         "203.0.113.0/24",
         "224.0.0.0/3",
         "::/96",
-        // They carry addresses of IPv4.
+        // The next three embed IPv4 addresses.
         "64:ff9b::/96",
         "64:ff9b:1::/48",
         "2002::/16",
@@ -38,19 +38,19 @@ static NOT_PUBLIC: LazyLock<Vec<Network>> = LazyLock::new(|| {
     networks.into_iter().filter_map(|network| network.parse().ok()).collect()
 });
 
-/// `10.0.0.0/8`, or one address.
+/// A network such as `10.0.0.0/8`, or a single address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Network(IpNet);
 
 impl Network {
-    /// Whether a node may call an address for a tenant: it is public, or in a network that an operator has listed.
+    /// Whether a node may connect to `address` for a tenant: it is public, or in a network that an operator has listed.
     pub fn may_reach(listed: &[Self], address: IpAddr) -> bool {
         let is_in = |networks: &[Self]| networks.iter().any(|network| network.contains(address));
         !is_in(&NOT_PUBLIC) || is_in(listed)
     }
 
-    /// Whether an address is in it. One of IPv4 that IPv6 carries counts as itself.
+    /// Whether the network contains `address`. An IPv4-mapped IPv6 address counts as its IPv4 address.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
     }
@@ -90,7 +90,7 @@ mod tests {
     use super::Network;
 
     #[test]
-    fn networks_are_addresses_or_have_a_length() {
+    fn network_parses_address_or_cidr() {
         let contains =
             |network: &str, address: &str| network.parse::<Network>().unwrap().contains(address.parse().unwrap());
         assert!(contains("10.0.0.0/8", "10.9.8.7") && contains("10.0.0.0/8", "::ffff:10.9.8.7"));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn each_network_that_is_not_public_reads() {
+    fn all_non_public_networks_parse() {
         assert_eq!(super::NOT_PUBLIC.len(), 23);
     }
 }

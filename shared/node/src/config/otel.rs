@@ -37,13 +37,13 @@ impl<'a> Variables<'a> {
         self.surroundings.variable(name).map(|value| value.trim().to_ascii_lowercase())
     }
 
-    /// Returns the name and the value of an option of the exporter. The one for traces overrides the general one.
+    /// Returns the variable and value of an exporter option. The variable for traces overrides the general one.
     fn of_exporter(&self, option: &str) -> Option<(String, &'a str)> {
         let names = ["TRACES_", ""].map(|signal| format!("OTEL_EXPORTER_OTLP_{signal}{option}"));
         names.into_iter().find_map(|name| self.surroundings.variable(&name).map(|value| (name, value.trim())))
     }
 
-    /// Returns the variable that has set or removed the endpoint, if one has.
+    /// Sets or clears the endpoint. Returns the name of the variable responsible, if any.
     fn set_endpoint(&mut self, telemetry: &mut TelemetryConfig) -> Option<String> {
         if self.lowercase("OTEL_SDK_DISABLED").as_deref() == Some("true") {
             telemetry.otlp_endpoint = None;

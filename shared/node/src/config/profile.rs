@@ -1,20 +1,20 @@
-//! Profiles: named sets of values for one kind of place, chosen by `--profile` or `QUIPU_PROFILE`.
+//! Profiles: named sets of values for one kind of environment, chosen by `--profile` or `QUIPU_PROFILE`.
 //!
-//! The few built-in settings are in [`built_in`]. A file adds to it (and may name profiles of its own) with
-//! a table `[profiles.NAME.SECTION]`, which stands above the rest of that file and below stronger files.
+//! The built-in settings are in [`built_in`]. A file extends a profile, or defines a new one, with a table
+//! `[profiles.NAME.SECTION]`. That table overrides the rest of its file, but not files of higher precedence.
 
 use figment::value::{Dict, Value};
 
 pub(super) const PROFILE_VARIABLE: &str = "QUIPU_PROFILE";
-/// The section of a file with its profiles.
+/// The section that holds a file's profiles.
 pub(super) const PROFILES: &str = "profiles";
 
-/// Profiles that are there without a file.
+/// Profiles that exist without any file.
 pub const BUILT_IN: [&str; 2] = ["dev", "prod"];
 
-/// The changes that a profile makes to the defaults, by key:
-/// - `dev` logs what goes on inside the product.
-/// - `prod` makes nothing up: without a secret, or a master's data folder, a node does not start.
+/// Returns the defaults that a profile overrides, by key:
+/// - `dev` enables Quipu's debug logs.
+/// - `prod` generates nothing: a node does not start without a secret, nor a master without a data directory.
 pub(super) fn built_in(profile: &str) -> Vec<(&'static str, Value)> {
     match profile {
         "dev" => vec![("log.level", Value::from("info,quipu=debug,quipu_master=debug,quipu_worker=debug"))],
@@ -23,7 +23,7 @@ pub(super) fn built_in(profile: &str) -> Vec<(&'static str, Value)> {
     }
 }
 
-/// The profiles of a file, taken out of its values.
+/// Removes the profiles from a file's values, and returns them.
 pub(super) fn take_profiles(values: &mut Dict) -> Result<Vec<(String, Dict)>, String> {
     let Some(profiles) = values.remove(PROFILES) else { return Ok(Vec::new()) };
     let wrong = |key: &str| format!("it holds tables; write the keys of one under [{key}.NAME.SECTION]");

@@ -33,20 +33,20 @@ pub const LIVE_KEYS: [&str; 24] = [
     "namespaces.*",
 ];
 
-/// Sections that mean nothing to a master, and to a worker.
+/// The sections that each role ignores.
 const OTHERS: [(Role, &[&str]); 2] = [
     (Role::Master, &["client", "worker"]),
     (Role::Worker, &["client", "functions", "master", "limits", "scheduler", "namespaces"]),
 ];
 
-/// A key that has another value than before.
+/// A key whose value has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// For example `limits.rows_max`.
     pub key: String,
     /// The old value in TOML; empty if it was not set. (A secret is never a value: keys name files.)
     pub before: String,
-    /// The same, from now on.
+    /// The new value in TOML; empty if it is not set.
     pub after: String,
     /// Whether it takes effect without a restart.
     pub is_live: bool,
@@ -60,7 +60,7 @@ pub fn is_live(key: &str) -> bool {
     })
 }
 
-/// The differences that concern a node of this role.
+/// Returns the changes that affect a node of this role.
 pub fn changes(role: Role, before: &Config, after: &Config) -> Vec<Change> {
     let (before, after) = (leaves(before), leaves(after));
     let others = OTHERS.iter().find(|(of, _)| *of == role).map_or(&[][..], |(_, sections)| *sections);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_told_with_both_values_and_by_whom_they_concern() {
+    fn changes_are_reported_per_role() {
         let before = Config::default();
         let mut after = before.clone();
         after.scheduler.placement = PlacementPolicy::RoundRobin;

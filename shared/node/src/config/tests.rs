@@ -50,7 +50,7 @@ impl Place {
         Config::load(&self.surroundings(), overrides)
     }
 
-    /// The cluster, its token and its namespace for a command, with the name of its context.
+    /// Returns the cluster, token file, namespace and context name that a command would use.
     fn cluster(&self, overrides: &mut Overrides, contexts: ContextUse, name: Option<&str>) -> [Option<String>; 4] {
         let loaded = self.load_with(overrides.context(contexts, name.map(Into::into))).unwrap();
         let client = loaded.config.client;
@@ -68,7 +68,7 @@ impl Place {
 }
 
 #[test]
-fn quotas_of_namespaces_have_names_of_their_own() {
+fn quotas_are_keyed_by_namespace() {
     let with = |text: &str| Place::new().file("project/quipu.toml", text);
     let place = with("[namespaces.team-a]\njobs_pending_max = 7\nfunctions = \"math\"\n");
     let loaded = place.variable("QUIPU_NAMESPACES__CI__ROWS_PER_S_MAX", "5").load().unwrap();
@@ -84,7 +84,7 @@ fn quotas_of_namespaces_have_names_of_their_own() {
 }
 
 #[test]
-fn nothing_given_gives_the_defaults() {
+fn no_layers_give_defaults() {
     let loaded = Place::new().load().unwrap();
     assert_eq!(loaded.config, Config::default());
     assert!(loaded.show().iter().all(|line| line.source == "default"), "{:?}", loaded.sources);
@@ -93,7 +93,7 @@ fn nothing_given_gives_the_defaults() {
 }
 
 #[test]
-fn stronger_layers_win_and_are_named() {
+fn highest_layer_is_value_source() {
     let mut place = Place::new()
         .file(
             "system/quipu.toml",
@@ -119,7 +119,7 @@ fn stronger_layers_win_and_are_named() {
 }
 
 #[test]
-fn every_key_can_be_set_from_the_environment() {
+fn environment_can_set_every_key() {
     let values = BTreeMap::from([
         ("client.cluster", "https://m.example:7402"),
         ("client.output", "json"),
@@ -156,7 +156,7 @@ fn every_key_can_be_set_from_the_environment() {
     ]);
     let mut place = Place::new();
     for (key, default) in Place::new().load().unwrap().show().into_iter().map(|shown| (shown.key, shown.value)) {
-        // It excludes `master.join`.
+        // `master.expect` conflicts with `master.join`, so it is tested alone.
         if key == "master.expect" {
             let alone = Place::new().variable("QUIPU_MASTER__EXPECT", "3").load().unwrap();
             assert_eq!(alone.config.master.expect, Some(3));
@@ -181,14 +181,14 @@ fn every_key_can_be_set_from_the_environment() {
 }
 
 #[test]
-fn text_that_looks_like_a_number_stays_text() {
+fn numeric_text_stays_text() {
     let loaded = Place::new().variable("QUIPU_CLUSTER_ID", "007").variable("QUIPU_DATA_DIR", "1").load().unwrap();
     assert_eq!(loaded.config.cluster.id, "007");
     assert_eq!(loaded.config.cluster.data_dir, Some(PathBuf::from("1")));
 }
 
 #[test]
-fn short_names_reach_their_keys() {
+fn short_variables_set_their_keys() {
     let place = Place::new()
         .variable("QUIPU_CLUSTER", "https://m.example")
         .variable("QUIPU_SECRET_FILE", "/s")
@@ -209,7 +209,7 @@ fn empty_variable_counts_as_unset() {
 }
 
 #[test]
-fn unknown_key_is_refused_with_the_file_and_the_nearest() {
+fn unknown_key_error_suggests_nearest() {
     let place = Place::new().file("project/quipu.toml", "[worker]\nslot = 3");
     let error = place.error();
     assert!(error.contains("quipu.toml") && error.contains("worker.slot;"), "{error}");
@@ -226,7 +226,7 @@ fn unknown_key_is_refused_with_the_file_and_the_nearest() {
 }
 
 #[test]
-fn odd_flat_variables_warn_and_do_not_stop() {
+fn unknown_short_variable_only_warns() {
     let place = Place::new()
         .variable("QUIPU_CLUSTR", "https://m.example")
         .variable("QUIPU_SERVICE_HOST", "10.0.0.1")
@@ -237,7 +237,7 @@ fn odd_flat_variables_warn_and_do_not_stop() {
 }
 
 #[test]
-fn wrong_values_name_key_place_and_remedy() {
+fn invalid_value_error_is_actionable() {
     let cases = [
         ("[worker]\nslots = 'many'", "worker.slots", "expected"),
         ("[worker]\nslots = -1", "worker.slots", "expected"),
@@ -290,7 +290,7 @@ fn wrong_values_name_key_place_and_remedy() {
 }
 
 #[test]
-fn broken_and_unreadable_files_are_named() {
+fn bad_file_is_named_in_error() {
     let error = Place::new().file("project/quipu.toml", "[worker\nslots = 3").error();
     assert!(error.contains("quipu.toml") && error.contains("line 1"), "{error}");
     let place = Place::new();
@@ -299,7 +299,7 @@ fn broken_and_unreadable_files_are_named() {
 }
 
 #[test]
-fn named_file_replaces_the_searched_ones_and_must_exist() {
+fn explicit_file_replaces_search() {
     let place =
         Place::new().file("project/quipu.toml", "[worker]\nslots = 3").file("other.toml", "[worker]\nzone = 'o'");
     let mut overrides = Overrides::new();
@@ -314,7 +314,7 @@ fn named_file_replaces_the_searched_ones_and_must_exist() {
 }
 
 #[test]
-fn relative_paths_in_a_file_start_at_its_folder() {
+fn paths_are_relative_to_their_file() {
     let place = Place::new()
         .file("system/quipu.toml", "[cluster]\nsecret_file = 'secret'\ntls_ca = '/abs/ca.pem'")
         .variable("QUIPU_TOKEN_FILE", "token");
@@ -325,7 +325,7 @@ fn relative_paths_in_a_file_start_at_its_folder() {
 }
 
 #[test]
-fn standard_variables_are_weaker_than_ours() {
+fn own_variables_override_otel_variables() {
     let place = Place::new().file("project/quipu.toml", "[telemetry]\notlp_endpoint = 'http://file:1'");
     let place =
         place.variable("OTEL_EXPORTER_OTLP_ENDPOINT", "http://all:1").variable("QUIPU_TELEMETRY__SAMPLE_RATIO", "0.25");
@@ -349,7 +349,7 @@ fn with_collector(variables: &[(&str, &str)]) -> Loaded {
 }
 
 #[test]
-fn unsupported_standard_variable_warns_and_exports_nothing() {
+fn unsupported_otel_variable_disables_export() {
     for (name, value) in [
         (OTEL_ENDPOINT, "https://all:1"),
         (OTEL_ENDPOINT, "all:1"),
@@ -366,7 +366,7 @@ fn unsupported_standard_variable_warns_and_exports_nothing() {
 }
 
 #[test]
-fn standard_variables_turn_export_off_silently() {
+fn otel_switches_disable_export_silently() {
     for switch in [("OTEL_SDK_DISABLED", "TRUE"), ("OTEL_TRACES_EXPORTER", "none")] {
         for url in ["http://all:1", "https://all:1"] {
             let loaded = with_collector(&[switch, (OTEL_ENDPOINT, url)]);
@@ -383,7 +383,7 @@ fn insecure_endpoint_needs_no_scheme() {
 }
 
 #[test]
-fn standard_sampler_sets_the_ratio() {
+fn otel_sampler_sets_sample_ratio() {
     for (sampler, argument, ratio, warnings) in [
         ("always_off", "", 0.0, 0),
         ("parentbased_always_off", "", 0.0, 0),
@@ -398,7 +398,7 @@ fn standard_sampler_sets_the_ratio() {
 }
 
 #[test]
-fn secrets_in_the_environment_are_refused_with_the_way_out() {
+fn secret_in_environment_is_refused() {
     for (name, instead) in [("QUIPU_SECRET", "QUIPU_SECRET_FILE"), ("QUIPU_TOKEN", "QUIPU_TOKEN_FILE")] {
         let error = Place::new().variable(name, "hunter2").error();
         assert!(error.contains(instead) && !error.contains("hunter2"), "{error}");
@@ -419,7 +419,7 @@ fn show_lists_every_key_once_in_order() {
 }
 
 #[test]
-fn advertised_address_takes_an_ip_or_an_ip_with_port() {
+fn advertised_port_is_optional() {
     let advertised =
         |text: &str| Place::new().variable("QUIPU_ADVERTISE", text).load().unwrap().config.gossip.advertise_address();
     assert_eq!(advertised("10.0.0.7"), Some(SocketAddr::from(([10, 0, 0, 7], 0))));
@@ -431,7 +431,7 @@ fn advertised_address_takes_an_ip_or_an_ip_with_port() {
 }
 
 #[test]
-fn profile_stands_above_its_file_and_below_stronger_ones() {
+fn profile_ranks_just_above_its_file() {
     let place = Place::new()
         .file("system/quipu.toml", "[worker]\nslots = 1\nzone = 's'\n[profiles.prod.worker]\nslots = 2\nzone = 'p'")
         .file("project/quipu.toml", "[worker]\nzone = 'mine'\n[profiles.lab.cluster]\nsecret_file = 'lab'");
@@ -464,7 +464,7 @@ fn ambiguous_zones_are_refused() {
 }
 
 #[test]
-fn no_folder_is_shared_that_holds_secrets_or_is_named_by_halves() {
+fn unsafe_shared_paths_are_refused() {
     let problem = |text: &str| Place::new().file("system/quipu.toml", text).error();
     for folder in ["tables", "/srv/../etc", "/"] {
         let error = problem(&format!("[cluster]\nshared_paths = ['{folder}']"));
@@ -478,7 +478,7 @@ fn no_folder_is_shared_that_holds_secrets_or_is_named_by_halves() {
 }
 
 #[test]
-fn profile_comes_from_the_environment_and_yields_to_it() {
+fn environment_overrides_profile() {
     let place = Place::new().variable("QUIPU_PROFILE", "prod").variable("QUIPU_CLUSTER__STRICT", "0");
     let loaded = place.load().unwrap();
     assert_eq!((loaded.config.cluster.strict, loaded.profile.as_deref()), (false, Some("prod")));
@@ -487,7 +487,7 @@ fn profile_comes_from_the_environment_and_yields_to_it() {
 }
 
 #[test]
-fn every_key_is_in_the_documentation_with_its_default_and_whether_it_is_live() {
+fn every_config_key_is_documented() {
     let page = include_str!("../../../../docs/CONFIG.md");
     let lines: Vec<String> = super::layers::known_keys()
         .into_iter()
@@ -511,7 +511,7 @@ fn every_key_is_in_the_documentation_with_its_default_and_whether_it_is_live() {
 }
 
 #[test]
-fn slots_of_a_small_container_take_at_most_half_of_its_memory() {
+fn slots_take_at_most_half_of_memory() {
     let worker = WorkerConfig::default();
     let mib = |slots, process: Option<u64>| worker.memory_bytes(slots, process.map(|mib| mib << 20)) >> 20;
     assert_eq!([mib(1, None), mib(5, None), mib(5, Some(8_192)), mib(64, Some(1_024))], [256, 512, 512, 512]);
@@ -527,7 +527,7 @@ fn config(cluster: &str, token: Option<&str>) -> Config {
 }
 
 #[test]
-fn a_context_brings_nothing_of_another_cluster_along() {
+fn context_inherits_no_credentials() {
     let text = "[client]\ncluster = \"https://file\"\ntoken_file = \"/file.token\"\nnamespace = \"file\"\n";
     let mut place = Place::new().file("project/quipu.toml", text);
     let some = |texts: [&str; 4]| texts.map(|text| Some(text.to_owned()).filter(|text| !text.is_empty()));
@@ -542,7 +542,7 @@ fn a_context_brings_nothing_of_another_cluster_along() {
     contexts.choose(Some("b")).unwrap();
     assert_eq!(chosen(&place, None), some(["https://b", "/b.token", "", "b"]));
     assert_eq!(place.cluster(&mut Overrides::new(), ContextUse::Never, None), of_file, "nodes have no context");
-    // A cluster that is given by itself is none of the context's, and only the flag stands above it.
+    // An explicitly given cluster disables the context, unless `--context` selects it.
     let mut given = Overrides::new();
     given.set("--cluster", "client.cluster", Some("https://flag"));
     assert_eq!(place.cluster(&mut given, ContextUse::Chosen, None), some(["https://flag", "/file.token", "file", ""]));
@@ -559,7 +559,7 @@ fn a_context_brings_nothing_of_another_cluster_along() {
 }
 
 #[test]
-fn the_local_context_lasts_as_long_as_its_cluster() {
+fn local_context_ends_with_its_cluster() {
     let place = Place::new();
     let (contexts, none) = (place.contexts(), [None, None, None, None]);
     let cluster = |contexts| place.cluster(&mut Overrides::new(), contexts, None);
@@ -573,13 +573,13 @@ fn the_local_context_lasts_as_long_as_its_cluster() {
 }
 
 #[test]
-fn retired_key_is_ignored_in_a_file() {
+fn retired_key_is_ignored_in_file() {
     let place = Place::new().file("project/quipu.toml", "[limits]\nsessions_max = 5\nlabels_max = 3\n");
     assert_eq!(place.load_with(&Overrides::new()).unwrap().config.limits.labels_max, 3);
 }
 
 #[test]
-fn retired_key_is_ignored_in_the_environment() {
+fn retired_key_is_ignored_in_environment() {
     let place = Place::new().variable("QUIPU_LIMITS__SESSIONS_MAX", "5");
     assert_eq!(place.load_with(&Overrides::new()).unwrap().config, Config::default());
 }

@@ -1,4 +1,4 @@
-//! Checks that go beyond types. Each names the key and says what would be right.
+//! Checks that go beyond types. Each error names the key and describes a valid value.
 
 use super::layers::leaves;
 use super::{Config, GossipSettings, LimitsConfig, SchedulerSettings, TelemetryConfig};
@@ -8,36 +8,36 @@ use quipu_spec::evaluation::FormulaLimits;
 use std::net::SocketAddr;
 use std::path::{Component, PathBuf};
 
-/// Longest name of a cluster: it is an input of every key.
+/// Maximum length of a cluster's name, which is an input of every key derivation.
 const CLUSTER_ID_BYTES_MAX: usize = 64;
-/// A lease that lives less than three reports (one a second) ends when one is late.
+/// A lease shorter than three progress reports (one per second) would expire when a single report is late.
 const LEASE_TTL_MIN_MS: u64 = 3_000;
-/// More executors than this in one process is a slip of the finger.
+/// More executors than this in one process are almost certainly a typo.
 pub const SLOTS_MAX: u32 = 1024;
 /// Row numbers up to here are exact in a double.
 const ROWS_CEILING: u64 = 1 << 53;
 /// Ten years.
 const CERTIFICATE_CEILING_MS: u64 = 10 * 365 * 86_400_000;
-/// A day: a worker that is to stay away for longer is better stopped.
+/// One day. A worker that should be excluded for longer is better stopped.
 const BREAKER_CEILING_MS: u64 = 86_400_000;
 /// With a larger weight, one worker (or namespace) would have to get a thousand shards before another gets its first.
 pub const WEIGHT_MAX: u32 = 1_000;
 
-/// With less, pages of usual size would not fit.
+/// With less memory, pages of typical size would not fit.
 pub(super) const WORKER_MEMORY_MIN: u64 = 64 << 20;
 
-/// About 1 GB of spans that nobody takes.
+/// About 1 GB of spans, if the collector is down.
 const QUEUE_SPANS_CEILING: usize = 1 << 20;
 
-/// Limits with which 0 makes sense: nothing is kept, made up for, left free, waited for, or evaluated where it stands.
+/// Limits for which 0 is valid: it disables retention, catch-up, the disk reserve, the wait or inline evaluation.
 const LIMITS_ZERO: [&str; 6] =
     ["jobs_kept_max", "retention_ms", "catch_up_max", "disk_free_min_bytes", "disk_wait_ms", "eval_inline_cost_ns_max"];
 
-/// The key that makes no sense, and why.
+/// The error is the invalid key and its problem.
 type Checked = Result<(), (String, String)>;
 
 impl Config {
-    /// The first key that makes no sense, and why.
+    /// Fails with the first invalid key and its problem.
     pub(super) fn validate(&self) -> Checked {
         self.check_client()?;
         self.check_cluster()?;
@@ -134,7 +134,8 @@ impl Config {
         level.map(|_| ())
     }
 
-    /// Every user who may submit jobs can read or write the files below these directories.
+    /// Checks that directories are safe to share: every user who may submit jobs can read or write the files below
+    /// them.
     fn check_shared_paths<'a>(&self, key: &str, mut folders: impl Iterator<Item = &'a PathBuf>) -> Checked {
         let own = [&self.cluster.secret_file, &self.cluster.data_dir, &self.cluster.tls_key, &self.master.http_key];
         folders.try_for_each(|folder| {
@@ -196,7 +197,7 @@ impl Config {
     }
 }
 
-/// Whether it can stand in links and cookies as it is.
+/// Whether `path` is a base path that needs no escaping in links and cookies.
 fn is_base_path(path: &str) -> bool {
     let is_segment = |segment: &str| {
         let is_plain = segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._~-".contains(&byte));

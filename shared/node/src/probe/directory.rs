@@ -9,9 +9,9 @@ use quipu_spec::storage::{Mount, StorageContent, StorageProblem};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-/// The entries of a directory among which other datasets are looked for.
+/// Maximum number of a directory's entries that are searched for other datasets.
 const NEIGHBOURS_MAX: usize = 32;
-/// How often a mark is tried whose directory another job removes meanwhile.
+/// Attempts to create a mark, because another job may remove its directory concurrently.
 const MARK_TRIES: u32 = 3;
 
 /// Returns the path of a mark.
@@ -104,9 +104,10 @@ impl<'a> OutputDirectory<'a> {
         let is_on_mount = |parent: &&Path| self.mount().is_ok_and(|mount| parent.starts_with(mount.point));
         let parent = parent.filter(|parent| parent.starts_with(self.root_path)).filter(is_on_mount);
         let mut entries = parent.into_iter().flat_map(fs::read_dir).flatten().flatten().take(NEIGHBOURS_MAX);
-        match entries.any(|entry| self.exists(&entry.path().join(MANIFEST))) {
-            true => StorageContent::Neighbours,
-            false => StorageContent::Nothing,
+        if entries.any(|entry| self.exists(&entry.path().join(MANIFEST))) {
+            StorageContent::Neighbours
+        } else {
+            StorageContent::Nothing
         }
     }
 

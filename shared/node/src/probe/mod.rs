@@ -45,7 +45,7 @@ pub struct ProbedStorage {
 }
 
 impl ProbedStorage {
-    /// Returns the first input that cannot be read in its version.
+    /// Returns the first input that cannot be read in its pinned version, with the problem.
     pub fn read(&self, inputs: Vec<PinnedInput>) -> Option<(PinnedInput, StorageProblem)> {
         inputs.into_iter().find_map(|input| self.open(&input).err().map(|problem| (input, problem)))
     }
@@ -70,9 +70,10 @@ impl ProbedStorage {
 
     /// Returns the mount that holds a dataset, or will.
     pub fn mount(&self, folder: &str) -> Result<Mount, StorageProblem> {
-        match is_url(folder) {
-            true => bucket_mount(folder).map_err(object_problem),
-            false => OutputDirectory::open(&self.outputs, folder)?.mount(),
+        if is_url(folder) {
+            bucket_mount(folder).map_err(object_problem)
+        } else {
+            OutputDirectory::open(&self.outputs, folder)?.mount()
         }
     }
 
@@ -106,7 +107,7 @@ impl ProbedStorage {
         Ok((0, self.mount(folder)?))
     }
 
-    /// Removes a mark. One that stays is empty and hidden, so errors are ignored.
+    /// Removes a mark. A leftover mark is empty and hidden, so errors are ignored.
     fn unmark(&self, folder: &str, probe: ProbeId, mark: ProbeMark) {
         let name = mark_name(probe, mark.number);
         if is_url(folder) {
@@ -117,7 +118,7 @@ impl ProbedStorage {
     }
 
     fn remove_accept_file(&self, folder: &str) {
-        // Several workers remove it.
+        // Errors are ignored, because several workers remove the same file.
         let path = format!("{folder}{ACCEPT_FILE}");
         if is_url(folder) { drop(self.stores.delete(&path)) } else { drop(self.outputs.remove(path.as_ref())) }
     }
@@ -136,7 +137,7 @@ impl ProbedStorage {
         let mount = directory.mount()?;
         let seen = seen(marks, own, |mark| directory.has_mark(mark.levels_up, &mark_name(probe, mark.number)));
         let (content, is_accepted) = (directory.content(), directory.has(ACCEPT_FILE));
-        // The findings must all be of the mount that they name.
+        // All findings must come from the mount that they name.
         if self.mount(folder)? != mount {
             return Err(StorageProblem::Remounted);
         }
@@ -179,7 +180,7 @@ impl ProbedStorage {
     }
 }
 
-/// Returns the first mark that exists. If that is the node's own, it returns all that exist.
+/// Returns the first mark that exists, or all existing marks if the first is this node's own.
 fn seen(marks: &[ProbeMark], own: Option<ProbeMark>, exists: impl Fn(&ProbeMark) -> bool) -> Vec<ProbeMark> {
     let mut found = marks.iter().copied().filter(exists);
     match found.next() {

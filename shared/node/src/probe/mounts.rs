@@ -59,16 +59,18 @@ pub(super) fn mount_of(directory: &File, path: &Path) -> io::Result<Mount> {
     Ok(described().unwrap_or_else(unlisted))
 }
 
-/// `resolved` is `path` without symbolic links, which a configured directory may have.
+/// Converts a line of the mount table. `resolved` is `path` without the symbolic links that a configured directory may
+/// have.
 fn describe(line: &MountLine<'_>, file_system: c_ulong, path: &Path, resolved: &Path) -> Mount {
     let MountLine { root, point, kind, device } = *line;
     let levels = resolved.components().count().saturating_sub(Path::new(point).components().count());
     let point = path.ancestors().nth(levels).unwrap_or(Path::new("/")).display().to_string();
     let is_network = NETWORK_TYPES.contains(&kind);
     // The name of a local device can change with a reboot, and every tmpfs has the same one.
-    let source = match is_network || file_system == 0 {
-        true => format!("{kind} {device} {root}"),
-        false => format!("{kind} {file_system:x} {root}"),
+    let source = if is_network || file_system == 0 {
+        format!("{kind} {device} {root}")
+    } else {
+        format!("{kind} {file_system:x} {root}")
     };
     Mount { point: format!("{}/", point.trim_end_matches('/')), source, is_network }
 }
@@ -89,19 +91,19 @@ mod tests {
     }
 
     #[test]
-    fn a_network_mount_is_named_by_its_server() {
+    fn network_mount_is_named_by_server() {
         let expected = ("/mnt/results/".into(), "nfs4 filer:/export /".into(), true);
         assert_eq!(mount("220", "/mnt/results/a/b", "/mnt/results/a/b"), expected);
     }
 
     #[test]
-    fn a_bind_mount_differs_from_its_file_system() {
+    fn bind_mount_differs_from_its_file_system() {
         assert_eq!(mount("22", "/mnt/a", "/mnt/a"), ("/".into(), "ext4 abc /".into(), false));
         assert_eq!(mount("221", "/mnt/bound", "/mnt/bound"), ("/mnt/bound/".into(), "ext4 abc /copy".into(), false));
     }
 
     #[test]
-    fn the_mount_point_is_a_prefix_of_the_configured_path() {
+    fn mount_point_prefixes_configured_path() {
         assert_eq!(mount("220", "/out/a", "/mnt/results/a").0, "/out/");
     }
 }

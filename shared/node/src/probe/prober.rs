@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Once a probe has run this long, further ones of its directory or bucket fail without a thread.
+/// Once a probe has run this long, further probes of the same directory or bucket fail without starting a thread.
 const STUCK_AFTER: Duration = Duration::from_secs(8);
 
 /// Answers probes, and removes their marks.
@@ -25,7 +25,7 @@ struct ProberState {
 #[derive(Debug)]
 struct Round {
     folder: String,
-    /// `None` while it is being created.
+    /// This node's mark; `None` while it is being created.
     mark: Option<ProbeMark>,
 }
 
@@ -102,7 +102,7 @@ impl Prober {
         });
     }
 
-    /// Runs `work` on a new thread. If an earlier probe of `root` is stuck, it runs here and gets an error.
+    /// Runs `work` on a new thread. If an earlier probe of `root` is stuck, calls `work` on this thread with an error.
     fn spawn(
         &self,
         storage: &ProbedStorage,
@@ -124,7 +124,7 @@ impl Prober {
         });
         match spawned {
             Ok(_) => drop(state.running.insert(key, Instant::now())),
-            // The master asks again.
+            // The probe goes unanswered, and the master repeats it.
             Err(error) => tracing::warn!(%error, "start a thread for a probe of shared storage"),
         }
     }

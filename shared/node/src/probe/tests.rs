@@ -18,14 +18,14 @@ fn commit(root: &Path, dataset: &str) {
 }
 
 #[test]
-fn a_probe_leaves_nothing_behind() {
+fn probe_leaves_nothing_behind() {
     let root = tempfile::tempdir().unwrap();
     storage(root.path()).check_writable(&folder(root.path(), "a/b")).unwrap();
     assert_eq!(fs::read_dir(&root).unwrap().count(), 0);
 }
 
 #[test]
-fn the_mark_of_an_existing_dataset_is_in_its_private_directory() {
+fn dataset_is_marked_in_private_directory() {
     let root = tempfile::tempdir().unwrap();
     commit(root.path(), "a");
     let levels_up = |path| storage(root.path()).mark(&folder(root.path(), path), PROBE, 1).unwrap().0;
@@ -33,7 +33,7 @@ fn the_mark_of_an_existing_dataset_is_in_its_private_directory() {
 }
 
 #[test]
-fn only_the_owner_of_the_first_mark_looks_for_all() {
+fn only_first_mark_owner_sees_all_marks() {
     let root = tempfile::tempdir().unwrap();
     let (storage, folder) = (storage(root.path()), folder(root.path(), "a"));
     let marks = [1, 2, 3].map(|number| ProbeMark { levels_up: 2, number });
@@ -47,7 +47,7 @@ fn only_the_owner_of_the_first_mark_looks_for_all() {
 }
 
 #[test]
-fn datasets_are_found_at_the_path_or_beside_it() {
+fn datasets_are_found_at_or_beside_path() {
     let root = tempfile::tempdir().unwrap();
     let content = |path| storage(root.path()).look(&folder(root.path(), path), PROBE, &[], None).unwrap().content;
     assert_eq!(content("a"), StorageContent::Nothing);
@@ -57,7 +57,7 @@ fn datasets_are_found_at_the_path_or_beside_it() {
 }
 
 #[test]
-fn the_mount_stays_the_same_when_the_dataset_is_created() {
+fn creating_dataset_keeps_mount() {
     let root = tempfile::tempdir().unwrap();
     let mount = || storage(root.path()).mount(&folder(root.path(), "a/b")).unwrap();
     let before = mount();
@@ -66,7 +66,7 @@ fn the_mount_stays_the_same_when_the_dataset_is_created() {
 }
 
 #[test]
-fn unusable_outputs_are_told_apart() {
+fn output_problems_are_distinguished() {
     let root = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(".", root.path().join("link")).unwrap();
     fs::write(root.path().join("file"), "").unwrap();
@@ -80,7 +80,7 @@ fn unusable_outputs_are_told_apart() {
 }
 
 #[test]
-fn an_input_is_read_only_in_its_version() {
+fn input_must_match_pinned_version() {
     let root = tempfile::tempdir().unwrap();
     fs::write(root.path().join("a"), "x").unwrap();
     let problem = |name: &str, version| {

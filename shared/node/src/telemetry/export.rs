@@ -1,8 +1,8 @@
 //! Sends spans to a collector over OTLP (gRPC); off unless an endpoint is set.
 //!
-//! The SDK's batch processor does it on a thread of its own, from a bounded queue: ending a span never waits, and spans
-//! that do not fit the queue are dropped. A collector that is dead, slow or silent holds up only that thread. The
-//! process that begins a trace decides whether it is sampled; all others follow.
+//! The SDK's batch processor exports on its own thread, from a bounded queue: ending a span never waits, and spans that
+//! do not fit the queue are dropped. A collector that is dead, slow or silent holds up only that thread. The process
+//! that begins a trace decides whether it is sampled; all others follow.
 
 use super::TelemetryError;
 use crate::config::TelemetryConfig;
@@ -19,15 +19,15 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// How long a batch may take; after that its spans are lost.
+/// Timeout for exporting a batch. After it, the batch's spans are lost.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long spans wait for others, to be sent together.
+/// How long spans are collected into one batch.
 const EXPORT_PERIOD: Duration = Duration::from_secs(1);
-/// Spans of one request at most.
+/// Maximum number of spans per request.
 const BATCH_SPANS_MAX: usize = 512;
-/// How long the end of a process waits for its last spans to be sent.
+/// How long an exiting process waits for its last spans to be sent.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
-/// Attributes and events of one span at most; ours have a dozen.
+/// Maximum number of attributes, and of events, per span. Ours have about a dozen.
 const PER_SPAN_MAX: u32 = 32;
 
 /// The file with this machine's name.
@@ -63,8 +63,8 @@ pub(super) fn tracer() -> Option<&'static SdkTracer> {
     EXPORT.get().map(|(_, tracer)| tracer)
 }
 
-/// Starts to export, if an endpoint is set; once a process, within its runtime. Nothing is sent before there is a span,
-/// so the collector may start later. Fails where the endpoint is invalid.
+/// Starts exporting, if an endpoint is set. Call it once per process, within the runtime. Nothing is sent before the
+/// first span, so the collector may start later. Fails if the endpoint is invalid.
 pub fn start(
     config: &TelemetryConfig,
     service: Service,
@@ -116,7 +116,7 @@ pub fn start(
     Ok(())
 }
 
-/// Sends the last spans, and waits a moment for it. Blocks; the runtime must still exist.
+/// Sends the remaining spans, blocking for up to a second. The runtime must still exist.
 pub fn stop() {
     if let Some((provider, _)) = EXPORT.get()
         && let Err(error) = provider.shutdown_with_timeout(STOP_PATIENCE)

@@ -1,11 +1,11 @@
-//! Logs in a file of their own, which is put aside when it is full, and opened again after others have moved it.
+//! A log file that is rotated when full, and can be reopened after an external tool has moved it.
 
 use std::fs::{File, OpenOptions, TryLockError, rename};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Full files that are kept beside the current one: `FILE.1`, the newest, to `FILE.4`.
+/// Number of rotated files kept beside the current one: `FILE.1`, the newest, to `FILE.4`.
 const FILES_KEPT: u32 = 4;
 
 #[derive(Debug)]
@@ -13,24 +13,24 @@ pub(super) struct LogFile {
     path: PathBuf,
     file: File,
     bytes: u64,
-    /// Bytes after which another file is begun; 0 for never.
+    /// Size at which the file is rotated; 0 disables rotation.
     bytes_max: u64,
 }
 
 impl LogFile {
-    /// Fails where the file can't be written, or another process writes it.
+    /// Opens and locks the file. Fails if it can't be written, or another process is logging to it.
     pub fn open(path: &Path, bytes_max: u64) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-        // File systems without locks are no reason not to log.
+        // Other errors are ignored, so that logging works on file systems without locks.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(io::Error::other("another process logs to it; each node needs its own file"));
         }
         Ok(Self { path: path.to_owned(), bytes: file.metadata()?.len(), file, bytes_max })
     }
 
-    /// Opens the file that has its name now.
+    /// Opens the file that is now at `path`.
     pub fn reopen(&mut self) -> io::Result<()> {
-        // It may be the same file, whose lock is our own.
+        // Release our lock first, because `path` may still be the same file.
         let _ = self.file.unlock();
         *self = Self::open(&self.path, self.bytes_max)?;
         Ok(())
@@ -56,7 +56,7 @@ impl LogFile {
 impl Write for LogFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.bytes_max > 0 && self.bytes > 0 && self.bytes + line.len() as u64 > self.bytes_max {
-            // If it can't be put aside it goes on growing, and the next attempt follows after as many bytes.
+            // If rotation fails, the file keeps growing, and the next attempt follows after another `bytes_max`.
             self.bytes = 0;
             let _ = self.put_aside();
         }
@@ -76,7 +76,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn full_file_is_put_aside_and_the_oldest_goes() {
+    fn rotation_drops_oldest_file() {
         let folder = tempfile::tempdir().expect("folder");
         let path = folder.path().join("quipu.log");
         let mut log = LogFile::open(&path, 10).expect("opens");
@@ -89,13 +89,13 @@ mod tests {
             ["line 19\n", "line 18\n", "line 15\n"]
         );
         assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 5);
-        // A folder that is gone loses the names of files, and no line makes a panic.
+        // If the directory is removed, rotation fails, but writing must not panic.
         fs::remove_dir_all(folder.path()).expect("removed");
         writeln!(log, "line 20").expect("written");
     }
 
     #[test]
-    fn moved_file_is_followed_by_a_new_one_once_it_is_asked_for() {
+    fn reopen_replaces_moved_file() {
         let folder = tempfile::tempdir().expect("folder");
         let (path, moved) = (folder.path().join("log"), folder.path().join("moved"));
         let mut log = LogFile::open(&path, 0).expect("opens");

@@ -1,5 +1,5 @@
-//! Spans that are exported. Unlike those of `tracing` they are values: a span that begins in one message of an actor
-//! and ends in another is kept in its state, and a parent is given, not found on a stack.
+//! Exported spans. Unlike those of `tracing`, they are plain values: an actor keeps a span in its state from one
+//! message to the next, and parents are passed explicitly instead of found on a stack.
 
 use super::export::tracer;
 use opentelemetry::trace::{
@@ -14,7 +14,7 @@ use std::time::SystemTime;
 pub use opentelemetry::Value;
 pub use opentelemetry::trace::SpanKind;
 
-/// A span; it ends when it is dropped. Where nothing is exported it is only the given context.
+/// A span that ends when it is dropped. Without an exporter, it only carries its parent's context.
 #[must_use = "a span ends when it is dropped"]
 #[derive(Debug, Default)]
 pub struct TraceSpan {
@@ -23,12 +23,12 @@ pub struct TraceSpan {
 }
 
 impl TraceSpan {
-    /// A span within a trace; without a parent it begins a new trace.
+    /// Begins a child span of `parent`, or a new trace if there is no parent.
     pub fn begin(name: impl Into<Cow<'static, str>>, kind: SpanKind, parent: Option<TraceParent>) -> Self {
         Self::at(name, kind, parent, None)
     }
 
-    /// The same, with an earlier beginning.
+    /// Like [`Self::begin`], with an earlier start time.
     pub fn begun_at(
         name: impl Into<Cow<'static, str>>,
         kind: SpanKind,
@@ -38,7 +38,7 @@ impl TraceSpan {
         Self::at(name, kind, parent, Some(at))
     }
 
-    /// A span within a trace; does nothing without a parent.
+    /// Begins a child span of `parent`. Without a parent, the span does nothing.
     pub fn within(name: impl Into<Cow<'static, str>>, kind: SpanKind, parent: Option<TraceParent>) -> Self {
         if parent.is_none() { Self::default() } else { Self::at(name, kind, parent, None) }
     }
@@ -59,7 +59,7 @@ impl TraceSpan {
         Self { span: span.is_recording().then(|| Box::new(span)), context: Some(context) }
     }
 
-    /// The context for everything that this span causes.
+    /// Returns the context to pass to everything that this span causes.
     pub fn context(&self) -> Option<TraceParent> {
         self.context
     }
@@ -69,7 +69,7 @@ impl TraceSpan {
         self.span.is_some()
     }
 
-    /// Sets an attribute whose value costs nothing.
+    /// Sets an attribute whose value is cheap to compute.
     pub fn set(&mut self, key: &'static str, value: impl Into<Value>) {
         if let Some(span) = &mut self.span {
             span.set_attribute(KeyValue::new(key, value));
@@ -88,7 +88,7 @@ impl TraceSpan {
         self.set(key, i64::try_from(number).unwrap_or(i64::MAX));
     }
 
-    /// Adds an event with the present time.
+    /// Adds an event at the current time.
     pub fn event(&mut self, name: &'static str) {
         if let Some(span) = &mut self.span {
             span.add_event(name, Vec::new());
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contexts_keep_their_bits() {
+    fn span_context_round_trips() {
         for text in [
             "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
             "00-0af7651916cd43dd8448eb211c80319c-00000000000000ff-00",
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_that_go_nowhere_cost_next_to_nothing() {
+    fn unexported_spans_are_cheap() {
         const COUNT: u32 = 1_000_000;
         let parent = Some(crate::telemetry::new_trace(1.0));
         let begun = std::time::Instant::now();
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_exporter_a_span_is_what_came_in() {
+    fn unexported_span_keeps_parent_context() {
         let parent = crate::telemetry::new_trace(1.0);
         let mut span = TraceSpan::begin("x", SpanKind::Internal, Some(parent));
         span.set_with("key", || -> i64 { panic!("not made for nobody") });

@@ -24,7 +24,7 @@ impl From<Damaged> for ParquetError {
     }
 }
 
-/// What has been read of a block's column.
+/// The cells of a block's column that have been decoded so far.
 pub struct DecodedCells<'a> {
     /// The values of the rows that are not null.
     pub values: &'a mut Column,
@@ -52,7 +52,7 @@ pub struct ChunkReader {
     text_bytes_max: usize,
     dictionary: Dictionary,
     page: Option<DataPage>,
-    /// The row that the page gives next.
+    /// The next row to read from the page.
     row: u64,
     /// The first row of the next page.
     page_end: u64,
@@ -61,7 +61,7 @@ pub struct ChunkReader {
 enum Dictionary {
     None,
     Numbers(Bytes),
-    /// With the lengths of the entries that are too long for a formula.
+    /// A string dictionary, with the lengths of the entries that are too long for a formula.
     Texts(Arc<TextList>, HashMap<u32, usize>),
 }
 
@@ -71,7 +71,7 @@ struct DataPage {
 }
 
 enum PageValues {
-    /// Those that have not been read.
+    /// The plain values that have not been read yet.
     Plain(Bytes),
     /// Plain numbers that are read from the file block by block, and so stay in cache. Their page is still the next one
     /// of the chunk.
@@ -80,7 +80,7 @@ enum PageValues {
 }
 
 impl ChunkReader {
-    /// For a chunk that begins with `first_row`.
+    /// Creates a reader for a chunk that begins at `first_row`.
     pub fn new(
         pages: CheckedPages,
         storage: Storage,
@@ -125,7 +125,7 @@ impl ChunkReader {
                 .as_mut()
                 .and_then(|picks| picks.split_off(..picks.partition_point(|pick| base + u64::from(*pick) < end)));
             let shifted: Option<Vec<u32>> =
-                own.filter(|_| shift > 0).map(|own| own.iter().map(|pick| pick - shift).collect());
+                if shift > 0 { own.map(|own| own.iter().map(|pick| pick - shift).collect()) } else { None };
             self.read_page((end - next) as usize, shifted.as_deref().or(own), scratch, out)?;
             next = end;
         }
@@ -158,8 +158,11 @@ impl ChunkReader {
                 Page::DictionaryPage { .. } => return Err(Damaged.into()),
                 Page::DataPage { mut buf, encoding, .. } => {
                     // `CheckedPages` has checked the lengths of the levels.
-                    let len =
-                        buf.first_chunk().filter(|_| self.is_optional).map(|len| u32::from_le_bytes(*len) as usize);
+                    let len = if self.is_optional {
+                        buf.first_chunk().map(|len| u32::from_le_bytes(*len) as usize)
+                    } else {
+                        None
+                    };
                     let levels = len.map(|len| buf.split_to(4 + len).split_off(4));
                     self.page = Some(DataPage::new(levels, buf, encoding)?);
                 }
@@ -174,7 +177,10 @@ impl ChunkReader {
     }
 
     fn streamed_page(&self) -> Option<DataPage> {
-        let file = self.pages.file().filter(|_| self.storage != Storage::Text)?;
+        if self.storage == Storage::Text {
+            return None;
+        }
+        let file = self.pages.file()?;
         let (mut literals, mut levels) = (self.pages.peek_literals()?, None);
         if self.is_optional {
             let mut read = |len: usize| {
@@ -264,7 +270,7 @@ impl ChunkReader {
             (PageValues::Streamed(literals), _, values) => {
                 let (len, left) = (count * self.storage.width(), literals.bytes_left());
                 let mut rest = None;
-                // Fills all of `bytes` but the room for a tag.
+                // Fills `bytes`, except for the spare bytes of a tag.
                 let mut fill = |bytes: &mut [u8]| -> Result<()> {
                     let file = self.pages.file().ok_or(Damaged)?;
                     let read = if let Some([]) = picks { literals.skip(file, len) } else { literals.read(file, bytes) };
@@ -293,10 +299,12 @@ impl ChunkReader {
                 }
             }
             (PageValues::Indexes(stream), dictionary, values) => {
-                // Unpacking a value among its neighbours costs a quarter of picking it out.
+                // Unpacking a value along with its neighbours costs a quarter of extracting it alone.
                 let is_dense = picks.is_some_and(|picks| 3 * picks.len() > count);
-                stream.read(count, picks.filter(|_| !is_dense), indexes)?;
-                picks.filter(|_| is_dense).into_iter().for_each(|picks| keep_rows(indexes, picks));
+                stream.read(count, if is_dense { None } else { picks }, indexes)?;
+                if is_dense && let Some(picks) = picks {
+                    keep_rows(indexes, picks);
+                }
                 match (dictionary, values) {
                     _ if indexes.is_empty() => {}
                     (Dictionary::Texts(entries, too_long), Column::String(texts)) => {
@@ -318,7 +326,7 @@ impl ChunkReader {
         Ok(())
     }
 
-    /// No string is longer than this, by the sizes of the pages.
+    /// Returns an upper bound on the length of any string, from the sizes of the pages.
     pub fn longest_text_bound(&self) -> u64 {
         self.pages.values_bytes_max()
     }

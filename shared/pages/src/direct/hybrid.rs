@@ -14,14 +14,14 @@ pub(super) struct Hybrid {
     /// The offset of the next run's header.
     next: usize,
     run: Run,
-    /// The values that the current run still has.
+    /// The number of values left in the current run.
     left: usize,
 }
 
 #[derive(Clone, Copy)]
 enum Run {
     Repeated(u32),
-    /// With the bit offset of its next value.
+    /// A bit-packed run, with the bit offset of its next value.
     Packed(usize),
 }
 

@@ -1,11 +1,11 @@
-//! The decoders of indexes and strings, on whole and damaged bytes.
+//! Tests of the index and string decoders, on intact and damaged bytes.
 
 use super::hybrid::{Damaged, Hybrid};
 use super::values::{append_texts, check_indexes, find_texts};
 use bytes::Bytes;
 use quipu_spec::block::TextList;
 
-/// A run of five copies of the first value, then all values bit-packed.
+/// Encodes a run of five copies of the first value, followed by all values bit-packed.
 fn encoded(values: &[u32; 200], width: usize) -> Bytes {
     let mut bytes = vec![5 << 1];
     bytes.extend(&values[0].to_le_bytes()[..width.div_ceil(8)]);
@@ -16,7 +16,7 @@ fn encoded(values: &[u32; 200], width: usize) -> Bytes {
 }
 
 #[test]
-fn values_of_every_width_are_read_from_any_position() {
+fn any_width_is_read_from_any_position() {
     for width in 0..=32 {
         let values: [u32; 200] =
             std::array::from_fn(|index| (((index as u64 + 1) * 0x9e37_79b9) & ((1 << width) - 1)) as u32);
@@ -44,7 +44,7 @@ fn truncated_stream_is_damaged() {
 }
 
 #[test]
-fn index_outside_the_dictionary_is_damaged() {
+fn index_outside_dictionary_is_damaged() {
     assert_eq!((check_indexes(&[0, 2], 3), check_indexes(&[0, 3], 3)), (Ok(()), Err(Damaged)));
 }
 

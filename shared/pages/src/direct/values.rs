@@ -43,7 +43,7 @@ impl Storage {
         })
     }
 
-    /// The bytes of a number.
+    /// Returns the bytes per number, or 0 for strings.
     pub(super) fn width(self) -> usize {
         match self {
             Self::Int32 | Self::UInt32 | Self::Float => 4,

@@ -8,7 +8,7 @@ use crate::lanes::Dense;
 use quipu_spec::block::Column;
 use quipu_spec::job::Reduction;
 
-/// Values that are counted together.
+/// Values buffered before they are counted in one batch.
 const BATCH: usize = 1_024;
 
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub(super) struct BinsAggregator {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct BinsState {
-    /// Of the values; once they are counted, of the bins.
+    /// The range of the values in the first pass, and of the bins in the second.
     range: Option<(f64, f64)>,
     histogram: Option<Histogram>,
     waiting: Vec<f64>,
@@ -40,7 +40,8 @@ impl BinsState {
 }
 
 impl BinsAggregator {
-    /// A range that is too narrow for its bins, such as that of one value, gets room on both sides.
+    /// Returns the histogram's range. One that is too narrow for its bins, such as a single value, is widened on both
+    /// sides.
     fn edges(&self, state: &BinsState) -> Result<(f64, f64), ReduceError> {
         let fitting = |lo, hi| histogram::check(lo, hi, self.bins).map(|()| (lo, hi));
         let (lo, hi) = state.range.unwrap_or((0.0, 1.0));
@@ -78,7 +79,10 @@ impl Aggregator for BinsAggregator {
         state.widen(lo);
         state.widen(hi);
         if let Some(form) = form {
-            histogram::check(lo, hi, self.bins).ok().filter(|()| state.range == range)?;
+            histogram::check(lo, hi, self.bins).ok()?;
+            if state.range != range {
+                return None;
+            }
             let empty = Histogram::new(lo, hi, self.bins);
             let theirs = empty.clone().with_form(form)?;
             state.histogram.get_or_insert(empty).merge(&theirs);

@@ -1,6 +1,6 @@
-//! `distinct`: the set of the values' hashes while it is small, and a HyperLogLog of them beyond.
+//! `distinct`: an exact set of the values' hashes while it is small, and a HyperLogLog sketch after that.
 //!
-//! Which of both it is depends on the set alone, not on how it came together.
+//! The choice depends only on the set of values, not on the order of insertions and merges.
 
 use super::{
     AggregateResult, AggregateRows, Aggregator, Numeric, ordered_bits, put_slice, put_sorted, take_slice, take_words,
@@ -25,9 +25,9 @@ pub(super) struct DistinctAggregator {
 #[derive(Clone, Debug, Default)]
 pub(super) struct SeenValues {
     hashes: Vec<u64>,
-    /// So many hashes at the front are sorted and different.
+    /// The number of leading hashes that are sorted and distinct.
     settled: usize,
-    /// Empty while hashes are kept.
+    /// The HyperLogLog registers. Empty while hashes are kept.
     registers: Vec<u8>,
 }
 
@@ -64,8 +64,8 @@ impl SeenValues {
         std::mem::take(&mut self.hashes).into_iter().for_each(|hash| self.insert(hash));
     }
 
-    /// The improved raw estimate of Ertl 2017 ("New cardinality estimation algorithms for HyperLogLog sketches"), which needs
-    /// no table of biases. No job has the rows to fill registers of 48 bits.
+    /// Returns the improved raw estimate of Ertl 2017 ("New cardinality estimation algorithms for HyperLogLog
+    /// sketches"), which needs no bias table. No job has enough rows to saturate a 48-bit rank.
     fn estimate(&self) -> f64 {
         let mut counts = [0.0; RANK_MAX + 1];
         self.registers.iter().for_each(|register| counts[usize::from(*register).min(RANK_MAX)] += 1.0);
@@ -82,7 +82,7 @@ impl SeenValues {
     }
 }
 
-/// XXH3 of eight bytes is a permutation, so that two ints, or two floats, never collide.
+/// Hashes a value. XXH3 of eight bytes is a permutation, so two ints, or two floats, never collide.
 fn hash_of(value: &Scalar) -> u64 {
     match (value, Numeric::of(value)) {
         (Scalar::String(text), _) => xxh3_64(text.as_bytes()),
@@ -120,10 +120,12 @@ impl Aggregator for DistinctAggregator {
 
     fn result(&self, state: &SeenValues, _: &Reduction) -> Result<AggregateResult, ReduceError> {
         let state = state.settled();
-        let count = match state.registers.is_empty() {
-            true => state.hashes.len() as i64,
-            false if self.exact => return Err(ReduceError::NeverExact),
-            false => (state.estimate().round() as i64).max(DISTINCT_EXACT_MAX as i64 + 1),
+        let count = if state.registers.is_empty() {
+            state.hashes.len() as i64
+        } else if self.exact {
+            return Err(ReduceError::NeverExact);
+        } else {
+            (state.estimate().round() as i64).max(DISTINCT_EXACT_MAX as i64 + 1)
         };
         Ok(AggregateResult::Scalar(Scalar::Int(count)))
     }

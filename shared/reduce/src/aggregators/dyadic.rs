@@ -1,23 +1,23 @@
-//! Sums without any error in 32 bytes: every float, and every product of two, is an integer times a power of two.
+//! Exact sums in 32 bytes. Every float, and every product of two, is an integer times a power of two.
 //!
-//! The sum of ordinary data fits into 128 bits with an exponent. What does not fit is moved to an integer of any length.
+//! The sum of ordinary data fits in 128 bits with an exponent. Anything that does not fit moves to a big integer.
 
 use super::{Numeric, put_count, put_slice, take_count, take_slice};
 use crate::wide;
 use num_bigint::{BigInt, Sign};
 use std::ops::{Add, Mul, Sub};
 
-/// A term of up to 2^64 can be shifted so far within 128 bits.
+/// The largest shift that keeps a term of up to 2^64 within 128 bits.
 const SHIFT_MAX: u32 = 62;
-/// A sum that begins with a float keeps so many bits free below it, so that smaller ones seldom have to shift it.
+/// Low bits reserved when a sum starts with a float, so that smaller floats rarely force a shift.
 const SPARE_BITS: i32 = 24;
 /// No sum of products of two floats has a bit beyond this exponent, in either direction.
 const EXPONENT_MAX: u32 = 2_304;
-/// What a long sum is counted as: it has up to twice as many bytes, and mostly a fifth.
+/// The bytes charged for a long sum. It may take twice as many, but usually takes a fifth.
 const LONG_BYTES: usize = 288;
 const PLUS_INFINITY: u8 = 1;
 const MINUS_INFINITY: u8 = 2;
-/// NaN is what both infinities together give.
+/// NaN is the sum of both infinities.
 const NAN: u8 = PLUS_INFINITY | MINUS_INFINITY;
 
 /// `units * 2^exponent`
@@ -62,13 +62,13 @@ impl Dyadic {
         self.units.sign() == Sign::Minus
     }
 
-    /// The quotient as the nearest float; `None` where the divisor is 0.
+    /// Returns the quotient as the nearest float, or `None` if the divisor is 0.
     pub(super) fn over(&self, divisor: &Self) -> Option<f64> {
         let magnitude = self.rounded_quotient(divisor, wide::nearest)?;
         Some(if self.units.sign() * divisor.units.sign() == Sign::Minus { -magnitude } else { magnitude })
     }
 
-    /// The same for the square root of the quotient's magnitude.
+    /// Like [`Self::over`], for the square root of the quotient's magnitude.
     pub(super) fn root_over(&self, divisor: &Self) -> Option<f64> {
         self.rounded_quotient(divisor, wide::root)
     }
@@ -78,7 +78,7 @@ impl Dyadic {
         if below.bits() == 0 || above.bits() == 0 {
             return (below.bits() > 0).then_some(0.0);
         }
-        // A root wants 128 bits and an even unit.
+        // A square root needs 128 bits and an even exponent.
         let exponent = self.exponent - divisor.exponent;
         let unit = (exponent - (130 + below.bits()).saturating_sub(above.bits()) as i32) & !1;
         let shifted = above << exponent.abs_diff(unit);
@@ -87,7 +87,7 @@ impl Dyadic {
     }
 }
 
-/// A number as units and exponent; `None` where it is not finite.
+/// Splits a number into units and exponent. Returns `None` if it is not finite.
 #[inline(always)]
 pub(super) fn term(x: Numeric) -> Option<(i64, i32)> {
     match x {
@@ -105,7 +105,7 @@ pub(super) fn term(x: Numeric) -> Option<(i64, i32)> {
 pub(super) struct ExactSum {
     units: i128,
     exponent: i32,
-    /// Which infinities were added.
+    /// Flags for the infinities that were added.
     special: u8,
     long: Option<Box<Dyadic>>,
 }
@@ -120,7 +120,7 @@ impl ExactSum {
         }
     }
 
-    /// The same by one multiplication; false where that does not do, and the sum stays what it is.
+    /// Adds `x` with a single multiplication. Returns false, leaving the sum unchanged, if that is not possible.
     #[inline(always)]
     pub(super) fn add_quickly(&mut self, x: Numeric) -> bool {
         if let (Numeric::Int(int), 0) = (x, self.exponent) {
@@ -178,19 +178,19 @@ impl ExactSum {
         **long = std::mem::take(&mut **long) + more;
     }
 
-    /// The sum; `None` where a term was not finite.
+    /// Returns the sum, or `None` if a term was not finite.
     pub(super) fn total(&self) -> Option<Dyadic> {
         let short = Dyadic { units: self.units.into(), exponent: self.exponent };
         (self.special == 0).then(|| self.long.iter().fold(short, |sum, long| sum + Dyadic::clone(long)))
     }
 
-    /// A sum of ints.
+    /// Returns a sum of ints as an integer, if it fits.
     pub(super) fn int(&self) -> Option<i128> {
         let shift = u32::try_from(self.exponent).ok().filter(|shift| *shift < 127 && self.long.is_none())?;
         self.units.checked_mul(1 << shift)
     }
 
-    /// The sum divided by a count above 0, as the nearest float.
+    /// Returns the sum divided by a positive count, as the nearest float.
     pub(super) fn over(&self, count: u64) -> f64 {
         match self.special {
             0 if self.long.is_some() => self.total().and_then(|sum| sum.over(&count.into())).unwrap_or(f64::NAN),
@@ -214,7 +214,8 @@ impl ExactSum {
         if self.long.is_some() { LONG_BYTES } else { 0 }
     }
 
-    /// Appends the odd units in two's complement and the exponent; for 0 and what is not finite, no units and which it is.
+    /// Appends the odd units in two's complement, and the exponent. For 0 or a non-finite sum, appends no units, and
+    /// the `special` flags as the exponent.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let exponent = if self.long.is_some()
             && let Some(Dyadic { units, exponent }) = self.total()
@@ -226,7 +227,7 @@ impl ExactSum {
             let zeros = self.units.trailing_zeros();
             let units = self.units >> zeros;
             let len = (128 - (units ^ (units >> 127)).leading_zeros()) / 8 + 1;
-            // What `put_slice` does, by a copy of a fixed length, which is no call.
+            // Equivalent to `put_slice`, but a fixed-length copy needs no call.
             out.push(len as u8);
             out.extend_from_slice(&units.to_le_bytes());
             out.truncate(out.len() - (16 - len as usize));
@@ -254,7 +255,7 @@ impl ExactSum {
     }
 }
 
-/// A sum of products, whose low and high bits are added apart so that each fits into 128 bits.
+/// A sum of products, whose low and high bits are added separately so that each part fits in 128 bits.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProductSum([ExactSum; 2]);
 

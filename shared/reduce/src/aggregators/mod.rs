@@ -26,22 +26,22 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use totals::{Needs, Totals, TotalsLayout};
 
-/// The group of a row that is left out.
+/// The group index of an excluded row.
 pub(super) const NO_GROUP: u32 = u32::MAX;
 const SIGN: u64 = 1 << 63;
 
-/// A block as an aggregator sees it.
+/// An aggregator's view of a block.
 struct AggregateRows<'a> {
     block: &'a Block,
     values: &'a Values,
     /// The second column of an aggregator that has two; otherwise `values`.
     second: &'a Values,
-    /// Where the rows are in the source's block, if they are a selection of it.
+    /// The rows' offsets in the source's block, if they are a selection from it.
     offsets: Option<&'a [u32]>,
 }
 
 impl AggregateRows<'_> {
-    /// The global number of a row.
+    /// Returns the global number of a row.
     fn number(&self, row: usize) -> u64 {
         self.values.first_row + self.offsets.map_or(row as u64, |offsets| offsets[row].into())
     }
@@ -50,7 +50,7 @@ impl AggregateRows<'_> {
 /// The result of a reduction.
 pub(super) enum AggregateResult {
     Scalar(Scalar),
-    /// As text.
+    /// A JSON document, as text.
     Json(String),
     /// A quantile that is up to `error` from the exact one.
     Estimate {
@@ -60,7 +60,7 @@ pub(super) enum AggregateResult {
 }
 
 impl AggregateResult {
-    /// Adds the result `name` to `estimates` if it is one.
+    /// Adds the result `name` to `estimates` if it is an estimate.
     #[inline]
     pub(super) fn note_estimate(&self, name: &str, reduction: &Reduction, estimates: &mut ResultEstimates) {
         match (self, reduction) {
@@ -82,58 +82,60 @@ impl From<Option<f64>> for AggregateResult {
 trait Aggregator: Clone + Debug + Send + Sync + 'static {
     type State: Clone + Debug + Default + Send + Sync;
 
-    /// Takes a row that has a value.
+    /// Adds a row that has a value.
     fn add(&self, state: &mut Self::State, rows: &AggregateRows<'_>, row: usize);
-    /// Takes the value of a row as [`Self::add`] would, if that is quick and leaves [`Self::heap_bytes`] as it is.
+    /// Adds a value as [`Self::add`] would, if that is fast and does not change [`Self::heap_bytes`]. Returns whether
+    /// it did.
     #[inline(always)]
     fn add_quickly(&self, _state: &mut Self::State, _x: Numeric) -> bool {
         false
     }
-    /// The same for a decimal.
+    /// Like [`Self::add_quickly`], for a decimal.
     #[inline(always)]
     fn add_units(&self, _state: &mut Self::State, _units: i64, _scale: u8) -> bool {
         false
     }
-    /// What it needs of its rows, if [`Totals`] can collect that.
+    /// The totals that the aggregator needs, if [`Totals`] can collect them.
     const NEEDS: Option<Needs> = None;
-    /// Takes rows by their totals.
+    /// Adds rows that were summarised as totals.
     fn add_totals(&self, _state: &mut Self::State, _layout: TotalsLayout, _totals: &[i64]) {}
-    /// Takes a block whose rows all have values, if there is a faster way than row by row.
+    /// Adds a block whose rows all have values, if there is a faster way than row by row. Returns whether it did.
     fn add_all(&self, _state: &mut Self::State, _column: &Column) -> bool {
         false
     }
-    /// Appends the state: the same bytes for the same rows.
+    /// Appends the serialized state. The same rows always give the same bytes.
     fn write(&self, state: &Self::State, out: &mut Vec<u8>);
-    /// Merges the state at the front of `bytes`; `None` if there is none.
+    /// Merges the state at the front of `bytes`. Returns `None` if the bytes are invalid.
     fn absorb(&self, state: &mut Self::State, bytes: &mut &[u8]) -> Option<()>;
     fn result(&self, state: &Self::State, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
-    /// The result as units and scale, if it is an int or a decimal that is known without more work.
+    /// Returns the result as units and scale, if it is an int or a decimal that needs no further computation.
     fn short_result(&self, _state: &Self::State, _reduction: &Reduction) -> Option<(i64, u8)> {
         None
     }
-    /// Begins to bring what the state points to into the cache.
+    /// Prefetches the state's heap data.
     fn prefetch_heap(_state: &Self::State) {}
-    /// Memory beside the state itself.
+    /// Returns the bytes of the state's heap data.
     fn heap_bytes(_state: &Self::State) -> usize {
         0
     }
-    /// Of the state of all rows: the one that a further pass would begin with, and whether this aggregator needs that pass.
+    /// Returns the state that a further pass starts from, and whether this aggregator needs that pass. The given state
+    /// must cover all rows.
     fn next_pass(&self, _state: &Self::State) -> Option<(Self::State, bool)> {
         None
     }
 }
 
-/// What the states of a group say about a further pass.
+/// Whether the states of a group need a further pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PassNeed {
-    /// They would begin it empty.
+    /// The states would start the pass empty.
     Nothing,
-    /// They have their results, and have to bring what they found if others need the pass.
+    /// The states have their results, but must carry them into the pass if other states need it.
     Settled,
     Wanted,
 }
 
-/// The states of one aggregator, whichever it is.
+/// The type-erased states of one aggregator.
 trait AnyStates: Debug + Send + Sync {
     fn boxed(&self) -> Box<dyn AnyStates>;
     fn resize(&mut self, groups: usize);
@@ -157,7 +159,7 @@ impl Clone for Box<dyn AnyStates> {
 struct AggregatorStates<L: Aggregator> {
     aggregator: L,
     groups: usize,
-    /// The states of the first groups. A group needs none for as long as `totals` have all its rows.
+    /// The states of the first groups. A group needs no state while `totals` holds all its rows.
     states: Vec<L::State>,
     totals: Totals,
     heap_bytes: usize,
@@ -179,7 +181,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         result
     }
 
-    /// Takes the values of a block, each with its group. Those that `add_quickly` refuses go the general way.
+    /// Adds each value of a block to its group. Values that `add_quickly` refuses take the general path.
     #[inline(always)]
     fn push_each<T: Copy>(
         &mut self,
@@ -200,7 +202,9 @@ impl<L: Aggregator> AggregatorStates<L> {
             }
         }
         for (place, row) in refused.iter().copied().enumerate() {
-            if let Some(later) = refused.get(place + ROWS_AHEAD / 2).filter(|_| !ahead.is_empty()) {
+            if !ahead.is_empty()
+                && let Some(later) = refused.get(place + ROWS_AHEAD / 2)
+            {
                 L::prefetch_heap(&self.states[groups[*later] as usize]);
             }
             self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
@@ -211,7 +215,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         self.states.resize_with(self.groups, Default::default);
     }
 
-    /// Adds a block to the totals. Returns `None`, and takes nothing, if its values do not allow that.
+    /// Adds a block to the totals. Returns `None`, and adds nothing, if its values are unsuitable.
     fn push_totals(&mut self, rows: &AggregateRows<'_>, groups: &[u32]) -> Option<()> {
         let terms = self.totals.terms(L::NEEDS?, [&rows.values.column, &rows.second.column], groups.len())?;
         if !self.totals.accepts(&terms) {
@@ -233,7 +237,7 @@ impl<L: Aggregator> AggregatorStates<L> {
         }
     }
 
-    /// The state of a group, with the rows in its totals.
+    /// Returns the state of a group, including the rows in its totals.
     #[inline(always)]
     fn state(&self, group: usize) -> Cow<'_, L::State> {
         let mut state = self.states.get(group).map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);
@@ -243,9 +247,9 @@ impl<L: Aggregator> AggregatorStates<L> {
         state
     }
 
-    /// For each row the group of a later one, where states are so many that they should be fetched early.
+    /// Returns the group to prefetch at each row, or an empty slice if the states fit in the cache.
     fn groups_ahead<'a>(&self, groups: &'a [u32]) -> &'a [u32] {
-        groups.get(ROWS_AHEAD..).filter(|_| is_beyond_cache(&self.states)).unwrap_or_default()
+        if is_beyond_cache(&self.states) { groups.get(ROWS_AHEAD..).unwrap_or_default() } else { &[] }
     }
 }
 
@@ -265,9 +269,11 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
             return;
         }
         let mut groups = groups.map_or_else(|| vec![0; states[0].len()].into(), Cow::Borrowed);
-        for states in states.into_iter().filter(|_| !is_whole) {
-            for (group, state) in groups.to_mut().iter_mut().zip(states) {
-                *group = if *state == RowState::Valid { *group } else { NO_GROUP };
+        if !is_whole {
+            for states in states {
+                for (group, state) in groups.to_mut().iter_mut().zip(states) {
+                    *group = if *state == RowState::Valid { *group } else { NO_GROUP };
+                }
             }
         }
         let groups = &groups[..];
@@ -304,7 +310,10 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 
     fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)> {
-        self.aggregator.short_result(self.states.get(group).filter(|_| self.totals.is_empty())?, reduction)
+        if !self.totals.is_empty() {
+            return None;
+        }
+        self.aggregator.short_result(self.states.get(group)?, reduction)
     }
 
     fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
@@ -329,7 +338,7 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
     }
 }
 
-/// Which aggregator gives a reduction. Reductions of one column that have the same one share their states.
+/// The aggregator that computes a reduction. Reductions of one column with the same aggregator share their states.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum AggregatorKind {
     Count,
@@ -367,7 +376,7 @@ impl AggregatorKind {
             (R::Min | R::Max, Some(ty)) => Self::Bound { highest: *reduction == R::Max, ty },
             (R::Top { rows }, _) => Self::Ranked { highest: true, rows: Some(*rows) },
             (R::Bottom { rows }, _) => Self::Ranked { highest: false, rows: Some(*rows) },
-            // Groups refuse the other three, and a reducer set has them itself.
+            // Groups reject the last three, and a reducer set computes them itself.
             (R::Count | R::Argmin | R::Argmax | R::Histogram { .. }, _) => Self::Count,
         }
     }
@@ -407,17 +416,17 @@ impl AggregatorKind {
     }
 }
 
-/// The states of some groups for some reductions.
+/// The states of several reductions over a set of groups.
 #[derive(Clone, Debug)]
 pub(super) struct Accumulators {
-    /// Each with the column that it reads. A second column is the one behind it.
+    /// The aggregators, each with the index of its column. A two-column aggregator also reads the next one.
     aggregators: Vec<(usize, AggregatorKind, Box<dyn AnyStates>)>,
-    /// Each with the place of its aggregator.
+    /// The reductions, each with the index of its aggregator.
     results: Vec<(usize, Reduction)>,
 }
 
 impl Accumulators {
-    /// No groups yet, for reductions of columns whose `types` may be unknown. `inputs` name the columns of a block.
+    /// Creates accumulators without groups. The columns' `types` may be unknown. `inputs` names the columns of a block.
     pub(super) fn new(wanted: &[(usize, &Reduction)], types: &[ColumnType], inputs: &[String], exact: bool) -> Self {
         let aggregator_of = |&(column, reduction): &(usize, &Reduction)| {
             (column, AggregatorKind::of(reduction, types.get(column).copied(), exact))
@@ -445,7 +454,7 @@ impl Accumulators {
             .any(|(_, kind, _)| matches!(kind, AggregatorKind::Quantiles { exact: true } | AggregatorKind::Bins(_)))
     }
 
-    /// Adds empty groups until there are so many.
+    /// Adds empty groups until there are `groups`.
     pub(super) fn resize(&mut self, groups: usize) {
         self.aggregators.iter_mut().for_each(|(.., states)| states.resize(groups));
     }
@@ -454,8 +463,8 @@ impl Accumulators {
         self.aggregators.iter_mut().for_each(|(.., states)| states.reset(group));
     }
 
-    /// Takes a block whose rows are of these groups, or all of the first one. With `offsets`, the block holds only those
-    /// rows of the source's block.
+    /// Adds a block. `groups` has the group of each row; without it, all rows go to group 0. With `offsets`, the block
+    /// holds only those rows of the source's block.
     pub(super) fn push(&mut self, block: &Block, columns: &[&Values], groups: Option<&[u32]>, offsets: Option<&[u32]>) {
         for (column, kind, states) in &mut self.aggregators {
             let second = *column + usize::from(matches!(kind, AggregatorKind::Pair { .. }));
@@ -469,7 +478,7 @@ impl Accumulators {
         self.aggregators.iter().for_each(|(.., states)| states.write(group, out));
     }
 
-    /// Merges what [`Self::write`] wrote into a group.
+    /// Merges the output of [`Self::write`] into a group.
     pub(super) fn absorb(&mut self, group: usize, mut bytes: &[u8]) -> Result<(), ReduceError> {
         match self.aggregators.iter_mut().try_for_each(|(.., states)| states.absorb(group, &mut bytes)) {
             Some(()) if bytes.is_empty() => Ok(()),
@@ -477,12 +486,12 @@ impl Accumulators {
         }
     }
 
-    /// Writes the states that the group would begin a further pass with.
+    /// Writes the states that the group would start a further pass from.
     pub(super) fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
         self.aggregators.iter().map(|(.., states)| states.write_next_pass(group, out)).fold(PassNeed::Nothing, Ord::max)
     }
 
-    /// The place of a reduction among the results.
+    /// Returns the index of a reduction among the results.
     pub(super) fn place(&self, reduction: &Reduction) -> Option<usize> {
         self.results.iter().position(|(_, known)| known == reduction)
     }
@@ -550,7 +559,7 @@ impl Numeric {
     }
 }
 
-/// Bits that compare as floats do: -0 is below +0, and the one NaN is the greatest.
+/// Maps a float to bits that sort in the floats' order. -0 is below +0, and every NaN maps to one greatest value.
 #[inline]
 pub(super) fn ordered_bits(x: f64) -> u64 {
     let bits = if x.is_nan() { f64::NAN } else { x }.to_bits();
@@ -563,7 +572,7 @@ pub(super) fn of_ordered_bits(bits: u64) -> f64 {
 
 /// Appends a value as postcard.
 fn put(out: &mut Vec<u8>, value: &impl Serialize) {
-    // Writing into memory has no errors.
+    // Writing to memory cannot fail.
     *out = postcard::to_extend(value, std::mem::take(out)).unwrap_or_default();
 }
 
@@ -573,7 +582,7 @@ fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
     Some(value)
 }
 
-/// [`put`] for a number that mostly is small.
+/// Like [`put`], optimised for small numbers.
 #[inline]
 pub(super) fn put_count(out: &mut Vec<u8>, mut count: u64) {
     while count >= 0x80 {
@@ -601,7 +610,7 @@ fn absorb_count(count: &mut u64, bytes: &mut &[u8]) -> Option<()> {
     Some(())
 }
 
-/// Appends bytes behind their length.
+/// Appends a length-prefixed slice.
 #[inline]
 pub(super) fn put_slice(out: &mut Vec<u8>, slice: &[u8]) {
     put_count(out, slice.len() as u64);
@@ -614,7 +623,7 @@ pub(super) fn take_slice<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     bytes.split_off(..len)
 }
 
-/// Appends words in rising order.
+/// Appends words in ascending order.
 fn put_sorted(out: &mut Vec<u8>, mut words: Vec<u64>) {
     words.sort_unstable();
     put_count(out, size_of_val(&*words) as u64);

@@ -1,8 +1,8 @@
 //! `product` and `geomean` as a sum of logarithms in fixed point.
 //!
-//! A product of floats depends on their order, and overflows on the way. A sum of integers does neither. Each logarithm is off
-//! by less than 2^-88, so that a product that is a float, such as 24, comes out as it is. Logarithm and exponential
-//! multiply by factors `1 + 2^-k`, which is a shift and an addition (Briggs' method).
+//! A product of floats depends on their order, and can overflow midway. A sum of integers does neither. Each logarithm
+//! has an error below 2^-88, so a product that is representable, such as 24, comes out exactly. Logarithm and
+//! exponential multiply by factors `1 + 2^-k`, which takes a shift and an addition (Briggs' method).
 
 use super::dyadic::term;
 use super::{AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, put, put_count, take};
@@ -11,7 +11,7 @@ use quipu_spec::job::Reduction;
 
 const FRACTION_BITS: u32 = 124;
 const ONE: u128 = 1 << FRACTION_BITS;
-/// What is left after the last factor is its own logarithm, but for half of its square.
+/// The number of factors. After the last one, the residual r approximates ln(1 + r) with an error of r^2 / 2.
 const FACTORS: usize = 44;
 /// `ln(1 + 2^-k)`, by the series of `2 atanh(1 / (2^(k+1) + 1))`.
 const LOGS: [u128; FACTORS + 1] = {
@@ -30,14 +30,14 @@ const LOGS: [u128; FACTORS + 1] = {
 };
 const LN_2: u128 = LOGS[0];
 
-/// What there was among the values.
+/// Flags for the special values that were seen.
 const ZERO: u8 = 1;
 const INFINITY: u8 = 2;
-/// NaN is what 0 times infinity gives.
+/// NaN is the product of 0 and infinity.
 const NAN: u8 = ZERO | INFINITY;
 const NEGATIVE: u8 = 4;
 
-/// The logarithm of a number from 1 to 2.
+/// Returns the logarithm of a fixed-point number from 1 to 2.
 fn ln(mut x: u128) -> u128 {
     let mut to_two = 0_u128;
     for (k, log) in LOGS.iter().enumerate() {
@@ -47,7 +47,7 @@ fn ln(mut x: u128) -> u128 {
     LN_2.saturating_sub(to_two + (2 * ONE - x) / 2)
 }
 
-/// `2^octaves * e^log` as the nearest float, for a logarithm below that of 2.
+/// Returns `2^octaves * e^log` as the nearest float, for `log` below ln 2.
 fn exp(octaves: i128, mut log: u128) -> f64 {
     let mut x = ONE;
     for k in 1..FRACTION_BITS as usize {
@@ -79,7 +79,7 @@ impl LogSum {
         self.octaves = self.octaves.saturating_add(octaves).saturating_add(carries.into());
     }
 
-    /// The nth root of the magnitude.
+    /// Returns the nth root of the magnitude.
     fn root(&self, n: u64) -> f64 {
         match self.seen & NAN {
             ZERO => 0.0,

@@ -1,8 +1,8 @@
-//! Quantiles: from the values themselves while they are few, else from a sketch, or exactly by further passes.
+//! Quantiles: from the values themselves if there are few, and otherwise from a sketch, or exactly by further passes.
 //!
-//! The sketch of the first pass tells the 21 leading bits of the value of a rank. A further pass looks only at the window of
-//! values that have the known bits: it keeps them if they are few, and otherwise counts them by their next 15 bits. So the
-//! fourth pass is the last. Whether values are few depends on their number in all rows, never on a shard.
+//! The first pass's sketch determines the 21 leading bits of the value at a rank. A further pass looks only at the
+//! window of values with the known bits. It keeps them if there are few, and otherwise counts them by their next 15
+//! bits, so there are at most four passes. "Few" refers to the count over all rows, never within a shard.
 
 use super::{
     AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, of_ordered_bits, ordered_bits, put, put_count,
@@ -15,18 +15,18 @@ use crate::sketch::{Sketch, SketchForm};
 use quipu_spec::block::Column;
 use quipu_spec::job::{QuantileMethod, Reduction};
 
-/// Values of a group up to which all are kept, so that its quantiles are exact in one pass.
+/// Most values of a group that are kept in full, which makes its quantiles exact in one pass.
 pub const VALUES_KEPT_MAX: usize = 65_536;
-/// Values that go into a sketch together.
+/// Values buffered before they are added to a sketch in one batch.
 const BATCH: usize = 1_024;
-/// Values that a window keeps: the windows of 64 quantiles then fit into a partial.
+/// Most values that a window keeps, so that the windows of 64 quantiles fit in a partial.
 const WINDOW_VALUES_MAX: usize = 16_384;
 const BITS_PER_PASS: u32 = 15;
 
-/// The share of values below a quantile, and what is taken between two of them.
+/// A quantile's probability and interpolation method.
 type Question = (f64, QuantileMethod);
 
-/// The two ranks among `count` values that a quantile lies between, and how far it is from the first.
+/// Returns the two ranks among `count` values that enclose a quantile, and its fractional distance from the first.
 fn ranks((p, method): Question, count: u64) -> ([u64; 2], f64) {
     let last = count.saturating_sub(1);
     let place = p * last as f64;
@@ -39,40 +39,43 @@ fn ranks((p, method): Question, count: u64) -> ([u64; 2], f64) {
     ([place.floor(), place.ceil()].map(|rank| (rank as u64).min(last)), place.fract())
 }
 
-/// From the nearer end, so that the result never leaves the interval.
+/// Interpolates from the nearer end, so that the result never leaves the interval.
 fn interpolate(low: f64, high: f64, share: f64) -> f64 {
     let width = high - low;
-    match width.is_finite() {
-        _ if low == high => low,
-        true if share < 0.5 => low + width * share,
-        true => high - width * (1.0 - share),
-        false => low * (1.0 - share) + high * share,
+    if low == high {
+        low
+    } else if !width.is_finite() {
+        low * (1.0 - share) + high * share
+    } else if share < 0.5 {
+        low + width * share
+    } else {
+        high - width * (1.0 - share)
     }
 }
 
-/// Both zeros are one value.
+/// Returns the ordered bits of `x`, treating both zeros as one value.
 #[inline(always)]
 fn bits_of(x: f64) -> u64 {
     ordered_bits(x + 0.0)
 }
 
-/// The values whose ordered bits are those of `first` but for the `free` lowest.
+/// The values whose ordered bits equal `first`, except for the `free` lowest bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct BitRange {
     first: u64,
     free: u32,
 }
 
-/// What a pass finds in a range.
+/// The values that a pass finds in one bit range.
 #[derive(Clone, Debug, Default)]
 struct RankWindow {
     range: BitRange,
     below: u64,
-    /// The bits that are 1, and those that are 0, in any value inside: if no bit is both, the values are equal.
+    /// The bits that are 1, and those that are 0, in any value of the range. If no bit is both, all values are equal.
     ones: u64,
     zeros: u64,
     values: Vec<u64>,
-    /// Empty while values are kept.
+    /// The counts by the next bits. Empty while values are kept.
     counts: Vec<u64>,
 }
 
@@ -106,7 +109,7 @@ impl RankWindow {
         std::mem::take(&mut self.values).into_iter().for_each(|bits| self.insert(bits));
     }
 
-    /// What is known now of the value of a rank, if it is inside.
+    /// Returns the narrowed bit range of the value at `rank`, if this window contains it.
     fn narrow(&self, rank: u64) -> Option<BitRange> {
         let rank = rank.checked_sub(self.below)?;
         if rank < self.values.len() as u64 {
@@ -151,11 +154,11 @@ pub(super) struct QuantileAggregator {
 #[derive(Clone, Debug, Default)]
 pub(super) struct QuantileState {
     count: u64,
-    /// All values, or those that wait for the sketch.
+    /// All values or, once there is a sketch, those not yet added to it.
     values: Vec<f64>,
     sketch: Option<Box<Sketch>>,
     sketch_bytes: usize,
-    /// In a further pass, these take the values.
+    /// The windows of a further pass, which receive the values instead.
     windows: Vec<RankWindow>,
 }
 
@@ -187,7 +190,7 @@ impl QuantileState {
         self.values.shrink_to(4 * BATCH);
     }
 
-    /// The sketch of all values, where they are too many to be kept.
+    /// Returns the sketch of all values, if there are too many to keep.
     fn whole_sketch(&self) -> Option<Box<Sketch>> {
         let mut sketch = self.sketch.clone()?;
         sketch.push(&self.values, Dense);
@@ -201,7 +204,8 @@ impl QuantileState {
     fn write(&self, out: &mut Vec<u8>) {
         put_count(out, self.count);
         put(out, &self.whole_sketch().map(|sketch| sketch.to_form()));
-        put_sorted(out, self.values.iter().filter(|_| self.sketch.is_none()).map(|x| bits_of(*x)).collect());
+        let kept: &[f64] = if self.sketch.is_none() { &self.values } else { &[] };
+        put_sorted(out, kept.iter().map(|x| bits_of(*x)).collect());
         put_count(out, self.windows.len() as u64);
         for window in &self.windows {
             put(out, &(window.range.first, window.range.free));
@@ -210,7 +214,7 @@ impl QuantileState {
     }
 }
 
-/// The bytes of the state that has a sketch of so many values.
+/// Serializes the state that consists of a sketch of `count` values.
 pub(crate) fn state_of_sketch(count: u64, sketch: Sketch) -> Vec<u8> {
     let mut bytes = Vec::new();
     QuantileState { count, sketch: Some(Box::new(sketch)), ..QuantileState::default() }.write(&mut bytes);
@@ -267,12 +271,14 @@ impl Aggregator for QuantileAggregator {
     }
 
     fn result(&self, state: &QuantileState, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
-        let Some(question) = reduction.as_quantile().filter(|_| state.count > 0) else { return Ok(None.into()) };
+        let question = if state.count > 0 { reduction.as_quantile() } else { None };
+        let Some(question) = question else { return Ok(None.into()) };
         let (ranks, share) = ranks(question, state.count);
         let sketch = state.whole_sketch();
         let found = match &sketch {
             Some(sketch) if sketch.has_nan() => [Some(f64::NAN); 2],
-            Some(sketch) => ranks.map(|rank| sketch.at_rank(rank).map(|(x, _)| x).filter(|_| !self.exact)),
+            Some(_) if self.exact => [None; 2],
+            Some(sketch) => ranks.map(|rank| sketch.at_rank(rank).map(|(x, _)| x)),
             None if !state.windows.is_empty() => ranks.map(|rank| {
                 state.narrow(rank).filter(|range| range.free == 0).map(|range| of_ordered_bits(range.first))
             }),

@@ -1,4 +1,4 @@
-//! Aggregators that choose among values, by their rows or by their order. Of equal values the one in the lowest row comes first.
+//! Aggregators that select values by row number or by rank. Among equal values, the one in the lowest row comes first.
 
 use super::{
     AggregateResult, AggregateRows, Aggregator, Numeric, SIGN, of_ordered_bits, ordered_bits, put, put_count, take,
@@ -66,7 +66,7 @@ impl Aggregator for EdgeAggregator {
     }
 }
 
-/// `min` and `max` of values of 64 bits. The state is an int that is the greater the better its value is.
+/// `min` and `max` of 64-bit values. The state is an int that is greater for a better value.
 #[derive(Clone, Debug)]
 pub(super) struct BoundAggregator {
     pub(super) highest: bool,
@@ -92,7 +92,7 @@ impl Aggregator for BoundAggregator {
     fn add_quickly(&self, state: &mut Option<i64>, x: Numeric) -> bool {
         *state = (*state).max(Some(match x {
             Numeric::Int(x) => self.directed(x),
-            // In either direction these are the bits of a NaN.
+            // This state decodes to NaN for both `min` and `max`.
             Numeric::Float(x) if x.is_nan() => i64::MAX,
             Numeric::Float(x) => self.directed((ordered_bits(x) ^ SIGN).cast_signed()),
         }));
@@ -118,7 +118,7 @@ impl Aggregator for BoundAggregator {
     }
 }
 
-/// The order of strings, and the exact order of numbers of any types; NaN is the greatest.
+/// Compares strings, or numbers of any types exactly. NaN is the greatest.
 #[inline]
 fn order(a: &InputCell, b: &InputCell) -> Ordering {
     use InputCell::{Date, Decimal as Dec, Float, Int, Timestamp};
@@ -139,7 +139,7 @@ fn order(a: &InputCell, b: &InputCell) -> Ordering {
     found.unwrap_or(Ordering::Less)
 }
 
-/// `top` and `bottom`; without `rows`, the one best value.
+/// `top` and `bottom`. Without `rows`, it yields only the best value.
 #[derive(Clone, Debug)]
 pub(super) struct RankedAggregator {
     pub(super) highest: bool,
@@ -147,7 +147,7 @@ pub(super) struct RankedAggregator {
     pub(super) inputs: Arc<[String]>,
 }
 
-/// Inputs up to this length need no allocation.
+/// Encoded inputs up to this length need no allocation.
 const INLINE_BYTES: usize = 24;
 
 #[derive(Clone, Debug)]
@@ -180,12 +180,12 @@ impl RankedRow {
     }
 }
 
-/// The best first.
+/// The best rows so far, best first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RankedRows {
     rows: VecDeque<RankedRow>,
     input_bytes: usize,
-    /// The last value of a full list. Most rows are refused by it, without a look at the list.
+    /// The last value of a full list. It rejects most rows without touching the list.
     worst: Threshold,
 }
 
@@ -215,7 +215,7 @@ impl RankedAggregator {
         self.rows.unwrap_or(1) as usize
     }
 
-    /// How a value compares with one that beats it.
+    /// Returns how a value compares with one that beats it.
     fn losing_order(&self) -> Ordering {
         if self.highest { Ordering::Less } else { Ordering::Greater }
     }

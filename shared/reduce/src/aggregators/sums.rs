@@ -1,4 +1,4 @@
-//! Counts, and what follows from exact sums of values and of their products. Each result is rounded once.
+//! Counts, and the statistics derived from exact sums of values and products. Each result is rounded once.
 
 use super::dyadic::{Dyadic, ExactSum, ProductSum};
 use super::totals::{FLOAT_TERM_BITS, Needs, TotalsLayout};
@@ -178,7 +178,7 @@ impl Aggregator for DecimalSumAggregator {
     }
 
     fn short_result(&self, sums: &DecimalSums, reduction: &Reduction) -> Option<(i64, u8)> {
-        sums.short().filter(|_| matches!(reduction, Reduction::Sum)).map(|(units, scale, _)| (units, scale))
+        if matches!(reduction, Reduction::Sum) { sums.short().map(|(units, scale, _)| (units, scale)) } else { None }
     }
 
     fn result(&self, sums: &DecimalSums, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
@@ -194,12 +194,12 @@ impl Aggregator for DecimalSumAggregator {
     }
 }
 
-/// `n` times the sum of the products of the distances from the means; `None` where a value was not finite.
+/// Returns `n` times the sum of the products of the deviations from the means, or `None` if a value was not finite.
 fn centred(n: u64, products: &ProductSum, a: &ExactSum, b: &ExactSum) -> Option<Dyadic> {
     Some(&Dyadic::from(n) * &products.total()? - &a.total()? * &b.total()?)
 }
 
-/// What divides [`centred`] for the variance of a sample.
+/// Returns n (n - 1), which divides [`centred`] to give the sample variance.
 fn pairs(n: u64) -> Dyadic {
     &Dyadic::from(n) * &Dyadic::from(n - 1)
 }
@@ -220,7 +220,10 @@ impl Aggregator for SpreadAggregator {
 
     #[inline(always)]
     fn add_quickly(&self, (count, sum, squares): &mut Self::State, x: Numeric) -> bool {
-        let Some(sum_of_squares) = squares.with_square(x).filter(|_| sum.add_quickly(x)) else { return false };
+        let Some(sum_of_squares) = squares.with_square(x) else { return false };
+        if !sum.add_quickly(x) {
+            return false;
+        }
         squares.set(sum_of_squares);
         *count += 1;
         true
@@ -271,18 +274,18 @@ pub(super) struct PairAggregator {
     pub(super) squares: bool,
 }
 
-/// Of the rows that have both values, y and x.
+/// The sums over the rows that have both values, y and x.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PairSums {
     count: u64,
-    /// Of y and x.
+    /// The sums of y and x.
     sums: [ExactSum; 2],
-    /// Of xy, yy and xx.
+    /// The sums of xy, yy and xx.
     products: [ProductSum; 3],
 }
 
 impl PairSums {
-    /// The outer `None` is for values that are not finite, the inner one for a division by 0.
+    /// Computes a result. The outer `None` means that a value was not finite, and the inner one a division by 0.
     fn value(&self, reduction: &Reduction) -> Option<Option<f64>> {
         let (n, [y, x], [xy, yy, xx]) = (self.count, &self.sums, &self.products);
         Some(match reduction {

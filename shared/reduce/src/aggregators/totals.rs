@@ -10,18 +10,18 @@ use quipu_spec::block::{Column, Decimals};
 
 /// A float is split into two terms of this many bits.
 pub(super) const FLOAT_TERM_BITS: i32 = 42;
-/// Later floats may be this many bits larger than those that chose the unit.
+/// Later floats may be this many bits larger than those from which the unit was chosen.
 const FLOAT_HEADROOM_BITS: i32 = 2;
-/// If they are more than this many bits smaller than the unit allows, an outlier chose it.
+/// If a block's floats are more than this many bits smaller than the unit allows, it was chosen from an outlier.
 const FLOAT_SLACK_BITS: i32 = 24;
-/// Floats are split only if the greatest has an exponent within this, so that nothing overflows or is subnormal.
+/// Floats are split only if the greatest has an exponent within this bound, so that no term overflows or is subnormal.
 const FLOAT_EXPONENT_MAX: i32 = 900;
 /// With fewer groups, consecutive rows add to different copies of a cell, so that no addition waits for the last one.
 const FEW_GROUPS: usize = 16;
 const COPIES: usize = 4;
 static NO_DECIMALS: Decimals = Decimals::Any(Vec::new());
 
-/// What an aggregator needs of its rows.
+/// The totals that an aggregator needs.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Needs {
     Count,
@@ -32,15 +32,15 @@ pub(super) enum Needs {
     Products,
 }
 
-/// What the totals of a cell mean. The first one is always the count of rows.
+/// The meaning of a cell's totals. The first is always the count of rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) enum TotalsLayout {
     #[default]
     Count,
     /// The sum of ints, or of the units of decimals.
     Ints { scale: u8 },
-    /// Decimals of `scale` among whole numbers, as `if(paid, price, 0)` gives them: the count and the sum of the former,
-    /// and the sum of the latter.
+    /// Decimals of `scale` mixed with integers, as from `if(paid, price, 0)`: the count and the sum of the decimals,
+    /// and the sum of the integers.
     TwoScales { scale: u8 },
     /// The sum of floats is `high * 2^(exponent + FLOAT_TERM_BITS) + low * 2^exponent`.
     Floats { exponent: i32 },
@@ -60,11 +60,11 @@ impl TotalsLayout {
     }
 }
 
-/// How a block can be added.
+/// A block, prepared for adding to the totals.
 #[derive(Clone, Copy)]
 pub(super) struct BlockTerms<'a> {
     layout: TotalsLayout,
-    /// No total grows by more than this.
+    /// An upper bound on how much the block changes any total.
     bound: i64,
     ints: [&'a [i64]; 2],
     floats: &'a [f64],
@@ -74,13 +74,13 @@ pub(super) struct BlockTerms<'a> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Totals {
     layout: TotalsLayout,
-    /// No total has a greater magnitude.
+    /// An upper bound on the magnitude of every total.
     bound: i64,
     cells: Vec<i64>,
 }
 
 impl Totals {
-    /// Returns `None` if the values are of another type, or too large.
+    /// Prepares a block for [`Self::add`]. Returns `None` if its values have an unsupported type or are too large.
     pub(super) fn terms<'a>(
         &self,
         needs: Needs,
@@ -93,7 +93,7 @@ impl Totals {
         };
         let (mut ints, mut floats): ([&[i64]; 2], &[f64]) = Default::default();
         let mut decimals = &NO_DECIMALS;
-        // This layout stays, since a change of layout visits every group.
+        // Keep a two-scale layout once it is in use, since a change of layout visits every group.
         let kept_scale = if let TotalsLayout::TwoScales { scale } = self.layout { Some(scale) } else { None };
         let (layout, term_max) = match (needs, first, second) {
             (Needs::Count, ..) => (TotalsLayout::Count, 1),
@@ -126,7 +126,7 @@ impl Totals {
         Some(BlockTerms { layout, bound: term_max.checked_mul(rows as i64)?, ints, floats, decimals })
     }
 
-    /// Keeps the current unit if it suits these floats.
+    /// Returns the exponent of the unit for `floats`, which is the current one if that suits them.
     fn exponent_for(&self, floats: &[f64]) -> Option<i32> {
         // Every value is below 2^top. Infinities and NaN have the greatest exponent.
         let top = (greatest_magnitude(floats) >> 52) as i32 - 1022;
@@ -140,7 +140,7 @@ impl Totals {
         }
     }
 
-    /// Whether these terms can be added. Otherwise the totals must be moved to the states first.
+    /// Returns whether these terms can be added. If not, the totals must be moved to the states first.
     pub(super) fn accepts(&self, terms: &BlockTerms<'_>) -> bool {
         self.cells.is_empty() || (self.layout == terms.layout && self.bound.checked_add(terms.bound).is_some())
     }
@@ -184,7 +184,7 @@ impl Totals {
         Vec::new()
     }
 
-    /// The totals of a group, unless it has no rows here.
+    /// Returns the totals of a group, or `None` if they contain none of its rows.
     #[inline(always)]
     pub(super) fn of(&self, group: usize) -> Option<(TotalsLayout, &[i64])> {
         let width = self.layout.width();
@@ -211,7 +211,7 @@ fn scatter<const N: usize>(cells: &mut [i64], groups: &[u32], terms: impl Iterat
         }
         return cells.iter_mut().zip(copies).for_each(|(cell, own)| own.into_iter().for_each(|copy| add(cell, copy)));
     }
-    let ahead = groups.get(ROWS_AHEAD..).filter(|_| is_beyond_cache(cells)).unwrap_or_default();
+    let ahead: &[u32] = if is_beyond_cache(cells) { groups.get(ROWS_AHEAD..).unwrap_or_default() } else { &[] };
     for (row, (group, terms)) in groups.iter().zip(terms).enumerate() {
         if let Some(cell) = ahead.get(row).and_then(|group| cells.get(*group as usize)) {
             prefetch(cell);
@@ -231,7 +231,7 @@ fn scale_and_magnitude(decimals: &Decimals, scale: u8) -> Option<(u8, i64)> {
     ((scales >> 1).count_ones() <= 1).then_some((scales.ilog2() as u8, bits.try_into().ok()?))
 }
 
-/// The bits of the greatest absolute value.
+/// Returns the bits of the greatest absolute value.
 #[multiversion(targets("x86_64+avx2"))]
 fn greatest_magnitude(floats: &[f64]) -> i64 {
     floats.iter().fold(0, |greatest, x| greatest.max(x.abs().to_bits().cast_signed()))
@@ -251,7 +251,7 @@ impl FloatSplit {
         Self { high: constant(exponent + FLOAT_TERM_BITS), low: constant(exponent) }
     }
 
-    /// Returns `None` if the two terms are not all of the value.
+    /// Splits `x` into a count and two terms. Returns `None` if the terms do not represent it exactly.
     #[inline(always)]
     fn terms(&self, x: f64) -> Option<[i64; 3]> {
         let units = |sum: f64, constant: f64| sum.to_bits().wrapping_sub(constant.to_bits()).cast_signed();

@@ -1,7 +1,7 @@
 //! Finds groups without hashing: keys that are dictionary codes, booleans or ints of a small range index an array.
 //!
-//! The array is only a cache of the hash table. It is kept for as long as the blocks have the same dictionaries and
-//! stay in its ranges.
+//! The array is only a cache of the hash table. It is kept while the blocks have the same dictionaries and stay within
+//! its ranges.
 
 use crate::aggregators::NO_GROUP;
 use crate::key_column::KeyColumn;
@@ -9,7 +9,7 @@ use quipu_kernel::columns::bounds;
 use quipu_spec::block::{Column, Decimals, RowState, TextList, Texts};
 use std::sync::Arc;
 
-/// The array fits in the second level of cache.
+/// Most cells of the array, so that it fits in the L2 cache.
 const CELLS_MAX: usize = 1 << 18;
 /// A new array may have this many cells for each row of its first block: clearing more would cost more than hashing.
 const CELLS_PER_ROW: usize = 1024;
@@ -19,7 +19,7 @@ const PENDING: u32 = NO_GROUP - 1;
 #[derive(Clone, Debug, Default)]
 pub(super) struct DirectIndex {
     axes: Vec<Axis>,
-    /// The group of each combination of keys, and a last cell for rows that are left out.
+    /// The group of each combination of keys, and a last cell for excluded rows.
     cells: Vec<u32>,
 }
 
@@ -74,7 +74,7 @@ impl Axis {
         low.checked_sub(margin as i64).map_or(self, |low| Self::Range { low, len: len + 2 * margin, scale })
     }
 
-    /// Extends the cell of each row by this axis.
+    /// Extends each row's cell index by its position on this axis.
     fn extend(&self, key: &KeyColumn<'_>, cells: &mut [u32]) {
         #[inline(always)]
         fn each<T>(cells: &mut [u32], size: u32, values: &[T], nulls: Option<&[bool]>, code: impl Fn(&T) -> u32) {
@@ -141,7 +141,7 @@ impl DirectIndex {
         if !groups.iter().zip(cells).fold(false, is_new) {
             return groups;
         }
-        // Without a branch, which could not be predicted.
+        // This loop avoids a branch, which would be unpredictable.
         let (mut firsts, mut count) = (vec![0; cells.len() + 1], 0);
         self.cells[left_out as usize] = PENDING;
         for (row, cell) in cells.iter().enumerate() {

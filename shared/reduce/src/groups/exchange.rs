@@ -4,8 +4,8 @@
 //! into [`KeyRanges`], and a shard of the second stage reads its ranges from every file ([`RunIndex::read_range`]).
 //! Rows are sorted in the same way ([`row_file`]), as entries whose keys are all distinct.
 //!
-//! A key is sampled by its hash. The set of distinct samples therefore does not depend on the sharding, and neither do the
-//! ranges nor the files that are written for them.
+//! Keys are sampled by their hash. The set of distinct samples therefore does not depend on the sharding, and neither
+//! do the ranges nor the files that are written for them.
 
 use super::keys::sorted_places;
 use super::runs::{SortedRun, entries_of};
@@ -29,20 +29,21 @@ const ROW_BYTES: usize = 128;
 const SAMPLES_MAX: usize = 1 << 18;
 /// Longer keys are reported by their prefix, which bounds a range just as well.
 const BOUND_BYTES_MAX: usize = 256;
-/// A file's index has an entry for this many groups or bytes. A range reads up to two spans more than it needs.
+/// A file's index has one entry per span of this many groups or bytes. A range reads up to two spans more than it
+/// needs.
 const SPAN_GROUPS: usize = 256;
 const SPAN_BYTES: usize = 64 << 10;
-/// The default number of ranges, unless they would have too few or too many groups.
+/// The default number of ranges, and the bounds on groups per range that override it.
 const RANGES: u64 = 64;
 const RANGE_GROUPS_MIN: u64 = 1 << 15;
 const RANGE_GROUPS_MAX: u64 = 1 << 19;
-/// Samples beyond twice the expected number that prove a job to be over its limit of groups.
+/// How far the samples must exceed twice their expected number to prove that a job is over its group limit.
 const SAMPLES_SLACK: u64 = 64;
 
-/// What the master learns of a shard's groups.
+/// The summary of a shard's groups that is reported to the master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupSummary {
-    /// The file.
+    /// The run that holds the groups.
     pub file: StageRun,
     first_key: Vec<u8>,
     last_key: Vec<u8>,
@@ -50,9 +51,9 @@ pub struct GroupSummary {
 }
 
 impl GroupSummary {
-    /// Encodes it as a shard's output.
+    /// Encodes the summary as a shard's output.
     pub fn to_bytes(&self) -> Vec<u8> {
-        // Writing into memory has no errors.
+        // Writing to memory cannot fail.
         postcard::to_stdvec(self).unwrap_or_default()
     }
 }
@@ -77,18 +78,18 @@ fn bound(key: &[u8]) -> Vec<u8> {
 /// groups.
 ///
 /// # Errors
-/// The bytes are not a partial of groups in their first pass.
+/// If the bytes are not a first-pass partial of groups.
 pub fn group_file(partial: &[u8], first_row: u64) -> Result<Option<(Vec<u8>, GroupSummary)>, ReduceError> {
     let rest = partial.strip_prefix(&[GROUPS]).and_then(|rest| postcard::take_from_bytes::<GroupPlan>(rest).ok());
     let (run, _) = rest.and_then(|(_, rest)| rest.split_last_chunk::<8>()).ok_or(ReduceError::DAMAGED)?;
-    // The size of a group's states depends on the sharding.
+    // Weigh all groups equally, because the size of their states depends on the sharding.
     indexed_file(run, first_row, |_| 1)
 }
 
 /// Like [`group_file`] for rows, which are entries ([`crate::write_entry`]) with distinct keys, in any order.
 ///
 /// # Errors
-/// The index can't be encoded.
+/// If the index cannot be encoded.
 pub fn row_file(entries: Vec<u8>, first_row: u64) -> Result<Option<(Vec<u8>, GroupSummary)>, ReduceError> {
     let mut run = Vec::with_capacity(entries.len());
     in_key_order(&[&entries]).for_each(|entry| run.extend_from_slice(entry));
@@ -114,7 +115,7 @@ pub fn first_entries(runs: &[Bytes], limit: usize) -> Bytes {
     first.into()
 }
 
-/// Returns the bytes of each entry. It takes 40 bytes of memory for each.
+/// Returns the bytes of each entry, in key order. Sorting takes 40 bytes of memory per entry.
 fn in_key_order<'a>(runs: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let mut entries = Vec::new();
     for mut rest in runs.iter().copied() {
@@ -130,7 +131,7 @@ fn in_key_order<'a>(runs: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'
     places.into_iter().map(move |place| entries[place].1)
 }
 
-/// `weight` maps the size of an entry to its sampling weight.
+/// Appends an index to `run`, and samples its keys. `weight` maps the size of an entry to its sampling weight.
 fn indexed_file(
     run: &[u8],
     first_row: u64,
@@ -156,7 +157,10 @@ fn indexed_file(
 }
 
 fn read(file: &dyn ByteRanges, start: u64, end: u64) -> Result<Vec<u8>, ReduceError> {
-    let len = end.checked_sub(start).filter(|_| end <= file.bytes()).ok_or(ReduceError::DAMAGED)?;
+    let len = end.checked_sub(start).ok_or(ReduceError::DAMAGED)?;
+    if end > file.bytes() {
+        return Err(ReduceError::DAMAGED);
+    }
     let unreadable = |error: std::io::Error| ReduceError::Storage { code: Code::Store, message: error.to_string() };
     file.read(start, len as usize).map_err(unreadable)
 }
@@ -171,12 +175,12 @@ impl RunIndex {
         index.and_then(|index| postcard::from_bytes(&index).ok()).map(Self).ok_or(ReduceError::DAMAGED)
     }
 
-    /// Its approximate size in memory.
+    /// Returns the index's approximate size in memory.
     pub fn memory_bytes(&self) -> usize {
         self.0.iter().map(|span| size_of_val(span) + span.first_key.capacity()).sum()
     }
 
-    /// Reads the entries of its file that are in a range of keys.
+    /// Reads the entries of the indexed file whose keys are in `range`.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -185,7 +189,7 @@ impl RunIndex {
         let first = spans_before(&range.start).saturating_sub(1);
         let end = range.end.as_deref().map_or(self.0.len(), spans_before).max(first);
         let (base, bytes) = (self.start(first), self.read_spans(file, first..end)?);
-        // Only the span before the first that begins at a key or later can have smaller keys.
+        // Start scanning one span before the first that begins at or after `key`.
         let offset_of = |key: &[u8]| {
             let from = self.start(spans_before(key).saturating_sub(1).clamp(first, end)) - base;
             let mut rest = &bytes[from as usize..];
@@ -246,7 +250,7 @@ impl GroupReducers {
     /// Adds the groups that [`RunIndex::read_range`] has read, and returns the bytes of memory that all now take.
     ///
     /// # Errors
-    /// They are not sorted groups.
+    /// If the entries are not sorted groups.
     pub fn add_entries(&mut self, entries: Bytes) -> Result<u64, ReduceError> {
         if !entries.is_empty() {
             self.runs.push(SortedRun::new(entries)?);
@@ -261,7 +265,7 @@ impl GroupReducers {
 /// Collects the summaries of a job's shards.
 #[derive(Debug)]
 pub struct KeySamples {
-    /// Without their samples.
+    /// The summaries so far, without their samples.
     files: Vec<GroupSummary>,
     samples: BTreeSet<Vec<u8>>,
     /// One sample in this many is kept.
@@ -270,7 +274,7 @@ pub struct KeySamples {
 }
 
 impl KeySamples {
-    /// For a job that may have `groups_max` groups.
+    /// Creates a collector for a job that may have `groups_max` groups.
     pub fn new(groups_max: u64) -> Self {
         Self { files: Vec::new(), samples: BTreeSet::new(), thinning: 1, groups_max }
     }
@@ -278,7 +282,7 @@ impl KeySamples {
     /// Adds the output of a shard, which is empty if it had no groups.
     ///
     /// # Errors
-    /// It is not a summary, or the job is far over its limit of groups.
+    /// If the output is not a summary, or the job is far over its group limit.
     pub fn add(&mut self, output: &[u8]) -> Result<(), ReduceError> {
         if !output.is_empty() {
             let mut summary: GroupSummary = postcard::from_bytes(output).map_err(|_| ReduceError::DAMAGED)?;
@@ -291,10 +295,10 @@ impl KeySamples {
             }
             self.files.push(summary);
         }
-        match self.samples.len() as u64 * self.thinning > self.groups_max / SAMPLING * 2 + SAMPLES_SLACK {
-            true => Err(ReduceError::TooManyGroups(self.groups_max)),
-            false => Ok(()),
+        if self.samples.len() as u64 * self.thinning > self.groups_max / SAMPLING * 2 + SAMPLES_SLACK {
+            return Err(ReduceError::TooManyGroups(self.groups_max));
         }
+        Ok(())
     }
 
     /// Cuts the keys into ranges of about `groups` groups, or of a size that suits their number.
@@ -326,17 +330,18 @@ pub struct KeyRanges {
 }
 
 impl KeyRanges {
-    /// The number of ranges.
+    /// Returns the number of ranges.
     pub fn count(&self) -> u64 {
         self.starts.len() as u64
     }
 
-    /// The number of files, and so the most that one range lists.
+    /// Returns the number of files, which is the most that one range can list.
     pub fn file_count(&self) -> u64 {
         self.files.len() as u64
     }
 
-    /// Returns the first row of a run that spans the middle of a range. If the input is ordered by key, it has most of that.
+    /// Returns the first row of a run that spans the middle of a range. If the input is ordered by key, that run holds
+    /// most of the range.
     pub fn main_run(&self, number: u64) -> Option<u64> {
         *self.main_runs.get(number as usize)?
     }
@@ -387,7 +392,7 @@ mod tests {
         .unwrap()
     }
 
-    /// Half of the keys differ only beyond the length of a bound.
+    /// Returns the groups of `rows`. Half of the keys differ only beyond the length of a bound.
     fn groups_of(rows: Range<u64>) -> GroupReducers {
         let (mut groups, long) = (no_groups(), "5".repeat(BOUND_BYTES_MAX));
         for first_row in rows.step_by(4096) {
@@ -410,7 +415,7 @@ mod tests {
         group_file(&partial, rows.start).unwrap().map(|(bytes, summary)| (InMemory(bytes), summary)).unwrap()
     }
 
-    /// The rows of each range.
+    /// Runs an exchange, and returns the rendered rows of each range.
     fn exchanged(shard_rows: u64) -> Vec<Vec<u8>> {
         let files: Vec<_> =
             (0..ROWS).step_by(shard_rows as usize).map(|first| file_of(first..ROWS.min(first + shard_rows))).collect();
@@ -430,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_hold_all_groups_in_order_for_any_sharding() {
+    fn ranges_are_independent_of_sharding() {
         let ranges = exchanged(4096);
         assert!(ranges.len() > 3, "{} ranges", ranges.len());
         assert!(ranges.concat() == groups_of(0..ROWS).finish(u64::MAX).unwrap());
@@ -438,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_bounded_and_independent_of_the_sharding() {
+    fn thinned_samples_ignore_sharding() {
         let (_, summary) = file_of(0..4096);
         let keys = Vec::from_iter((0..SAMPLES_MAX + 9_000).map(|key| key.to_be_bytes().to_vec()));
         let starts = |shard_keys| {

@@ -1,6 +1,6 @@
-//! Keys as bytes that sort as their values do: -0 is 0, the one NaN is the greatest float, and nulls come last.
+//! Encodes keys as bytes that sort like their values. -0 equals 0, NaN is the greatest float, and nulls come last.
 //!
-//! No key is the beginning of another one, so that zeros behind a key change neither its identity nor its order.
+//! No key is a prefix of another, so padding a key with zeros changes neither its identity nor its order.
 
 use crate::aggregators::{of_ordered_bits, ordered_bits};
 use crate::key_column::{KeyColumn, decimal_key, scaling};
@@ -9,15 +9,15 @@ use quipu_spec::block::Column;
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, Scalar};
 
-/// Begins a float or a decimal.
+/// The tag of a float or a decimal.
 const VALUE: u8 = 1;
-/// An int begins with this plus the number of its bytes, a negative one with the complement of that.
+/// An int's tag is this plus its length in bytes, complemented if the int is negative.
 const INT: u8 = 0x80;
 const NULL: u8 = 0xff;
 /// Bytes of a key that are compared as one number.
 pub(super) const PREFIX_BYTES: usize = 16;
 
-/// The first bytes of the key of length `len` that `bytes` begin with.
+/// Returns the zero-padded prefix of the key of length `len` at the start of `bytes`.
 #[inline(always)]
 pub(super) fn prefix(bytes: &[u8], len: usize) -> u128 {
     let word = bytes.first_chunk().copied().unwrap_or_else(|| {
@@ -57,12 +57,12 @@ fn write_int(out: &mut Vec<u8>, x: i64) {
 /// Appends the first `len` bytes of a prefix.
 #[inline(always)]
 pub(super) fn write_short(out: &mut Vec<u8>, bits: u128, len: usize) {
-    // A copy of a fixed length is no call.
+    // A fixed-length copy needs no call.
     out.extend_from_slice(&bits.to_be_bytes());
     out.truncate(out.len() - (PREFIX_BYTES - len));
 }
 
-/// A key as its prefix and its length. Of one that is longer than a prefix, only that is known.
+/// A key as its prefix and its length. For a key longer than a prefix, it records only that the key is long.
 pub(super) type ShortKey = (u128, usize);
 const LONG: ShortKey = (0, PREFIX_BYTES + 1);
 
@@ -75,7 +75,7 @@ fn short_int(x: i64) -> ShortKey {
     (u128::from(tag) << 120 | u128::from(used) << 56, 9 - unused as usize)
 }
 
-/// What [`write_text`] writes. The text is read as its first and its last word, which may overlap.
+/// Returns the short key of what [`write_text`] writes. The text is loaded as two words, which may overlap.
 #[inline(always)]
 fn short_text(text: &str) -> ShortKey {
     const ONES: u128 = u128::MAX / 0xff;
@@ -114,14 +114,14 @@ pub(super) fn append_short(keys: &mut [ShortKey], column: &KeyColumn<'_>, rows: 
     }
 }
 
-/// UTF-8 has no byte above 0xf4, so that each can be raised by one to leave 0 for the end.
+/// Appends a string. UTF-8 has no byte above 0xf4, so each byte is incremented to free 0 as the terminator.
 #[inline(always)]
 fn write_text(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes().iter().map(|byte| byte.wrapping_add(1)));
     out.push(0);
 }
 
-/// Takes a value from the front of a key; `None` if there is none of this type.
+/// Takes a value from the front of a key. Returns `None` if the bytes are not a value of type `ty`.
 pub(super) fn read_key(key: &mut &[u8], ty: ColumnType) -> Option<Scalar> {
     if ty == ColumnType::String && *key.first()? != NULL {
         let end = memchr::memchr(0, key)?;
@@ -156,17 +156,17 @@ fn read_int(tag: u8, key: &mut &[u8]) -> Option<i64> {
     Some(key.split_off(..usize::from(len))?.iter().fold(sign, |int, byte| int << 8 | i64::from(*byte)))
 }
 
-/// Takes an int from the front of a key. Takes nothing if there is a null, or no whole int.
+/// Takes an int from the front of a key. Consumes nothing if there is a null or a truncated int.
 #[inline(always)]
 pub(super) fn take_int(key: &mut &[u8]) -> Option<i64> {
     let (tag, mut rest) = key.split_first().filter(|(tag, _)| **tag != NULL)?;
     read_int(*tag, &mut rest).inspect(|_| *key = rest)
 }
 
-/// The places of so many keys, which come with their prefixes, in the order of the keys.
+/// Returns the indexes of `count` keys in key order. `key` returns each key with its prefix.
 ///
-/// Plain words sort several times as fast as anything else. So each word has the first bits in which keys differ, and the place
-/// below them; only keys that agree in those bits are compared.
+/// Plain words sort several times faster than anything else. So each word holds the first bits in which the keys
+/// differ, followed by the index. Only keys that tie in those bits are compared in full.
 pub(super) fn sorted_places<'a>(count: usize, key: impl Fn(usize) -> (u128, &'a [u8])) -> impl Iterator<Item = usize> {
     let common = (1..count).fold(0, |differ, place| differ | (key(place).0 ^ key(0).0)).leading_zeros();
     let low = count.next_power_of_two() as u64 - 1;

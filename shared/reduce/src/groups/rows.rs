@@ -1,4 +1,4 @@
-//! Groups as the rows of a job's result.
+//! Converts groups to the rows of a job's result.
 
 use super::keys::{read_key, take_int};
 use super::runs::{RangeGroups, SortedRun, for_ranges};
@@ -15,11 +15,11 @@ use quipu_table::render::{
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Room for the text of a range of groups, which is doubled where it is too small.
+/// The initial capacity for the text of a range of groups, which is doubled as needed.
 const ROOM_BYTES: usize = 1024 * 1024;
-/// A row group of Parquet ends early once it has so many bytes.
+/// A Parquet row group ends early once it has this many bytes.
 const ROW_GROUP_BYTES: u64 = 32 << 20;
-/// Texts are counted once they take so many bytes.
+/// Strings are charged in batches of at least this many bytes.
 const COUNTED_BYTES_MIN: usize = 64 << 10;
 
 /// Writes the groups of runs in the job's format.
@@ -28,8 +28,8 @@ pub(super) struct GroupRows<'a> {
     types: Vec<(String, ColumnType)>,
     layout: OutputLayout,
     bytes_max: u64,
-    /// Bytes of texts and of rendered rows that are not written yet. Threads count them as they come: both may be far larger than
-    /// states.
+    /// Bytes of strings and rendered rows that are not yet written. Threads count them as they are produced, since both
+    /// may be far larger than the states.
     held_bytes: AtomicUsize,
     estimates: Mutex<ResultEstimates>,
 }
@@ -50,7 +50,7 @@ impl<'a> GroupRows<'a> {
         if self.plan.format.is_columnar() { self.write_columns(runs, out) } else { self.write_text(runs, out) }
     }
 
-    /// About the bytes of a row without its texts, and those that all rows in memory may take.
+    /// Returns the approximate bytes of a row without its strings, and the limit on all rows in memory.
     fn sizes(&self) -> (usize, usize) {
         let row_bytes = self.types.iter().map(|(name, _)| name.len() + RESULT_BYTES_GUESS).sum();
         (row_bytes, usize::try_from(self.bytes_max).unwrap_or(usize::MAX))
@@ -66,7 +66,7 @@ impl<'a> GroupRows<'a> {
             while let Some(columns) = self.next_columns(groups, &mut held)? {
                 let (block, witness) = block_of(columns, 0);
                 while !renderer.render(&block, &witness, &mut text) {
-                    // Half of the room was counted before.
+                    // Half of the current capacity was already counted.
                     self.hold(&mut held, room / 2)?;
                     room *= 2;
                     text.set_room(room);
@@ -85,7 +85,8 @@ impl<'a> GroupRows<'a> {
         })
     }
 
-    /// Ranges depend on the shards, and the bytes of a file in columns on its blocks. So rows are cut into blocks anew.
+    /// Writes a columnar format. Ranges depend on the sharding, and the file's bytes depend on its blocks, so the rows
+    /// are regrouped into full blocks.
     fn write_columns(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
         let output = OutputColumns::of_inputs(&self.types, &self.layout, Vec::new());
         let mut bytes = columnar_header(self.plan.format, &output).map_err(ReduceError::Write)?;
@@ -153,7 +154,7 @@ impl<'a> GroupRows<'a> {
         if bytes > self.bytes_max { Err(ReduceError::ResultTooLarge(self.bytes_max)) } else { Ok(()) }
     }
 
-    /// Counts more bytes for a range, which has so many already.
+    /// Charges `more` bytes to a range, whose own total is `own`. Fails if all ranges together exceed the limit.
     fn hold(&self, own: &mut usize, more: usize) -> Result<(), ReduceError> {
         *own += more;
         self.check((self.held_bytes.fetch_add(more, Ordering::Relaxed) + more) as u64)
@@ -163,7 +164,7 @@ impl<'a> GroupRows<'a> {
         self.types.iter().map(|(_, ty)| ColumnBuilder { column: Column::of_type(*ty), nulls: Vec::new() }).collect()
     }
 
-    /// The keys and results of the next block of groups.
+    /// Returns the keys and results of the next block of groups.
     fn next_columns(
         &self,
         groups: RangeGroups<'_, '_>,
@@ -187,7 +188,7 @@ impl<'a> GroupRows<'a> {
                 let value = match result {
                     None => read_key(&mut key, *ty).ok_or(ReduceError::DAMAGED)?,
                     Some(result) => match (self.result(&states, result, &mut estimates)?, ty) {
-                        // The sum of no decimals has no places of its own.
+                        // An empty sum of decimals has no scale of its own.
                         (AggregateResult::Scalar(Scalar::Decimal(x)), ColumnType::Decimal(Some(places))) => {
                             Scalar::Decimal(with_places(x, *places).unwrap_or(x))
                         }
@@ -210,7 +211,7 @@ impl<'a> GroupRows<'a> {
         Ok((rows_of(&columns) > 0).then_some(columns))
     }
 
-    /// Returns a result of the group in `states`, and adds it to `estimates` if it is one.
+    /// Returns a result of the group in `states`, and adds it to `estimates` if it is an estimate.
     #[inline]
     fn result(
         &self,
@@ -228,7 +229,7 @@ fn rows_of(columns: &[ColumnBuilder]) -> usize {
     columns.first().map_or(0, |column| column.nulls.len())
 }
 
-/// The columns as a block, with values that say that each row is written.
+/// Converts the columns to a block, with values that mark every row as valid for writing.
 fn block_of(columns: Vec<ColumnBuilder>, first_row: u64) -> (Block, [Values; 1]) {
     let len = rows_of(&columns);
     let parts = |built: ColumnBuilder| (built.column, built.nulls.contains(&true).then_some(built.nulls));
@@ -249,7 +250,7 @@ pub fn column_of_values(ty: ColumnType, values: &mut dyn Iterator<Item = Scalar>
     (built.column, built.nulls.contains(&true).then_some(built.nulls))
 }
 
-/// A column of results while it is made.
+/// A result column under construction.
 struct ColumnBuilder {
     column: Column,
     nulls: Vec<bool>,
@@ -284,7 +285,7 @@ impl ColumnBuilder {
         true
     }
 
-    /// A value of another type counts as null.
+    /// Appends a value. One of another type becomes null.
     fn push(&mut self, value: Scalar) {
         let is_there = match (&mut self.column, value) {
             (Column::Int(all), Scalar::Int(x))

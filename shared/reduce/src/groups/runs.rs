@@ -1,5 +1,5 @@
-//! Sorted runs: groups as bytes, each a key and its states, in the order of their keys. Runs merge without a hash table, range
-//! of keys by range of keys, so that a group takes no more memory than its bytes, and hardly any where its run is in a file.
+//! Sorted runs: groups serialized in key order, each as a key and its states. Runs are merged without a hash table, one
+//! key range at a time, so a group takes no more memory than its bytes, and almost none if its run is in a file.
 
 use super::keys::{PREFIX_BYTES, prefix};
 use crate::ReduceError;
@@ -12,38 +12,38 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A run is cut into spans of so many groups, or of so many bytes; ranges of keys begin where a span does.
+/// A run is cut into spans of this many groups or bytes. Key ranges begin at span boundaries.
 const SPAN_GROUPS: usize = 64;
 const SPAN_BYTES: usize = 16 << 10;
-/// Spans of all runs together in one range, whose entries then are sorted within the cache.
+/// Spans per range, over all runs, few enough that the range's entries are sorted within the cache.
 const RANGE_SPANS: usize = 256;
-/// A range ends sooner where its groups, and what is made of them, take so many bytes.
+/// A range ends earlier once its groups and their output take this many bytes.
 const RANGE_BYTES: usize = 2 << 20;
 const THREADS_MAX: usize = 8;
-/// What is made of a range may be so many times as large as is expected, as lists in JSON are.
+/// The factor by which a range's output may exceed its estimate, as JSON lists do.
 const RANGE_GROWTH: usize = 16;
 
-/// Where runs go that are too large for memory.
+/// Storage for runs that are too large for memory.
 pub trait RunStorage: Sync {
-    /// Bytes up to which a merged run stays in memory.
+    /// Returns the size in bytes up to which a merged run stays in memory.
     fn memory_bytes_max(&self) -> usize;
 
-    /// An empty file, which is removed when it is dropped.
+    /// Creates an empty file, which is removed on drop.
     ///
     /// # Errors
     /// [`ReduceError::Storage`].
     fn create(&self) -> Result<Box<dyn RunFile>, ReduceError>;
 }
 
-/// The bytes of a run outside of memory.
+/// A file that holds a run.
 pub trait RunFile: Debug + Send + Sync {
-    /// Adds bytes at its end.
+    /// Appends bytes to the file.
     ///
     /// # Errors
     /// [`ReduceError::Storage`].
     fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError>;
 
-    /// Bytes that were appended.
+    /// Reads a range of the bytes that were appended.
     ///
     /// # Errors
     /// [`ReduceError::Storage`].
@@ -85,28 +85,28 @@ pub(super) fn entries_of(mut bytes: &[u8]) -> impl Iterator<Item = RunEntry<'_>>
     std::iter::from_fn(move || RunEntry::take(&mut bytes))
 }
 
-/// Entries that follow each other in a run.
+/// Consecutive entries of a run.
 #[derive(Debug)]
 struct RunSpan {
-    /// Where they end.
+    /// The byte offset at which the span ends.
     end: usize,
-    /// Where the first of their keys is in [`RunIndex::keys`].
+    /// The offset of the span's first key in [`RunIndex::keys`].
     key: usize,
     checksum: u64,
 }
 
-/// What is in memory of every run.
+/// The index of a run, which always stays in memory.
 #[derive(Debug, Default)]
 struct RunIndex {
     groups: usize,
     spans: Vec<RunSpan>,
-    /// Entries without states.
+    /// The first key of each span, encoded as entries without states.
     keys: Vec<u8>,
     span_bytes_max: usize,
 }
 
 impl RunIndex {
-    /// Fails unless the bytes are whole entries with rising keys.
+    /// Indexes further entries. Fails unless the bytes are whole entries with ascending keys.
     fn extend(&mut self, mut rest: &[u8]) -> Result<(), ReduceError> {
         let mut last = None::<RunEntry<'_>>;
         while !rest.is_empty() {
@@ -126,7 +126,7 @@ impl RunIndex {
         Ok(())
     }
 
-    /// Where a span begins, or the run ends.
+    /// Returns the byte offset of a span, or the run's length for the span after the last.
     fn start(&self, span: usize) -> usize {
         span.checked_sub(1).map_or(0, |before| self.spans[before].end)
     }
@@ -135,7 +135,7 @@ impl RunIndex {
         entries_of(&self.keys[span.key..]).next()
     }
 
-    /// The spans that have the keys from that of `first` on and below that of `end`.
+    /// Returns the spans that may hold keys from `first` up to, but excluding, `end`.
     fn spans_between(&self, first: &RunEntry<'_>, end: Option<&RunEntry<'_>>) -> Range<usize> {
         let up_to = |key: &RunEntry<'_>, holds: fn(Ordering) -> bool| {
             self.spans.partition_point(|span| self.first_of(span).is_some_and(|own| holds(own.order(key))))
@@ -157,7 +157,7 @@ pub(super) struct SortedRun {
 }
 
 impl SortedRun {
-    /// Fails unless the bytes are whole entries with rising keys.
+    /// Creates a run in memory. Fails unless the bytes are whole entries with ascending keys.
     pub(super) fn new(bytes: Bytes) -> Result<Arc<Self>, ReduceError> {
         let mut index = RunIndex::default();
         index.extend(&bytes)?;
@@ -176,7 +176,7 @@ impl SortedRun {
         matches!(self.place, RunPlace::Memory(_))
     }
 
-    /// Of a file that is its index, and the least that is read at once.
+    /// Returns the memory that the run needs. For a file, that is its index and its largest span, the unit of reading.
     pub(super) fn memory_bytes(&self) -> usize {
         let own = if self.is_in_memory() { self.len() } else { self.index.span_bytes_max };
         own + size_of_val(&*self.index.spans) + self.index.keys.len()
@@ -199,7 +199,7 @@ impl SortedRun {
         if spans.into_iter().all(is_intact) { Ok(bytes.into()) } else { Err(ReduceError::DAMAGED) }
     }
 
-    /// Its bytes in pieces of whole entries, each of at least `bytes_min` but the last. There is at least one.
+    /// Yields the run in one or more chunks of whole entries. Each chunk but the last has at least `bytes_min` bytes.
     pub(super) fn pieces(
         self: Arc<Self>,
         bytes_min: usize,
@@ -221,9 +221,9 @@ impl SortedRun {
     }
 }
 
-/// Makes a run of entries that come in their order: in memory, and in a file once they are too many.
+/// Builds a run from entries in key order, in memory at first and in a file once it grows too large.
 pub(super) struct RunWriter<'a> {
-    /// With the bytes that may stay in memory.
+    /// The storage, with the most bytes that may stay in memory.
     storage: Option<(&'a dyn RunStorage, usize)>,
     bytes: Vec<u8>,
     file: Option<Box<dyn RunFile>>,
@@ -258,7 +258,7 @@ impl<'a> RunWriter<'a> {
     }
 }
 
-/// Whether each run ends, give or take its last span, before the next one begins. Runs of a sorted table do.
+/// Returns whether each run, ignoring its last span, ends before the next begins. The runs of a sorted table do.
 pub(super) fn are_disjoint(runs: &[Arc<SortedRun>]) -> bool {
     fn ends(index: &RunIndex) -> Option<[RunEntry<'_>; 2]> {
         Some([index.first_of(index.spans.first()?)?, index.first_of(index.spans.last()?)?])
@@ -268,11 +268,11 @@ pub(super) fn are_disjoint(runs: &[Arc<SortedRun>]) -> bool {
     ends.windows(2).all(|pair| pair[0][1].order(&pair[1][0]).is_lt())
 }
 
-/// The groups of a range of keys in their order, each with its entries in all runs.
+/// The groups of a key range in order, each as its entries from all runs.
 pub(super) type RangeGroups<'a, 'b> = &'b mut dyn Iterator<Item = &'a [RunEntry<'a>]>;
 
-/// Gives each range of keys to `work`, on several threads where there are many, and the results to `take` in their order. `work`
-/// is expected to make about `group_bytes` of each group, and all results that are not taken yet have `bytes_max`.
+/// Calls `work` on each key range, in parallel if there are several, and passes the results to `take` in order. `work`
+/// is expected to produce about `group_bytes` per group, and all pending results should fit in `bytes_max`.
 pub(super) fn for_ranges<T: Send>(
     runs: &[Arc<SortedRun>],
     (group_bytes, bytes_max): (usize, usize),
@@ -280,7 +280,7 @@ pub(super) fn for_ranges<T: Send>(
     mut take: impl FnMut(T) -> Result<(), ReduceError>,
 ) -> Result<(), ReduceError> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
-    // Each thread has one result waiting and one in the making, and one is being taken.
+    // Each thread has one result waiting and one in progress, and one more is being taken.
     let firsts = range_firsts(runs, group_bytes, RANGE_BYTES.min(bytes_max / (2 * threads + 1) / RANGE_GROWTH));
     let range = |place: usize| {
         let (first, end) = (&firsts[place], firsts.get(place + 1));
@@ -307,13 +307,13 @@ pub(super) fn for_ranges<T: Send>(
             results
         };
         let results: Vec<_> = (0..threads).map(begin).collect();
-        // They end early only where a thread has panicked, and the scope then does, too.
+        // A channel closes early only if its thread panicked, and then the scope panics too.
         let mut in_order = results.iter().cycle().take(ranges).map_while(|results| results.recv().ok());
         in_order.try_for_each(|result| take(result?))
     })
 }
 
-/// The keys with which ranges begin.
+/// Returns the first key of each range.
 fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: usize) -> Vec<RunEntry<'_>> {
     let mut spans = Vec::new();
     for SortedRun { index, .. } in runs.iter().map(Arc::as_ref) {
@@ -322,9 +322,9 @@ fn range_firsts(runs: &[Arc<SortedRun>], group_bytes: usize, range_bytes_max: us
             index.spans.iter().zip(0..).filter_map(|(span, place)| Some((index.first_of(span)?, bytes(place)))),
         );
     }
-    // Each run is in order, which this sort makes use of.
+    // Each run is already sorted, which the stable sort exploits.
     spans.sort_by(|(a, _), (b, _)| a.order(b));
-    // Each range passes over half a span in each run to find its beginning.
+    // Each range scans half a span of each run to find its start, so more runs need longer ranges.
     let spans_max = RANGE_SPANS.max(4 * runs.len());
     let (mut firsts, mut count, mut range_bytes) = (Vec::new(), spans_max, 0);
     for (first, bytes) in spans {

@@ -1,7 +1,7 @@
-//! The hash table of a shard: gives each key a number, in the order in which they come.
+//! The hash table of a shard, which numbers keys in order of arrival.
 //!
-//! It is probed linearly, so that the place of a key follows from its hash and can be fetched ahead. For as long as
-//! short keys arrive in ascending order, as they do from a sorted file, they are only appended and there are no slots.
+//! It uses linear probing, so a key's slot follows from its hash and can be prefetched. While short keys arrive in
+//! ascending order, as they do from a sorted file, they are only appended and there are no slots.
 
 use super::direct::DirectIndex;
 use super::keys::{PREFIX_BYTES, ShortKey, append_short, prefix, sorted_places, write_key, write_short};
@@ -12,12 +12,12 @@ use foldhash::quality::RandomState;
 use quipu_spec::block::{RowState, spread_rows};
 use std::hash::BuildHasher;
 
-/// A table has at least so many slots, and two for each group.
+/// A table has at least this many slots, and two for each group.
 const SLOTS_MIN: usize = 1 << 10;
 /// Marks the number of a group whose key is longer than its prefix.
 const IS_LONG: u32 = 1 << 31;
 
-/// Keys one after the other.
+/// Keys stored contiguously.
 #[derive(Clone, Debug, Default)]
 struct KeyList {
     bytes: Vec<u8>,
@@ -25,7 +25,7 @@ struct KeyList {
 }
 
 impl KeyList {
-    /// A key with its prefix.
+    /// Returns the key at an index, with its prefix.
     #[inline(always)]
     fn get(&self, place: usize) -> (u128, &[u8]) {
         let (start, end) = (place.checked_sub(1).map_or(0, |before| self.ends[before]), self.ends[place]);
@@ -33,7 +33,7 @@ impl KeyList {
     }
 }
 
-/// A group with the prefix of its key, which mostly is all of it.
+/// A group with the prefix of its key, which is usually the whole key.
 #[derive(Clone, Copy, Debug)]
 struct KeySlot {
     prefix: [u8; PREFIX_BYTES],
@@ -44,9 +44,9 @@ const FREE: KeySlot = KeySlot { prefix: [0; PREFIX_BYTES], group: NO_GROUP };
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyTable {
-    /// Its seed is random, so that no table is made to collide. Nothing depends on the order of hashes.
+    /// Randomly seeded, so that no input can be crafted to collide. No result depends on the order of hashes.
     hasher: RandomState,
-    /// A power of two, or none while the keys ascend.
+    /// The slots, whose number is a power of two. Empty while the keys ascend.
     slots: Vec<KeySlot>,
     keys: KeyList,
     direct: DirectIndex,
@@ -72,7 +72,7 @@ impl KeyTable {
         if key.len() <= PREFIX_BYTES { self.hasher.hash_one(first) } else { self.hasher.hash_one(key) }
     }
 
-    /// The group of a key with its prefix.
+    /// Returns the group of a key, given with its prefix. Adds the group if it is new.
     pub(super) fn group_of(&mut self, key: (u128, &[u8])) -> u32 {
         self.make_room();
         match key {
@@ -81,7 +81,7 @@ impl KeyTable {
         }
     }
 
-    /// The first slot from that of a hash on that is free, or is the wanted one.
+    /// Returns the first slot in the probe sequence of `hash` that is free or wanted.
     #[inline(always)]
     fn probe(&self, hash: u64, is_wanted: impl Fn(&KeySlot) -> bool) -> usize {
         let mask = self.slots.len().wrapping_sub(1);
@@ -94,7 +94,7 @@ impl KeyTable {
 
     #[inline(always)]
     fn group_of_short(&mut self, hash: u64, (key, len): ShortKey) -> u32 {
-        // No longer key has this prefix, since no key is the beginning of another one.
+        // No longer key has this prefix, since no key is a prefix of another.
         let at = self.probe(hash, |slot| u128::from_ne_bytes(slot.prefix) == key);
         if self.slots[at].group != NO_GROUP {
             return self.slots[at].group;
@@ -115,7 +115,7 @@ impl KeyTable {
         self.insert(at, first, IS_LONG)
     }
 
-    /// Gives a number and a free slot to the key whose bytes were just appended.
+    /// Assigns the next group number and the free slot `at` to the key whose bytes were just appended.
     #[inline(never)]
     fn insert(&mut self, at: usize, first: u128, mark: u32) -> u32 {
         let group = self.len() as u32;
@@ -125,7 +125,7 @@ impl KeyTable {
         group
     }
 
-    /// Leaves more than half of the slots free.
+    /// Grows the table if needed to keep more than half of its slots free.
     #[inline(always)]
     fn make_room(&mut self) {
         if 2 * self.len() >= self.slots.len() {
@@ -145,7 +145,7 @@ impl KeyTable {
             }
             return;
         }
-        // In this order they fill both halves of the new slots from front to back.
+        // In this order, the old slots fill both halves of the new table sequentially.
         for slot in std::mem::replace(&mut self.slots, more).into_iter().filter(|slot| slot.group != NO_GROUP) {
             let hash = match slot.group & IS_LONG {
                 0 => self.hasher.hash_one(u128::from_ne_bytes(slot.prefix)),
@@ -156,15 +156,17 @@ impl KeyTable {
         }
     }
 
-    /// Fetches the slot of the key that comes some rows after the one at `place`.
+    /// Prefetches the slot of the key a few rows after index `place`.
     #[inline(always)]
     fn look_ahead(&self, hashes: &[u64], place: usize) {
-        if let Some(hash) = hashes.get(place + ROWS_AHEAD).filter(|_| is_beyond_cache(&self.slots)) {
+        if is_beyond_cache(&self.slots)
+            && let Some(hash) = hashes.get(place + ROWS_AHEAD)
+        {
             prefetch(&self.slots[*hash as usize & (self.slots.len() - 1)]);
         }
     }
 
-    /// The group of each row of a block.
+    /// Returns the group of each row of a block.
     #[inline(never)]
     pub(super) fn groups_of(&mut self, keys: &[KeyColumn<'_>], states: &[RowState]) -> Vec<u32> {
         if let Some(cells) = self.direct.cells_of(keys, states) {
@@ -181,7 +183,7 @@ impl KeyTable {
         groups
     }
 
-    /// Returns the groups of these rows from the hash table, which gets those that are new.
+    /// Returns the groups of the `open` rows from the hash table, adding those that are new.
     fn look_up(&mut self, keys: &[KeyColumn<'_>], open: &[usize]) -> Vec<u32> {
         let mut short = vec![(0, 0); open.len()];
         keys.iter().for_each(|key| append_short(&mut short, key, open));
@@ -210,7 +212,7 @@ impl KeyTable {
             self.look_ahead(&hashes, place);
             groups[row] = match scratch.get(place) {
                 long if long.1.len() > PREFIX_BYTES => self.group_of_long(hashes[place], long),
-                // Of floats and decimals it was not known.
+                // Keys with floats or decimals are presumed long, but may turn out short.
                 (first, short) => self.group_of_short(hashes[place], (first, short.len())),
             };
         }
@@ -218,7 +220,7 @@ impl KeyTable {
         groups
     }
 
-    /// Returns the groups of these keys if they continue an ascending sequence. Otherwise it changes nothing.
+    /// Appends `keys` and returns their groups if they continue an ascending sequence. Otherwise changes nothing.
     fn append_ascending(&mut self, keys: &[ShortKey]) -> Option<Vec<u32>> {
         let mut last = self.len().checked_sub(1).map(|group| self.keys.get(group).0);
         let ascends = self.slots.is_empty()
@@ -234,7 +236,7 @@ impl KeyTable {
         ascends.then(|| keys.iter().map(group_of).collect())
     }
 
-    /// Each key with its group, in the order of the keys.
+    /// Returns each key with its group, in key order.
     pub(super) fn sorted(&self) -> impl Iterator<Item = (&[u8], usize)> {
         let (in_order, to_sort) = if self.slots.is_empty() { (self.len(), 0) } else { (0, self.len()) };
         let groups = (0..in_order).chain(sorted_places(to_sort, |group| self.keys.get(group)));

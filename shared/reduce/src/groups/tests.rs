@@ -1,4 +1,4 @@
-//! Groups against the exact reductions of each group alone, however rows are cut and merged.
+//! Compares groups with the exact reductions of each group alone, for any sharding and order of merging.
 
 use super::keys::{PREFIX_BYTES, append_short, prefix, read_key, write_key};
 use super::{GroupPlan, GroupReducers, KeyColumn, RunFile, RunStorage};
@@ -37,16 +37,19 @@ fn push(groups: &mut GroupReducers, keys: &[i64], values: &Values) {
     groups.push(&Block::default(), &[KeyColumn { column: &column, nulls: None }], &[values], &states, None).unwrap();
 }
 
-/// The partial of blocks whose values are pushed as typed columns, or one by one.
+/// Returns the partial of blocks that are pushed as typed columns, or as mixed ones, which take the row-by-row path.
 fn partial_of(ty: ColumnType, reductions: &[Reduction], blocks: &[Vec<(i64, Scalar)>], is_typed: bool) -> Vec<u8> {
     let plan = GroupPlan { columns: vec![ty; 2], ..plan(ty, reductions) };
     let mut groups = GroupReducers::new(plan).unwrap();
     for rows in blocks {
         let (keys, scalars): (Vec<i64>, Vec<Scalar>) = rows.iter().cloned().unzip();
         let nulls: Vec<bool> = (0..rows.len()).map(|row| row % 7 == 3).collect();
-        let columns = [scalars.clone(), scalars.into_iter().rev().collect()].map(|all| match is_typed {
-            true => values(super::column_of_values(ty, &mut all.into_iter()).0, &nulls),
-            false => values(Column::Mixed(all), &nulls),
+        let columns = [scalars.clone(), scalars.into_iter().rev().collect()].map(|all| {
+            if is_typed {
+                values(super::column_of_values(ty, &mut all.into_iter()).0, &nulls)
+            } else {
+                values(Column::Mixed(all), &nulls)
+            }
         });
         let keys = [KeyColumn { column: &Column::Int(keys), nulls: None }];
         groups.push(&Block::default(), &keys, &columns.each_ref(), &vec![RowState::Valid; rows.len()], None).unwrap();
@@ -56,7 +59,7 @@ fn partial_of(ty: ColumnType, reductions: &[Reduction], blocks: &[Vec<(i64, Scal
 
 proptest! {
     #[test]
-    fn running_totals_give_the_partial_of_single_values(
+    fn running_totals_match_single_values(
         keys in proptest::sample::select(vec![3, 40]),
         // Each block has a magnitude, and each value is up to 2^40 times smaller.
         blocks in proptest::collection::vec(
@@ -86,7 +89,7 @@ proptest! {
     }
 
     #[test]
-    fn each_group_has_the_exact_reductions_of_its_rows(
+    fn each_group_matches_exact_reductions(
         rows in proptest::collection::vec((0..4_i64, any::<f64>(), any::<bool>()), 1..60),
         cut in 0..60_usize,
         ints in any::<bool>(),
@@ -94,14 +97,17 @@ proptest! {
         let reductions = parse_reductions(REDUCTIONS).unwrap();
         let keys: Vec<i64> = rows.iter().map(|(key, ..)| *key).collect();
         let nulls: Vec<bool> = rows.iter().map(|(.., null)| *null).collect();
-        let column = |range: std::ops::Range<usize>| match ints {
-            true => Column::Int(rows[range].iter().map(|(_, x, _)| (x.to_bits() >> 12) as i64).collect()),
-            false => Column::Float(rows[range].iter().map(|(_, x, _)| *x).collect()),
+        let column = |range: std::ops::Range<usize>| {
+            if ints {
+                Column::Int(rows[range].iter().map(|(_, x, _)| (x.to_bits() >> 12) as i64).collect())
+            } else {
+                Column::Float(rows[range].iter().map(|(_, x, _)| *x).collect())
+            }
         };
         let plan = plan(if ints { ColumnType::Int } else { ColumnType::Float }, &reductions);
         let mut whole = GroupReducers::new(plan.clone()).unwrap();
         push(&mut whole, &keys, &values(column(0..rows.len()), &nulls));
-        // In two parts, the second one first, and through bytes.
+        // Reduce two parts in reverse order, and serialize each.
         let cut = cut.min(rows.len());
         let mut parts = [cut..rows.len(), 0..cut].map(|range| {
             let mut part = GroupReducers::new(plan.clone()).unwrap();
@@ -138,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn short_keys_are_the_prefixes_of_their_bytes(
+    fn short_keys_match_encoded_prefixes(
         text in "[\0a-z\u{e9}\u{10ffff}]{0,17}",
         int in any::<i64>(),
         shift in 0..64_u32,
@@ -156,7 +162,7 @@ proptest! {
     }
 
     #[test]
-    fn keys_sort_as_their_values_do(a in any::<f64>(), b in any::<f64>(), i in any::<i64>(), j in any::<i64>(), s in ".{0,4}", t in "[\0a]{0,3}") {
+    fn keys_sort_like_their_values(a in any::<f64>(), b in any::<f64>(), i in any::<i64>(), j in any::<i64>(), s in ".{0,4}", t in "[\0a]{0,3}") {
         let key = |column: Column| {
             let mut bytes = Vec::new();
             write_key(&mut bytes, &KeyColumn { column: &column, nulls: None }, 0);
@@ -177,7 +183,7 @@ proptest! {
 }
 
 #[test]
-fn nulls_are_a_group_and_holes_are_none() {
+fn nulls_form_group_but_holes_do_not() {
     let mut groups = GroupReducers::new(plan(ColumnType::Boolean, &[Reduction::Count, Reduction::Mean])).unwrap();
     let column = Column::Int(vec![7, 0, 7, 1]);
     let nulls = [false, true, false, false];
@@ -205,7 +211,7 @@ fn damaged_partials_are_refused() {
     for place in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[place] ^= 0xff;
-        // Whatever it reads as can be written.
+        // Whatever is decoded must finish without a panic.
         if let Ok(groups) = GroupReducers::from_bytes(&damaged) {
             let _ = groups.finish(u64::MAX);
         }
@@ -213,7 +219,7 @@ fn damaged_partials_are_refused() {
 }
 
 #[test]
-fn runs_that_were_compacted_elsewhere_count_once_whatever_came_meanwhile() {
+fn stale_compaction_is_not_counted_twice() {
     let plan = plan(ColumnType::Int, &[Reduction::Count]);
     let mut part = GroupReducers::new(plan.clone()).unwrap();
     push(&mut part, &[1], &values(Column::Int(vec![1]), &[false]));
@@ -228,7 +234,7 @@ fn runs_that_were_compacted_elsewhere_count_once_whatever_came_meanwhile() {
 }
 
 #[test]
-fn partials_of_compacted_runs_have_each_group_once_in_any_pass() {
+fn compacted_partials_hold_each_group_once() {
     let mut groups = GroupReducers::new(plan(ColumnType::Int, &[Reduction::Sum])).unwrap();
     let keys: Vec<i64> = (0..500).collect();
     push(&mut groups, &keys, &values(Column::Int(keys.clone()), &[false; 500]));
@@ -249,7 +255,7 @@ fn partials_of_compacted_runs_have_each_group_once_in_any_pass() {
 }
 
 #[test]
-fn short_and_long_keys_are_found_again_in_a_table_that_has_grown() {
+fn keys_are_found_after_table_grows() {
     let mut plan = plan(ColumnType::Int, &[Reduction::Count]);
     plan.keys[0].1 = ColumnType::String;
     let mut groups = GroupReducers::new(plan).unwrap();
@@ -264,7 +270,7 @@ fn short_and_long_keys_are_found_again_in_a_table_that_has_grown() {
     assert_eq!(String::from_utf8(groups.finish(u64::MAX).unwrap()).unwrap(), expected);
 }
 
-/// Keeps no run in memory; its files are lists of bytes, of which a damaged one reads with a wrong bit.
+/// Storage that keeps no run in memory. Its files are byte vectors, and a damaged one flips a bit on each read.
 #[derive(Clone, Debug, Default)]
 struct Files {
     bytes: Vec<u8>,
@@ -294,7 +300,7 @@ impl RunFile for Files {
     }
 }
 
-/// Twelve partials of 50,000 groups, some with long keys. Each key is in several of them.
+/// Merges twelve partials with 50,000 groups in all, some with long keys. Each key is in several partials.
 fn many_groups(format: RowFormat, mut after_each: impl FnMut(usize, &mut GroupReducers)) -> GroupReducers {
     let keys = vec![("k".into(), ColumnType::String)];
     let plan = GroupPlan { keys, format, groups_max: 50_000, ..plan(ColumnType::Float, &[Reduction::Sum]) };
@@ -314,7 +320,7 @@ fn many_groups(format: RowFormat, mut after_each: impl FnMut(usize, &mut GroupRe
 }
 
 #[test]
-fn runs_in_files_give_the_bytes_of_runs_in_memory() {
+fn spilled_runs_match_runs_in_memory() {
     for format in [RowFormat::Csv, RowFormat::Parquet, RowFormat::Arrow] {
         let in_memory = many_groups(format, |_, _| {});
         let spilled = many_groups(format, |number, all| match number {
@@ -336,7 +342,7 @@ fn runs_in_files_give_the_bytes_of_runs_in_memory() {
 }
 
 #[test]
-fn a_damaged_file_gives_no_rows() {
+fn damaged_file_yields_no_rows() {
     let mut all = many_groups(RowFormat::Csv, |_, _| {});
     all.adopt(all.spilled(&Files { is_damaged: true, ..Files::default() }).unwrap());
     assert_eq!(all.finish(u64::MAX), Err(ReduceError::DAMAGED));

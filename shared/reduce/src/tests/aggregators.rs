@@ -1,4 +1,4 @@
-//! Whatever the shards and the order of merging, the same bits; and each aggregator against a naive form of it.
+//! Tests that results are bit-identical for any sharding and order of merging, and match naive implementations.
 
 use super::{NUMERIC, TestBlock, any_blocks, any_number, booleans, floats, reduced, result, set};
 use crate::ReducerSet;
@@ -14,7 +14,7 @@ fn as_float(value: &Scalar) -> f64 {
     }
 }
 
-/// Cuts blocks into shards and merges these in an order, all by the numbers given.
+/// Splits blocks into shards at `cuts`, and merges them in the given `order`. With `travel`, each is serialized first.
 fn merged(reductions: &str, blocks: &[TestBlock], cuts: &[bool], order: &[u64], travel: bool) -> ReducerSet {
     let mut shards: Vec<ReducerSet> = vec![set(reductions)];
     for (i, block) in blocks.iter().enumerate() {
@@ -39,7 +39,7 @@ fn merged(reductions: &str, blocks: &[TestBlock], cuts: &[bool], order: &[u64], 
 
 proptest! {
     #[test]
-    fn shards_and_order_of_merging_change_no_bit(
+    fn any_sharding_is_bit_identical(
         blocks in any_blocks(),
         cuts in proptest::collection::vec(any::<bool>(), 1..12),
         order in proptest::collection::vec(any::<u64>(), 1..24),
@@ -52,7 +52,7 @@ proptest! {
     }
 
     #[test]
-    fn order_of_pushing_changes_no_bit(blocks in any_blocks(), order in proptest::collection::vec(any::<u64>(), 12)) {
+    fn any_push_order_is_bit_identical(blocks in any_blocks(), order in proptest::collection::vec(any::<u64>(), 12)) {
         let mut shuffled: Vec<_> = blocks.iter().cloned().zip(order).collect();
         shuffled.sort_by_key(|(_, key)| *key);
         let shuffled: Vec<TestBlock> = shuffled.into_iter().map(|(block, _)| block).collect();
@@ -67,11 +67,11 @@ proptest! {
     }
 
     #[test]
-    fn count_and_extremes_are_those_of_the_rows(blocks in any_blocks()) {
+    fn extremes_match_brute_force(blocks in any_blocks()) {
         let rows: Vec<(u64, &Scalar)> = blocks.iter().flat_map(TestBlock::rows).collect();
         let found = result(reduced("count,min,max,argmin,argmax", &blocks));
         prop_assert_eq!(&found["count"], &json!(rows.len()));
-        // A total order by brute force: floats by their bits, ints as i128 beside them.
+        // Use a brute-force total order, which compares floats and ints exactly.
         let nan = rows.iter().find(|(_, value)| as_float(value).is_nan());
         for (name, sign) in [("argmin", 1), ("argmax", -1)] {
             let best = nan.or_else(|| rows.iter().min_by(|a, b| order(a.1, b.1, sign).then(a.0.cmp(&b.0))));
@@ -89,7 +89,7 @@ proptest! {
     }
 
     #[test]
-    fn variance_is_near_the_two_pass_one(values in proptest::collection::vec(-1e3..1e3_f64, 2..300), offset in -1e6..1e6_f64) {
+    fn variance_is_near_two_pass_result(values in proptest::collection::vec(-1e3..1e3_f64, 2..300), offset in -1e6..1e6_f64) {
         let values: Vec<f64> = values.into_iter().map(|x| x + offset).collect();
         let blocks: Vec<TestBlock> = (0..).zip(values.chunks(20)).map(|(number, chunk)| TestBlock { number, ..floats(chunk) }).collect();
         let n = values.len() as f64;
@@ -102,7 +102,7 @@ proptest! {
     }
 
     #[test]
-    fn bin_has_the_values_between_its_edges(
+    fn bins_count_values_between_their_edges(
         values in proptest::collection::vec(any_number(), 0..60),
         near in proptest::collection::vec((0..=30_usize, -2..=2_i32), 0..30),
     ) {
@@ -143,7 +143,7 @@ proptest! {
     }
 }
 
-/// Compares through 256 bits of fixed point, or what is as good: the sign, then magnitudes as (exponent, mantissa).
+/// Compares two numbers exactly: by sign, and then by magnitude as (exponent, mantissa).
 fn order(a: &Scalar, b: &Scalar, sign: i32) -> std::cmp::Ordering {
     let key = |value: &Scalar| -> (i32, i32, u128) {
         let (negative, magnitude) = match value {
@@ -180,13 +180,13 @@ fn json_of(value: &Scalar) -> serde_json::Value {
 }
 
 #[test]
-fn any_and_all_are_those_of_booleans() {
+fn boolean_reductions_follow_truth_table() {
     let both = |values: &[bool]| result(reduced("any,all,count", &[booleans(values)]));
     assert_eq!(both(&[true, false]), json!({ "any": true, "all": false, "count": 2 }));
     assert_eq!(both(&[false]), json!({ "any": false, "all": false, "count": 1 }));
     assert_eq!(both(&[true, true]), json!({ "any": true, "all": true, "count": 2 }));
     assert_eq!(both(&[]), json!({ "any": false, "all": true, "count": 0 }));
-    // A null is neither.
+    // A null is neither true nor false.
     let mut block = booleans(&[true, true, true]);
     block.rows[1] = None;
     assert_eq!(result(reduced("any,all,count", &[block])), json!({ "any": true, "all": true, "count": 2 }));

@@ -7,16 +7,16 @@ use proptest::prelude::{Strategy, prop_assert_eq, prop_oneof, proptest};
 use quipu_spec::error::Code;
 use quipu_spec::job::Scalar;
 
-/// The sum of numbers divided by `count`, rounded once.
+/// Returns the sum of the numbers divided by `count`, rounded once.
 pub(super) fn exact_mean(values: &[Scalar], count: u64) -> f64 {
     let (up, down) = sums(values);
     let (mut sum, positive) = up.minus(&down);
-    // A quotient that is too small for a float keeps its sign; nothing at all has none.
+    // A quotient that underflows keeps its sign, but an exact zero has none.
     let negative = !positive && sum.0.iter().any(|digit| *digit > 0);
     for _ in 0..1074 {
         sum.times(5);
     }
-    // Enough decimals for any quotient, and a last digit for what is left over.
+    // Add enough decimal places for any quotient, and a sticky digit for the remainder.
     for _ in 0..30 {
         sum.times(10);
     }
@@ -47,7 +47,7 @@ fn float(x: f64) -> Scalar {
 }
 
 #[test]
-fn sum_and_mean_are_rounded_once() {
+fn sums_are_rounded_once() {
     check(&[float(1e16), float(1.0), float(-1e16)]);
     check(&[float(f64::MAX), float(f64::MAX), float(-f64::MAX)]);
     check(&[float(f64::MAX), float(f64::MAX)]);
@@ -62,7 +62,7 @@ fn sum_and_mean_are_rounded_once() {
     check(&[Scalar::Int(i64::MAX), float(0.5), Scalar::Int(i64::MAX)]);
     check(&[Scalar::Int(i64::MIN), float(-0.0), Scalar::Int(i64::MIN), Scalar::Int(-1)]);
     check(&[Scalar::Int(1), Scalar::Int(2), Scalar::Int(4)]);
-    // Half way between two floats, and a hair to either side of it.
+    // Halfway between two floats, and just to either side.
     check(&[float(9_007_199_254_740_992.0), float(1.0)]);
     check(&[float(9_007_199_254_740_992.0), float(1.0), float(5e-324)]);
     check(&[float(9_007_199_254_740_994.0), float(1.0), float(-5e-324)]);
@@ -72,7 +72,7 @@ proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
 
     #[test]
-    fn sum_and_mean_of_anything_finite_are_exact(
+    fn random_finite_sums_are_exact(
         values in proptest::collection::vec(any_number(), 1..12),
         cancelled in 0_usize..12,
     ) {
@@ -114,7 +114,7 @@ proptest! {
 }
 
 #[test]
-fn int_overflow_is_judged_at_the_end_only() {
+fn int_overflow_is_checked_only_at_end() {
     let sum = |values: &[i64]| reduced("sum,mean", &[ints(values)]).finish(0, 0);
     assert_eq!(sum(&[i64::MAX, 1, -1]).unwrap()["result"]["sum"], serde_json::json!(i64::MAX));
     let error = sum(&[i64::MAX, 1]).unwrap_err();
@@ -127,15 +127,15 @@ fn int_overflow_is_judged_at_the_end_only() {
 }
 
 #[test]
-fn lane_overflow_is_no_overflow_of_the_sum() {
-    // Lane 0 has the first and the seventeenth value: their sum is infinite, and so was the block's.
+fn lane_overflow_does_not_overflow_sum() {
+    // Lane 0 gets the first and the seventeenth value, whose sum is infinite.
     let mut values = [0.0; 33];
     (values[0], values[16], values[32], values[1]) = (f64::MAX, f64::MAX, -f64::MAX, -f64::MAX);
     assert_eq!(result(reduced("sum", &[floats(&values)]))["sum"], 0.0);
 }
 
 #[test]
-fn infinities_and_nan_go_through() {
+fn non_finite_values_propagate() {
     let sum = |values: &[f64]| result(reduced("sum,mean", &[floats(values)]));
     for (values, expected) in [
         (vec![1.0, f64::INFINITY], "inf"),

@@ -1,4 +1,4 @@
-//! The aggregators, against references that are written another way.
+//! Tests of the aggregators against independent reference implementations.
 
 mod aggregators;
 mod exact;
@@ -28,11 +28,11 @@ impl TestBlock {
     }
 }
 
-/// All types of reductions of numbers.
+/// Every kind of numeric reduction.
 const NUMERIC: &str = "count,sum,mean,min,max,argmin,argmax,variance,stddev,histogram(-10,10,7),quantile(0),quantile(0.5),quantile(1),\
      first,last,distinct,product,geomean,top(3),bottom(2)";
 
-/// Those of them that can be exact.
+/// The numeric reductions that can be exact.
 const EXACT: &str = "count,sum,mean,min,max,argmin,argmax,variance,stddev,histogram(-10,10,7)";
 
 fn set(reductions: &str) -> ReducerSet {
@@ -65,7 +65,7 @@ fn push(set: &mut ReducerSet, block: &TestBlock) -> Result<(), quipu_spec::block
     set.push(&inputs, &values)
 }
 
-/// The narrowest column that has the values, with rubbish in the other rows.
+/// Returns the narrowest column that holds the values, with garbage in the other rows.
 fn column(rows: &[Option<Scalar>]) -> Column {
     let valid = || rows.iter().flatten();
     if valid().all(|v| matches!(v, Scalar::Float(_))) {
@@ -94,7 +94,7 @@ fn with_blocks(mut set: ReducerSet, blocks: &[TestBlock]) -> ReducerSet {
     set
 }
 
-/// The result alone.
+/// Returns the `result` member of the set's document.
 fn result(set: ReducerSet) -> Value {
     set.finish(0, 0).unwrap()["result"].take()
 }
@@ -111,7 +111,7 @@ fn booleans(values: &[bool]) -> TestBlock {
     TestBlock { number: 0, rows: values.iter().map(|x| Some(Scalar::Boolean(*x))).collect() }
 }
 
-/// Each value in a block of its own, so that block sums are the values.
+/// Puts each value in its own block, so that the block sums are the values.
 fn one_a_block(values: &[Scalar]) -> Vec<TestBlock> {
     (0..).zip(values).map(|(number, value)| TestBlock { number, rows: vec![Some(value.clone())] }).collect()
 }
@@ -139,7 +139,7 @@ fn any_non_finite() -> impl Strategy<Value = f64> {
     proptest::sample::select([nans.as_slice(), &[f64::INFINITY, f64::NEG_INFINITY]].concat())
 }
 
-/// Up to a dozen blocks with rising numbers and gaps between them; of floats, of ints, or of both.
+/// Up to a dozen blocks of floats, ints or both, with ascending numbers and gaps between them.
 fn any_blocks() -> impl Strategy<Value = Vec<TestBlock>> {
     let float = any_float().prop_map(Scalar::Float).boxed();
     let wild = prop_oneof![30 => any_float(), 1 => any_non_finite()].prop_map(Scalar::Float).boxed();

@@ -12,7 +12,7 @@ use quipu_spec::error::Code;
 use quipu_spec::job::Scalar;
 use serde_json::{Value, json};
 
-/// `n * sum of squares - square of the sum`, in units of 2^-2148, and `n`.
+/// Returns `n * sum of squares - square of the sum`, in units of 2^-2148, and `n`.
 fn numerator(values: &[Scalar]) -> (Natural, u64) {
     let mut squares = Natural::default();
     for value in values {
@@ -28,7 +28,7 @@ fn numerator(values: &[Scalar]) -> (Natural, u64) {
     (difference, n)
 }
 
-/// The sample variance by the standard library's correctly rounded parser.
+/// Returns the sample variance, rounded by the standard library's parser.
 fn exact_variance(values: &[Scalar]) -> f64 {
     let (mut numerator, n) = numerator(values);
     for _ in 0..2148 {
@@ -42,11 +42,11 @@ fn exact_variance(values: &[Scalar]) -> f64 {
     format!("{}{sticky}e-2179", numerator.digits()).parse().unwrap()
 }
 
-/// Whether no other float is nearer to the root of the variance: the variance lies between the squares of the middles
-/// to the neighbours.
+/// Returns whether `found` is the float nearest to the root of the variance, which must then lie between the squares of
+/// the midpoints to its neighbours.
 fn is_exact_stddev(found: f64, values: &[Scalar]) -> bool {
     let (mut numerator, n) = numerator(values);
-    // Middles are in units of 2^-1075.
+    // Midpoints are in units of 2^-1075.
     numerator.times(4);
     let (magnitude, even) = if found.is_infinite() { (f64::MAX, true) } else { (found, found.to_bits() & 1 == 0) };
     let middle = |other: f64| {
@@ -58,7 +58,7 @@ fn is_exact_stddev(found: f64, values: &[Scalar]) -> bool {
         square
     };
     let above = if magnitude == f64::MAX {
-        // The middle to what would come next, if floats went on.
+        // The midpoint to the next float, if the range continued.
         let (mut sum, _) = units(&Scalar::Float(f64::MAX));
         let (half, _) = units(&Scalar::Float(f64::MAX - f64::MAX.next_down()));
         sum.times(2);
@@ -96,7 +96,7 @@ fn check_result(found: &Value, values: &[Scalar]) {
     assert!(is_exact_stddev(stddev, values), "{stddev} is not the stddev of {values:?}");
 }
 
-/// In one block, and in a block each.
+/// Checks the values both in one block and in a block each.
 fn check(values: &[Scalar]) {
     let all = TestBlock { number: 3, rows: values.iter().cloned().map(Some).collect() };
     let sum = if values.iter().any(|value| matches!(value, Scalar::Float(_))) { "sum," } else { "" };
@@ -111,20 +111,20 @@ fn check_floats(values: &[f64]) {
 }
 
 #[test]
-fn exact_moments_of_hard_data_are_rounded_once() {
-    // Cancelling.
+fn moments_of_hard_data_are_rounded_once() {
+    // Cancellation.
     check_floats(&[1e16, 1.0, -1e16]);
     check_floats(&[1e300, 1.0, -1e300, 1e-300]);
     check_floats(&[1e9 + 4.0, 1e9 + 7.0, 1e9 + 13.0, 1e9 + 16.0]);
     check_floats(&[1.0, 1.0_f64.next_up()]);
     check_floats(&[0.1; 10]);
-    // Huge: the variance is no float, its root is.
+    // The variance overflows, but its root does not.
     check_floats(&[1e308, -1e308, 0.0]);
     check_floats(&[f64::MAX, -f64::MAX]);
     check_floats(&[f64::MAX, f64::MAX, -f64::MAX, -f64::MAX]);
     check_floats(&[f64::MAX, 0.0]);
     check_floats(&[1.3e154, -1.3e154]);
-    // Tiny: the variance is no float, its root is, or is subnormal.
+    // The variance underflows, but its root is normal or subnormal.
     check_floats(&[5e-324, 0.0]);
     check_floats(&[5e-324, -5e-324, 0.0]);
     check_floats(&[5e-324, 0.0, 0.0, 0.0, 0.0, 0.0]);
@@ -132,7 +132,7 @@ fn exact_moments_of_hard_data_are_rounded_once() {
     check_floats(&[f64::MIN_POSITIVE, -5e-324, 1e-310]);
     check_floats(&[2.0_f64.powi(-480), 2.0_f64.powi(-480).next_up(), 2.0_f64.powi(-481)]);
     check_floats(&[2.0_f64.powi(500), 2.0_f64.powi(500).next_up(), -2.0_f64.powi(500).next_down()]);
-    // Both at once.
+    // Huge and tiny values together.
     check_floats(&[f64::MAX, 5e-324, -f64::MAX, -5e-324, 1.0]);
     check_floats(&[0.0, -0.0]);
     check_floats(&[3.0]);
@@ -141,7 +141,7 @@ fn exact_moments_of_hard_data_are_rounded_once() {
     check(&[Scalar::Int((1 << 53) + 1), Scalar::Int(1 << 53), Scalar::Float(9_007_199_254_740_992.0)]);
 }
 
-/// Long enough for several pieces with rows left over, with exponents as far apart as `spread` says.
+/// Returns `n` random floats whose exponents differ by up to `spread`. Tests use enough for several chunks and a rest.
 fn wild_floats(n: usize, spread: u64, seed: u64) -> Vec<f64> {
     let mut state = seed;
     let mut next = || {
@@ -153,7 +153,7 @@ fn wild_floats(n: usize, spread: u64, seed: u64) -> Vec<f64> {
 }
 
 #[test]
-fn exact_moments_of_whole_blocks_are_rounded_once() {
+fn moments_of_large_blocks_are_rounded_once() {
     for (n, spread) in [(4096, 1), (2500, 40), (1500, 900), (1100, 2040)] {
         let values = wild_floats(n, spread, n as u64);
         let scalars: Vec<Scalar> = values.iter().map(|x| Scalar::Float(*x)).collect();
@@ -165,7 +165,7 @@ proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(32))]
 
     #[test]
-    fn exact_moments_of_anything_finite_are_rounded_once(
+    fn moments_of_random_data_are_rounded_once(
         values in proptest::collection::vec(any_number(), 1..10),
         cancelled in 0_usize..10,
         offset in prop_oneof![3 => Just(None), 1 => (any_number(), 1..20_u32).prop_map(Some)],
@@ -187,7 +187,7 @@ proptest! {
     }
 
     #[test]
-    fn shards_order_and_travel_change_no_bit_of_an_exact_set(
+    fn exact_set_is_independent_of_sharding(
         blocks in any_blocks(),
         order in proptest::collection::vec(any::<u64>(), 12),
         travel in any::<bool>(),
@@ -207,7 +207,7 @@ proptest! {
     }
 
     #[test]
-    fn rows_that_do_not_count_change_nothing(
+    fn masked_rows_change_no_result(
         values in proptest::collection::vec(proptest::option::of(any_number()), 0..60),
     ) {
         let some: Vec<Option<Scalar>> = values.iter().filter(|value| value.is_some()).cloned().collect();
@@ -218,7 +218,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_not_finite_goes_through(
+    fn non_finite_values_propagate(
         values in proptest::collection::vec(any_number(), 1..40),
         wild in proptest::collection::vec((any::<proptest::sample::Index>(), any_non_finite()), 1..4),
     ) {
@@ -234,7 +234,7 @@ proptest! {
 }
 
 #[test]
-fn exact_sum_has_what_lanes_lose() {
+fn exact_sum_keeps_what_lanes_lose() {
     let mut values = vec![0.1; 100];
     values[3] = 1e16;
     values[50] = -1e16;
@@ -243,7 +243,7 @@ fn exact_sum_has_what_lanes_lose() {
 }
 
 #[test]
-fn exact_set_of_no_values_and_of_ints_is_as_the_ordinary_one() {
+fn exact_set_agrees_on_trivial_inputs() {
     assert_eq!(result(exact_set(EXACT)), result(super::set(EXACT)));
     let found = result(reduced_exactly("sum,mean,variance,stddev", &[ints(&[3, 1, 2])]));
     assert_eq!(found, json!({ "sum": 6, "mean": 2.0, "variance": 1.0, "stddev": 1.0 }));
@@ -252,7 +252,7 @@ fn exact_set_of_no_values_and_of_ints_is_as_the_ordinary_one() {
 }
 
 #[test]
-fn exact_and_ordinary_partials_do_not_merge() {
+fn exact_partial_refuses_ordinary_one() {
     let mut exact = exact_set("sum");
     assert_eq!(exact.merge(super::set("sum")), Err(ReduceError::Mismatch));
 }

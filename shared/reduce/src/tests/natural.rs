@@ -1,4 +1,4 @@
-//! Decimal big integers: slow, and nothing like the code under test.
+//! Decimal big integers, which are slow but independent of the code under test.
 
 use quipu_spec::job::Scalar;
 
@@ -30,7 +30,7 @@ impl Natural {
         }
     }
 
-    /// What is left of the greater one, and whether that was `self`.
+    /// Returns the absolute difference, and whether `self` is at least `other`.
     pub(super) fn minus(&self, other: &Self) -> (Self, bool) {
         let len = self.0.len().max(other.0.len());
         let digits = |n: &Self| (0..len).rev().map(|i| *n.0.get(i).unwrap_or(&0)).collect::<Vec<_>>();
@@ -62,7 +62,7 @@ impl Natural {
         Self(product)
     }
 
-    /// Divides; whether something was left over.
+    /// Divides in place. Returns whether there was a remainder.
     pub(super) fn divide(&mut self, divisor: u64) -> bool {
         let mut rest = 0_u128;
         for digit in self.0.iter_mut().rev() {
@@ -87,7 +87,7 @@ pub(super) fn scaled(mantissa: u64, power: u32) -> Natural {
     n
 }
 
-/// A finite number in units of 2^-1074, and whether it is negative.
+/// Returns a finite number's magnitude in units of 2^-1074, and whether it is negative.
 pub(super) fn units(value: &Scalar) -> (Natural, bool) {
     match value {
         Scalar::Int(x) => (scaled(x.unsigned_abs(), 1074), *x < 0),
@@ -101,7 +101,7 @@ pub(super) fn units(value: &Scalar) -> (Natural, bool) {
     }
 }
 
-/// The sum of the positive numbers and that of the magnitudes of the negative ones, in units of 2^-1074.
+/// Returns the sums of the positive numbers and of the negative numbers' magnitudes, in units of 2^-1074.
 pub(super) fn sums(values: &[Scalar]) -> (Natural, Natural) {
     let (mut up, mut down) = (Natural::default(), Natural::default());
     for value in values {

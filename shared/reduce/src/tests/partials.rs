@@ -1,4 +1,4 @@
-//! Partials as bytes: what is not one gives an error, and nothing worse.
+//! Tests of serialized partials. Invalid bytes must give an error, never a panic.
 
 use super::{NUMERIC, TestBlock, any_blocks, booleans, floats, ints, reduced, reduced_exactly, set};
 use crate::{PARTIAL_BYTES_MAX, ReduceError, ReducerSet};
@@ -6,13 +6,13 @@ use proptest::prelude::{any, prop_assert_eq, proptest};
 
 proptest! {
     #[test]
-    fn bytes_read_back_as_themselves(blocks in any_blocks()) {
+    fn serialized_partials_round_trip(blocks in any_blocks()) {
         let bytes = reduced(NUMERIC, &blocks).to_bytes();
         prop_assert_eq!(ReducerSet::from_bytes(&bytes).unwrap().to_bytes(), bytes);
     }
 
     #[test]
-    fn random_bytes_are_no_partial(bytes in proptest::collection::vec(any::<u8>(), 0..200), versioned in any::<bool>()) {
+    fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), versioned in any::<bool>()) {
         let mut bytes = bytes;
         if versioned {
             bytes.insert(0, 2);
@@ -49,7 +49,7 @@ proptest! {
 }
 
 #[test]
-fn each_sort_of_garbage_has_its_error() {
+fn each_corruption_has_its_own_error() {
     assert_eq!(ReducerSet::from_bytes(&[]).unwrap_err(), ReduceError::Corrupt("it is empty"));
     assert_eq!(ReducerSet::from_bytes(&[9, 1]).unwrap_err(), ReduceError::Version { found: 9, known: 2 });
     assert_eq!(
@@ -84,10 +84,10 @@ fn partials_are_small() {
     assert!(bytes.len() < 40, "{} bytes", bytes.len());
 }
 
-/// The bytes of partials, as they lie on disks and travel: `golden.txt` has the reductions and their bytes in hex. A line
-/// that changes needs another version of the form, and a way to read the old one.
+/// Pins the bytes of partials as they are stored and sent. `golden.txt` has the reductions and their bytes in hex. A
+/// changed line needs a new version of the encoding, and a way to read the old one.
 #[test]
-fn partials_have_the_bytes_that_stores_have_on_their_disks() {
+fn partials_match_golden_bytes() {
     let numbers = [floats(&[0.1, -2.5, f64::INFINITY]), TestBlock { number: 3, ..ints(&[7, -300]) }];
     let finite = [floats(&[0.1, -2.5, 1e300]), TestBlock { number: 3, ..ints(&[7, -300]) }];
     let partials = [
@@ -110,7 +110,7 @@ fn partials_have_the_bytes_that_stores_have_on_their_disks() {
 }
 
 #[test]
-fn stored_sketch_of_few_values_is_read_and_merged() {
+fn stored_legacy_sketch_still_merges() {
     let hex = "02010c000000000000e03f02016e017300050000000000000000010280d52101d71b0102b3c22101\
                cc18010000010001808080808080b0b9c001808080808080808e40";
     let bytes: Vec<u8> =

@@ -1,4 +1,4 @@
-//! Values at the edges, types that don't fit, and the shape of the document.
+//! Tests of edge values, mismatched types, and the shape of the result document.
 
 use super::{NUMERIC, TestBlock, booleans, floats, ints, push, reduced, result, set};
 use crate::{ReduceError, ReducerSet};
@@ -15,7 +15,7 @@ fn document_has_results_in_order() {
 }
 
 #[test]
-fn no_values_have_the_documented_results() {
+fn empty_input_has_documented_results() {
     let nothing = json!({
         "count": 0, "sum": 0, "mean": null, "min": null, "max": null, "argmin": null, "argmax": null, "variance": null,
         "stddev": null,
@@ -36,7 +36,7 @@ fn one_value_has_no_variance() {
 }
 
 #[test]
-fn nan_goes_through_extremes_from_its_first_row() {
+fn first_nan_wins_both_extremes() {
     let found = result(reduced("min,max,argmin,argmax", &[floats(&[1.0, -f64::NAN, f64::NEG_INFINITY, f64::NAN])]));
     assert_eq!((&found["min"], &found["max"]), (&json!("NaN"), &json!("NaN")));
     assert_eq!((&found["argmin"]["row"], &found["argmax"]["row"]), (&json!(1), &json!(1)));
@@ -50,7 +50,7 @@ fn negative_zero_is_below_zero() {
     assert_eq!(found["argmax"]["value"].to_string(), "0.0");
     assert_eq!(found["argmax"]["row"], 0);
     assert_eq!(found["sum"].to_string(), "0.0");
-    // Also where the zero that is found last is the better one, in a later block.
+    // The same holds if the better zero comes last, in a later block.
     let later = [floats(&[0.0]), TestBlock { number: 1, ..floats(&[-0.0]) }];
     assert_eq!(result(reduced("min", &later))["min"].to_string(), "-0.0");
     let later = [floats(&[-0.0]), TestBlock { number: 1, ..floats(&[0.0]) }];
@@ -58,13 +58,13 @@ fn negative_zero_is_below_zero() {
 }
 
 #[test]
-fn ints_stay_ints_at_the_edges_of_their_range() {
+fn extreme_ints_stay_ints() {
     let found = result(reduced("min,max", &[ints(&[i64::MAX, i64::MIN])]));
     assert_eq!(found, json!({ "min": i64::MIN, "max": i64::MAX }));
 }
 
 #[test]
-fn tie_of_int_and_float_goes_to_the_lowest_row() {
+fn int_float_tie_goes_to_lowest_row() {
     let mixed = |values: &[Scalar]| TestBlock { number: 0, rows: values.iter().cloned().map(Some).collect() };
     let found = result(reduced("min,argmax", &[mixed(&[Scalar::Float(1.0), Scalar::Int(1)])]));
     assert_eq!((found["min"].to_string(), &found["argmax"]["row"]), ("1.0".into(), &json!(0)));
@@ -80,7 +80,7 @@ fn infinite_extremes_are_found() {
 }
 
 #[test]
-fn variance_of_equal_values_is_zero_however_large() {
+fn variance_of_equal_values_is_zero() {
     for x in [0.1, 1e300, -1e308, 5e-324] {
         assert_eq!(result(reduced("variance", &[floats(&[x; 100])])), json!({ "variance": 0.0 }), "{x}");
     }
@@ -89,7 +89,7 @@ fn variance_of_equal_values_is_zero_however_large() {
 }
 
 #[test]
-fn variance_beyond_floats_is_infinite_and_of_nan_is_nan() {
+fn variance_overflow_differs_from_nan() {
     let variance = |blocks: &[TestBlock]| result(reduced("variance", blocks))["variance"].clone();
     assert_eq!(variance(&[floats(&[1e308, -1e308, 0.0])]), "inf");
     assert_eq!(variance(&[floats(&[f64::MAX, -f64::MAX]), TestBlock { number: 1, ..floats(&[1.0]) }]), "inf");
@@ -100,7 +100,7 @@ fn variance_beyond_floats_is_infinite_and_of_nan_is_nan() {
 }
 
 #[test]
-fn variance_keeps_its_digits_beside_a_large_offset() {
+fn variance_is_precise_despite_large_offset() {
     let values: Vec<f64> = [4.0, 7.0, 13.0, 16.0].iter().map(|x| x + 1e9).collect();
     let blocks: Vec<TestBlock> = (0..).zip(&values).map(|(number, x)| TestBlock { number, ..floats(&[*x]) }).collect();
     assert_eq!(result(reduced("variance", &[floats(&values)])), json!({ "variance": 30.0 }));
@@ -108,7 +108,7 @@ fn variance_keeps_its_digits_beside_a_large_offset() {
 }
 
 #[test]
-fn quantiles_count_infinities_end_with_the_extremes_and_are_nan_beside_one() {
+fn quantiles_handle_special_values() {
     let quantile = |p: &str, values: &[f64]| result(reduced(p, &[floats(values)]))[p].clone();
     let values = [f64::NEG_INFINITY, -2.0, 0.0, 2.0, f64::INFINITY];
     assert_eq!(quantile("quantile(0)", &values), "-inf");
@@ -124,14 +124,14 @@ fn quantiles_count_infinities_end_with_the_extremes_and_are_nan_beside_one() {
 }
 
 #[test]
-fn booleans_reduce_as_zero_and_one() {
+fn booleans_reduce_like_ints() {
     let reductions = "sum,mean,min,max,variance,stddev,histogram(0,1,2),median,product,geomean";
     let finish = |block| reduced(reductions, &[block]).finish(3, 0).unwrap();
     assert_eq!(finish(booleans(&[true, false, true])), finish(ints(&[1, 0, 1])));
 }
 
 #[test]
-fn value_of_another_type_is_named_and_leaves_no_trace() {
+fn type_error_leaves_set_unchanged() {
     let mut numbers = reduced(NUMERIC, &[ints(&[1, 2])]);
     let before = numbers.to_bytes();
     let error = push(&mut numbers, &TestBlock { number: 1, rows: vec![Some(Scalar::Date(1))] }).unwrap_err();

@@ -1,4 +1,4 @@
-//! Columns of a file as columns of a block.
+//! Converts Arrow arrays to the columns of a block.
 
 use super::unfolded_bytes;
 use crate::STRING_CELL_BYTES_MAX;
@@ -28,7 +28,7 @@ const SHARED_BYTES_MIN: u64 = 1024 * 1024;
 
 const MILLISECONDS_A_DAY: i64 = 86_400_000;
 
-/// The problems of cells, by their index in the block.
+/// The errors of cells, each with its row's index in the block.
 pub(crate) type Faults = Vec<(usize, RowError)>;
 
 /// Fills a column of a block. A null has an arbitrary value, and a cell that does not fit is a fault of its row.
@@ -64,7 +64,7 @@ pub fn fill(
     }
 }
 
-/// Converts stored dates or timestamps to those of formulas, cutting off what is below a microsecond. One that is out of
+/// Converts stored dates or timestamps to the units of formulas, truncating to microseconds. A value that is out of
 /// range is a fault of its row.
 pub(super) fn finish_moments(
     stored: &DataType,
@@ -74,7 +74,7 @@ pub(super) fn finish_moments(
     nulls: Option<&[bool]>,
     faults: &mut Faults,
 ) {
-    // A product that does not fit is out of range too.
+    // A product that overflows saturates, and so fails the range check too.
     let multiply =
         |values: &mut [i64], factor| values.iter_mut().for_each(|value| *value = value.saturating_mul(factor));
     let is_date = column.ty == ColumnType::Date;
@@ -114,15 +114,15 @@ pub(super) fn is_valid_moment(value: &Scalar) -> bool {
     }
 }
 
-/// The fault of a row whose string is too long for a formula.
+/// Returns the fault of a row whose string is too long for a formula.
 pub(super) fn too_long(TableColumn { variable, .. }: &TableColumn, row: u64, len: usize) -> RowError {
     let message =
         format!("column {variable:?} holds {len} bytes of text; a formula reads at most {STRING_CELL_BYTES_MAX}");
     RowError::new(row, Code::CellTooLong, message)
 }
 
-/// If the rows of a column of views have much text and share most of it, returns the first row of each string, and for
-/// each row the index of its string among those.
+/// Deduplicates a large array of string views whose rows mostly share their strings. Returns the first row of each
+/// distinct string, and each row's index into that list.
 fn shared_views(array: &dyn Array) -> Option<(Vec<usize>, Vec<u32>)> {
     let texts = array.as_string_view_opt().filter(|texts| unfolded_bytes(texts) >= SHARED_BYTES_MIN)?;
     // Equal views refer to the same bytes.
@@ -137,7 +137,7 @@ fn shared_views(array: &dyn Array) -> Option<(Vec<usize>, Vec<u32>)> {
     (firsts.len() <= texts.len() / 2).then_some((firsts, codes))
 }
 
-/// The bytes of the strings that [`fill`] copies into a block.
+/// Returns the total size of the strings that [`fill`] copies into a block.
 pub(super) fn copied_bytes(array: &dyn Array) -> u64 {
     let Some(views) = array.as_string_view_opt().map(|texts| texts.views()) else { return unfolded_bytes(array) };
     let copied =
@@ -153,7 +153,7 @@ struct Cells<'a> {
     nulls: Option<&'a [bool]>,
 }
 
-/// Calls `$visit::<Type>($args)` with the type whose native values are the column's integers.
+/// Calls `$visit!(Type)` with the Arrow type whose native values are the column's integers.
 macro_rules! with_integers {
     ($ty:expr, $visit:ident, $otherwise:expr) => {
         match $ty {
@@ -240,7 +240,7 @@ impl Cells<'_> {
         values.resize(self.array.len(), 0.0);
     }
 
-    /// Numbers with all their digits.
+    /// Reads numbers as decimals, keeping all their digits.
     fn exactly(&self, values: &mut Decimals, faults: &mut Faults) {
         let places = if let ColumnType::Decimal(places) = self.column.ty { places } else { None };
         if let (DataType::Decimal128(_, own), Some(places)) = (self.array.data_type(), places)
@@ -286,7 +286,7 @@ impl Cells<'_> {
                 .for_each(|value| push(value.to_i128().and_then(|units| of_units(units, *scale)))),
             DataType::UInt64 => units!(UInt64Type, &0),
             DataType::Float64 => self.primitive::<Float64Type>().iter().for_each(|value| push(of_float(*value))),
-            // By the digits that it has in its own width.
+            // Use the shortest digits of the f32 itself, not those of its f64 value.
             DataType::Float32 => self
                 .primitive::<Float32Type>()
                 .iter()
@@ -296,7 +296,7 @@ impl Cells<'_> {
         (values.len()..self.array.len()).for_each(|_| values.push_filler());
     }
 
-    /// Decimals rounded to the nearest float.
+    /// Reads decimals, rounded to the nearest float.
     fn decimals<T: ArrowPrimitiveType>(&self, scale: i8, values: &mut Vec<f64>)
     where
         T::Native: std::fmt::Display,
@@ -353,7 +353,7 @@ impl Cells<'_> {
     }
 }
 
-/// The decimal of so many units, whose scale may be below 0.
+/// Returns the decimal `units * 10^-scale`. The scale may be negative.
 fn of_units(units: i128, scale: i8) -> Option<Decimal> {
     match u8::try_from(scale) {
         Ok(scale) => Decimal::new(units, scale),
@@ -361,7 +361,7 @@ fn of_units(units: i128, scale: i8) -> Option<Decimal> {
     }
 }
 
-/// A decimal's digits, without its point, as the nearest float; those of 256 bits may be more than ours have.
+/// Converts a decimal's unscaled digits to the nearest float. A 256-bit decimal may have more digits than [`Decimal`].
 fn decimal(digits: &mut String, scale: i8) -> f64 {
     match (digits.parse::<i128>(), u8::try_from(scale)) {
         (Ok(units), Ok(scale)) if scale <= DIGITS_MAX => nearest_float(units, scale),

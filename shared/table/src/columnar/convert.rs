@@ -98,7 +98,7 @@ fn out_of_range(field: &Field, own: &DataType) -> TableError {
     TableError::Parts(format!("column {name:?} holds a value of {own} that does not fit {ty}; {remedy}"))
 }
 
-/// Returns each field's name with the number of equal names before it.
+/// Returns each field's name with the number of earlier fields of the same name.
 pub(crate) fn numbered(fields: &Fields) -> impl Iterator<Item = (&str, usize)> {
     let mut seen: HashMap<&str, usize> = HashMap::new();
     let names = fields.iter().map(|field| field.name().as_str());
@@ -110,7 +110,7 @@ fn null_array(ty: &DataType, len: usize, reserve: Reserve<'_>) -> Result<ArrayRe
     Ok(new_null_array(ty, len))
 }
 
-/// Returns the most bytes that a null of this type takes: types of a fixed size reserve space for a value.
+/// Returns the maximum size of a null of this type: fixed-size types reserve space for a value.
 pub(crate) fn null_bytes(ty: &DataType) -> u64 {
     let size = |size: &i32| u64::try_from(*size).unwrap_or(u64::MAX);
     match ty {

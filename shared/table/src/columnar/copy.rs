@@ -17,7 +17,7 @@ use quipu_spec::job::TableFormat;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Smaller row groups, on average, are encoded again as larger ones.
+/// If the average row group is smaller, the rows are re-encoded into larger groups instead of copied.
 const GROUP_ROWS_MIN: u64 = 16_384;
 /// A shard holds whole row groups of the output in memory.
 const GROUP_BYTES_MAX: i64 = 64 << 20;
@@ -26,9 +26,9 @@ const GROUP_ROWS_MAX: i64 = 2 << 20;
 /// An output that has every row of its input.
 #[derive(Clone, Debug)]
 pub struct CopyTarget {
-    /// For each of its columns, the input column that it passes on.
+    /// For each output column, the input column that it passes through, if any.
     pub cells: Vec<Option<usize>>,
-    /// Its types.
+    /// The output's schema.
     pub types: SchemaRef,
 }
 
@@ -41,7 +41,7 @@ pub struct ChunkCopy {
 }
 
 impl ChunkCopy {
-    /// `None` if nothing can be copied.
+    /// Plans the copy. Returns `None` if no column can be copied.
     pub fn new(file: &ColumnarFile, CopyTarget { cells, types }: &CopyTarget) -> Option<Self> {
         let file = file.parquet()?;
         let groups = file.metadata().row_groups();
@@ -51,7 +51,10 @@ impl ChunkCopy {
         let is_duckdb = file.metadata().file_metadata().created_by().is_some_and(|name| name.starts_with("DuckDB"));
         let leaf = |(place, cell): (usize, &Option<usize>)| {
             let (column, field) = ((*cell)?, types.fields().get(place)?);
-            let leaf = file.leaf_of(column).filter(|_| with_parquet_units(field).data_type() == field.data_type())?;
+            let leaf = file.leaf_of(column)?;
+            if with_parquet_units(field).data_type() != field.data_type() {
+                return None;
+            }
             let stored = file.metadata().file_metadata().schema_descr().column(leaf);
             let is_snappy = groups.iter().all(|group| group.column(leaf).compression() == Compression::SNAPPY);
             // Most readers refuse DuckDB's deltas of 32-bit integers, which do not wrap.
@@ -70,29 +73,35 @@ impl ChunkCopy {
         (is_small && leaves.iter().any(Option::is_some)).then(|| Self { file: Arc::clone(file), leaves })
     }
 
-    /// For each column of the output, whether it is copied.
+    /// Returns whether each column of the output is copied.
     pub fn copied(&self) -> impl Iterator<Item = bool> {
         self.leaves.iter().map(Option::is_some)
     }
 
-    /// The input columns that `target` passes on without a copy.
+    /// Returns the input columns that `target` passes through but that cannot be copied.
     pub fn decoded(&self, target: &CopyTarget) -> Vec<usize> {
-        target.cells.iter().zip(self.copied()).filter_map(|(cell, is_copied)| cell.filter(|_| !is_copied)).collect()
+        target
+            .cells
+            .iter()
+            .zip(self.copied())
+            .filter_map(|(cell, is_copied)| if is_copied { None } else { *cell })
+            .collect()
     }
 
-    /// The row groups that begin within `rows`, each with its own rows. A shard of `rows` writes these.
+    /// Returns the row groups that begin within `rows`, each with its row range. The shard of `rows` writes these
+    /// groups.
     pub fn groups_from(&self, rows: &Range<u64>) -> Vec<(usize, Range<u64>)> {
         let groups = self.file.groups_of(rows).map(|group| (group, self.file.rows_of_group(group)));
         groups.filter(|(_, own)| rows.contains(&own.start) && !own.is_empty()).collect()
     }
 
-    /// The bytes of the chunks that are copied from a row group.
+    /// Returns the total size of the chunks that are copied from a row group.
     pub fn bytes(&self, group: usize) -> u64 {
         let group = self.file.metadata().row_group(group);
         self.leaves.iter().flatten().map(|leaf| group.column(*leaf).byte_range().1).sum()
     }
 
-    /// Reads the chunk that a column of the output is copied from, if it is.
+    /// Reads the input chunk for an output column. Returns `None` if the column is not copied.
     pub(crate) fn chunk(
         &self,
         group: usize,
@@ -134,7 +143,7 @@ fn is_alike(stored: &ColumnDescriptor, written: &ColumnDescriptor, ty: &DataType
     let layout = |leaf: &ColumnDescriptor| {
         (leaf.physical_type(), leaf.type_length().max(0), leaf.max_def_level(), leaf.max_rep_level())
     };
-    // Writers annotate these in different ways.
+    // Writers annotate these types in different ways, so their logical types are not compared.
     let is_plain = ty.is_integer() || ty.is_decimal() || ty.is_string() || *ty == DataType::Date32;
     layout(stored) == layout(written) && (is_plain || stored.logical_type_ref() == written.logical_type_ref())
 }

@@ -1,4 +1,4 @@
-//! A columnar file of either form, and the rows of a shard as blocks.
+//! A Parquet or Arrow file, and reading a shard's rows from it as blocks.
 
 use super::direct::{DirectColumn, OutputColumn};
 use super::guard::invalid;
@@ -20,13 +20,13 @@ use quipu_spec::job::{TableFormat, TableSchema};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes of a value of a nested column without its text.
+/// Size of one value of a nested column, excluding its text.
 const NESTED_VALUE_BYTES: u64 = 8;
 
-/// A block of more columns may be too large for one part, so only the Arrow reader decodes them for an output.
+/// With more columns, a block may have to be split, so only the Arrow reader decodes them for an output.
 const SELECTED_COLUMNS_MAX: usize = 128;
 
-/// Memory of an open file, as a multiple of its footer's bytes.
+/// Memory used by an open file, as a multiple of its footer's size.
 const OPENED_FACTOR: u64 = 8;
 
 /// An open file whose footer is read and checked.
@@ -54,10 +54,10 @@ pub(crate) fn infer_file(format: TableFormat, file: &ColumnarFile) -> Result<Inf
 }
 
 impl ColumnarFile {
-    /// Reads the footer of a file of this form.
+    /// Reads the footer of a file in this format.
     ///
     /// # Errors
-    /// It is not such a file, or is over a limit.
+    /// The file is not in this format, or exceeds a limit.
     pub fn open(format: TableFormat, source: Source) -> Result<Self, TableError> {
         let form = match format {
             TableFormat::Parquet => ColumnarFormat::Parquet(Arc::new(ParquetFile::open(source)?)),
@@ -67,11 +67,11 @@ impl ColumnarFile {
         Ok(Self { form })
     }
 
-    /// About the bytes of memory that [`Self::open`] takes, which follow from the length of the footer. Of a file that is
-    /// none of this form they mean nothing.
+    /// Estimates the memory that [`Self::open`] uses, from the length of the footer. The result is meaningless for a
+    /// file in another format.
     ///
     /// # Errors
-    /// It can't be read.
+    /// The file can't be read.
     pub fn opened_bytes(format: TableFormat, source: &Source) -> std::io::Result<u64> {
         if format == TableFormat::Arrow && is_stream(source) {
             return Ok(source.len().min(STREAM_INDEX_BYTES_MAX));
@@ -83,7 +83,7 @@ impl ColumnarFile {
         Ok(footer_bytes.min(source.len()).min(FOOTER_BYTES_MAX) * OPENED_FACTOR)
     }
 
-    /// The columns and their types, with dictionaries resolved.
+    /// Returns the columns and their types, with dictionaries resolved.
     pub fn types(&self) -> &SchemaRef {
         match &self.form {
             ColumnarFormat::Parquet(file) => file.types(),
@@ -91,7 +91,7 @@ impl ColumnarFile {
         }
     }
 
-    /// The number of rows.
+    /// Returns the number of rows.
     pub fn rows(&self) -> u64 {
         match &self.form {
             ColumnarFormat::Parquet(file) => file.rows(),
@@ -108,7 +108,7 @@ impl ColumnarFile {
         starts.get(starts.partition_point(|start| *start < row)).copied().unwrap_or(self.rows())
     }
 
-    /// The file's length.
+    /// Returns the file's length.
     pub fn bytes(&self) -> u64 {
         match &self.form {
             ColumnarFormat::Parquet(file) => file.bytes(),
@@ -120,7 +120,7 @@ impl ColumnarFile {
         if let ColumnarFormat::Parquet(file) = &self.form { Some(file) } else { None }
     }
 
-    /// The source of its bytes.
+    /// Returns the source of the file's bytes.
     pub fn source(&self) -> &Source {
         match &self.form {
             ColumnarFormat::Parquet(file) => file.source(),
@@ -128,8 +128,8 @@ impl ColumnarFile {
         }
     }
 
-    /// Returns the parts of the file that a reader of `rows` needs: the metadata, and the record batches or row groups that
-    /// have these rows. Of Parquet it takes only `columns`, which are sorted; `None` means all.
+    /// Returns the parts of the file that a reader of `rows` needs: the metadata, and the record batches or row groups
+    /// that have these rows. For Parquet, only `columns` are included, which must be sorted; `None` means all.
     pub fn packing(&self, rows: &Range<u64>, columns: Option<&[usize]>) -> Packing {
         let parts = match &self.form {
             ColumnarFormat::Parquet(file) => file.parts_of(rows, columns),
@@ -141,7 +141,7 @@ impl ColumnarFile {
     /// Checks that this is the file that the schema was made from.
     ///
     /// # Errors
-    /// It has other columns.
+    /// The file's columns differ from the schema's.
     pub fn check(&self, schema: &TableSchema) -> Result<(), TableError> {
         self.checked_types(schema).map(drop)
     }
@@ -182,19 +182,24 @@ impl ColumnarFile {
         }
         let (mut direct, mut selected) = (Vec::new(), Vec::new());
         let selects = decode == Decode::Selected && columns.len() <= SELECTED_COLUMNS_MAX && self.parquet().is_some();
-        if let Some(file) = self.parquet().filter(|_| decode == Decode::Wanted || selects) {
+        if let Some(file) = self.parquet()
+            && (decode == Decode::Wanted || selects)
+        {
             let is_flat = columns.iter().all(|column| !types.field(*column).data_type().is_nested());
             let gaps = file.gaps(&range, if is_flat { request.bounds } else { &[] });
             let charges = PageCharges::new(Arc::clone(memory), Arc::clone(kept), BLOCK_ROWS);
             let open = |index: usize| {
                 let is_stored = types.field(index).data_type() == file.types().field(index).data_type();
-                DirectColumn::new(file, (index, schema.columns[index].ty), (&range, &gaps), &charges)
-                    .filter(|_| is_stored)
+                if is_stored {
+                    DirectColumn::new(file, (index, schema.columns[index].ty), (&range, &gaps), &charges)
+                } else {
+                    None
+                }
             };
-            // Only the Arrow reader cuts a block with long strings into parts.
+            // Only the Arrow reader can split a block with long strings.
             let wanted = |index: &usize| open(*index).take_if(|pages| whole_blocks || pages.has_small_blocks());
             direct = request.wanted.iter().map(wanted).collect();
-            // The Arrow reader gets the columns that are left.
+            // The Arrow reader decodes the remaining columns.
             for column in std::mem::take(&mut columns) {
                 let is_left = request.wanted.iter().zip(&direct).any(|(own, pages)| *own == column && pages.is_none());
                 let is_output = selects && request.kept.as_ref().is_none_or(|kept| kept.contains(&column));
@@ -236,19 +241,19 @@ pub struct RowsRequest<'a> {
     pub wanted: &'a [usize],
     /// Which other columns are decoded.
     pub decode: Decode,
-    /// Of all columns only these, beside the wanted ones.
+    /// If set, restricts "all columns" in `decode` to these and the wanted ones.
     pub kept: Option<Vec<usize>>,
-    /// Whether rows come in whole blocks, as reductions and record batches need them. Otherwise long rows come in smaller
-    /// parts.
+    /// Whether rows must come in whole blocks, as reductions and record batches require. Otherwise a block of long rows
+    /// is split into smaller parts.
     pub whole_blocks: bool,
-    /// The rows. With `whole_blocks` the first one begins a block, a row group or a record batch.
+    /// The rows to read. With `whole_blocks`, the first must begin a block, a row group or a record batch.
     pub rows: Range<u64>,
-    /// Rows that are known not to fulfil one of these may come as nulls, without being read.
+    /// Filter bounds. Rows that are known to violate one may be returned as nulls, without being read.
     pub bounds: &'a [ColumnBound],
 }
 
 impl RowsRequest<'_> {
-    /// The columns that are decoded, in the order of a batch.
+    /// Returns the columns that are decoded, in the order that a batch has them.
     pub fn columns(&self, schema: &TableSchema) -> Vec<usize> {
         let mut columns: Vec<usize> = match (self.decode, &self.kept) {
             (Decode::Wanted, _) => self.wanted.to_vec(),
@@ -266,15 +271,15 @@ impl RowsRequest<'_> {
 pub enum Decode {
     /// The columns that formulas read.
     Wanted,
-    /// All; text and bytes may be views into the file's pages.
+    /// All columns; text and bytes may be views into the file's pages.
     All,
-    /// All, each in the type that [`ColumnarFile::types`] tells.
+    /// All columns, each in the type that [`ColumnarFile::types`] reports.
     AllTyped,
     /// Like `All`, but columns may be left to [`ColumnarReader::read_selected`].
     Selected,
 }
 
-/// Bytes of the texts and nested values of a column, counted for each row, even if rows share them.
+/// Returns the size of a column's texts and nested values, counted once per row even if rows share them.
 pub fn unfolded_bytes(array: &dyn Array) -> u64 {
     let within = |values: &ArrayRef, (first, len): (usize, usize)| {
         NESTED_VALUE_BYTES * len as u64 + unfolded_bytes(&values.slice(first, len))
@@ -305,7 +310,7 @@ pub fn unfolded_bytes(array: &dyn Array) -> u64 {
     }
 }
 
-/// The first value that the offsets refer to, and the number of values.
+/// Returns the index of the first value that the offsets refer to, and the number of values.
 fn span<O: OffsetSizeTrait>(offsets: &[O]) -> (usize, usize) {
     let first = offsets.first().map_or(0, |first| first.as_usize());
     (first, offsets.last().map_or(0, |last| last.as_usize()) - first)

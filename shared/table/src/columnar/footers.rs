@@ -5,7 +5,7 @@ use crate::TableError;
 use parquet::file::metadata::ParquetMetaData;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A table and its lookups.
+/// Enough for a table and its lookups.
 const KEPT_MAX: usize = 3;
 /// Larger footers are not kept, as this memory is charged to no job.
 const KEPT_BYTES_MAX: usize = 4 << 20;
@@ -18,7 +18,7 @@ struct KeptFooter {
 
 static KEPT: Mutex<Vec<KeptFooter>> = Mutex::new(Vec::new());
 
-/// Returns what `decode` gives, or gave earlier for the same bytes at the same offset.
+/// Returns the cached footer for the same bytes at the same offset, or else calls `decode`.
 pub(super) fn decoded(
     bytes: &[u8],
     offset: u64,

@@ -28,7 +28,7 @@ impl GeoMetadata {
         self.columns.values_mut().for_each(|column| column.retain(|key, _| key != BOUNDS));
     }
 
-    /// Describes only the `unchanged` columns. Returns `None` if none of them has geometries.
+    /// Restricts the metadata to the `unchanged` columns. Returns `None` if none of them has geometries.
     pub(super) fn restricted(mut self, unchanged: &HashSet<&str>) -> Option<Self> {
         self.columns.retain(|name, _| unchanged.contains(name.as_str()));
         let is_kept = |path: &Value| path[0].as_str().is_some_and(|name| unchanged.contains(name));
@@ -46,7 +46,8 @@ impl GeoMetadata {
         Some(self)
     }
 
-    /// Describes the columns that have one encoding and coordinate system in all `parts` that have them.
+    /// Merges the metadata of `parts`, keeping the columns whose encoding and coordinate system agree in all parts that
+    /// have them.
     pub(super) fn unite(parts: &[(&Schema, Option<&Self>)], losses: &mut Vec<MetadataLoss>) -> Option<Self> {
         let mut united = Self { columns: BTreeMap::new(), ..parts.iter().find_map(|(_, part)| *part)?.clone() };
         let names: BTreeSet<&String> =

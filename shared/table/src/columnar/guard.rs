@@ -21,12 +21,12 @@ pub(crate) fn guarded<T, E: Display>(
     }
 }
 
-/// The error of an invalid file.
+/// Returns the error for an invalid file.
 pub(crate) fn invalid(format: TableFormat, reason: impl Display) -> TableError {
     TableError::Columnar { format: name(format), reason: reason.to_string() }
 }
 
-/// The format as people call it.
+/// Returns the format's name for messages.
 pub(crate) fn name(format: TableFormat) -> &'static str {
     match format {
         TableFormat::Csv => "CSV",
@@ -46,7 +46,7 @@ mod tests {
     use quipu_spec::job::TableFormat;
 
     #[test]
-    fn panics_and_errors_become_errors_of_the_table() {
+    fn decoder_failures_become_table_errors() {
         let panicked = guarded(TableFormat::Parquet, || -> Result<(), String> { panic!("index 7") });
         let message = panicked.unwrap_err().to_string();
         assert!(message.contains("Parquet") && message.contains("index 7"), "{message}");

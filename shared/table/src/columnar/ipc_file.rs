@@ -1,4 +1,5 @@
-//! An Arrow IPC file's footer, checked, and its record batches. A stream has no footer: its messages are walked instead.
+//! Validates the footer of an Arrow IPC file and reads its record batches. A stream has no footer, so its messages are
+//! walked instead.
 
 use super::guard::{guarded, invalid};
 use super::metadata::with_retained_metadata;
@@ -26,20 +27,21 @@ use std::sync::{Arc, OnceLock};
 const FORMAT: TableFormat = TableFormat::Arrow;
 /// The first and last bytes of a file.
 const MAGIC: &[u8] = b"ARROW1";
-/// Length of the footer, and the magic.
+/// Size of a file's trailer: the footer's length and the magic.
 const TAIL_BYTES: u64 = 10;
-/// Bytes of a view of a text, and the largest size of a number.
+/// Size of a string view, and of the widest number.
 const VIEW_BYTES: u64 = 16;
 /// The first bytes of a message.
 const CONTINUATION: [u8; 4] = [0xff; 4];
-/// Messages of a stream.
+/// Maximum number of messages in a stream.
 const MESSAGES_MAX: usize = 500_000;
-/// The most memory that their places and first rows take.
+/// Maximum memory for the offsets and first rows of a stream's messages.
 pub(super) const STREAM_INDEX_BYTES_MAX: u64 = (MESSAGES_MAX * (size_of::<Block>() + size_of::<u64>())) as u64;
 
 pub(super) struct IpcFile {
     source: Source,
-    /// Holds the dictionaries. They are read with the first rows: who only asks where rows are does without.
+    /// The decoder, which holds the dictionaries. It is created with the first rows, so that callers that only locate
+    /// rows never read dictionaries.
     decoder: OnceLock<FileDecoder>,
     version: MetadataVersion,
     dictionaries: Vec<Block>,
@@ -48,7 +50,7 @@ pub(super) struct IpcFile {
     /// The types of the columns, with dictionaries resolved.
     types: SchemaRef,
     batches: Vec<Block>,
-    /// Takes the place of `batches`.
+    /// Batches in memory that replace `batches`.
     in_memory: Option<Arc<MemoryTable>>,
     /// First row of each batch, and the number of rows.
     pub(super) starts: Vec<u64>,
@@ -65,7 +67,7 @@ fn bad(reason: &str) -> TableError {
     invalid(FORMAT, reason)
 }
 
-/// Where a file or a stream has what.
+/// The schema of a file or stream, and the locations of its messages.
 struct IpcLayout {
     schema: Schema,
     version: MetadataVersion,
@@ -122,7 +124,7 @@ fn read_footer(source: &Source) -> Result<IpcLayout, TableError> {
     Ok(IpcLayout { schema, version, dictionaries, batches, data_end: footer_at })
 }
 
-/// Reads the head of each message, and no body.
+/// Reads the header of each message, and skips its body.
 fn walk_stream(source: &Source) -> Result<IpcLayout, String> {
     let cut_off = |_| "the stream is cut off".to_owned();
     let (mut first, mut dictionaries, mut batches, mut ids) = (None, Vec::new(), Vec::new(), HashSet::new());
@@ -199,7 +201,7 @@ impl IpcFile {
         Ok(Self { source, decoder, version, dictionaries, stored, types, batches, in_memory, starts, dictionary_bytes })
     }
 
-    /// Decodes record batches; the caller has charged the dictionaries.
+    /// Returns the decoder of record batches. The caller must have charged the memory of the dictionaries.
     fn decoder(&self) -> Result<&FileDecoder, TableError> {
         if let Some(decoder) = self.decoder.get() {
             return Ok(decoder);
@@ -216,8 +218,8 @@ impl IpcFile {
         &self.source
     }
 
-    /// The record batches that rows lie in; of the others their heads, which tell their rows; and everything that is
-    /// no record batch: dictionaries and footer.
+    /// Returns the byte ranges needed to read `rows`: the whole file except the bodies of record batches without any of
+    /// these rows. The headers of those batches stay, because they have the row counts.
     pub(super) fn parts_of(&self, rows: &Range<u64>) -> Vec<Range<u64>> {
         let mut parts = Vec::with_capacity(self.batches.len() + 1);
         let mut bodies: Vec<Range<u64>> = Vec::new();
@@ -252,7 +254,7 @@ impl IpcFile {
         self.starts.last().copied().unwrap_or(0)
     }
 
-    /// A record batch, decoded; the last ones are kept, as shards of one batch follow each other.
+    /// Decodes a record batch. Recent batches are cached, because consecutive shards often share one.
     fn batch(&self, number: usize, memory: &RunMemory, kept: &KeptPages) -> Result<Decoded, TableError> {
         if let Some(batch) = self.in_memory.as_ref().and_then(|table| table.batches.get(number)) {
             return Ok(Decoded::Batch(batch.clone(), Arc::new(memory.charge(0)?)));
@@ -262,7 +264,7 @@ impl IpcFile {
         if let Some(batch) = kept.get(offset) {
             return Ok(batch);
         }
-        // Its arrays use the bytes of the file without a copy.
+        // The batch's arrays borrow the bytes read from the file, without a copy.
         let len = i64::from(block.metaDataLength()) + block.bodyLength();
         let mut charge = memory.charge(len.cast_unsigned())?;
         let bytes = block_bytes(&self.source, block)?;
@@ -280,7 +282,7 @@ impl IpcFile {
         Ok(batch)
     }
 
-    /// Up to a block of rows with these columns, and the charges of the record batches that they refer to.
+    /// Returns up to a block of rows with these columns, and the charges of the record batches that they refer to.
     fn rows_of(
         &self,
         rows: &Range<u64>,
@@ -316,7 +318,7 @@ impl IpcFile {
     }
 }
 
-/// Rows of a file.
+/// A reader of a row range of an IPC file.
 pub(super) struct IpcRows {
     file: Arc<IpcFile>,
     columns: Vec<usize>,
@@ -330,7 +332,7 @@ pub(super) struct IpcRows {
 }
 
 impl IpcRows {
-    /// Some rows with these columns, in whole blocks or in smaller parts.
+    /// Creates a reader of these rows and columns, which yields whole blocks or smaller parts.
     pub(super) fn new(
         file: Arc<IpcFile>,
         columns: Vec<usize>,
@@ -348,12 +350,12 @@ impl IpcRows {
         Ok(Self { file, columns, rows, batch_rows, memory, kept, _rows_charge: rows_charge, batch_charges: Vec::new() })
     }
 
-    /// The number of rows that are decoded together.
+    /// Returns the number of rows that are decoded together.
     pub(super) fn batch_rows(&self) -> u64 {
         self.batch_rows
     }
 
-    /// The next rows.
+    /// Decodes the next batch of rows.
     pub(super) fn next_batch(&mut self) -> Result<Option<RecordBatch>, TableError> {
         let end = self.rows.end.min(self.rows.start + self.batch_rows);
         self.batch_charges.clear();
@@ -365,7 +367,7 @@ impl IpcRows {
     }
 }
 
-/// Bytes of a value that is copied from a dictionary into each row; other columns stay in the file's bytes.
+/// Returns the bytes copied per row to resolve a dictionary column. Other columns borrow the file's bytes.
 fn copied_bytes(ty: &DataType) -> u64 {
     match ty {
         DataType::Dictionary(_, value) => match **value {
@@ -409,7 +411,7 @@ fn message_of(head: &[u8]) -> Result<arrow_ipc::Message<'_>, String> {
     arrow_ipc::root_as_message(head.get(skipped..).ok_or("a message is cut off")?).map_err(|error| error.to_string())
 }
 
-/// The bytes that the compressed buffers of a record batch or dictionary say they come to: the decoder takes so many, and no more.
+/// Returns the declared decompressed size of a record batch or dictionary. The decoder allocates no more than that.
 fn unpacked_bytes(source: &Source, block: &Block) -> Result<u64, String> {
     let head = head_of(source, block)?;
     let message = message_of(&head)?;
@@ -419,7 +421,7 @@ fn unpacked_bytes(source: &Source, block: &Block) -> Result<u64, String> {
     let mut bytes = 0;
     for buffer in buffers.into_iter().flatten().filter(|buffer| buffer.length() != 0) {
         let length = source.read(body.saturating_add(buffer.offset().cast_unsigned()), 8);
-        // A buffer that is stored as it is says -1.
+        // An uncompressed buffer declares the length -1.
         bytes += length.map_err(|error| error.to_string())?.get_i64_le().max(0).cast_unsigned();
         if bytes > BATCH_BYTES_MAX {
             return Err(format!(
@@ -430,14 +432,14 @@ fn unpacked_bytes(source: &Source, block: &Block) -> Result<u64, String> {
     Ok(bytes)
 }
 
-/// The number of rows that a record batch's header tells.
+/// Returns the number of rows in a record batch's header.
 fn rows_of_block(source: &Source, block: &Block) -> Result<u64, String> {
     let head = head_of(source, block)?;
     let batch = message_of(&head)?.header_as_record_batch().ok_or("a message is not a record batch")?;
     u64::try_from(batch.length()).map_err(|_| "a record batch has a negative row count".into())
 }
 
-/// Whether a type has a dictionary in a place where it is not resolved: within another type, or of nested values.
+/// Whether a type has a dictionary that can't be resolved: one within another type, or one of nested values.
 fn has_odd_dictionary(ty: &DataType, top: bool) -> bool {
     match ty {
         DataType::Dictionary(_, value) => !top || value.is_nested() || matches!(**value, DataType::Dictionary(..)),
@@ -454,14 +456,14 @@ fn has_odd_dictionary(ty: &DataType, top: bool) -> bool {
     }
 }
 
-/// Bytes that [`with_views`] takes.
+/// Returns the bytes that [`with_views`] allocates.
 fn view_bytes(batch: &RecordBatch) -> u64 {
     let values =
         batch.columns().iter().filter_map(|column| Some(column.as_any_dictionary_opt()?.values().len() as u64));
     values.sum::<u64>() * VIEW_BYTES
 }
 
-/// The batch with the texts of dictionaries as views, so that repeating a text copies no bytes.
+/// Converts the strings and bytes in dictionaries to views, so that repeating a value copies no bytes.
 pub(super) fn with_views(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let viewed = |column: &ArrayRef| -> ArrayRef {
         let Some(dictionary) = column.as_any_dictionary_opt() else { return Arc::clone(column) };
@@ -478,7 +480,7 @@ pub(super) fn with_views(batch: &RecordBatch) -> Result<RecordBatch, ArrowError>
     with_columns(batch, batch.columns().iter().map(viewed).collect())
 }
 
-/// The rows with each dictionary's values in its place.
+/// Replaces each dictionary column by its decoded values.
 fn resolved(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let column = |column: &ArrayRef| match column.as_any_dictionary_opt() {
         None => Ok(Arc::clone(column)),
@@ -487,7 +489,7 @@ fn resolved(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     with_columns(batch, batch.columns().iter().map(column).collect::<Result<_, _>>()?)
 }
 
-/// The batch with other columns, also of other types.
+/// Returns the batch with `columns` instead of its own. Their types may differ.
 fn with_columns(batch: &RecordBatch, columns: Vec<ArrayRef>) -> Result<RecordBatch, ArrowError> {
     let field = |(field, column): (&Arc<Field>, &ArrayRef)| {
         let ty = column.data_type().clone();

@@ -21,15 +21,15 @@ const GEOMETRY: &str = "GEOMETRY";
 const GEOGRAPHY: &str = "GEOGRAPHY";
 const VARIANT: &str = "VARIANT";
 const FILE: &str = "FILE";
-/// Stands for a type that the `parquet` crate does not know, and so cannot write.
+/// Placeholder for a type that the `parquet` crate does not know, and so cannot write.
 const UNSUPPORTED: &str = "unsupported";
-/// Stands for the different types that a column has in the files of a dataset.
+/// Placeholder for a column whose logical type differs between the files of a dataset.
 const MIXED: &str = "mixed";
 /// The keys of a logical type's parameters.
 const CRS: &str = "PARQUET:crs";
 const EDGES: &str = "PARQUET:edges";
 const VERSION: &str = "PARQUET:variant_version";
-/// The value of the file's metadata key that a CRS of the form `projjson:KEY` refers to.
+/// The key under which a field keeps the file metadata that a CRS of the form `projjson:KEY` refers to.
 const PROJJSON: &str = "PARQUET:projjson";
 /// The key by which the `parquet` crate writes a time of day as UTC.
 const ADJUSTED_TO_UTC: &str = "adjusted_to_utc";
@@ -38,7 +38,7 @@ const ADJUSTED_TO_UTC: &str = "adjusted_to_utc";
 /// and the names of its children.
 type NodeKey = (usize, Vec<String>);
 
-/// Replaces each struct, and each field that is not nested. The latter come in the order of Parquet's columns.
+/// Replaces each struct and each leaf field. Leaves are visited in the order of Parquet's columns.
 fn map_nodes(types: &Schema, replace: &mut dyn FnMut(NodeKey, Field) -> Field) -> Schema {
     fn visit(field: &FieldRef, leaves: &mut usize, replace: &mut dyn FnMut(NodeKey, Field) -> Field) -> FieldRef {
         let first = *leaves;
@@ -67,7 +67,7 @@ fn map_nodes(types: &Schema, replace: &mut dyn FnMut(NodeKey, Field) -> Field) -
     Schema::new(types.fields().iter().map(|field| visit(field, &mut leaves, replace)).collect::<Vec<_>>())
 }
 
-/// Replaces each field that is not nested, in the order of Parquet's columns.
+/// Replaces each leaf field, in the order of Parquet's columns.
 fn map_leaves(types: &Schema, replace: &mut dyn FnMut(Field) -> Field) -> Schema {
     map_nodes(types, &mut |(_, children), field| if children.is_empty() { replace(field) } else { field })
 }
@@ -220,7 +220,11 @@ pub(super) fn with_validated_text(types: &Schema, stored: &SchemaDescriptor) -> 
     let (mut leaves, mut unchecked) = (stored.columns().iter().enumerate(), Vec::new());
     map_leaves(types, &mut |field| {
         let leaf = leaves.next().filter(|(_, leaf)| leaf.converted_type() != ConvertedType::UTF8);
-        unchecked.extend(leaf.filter(|_| field.data_type().is_string()).map(|(index, _)| index));
+        if let Some((index, _)) = leaf
+            && field.data_type().is_string()
+        {
+            unchecked.push(index);
+        }
         field
     });
     if unchecked.is_empty() {
@@ -232,7 +236,7 @@ pub(super) fn with_validated_text(types: &Schema, stored: &SchemaDescriptor) -> 
     Ok(Some(SchemaDescriptor::new(root)))
 }
 
-/// Marks the common field of two files if no logical type is true for both.
+/// Marks the common field of two files as mixed if their logical types differ.
 pub(crate) fn unite_logical_types(common: &mut Field, [one, other]: [&Field; 2]) {
     let gives_meaning = |field: &Field| {
         matches!(logical_name(field), Some(GEOMETRY | GEOGRAPHY | VARIANT | FILE | UNSUPPORTED | MIXED))
@@ -248,8 +252,8 @@ pub(crate) fn unite_logical_types(common: &mut Field, [one, other]: [&Field; 2])
     }
 }
 
-/// Returns what an output loses of the logical types in a column, as the end of a sentence about that column.
-/// `has_geo` tells whether GeoParquet's metadata describes it.
+/// Describes what an output loses of a column's logical types, as the predicate of a sentence about that column.
+/// `has_geo` is whether GeoParquet's metadata describes the column.
 pub(super) fn lost_logical_type(column: &FieldRef, format: RowFormat, has_geo: bool) -> Option<String> {
     let column = Schema::new([Arc::clone(column)]);
     column.flattened_fields().into_iter().find_map(|field| {

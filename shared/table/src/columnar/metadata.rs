@@ -25,13 +25,13 @@ const FEATURES: &str = "huggingface";
 const SPARK: &str = "org.apache.spark.sql.parquet.row.metadata";
 /// The [`MetadataLoss`]es of a job's table. No output has this key.
 const LOSSES: &str = "quipu:losses";
-/// A longer value is dropped, because every job carries it.
+/// A longer value is dropped, because every job carries the metadata.
 const VALUE_BYTES_MAX: usize = 256 * 1024;
 
-/// Something that other programs know about the input, and will not know about an output.
+/// Metadata of the input that other programs use, and that an output will lack.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct MetadataLoss {
-    /// The column that the output must have for this to matter.
+    /// The affected column. The loss matters only if the output has that column.
     column: Option<String>,
     warning: String,
 }
@@ -41,7 +41,7 @@ impl MetadataLoss {
         Self { column: None, warning }
     }
 
-    /// `predicate` continues a sentence that begins with the column.
+    /// Creates a loss for a column. `predicate` continues a sentence that begins with the column's name.
     pub(super) fn of_column(name: &str, predicate: &str) -> Self {
         Self { column: Some(name.to_owned()), warning: format!("column {name:?} {predicate}") }
     }
@@ -87,7 +87,7 @@ fn parsed<T: DeserializeOwned>(metadata: &Metadata, key: &str) -> Option<T> {
     serde_json::from_str(metadata.get(key)?).ok()
 }
 
-/// Gives the columns of a file the known part of its `stored` metadata.
+/// Attaches the known keys of a file's `stored` metadata to its schema.
 pub(super) fn with_retained_metadata(types: Schema, stored: &Metadata, format: TableFormat) -> Schema {
     let mut known = KnownMetadata { losses: Vec::new(), ..KnownMetadata::parse(stored) };
     if let Some(pandas) = &mut known.pandas {
@@ -133,11 +133,13 @@ pub(crate) fn united_types(parts: &[Schema], fields: Vec<Field>) -> Schema {
     }
     let pandas = Vec::from_iter(parts.iter().zip(known.iter().map(|part| part.pandas.as_ref())));
     let geo = Vec::from_iter(parts.iter().zip(known.iter().map(|part| part.geo.as_ref())));
+    let attributes_agree = known.iter().all(|part| part.attributes == known[0].attributes);
+    let features_agree = known.iter().all(|part| part.features == known[0].features);
     let united = KnownMetadata {
         pandas: PandasMetadata::unite(&pandas, &types, &mut losses),
-        attributes: known[0].attributes.clone().filter(|_| known.iter().all(|of| of.attributes == known[0].attributes)),
+        attributes: if attributes_agree { known[0].attributes.clone() } else { None },
         geo: GeoMetadata::unite(&geo, &mut losses),
-        features: known[0].features.clone().filter(|_| known.iter().all(|of| of.features == known[0].features)),
+        features: if features_agree { known[0].features.clone() } else { None },
         losses,
     };
     types.with_metadata(united.into_metadata())
@@ -159,8 +161,8 @@ pub fn drop_row_metadata(schema: &mut TableSchema) {
     }
 }
 
-/// Returns the schema of an output of `fields`, with the part of the input's `metadata` that is true for it. The
-/// columns that `unchanged` names pass through.
+/// Returns the schema of an output of `fields`, with the part of the input's `metadata` that remains valid. `unchanged`
+/// names the columns that pass through.
 pub(crate) fn output_types(metadata: &Metadata, fields: Vec<FieldRef>, unchanged: &HashSet<&str>) -> Schema {
     let types = Schema::new(fields);
     let mut known = KnownMetadata { losses: Vec::new(), ..KnownMetadata::parse(metadata) };
@@ -205,12 +207,14 @@ pub(crate) fn with_categoricals(types: &Schema) -> Option<Schema> {
     (fields[..] != types.fields()[..]).then(|| Schema::new_with_metadata(fields, types.metadata().clone()))
 }
 
-/// Returns a warning for each logical type and each part of the metadata that an output in `format` loses. It has the
-/// table's `unchanged` columns, and further ones if `adds_columns`.
+/// Returns a warning for each logical type and each part of the metadata that an output in `format` loses. The output
+/// has the table's `unchanged` columns, and further ones if `adds_columns`.
 pub fn output_losses(schema: &TableSchema, unchanged: &[usize], adds_columns: bool, format: RowFormat) -> Vec<String> {
     let Ok(Some(types)) = arrow_schema(schema) else { return Vec::new() };
     let KnownMetadata { pandas, geo, mut losses, .. } = KnownMetadata::parse(types.metadata());
-    losses.extend(pandas.as_ref().filter(|_| adds_columns).and_then(PandasMetadata::lost_labels));
+    if adds_columns {
+        losses.extend(pandas.as_ref().and_then(PandasMetadata::lost_labels));
+    }
     losses.retain(|_| format.is_columnar());
     let categoricals = pandas.as_ref().map(PandasMetadata::categoricals).unwrap_or_default();
     let fields: Vec<&FieldRef> = unchanged.iter().filter_map(|column| types.fields().get(*column)).collect();

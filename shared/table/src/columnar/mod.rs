@@ -1,11 +1,11 @@
-//! Tables in columns: Parquet and Arrow IPC files.
+//! Columnar tables: Parquet and Arrow IPC files.
 //!
-//! The footer of such a file has its schema and the offsets of its rows. The worker that runs a shard
-//! opens the file (or is given the bytes of it that matter, with their offsets) and decodes only the columns and the
-//! pages that the shard's rows lie in. docs/TABLES.md says how types are converted.
+//! The footer of such a file has its schema and the offsets of its rows. The worker that runs a shard opens the file
+//! (or receives the byte ranges that it needs, with their offsets) and decodes only the columns and the pages that the
+//! shard's rows lie in. docs/TABLES.md says how types are converted.
 //!
-//! Files come from anywhere. Before anything is allocated for a declared size, it is checked against the limits here
-//! and the existing bytes; a panic of a decoder is caught in one place ([`guard`]) and becomes an error of the table.
+//! Files are untrusted. A declared size is checked against the limits here and the actual bytes before anything is
+//! allocated for it; a decoder's panic is caught in one place ([`guard`]) and becomes an error of the table.
 
 mod cells;
 mod convert;
@@ -67,16 +67,17 @@ use quipu_spec::BLOCK_ROWS;
 
 /// Largest footer: thousands of row groups of hundreds of columns stay below it.
 pub const FOOTER_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Values of nested columns that are decoded together if rows need not come in whole blocks: a row may have millions.
+/// Number of nested values decoded at once if rows need not come in whole blocks: one row may have millions.
 pub const NESTED_VALUES_AT_ONCE: u64 = 1024 * 1024;
-/// Bytes of rows that are decoded or copied together if they need not come in whole blocks.
+/// Bytes of rows decoded or copied at once if rows need not come in whole blocks.
 pub const PIECE_BYTES: u64 = 8 * 1024 * 1024;
-/// Largest record batch of Arrow IPC, and all dictionaries of a file: they are decoded as a whole.
+/// Maximum size of an Arrow IPC record batch, and of all dictionaries of a file, because each is decoded as a whole.
 pub const BATCH_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// Values in one chunk of a nested column: one row may hold any number of them.
+/// Maximum number of values in one chunk of a nested column, where one row may hold any number.
 pub const NESTED_VALUES_MAX: i64 = 64 * 1024 * 1024;
 
-/// The size of parts of a block that have up to `rows` rows: a power of two, so that no part reaches into the next block.
+/// Returns how many rows a part of a block has, given at most `rows`. It is a power of two, so that no part crosses a
+/// block boundary.
 pub fn part_of_block(rows: u64) -> u64 {
     1 << rows.clamp(1, BLOCK_ROWS).ilog2()
 }

@@ -11,10 +11,11 @@ use quipu_spec::job::{ColumnType, TableSchema};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// Dotted names of one job: each is a column of its blocks.
+/// Maximum number of dotted names in one job. Each becomes a column of its blocks.
 const NAMES_MAX: usize = 256;
 
-/// The words of formulas that name a value within a column, each with that column and its type.
+/// Returns the words in `formulas` that name a value within a column, each with that column's index and the value's
+/// type.
 pub fn nested_variables<'f>(
     schema: &TableSchema,
     formulas: impl Iterator<Item = &'f str>,
@@ -22,7 +23,10 @@ pub fn nested_variables<'f>(
     let Some(types) = arrow_schema(schema)? else { return Ok(BTreeMap::new()) };
     let columns: HashMap<&str, usize> = schema.columns.iter().map(|column| &*column.variable).zip(0..).collect();
     let within = |word: &'f str| {
-        let (root, path) = word.split_at(word.find('.').filter(|_| !columns.contains_key(word))?);
+        let (root, path) = word.split_at(word.find('.')?);
+        if columns.contains_key(word) {
+            return None;
+        }
         let column = *columns.get(root)?;
         Some((word, column, nested_field(types.field(column), path)?))
     };
@@ -44,7 +48,7 @@ pub(super) fn nested_field<'t>(column: &'t Field, path: &str) -> Option<&'t Fiel
     steps(column.data_type(), path).map(|(_, field)| field)
 }
 
-/// The field or element that each part of a path such as `.stops.0.lat` means, and the field at its end.
+/// Resolves a path such as `.stops.0.lat` to the field or element index of each step, and the final field.
 fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t Field)> {
     let (mut steps, mut last) = (Vec::new(), None);
     for part in path.strip_prefix('.')?.split('.') {
@@ -61,7 +65,8 @@ fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t Field)
     Some((steps, last?))
 }
 
-/// The values at a path, or the column itself if that is none. They are null where something on the way is, or a list is too short.
+/// Returns the values at `path`, or the column itself if the path does not resolve. A value is null if one of its
+/// ancestors is, or a list is too short.
 pub(super) fn values_of(mut array: &ArrayRef, path: &str) -> Result<ArrayRef, ArrowError> {
     let Some((steps, _)) = steps(array.data_type(), path) else { return Ok(Arc::clone(array)) };
     let mut places: Vec<Option<usize>> = (0..array.len()).map(Some).collect();

@@ -1,4 +1,4 @@
-//! The parts of a file that a shard needs, as one run of bytes: for workers that can't open the file.
+//! Packs the parts of a file that a shard needs into one byte string, for workers that can't open the file.
 //!
 //! A packing begins with its table of contents (four bytes of length, little endian; then the file's length and each
 //! part's offset), and the parts follow. The sender reads a packing at any offset without building it; the
@@ -13,23 +13,23 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::ops::Range;
 
-/// Bytes of the length in front.
+/// Size of the length prefix.
 const LENGTH_BYTES: usize = 4;
 
 /// The table of contents at the start of a packing.
 #[derive(Serialize, Deserialize)]
 struct Contents {
     file_bytes: u64,
-    /// Offset and length of each part, in the order of their places, apart from each other.
+    /// Offset and length of each part, sorted by offset and disjoint.
     parts: Vec<(u64, u64)>,
 }
 
 /// The columns of a file that the shards of a job need.
 #[derive(Debug, Default)]
 pub struct ShardColumns {
-    /// All of them, sorted.
+    /// All needed columns, sorted.
     pub all: Vec<usize>,
-    /// Those that formulas read.
+    /// The columns that formulas read.
     pub wanted: Vec<usize>,
     /// The output, if it may copy column chunks.
     pub copy_to: Option<CopyTarget>,
@@ -69,19 +69,19 @@ impl Packing {
             }
         }
         let places = apart.iter().map(|part| (part.start, part.end - part.start)).collect();
-        // Writing into memory has no errors, and the length of the table is known.
+        // Serialising into memory cannot fail, because the list's length is known.
         let contents = postcard::to_stdvec(&Contents { file_bytes, parts: places }).unwrap_or_default();
         let mut head = u32::try_from(contents.len()).unwrap_or(u32::MAX).to_le_bytes().to_vec();
         head.extend_from_slice(&contents);
         Self { head, parts: apart }
     }
 
-    /// Its length.
+    /// Returns the length of the packing.
     pub fn bytes(&self) -> u64 {
         self.head.len() as u64 + self.parts.iter().map(|part| part.end - part.start).sum::<u64>()
     }
 
-    /// Up to `len` bytes of it from `offset` on, read from the file.
+    /// Returns up to `len` bytes of the packing, starting at `offset`. The parts are read from `source`.
     ///
     /// # Errors
     /// The file can't be read.
@@ -106,10 +106,10 @@ impl Packing {
     }
 }
 
-/// The parts of a file in a packing.
+/// Parses a packing into a source with the parts of the file.
 ///
 /// # Errors
-/// For bytes that are no packing.
+/// The bytes are not a valid packing.
 pub fn unpack(format: TableFormat, bytes: &Bytes) -> Result<Source, TableError> {
     let bad = || invalid(format, "the shard's input is damaged");
     let (length, _) = bytes.split_first_chunk::<LENGTH_BYTES>().ok_or_else(bad)?;
@@ -139,7 +139,7 @@ mod tests {
     use quipu_spec::job::TableFormat;
 
     #[test]
-    fn packing_read_in_pieces_has_the_parts_at_their_places() {
+    fn chunked_packing_keeps_part_offsets() {
         let file: Vec<u8> = (0..=255).collect();
         let source = Source::bytes(Bytes::from(file.clone()));
         let packing = Packing::new(256, vec![200..256, 10..20, 15..40, 7..7]);

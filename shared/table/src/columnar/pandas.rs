@@ -67,12 +67,12 @@ impl PandasColumn {
 }
 
 fn fields_by_name(types: &Schema) -> HashMap<&str, &Field> {
-    // The first of equal names wins.
+    // If names repeat, the first field wins.
     types.fields().iter().rev().map(|field| (field.name().as_str(), &**field)).collect()
 }
 
 impl PandasMetadata {
-    /// Drops the entries that [`Self::restrict`] derives from the types, and marks categoricals in a way of our own.
+    /// Drops the entries that [`Self::restrict`] derives from the types, and gives categoricals a marker of our own.
     ///
     /// pyarrow takes a categorical from the Arrow type. fastparquet takes it from its entry, and then assumes that all row
     /// groups have one dictionary, which is not true for an output.
@@ -103,7 +103,7 @@ impl PandasMetadata {
         categoricals.map(|column| (column.field_name.as_str(), column.metadata["ordered"] == true)).collect()
     }
 
-    /// Drops an index that is stored as a range. That is a loss unless it is the default one.
+    /// Drops an index that is stored as a range. Returns a loss unless it is the default index.
     pub(super) fn drop_range(&mut self) -> Option<MetadataLoss> {
         let range = self.index_columns.iter().find(|level| !level.is_string())?.clone();
         self.index_columns.retain(Value::is_string);
@@ -132,7 +132,7 @@ impl PandasMetadata {
         }
     }
 
-    /// Describes an output of `types`, in which the `unchanged` columns keep their dtypes.
+    /// Adapts the metadata to an output of `types`, in which the `unchanged` columns keep their dtypes.
     pub(super) fn restrict(&mut self, types: &Schema, unchanged: &HashSet<&str>) {
         let adds_columns = types.fields().iter().any(|field| !unchanged.contains(field.name().as_str()));
         if adds_columns && self.lost_labels().is_some() {
@@ -155,7 +155,7 @@ impl PandasMetadata {
         }
     }
 
-    /// Describes a dataset of `types` whose `parts` have this metadata.
+    /// Merges the metadata of `parts` for a dataset of `types`.
     pub(super) fn unite(
         parts: &[(&Schema, Option<&Self>)],
         types: &Schema,
@@ -172,7 +172,7 @@ impl PandasMetadata {
                            write all files with to_parquet(index=True) and one index";
             losses.push(MetadataLoss::of_table(warning.to_owned()));
         }
-        // pandas itself numbers the rows of several files anew.
+        // pandas itself renumbers the rows of several files, so only a named range is a loss.
         let named = parts.iter().flat_map(|(_, part)| levels(*part)).find(|level| !level["name"].is_null());
         losses.extend(named.as_ref().map(lost_range));
 
@@ -204,7 +204,9 @@ impl PandasMetadata {
                              dtype, or leave it out with --select";
             losses.extend(entry.has_own_dtype().then(|| MetadataLoss::of_column(field.name(), predicate)));
         }
-        if let Some(loss) = united.lost_labels().filter(|_| types.fields().len() != first_types.fields().len()) {
+        if let Some(loss) = united.lost_labels()
+            && types.fields().len() != first_types.fields().len()
+        {
             losses.push(loss);
             united.use_string_labels();
         }

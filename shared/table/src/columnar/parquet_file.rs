@@ -1,4 +1,4 @@
-//! A Parquet file's footer, checked: where its rows are and what they are.
+//! Validates the footer of a Parquet file, and reads its rows with the Arrow reader.
 
 use super::guard::{guarded, invalid};
 use super::logical::{annotated, with_int96_as_microseconds, with_logical_types, with_validated_text};
@@ -38,7 +38,7 @@ const FORMAT: TableFormat = TableFormat::Parquet;
 const MAGIC: &[u8] = b"PAR1";
 /// The last bytes of a file with an encrypted footer.
 const MAGIC_ENCRYPTED: &[u8] = b"PARE";
-/// Length of the footer, and the magic.
+/// Size of a file's trailer: the footer's length and the magic.
 const TAIL_BYTES: usize = 8;
 
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub(super) struct ParquetFile {
     footer_at: u64,
     /// The types of the columns, with dictionaries resolved.
     types: SchemaRef,
-    /// The same without what [`annotated`] and [`with_logical_types`] add.
+    /// `types` without the additions of [`annotated`] and [`with_logical_types`].
     plain_types: Schema,
     /// First row of each row group, and the number of rows.
     pub(super) starts: Vec<u64>,
@@ -91,7 +91,7 @@ impl ParquetFile {
         Ok(Self { source: Arc::new(source), metadata, footer_at, types, plain_types, starts })
     }
 
-    /// Returns whether a job that an earlier release stored has these types for the file.
+    /// Returns whether `types` are those that an earlier release would have stored in a job for this file.
     pub(super) fn had_types(&self, types: &Schema) -> bool {
         types.fields() == self.plain_types.fields()
             || types.fields() == annotated(&self.plain_types, self.metadata.file_metadata().schema_descr()).fields()
@@ -125,16 +125,20 @@ impl ParquetFile {
         self.starts[group]..self.starts[group + 1]
     }
 
-    /// The first leaf of a column in the file's schema.
+    /// Returns the first leaf of a column in the file's schema.
     pub(super) fn leaf_of(&self, column: usize) -> Option<usize> {
         let leaves = self.metadata.file_metadata().schema_descr();
         (0..leaves.num_columns()).find(|leaf| leaves.get_column_root_idx(*leaf) == column)
     }
 
-    /// The ranges among `rows` that fail one of the bounds, as statistics show. They ascend and do not overlap.
+    /// Returns the row ranges that statistics exclude by one of the bounds, in the row groups of `rows`. The ranges are
+    /// sorted and disjoint.
     pub(super) fn gaps(&self, rows: &Range<u64>, bounds: &[ColumnBound]) -> Arc<[Range<u64>]> {
+        if bounds.is_empty() {
+            return Vec::new().into();
+        }
         let mut gaps = Vec::new();
-        for number in self.groups_of(rows).filter(|_| !bounds.is_empty()) {
+        for number in self.groups_of(rows) {
             let (group, mut next) = (self.metadata.row_group(number), self.starts[number]);
             for span in spans_of(&(0..group.num_rows().cast_unsigned()), self.excluded_rows(group, bounds)) {
                 gaps.extend((!span.is_read).then_some(next..next + span.rows));
@@ -144,7 +148,7 @@ impl ParquetFile {
         gaps.into()
     }
 
-    /// The chunks of the row groups that rows lie in, their page indexes, and the footer.
+    /// Returns the byte ranges needed to read `rows`: the chunks of their row groups, the page indexes, and the footer.
     pub(super) fn parts_of(&self, rows: &Range<u64>, columns: Option<&[usize]>) -> Vec<Range<u64>> {
         let index = |start: Option<i64>, len: Option<i32>| {
             let (start, len) = (u64::try_from(start?).ok()?, u64::try_from(len?).ok()?);
@@ -166,15 +170,15 @@ impl ParquetFile {
         parts
     }
 
-    /// The row groups that rows lie in.
+    /// Returns the row groups that overlap `rows`.
     pub(super) fn groups_of(&self, rows: &Range<u64>) -> Range<usize> {
         let first = self.starts.partition_point(|start| *start <= rows.start).saturating_sub(1);
         let end = self.starts.partition_point(|start| *start < rows.end).min(self.starts.len().saturating_sub(1));
         first..end.max(first)
     }
 
-    /// A decoder of these rows, with these columns in the file's order; at least one. It returns whole blocks, or smaller
-    /// parts of limited size.
+    /// Creates a decoder of these rows. `columns` must be non-empty and in the file's order. The decoder yields whole
+    /// blocks, or smaller parts of limited size.
     pub(super) fn rows_of(
         &self,
         &RowsRequest { ref rows, whole_blocks, bounds, .. }: &RowsRequest<'_>,
@@ -201,9 +205,10 @@ impl ParquetFile {
         let mask = ProjectionMask::roots(descriptor, columns.iter().copied());
         let leaves: Vec<usize> = (0..descriptor.num_columns()).filter(|leaf| mask.leaf_included(*leaf)).collect();
         let row_bytes: u64 = leaves.iter().map(|leaf| value_bytes(&descriptor.column(*leaf))).sum::<u64>().max(1);
-        let batch_rows = match whole_blocks {
-            true => BLOCK_ROWS,
-            false => part_of_block((PIECE_BYTES / row_bytes).min(rows_at_once(&groups, &leaves))),
+        let batch_rows = if whole_blocks {
+            BLOCK_ROWS
+        } else {
+            part_of_block((PIECE_BYTES / row_bytes).min(rows_at_once(&groups, &leaves)))
         };
         let (memory, kept) = room;
         // The caller may still use the last rows while the next ones are decoded.
@@ -239,7 +244,7 @@ impl ParquetFile {
         Ok(ParquetRows { reader, charges, batch_rows, gaps, _rows_charge: rows_charge })
     }
 
-    /// Rows of a group that fail one of the bounds, as statistics show; the ranges may overlap.
+    /// Returns the rows of a group that statistics exclude by one of the bounds. The ranges may overlap.
     fn excluded_rows(&self, group: &RowGroupMetaData, bounds: &[ColumnBound]) -> Vec<Range<u64>> {
         let chunks = bounds.iter().filter_map(|bound| {
             let leaf = self.leaf_of(bound.column)?;
@@ -252,7 +257,7 @@ impl ParquetFile {
     }
 }
 
-/// Cuts rows into those that are read and those that are excluded.
+/// Splits `rows` into alternating spans of read and excluded rows.
 fn spans_of(rows: &Range<u64>, mut excluded: Vec<Range<u64>>) -> Vec<RowSpan> {
     excluded.sort_unstable_by_key(|gap| gap.start);
     let (mut spans, mut next) = (Vec::<RowSpan>::new(), rows.start);
@@ -269,13 +274,13 @@ fn spans_of(rows: &Range<u64>, mut excluded: Vec<Range<u64>>) -> Vec<RowSpan> {
     spans
 }
 
-/// The same columns, each of which may have nulls.
+/// Returns the schema with every column nullable.
 pub(super) fn nullable(types: &Schema) -> SchemaRef {
     let fields: Vec<Field> = types.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect();
     Arc::new(Schema::new_with_metadata(fields, types.metadata().clone()))
 }
 
-/// The number of rows that have [`NESTED_VALUES_AT_ONCE`] values of a nested column on average.
+/// Returns the number of rows that, on average, hold [`NESTED_VALUES_AT_ONCE`] values of a nested column.
 fn rows_at_once(groups: &[RowGroupMetaData], leaves: &[usize]) -> u64 {
     let of_chunk = |group: &RowGroupMetaData, leaf: usize| {
         let chunk = group.columns().get(leaf).filter(|chunk| chunk.column_descr().max_rep_level() > 0)?;
@@ -294,7 +299,8 @@ pub(super) struct ParquetRows {
     _rows_charge: Charge,
 }
 
-/// Where row groups or pages are not read: nulls stand for their rows, so that all others keep their numbers and their blocks.
+/// State for skipping row groups or pages. Nulls stand in for the skipped rows, so that all other rows keep their
+/// numbers and blocks.
 struct RowGaps {
     spans: VecDeque<RowSpan>,
     nulls: RecordBatch,
@@ -303,23 +309,25 @@ struct RowGaps {
     _charge: Charge,
 }
 
-/// Rows that are still to come.
+/// A run of consecutive rows that are all read or all skipped.
 struct RowSpan {
     is_read: bool,
     rows: u64,
 }
 
 impl ParquetRows {
-    /// The number of rows that are decoded together.
+    /// Returns the number of rows that are decoded together.
     pub(super) fn batch_rows(&self) -> u64 {
         self.batch_rows
     }
 
-    /// The next rows.
+    /// Decodes the next batch of rows.
     pub(super) fn next_batch(&mut self) -> Result<Option<RecordBatch>, TableError> {
         let Some(mut gaps) = self.gaps.take() else { return self.decode() };
         let (mut parts, mut lacking) = (Vec::new(), self.batch_rows);
-        while let Some(span) = gaps.spans.front_mut().filter(|_| lacking > 0) {
+        while lacking > 0
+            && let Some(span) = gaps.spans.front_mut()
+        {
             let mut len = span.rows.min(lacking) as usize;
             if span.is_read && len > 0 {
                 let Some(decoded) = gaps.rest.take().map_or_else(|| self.decode(), |rest| Ok(Some(rest)))? else {
@@ -346,7 +354,8 @@ impl ParquetRows {
     }
 }
 
-/// Checks what the footer says of its row groups against the file and itself; gives their first rows.
+/// Validates the footer's row groups against the file's size and the footer's totals. Returns the first row of each
+/// group, followed by the number of rows.
 fn check_size(metadata: &ParquetMetaData, data_end: u64) -> Result<Vec<u64>, TableError> {
     let file = metadata.file_metadata();
     let columns = file.schema_descr().num_columns();
@@ -388,7 +397,7 @@ fn check_size(metadata: &ParquetMetaData, data_end: u64) -> Result<Vec<u64>, Tab
     Ok(starts)
 }
 
-/// Some consecutive row groups, as the `parquet` crate reads them: a file of these alone.
+/// Presents some row groups to the `parquet` crate as if they were a whole file.
 struct GroupWindow {
     source: SharedSource,
     metadata: ParquetMetaData,
@@ -419,7 +428,7 @@ impl FileReader for GroupWindow {
 struct Group<'a> {
     window: &'a GroupWindow,
     group: &'a RowGroupMetaData,
-    /// Whether it is the first or the last one.
+    /// Whether this is the first or last group of the window.
     is_outer: bool,
 }
 

@@ -43,7 +43,8 @@ fn copy_columns(source: &ParquetFile, columns: &[usize], schema: &TableSchema, o
     for group in source.metadata().row_groups() {
         let mut copy = writer.next_row_group()?;
         for leaf in (0..stored.num_columns()).filter(is_kept) {
-            // The new footer would vouch for the sort order of bounds that an old writer computed in another one.
+            // Drop the statistics: an old writer may have computed them in another sort order than the new footer
+            // declares.
             let chunk = group.column(leaf).clone().into_builder().clear_statistics().build()?;
             copy.append_column(&source.shared_source(), closed_chunk(chunk, group.num_rows().cast_unsigned()))?;
         }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub struct ColumnarReader {
     format: TableFormat,
     batches: Batches,
-    /// The columns that formulas read. The name of a value within a column is its path there.
+    /// The columns that formulas read. For a value within a column, the name is its path in that column.
     wanted: Vec<(Origin, TableColumn)>,
     /// For each wanted column, whether the last block still lacks it.
     deferred: Vec<bool>,
@@ -32,15 +32,15 @@ pub struct ColumnarReader {
     pub(super) selected: Option<Vec<SelectedColumn>>,
     /// The rows of the last block.
     block_rows: Range<u64>,
-    /// The wanted types of a batch's columns, if they matter.
+    /// The types to convert a batch's columns to, if the caller needs exact types.
     types: Option<SchemaRef>,
     whole_blocks: bool,
-    /// Rows that are still to come.
+    /// The rows that remain to be read.
     rows: Range<u64>,
     /// Decoded rows that are returned by the next calls.
     rest: Option<RecordBatch>,
     memory: Arc<RunMemory>,
-    /// The charge of texts that are copied: into the block, and into columns of the file's types.
+    /// The memory charge of texts copied into the block, and into columns of the file's types.
     texts: Charge,
 }
 
@@ -52,21 +52,22 @@ enum Origin {
 }
 
 pub(super) enum Batches {
-    /// No column is read: rows only count.
+    /// No column is read; rows are only counted.
     Bare,
     Parquet(Box<ParquetRows>),
     Arrow(IpcRows),
     Parts(Box<dyn BatchSource>),
 }
 
-/// Record batches that come from elsewhere than one file.
+/// A source of record batches other than a single file.
 pub(crate) trait BatchSource: Send {
-    /// Returns the next batch, which begins with the first of `rows`. With `whole` it ends only where a block does.
+    /// Returns the next batch, which begins with the first of `rows`. With `whole`, it ends only at the end of a block.
     fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError>;
 }
 
 impl ColumnarReader {
-    /// `batches` have the `decoded` columns of the table. A wanted column that has an entry in `direct` is read from that.
+    /// Creates a reader. `batches` have the `decoded` columns of the table. A wanted column with an entry in `direct`
+    /// is read from that entry instead.
     pub(super) fn new(
         schema: &TableSchema,
         RowsRequest { wanted, whole_blocks, rows, .. }: RowsRequest<'_>,
@@ -116,17 +117,18 @@ impl ColumnarReader {
     /// were decoded as Arrow arrays, or `None` at the end.
     ///
     /// # Errors
-    /// The file is broken, or there is no memory for the rows.
+    /// The file is corrupt, or there is no memory for the rows.
     pub fn next_block(&mut self, block: &mut Block) -> Result<Option<RecordBatch>, TableError> {
         let batch = self.begin_block(block)?;
         (0..self.wanted.len()).try_for_each(|index| self.load(index, None, block))?;
         Ok(batch)
     }
 
-    /// Like [`Self::next_block`], but may leave columns to [`Self::load`]. No cell of those can fail its row.
+    /// Like [`Self::next_block`], but may defer columns to [`Self::load`]. No cell of a deferred column can fail its
+    /// row.
     ///
     /// # Errors
-    /// The same.
+    /// As [`Self::next_block`].
     pub fn begin_block(&mut self, block: &mut Block) -> Result<Option<RecordBatch>, TableError> {
         self.deferred.fill(false);
         if self.rows.is_empty() {
@@ -150,7 +152,7 @@ impl ColumnarReader {
         typed.map(Some).map_err(|error| invalid(self.format, error))
     }
 
-    /// Says which variable each wanted column is read for: the column's own, or a dotted name of a value within it.
+    /// Sets the variable that each wanted column is read for: the column's own, or a dotted name of a value within it.
     pub fn for_variables(mut self, variables: &[(String, ColumnType)]) -> Self {
         for ((_, column), (variable, ty)) in self.wanted.iter_mut().zip(variables) {
             if let Some(path) = variable.strip_prefix(&column.variable).filter(|path| !path.is_empty()) {
@@ -165,7 +167,8 @@ impl ColumnarReader {
         self.deferred[index]
     }
 
-    /// Reads a column that the last block lacks: its rows at `offsets`, or all of them. Does nothing for other columns.
+    /// Reads a deferred column of the last block: its rows at `offsets`, or all of them. Does nothing for other
+    /// columns.
     ///
     /// # Errors
     /// As [`Self::next_block`].
@@ -264,7 +267,7 @@ impl ColumnarReader {
                 block.nulls[index].get_or_insert_with(|| vec![false; block.len])[*row] = true;
             }
         }
-        // The first fault of each row, by the order of the columns.
+        // Keep only the first fault of each row, in column order.
         faults.sort_by_key(|(row, _)| *row);
         faults.dedup_by_key(|(row, _)| *row);
         block.bad_rows.extend(faults.into_iter().map(|(_, fault)| fault));
@@ -289,7 +292,7 @@ impl ColumnarReader {
     }
 }
 
-/// The number of first rows of a batch whose values have up to `bytes_max` bytes; at least one.
+/// Returns how many leading rows of a batch fit in `bytes_max`, and at least one.
 fn rows_within(batch: &RecordBatch, bytes_max: u64) -> usize {
     if batch.columns().iter().map(|array| unfolded_bytes(array)).sum::<u64>() <= bytes_max {
         return batch.num_rows();

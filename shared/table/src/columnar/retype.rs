@@ -1,4 +1,4 @@
-//! Text and bytes that were decoded as views into a file's pages, as the types that the file gives them.
+//! Converts text and bytes that were decoded as views into a file's pages back to the file's own types.
 
 use arrow_array::cast::AsArray;
 use arrow_array::{
@@ -8,7 +8,7 @@ use arrow_array::{
 use arrow_schema::{ArrowError, DataType};
 use std::sync::Arc;
 
-/// The array with its views, also nested ones, as `ty` has them.
+/// Converts the views in an array, including nested ones, to the types in `ty`.
 pub(super) fn retyped(array: &ArrayRef, ty: &DataType) -> Result<ArrayRef, ArrowError> {
     if array.data_type() == ty {
         return Ok(Arc::clone(array));

@@ -1,4 +1,4 @@
-//! The columns of such a file as formulas see them, and the form in which their types travel with a job.
+//! Maps the columns of a columnar file to the types of formulas, and encodes their Arrow types for a job.
 
 use super::guard::{guarded, name};
 use crate::{COLUMNS_MAX, HEADER_BYTES_MAX, Inferred, NOTES_MAX, TableError, TableWarning, names, shorten};
@@ -9,7 +9,7 @@ use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
 use std::sync::Arc;
 
-/// Longest form of a file's types in a job: wide tables of nested columns stay below it, and it travels in every job.
+/// Maximum size of a file's encoded types, which every job carries. Wide tables of nested columns stay below it.
 const TYPES_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The metadata key of a field whose files have no common type. Its value is the error for a job that reads the field.
 const CONFLICT: &str = "quipu:conflict";
@@ -74,10 +74,10 @@ pub fn infer_types(format: TableFormat, types: &Schema, rows: u64) -> Result<Inf
     })
 }
 
-/// The Arrow types of a table's columns; `None` for a table of text.
+/// Returns the Arrow types of a table's columns, or `None` for a text table.
 ///
 /// # Errors
-/// They don't decode, or are not those of the schema's columns.
+/// The types can't be decoded, or do not match the schema's columns.
 pub fn arrow_schema(schema: &TableSchema) -> Result<Option<Schema>, TableError> {
     let bad = |reason: &str| TableError::BadSchema { reason: reason.to_string() };
     match (&schema.arrow, schema.format) {
@@ -96,7 +96,7 @@ pub fn arrow_schema(schema: &TableSchema) -> Result<Option<Schema>, TableError> 
     }
 }
 
-/// Checks the types of a columnar table: that they are there, and that each column can be read as its type says.
+/// Checks that a columnar table has its Arrow types, and that each column can be read as its declared type.
 pub(crate) fn check_columnar(schema: &TableSchema) -> Result<(), TableError> {
     let Some(types) = arrow_schema(schema)? else { return Ok(()) };
     for (column, field) in schema.columns.iter().zip(types.fields()) {
@@ -125,10 +125,10 @@ pub fn reads_as(default: ColumnType, ty: ColumnType) -> bool {
     }
 }
 
-/// Refuses columns that no formula can read, by name.
+/// Checks that formulas can read the columns whose variables are in `inputs`.
 ///
 /// # Errors
-/// One of `inputs`, which are variables, has such a type.
+/// One of these columns has a type that no formula can read.
 pub fn check_formula_inputs(schema: &TableSchema, inputs: &[String]) -> Result<(), TableError> {
     let Some(types) = arrow_schema(schema)? else { return Ok(()) };
     for (column, field) in schema.columns.iter().zip(types.fields()) {
@@ -143,10 +143,10 @@ pub fn check_formula_inputs(schema: &TableSchema, inputs: &[String]) -> Result<(
     Ok(())
 }
 
-/// Refuses columns that the output cannot keep: those whose files disagree on the type, and in text those without a text.
+/// Checks that the output can hold the columns that `keeps` selects.
 ///
 /// # Errors
-/// The output keeps these of the table's columns, and one has such a type.
+/// The files disagree on the type of such a column, or the output is text and the type has no text representation.
 pub fn check_text_output(
     schema: &TableSchema,
     format: RowFormat,
@@ -172,7 +172,7 @@ pub fn check_text_output(
     Ok(())
 }
 
-/// Returns the field that stands for one whose files have no common type. No formula can read it.
+/// Returns the placeholder for a field whose files have no common type. No formula can read it.
 pub(crate) fn conflict_field(name: &str, message: String) -> Field {
     let mut field = Field::new(name, DataType::Struct(Fields::empty()), true);
     field.metadata_mut().insert(CONFLICT, message);
@@ -197,7 +197,7 @@ pub(super) fn check_conflict(field: &Field) -> Result<(), TableError> {
     conflict_in(field).map_or(Ok(()), |message| Err(TableError::Parts(message.to_owned())))
 }
 
-/// The type that a formula sees for a column of this type; `None` if it can't see the column.
+/// Returns the type that formulas see for a column of this Arrow type, or `None` if they can't read it.
 pub fn default_type(ty: &DataType) -> Option<ColumnType> {
     use DataType as T;
     match ty {
@@ -217,12 +217,12 @@ pub fn default_type(ty: &DataType) -> Option<ColumnType> {
     }
 }
 
-/// The type of decimals with this scale; one below 0 stands for zeros before the point.
+/// Returns the decimal type for this scale. A negative scale, which means trailing zeros before the point, becomes 0.
 fn decimal_of(scale: i8) -> Option<ColumnType> {
     Some(ColumnType::Decimal(Some(scale.max(0).unsigned_abs())))
 }
 
-/// Whether values of this type have a text.
+/// Whether values of this type can be written as text.
 fn has_text(ty: &DataType) -> bool {
     match ty {
         DataType::List(field)
@@ -235,7 +235,7 @@ fn has_text(ty: &DataType) -> bool {
     }
 }
 
-/// The types with each type replaced by `replace` where that gives one, also within nested ones.
+/// Returns the schema with each type, including nested ones, replaced if `replace` returns a new one.
 pub(super) fn map_types(schema: &Schema, replace: &dyn Fn(&DataType) -> Option<DataType>) -> Schema {
     Schema::new(map_fields(schema.fields(), replace))
 }
@@ -267,7 +267,7 @@ fn map_type_within(ty: &DataType, replace: &dyn Fn(&DataType) -> Option<DataType
     }
 }
 
-/// Dictionaries are a way to store values: tables have the values.
+/// Replaces each dictionary type by the type of its values, because a dictionary is only a storage encoding.
 pub(super) fn without_dictionaries(schema: &Schema) -> Schema {
     map_types(schema, &|ty| match ty {
         DataType::Dictionary(_, value) => Some((**value).clone()),
@@ -282,7 +282,7 @@ pub(crate) fn encode(schema: &Schema) -> String {
 fn decode(text: &str, format: TableFormat) -> Result<Schema, TableError> {
     let bad = |reason: String| TableError::BadSchema { reason };
     let bytes = BASE64_STANDARD.decode(text).map_err(|error| bad(format!("its Arrow types: {error}")))?;
-    // Four bytes of a mark, four of the length.
+    // Skip the continuation marker and the length, four bytes each.
     let message = bytes.get(8..).ok_or_else(|| bad("its Arrow types are cut off".into()))?;
     let schema = guarded(format, || arrow_ipc::convert::try_schema_from_flatbuffer_bytes(message))
         .map_err(|error| bad(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! Assembles the rows that a filter has left of a block, with the columns of the output.
+//! Assembles the output columns for the rows of a block that pass a filter.
 
 use super::direct::OutputColumn;
 use super::guard::invalid;
@@ -14,7 +14,7 @@ pub(super) enum SelectedColumn {
     /// The column at this index of the batch that has all rows.
     Batch(usize),
     Pages(Box<OutputColumn>),
-    /// Only formulas read it.
+    /// A column that only formulas read.
     Unused,
 }
 

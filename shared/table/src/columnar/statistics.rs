@@ -1,4 +1,4 @@
-//! Row groups and pages of Parquet in which a condition is true in no row, as their least and greatest values show.
+//! Uses Parquet's min/max statistics to find row groups and pages in which no row satisfies a condition.
 
 use super::guard::guarded;
 use arrow_schema::{DataType, TimeUnit};
@@ -11,13 +11,13 @@ use quipu_pages::{Source, check_structure};
 use quipu_spec::job::{Scalar, TableFormat};
 use std::ops::Range;
 
-/// A longer index of a chunk's pages is not read; this one has some 10,000 pages.
+/// Maximum size of a chunk's page index, enough for about 10,000 pages. A longer index is ignored.
 const INDEX_BYTES_MAX: u64 = 256 << 10;
 
-/// A comparison that rows must fulfil. Nobody reads the other rows, nor those in which the column is null.
+/// A comparison that rows must satisfy. Rows that fail it, or in which the column is null, are never used.
 #[derive(Clone, Debug)]
 pub struct ColumnBound {
-    /// By its index in the schema. Formulas read it in the type that the file gives it.
+    /// The column's index in the schema. Formulas must read the column in the file's own type.
     pub column: usize,
     /// How the column is compared with `value`.
     pub comparison: Comparison,
@@ -26,7 +26,8 @@ pub struct ColumnBound {
 }
 
 impl ColumnBound {
-    /// Whether it holds for no value of a column chunk. Statistics leave NaN out, for which only `!=` holds.
+    /// Whether statistics prove that no value of a column chunk satisfies the bound. They omit NaN, for which only `!=`
+    /// holds.
     pub(super) fn excludes(&self, statistics: &Statistics, ty: &DataType) -> bool {
         let Some([least, greatest]) = ends(statistics, ty) else { return false };
         let Some((least, greatest)) = order(&least, &self.value).zip(order(&greatest, &self.value)) else {
@@ -40,7 +41,7 @@ impl ColumnBound {
         }
     }
 
-    /// The rows of a column chunk whose pages it excludes; `None` without an index of them that can be read.
+    /// Returns the rows of the pages that the bound excludes, or `None` if the chunk has no readable page index.
     pub(super) fn excluded_pages(
         &self,
         source: &Source,
@@ -67,7 +68,7 @@ impl ColumnBound {
     }
 }
 
-/// The least and the greatest value of a page, in the form of those of a chunk.
+/// Returns the minimum and maximum of a page, in the representation of a chunk's statistics.
 fn of_page(index: &ColumnIndexMetaData, page: usize) -> Option<Statistics> {
     fn both<T: Copy>(of: &PrimitiveColumnIndex<T>, page: usize) -> ValueStatistics<T> {
         ValueStatistics::new(of.min_value(page).copied(), of.max_value(page).copied(), None, None, false)
@@ -85,7 +86,7 @@ fn of_page(index: &ColumnIndexMetaData, page: usize) -> Option<Statistics> {
     })
 }
 
-/// The least and the greatest value, as formulas see them.
+/// Returns the minimum and maximum as formulas see them.
 pub(super) fn ends(statistics: &Statistics, ty: &DataType) -> Option<[Scalar; 2]> {
     fn both<T>(of: &ValueStatistics<T>, scalar: impl Fn(&T) -> Option<Scalar>) -> Option<[Scalar; 2]> {
         Some([scalar(of.min_opt()?)?, scalar(of.max_opt()?)?])

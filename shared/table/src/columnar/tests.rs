@@ -1,4 +1,4 @@
-//! Files as others write them, whole and broken.
+//! Tests on files from other writers, both intact and corrupt.
 
 use super::{ColumnarFile, ColumnarReader, Decode, KeptPages, RowsRequest, Source, infer_columnar};
 use crate::{TableError, apply_types};
@@ -23,7 +23,7 @@ use quipu_spec::job::{ColumnType, TableFormat, TableSchema};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A table of every type, with nulls in every column but the first.
+/// Returns a table of every type, with nulls in every column but the first.
 fn table(rows: i64) -> RecordBatch {
     let some = |row: &i64| row % 5 != 2;
     let opt = |row: i64| some(&row).then_some(row);
@@ -75,7 +75,7 @@ fn written(batch: &RecordBatch, properties: WriterProperties) -> Bytes {
     writer.into_inner().unwrap().into()
 }
 
-/// Ways in which writers differ.
+/// Returns writer settings that cover how real writers differ.
 fn ways(group_rows: usize) -> Vec<WriterProperties> {
     let builder = || WriterProperties::builder().set_max_row_group_row_count(Some(group_rows));
     vec![
@@ -103,7 +103,7 @@ fn schema(bytes: &Bytes) -> TableSchema {
     infer_columnar(TableFormat::Parquet, Source::bytes(bytes.clone())).unwrap().schema
 }
 
-/// A reader of whole blocks without a limit on memory.
+/// Returns a reader of whole blocks without a memory limit.
 fn reader(
     file: &ColumnarFile,
     schema: &TableSchema,
@@ -115,7 +115,7 @@ fn reader(
     file.read(schema, request, &RunMemory::new(ByteBudget::new("none", u64::MAX)), &Arc::new(KeptPages::default()))
 }
 
-/// Every block of some rows, with the columns that are wanted.
+/// Reads the wanted columns of these rows into blocks.
 fn read(
     bytes: &Bytes,
     schema: &TableSchema,
@@ -136,7 +136,7 @@ fn read(
     blocks
 }
 
-/// A block's column as text, nulls as such.
+/// Returns one column of the blocks as text, with `None` for nulls.
 fn cells(blocks: &[Block], slot: usize) -> Vec<Option<String>> {
     let mut cells = Vec::new();
     for block in blocks {
@@ -158,7 +158,7 @@ fn cells(blocks: &[Block], slot: usize) -> Vec<Option<String>> {
 }
 
 #[test]
-fn every_type_is_read_as_the_table_of_types_says() {
+fn every_type_is_read_as_documented() {
     let bytes = written(&table(10), WriterProperties::default());
     let schema = schema(&bytes);
     let types: Vec<_> = schema.columns.iter().map(|column| column.ty).collect();
@@ -178,7 +178,7 @@ fn every_type_is_read_as_the_table_of_types_says() {
 }
 
 #[test]
-fn shards_of_any_row_groups_and_writers_give_the_same_rows() {
+fn rows_do_not_depend_on_file_layout() {
     let rows = 20_000;
     let batch = table(rows);
     let wanted = [6, 0, 3, 8];
@@ -206,10 +206,10 @@ fn shards_of_any_row_groups_and_writers_give_the_same_rows() {
 }
 
 #[test]
-fn selected_rows_decoded_from_pages_equal_those_of_the_arrow_reader() {
+fn direct_decoder_matches_arrow_reader() {
     let (rows, wanted) = (13_000, Vec::from_iter(0..12));
     let batch = table(rows as i64);
-    // The last way fills the dictionaries in the middle of a chunk, after which the pages are plain.
+    // The last writer fills its dictionaries in the middle of a chunk, and falls back to plain pages.
     let small_dictionaries =
         WriterProperties::builder().set_dictionary_page_size_limit(2_000).set_write_batch_size(100);
     for properties in ways(5_000).into_iter().chain([small_dictionaries.build()]) {
@@ -250,7 +250,7 @@ fn arrow_file(batches: &[RecordBatch]) -> Bytes {
 }
 
 #[test]
-fn arrow_files_of_any_batches_give_the_rows_of_parquet() {
+fn arrow_rows_match_parquet_rows() {
     let rows = 10_000;
     let batch = table(rows);
     let wanted: Vec<usize> = (0..12).collect();
@@ -282,7 +282,7 @@ fn arrow_files_of_any_batches_give_the_rows_of_parquet() {
 }
 
 #[test]
-fn broken_arrow_files_are_errors_and_nothing_worse() {
+fn corrupt_arrow_files_never_panic() {
     let batches = [table(400), table(300)];
     let files = [arrow_file(&batches), arrow_stream(&batches, CompressionType::LZ4_FRAME)];
     assert!(files.iter().all(|file| survives(TableFormat::Arrow, file.clone())));
@@ -306,7 +306,7 @@ fn broken_arrow_files_are_errors_and_nothing_worse() {
     assert!(stream.unwrap_err().to_string().contains("stream"));
 }
 
-/// Numbers below a bound, the same in each run.
+/// Returns a deterministic generator of numbers below a bound.
 fn random() -> impl FnMut(usize) -> usize {
     let mut state = 7_u64;
     move |below: usize| {
@@ -316,14 +316,14 @@ fn random() -> impl FnMut(usize) -> usize {
 }
 
 #[test]
-fn rows_count_where_no_column_is_read() {
+fn rows_are_counted_without_columns() {
     let bytes = written(&table(5_000), WriterProperties::default());
     let blocks = read(&bytes, &schema(&bytes), &[], Decode::Wanted, 4_096, 904);
     assert_eq!(blocks.iter().map(|block| (block.first_row, block.len)).collect::<Vec<_>>(), [(4_096, 904)]);
 }
 
 #[test]
-fn cells_that_no_int_holds_fail_their_rows() {
+fn oversized_cells_fail_their_rows() {
     let values: ArrayRef = Arc::new(UInt64Array::from(vec![Some(7), None, Some(u64::MAX), Some(1 << 63)]));
     let texts: ArrayRef = Arc::new(StringArray::from(vec!["", "b", "c", &"x".repeat(40_000)]));
     let bytes =
@@ -333,7 +333,7 @@ fn cells_that_no_int_holds_fail_their_rows() {
     let bad: Vec<_> = blocks[0].bad_rows.iter().map(|bad| (bad.row, bad.code.as_str())).collect();
     assert_eq!(bad, [(2, "cell_type"), (3, "cell_type")]);
     assert!(blocks[0].bad_rows[0].message.contains("--types n=float"), "{}", blocks[0].bad_rows[0].message);
-    // Empty text is text.
+    // An empty string is not a null.
     assert_eq!(cells(&blocks, 1)[0], Some(String::new()));
     apply_types(&mut schema, "n=float").unwrap();
     let blocks = read(&bytes, &schema, &[0, 1], Decode::Wanted, 0, 4);
@@ -343,7 +343,7 @@ fn cells_that_no_int_holds_fail_their_rows() {
 }
 
 #[test]
-fn types_that_the_file_has_not_are_refused_by_name() {
+fn incompatible_type_error_names_column() {
     let bytes = written(&table(3), WriterProperties::default());
     for types in ["x=int", "text=float", "flag=string", "day=string", "tags=int"] {
         let message = apply_types(&mut schema(&bytes), types).unwrap_err().to_string();
@@ -358,7 +358,7 @@ fn types_that_the_file_has_not_are_refused_by_name() {
 }
 
 #[test]
-fn files_that_have_changed_are_noticed() {
+fn changed_file_is_detected() {
     let bytes = written(&table(5_000), WriterProperties::default());
     let other = written(&table(3).project(&[0, 1]).unwrap(), WriterProperties::default());
     let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(other)).unwrap();
@@ -372,7 +372,7 @@ fn files_that_have_changed_are_noticed() {
     assert!(refused(&file, &[99], 0..1).contains("no column 99"));
 }
 
-/// Reads whatever the bytes hold, as far as it goes; says whether all of it could be read.
+/// Reads as much of the file as possible. Returns whether all of it could be read.
 fn survives(format: TableFormat, bytes: Bytes) -> bool {
     let Ok(inferred) = infer_columnar(format, Source::bytes(bytes.clone())) else { return false };
     let Ok(file) = ColumnarFile::open(format, Source::bytes(bytes)) else { return false };
@@ -393,7 +393,7 @@ fn survives(format: TableFormat, bytes: Bytes) -> bool {
 }
 
 #[test]
-fn broken_files_are_errors_and_nothing_worse() {
+fn corrupt_parquet_files_never_panic() {
     let files: Vec<Bytes> = ways(150).into_iter().map(|properties| written(&table(400), properties)).collect();
     assert!(files.iter().all(|file| survives(TableFormat::Parquet, file.clone())));
     let mut random = random();
@@ -403,7 +403,7 @@ fn broken_files_are_errors_and_nothing_worse() {
         let mut bytes = file.to_vec();
         match round % 3 {
             0 => bytes.truncate(random(bytes.len())),
-            // The footer holds what decoders believe.
+            // Corrupt the footer, which decoders trust.
             1 => {
                 for _ in 0..=random(3) {
                     let at = bytes.len() - 1 - random(bytes.len().min(6_000));
@@ -423,7 +423,7 @@ fn broken_files_are_errors_and_nothing_worse() {
 }
 
 #[test]
-fn what_is_no_parquet_is_said_to_be_none() {
+fn non_parquet_input_is_diagnosed() {
     let said = |bytes: &[u8]| {
         let source = Source::bytes(Bytes::copy_from_slice(bytes));
         infer_columnar(TableFormat::Parquet, source).unwrap_err().to_string()
@@ -436,7 +436,7 @@ fn what_is_no_parquet_is_said_to_be_none() {
     assert!(said(b"PARE\0\0\0\0PARE").contains("encrypted"));
 }
 
-/// A thousand rows of one long text, which the file holds once.
+/// Returns a file with a thousand rows of one long text, which is stored once.
 fn repeated_text() -> Bytes {
     let long = "x".repeat(1_000_000);
     let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..1_000).map(|_| &long)));
@@ -447,7 +447,7 @@ fn repeated_text() -> Bytes {
 }
 
 #[test]
-fn selected_rows_are_those_of_the_arrow_reader() {
+fn selected_rows_match_arrow_reader() {
     for properties in ways(5_000) {
         let bytes = written(&table(24_000), properties);
         let (schema, mut block) = (schema(&bytes), Block::default());
@@ -468,7 +468,7 @@ fn selected_rows_are_those_of_the_arrow_reader() {
 }
 
 #[test]
-fn dictionaries_that_repeat_a_long_text_come_in_parts() {
+fn repeated_long_text_is_read_in_parts() {
     let bytes = repeated_text();
     let schema = schema(&bytes);
     let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
@@ -488,7 +488,7 @@ fn dictionaries_that_repeat_a_long_text_come_in_parts() {
 }
 
 #[test]
-fn dictionary_entries_are_not_copied_for_each_row() {
+fn dictionary_entries_are_not_copied_per_row() {
     let text: ArrayRef = Arc::new(StringArray::from_iter_values((0..4_096).map(|_| "x".repeat(20_000))));
     let bytes = written(&RecordBatch::try_from_iter([("t", text)]).unwrap(), WriterProperties::default());
     let schema = schema(&bytes);
@@ -512,7 +512,7 @@ fn dictionary_entries_are_not_copied_for_each_row() {
 }
 
 #[test]
-fn pages_are_charged_before_they_are_decompressed_and_kept_for_the_next_shard() {
+fn decompressed_pages_count_against_budget() {
     let numbers = |rows: i64| Arc::new(Int64Array::from_iter_values((0..rows).map(|_| 0))) as ArrayRef;
     let properties = WriterProperties::builder()
         .set_compression(Compression::ZSTD(Default::default()))
@@ -544,7 +544,7 @@ fn pages_are_charged_before_they_are_decompressed_and_kept_for_the_next_shard() 
 }
 
 #[test]
-fn long_lists_come_row_by_row() {
+fn long_lists_are_read_row_by_row() {
     let mut lists = ListBuilder::new(Int64Builder::new());
     for _ in 0..8 {
         lists.append_value(std::iter::repeat_n(Some(0), 1_000_000));
@@ -578,7 +578,7 @@ fn arrow_stream(batches: &[RecordBatch], codec: CompressionType) -> Bytes {
 }
 
 #[test]
-fn a_compressed_record_batch_is_charged_before_it_is_unpacked() {
+fn batch_is_charged_before_decompression() {
     let zeros: ArrayRef = Arc::new(Int64Array::from(vec![0; 1_000_000]));
     let stream = arrow_stream(&[RecordBatch::try_from_iter([("n", zeros)]).unwrap()], CompressionType::ZSTD);
     let refusal = |bytes: Bytes| {
@@ -602,7 +602,7 @@ fn a_compressed_record_batch_is_charged_before_it_is_unpacked() {
 }
 
 #[test]
-fn a_stream_that_replaces_a_dictionary_is_refused() {
+fn dictionary_replacement_is_refused() {
     let batches = ["a", "b"].map(|text| {
         let texts: ArrayRef = Arc::new(DictionaryArray::<Int32Type>::from_iter([text]));
         RecordBatch::try_from_iter([("t", texts)]).unwrap()
@@ -633,12 +633,12 @@ fn int96_timestamps_never_wrap() {
     let types = arrow_schema::Schema::new(vec![arrow_schema::Field::new("t", naive, false)]);
     let stored = TableSchema { arrow: Some(super::encode_types(&types)), ..schema(&ends) };
     assert_eq!(cells(&read(&ends, &stored, &[0], Decode::AllTyped, 0, 2), 0), found);
-    // Its microseconds would wrap to 1970.
+    // The second day, in microseconds, would wrap to 1970.
     assert!(!survives(TableFormat::Parquet, file([1_721_426, 215_944_571])));
 }
 
 #[test]
-fn times_of_any_size_are_written_as_they_are() {
+fn out_of_range_times_are_written_exactly() {
     use quipu_spec::calendar::{write_time, write_timestamp};
     let mut out = Vec::new();
     write_time(&mut out, -1_500, 1_000);
@@ -650,7 +650,7 @@ fn times_of_any_size_are_written_as_they_are() {
 }
 
 #[test]
-fn packing_has_only_the_columns_that_are_read() {
+fn packing_omits_unread_columns() {
     let (rows, wanted) = (BLOCK_ROWS..2 * BLOCK_ROWS, [0, 6]);
     let bytes = written(&table(10_000), ways(3_000).remove(0));
     let (schema, file) =
@@ -665,7 +665,7 @@ fn packing_has_only_the_columns_that_are_read() {
 }
 
 #[test]
-fn packing_has_only_the_page_indexes_of_its_row_groups() {
+fn packing_omits_other_page_indexes() {
     let bytes = written(&table(9_000), ways(3_000).remove(1));
     let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes)).unwrap();
     let packed = file.packing(&(3_000..6_000), None).read(file.source(), 0, usize::MAX).unwrap().into();
@@ -679,7 +679,7 @@ fn packing_has_only_the_page_indexes_of_its_row_groups() {
 }
 
 #[test]
-fn incompressible_pages_of_a_file_have_the_rows_of_its_bytes() {
+fn snappy_literals_read_alike_from_disk() {
     let noise =
         std::iter::successors(Some(7_i64), |state| Some(state.wrapping_mul(6_364_136_223_846_793_005) ^ state >> 29));
     // Some pages have only literals, some also copies, and some nulls. The first has one short copy after its first literal.

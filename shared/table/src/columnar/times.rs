@@ -1,4 +1,4 @@
-//! What formulas do not see of a stored timestamp: its time zone and its nanoseconds.
+//! The parts of a stored timestamp that formulas do not see: its time zone and its nanoseconds.
 
 use super::file::{ColumnarFile, Decode, RowsRequest, infer_file};
 use super::nested::nested_field;
@@ -16,20 +16,20 @@ use quipu_spec::job::{TableFormat, TableSchema};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Memory for the search for nanoseconds in one column.
+/// Memory limit for searching one column for nanoseconds.
 const SEARCH_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const UTC_NAMES: [&str; 8] = ["", "UTC", "Etc/UTC", "Z", "GMT", "Etc/GMT", "+00:00", "-00:00"];
 
 /// A timestamp column of a columnar table, or a timestamp within a column.
 #[derive(Debug)]
 pub struct StoredTime {
-    /// The index of its column.
+    /// The index of the column that holds the timestamp.
     pub column: usize,
-    /// Its name in formulas.
+    /// The timestamp's name in formulas.
     pub variable: String,
-    /// Its time zone, unless that is UTC or missing.
+    /// The time zone, unless it is UTC or missing.
     pub zone: Option<String>,
-    /// Whether its unit is finer than that of formulas.
+    /// Whether the unit is finer than the microseconds of formulas.
     pub has_nanoseconds: bool,
 }
 
@@ -54,7 +54,7 @@ impl StoredTime {
         Ok(found)
     }
 
-    /// Returns a warning on its time zone, unless formulas with these `named` words pass that zone to a function.
+    /// Returns a warning about the time zone, unless the `named` words of the formulas include that zone.
     pub fn zone_warning(&self, named: &BTreeSet<String>) -> Option<String> {
         let (variable, zone) = (&self.variable, self.zone.as_deref()?);
         let cause = format!("column {variable:?} has the time zone {zone}, but formulas take it in UTC");
@@ -70,12 +70,12 @@ impl StoredTime {
 fn iana_name(zone: &str) -> Option<String> {
     let Some(offset) = zone.strip_prefix(['+', '-']) else { return Some(zone.to_owned()) };
     let hours: u8 = offset.strip_suffix(":00")?.parse().ok()?;
-    // These names have the sign of POSIX.
+    // `Etc/GMT` names follow POSIX, whose sign is reversed.
     Some(format!("Etc/GMT{}{hours}", if zone.starts_with('+') { '-' } else { '+' }))
 }
 
 /// Returns whether the file's column `name` is known to have no digits below a microsecond. Reads at most `rows_left`
-/// rows, and subtracts them.
+/// rows, and deducts them from `rows_left`.
 ///
 /// # Errors
 /// If the file cannot be read.

@@ -1,4 +1,4 @@
-//! The rows of parts in columns, as record batches with the columns and the blocks of their dataset.
+//! Reads columnar parts as record batches, in the dataset's columns and aligned to its blocks.
 
 use super::pieces::Piece;
 use super::schema::{places_in_part, stored_type};
@@ -25,17 +25,17 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Parts that stay open after a shard: the next one often goes on in the same.
+/// Number of parts kept open after a shard, because the next shard often continues in the same part.
 const PARTS_KEPT_MAX: usize = 2;
 
-/// The parts of a job that this process has opened last.
+/// The parts of a job that this process opened most recently.
 #[derive(Debug, Default)]
 pub struct OpenParts(Mutex<VecDeque<Arc<OpenPart>>>);
 
 #[derive(Debug)]
 struct OpenPart {
     number: usize,
-    /// None where its bytes came with the shard.
+    /// `None` if the part's bytes came with the shard.
     bytes: Option<PartBytes>,
     file: ColumnarFile,
     schema: TableSchema,
@@ -51,9 +51,9 @@ impl OpenPart {
     }
 }
 
-/// Where a part has a column of the dataset.
+/// Where a part gets the values of one of the dataset's columns.
 enum ColumnOrigin {
-    /// At this place of its batches.
+    /// The column at this index of the part's batches.
     Decoded(usize),
     Constant(Scalar),
 }
@@ -72,10 +72,10 @@ struct PartBatches {
     columns: Vec<usize>,
     types: SchemaRef,
     bounds: Vec<ColumnBound>,
-    /// The piece that is read, or is to be opened.
+    /// The index of the piece that is being read, or is opened next.
     at: usize,
     current: Option<PieceRows>,
-    /// Decoded rows behind the end of the last block.
+    /// Decoded rows past the end of the last block.
     rest: Option<RecordBatch>,
     memory: Arc<RunMemory>,
     charge: Charge,
@@ -102,7 +102,7 @@ impl ColumnarReader {
 }
 
 impl BatchSource for PartBatches {
-    /// The first of these rows up to the end of their block; fewer where they are long and need not be `whole`.
+    /// Returns the leading `rows` up to the end of their block, or fewer if they are long and `whole` is false.
     fn next_batch(&mut self, rows: &Range<u64>, whole: bool) -> Result<RecordBatch, TableError> {
         let mut lacking = (rows.end - rows.start).min(BLOCK_ROWS - rows.start % BLOCK_ROWS) as usize;
         let (mut batches, mut bytes) = (Vec::new(), 0);
@@ -121,7 +121,7 @@ impl BatchSource for PartBatches {
             batches.push(batch);
         }
         if rows.end - rows.start == batches.iter().map(|batch| batch.num_rows() as u64).sum::<u64>() {
-            // At its end the last part is checked for a change.
+            // Decode past the end, so that the last part is checked for changes.
             self.decode()?;
         }
         concat_batches(&self.types, &batches).map_err(misfit)
@@ -236,7 +236,7 @@ impl PartBatches {
     }
 }
 
-/// A column of one value; `ty` is the type of nulls.
+/// Returns a column that repeats `value`. `ty` is used only if the value is null.
 fn repeated(value: &Scalar, ty: &DataType, len: usize) -> ArrayRef {
     let own = value.column_type().map_or(DataType::Null, stored_type);
     match value {

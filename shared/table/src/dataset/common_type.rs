@@ -9,11 +9,11 @@ use std::collections::HashMap;
 use std::mem::discriminant;
 use std::sync::Arc;
 
-/// Words the error for a field whose two types have no common one.
+/// Builds the error message for a field whose two types have no common type.
 pub(super) type Conflict<'c> = &'c dyn Fn(&DataType, &DataType) -> String;
 
-/// Returns a field that holds the values of both. Where there is none, also within a struct or list, the field is marked
-/// as a conflict, which is an error only for a job that reads it.
+/// Returns a field that can hold the values of both. If there is none, at any level of a struct or list, that field is
+/// marked as a conflict, which is an error only for a job that reads it.
 pub(super) fn common_field(one: &Field, other: &Field, conflict: Conflict<'_>) -> Field {
     if is_conflict(one) || other.data_type().is_null() {
         return one.clone().with_nullable(true);
@@ -39,7 +39,7 @@ pub fn may_append(old: &DataType, new: &DataType) -> bool {
         && conflict_in(&common_field(&one, &other, &|_, _| String::new())).is_none()
 }
 
-/// Returns how values may change when a column has both types, and the name of the type that `--types` confirms it with.
+/// Returns how values may change when a column has both types, and the type name that confirms this in `--types`.
 pub(super) fn caveat(one: &DataType, other: &DataType) -> Option<(&'static str, &'static str)> {
     const FLOAT_DIGITS: u8 = 15;
     let rounds = |exact: &DataType, float: &DataType| {
@@ -129,9 +129,10 @@ fn common_number(one: &DataType, other: &DataType) -> Option<DataType> {
     let scale = scale.max(other_scale);
     let precision = |max: u8| (whole + i16::from(scale)).clamp(1, max.into()) as u8;
     // Writers declare the greatest precision by default. Values that need more are refused when they are read.
-    Some(match digits.max(other_digits) <= DIGITS_MAX {
-        true => DataType::Decimal128(precision(DIGITS_MAX), scale),
-        false => DataType::Decimal256(precision(DECIMAL256_MAX_PRECISION), scale),
+    Some(if digits.max(other_digits) <= DIGITS_MAX {
+        DataType::Decimal128(precision(DIGITS_MAX), scale)
+    } else {
+        DataType::Decimal256(precision(DECIMAL256_MAX_PRECISION), scale)
     })
 }
 
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn both_types_convert_to_the_common_one() {
+    fn both_types_convert_to_common_type() {
         for (one, other, common) in PAIRS {
             for own in [one, other] {
                 let array = converted(&new_null_array(field(own).data_type(), 3), &field(common), &mut |_| Ok(()));
@@ -186,13 +187,13 @@ mod tests {
     }
 
     #[test]
-    fn conflict_is_found_within_a_list() {
+    fn conflict_is_found_within_list() {
         let united = common_field(&field("List(Int64)"), &field("List(Utf8)"), &|one, other| format!("{one} {other}"));
         assert_eq!(conflict_in(&united), Some("Int64 Utf8"));
     }
 
     #[test]
-    fn append_keeps_the_kind_of_value() {
+    fn append_keeps_kind_of_value() {
         assert!(may_append(&DataType::Date64, &DataType::Date32));
         assert!(may_append(&DataType::Decimal128(3, 2), &DataType::Decimal128(9, 4)));
         assert!(!may_append(&DataType::Int64, &DataType::Float64));

@@ -1,4 +1,4 @@
-//! Where the rows of a dataset are: found part by part, while shards already run.
+//! Locates the rows of a dataset, part by part, while shards already run.
 
 use super::pieces::{Piece, TextSpan, contents};
 use super::range_index::BlockStart;
@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
-/// Parts that are opened ahead.
+/// Number of parts that are opened ahead.
 const PARTS_AHEAD: usize = 2 * OPENED_AT_ONCE;
 /// A footer that takes more memory is reported before it is opened, so that the caller may refuse it.
 const FOOTER_REPORTED_BYTES: u64 = 1024 * 1024;
@@ -26,7 +26,7 @@ pub struct DatasetIndex {
     schema: TableSchema,
     opener: Arc<dyn PartOpener>,
     found: RwLock<Vec<IndexedPart>>,
-    /// How many parts are indexed to their ends. Whoever builds holds the lock.
+    /// Number of fully indexed parts. [`Self::build`] holds this lock while it runs.
     done: Mutex<usize>,
     rows_known: AtomicU64,
     memory_bytes: AtomicU64,
@@ -35,26 +35,26 @@ pub struct DatasetIndex {
 
 #[derive(Debug, Default)]
 struct IndexedPart {
-    /// Its rows in the dataset, as far as they are found.
+    /// The part's rows in the dataset, as far as they are indexed.
     rows: Range<u64>,
     bytes: u64,
-    /// Of text: the blocks that begin in it.
+    /// For a text part, the blocks that begin in it.
     blocks: Vec<BlockStart>,
     layout: Option<Arc<CsvLayout>>,
-    /// Of an uploaded part: what workers get their bytes from.
+    /// For an uploaded part, the source of the bytes that are sent to workers.
     uploaded: Option<UploadedPart>,
 }
 
 /// A part, as far as workers or an earlier job have indexed it.
 #[derive(Clone, Debug)]
 pub struct JoinedPart {
-    /// Its rows in the dataset.
+    /// The part's rows in the dataset.
     pub rows: Range<u64>,
-    /// Its length.
+    /// The part's length.
     pub bytes: u64,
-    /// Its columns, unless they are the dataset's. Neighbours share equal ones.
+    /// The part's columns, if they differ from the dataset's. Adjacent parts share an equal layout.
     pub layout: Option<Arc<CsvLayout>>,
-    /// Whether `rows` are all.
+    /// Whether `rows` covers the whole part.
     pub is_complete: bool,
 }
 
@@ -87,10 +87,13 @@ impl Payload {
 }
 
 impl IndexedPart {
-    /// Offset and line of a row that begins a block.
+    /// Returns the offset and line of a row that begins a block.
     fn block_at(&self, row: u64) -> Option<BlockStart> {
+        if !row.is_multiple_of(BLOCK_ROWS) {
+            return None;
+        }
         let block = (row / BLOCK_ROWS).checked_sub(self.rows.start.div_ceil(BLOCK_ROWS))?;
-        self.blocks.get(usize::try_from(block).ok()?).copied().filter(|_| row.is_multiple_of(BLOCK_ROWS))
+        self.blocks.get(usize::try_from(block).ok()?).copied()
     }
 
     fn span(&self, rows: &Range<u64>) -> Option<TextSpan> {
@@ -103,21 +106,21 @@ impl IndexedPart {
 }
 
 impl DatasetIndex {
-    /// The index of parts that are still to be read.
+    /// Creates an empty index; [`Self::build`] reads the parts.
     pub fn new(parts: Vec<TablePart>, schema: TableSchema, opener: Arc<dyn PartOpener>) -> Self {
-        // A place is about as long as a name, and so are the values.
+        // A part's location and its partition values are each about as long as its name.
         let each = |part: &TablePart| size_of::<(TablePart, IndexedPart)>() + 3 * part.name.len();
         let memory_bytes = AtomicU64::new(parts.iter().map(each).sum::<usize>() as u64);
         let (found, done, rows_known, stopped) = Default::default();
         Self { parts, schema, opener, found, done, rows_known, memory_bytes, stopped }
     }
 
-    /// About the bytes of memory that it takes.
+    /// Returns the approximate memory use of the index.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes.load(Ordering::Relaxed)
     }
 
-    /// Rows whose places are known: whole blocks, or all.
+    /// Returns the number of rows whose locations are known. It covers whole blocks until the index is complete.
     pub fn rows_known(&self) -> u64 {
         self.rows_known.load(Ordering::Acquire)
     }
@@ -135,7 +138,7 @@ impl DatasetIndex {
         self.found.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the parts that were not read before, and reports the known rows, and whether they are all; blocks.
+    /// Indexes the remaining parts, and reports the number of known rows and whether the index is complete. Blocks.
     ///
     /// # Errors
     /// A part can't be read; the error names it.
@@ -150,9 +153,12 @@ impl DatasetIndex {
             let is_far = parts.iter().any(|part| matches!(part.place, PartPlace::Object(_)));
             let opened = in_parallel(parts, if is_far { OPENED_AT_ONCE } else { 1 }, |part| self.open(part));
             for (part, opened) in parts.iter().zip(opened) {
-                let indexed = opened.and_then(|(bytes, source)| match self.schema.format.is_columnar() {
-                    true => bytes.check(self.index_columns(*done, rows, source, &mut progress)),
-                    false => bytes.check(self.index_text(*done, rows, Arc::new(source), &mut progress)),
+                let indexed = opened.and_then(|(bytes, source)| {
+                    if self.schema.format.is_columnar() {
+                        bytes.check(self.index_columns(*done, rows, source, &mut progress))
+                    } else {
+                        bytes.check(self.index_text(*done, rows, Arc::new(source), &mut progress))
+                    }
                 });
                 rows = indexed.map_err(|error| error.in_part(&part.name))?;
                 if self.is_stopped() {
@@ -160,7 +166,7 @@ impl DatasetIndex {
                 }
                 *done += 1;
             }
-            // The last row is held back, so that the end of the table comes with rows.
+            // Hold back the last row, so that the final report always adds rows.
             progress(rows.saturating_sub(1));
         }
         self.rows_known.store(rows, Ordering::Release);
@@ -168,7 +174,7 @@ impl DatasetIndex {
         Ok(())
     }
 
-    /// The parts, their schema and their opener.
+    /// Returns the parts, their schema and their opener.
     pub fn table(&self) -> (&[TablePart], &TableSchema, &dyn PartOpener) {
         (&self.parts, &self.schema, &*self.opener)
     }
@@ -178,7 +184,7 @@ impl DatasetIndex {
         self.done.try_lock().is_ok_and(|done| *done == self.parts.len())
     }
 
-    /// Returns what [`Self::adopt`] needs to know of columnar parts, once all are indexed.
+    /// Returns the row counts of columnar parts for [`Self::adopt`], once all parts are indexed.
     pub fn counted_parts(&self) -> Option<Vec<JoinedPart>> {
         let counted = |part: &IndexedPart| JoinedPart {
             rows: part.rows.clone(),
@@ -198,7 +204,7 @@ impl DatasetIndex {
         contents(&Vec::from_iter(ranges.into_iter().map(piece)))
     }
 
-    /// Takes the first parts and blocks as workers have indexed them, unless [`Self::build`] is running.
+    /// Adopts the leading parts and blocks that workers have indexed. Does nothing while [`Self::build`] runs.
     pub fn adopt(&self, parts: &[JoinedPart], blocks: &[BlockStart]) {
         let Ok(mut done) = self.done.try_lock() else { return };
         for (number, JoinedPart { rows, bytes, layout, is_complete }) in parts.iter().enumerate().skip(*done) {
@@ -206,7 +212,7 @@ impl DatasetIndex {
             self.update(number, |part| {
                 let [first, end] = [rows.start, rows.end].map(|row| row.div_ceil(BLOCK_ROWS) as usize);
                 let new = blocks.get(first + part.blocks.len()..end).unwrap_or_default();
-                let new_layout = layout.as_deref().filter(|_| !is_shared && part.layout.is_none());
+                let new_layout = if is_shared || part.layout.is_some() { None } else { layout.as_deref() };
                 let added = size_of_val(new) as u64 + new_layout.map_or(0, CsvLayout::memory_bytes);
                 self.memory_bytes.fetch_add(added, Ordering::Relaxed);
                 part.blocks.extend_from_slice(new);
@@ -214,7 +220,7 @@ impl DatasetIndex {
                     (rows.start..part.rows.end.max(rows.end), *bytes, layout.clone());
             });
             *done += usize::from(*is_complete);
-            // The last row is held back, so that the end of the table comes with rows.
+            // Hold back the last row, so that the final report always adds rows.
             let whole = rows.end.saturating_sub(1) / BLOCK_ROWS * BLOCK_ROWS;
             self.rows_known.fetch_max(if *done == self.parts.len() { rows.end } else { whole }, Ordering::AcqRel);
         }
@@ -224,7 +230,7 @@ impl DatasetIndex {
         let bytes = self.opener.open(part, None)?;
         let source = bytes.source()?;
         if matches!(part.place, PartPlace::Object(_)) {
-            // Brings what is read first into the cache of objects.
+            // Prefetch the footer or the first bytes into the object cache.
             let first = if self.schema.format.is_columnar() { source.len().saturating_sub(1) } else { 0 };
             bytes.check(source.read_up_to(first, 1).map_err(TableError::from))?;
         }
@@ -235,14 +241,14 @@ impl DatasetIndex {
         matches!(self.parts[number].place, PartPlace::Uploaded { .. })
     }
 
-    /// Changes the entry of a part, which is the last one or the next.
+    /// Updates the entry of a part, which must be the last entry or the next one.
     fn update(&self, number: usize, change: impl FnOnce(&mut IndexedPart)) {
         let mut found = self.found.write().unwrap_or_else(PoisonError::into_inner);
         found.resize_with(number + 1, IndexedPart::default);
         change(&mut found[number]);
     }
 
-    /// Gives the row behind the part's last.
+    /// Indexes a columnar part that starts at row `first`. Returns the row after its last.
     fn index_columns(
         &self,
         number: usize,
@@ -269,7 +275,7 @@ impl DatasetIndex {
         Ok(end)
     }
 
-    /// Gives the row behind the part's last.
+    /// Indexes a text part that starts at row `first`. Returns the row after its last.
     fn index_text(
         &self,
         number: usize,
@@ -296,7 +302,7 @@ impl DatasetIndex {
             }
         }
         match indexer.open_quote() {
-            // It would go on in the next file.
+            // An open quote would continue into the next file.
             Some(line) if self.parts.len() > 1 && !self.is_stopped() => {
                 Err(TableError::Parts(format!("a quote of the row at line {line} is never closed")))
             }
@@ -347,13 +353,13 @@ impl DatasetIndex {
         Some((pieces, payloads))
     }
 
-    /// The length of the input of a shard with these known rows, which [`Pieces::parse`] takes.
+    /// Returns the length of the input that [`Pieces::parse`] takes for a shard of `rows`, if these rows are known.
     pub fn input_bytes(&self, rows: &Range<u64>) -> Option<u64> {
         let (pieces, payloads) = self.cut(rows)?;
         Some(contents(&pieces).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
     }
 
-    /// Up to `len` bytes of that input, from `offset` on; blocks.
+    /// Reads up to `len` bytes of the input of a shard of `rows`, starting at `offset`. Blocks.
     ///
     /// # Errors
     /// The rows are not known, or the upload can't be read.
@@ -372,10 +378,10 @@ impl DatasetIndex {
         Ok(out)
     }
 
-    /// The pieces of known rows, for a run in this process.
+    /// Returns the pieces of known rows, for a run in this process.
     ///
     /// # Errors
-    /// The same as for [`Self::read_input`].
+    /// As [`Self::read_input`].
     pub fn pieces(&self, rows: &Range<u64>) -> Result<Pieces, TableError> {
         Pieces::parse(&self.read_input(rows, 0, usize::MAX)?.into(), Arc::clone(&self.opener))
     }

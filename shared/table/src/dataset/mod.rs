@@ -1,8 +1,9 @@
 //! A table in many files.
 //!
-//! Rows are numbered through all parts, so a block may lie in several files, and results are those of one file with the same
-//! rows. The submitting side makes one schema of those of the parts ([`unite`]). The master finds where the rows of each part
-//! are ([`DatasetIndex`]) and tells a worker the [`Pieces`] of a shard, which the worker reads in the columns of the dataset.
+//! Rows are numbered across all parts, so a block may span several files, and results equal those of one file with the
+//! same rows. The submitter merges the parts' schemas into one ([`unite`]). The master locates the rows of each part
+//! ([`DatasetIndex`]) and sends a worker the [`Pieces`] of a shard, which the worker reads in the columns of the
+//! dataset.
 
 mod batches;
 mod common_type;
@@ -39,18 +40,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Bytes of a file that are indexed at once: enough for a header, and few enough to stay in the processor's cache.
 const FILE_READ_BYTES: usize = 256 * 1024;
-/// The same for an object, where each read is a request.
+/// Bytes of an object that are indexed at once. It is larger, because each read is a request.
 const OBJECT_READ_BYTES: usize = 8 * 1024 * 1024;
 
-/// Opens the parts of a dataset, as far as this process may.
+/// Opens the parts of a dataset, within this process's permissions.
 pub trait PartOpener: Debug + Send + Sync {
-    /// The bytes of a part. `folder` is what [`Self::folder`] has said on the master.
+    /// Opens a part. `folder` is what [`Self::folder`] returned on the master.
     ///
     /// # Errors
-    /// They are not there, not in this version, or not allowed.
+    /// The part is missing, has another version, or is not allowed.
     fn open(&self, part: &TablePart, folder: Option<&str>) -> Result<PartBytes, TableError>;
 
-    /// The folder that links on the way to a part must not leave.
+    /// Returns the directory that symbolic links in a part's path must not escape.
     fn folder(&self, _part: &TablePart) -> Option<String> {
         None
     }
@@ -61,20 +62,20 @@ pub trait PartOpener: Debug + Send + Sync {
 pub enum PartBytes {
     /// A file of its own.
     File(Arc<TableFile>),
-    /// An object, or a stretch of an upload.
+    /// An object, or a byte range of an upload.
     Ranges(Arc<dyn ByteRanges>),
 }
 
 impl PartBytes {
-    /// A file in this version, or else in the present one.
+    /// Wraps a file that must have `version`, or else pins its current version.
     ///
     /// # Errors
-    /// It has another version.
+    /// The file has another version.
     pub fn of_file(file: File, version: Option<FileVersion>) -> Result<Self, TableError> {
         Ok(Self::File(Arc::new(TableFile::new(String::new(), file, version)?)))
     }
 
-    /// Its bytes, for a reader that calls [`Self::check`] afterwards.
+    /// Returns the part's bytes. The caller must call [`Self::check`] after reading them.
     ///
     /// # Errors
     /// The process has too many open files.
@@ -92,7 +93,7 @@ impl PartBytes {
         }
     }
 
-    /// The best size of sequential reads.
+    /// Returns the best size for sequential reads.
     pub(crate) fn read_bytes(&self) -> usize {
         if matches!(self, Self::File(_)) { FILE_READ_BYTES } else { OBJECT_READ_BYTES }
     }
@@ -111,10 +112,10 @@ impl PartBytes {
         }
     }
 
-    /// The outcome of a read, unless the part has changed: that may look like damage, or like success.
+    /// Returns the outcome of a read, unless the part has changed: a change can look like corruption, or like success.
     ///
     /// # Errors
-    /// It has changed, or the read has failed.
+    /// The part has changed, or the read has failed.
     pub fn check<T>(&self, read: Result<T, TableError>) -> Result<T, TableError> {
         match self {
             Self::File(file) => file.check().and(read),
@@ -124,10 +125,10 @@ impl PartBytes {
     }
 }
 
-/// Parts that are opened at the same time where each takes a round trip to a store.
+/// Number of parts opened concurrently if each takes a round trip to an object store.
 pub const OPENED_AT_ONCE: usize = 8;
 
-/// The results of `work` for all items, in their order, from up to `threads` threads.
+/// Runs `work` on all items with up to `threads` threads, and returns the results in the items' order.
 pub fn in_parallel<T: Sync, R: Send>(items: &[T], threads: usize, work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let take = || {
@@ -135,7 +136,7 @@ pub fn in_parallel<T: Sync, R: Send>(items: &[T], threads: usize, work: impl Fn(
         places.map_while(|place| Some((place, work(items.get(place)?)))).collect::<Vec<_>>()
     };
     let mut done = std::thread::scope(|scope| {
-        // Where no thread can be started, this one does all.
+        // If no thread can be started, the current thread does all the work.
         let start = |_| std::thread::Builder::new().spawn_scoped(scope, take).ok();
         let others: Vec<_> = (1..threads.min(items.len())).filter_map(start).collect();
         let mut done = take();

@@ -1,4 +1,4 @@
-//! The input of a shard of a dataset: a list of pieces, and behind it the bytes of those that were uploaded.
+//! The input of a dataset's shard: a list of pieces, followed by the bytes of the uploaded ones.
 
 use super::range_index::{RangeIndex, index_range, record_after};
 use super::records::{CsvLayout, RecordWriter, each_record};
@@ -15,37 +15,37 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Objects of up to so many bytes are fetched whole: a second request would take longer than the bytes that it saves.
+/// Objects up to this size are fetched whole: a second request would cost more time than the skipped bytes save.
 const SMALL_OBJECT_BYTES: u64 = 2 * 1024 * 1024;
 
 /// The rows that a shard has in one part.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Piece {
-    /// The part's place in the dataset.
+    /// The part's index in the dataset.
     pub(super) number: usize,
     pub(super) part: TablePart,
     pub(super) folder: Option<String>,
-    /// Counted within the part.
+    /// The rows, counted within the part.
     pub(super) rows: Range<u64>,
     pub(super) text: TextSpan,
-    /// How many bytes come with it; none where the worker opens the part.
+    /// Number of bytes sent with the piece; `None` if the worker opens the part itself.
     pub(super) sent_bytes: Option<u64>,
 }
 
-/// Where the records of a piece are in a file of text.
+/// The location of a piece's records in a text file.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct TextSpan {
-    /// From the start of the file, with its header, or from that of a record.
+    /// The byte range. It begins at a record, or at the start of the file, before the header.
     pub(super) bytes: Range<u64>,
     /// The line of the first byte.
     pub(super) line: u64,
-    /// The span really begins, and ends, this many records later, until [`Pieces::locate`] has run.
+    /// Records to skip from the start and the end of `bytes` to reach the exact span. [`Pieces::locate`] resolves them.
     pub(super) records_after: [u8; 2],
     pub(super) layout: Option<Arc<CsvLayout>>,
 }
 
 pub(super) fn contents(pieces: &[Piece]) -> Vec<u8> {
-    // Writing into memory has no errors.
+    // Serialising into memory cannot fail.
     postcard::to_stdvec(pieces).unwrap_or_default()
 }
 
@@ -56,16 +56,16 @@ pub struct Pieces {
     pub(super) opener: Arc<dyn PartOpener>,
 }
 
-/// Where a row is.
+/// The location of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowPlace {
-    /// The name of its file.
+    /// The name of the row's file.
     pub file: String,
-    /// Its number among the rows of that file, from 1.
+    /// The row's number within that file, from 1.
     pub row: u64,
-    /// The line at which it begins, from 1, where the file has lines.
+    /// The line at which the row begins, from 1, if the file has lines.
     pub line: Option<u64>,
-    /// Its bytes, where the file is text.
+    /// The row's bytes, if the file is text.
     pub text: Bytes,
 }
 
@@ -79,10 +79,10 @@ impl fmt::Display for RowPlace {
 }
 
 impl Pieces {
-    /// Takes what [`super::DatasetIndex::read_input`] gave.
+    /// Parses the output of [`super::DatasetIndex::read_input`].
     ///
     /// # Errors
-    /// For other bytes.
+    /// The input is malformed.
     pub fn parse(input: &Bytes, opener: Arc<dyn PartOpener>) -> Result<Self, TableError> {
         let damaged = || TableError::Parts("the shard's input is damaged".into());
         let (pieces, rest) = postcard::take_from_bytes::<Vec<Piece>>(input).map_err(|_| damaged())?;
@@ -95,7 +95,7 @@ impl Pieces {
         Ok(Self { pieces: pieces.into_iter().map(with_bytes).collect::<Result<_, _>>()?, opener })
     }
 
-    /// Returns where the parts of the pieces are.
+    /// Returns the location of each piece's part.
     pub fn part_places(&self) -> impl Iterator<Item = &PartPlace> {
         self.pieces.iter().map(|(piece, _)| &piece.part.place)
     }
@@ -137,8 +137,8 @@ impl Pieces {
         self.pieces.iter().enumerate().map(index).collect()
     }
 
-    /// A digest of the rows and of how messages name them: objects by their entity tags, files by what `of_file` makes of
-    /// their numbers, bytes and spans of text.
+    /// Returns a digest of the rows and of the names that messages use for them. An object is identified by its entity
+    /// tag, and a file by `of_file`, which gets the part's number, its bytes and the span of text.
     pub fn fingerprint(
         &self,
         of_file: impl Fn(usize, &PartBytes, Range<u64>) -> Option<blake3::Hash>,
@@ -156,7 +156,8 @@ impl Pieces {
         Some(hasher.finalize())
     }
 
-    /// Before a piece is read: brings the small objects of the next few into the cache of objects, all at the same time.
+    /// Prefetches the small objects among the next few pieces into the object cache, in parallel. Call it before
+    /// reading the piece `at`.
     pub(super) fn read_ahead(&self, at: usize) {
         if !at.is_multiple_of(OPENED_AT_ONCE) {
             return;
@@ -165,14 +166,14 @@ impl Pieces {
         let small: Vec<&TablePart> = next
             .filter(|part| matches!(&part.place, PartPlace::Object(object) if object.bytes <= SMALL_OBJECT_BYTES))
             .collect();
-        // Whoever reads the piece meets the same error, and reports it.
+        // Errors are ignored here: reading the piece hits the same error, and reports it.
         in_parallel(&small, OPENED_AT_ONCE, |part| -> Option<usize> {
             let source = self.opener.open(part, None).ok()?.source().ok()?;
             Some(source.read_up_to(0, usize::MAX).ok()?.len())
         });
     }
 
-    /// All rows of a table of text, as the records of one file with the dataset's columns.
+    /// Returns all rows of a text table, as the records of one file with the dataset's columns.
     pub fn records(&self, schema: &TableSchema, memory: &RunMemory) -> Result<(Bytes, Charge), TableError> {
         let writers = self.pieces.iter().map(|(piece, _)| RecordWriter::new(schema, piece));
         let writers = writers.collect::<Result<Vec<_>, _>>()?;
@@ -185,7 +186,7 @@ impl Pieces {
         Ok((out.into(), charge))
     }
 
-    /// Where these rows are. They are counted from the first one of the pieces, and in ascending order.
+    /// Returns the locations of `rows`, which must be ascending and counted from the first row of the pieces.
     ///
     /// # Errors
     /// A part can't be read.

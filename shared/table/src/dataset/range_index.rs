@@ -1,10 +1,11 @@
 //! Indexes byte ranges of a text file independently of each other, so that workers can do it in parallel.
 //!
-//! A line end at an arbitrary offset may be inside quotes. Both readings are followed until they agree on the end of a
-//! record, and the range is cut there. The cut depends only on the bytes around it, so neighbours choose the same one.
+//! A line end at an arbitrary offset may be inside quotes. Both interpretations are scanned until they agree on the end
+//! of a record, and the range is cut there. The cut depends only on the bytes around it, so adjacent ranges choose the
+//! same one.
 //!
-//! If the readings do not meet, the line end is guessed to be outside quotes. A wrong guess cannot go unnoticed: the first
-//! range starts at the start of the file, and every range checks that it ends between two records.
+//! If the interpretations never agree, the line end is guessed to be outside quotes. A wrong guess cannot go unnoticed:
+//! the first range starts at the start of the file, and every range checks that it ends between two records.
 
 use super::{CsvLayout, PartBytes};
 use crate::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
@@ -15,7 +16,7 @@ use std::ops::Range;
 
 /// A [`RangeIndex`] has the offset of one in this many records.
 pub const STRIDE: u64 = 256;
-/// How far a cut may be from the offset that was asked for.
+/// Maximum distance of a cut from the requested offset.
 const CUT_DISTANCE_MAX: u64 = 128 << 10;
 /// Bytes that are read at once when looking for one of the next [`STRIDE`] records.
 const SEEK_BYTES: u64 = 16 << 10;
@@ -23,15 +24,15 @@ const SEEK_BYTES: u64 = 16 << 10;
 /// The records that begin in a byte range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeIndex {
-    /// The range as it was cut.
+    /// The byte range, after both ends were moved to record boundaries.
     pub bytes: Range<u64>,
-    /// The number of records; a header is none.
+    /// The number of records, excluding any header.
     pub records: u64,
     /// The number of line feeds.
     pub lines: u64,
     /// The bytes and lines from the start of the range to its first record, and from there to each [`STRIDE`]-th record.
     pub steps: Vec<(u64, u64)>,
-    /// For the first range of a dataset's file: its columns, unless they are the dataset's.
+    /// The file's columns, if they differ from the dataset's. Set only for the first range of a dataset's file.
     pub layout: Option<CsvLayout>,
 }
 
@@ -72,8 +73,11 @@ pub fn index_range(
         }
     }
     let is_whole = (end == file.bytes() && indexer.open_quote().is_none()) || indexer.is_between_records();
+    if !is_whole {
+        return Ok(None);
+    }
     let (lines, record_lines) = (indexer.line_feeds(), indexer.lines().to_vec());
-    Ok(indexer.finish().ok().filter(|_| is_whole).map(|index| {
+    Ok(indexer.finish().ok().map(|index| {
         let places = index.blocks.into_iter().zip(record_lines);
         let before = std::iter::once((start, 1)).chain(places.clone());
         let steps = places.zip(before).map(|(place, before)| (place.0 - before.0, place.1 - before.1)).collect();
@@ -191,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_guess_is_noticed() {
+    fn wrong_quote_guess_is_detected() {
         let text = format!("a\n\"{}\"\n", "x\n".repeat(CUT_DISTANCE_MAX as usize));
         let (file, schema) = open(&text, TableFormat::Csv);
         assert_eq!(index_range(&file, &schema, 0..100, &|| true).unwrap(), None);

@@ -1,4 +1,4 @@
-//! The records of a part of text, rewritten to have the columns of its dataset.
+//! Rewrites the records of a text part to have the columns of its dataset.
 
 use super::pieces::Piece;
 use super::schema::places_in_part;
@@ -13,22 +13,23 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ops::Range;
 
-/// The columns of a CSV file that has others than its dataset, or has them in another order.
+/// The columns of a CSV file, if they or their order differ from the dataset's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CsvLayout {
-    /// How many it has.
+    /// The number of columns in the file.
     columns: usize,
-    /// Where it has each one of the dataset.
+    /// For each column of the dataset, its index in the file.
     pub(super) places: Vec<Option<usize>>,
 }
 
 impl CsvLayout {
-    /// Its approximate size in memory.
+    /// Returns the layout's approximate size in memory.
     pub fn memory_bytes(&self) -> u64 {
         size_of_val(&*self.places) as u64
     }
 
-    /// Of a file that begins so; none where its columns are those of the schema without the last `constants`.
+    /// Returns the layout of a file that begins with `head`, or `None` if its columns are those of the schema without
+    /// the last `constants`.
     pub(super) fn of(schema: &TableSchema, constants: usize, head: &[u8]) -> Result<Option<Self>, TableError> {
         let names = csv_headers(head.strip_prefix(BOM).unwrap_or(head), schema.delimiter)?;
         let places = places_in_part(schema, constants, &names.iter().map(String::as_str).collect::<Vec<_>>())?;
@@ -59,7 +60,7 @@ pub(super) fn each_record(schema: &TableSchema, body: &[u8], tell: impl FnMut(Ra
 pub(super) struct RecordWriter<'p> {
     schema: &'p TableSchema,
     piece: &'p Piece,
-    /// The columns that `suffix` has. An object keeps its own member where the part has no value.
+    /// The columns in `suffix`. A JSON object keeps its own member if the part has no value for it.
     constants: Vec<&'p TableColumn>,
     /// The part's values, each with a separator in front.
     suffix: Vec<u8>,
@@ -84,12 +85,12 @@ impl<'p> RecordWriter<'p> {
         Ok(Self { schema, piece, constants, suffix })
     }
 
-    /// The most that rewriting adds to a record; 0 if the records need no rewriting.
+    /// Returns the maximum number of bytes that rewriting adds to a record; 0 if the records need no rewriting.
     pub(super) fn added_bytes(&self) -> usize {
         self.suffix.len() + self.piece.text.layout.as_ref().map_or(0, |layout| layout.places.len() + 2)
     }
 
-    /// The most that the rewritten piece takes.
+    /// Returns the maximum size of the rewritten piece.
     pub(super) fn bytes_max(&self) -> u64 {
         let Piece { rows, text, .. } = self.piece;
         (rows.end - rows.start)
@@ -119,7 +120,8 @@ impl<'p> RecordWriter<'p> {
         let (mut cursor, mut fields) = (CsvCursor::new(body, delimiter), Vec::new());
         while let Some(record) = cursor.next_record(&mut fields, layout.columns) {
             let start = out.len();
-            // A record with too few or too many fields stays one, and fails as it would in its own file.
+            // A record with too few or too many fields keeps a wrong count, so that it fails as it would in its own
+            // file.
             let count = (layout.places.len() + record.fields).checked_sub(layout.columns);
             let count = count.filter(|count| *count > 0 || record.fields == layout.columns);
             for column in 0..count.unwrap_or(layout.places.len() + 1) {
@@ -135,7 +137,7 @@ impl<'p> RecordWriter<'p> {
         }
     }
 
-    /// Writes an object with the part's values among its members. What is no object stays as it is, and fails its row.
+    /// Writes a JSON object with the part's values added as members. Any other record is copied, and fails its row.
     fn extend_object(&self, record: &[u8], out: &mut Vec<u8>) {
         let [b'{', inner @ .., b'}'] = record else { return out.extend_from_slice(record) };
         let start = out.len();
@@ -169,7 +171,8 @@ pub fn respelled_keys<'s>(dataset: &'s TableSchema, own: &'s TableSchema) -> Has
     pairs.filter(|(own, united)| own != united).collect()
 }
 
-/// Appends a line of JSON with these keys replaced. A line that is no object is copied, and fails its row when it is read.
+/// Appends a line of JSON with these keys replaced. A line that is not an object is copied, and fails its row when it
+/// is read.
 pub fn respell_keys(line: &[u8], keys: &HashMap<&str, &str>, out: &mut Vec<u8>) {
     let start = out.len();
     let is_object = each_member(line.strip_prefix(BOM).unwrap_or(line), &mut |key, value| {

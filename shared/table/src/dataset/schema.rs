@@ -1,4 +1,4 @@
-//! The columns of a dataset: those from paths, where a part has each, and the checks of a submitted dataset.
+//! The columns of a dataset: partition columns from paths, each column's index in a part, and validation.
 
 use crate::cell::{CellKind, MomentKind, classify};
 use crate::columnar::Spellings;
@@ -10,9 +10,9 @@ use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableSchema};
 use std::collections::{BTreeSet, HashMap};
 
-/// Longest name of a part: that of a path.
+/// Maximum length of a part's name, equal to that of a path.
 const NAME_BYTES_MAX: usize = 4096;
-/// Values of a part: more than any path has partitions.
+/// Maximum number of partition values of a part, which is more than any real path has.
 const VALUES_MAX: usize = 64;
 
 /// A column whose values are in the paths of parts.
@@ -20,13 +20,13 @@ const VALUES_MAX: usize = 64;
 pub struct PathColumn(pub TableColumn);
 
 impl PathColumn {
-    /// The column with these values: of the type that `types` gives it, else int or date if all are such, else string.
-    /// `may_pad` says whether who wrote them may have put a zero before a number of one digit, as before a month.
+    /// Creates the column for these values. Its type is the one in `types`, else int or date if all values are, else
+    /// string. `may_pad` is whether the writer may have padded one-digit numbers, such as months, with a zero.
     pub fn new(name: &str, values: &BTreeSet<&str>, may_pad: bool, types: &str) -> Self {
         let variable = names::variables(&[name.to_owned()]).concat();
         let is_padded = |text: &str| matches!(text.as_bytes(), [b'0', b'0'..=b'9']) && !values.contains(&text[1..]);
         let type_of = |text: &&str| match classify(text.as_bytes()) {
-            // Two texts must not become one value.
+            // Accept only canonical digits, so that two different texts never become one value.
             CellKind::Int if text.parse::<i64>().is_ok_and(|number| number.to_string() == *text) => ColumnType::Int,
             _ if may_pad && is_padded(text) => ColumnType::Int,
             _ if text.trim() == *text && MomentKind::of(text.as_bytes()) == Some(MomentKind::Date) => ColumnType::Date,
@@ -36,22 +36,23 @@ impl PathColumn {
         Self(TableColumn::new(name, variable, names::given_type(types, name).or(found).unwrap_or(ColumnType::Int)))
     }
 
-    /// What a formula sees of a text in a path.
+    /// Converts a text from a path to the value that formulas see.
     ///
     /// # Errors
-    /// It is not of the column's type.
+    /// The text is not a value of the column's type.
     pub fn value(&self, text: Option<&str>) -> Result<Scalar, TableError> {
         scalar_of(&self.0, text)
     }
 }
 
-/// Names with the number of equal ones before them: the second `x` of one file is the second `x` of another.
+/// Pairs each name with the number of earlier equal names, so that the second `x` of one file matches the second `x` of
+/// another.
 pub(super) fn numbered<'n>(names: impl Iterator<Item = &'n str>) -> impl Iterator<Item = (&'n str, usize)> {
     let mut seen: HashMap<&str, usize> = HashMap::new();
     names.map(move |name| (name, *seen.entry(name).and_modify(|count| *count += 1).or_default()))
 }
 
-/// For each column of the dataset but the last `constants`: its place among the columns of a part, if that has it.
+/// Returns the index in `own` of each dataset column except the last `constants`, or `None` if the part lacks it.
 pub(super) fn places_in_part(
     schema: &TableSchema,
     constants: usize,
@@ -66,7 +67,7 @@ pub(super) fn places_in_part(
     if places.is_empty() { Ok(found) } else { Err(TableError::OtherColumns { found: own.join(", ") }) }
 }
 
-/// The type that a column of paths has among those of files in columns.
+/// Returns the Arrow type of a partition column in a columnar dataset.
 pub(super) fn stored_type(ty: ColumnType) -> DataType {
     match ty {
         ColumnType::Int => DataType::Int64,
@@ -79,10 +80,10 @@ pub(super) fn stored_type(ty: ColumnType) -> DataType {
     }
 }
 
-/// Checks a dataset that came from elsewhere against its schema.
+/// Validates an untrusted dataset against its schema.
 ///
 /// # Errors
-/// The first part that does not fit.
+/// Describes the first invalid part.
 pub fn check_dataset(dataset: &Dataset, schema: &TableSchema) -> Result<(), TableError> {
     let bad = |reason: &str| TableError::BadSchema { reason: reason.to_owned() };
     let mut uploaded = 0;
@@ -97,8 +98,10 @@ pub fn check_dataset(dataset: &Dataset, schema: &TableSchema) -> Result<(), Tabl
             scalar_of(column, text.as_deref()).map_err(|error| error.in_part(&part.name))?;
         }
         if let PartPlace::Uploaded { offset, bytes } = part.place {
-            let end = Some(offset.saturating_add(bytes)).filter(|_| offset >= uploaded && dataset.upload.is_some());
-            uploaded = end.ok_or_else(|| bad("uploaded parts follow each other in the dataset's upload"))?;
+            if offset < uploaded || dataset.upload.is_none() {
+                return Err(bad("uploaded parts follow each other in the dataset's upload"));
+            }
+            uploaded = offset.saturating_add(bytes);
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What the columns of a table hold: nulls, least and greatest values, examples.
+//! Summarises the columns of a table: nulls, minimum and maximum, examples.
 
 use super::Pieces;
 use crate::cell::{CellKind, classify, is_null_word};
@@ -17,11 +17,11 @@ const EXAMPLES_MAX: usize = 3;
 /// The summary of some rows.
 #[derive(Clone, Debug)]
 pub struct TableSummary {
-    /// One for each column; none for one that formulas can't read.
+    /// The summary of each column; `None` for a column that formulas can't read.
     pub columns: Vec<Option<ColumnSummary>>,
-    /// Rows with a cell that does not fit, or with too few or too many; nothing else counts them.
+    /// Number of rows with an invalid cell, or with too few or too many cells. No other statistic includes them.
     pub failed: u64,
-    /// The first of them.
+    /// The error of the first failed row.
     pub first_error: Option<RowError>,
 }
 
@@ -30,13 +30,13 @@ pub struct TableSummary {
 pub struct ColumnSummary {
     /// Cells without a value.
     pub nulls: u64,
-    /// The least and the greatest value, NaN apart; texts in the order of their bytes.
+    /// The minimum and maximum, ignoring NaN. Texts are compared bytewise.
     pub range: Option<(Scalar, Scalar)>,
-    /// The first values that differ.
+    /// The first distinct values.
     pub examples: Vec<Scalar>,
-    /// Its texts that often stand for no value, such as `NA`.
+    /// The column's texts that commonly mean a missing value, such as `NA`.
     pub null_words: BTreeSet<String>,
-    /// What all its other texts are written as: floats (any numbers), dates, timestamps, or else strings.
+    /// The type that all its other texts look like: float (any number), date, timestamp, or else string.
     pub looks_like: Option<ColumnType>,
 }
 
@@ -96,7 +96,7 @@ impl ColumnSummary {
 }
 
 impl TableSummary {
-    /// That of no rows.
+    /// Returns the summary of no rows.
     ///
     /// # Errors
     /// The schema is not valid.
@@ -112,10 +112,10 @@ impl TableSummary {
         Ok(Self { columns, failed: 0, first_error: None })
     }
 
-    /// That of these rows, which the pieces hold.
+    /// Summarises `rows`, which the pieces hold.
     ///
     /// # Errors
-    /// They can't be read.
+    /// The rows can't be read.
     pub fn of(
         pieces: Arc<Pieces>,
         schema: &TableSchema,
@@ -125,7 +125,7 @@ impl TableSummary {
         Self::with_blocks(pieces, schema, rows, memory, &mut |_| {})
     }
 
-    /// The same, and shows each block to `inspect`. A block has the columns that formulas can read.
+    /// Like [`Self::of`], but also passes each block to `inspect`. A block has the columns that formulas can read.
     ///
     /// # Errors
     /// As [`Self::of`].
@@ -178,7 +178,7 @@ impl TableSummary {
         }
     }
 
-    /// Adds the summary of the rows behind its own.
+    /// Merges in the summary of the rows that follow this summary's rows.
     pub fn merge(&mut self, later: Self) {
         self.failed += later.failed;
         self.first_error = self.first_error.take().or(later.first_error);

@@ -11,7 +11,7 @@ use quipu_spec::job::{TableFormat, TableSchema};
 use std::io::{Cursor, Read};
 use std::ops::Range;
 
-/// Chunks get shorter in proportion if rewriting adds more than this to each record.
+/// If rewriting adds more bytes than this to each record, chunks shrink in proportion.
 const ADDED_BYTES_FREE: usize = 16;
 
 /// The text of a piece, in chunks.
@@ -20,7 +20,7 @@ pub(super) struct PieceText<'p> {
     piece: &'p Piece,
     /// `None` if all bytes came with the shard.
     file: Option<PartBytes>,
-    /// The offsets of the bytes after the chunks so far. `buffered` has the first of them.
+    /// The byte range that is not yet returned. `buffered` holds its first bytes.
     rest: Range<u64>,
     buffered: Bytes,
 }
@@ -33,9 +33,12 @@ impl<'p> PieceText<'p> {
         Ok(Self { schema, piece, file, rest: piece.text.bytes.clone(), buffered: sent.clone().unwrap_or_default() })
     }
 
-    /// Returns the next bytes, up to the length that `len` finds in those that are buffered. They are empty at the end.
+    /// Returns the next bytes, or none at the end. `len` chooses how many, given the buffered bytes.
     fn take(&mut self, len: impl FnOnce(&[u8]) -> usize) -> Result<Bytes, TableError> {
-        if let Some(file) = self.file.as_ref().filter(|_| self.buffered.is_empty() && !self.rest.is_empty()) {
+        if let Some(file) = &self.file
+            && self.buffered.is_empty()
+            && !self.rest.is_empty()
+        {
             let len = (self.rest.end - self.rest.start).min(file.read_bytes() as u64) as usize;
             self.buffered =
                 file.read(self.rest.start, len).map_err(|error| error.in_part(&self.piece.part.name))?.into();
@@ -49,8 +52,10 @@ impl<'p> PieceText<'p> {
     pub(super) fn records(&mut self, len: usize) -> Result<Option<[Bytes; 2]>, TableError> {
         let (start, schema) = (self.rest.start, self.schema);
         let len = if start == 0 { 1 } else { len };
-        let evident =
-            self.take(|bytes| evident_end(schema, &bytes[..len.min(bytes.len())]).filter(|_| start > 0).unwrap_or(0))?;
+        let evident_len = |bytes: &[u8]| {
+            if start > 0 { evident_end(schema, &bytes[..len.min(bytes.len())]).unwrap_or(0) } else { 0 }
+        };
+        let evident = self.take(evident_len)?;
         if !evident.is_empty() {
             return Ok(Some([Bytes::new(), evident]));
         }
@@ -92,7 +97,7 @@ pub struct PieceRecords<'p> {
 }
 
 impl<'p> PieceRecords<'p> {
-    /// Its buffers are charged to `memory`.
+    /// Creates a reader whose buffers are charged to `memory`.
     pub fn new(pieces: &'p Pieces, schema: &'p TableSchema, memory: &'p RunMemory) -> Result<Self, TableError> {
         let (unopened, charge) = (0..pieces.pieces.len(), memory.charge(0)?);
         Ok(Self { pieces, schema, unopened, open: None, chunk: Cursor::default(), memory, charge })
@@ -124,7 +129,7 @@ impl<'p> PieceRecords<'p> {
         Ok(chunk.or_else(|| self.open.take().map(|_| Bytes::from_static(b"\n"))))
     }
 
-    /// Fills `out` unless the records end before, and returns the number of bytes.
+    /// Fills `out`, unless the records end first. Returns the number of bytes written.
     pub fn read(&mut self, out: &mut [u8]) -> Result<usize, TableError> {
         let mut len = self.chunk.read(out)?;
         while len < out.len() {

@@ -30,19 +30,19 @@ impl Default for UnionOptions<'_> {
 /// A file's name and schema.
 type NamedPart<'p> = (&'p str, &'p Inferred);
 
-/// A column of all parts so far.
+/// A column, merged over the parts seen so far.
 struct United<'p> {
     name: &'p str,
-    /// The part that has settled its type; none while it is empty in all.
+    /// The part that determined the type; `None` while the column is empty in all parts.
     typed_by: Option<&'p str>,
     ty: ColumnType,
     moments: Option<MomentKind>,
     stored: Option<Field>,
-    /// The number of parts with rows that have it.
+    /// The number of non-empty parts that have the column.
     parts: usize,
-    /// Why files of text have no common type for it. It is then a string.
+    /// The error if text files have no common type for the column, which is then a string.
     conflict: Option<String>,
-    /// How its common type may change values.
+    /// The warning if the common type may change values.
     caveat: Option<String>,
 }
 
@@ -105,13 +105,13 @@ fn common_text_type(one: ColumnType, other: ColumnType) -> Option<ColumnType> {
         (T::Int, T::Decimal(places)) | (T::Decimal(places), T::Int) => T::Decimal(places),
         (T::Decimal(one), T::Decimal(other)) => T::Decimal(one.zip(other).map(|(one, other)| one.max(other))),
         (T::Date | T::Timestamp, T::Date | T::Timestamp) => T::Timestamp,
-        // As in one file that has both.
+        // Dates mixed with strings are strings, as they would be within one file.
         (T::Date | T::Timestamp, T::String) | (T::String, T::Date | T::Timestamp) => T::String,
         _ => return None,
     })
 }
 
-/// Gives a column of a file of text the type that its writer has declared, in place of the inferred one.
+/// Replaces the inferred type of a text file's column by the type that its writer declared.
 pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
     let column = &mut part.schema.columns[index];
     *column = TableColumn::new(&*column.name, &*column.variable, ty);
@@ -160,7 +160,7 @@ fn spellings<'p>(parts: &[NamedPart<'p>], of_paths: &'p [PathColumn]) -> Spellin
     spellings
 }
 
-/// The columns of all parts, in the order in which they first come.
+/// Returns the columns of all parts, in order of first appearance.
 fn united_columns<'p>(
     parts: &[NamedPart<'p>],
     spellings: &Spellings<'p>,
@@ -195,7 +195,7 @@ fn united_notes(parts: &[NamedPart<'_>]) -> Vec<String> {
     notes.filter(|(_, note)| said.insert(*note)).map(|(name, note)| format!("{name}: {note}")).take(NOTES_MAX).collect()
 }
 
-/// Returns the warnings of all parts, and those on the columns of files that they do not all have in one type.
+/// Returns the warnings of all parts, and those about columns that some files lack or store in another type.
 fn united_warnings<'p>(
     parts: &[NamedPart<'p>],
     columns: (&[United<'p>], &[TableColumn]),
@@ -217,7 +217,8 @@ fn united_warnings<'p>(
         unseen.retain(|column| own.contains(column));
     }
     for (united, TableColumn { name, variable, .. }) in columns.0.iter().zip(columns.1) {
-        let missing = lacking.get(united.name).filter(|_| !replaced_nulls.contains(variable)).map(|first| {
+        let first_lacking = if replaced_nulls.contains(variable) { None } else { lacking.get(united.name) };
+        let missing = first_lacking.map(|first| {
             let (count, all) = (with_rows.len() - united.parts, with_rows.len());
             format!(
                 "column {name:?} is missing in {count} of {all} files (first: {first}), and is null there; \
@@ -230,8 +231,8 @@ fn united_warnings<'p>(
     warnings.into_iter().collect()
 }
 
-/// Returns the schema of a dataset with these named parts, with `--types` applied. Columns of paths come last, and
-/// replace those that files have under the same name.
+/// Returns the schema of a dataset with these named parts, with `--types` applied. Columns from paths come last, and
+/// replace file columns of the same name.
 ///
 /// # Errors
 /// If there is no part, two parts have different formats, or a column that is read has no common type.
@@ -289,7 +290,7 @@ fn unite_types(
         sample: Default::default(),
     };
     inferred.apply_types(types)?;
-    // That may have declared further keys of JSON-lines.
+    // `--types` may have appended further JSON-lines keys, so move the columns from paths back to the end.
     inferred.schema.columns[of_files..].rotate_left(of_paths.len());
     check_schema(&inferred.schema)?;
     Ok(inferred)

@@ -13,13 +13,14 @@ fn index_in(format: TableFormat, pieces: &[&[u8]]) -> Result<RecordIndex, TableE
     indexer.finish()
 }
 
-/// What the csv crate says: where each record but the first begins. Lines of blanks and delimiters are none.
+/// Returns the start of each record after the header, according to the csv crate. Lines with only blanks and delimiters
+/// are skipped.
 fn csv_crate(bytes: &[u8]) -> Vec<u64> {
     let mut reader = csv::ReaderBuilder::new().has_headers(false).flexible(true).from_reader(bytes);
     let mut starts = Vec::new();
     let mut record = csv::ByteRecord::new();
     while reader.read_byte_record(&mut record).unwrap() {
-        // The crate's position is where it began to look, which may be before blank lines and the mark.
+        // The crate reports where its search began, which may be before blank lines and the BOM.
         let mut start = record.position().unwrap().byte() as usize;
         if start == 0 && bytes.starts_with(b"\xef\xbb\xbf") {
             start = 3;
@@ -32,7 +33,7 @@ fn csv_crate(bytes: &[u8]) -> Vec<u64> {
     starts.into_iter().skip(1).collect()
 }
 
-/// Splits bytes at places drawn from `cuts`.
+/// Splits `bytes` at positions derived from `cuts`.
 fn pieces<'a>(bytes: &'a [u8], cuts: &[usize]) -> Vec<&'a [u8]> {
     let mut rest = bytes;
     let mut pieces = Vec::new();
@@ -46,7 +47,7 @@ fn pieces<'a>(bytes: &'a [u8], cuts: &[usize]) -> Vec<&'a [u8]> {
 }
 
 #[test]
-fn blocks_begin_where_their_first_records_do() {
+fn block_offset_is_its_first_record() {
     let mut text = String::from("\u{feff}a,b\r\n\r\n");
     let mut starts = Vec::new();
     let rows = 2 * BLOCK_ROWS + 5;
@@ -83,7 +84,7 @@ fn blocks_begin_where_their_first_records_do() {
 }
 
 #[test]
-fn blocks_are_known_before_the_file_ends() {
+fn blocks_are_known_before_file_ends() {
     let mut indexer = RecordIndexer::with_format(TableFormat::Ndjson, b',').unwrap();
     indexer.push("{}\n".repeat(4096).as_bytes()).unwrap();
     assert_eq!(indexer.offsets(), [0]);
@@ -102,14 +103,14 @@ fn files_without_rows_have_no_blocks() {
 }
 
 #[test]
-fn half_a_byte_order_mark_is_text() {
+fn partial_byte_order_mark_is_text() {
     assert_eq!(index_in(TableFormat::Csv, &[b"\xef", b"\xbb\n1\n"]).unwrap().blocks, [3]);
     assert_eq!(index_in(TableFormat::Csv, &[b"\xef", b"\xbb"]).unwrap().records, 0);
     assert_eq!(index_in(TableFormat::Ndjson, &[b"\xef"]).unwrap().records, 1);
 }
 
 #[test]
-fn records_over_the_limit_are_named() {
+fn oversized_record_error_names_row() {
     let long = vec![b'x'; RECORD_BYTES_MAX as usize];
     let error = index_in(TableFormat::Csv, &[b"a\n1\n\"2\n\n\"\n\"open\n", &long]).unwrap_err().to_string();
     assert_eq!(
@@ -128,7 +129,7 @@ fn records_over_the_limit_are_named() {
 }
 
 #[test]
-fn blocks_over_the_limit_are_named() {
+fn oversized_block_error_names_rows() {
     let mut line = vec![b'x'; RECORD_BYTES_MAX as usize - 1];
     line.push(b'\n');
     let mut indexer = RecordIndexer::with_format(TableFormat::Csv, b',').unwrap();
@@ -138,7 +139,7 @@ fn blocks_over_the_limit_are_named() {
 }
 
 #[test]
-fn delimiters_that_mean_something_else_are_refused() {
+fn reserved_delimiters_are_refused() {
     for delimiter in [b'"', b'\n', b'\r', 0, 0xe9] {
         assert!(RecordIndexer::with_format(TableFormat::Csv, delimiter).is_err());
     }
@@ -160,7 +161,7 @@ fn soup() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
     #[test]
-    fn records_are_what_the_csv_crate_says(text in soup(), cuts in proptest::collection::vec(any::<usize>(), 0..6)) {
+    fn records_match_csv_crate(text in soup(), cuts in proptest::collection::vec(any::<usize>(), 0..6)) {
         let expected = csv_crate(&text);
         let index = index_in(TableFormat::Csv, &pieces(&text, &cuts)).unwrap();
         prop_assert_eq!(index.records, expected.len() as u64);
@@ -169,7 +170,7 @@ proptest! {
     }
 
     #[test]
-    fn json_lines_are_lines_that_hold_anything(text in "[ \t\r\n{}a]{0,60}", cuts in proptest::collection::vec(any::<usize>(), 0..6)) {
+    fn json_records_are_non_blank_lines(text in "[ \t\r\n{}a]{0,60}", cuts in proptest::collection::vec(any::<usize>(), 0..6)) {
         let blank = |line: &str| line.chars().all(|c| matches!(c, ' ' | '\t' | '\r'));
         let records = text.split('\n').filter(|line| !blank(line)).count() as u64;
         let index = index_in(TableFormat::Ndjson, &pieces(text.as_bytes(), &cuts)).unwrap();
@@ -179,9 +180,9 @@ proptest! {
     }
 }
 
-/// With blocks of one header and many short records, every block's start must agree, not only the first.
+/// With many short records, the start of every block must agree, not only that of the first.
 #[test]
-fn every_block_start_is_what_the_csv_crate_says() {
+fn every_block_start_matches_csv_crate() {
     let fragments = ["a,b\n", "\"x\ny\",\"\"\"\"\r\n", "\r1\"2,3\n\n", "\"p\"q\",r\r", "\"\n\",\n"];
     let text: String = (0..9_000).map(|i| fragments[(i * 7 + i / 11) % fragments.len()]).collect();
     let expected: Vec<u64> = csv_crate(text.as_bytes()).into_iter().step_by(BLOCK_ROWS as usize).collect();

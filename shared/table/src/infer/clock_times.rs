@@ -1,19 +1,19 @@
-//! Times of day and durations, such as `9:05`. They are strings, and their order as text may not be that of the clock.
+//! Times of day and durations, such as `9:05`. They are strings, so they may not sort chronologically.
 
-/// How the cells of a column that are such times are written.
+/// The formats of the clock times in a column.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClockTimes {
     count: u64,
     /// The least and the greatest number of digits before the first colon.
     hour_digits: Option<(usize, usize)>,
-    /// The bytes of the longest time.
+    /// The length of the longest time, in bytes.
     bytes_max: usize,
-    /// Whether one ends with `AM` or `PM`.
+    /// Whether any time ends with `AM` or `PM`.
     has_half_days: bool,
 }
 
 impl ClockTimes {
-    /// Counts `text` if it is such a time.
+    /// Counts `text` if it is a clock time.
     pub(super) fn add(&mut self, text: &[u8]) {
         let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let [b':', b'0'..=b'5', b'0'..=b'9', rest @ ..] = &text[digits..] else { return };
@@ -35,7 +35,10 @@ impl ClockTimes {
 
     /// Returns a warning if all `filled` cells of the column `name` are times, whose order as text may be wrong.
     pub(super) fn order_doubt(&self, name: &str, filled: u64) -> Option<String> {
-        let (least, greatest) = self.hour_digits.filter(|_| self.count == filled)?;
+        if self.count != filled {
+            return None;
+        }
+        let (least, greatest) = self.hour_digits?;
         let (example, formula) = if self.has_half_days {
             let pattern = if self.bytes_max > "12:00 AM".len() { "%I:%M:%S %p" } else { "%I:%M %p" };
             ("1:00 PM before 9:00 AM", format!("timestamp_parse(\"2000-01-01 \" + {name}, \"%F {pattern}\", \"UTC\")"))

@@ -10,14 +10,14 @@ use crate::spelling::{WrittenMoment, with_plain_digits};
 use quipu_spec::job::{ColumnType, DateOrder, NumberFormat};
 use std::sync::Arc;
 
-/// Bytes that are kept of a cell; more than a message shows.
+/// Maximum number of bytes kept of an example cell, which is more than a message shows.
 const EXAMPLE_BYTES_MAX: usize = 168;
 
 /// A cell that messages may cite.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Example {
     row: u64,
-    /// Its file, in a table of several.
+    /// The cell's file, if the table has several.
     file: Option<String>,
     pub(super) cell: Vec<u8>,
 }
@@ -67,7 +67,7 @@ impl First {
 struct SampledCell<'t> {
     row: u64,
     text: &'t [u8],
-    /// Shared by all that cite the cell.
+    /// The cell as an example, shared by all tallies that cite it.
     example: Option<Arc<Example>>,
 }
 
@@ -79,7 +79,7 @@ pub(super) struct NumberTally {
     pub(super) long_ints: u64,
     pub(super) floats: u64,
     pub(super) first_text: First,
-    /// A whole number that no float has; one outside 64 bits, if there is one.
+    /// A whole number that no float represents exactly. One outside 64 bits is preferred.
     pub(super) inexact: First,
     /// A number that the other format does not read.
     pub(super) exclusive: First,
@@ -150,15 +150,15 @@ impl NumberKind {
 /// The cells of a column under one order of day and month.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DateTally {
-    /// Dates and times that go together.
+    /// Number of dates and timestamps of compatible kinds.
     pub(super) count: u64,
     pub(super) kind: Option<MomentKind>,
-    /// A text that is not among them.
+    /// The first text that is not counted.
     pub(super) first_other: First,
 }
 
 impl DateTally {
-    /// Adds `count` cells of a kind. Returns false if they do not go with the others.
+    /// Adds `count` cells of a kind. Returns false if that kind is incompatible with the earlier cells.
     fn add(&mut self, kind: Option<MomentKind>, count: u64) -> bool {
         let Some(both) = kind.and_then(|kind| self.kind.unwrap_or(kind).with(kind)) else { return false };
         (self.kind, self.count) = (Some(both), self.count + count);
@@ -174,19 +174,19 @@ pub(super) struct Evidence {
     /// `"NaN"`, `"inf"`, `"-inf"` as JSON strings: floats among numbers, else text.
     float_words: u64,
     pub(super) nested: u64,
-    /// Without separators other than a decimal point.
+    /// The tally without separators other than a decimal point.
     pub(super) plain: NumberTally,
-    /// As `1,234.5`; the same as `plain` where a format is given.
+    /// The tally under the format `1,234.5`; equal to `plain` if the user gives a format.
     pub(super) point: NumberTally,
-    /// As `1.234,5`, or in the given format.
+    /// The tally under the format `1.234,5`, or under the user's format.
     pub(super) other: NumberTally,
     /// Cells that are numbers in at least one of the two formats.
     pub(super) in_either: u64,
-    /// Whether it has floats that the file's format defines, and that so prove no spelling.
+    /// Whether the column has floats that the file format itself defines. They prove no spelling.
     pub(super) has_typed_floats: bool,
     /// A number to which the two formats give different values, such as `1.200`.
     pub(super) ambiguous: First,
-    /// Whether one of those ends with a zero, which the shortest form of a float does not.
+    /// Whether an ambiguous number ends with a zero, which the shortest representation of a float never does.
     pub(super) has_ambiguous_zero: bool,
     /// Whole numbers with plain spaces within, which may be telephone numbers.
     pub(super) spaced: u64,
@@ -194,9 +194,9 @@ pub(super) struct Evidence {
     pub(super) quoted: u64,
     /// Texts that a conversion reads as numbers: JSON strings of digits, amounts of money and percentages.
     pub(super) convertible: u64,
-    /// Texts of digits, such as `007`, beside which numbers are codes too.
+    /// Texts of digits, such as `007`. If there are any, the column's numbers are codes too.
     pub(super) codes: u64,
-    /// With the day first, and with the month first; both in the given order if there is one.
+    /// The tallies with the day first and with the month first. If the user gives an order, both use it.
     pub(super) dates: [DateTally; 2],
     /// A date or time that is not in ISO 8601.
     pub(super) written: First,
@@ -207,9 +207,9 @@ pub(super) struct Evidence {
     pub(super) has_offsets: bool,
     /// Whether a text has blanks around it.
     has_blanks: bool,
-    /// Whether such blanks are padding.
+    /// Whether blanks around a text are padding.
     pub(super) trims: bool,
-    /// Two cells that differ in their text only.
+    /// Two cells that differ only in spelling, formatted for a message.
     pub(super) twins: Option<Box<str>>,
     /// Cells that a float column reads, including codes such as `007` and JSON strings of digits.
     pub(super) numerals: Numerals,
@@ -229,9 +229,9 @@ pub(super) struct Numerals {
     pub(super) count: u64,
     /// The least and the greatest number of bytes before the decimal point.
     pub(super) widths: Option<(usize, usize)>,
-    /// Whether one has a minus sign or an exponent.
+    /// Whether any numeral has a minus sign or an exponent.
     is_irregular: bool,
-    /// Whether one has a fraction that ends with a zero, which a float does not keep.
+    /// Whether any numeral has a fraction that ends with a zero, which a float does not keep.
     pub(super) has_trailing_zero: bool,
 }
 
@@ -253,13 +253,13 @@ impl Numerals {
         self.has_trailing_zero |= other.has_trailing_zero;
     }
 
-    /// Returns whether their order as text is that of their values.
+    /// Returns whether the numerals sort the same as text and by value.
     pub(super) fn sort_as_text(&self) -> bool {
         !self.is_irregular && self.widths.is_none_or(|(least, greatest)| least == greatest)
     }
 }
 
-/// What twins have in common.
+/// The value that two differently spelled cells share.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) enum TwinKey {
     Int(i64),
@@ -267,7 +267,7 @@ pub(super) enum TwinKey {
     Text(Vec<u8>),
 }
 
-/// Returns whether a time with an offset has that of UTC.
+/// Returns whether a timestamp's offset is that of UTC.
 fn is_utc(time: &[u8]) -> bool {
     let sign = time.iter().rposition(|byte| b"+-".contains(byte));
     time.last().is_some_and(u8::is_ascii_alphabetic)
@@ -412,7 +412,7 @@ impl Evidence {
         self.twins = self.twins.take().or_else(|| later.twins.clone());
     }
 
-    /// Returns the type of a column of these numbers, of booleans, or else string.
+    /// Returns the column's type under this tally's number format: numeric, boolean, or else string.
     pub(super) fn type_under(&self, tally: &NumberTally) -> ColumnType {
         let (numbers, floats) = (tally.numbers(), tally.floats + self.float_words);
         if numbers == 0 || numbers + self.float_words < self.filled {
@@ -421,13 +421,14 @@ impl Evidence {
         match (floats, tally.ints) {
             (1.., _) => ColumnType::Float,
             (0, 1..) if self.prefers_float && !tally.inexact.is_some() => ColumnType::Float,
-            // Ids are never rounded unasked: one that does not fit fails its row, or, where none fits, all are text.
+            // Ids are never rounded implicitly: one that does not fit fails its row, and if none fits, the column is
+            // text.
             (0, 1..) => ColumnType::Int,
             (0, 0) => ColumnType::String,
         }
     }
 
-    /// Returns whether at least half of the cells are among `count`, or the first other one stands for a missing value.
+    /// Returns whether `count` is at least half of the cells, or the first `other` cell stands for a missing value.
     pub(super) fn mostly(&self, count: u64, other: &First) -> bool {
         count > 0 && (2 * count >= self.filled || other.get().is_some_and(|other| is_null_word(&other.cell)))
     }
@@ -437,10 +438,7 @@ impl Evidence {
     }
 
     pub(super) fn may_have_twins(&self) -> bool {
-        match self.is_numeric() {
-            true => self.quoted > 0 && self.plain.floats > 0,
-            false => self.has_blanks && !self.trims,
-        }
+        if self.is_numeric() { self.quoted > 0 && self.plain.floats > 0 } else { self.has_blanks && !self.trims }
     }
 
     pub(super) fn twin_key(&self, text: &[u8]) -> Option<TwinKey> {
@@ -454,7 +452,7 @@ impl Evidence {
     }
 }
 
-/// Returns whether a text is positive whole numbers with commas between them.
+/// Returns whether a text is a comma-separated list of positive integers.
 fn may_be_list(text: &[u8]) -> bool {
     text.split(|byte| *byte == b',').all(|part| parse_int(part).is_some_and(|number| number > 0))
 }
@@ -463,7 +461,10 @@ fn may_be_list(text: &[u8]) -> bool {
 fn is_amount(text: &[u8]) -> bool {
     const SIGNS: [char; 9] = ['$', '€', '£', '¥', '₹', '%', '(', ')', '-'];
     let is_word = text.first().is_none_or(u8::is_ascii_alphabetic);
-    let Some(text) = Some(text).filter(|_| !is_word).and_then(|text| str::from_utf8(text).ok()) else { return false };
+    if is_word {
+        return false;
+    }
+    let Ok(text) = str::from_utf8(text) else { return false };
     let digits = text.trim_matches(|c: char| SIGNS.contains(&c) || c.is_whitespace());
     let is_number = |format| with_plain_digits(format, digits.as_bytes(), parse_float).is_some();
     digits != text.trim_start_matches('-') && (is_number(NumberFormat::POINT) || is_number(NumberFormat::COMMA))

@@ -10,15 +10,15 @@ use quipu_spec::job::{TableFormat, TableSchema};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A cell as its file has it.
+/// A cell as it is written in its file.
 #[derive(Clone, Copy)]
 enum RawCell<'t> {
     Csv { text: &'t [u8], is_quoted: bool },
     Json(&'t str),
 }
 
-/// Calls `visit` with the row number, the place in `schema` and the cell, for the columns at `places` in the `head` of one
-/// file of the table. `complete` says that the head is the whole file.
+/// Calls `visit` with the row number, the index in `schema` and the cell, for the columns at `places` in the `head` of
+/// one file of the table. `complete` is whether the head is the whole file.
 fn visit_cells(
     schema: &TableSchema,
     places: &[usize],
@@ -60,8 +60,8 @@ fn visit_cells(
 }
 
 impl Inferred {
-    /// Infers the types of the [empty](Self::empty) columns at `places` from a longer `head` of the same file of text.
-    /// `complete` says that it is the whole file. Call this before any type is overridden.
+    /// Infers the types of the [empty](Self::empty) columns at `places` from a longer `head` of the same text file.
+    /// `complete` is whether that is the whole file. Call this before any type is overridden.
     pub fn fill_empty(&mut self, places: &[usize], head: &[u8], complete: bool) {
         let (rules, file_notes) = (Arc::clone(&self.sample.rules), self.sample.file_notes);
         let mut evidence = self.sample.evidence.clone();
@@ -86,7 +86,7 @@ impl Inferred {
     }
 }
 
-/// Searches float columns of a table of text for cells that differ only in their spelling, such as `1.1` and `1.10`.
+/// Searches the float columns of a text table for cells that differ only in their spelling, such as `1.1` and `1.10`.
 #[derive(Debug)]
 pub struct SpellingSearch<'s> {
     schema: &'s TableSchema,
@@ -108,7 +108,7 @@ impl<'s> SpellingSearch<'s> {
         !self.places.is_empty()
     }
 
-    /// Searches the `head` of a file of the table. `complete` says that it is the whole file.
+    /// Searches the `head` of a file of the table. `complete` is whether that is the whole file.
     pub fn search(&mut self, head: &[u8], complete: bool) {
         let Self { schema, places, texts, warnings } = self;
         visit_cells(schema, &places.clone(), (head, complete), &mut |_, place, cell| {

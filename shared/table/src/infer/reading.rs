@@ -1,4 +1,4 @@
-//! Chooses the type and spelling of each column from the evidence, and says what remains in doubt.
+//! Chooses the type and spelling of each column from the evidence, and reports remaining doubts.
 
 use super::Inferred;
 use super::evidence::{DateTally, Evidence, First, NumberTally};
@@ -14,25 +14,25 @@ const CALENDAR_FUNCTIONS: [&str; 12] =
 const ZONE_AREAS: [&str; 11] =
     ["utc", "etc", "africa", "america", "antarctica", "asia", "atlantic", "australia", "europe", "indian", "pacific"];
 
-/// Digits from which a code with a leading `+` or `0` is taken for a telephone number.
+/// Minimum number of digits for a code with a leading `+` or `0` to count as a telephone number.
 const TELEPHONE_DIGITS_MIN: usize = 7;
 
 /// A way in which a job uses a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ColumnRole {
-    /// A formula or an aggregate uses it as more than text.
+    /// A formula or an aggregate uses the column as more than text.
     Calculated,
-    /// A formula that reads it has a `/`, whose result depends on whether the operands are ints.
+    /// A formula that reads the column has a `/`, whose result depends on whether the operands are ints.
     Divided,
-    /// Its least or greatest values are taken.
+    /// The job takes the column's least or greatest values.
     Compared,
-    /// The output is sorted by it.
+    /// The output is sorted by the column.
     Sorted,
-    /// Its values are counted or picked, as by `count` and `first`, so it matters which of them are null.
+    /// The column's values are counted or picked, as by `count` and `first`, so it matters which are null.
     Picked,
     /// Rows with equal values form a group, a window or a partition, or match in a lookup.
     Key,
-    /// It is matched with numbers in a lookup.
+    /// A lookup matches the column with numbers.
     Matched,
 }
 
@@ -40,7 +40,7 @@ pub enum ColumnRole {
 pub type ColumnRoles = BTreeMap<String, BTreeSet<ColumnRole>>;
 
 impl ColumnRole {
-    /// The name in [`ColumnRoles`] whose roles every column has.
+    /// The key in [`ColumnRoles`] whose roles apply to every column.
     pub const ALL_COLUMNS: &str = "\0";
 
     /// Returns whether a column has this role, under its variable or its header.
@@ -50,7 +50,7 @@ impl ColumnRole {
     }
 }
 
-/// What is known about a table of text besides its bytes.
+/// What is known about a text table besides its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InferRules {
     /// The number format of a CSV table; detected if `None`.
@@ -61,11 +61,12 @@ pub struct InferRules {
     pub trim: bool,
     /// The explicit column types, as `NAME=TYPE,..`. The caller applies them; inference only avoids warning about them.
     pub types: String,
-    /// Whether the text is a sheet's: its numeric cells are plain, and text cells that look like them are quoted.
+    /// Whether the text came from a spreadsheet, whose numeric cells are plain and whose number-like text cells are
+    /// quoted.
     pub is_sheet: bool,
     /// The lowercase names that the job uses as more than text or keys of groups; `None` if that is unknown.
     pub calculated: Option<BTreeSet<String>>,
-    /// What else the job does with its columns.
+    /// The other roles that the job gives its columns.
     pub roles: ColumnRoles,
 }
 
@@ -77,25 +78,25 @@ impl InferRules {
     }
 }
 
-/// How a column is read, and what there is to say about it.
+/// How a column is read, with its notes and warnings.
 #[derive(Clone, Debug)]
 pub(super) struct ColumnReading {
     pub(super) column: TableColumn,
-    /// The kind of its dates or times, if that is its type.
+    /// The kind of the column's values, if they are dates or timestamps.
     pub(super) moments: Option<MomentKind>,
-    /// Whether it is a string although its cells are numbers.
+    /// Whether the column is a string although its cells are numbers.
     pub(super) keeps_text: bool,
     pub(super) note: Option<String>,
     pub(super) warning: Option<String>,
-    /// The way to read a string column as the numbers or dates that it looks like.
+    /// A hint on reading a string column as the numbers or dates that it looks like.
     pub(super) hint: Option<String>,
-    /// The warning for a job that sorts by it.
+    /// The warning for a job that sorts by the column.
     pub(super) order_doubt: Option<String>,
-    /// Whether its cells are numbers that the file stores as text.
+    /// Whether the cells are numbers that the file stores as text.
     pub(super) is_stored_as_text: bool,
 }
 
-/// Reads the columns with these headers and variables, for a table like `table`.
+/// Decides how to read the columns with these headers and variables, using the format and rules of `table`.
 pub(super) fn read_columns(
     names: Vec<(String, String)>,
     evidence: &[Evidence],
@@ -106,7 +107,7 @@ pub(super) fn read_columns(
     let speaks_for_others = |seen: &&Evidence| !seen.has_typed_floats && has_only_numbers(seen);
     let settled = Settled {
         rules,
-        delimiter: delimiter.filter(|_| !rules.is_sheet),
+        delimiter: if rules.is_sheet { None } else { delimiter },
         numbers: unanimous(evidence.iter().filter(speaks_for_others).filter_map(own_format)),
         order: unanimous(evidence.iter().filter_map(own_order)),
         has_rows: table.rows_seen > 0,
@@ -122,7 +123,8 @@ fn unanimous<T: PartialEq>(mut votes: impl Iterator<Item = T>) -> Option<T> {
     votes.all(|vote| vote == first).then_some(first)
 }
 
-/// Returns whether a column is numeric enough to speak for others: four of five cells, or but for missing values.
+/// Returns whether a column is numeric enough to settle the format of other columns: four of five cells are numbers, or
+/// its first other cell stands for a missing value.
 fn has_only_numbers(seen: &Evidence) -> bool {
     [&seen.point, &seen.other].iter().any(|tally| {
         5 * tally.numbers() >= 4 * seen.filled() || tally.first_text.get().is_some_and(|text| is_null_word(&text.cell))
@@ -136,7 +138,7 @@ fn own_format(seen: &Evidence) -> Option<NumberFormat> {
         (false, true) => (&seen.other, NumberFormat::COMMA),
         _ => return None,
     };
-    // 192.168.100.200 proves nothing.
+    // An IP address such as 192.168.100.200 proves no format.
     let points = tally.exclusive.get()?.cell.iter().filter(|byte| **byte == b'.').count();
     let may_be_addresses = points == 3 && tally.floats == 0 && !seen.ambiguous.is_some() && seen.plain.ints == 0;
     (seen.mostly(tally.numbers(), &tally.first_text) && !may_be_addresses).then_some(format)
@@ -151,7 +153,7 @@ fn own_order(seen: &Evidence) -> Option<DateOrder> {
     }
 }
 
-/// What holds for all columns of a table.
+/// The facts that hold for all columns of a table.
 struct Settled<'r> {
     rules: &'r InferRules,
     /// The delimiter of a CSV file.
@@ -162,7 +164,7 @@ struct Settled<'r> {
     order: Option<DateOrder>,
     has_rows: bool,
     is_one_column: bool,
-    /// Whether the delimiter or a cell shows that a comma between digits is no separator of a list.
+    /// Whether the delimiter or a cell shows that a comma between digits is not a list separator.
     has_decimal_commas: bool,
 }
 
@@ -221,13 +223,15 @@ impl Settled<'_> {
             return if has_own_points && given.is_none() { plain } else { (Some(format), &seen.other) };
         }
         let is_open = !seen.point.exclusive.is_some() && !seen.other.exclusive.is_some();
-        // Between commas, one column such as "1,2" may be a list, and must not turn another's 1.234 into 1234.
+        // In a comma-delimited file, a cell such as "1,2" may be a list, and must not turn another column's 1.234 into
+        // 1234.
         let spreads = |format: &NumberFormat| {
             *format == NumberFormat::POINT || self.delimiter != Some(b',') || seen.plain.first_text.is_some()
         };
         // In a sheet, only text cells have a spelling.
         let takes_others = is_open && (!self.rules.is_sheet || seen.ambiguous.is_some());
-        match own_format(seen).or(self.numbers.filter(|_| takes_others).filter(spreads)) {
+        let of_others = if takes_others { self.numbers.filter(spreads) } else { None };
+        match own_format(seen).or(of_others) {
             _ if seen.spaced > 0 && seen.spaced == seen.filled() => plain,
             Some(NumberFormat::COMMA) => (Some(NumberFormat::COMMA), &seen.other),
             None if seen.ambiguous.is_some() || !is_open => plain,
@@ -268,7 +272,7 @@ impl Settled<'_> {
             Some(DateOrder::Mdy) if seen.needs_order => ", with the month first",
             _ => "",
         };
-        let written = seen.written.get().filter(|_| self.rules.date_order.is_none());
+        let written = if self.rules.date_order.is_none() { seen.written.get() } else { None };
         reading.note = written.map(|date| format!("column {name:?} has dates such as {}{order}", date.shown()));
         let mut doubts = Vec::new();
         if seen.has_short_years
@@ -280,9 +284,10 @@ impl Settled<'_> {
         }
         reading.order_doubt = doubts.first().cloned();
         if reading.moments == Some(MomentKind::Local) {
-            let remedy = match seen.written.is_some() {
-                true => format!("timestamp_parse({name}, PATTERN, \"ZONE\")"),
-                false => format!("timestamp({name}, \"ZONE\")"),
+            let remedy = if seen.written.is_some() {
+                format!("timestamp_parse({name}, PATTERN, \"ZONE\")")
+            } else {
+                format!("timestamp({name}, \"ZONE\")")
             };
             doubts.push(format!(
                 "column {name:?} has times without an offset, which are taken as UTC; --types {name}=string keeps them for {remedy}"
@@ -312,7 +317,7 @@ impl Settled<'_> {
             reading.note =
                 Some(format!("column {name:?} has numbers that are stored as text, and keep their spelling"));
             reading.order_doubt = text_order_doubt(name, seen);
-            reading.warning = reading.order_doubt.clone().filter(|_| is_compared);
+            reading.warning = if is_compared { reading.order_doubt.clone() } else { None };
             (reading.column.ty, reading.keeps_text) = (ColumnType::String, true);
             return;
         }
@@ -349,7 +354,7 @@ impl Settled<'_> {
     /// are codes, and stay text for everything but calculations.
     fn needs_numbers(&self, seen: &Evidence, column: &TableColumn) -> bool {
         let has = |role: ColumnRole| role.applies(&self.rules.roles, column);
-        // Where both orders agree, the extremes can keep their spelling.
+        // If text order and numeric order agree, the minimum and maximum can keep their spelling.
         let compares_text = seen.numerals.has_trailing_zero && seen.numerals.sort_as_text() && !seen.is_partial;
         let prefers_numbers = has(ColumnRole::Matched) || (has(ColumnRole::Compared) && !compares_text);
         match self.rules.calculates(column) {
@@ -366,7 +371,10 @@ impl Settled<'_> {
             Some(format) => format == NumberFormat::COMMA,
             None => self.delimiter != Some(b',') || looks_grouped,
         };
-        let example = seen.ambiguous.get().filter(|_| is_open && is_doubtful)?;
+        if !is_open || !is_doubtful {
+            return None;
+        }
+        let example = seen.ambiguous.get()?;
         Some(format!(
             "column {:?} is read with a decimal point, but {}, whose point may separate thousands; --decimal , reads it so, and --decimal . confirms the point",
             column.variable,
@@ -376,7 +384,9 @@ impl Settled<'_> {
 
     fn explain_string(&self, seen: &Evidence, tally: &NumberTally, dates: &DateTally, reading: &mut ColumnReading) {
         let (name, filled) = (&reading.column.variable, seen.filled());
-        if let Some(twins) = seen.twins.as_ref().filter(|_| !seen.is_numeric()) {
+        if let Some(twins) = &seen.twins
+            && !seen.is_numeric()
+        {
             reading.warning =
                 Some(format!("column {name:?} has {twins}, which differ only in blanks; --trim removes them"));
         }
@@ -399,9 +409,10 @@ impl Settled<'_> {
             let has_null_word =
                 tally.first_text.get().into_iter().chain(dates.first_other.get()).any(|text| is_null_word(&text.cell));
             let is_picked = has_null_word && ColumnRole::Picked.applies(&self.rules.roles, &reading.column);
-            match is_likely_wrong && (is_picked || self.rules.calculates(&reading.column).unwrap_or(true)) {
-                true => reading.warning = Some(text),
-                false => reading.note = Some(text),
+            if is_likely_wrong && (is_picked || self.rules.calculates(&reading.column).unwrap_or(true)) {
+                reading.warning = Some(text);
+            } else {
+                reading.note = Some(text);
             }
         } else if tally.numbers() > 0 || seen.booleans > 0 {
             reading.note = Some(format!("column {name:?} mixes types and is taken as string"));
@@ -432,7 +443,8 @@ fn text_order_doubt(name: &str, seen: &Evidence) -> Option<String> {
     })
 }
 
-/// Returns why a column with numbers or dates is a string, with the remedy, and whether it is probably not meant as one.
+/// Explains why a column with numbers or dates is a string, with the remedy. Also returns whether that is probably
+/// unintended.
 fn why_string(
     name: &str,
     seen: &Evidence,

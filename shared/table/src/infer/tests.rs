@@ -15,14 +15,14 @@ fn warnings(inferred: &Inferred) -> String {
     inferred.warnings.iter().map(|warning| warning.text.as_str()).collect()
 }
 
-/// `name:type` of each column.
+/// Returns `name:type` for each column.
 fn columns(inferred: &Inferred) -> String {
     let column = |column: &quipu_spec::job::TableColumn| format!("{}:{:?}", column.variable, column.ty).to_lowercase();
     inferred.schema.columns.iter().map(column).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn types_are_what_all_cells_fit() {
+fn inferred_type_fits_all_cells() {
     let inferred = csv("i,f,b,s,mixed,empty,zip\n1,1,true,x,1,,01234\n-2,2.5,false,y,z,  ,56789\n\"\",,,,,,\n");
     assert_eq!(columns(&inferred), "i:int f:float b:boolean s:string mixed:string empty:string zip:string");
     assert_eq!(inferred.rows_seen, 3);
@@ -41,7 +41,7 @@ fn types_are_what_all_cells_fit() {
 }
 
 #[test]
-fn headers_are_read_through_marks_quotes_and_line_ends() {
+fn awkward_headers_become_variables() {
     let inferred = csv("\u{feff}\r\n\"unit \"\"price\"\"\",x,x,,nan\r\n1,2,3,4,5\r\n");
     assert_eq!(columns(&inferred), "unit_price:int x:int x_2:int column_4:int _nan:int");
     let names: Vec<_> = inferred.schema.columns.iter().map(|column| column.name.as_str()).collect();
@@ -59,7 +59,7 @@ fn headers_are_read_through_marks_quotes_and_line_ends() {
 }
 
 #[test]
-fn blanks_around_headers_and_numbers_do_not_count() {
+fn surrounding_blanks_are_ignored() {
     let inferred = csv("a, b\n1, 2\n3,\t4 \n");
     assert_eq!(columns(&inferred), "a:int b:int");
     assert_eq!(inferred.notes, Vec::<String>::new());
@@ -76,7 +76,7 @@ fn numbers_that_floats_round_are_noted() {
 }
 
 #[test]
-fn ids_are_never_rounded_unless_somebody_says_so() {
+fn ids_are_never_rounded_implicitly() {
     let some = csv("id\n3266119658877827603\n11898508762506083287\n");
     assert_eq!(columns(&some), "id:int");
     assert!(some.notes[0].contains("\"11898508762506083287\" is outside 64 bits: such rows fail"), "{:?}", some.notes);
@@ -87,7 +87,7 @@ fn ids_are_never_rounded_unless_somebody_says_so() {
 }
 
 #[test]
-fn first_row_of_numbers_is_no_header() {
+fn numeric_header_is_refused() {
     for text in ["1,2.5\n3,4\n", "2020,,2021\n1,2,3\n", "-1e3\n"] {
         let error = infer(text.as_bytes(), InferOptions::default()).unwrap_err();
         assert!(matches!(error, TableError::NumbersAsHeader { .. }), "{text:?}: {error}");
@@ -98,7 +98,7 @@ fn first_row_of_numbers_is_no_header() {
 }
 
 #[test]
-fn delimiter_is_what_cuts_all_records_alike() {
+fn detected_delimiter_splits_records_evenly() {
     for (text, delimiter) in [
         ("a,b\n1,2\n", b','),
         ("a;b\n1,5;2,5\n3;4\n", b';'),
@@ -118,7 +118,7 @@ fn delimiter_is_what_cuts_all_records_alike() {
 }
 
 #[test]
-fn spellings_are_read_only_where_the_values_settle_them() {
+fn spelling_needs_unambiguous_values() {
     for (text, expected, warning) in [
         ("a;b\n1.200;2,5\n950;1\n", "a:int b:float", ""),
         ("a;b\n1,200;2.5\n", "a:int b:float", ""),
@@ -152,7 +152,7 @@ fn ragged_rows_do_not_affect_types() {
 }
 
 #[test]
-fn tables_without_rows_have_a_schema() {
+fn header_alone_gives_schema() {
     for text in ["a,b", "a,b\n", "a,b\r\n\r\n"] {
         let inferred = csv(text);
         assert_eq!((columns(&inferred).as_str(), inferred.rows_seen), ("a:string b:string", 0));
@@ -161,7 +161,7 @@ fn tables_without_rows_have_a_schema() {
 }
 
 #[test]
-fn what_is_no_table_is_refused() {
+fn non_table_input_is_refused() {
     let error = |bytes: &[u8], format| infer(bytes, InferOptions { format, delimiter: b',' }).unwrap_err();
     for text in ["", "\n\r\n", "\u{feff}"] {
         assert!(matches!(error(text.as_bytes(), TableFormat::Csv), TableError::NoHeader));
@@ -187,7 +187,7 @@ fn what_is_no_table_is_refused() {
 }
 
 #[test]
-fn json_keys_are_united_in_order_of_appearance() {
+fn json_keys_keep_order_of_appearance() {
     let inferred = json(
         "{\"b\":1,\"a\":\"x\"}\n\n{\"a\":null,\"c\":1.5,\"b\":2.0}\n{\"c\":3,\"d\":true,\"e\":[1],\"f\":{},\"g g\":\"\"}\r\n{\"h\":1}\n{\"h\":\"1\"}",
     );
@@ -200,7 +200,7 @@ fn json_keys_are_united_in_order_of_appearance() {
 }
 
 #[test]
-fn json_words_for_floats_are_floats_among_numbers() {
+fn json_nan_string_is_float_among_numbers() {
     assert_eq!(
         columns(&json("{\"x\":1,\"y\":\"NaN\",\"z\":\"inf\"}\n{\"x\":\"NaN\",\"y\":\"NaN\",\"z\":\"q\"}")),
         "x:float y:string z:string"
@@ -209,7 +209,7 @@ fn json_words_for_floats_are_floats_among_numbers() {
 }
 
 #[test]
-fn broken_objects_are_noted_and_leave_no_keys() {
+fn malformed_objects_add_no_keys() {
     let inferred = json("{\"a\":1}\n{\"b\":2,\"c\n{\"a\":3}\n");
     assert_eq!(columns(&inferred), "a:int");
     assert_eq!(inferred.notes.len(), 1);
@@ -217,7 +217,7 @@ fn broken_objects_are_noted_and_leave_no_keys() {
 }
 
 #[test]
-fn only_the_first_records_count() {
+fn only_leading_records_are_sampled() {
     let mut text = String::from("a\n");
     text.push_str(&"1\n".repeat(INFER_ROWS_MAX as usize));
     text.push_str("x\n");
@@ -229,7 +229,7 @@ fn only_the_first_records_count() {
 }
 
 #[test]
-fn keys_that_come_later_can_be_declared() {
+fn keys_beyond_sample_can_be_declared() {
     let mut part = json(&"{\"a\":1}\n".repeat(INFER_ROWS_MAX as usize + 1));
     part.apply_types("b=int,a=float").unwrap();
     assert_eq!(columns(&part), "a:float b:int");
@@ -238,7 +238,7 @@ fn keys_that_come_later_can_be_declared() {
 }
 
 #[test]
-fn a_cut_record_does_not_count() {
+fn truncated_record_is_not_sampled() {
     let options = InferOptions::default();
     let cut = infer_bytes(b"a,b\n1,2\n3,x", false, options).unwrap();
     assert_eq!((columns(&cut).as_str(), cut.rows_seen), ("a:int b:int", 1));
@@ -248,8 +248,8 @@ fn a_cut_record_does_not_count() {
 }
 
 #[test]
-fn memory_is_bounded_on_an_endless_table() {
-    /// Rows of 64 KiB without end.
+fn endless_table_uses_bounded_memory() {
+    /// An endless stream of 64 KiB rows.
     struct Endless(u64);
     impl std::io::Read for Endless {
         fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {

@@ -10,8 +10,8 @@ use std::collections::{HashMap, HashSet};
 /// Inferred files, each with its name.
 type NamedParts<'p> = [(&'p str, &'p Inferred)];
 
-/// Returns what identifies each column across files: its header without case and blanks, and the number of equal ones
-/// before it.
+/// Returns the key that identifies each column across files: its trimmed, lowercase header, and the number of earlier
+/// equal headers.
 pub(super) fn keys(columns: &[TableColumn]) -> impl Iterator<Item = (String, usize)> {
     header_keys(columns.iter().map(|column| &column.name))
 }
@@ -28,16 +28,19 @@ pub(super) fn header_keys<'h>(headers: impl Iterator<Item = &'h String>) -> impl
 
 /// Reads the samples of all files as one, so that a value in one file settles the spelling of its column in all.
 ///
-/// `unite` gets the files with their types adjusted to that, and returns their common schema, of which the last
-/// `path_columns` are in no file. The result has the spellings, notes and warnings of the whole table.
+/// `unite` gets the files with their types adjusted accordingly, and returns their common schema, whose last
+/// `path_columns` columns are in no file. The result has the spellings, notes and warnings of the whole table.
 pub(crate) fn unite_spellings(
     parts: &NamedParts<'_>,
     path_columns: usize,
     unite: &dyn Fn(&NamedParts<'_>) -> Result<Inferred, TableError>,
 ) -> Result<Inferred, TableError> {
     let is_text = parts.iter().all(|(_, part)| !part.schema.format.is_columnar());
+    if !is_text {
+        return unite(parts);
+    }
     let with_rows = parts.iter().find(|(_, part)| part.rows_seen > 0);
-    let Some((_, model)) = with_rows.or(parts.first()).filter(|_| is_text) else { return unite(parts) };
+    let Some((_, model)) = with_rows.or(parts.first()) else { return unite(parts) };
     let (mut places, mut headers, mut pooled) = (HashMap::new(), Vec::new(), Vec::new());
     for (file, part) in parts {
         for ((key, column), seen) in keys(&part.schema.columns).zip(&part.schema.columns).zip(&part.sample.evidence) {
@@ -58,8 +61,9 @@ pub(crate) fn unite_spellings(
         })
         .map(|(_, key)| key)
         .collect();
-    let of_table =
-        |key| places.get(&key).filter(|_| !declared.contains(&key)).map(|place| (&readings[*place], &pooled[*place]));
+    let of_table = |key: (String, usize)| {
+        if declared.contains(&key) { None } else { places.get(&key).map(|place| (&readings[*place], &pooled[*place])) }
+    };
     let adjusted: Vec<Inferred> = parts.iter().map(|(file, part)| adjust(file, part, &of_table)).collect();
     let mut united = unite(&parts.iter().map(|(file, _)| *file).zip(&adjusted).collect::<Vec<_>>())?;
     let of_files = united.schema.columns.len().saturating_sub(path_columns);
@@ -74,7 +78,8 @@ pub(crate) fn unite_spellings(
     Ok(united)
 }
 
-/// Returns a file with the types that its columns have in the whole table, and without what it says about them.
+/// Returns a file's schema with the types that its columns have in the whole table, and without its notes and warnings
+/// about columns.
 fn adjust<'t>(
     file: &str,
     part: &Inferred,

@@ -5,7 +5,7 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column};
 use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
 
-/// A schema from `name:type ...`.
+/// Parses a schema from `name:type ...`.
 fn schema(format: TableFormat, columns: &str) -> TableSchema {
     let column = |text: &str| {
         let (name, ty) = text.split_once(':').unwrap();
@@ -20,7 +20,7 @@ fn schema(format: TableFormat, columns: &str) -> TableSchema {
     TableSchema { format, delimiter: b',', columns: columns.split(' ').map(column).collect(), arrow: None }
 }
 
-/// The first block, and the records' texts.
+/// Returns the first block, and the records' texts.
 fn read(schema: &TableSchema, wanted: &[usize], bytes: &[u8]) -> (Block, Vec<Vec<u8>>) {
     let (mut block, mut records) = (Block::default(), Vec::new());
     let rows = TableReader::new(schema, wanted, bytes, 0).unwrap().next_block(&mut block, &mut records).unwrap();
@@ -41,7 +41,7 @@ fn messages(block: &Block) -> Vec<&str> {
 }
 
 #[test]
-fn wanted_columns_come_in_the_order_asked_for() {
+fn columns_come_in_requested_order() {
     let schema = schema(TableFormat::Csv, "i:int f:float b:boolean s:string");
     let (block, records) = read(&schema, &[3, 0], b"1,2.5,true,\"a \"\"b\"\"\"\r\n-7,nan,false, c\n\n,,,\"\"\n");
     assert_eq!(block.columns[0], Column::String(["a \"b\"", " c", ""].into_iter().collect()));
@@ -57,7 +57,7 @@ fn wanted_columns_come_in_the_order_asked_for() {
 }
 
 #[test]
-fn texts_follow_the_wanted_columns() {
+fn original_texts_follow_wanted_columns() {
     for (format, text) in
         [(TableFormat::Csv, "1.50,7\n,8\n"), (TableFormat::Ndjson, "{\"a\":{\"f\":1.50},\"i\":7}\n{\"i\":8}\n")]
     {
@@ -71,7 +71,7 @@ fn texts_follow_the_wanted_columns() {
 }
 
 #[test]
-fn bare_nan_and_infinity_are_floats() {
+fn bare_non_finite_words_are_floats() {
     let schema = schema(TableFormat::Ndjson, "s:string f:float a.1:float");
     let (block, _) = read(&schema, &[0, 1, 2], br#"{"s":"\"NaN","f":-Infinity,"a":[NaN,2]}"#);
     let expected = [
@@ -83,7 +83,7 @@ fn bare_nan_and_infinity_are_floats() {
 }
 
 #[test]
-fn cells_that_do_not_fit_name_row_column_and_types() {
+fn cell_error_suggests_readable_type() {
     let schema = schema(TableFormat::Csv, "i:int f:float b:boolean");
     let text = "1.5,1,true\n007,1,true\nabc,x,maybe\n1,1e400,true\n1,1,2\n";
     let (block, records) = read(&schema, &[0, 1, 2], text.as_bytes());
@@ -99,12 +99,12 @@ fn cells_that_do_not_fit_name_row_column_and_types() {
         ]
     );
     assert!(faults(&block).iter().all(|(_, code)| *code == "cell_type"));
-    // Only what a formula reads can fail it.
+    // Columns that no formula reads can't fail a row.
     assert!(read(&schema, &[], text.as_bytes()).0.bad_rows.is_empty());
 }
 
 #[test]
-fn rows_of_another_width_are_bad_whatever_is_wanted() {
+fn ragged_rows_fail_for_any_projection() {
     let schema = schema(TableFormat::Csv, "a:int b:int");
     for wanted in [&[][..], &[0], &[1, 0]] {
         let (block, _) = read(&schema, wanted, b"1\n1,2\n1,2,3\nx\n\"1\",\"2\n3,4");
@@ -122,7 +122,7 @@ fn rows_of_another_width_are_bad_whatever_is_wanted() {
 }
 
 #[test]
-fn text_must_be_utf8_and_short_where_it_is_read() {
+fn only_wanted_text_is_validated() {
     let schema = schema(TableFormat::Csv, "a:string b:int");
     let mut bytes = b"caf\xe9,1\n".to_vec();
     bytes.extend(vec![b'x'; STRING_CELL_BYTES_MAX]);
@@ -142,7 +142,7 @@ fn text_must_be_utf8_and_short_where_it_is_read() {
 }
 
 #[test]
-fn blocks_follow_each_other_and_buffers_are_used_again() {
+fn reused_block_holds_only_next_rows() {
     let schema = schema(TableFormat::Csv, "i:int s:string");
     let rows = BLOCK_ROWS + 10;
     let text: String =
@@ -167,7 +167,7 @@ fn blocks_follow_each_other_and_buffers_are_used_again() {
 }
 
 #[test]
-fn a_byte_order_mark_within_a_shard_is_text() {
+fn byte_order_mark_in_shard_is_text() {
     let (block, records) = read(&schema(TableFormat::Csv, "s:string"), &[0], "\u{feff}x\n".as_bytes());
     assert_eq!(block.columns[0], Column::String(["\u{feff}x"].into_iter().collect()));
     assert_eq!(records, ["\u{feff}x".as_bytes()]);
@@ -194,7 +194,7 @@ fn json_values_are_read_by_key() {
             Some(vec![false, true, true, false]),
             Some(vec![false, true, false, false]),
             Some(vec![false, true, false, true]),
-            // Empty text is no null: JSON has null for that.
+            // An empty string is not null, because JSON has its own null.
             Some(vec![false, true, false, false]),
         ]
     );
@@ -203,7 +203,7 @@ fn json_values_are_read_by_key() {
 }
 
 #[test]
-fn json_that_does_not_fit_is_named() {
+fn mistyped_json_error_names_column() {
     let schema = schema(TableFormat::Ndjson, "i:int s:string");
     let lines = [
         r#"{"i":1.0}"#,
@@ -233,7 +233,7 @@ fn json_that_does_not_fit_is_named() {
 }
 
 #[test]
-fn keys_that_spoil_the_output_are_bad_rows() {
+fn keys_unfit_for_output_fail_their_rows() {
     let schema = schema(TableFormat::Ndjson, "i:int");
     let text = b"{\"i\":1}\n{\"i\":1,\"z\":2}\n{\"result\":1}\n";
     let read = |format| {
@@ -250,7 +250,7 @@ fn keys_that_spoil_the_output_are_bad_rows() {
 }
 
 #[test]
-fn bytes_that_are_no_text_are_no_json() {
+fn json_output_rejects_invalid_utf8() {
     let schema = schema(TableFormat::Csv, "i:int s:string");
     let text = b"1,caf\xe9\n2,caf\xc3\xa9\n";
     let read = |format| {
@@ -264,7 +264,7 @@ fn bytes_that_are_no_text_are_no_json() {
 }
 
 #[test]
-fn readers_that_make_no_sense_are_refused() {
+fn invalid_reader_arguments_are_refused() {
     let schema = schema(TableFormat::Csv, "a:int b:int");
     assert!(TableReader::new(&schema, &[0], b"", 1).is_err());
     assert!(TableReader::new(&schema, &[2], b"", 0).is_err());
@@ -283,7 +283,7 @@ fn records_that_grew_after_indexing_are_refused() {
     assert!(error.starts_with("row 2, which begins at line 2, is longer"), "{error}");
 }
 
-/// Rows of the whole file, and of its shards as the indexer cuts them.
+/// Asserts that the shards that the indexer cuts have the same records as the whole file.
 fn check_shards(text: &[u8], schema: &TableSchema, cut_rows: u64) {
     let mut indexer = RecordIndexer::new(schema).unwrap();
     indexer.push(text).unwrap();
@@ -315,7 +315,7 @@ fn check_shards(text: &[u8], schema: &TableSchema, cut_rows: u64) {
 }
 
 #[test]
-fn shards_hold_the_records_of_the_file() {
+fn shards_cover_all_records_of_file() {
     let fragments = ["a,b\n", "\"x\ny\",\"\"\"\"\r\n", "\r1\"2,3\n\n", "\"p\"q\",r\r", "\"\n\",\n"];
     let text: String = (0..12_500).map(|i| fragments[(i * 7 + i / 11) % fragments.len()]).collect();
     let schema = schema(TableFormat::Csv, "a:string b:string");
@@ -325,7 +325,7 @@ fn shards_hold_the_records_of_the_file() {
 
 proptest! {
     #[test]
-    fn what_inference_saw_is_read_without_faults(text in "[a-c],[ab]\n([-0-9.,e \"nt]{0,8}\n){0,8}") {
+    fn sampled_csv_fits_inferred_types(text in "[a-c],[ab]\n([-0-9.,e \"nt]{0,8}\n){0,8}") {
         let inferred = infer_bytes(text.as_bytes(), true, InferOptions::default()).unwrap();
         let wanted: Vec<usize> = (0..inferred.schema.columns.len()).collect();
         let mut indexer = RecordIndexer::new(&inferred.schema).unwrap();
@@ -341,7 +341,7 @@ proptest! {
     }
 
     #[test]
-    fn json_that_inference_saw_is_read_without_faults(
+    fn sampled_json_fits_inferred_types(
         values in proptest::collection::vec(("[ab]", "-?[0-9]{1,18}(\\.[0-9]{1,3})?(e[0-9]{1,3})?|true|null|\"[0-9a]{0,3}\"|\"NaN\""), 1..8)
     ) {
         let text: String = values.iter().map(|(key, value)| format!("{{\"{key}\":{value}}}\n")).collect();

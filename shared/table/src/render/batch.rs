@@ -1,9 +1,9 @@
-//! Rows with a computed column as Arrow record batches, for output in columns.
+//! Builds Arrow record batches of input and computed columns, for columnar output.
 //!
-//! The type of each column is fixed before the first row is computed, so that shards can be put one after the other:
-//! a table in columns keeps its types, a table of text has those of its schema, and the computed column has the type
-//! that the formula has whatever its inputs hold. Ints beside floats are floats. Where there is no type (tuples, branches
-//! of several other types), it is text: strings as they are, other values as their JSON.
+//! The type of each column is fixed before the first row is computed, so that shards can be concatenated: a columnar
+//! table keeps its types, a text table has those of its schema, and a computed column has the formula's static type. A
+//! mix of ints and floats is float. Without a single type (tuples, branches of other mixed types), the column is text:
+//! strings as they are, other values as their JSON.
 
 use super::layout::own_names;
 use super::{Cell, OutputCell, OutputLayout};
@@ -23,7 +23,7 @@ use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use quipu_spec::job::{ColumnType, TableSchema};
 use std::sync::Arc;
 
-/// The metadata of a field that only serves to sort the rows.
+/// The metadata key that marks a field as a sort key only.
 const SORT_KEY: &str = "quipu:sort_key";
 
 /// Whether a column only serves to sort the rows, and is not written.
@@ -40,11 +40,11 @@ pub enum ResultColumn {
     Float,
     /// true or false.
     Boolean,
-    /// Days.
+    /// Days since the Unix epoch.
     Date,
-    /// Microseconds of UTC.
+    /// Microseconds since the Unix epoch, in UTC.
     Timestamp,
-    /// 128 bits, with so many decimal places.
+    /// A 128-bit decimal with this number of decimal places.
     Decimal(u8),
     /// Strings as they are, other values as their JSON.
     Text,
@@ -64,18 +64,18 @@ impl ResultColumn {
     }
 }
 
-/// The columns of an output, and how blocks become them.
+/// The columns of an output, and the conversion of blocks to them.
 #[derive(Clone, Debug)]
 pub struct OutputColumns {
     schema: SchemaRef,
-    /// Which column is what, where blocks or batches have the inputs.
+    /// The source of each column, with inputs at their indexes in a block or batch.
     layout: OutputLayout,
-    /// Types of the computed ones, in their order.
+    /// The types of the computed columns, in order.
     results: Vec<ResultColumn>,
 }
 
 impl OutputColumns {
-    /// Columns of a table and computed ones of these types.
+    /// Describes an output of a table's columns, and of computed columns of the types `results`.
     ///
     /// # Errors
     /// The schema is not valid.
@@ -101,7 +101,7 @@ impl OutputColumns {
         Ok(columns)
     }
 
-    /// Generated inputs and computed columns of these types.
+    /// Describes an output of generated inputs, and of computed columns of the types `results`.
     pub fn of_inputs(inputs: &[(String, ColumnType)], layout: &OutputLayout, results: Vec<ResultColumn>) -> Self {
         let fields: Vec<Field> = inputs.iter().map(|(name, ty)| Field::new(name, type_of(*ty), true)).collect();
         Self::new(&fields, layout, results)
@@ -119,7 +119,7 @@ impl OutputColumns {
         Self { schema: Arc::new(Schema::new(fields)), layout: layout.clone(), results }
     }
 
-    /// The same with these further columns at the end, which only serve to sort the rows: see [`is_sort_key`].
+    /// Appends columns that only serve to sort the rows: see [`is_sort_key`].
     pub fn with_sort_keys(mut self, keys: &[(usize, String)], types: &[ResultColumn]) -> Self {
         let field = |((_, name), ty): (&(usize, String), &ResultColumn)| {
             Arc::new(Field::new(name, ty.data_type(), true).with_metadata([(SORT_KEY.to_owned(), String::new())]))
@@ -130,23 +130,27 @@ impl OutputColumns {
         Self { schema, layout: self.layout.with_computed(keys), results: self.results }
     }
 
-    /// The same with another type for the column of an input. Call it before [`Self::with_inputs`].
+    /// Changes the type of an input's column. Call it before [`Self::with_inputs`].
     pub fn with_input_type(self, input: usize, ty: &DataType) -> Self {
-        let field = |(cell, field): (&OutputCell, &FieldRef)| match *cell == OutputCell::Input(input) {
-            true => field.as_ref().clone().with_data_type(ty.clone()),
-            false => field.as_ref().clone(),
+        let field = |(cell, field): (&OutputCell, &FieldRef)| {
+            if *cell == OutputCell::Input(input) {
+                field.as_ref().clone().with_data_type(ty.clone())
+            } else {
+                field.as_ref().clone()
+            }
         };
         let fields = Vec::from_iter(self.layout.cells().iter().zip(self.schema.fields()).map(field));
         Self { schema: Arc::new(Schema::new_with_metadata(fields, self.schema.metadata().clone())), ..self }
     }
 
-    /// The same for blocks or batches that have these inputs, in this order.
+    /// Adapts the layout to blocks or batches that have these inputs, in this order.
     pub fn with_inputs(self, inputs: &[usize]) -> Self {
         let layout = self.layout.with_inputs_at(|input| inputs.iter().position(|place| *place == input));
         Self { layout, ..self }
     }
 
-    /// The columns that are not `copied`, for batches that have these inputs. `layout` has the inputs of the table.
+    /// Returns the columns that are not `copied`, for batches that have `inputs`. `layout` must index inputs as the
+    /// table does.
     pub fn without(&self, copied: &[bool], layout: &OutputLayout, inputs: &[usize]) -> Self {
         let kept = || (0..copied.len()).filter(|column| !copied[*column]);
         let schema = Arc::new(Schema::new(kept().map(|column| self.schema.field(column).clone()).collect::<Vec<_>>()));
@@ -155,12 +159,13 @@ impl OutputColumns {
         Self { schema, layout, results: self.results.clone() }.with_inputs(inputs)
     }
 
-    /// The columns' names and types.
+    /// Returns the columns' names and types.
     pub fn schema(&self) -> &SchemaRef {
         &self.schema
     }
 
-    /// The rows of a block that holds every input of the output; `values` are those of each formula.
+    /// Builds the output rows from a block that holds every input of the output. `values` has the results of each
+    /// formula.
     ///
     /// # Errors
     /// The block does not have these columns.
@@ -173,7 +178,8 @@ impl OutputColumns {
         RecordBatch::try_new(Arc::clone(&self.schema), self.without_holes(arrays, values)?)
     }
 
-    /// The rows of a block whose columns were decoded as `batch`; types that hold the same text may differ.
+    /// Builds the output rows from a block that was decoded as `batch`. Text columns keep the batch's string type,
+    /// which may differ from the schema's.
     ///
     /// # Errors
     /// The values can't have the computed column's type.
@@ -182,7 +188,7 @@ impl OutputColumns {
         self.with_types_of(self.without_holes(arrays, values)?)
     }
 
-    /// The same, with nulls for the computed values of rows that are left out.
+    /// Like [`Self::of_batch`], but keeps the rows that are left out, with nulls as their computed values.
     pub(super) fn of_every_row(&self, batch: &RecordBatch, values: &[Values]) -> Result<RecordBatch, ArrowError> {
         self.with_types_of(self.arrays(values, |input, _| batch.columns().get(input).cloned().map(Ok))?)
     }
@@ -194,7 +200,7 @@ impl OutputColumns {
         RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
     }
 
-    /// The output's columns; `input` gives those that are inputs, of a type.
+    /// Returns the output's columns. `input` supplies an input column, given its index and type.
     fn arrays(
         &self,
         values: &[Values],
@@ -212,7 +218,7 @@ impl OutputColumns {
         self.layout.cells().iter().zip(self.schema.fields()).map(array).collect()
     }
 
-    /// A row that is left out may be null also where a column has no nulls.
+    /// Removes the rows that are left out. They may be null even in a column that is not nullable.
     fn without_holes(&self, arrays: Vec<ArrayRef>, values: &[Values]) -> Result<Vec<ArrayRef>, ArrowError> {
         let states = self.layout.states(values);
         if !states.contains(&RowState::Hole) {
@@ -224,7 +230,7 @@ impl OutputColumns {
     }
 }
 
-/// An int among floats. Nobody has asked for it to be rounded.
+/// Converts an int in a float column. Fails instead of rounding, which the user has not asked for.
 fn exact_float(value: i64) -> Result<f64, ArrowError> {
     if value as f64 as i128 == i128::from(value) {
         return Ok(value as f64);
@@ -242,9 +248,10 @@ impl ResultColumn {
     /// A value does not fit the type.
     pub fn array(self, values: &Values) -> Result<ArrayRef, ArrowError> {
         let valid = |state: &RowState| *state == RowState::Valid;
-        let nulls = match values.states.iter().all(valid) {
-            true => None,
-            false => Some(values.states.iter().map(valid).collect::<NullBuffer>()),
+        let nulls = if values.states.iter().all(valid) {
+            None
+        } else {
+            Some(values.states.iter().map(valid).collect::<NullBuffer>())
         };
         let column = &values.column;
         if column.len() == values.states.len()
@@ -261,10 +268,11 @@ impl ResultColumn {
         {
             return array_of(column, nulls, &self.data_type());
         }
-        let cells = values.states.iter().enumerate().map(|(row, state)| match valid(state) {
-            true => Cell::at(column, row),
-            false => Cell::Null,
-        });
+        let cells = values
+            .states
+            .iter()
+            .enumerate()
+            .map(|(row, state)| if valid(state) { Cell::at(column, row) } else { Cell::Null });
         let misfit = |cell: Cell<'_>| {
             let mut text = Vec::new();
             cell.json(&mut text);
@@ -344,7 +352,7 @@ pub fn type_of(ty: ColumnType) -> DataType {
 
 const UTC: &str = "UTC";
 
-/// Dates as Arrow has them; their range fits.
+/// Builds an Arrow array from days since the Unix epoch. Every valid date fits in 32 bits.
 pub fn date_array(values: &[i64], nulls: Option<NullBuffer>) -> ArrayRef {
     let days: Vec<i32> = values.iter().map(|days| *days as i32).collect();
     Arc::new(Date32Array::new(days.into(), nulls))
@@ -355,7 +363,7 @@ pub fn timestamp_array(values: Vec<i64>, nulls: Option<NullBuffer>) -> ArrayRef 
     Arc::new(TimestampMicrosecondArray::new(values.into(), nulls).with_timezone(UTC))
 }
 
-/// Decimals with so many places, of which none has more.
+/// Builds an Arrow array of decimals with the scale `places`. No value may have more places.
 pub fn decimal_array(values: &Decimals, nulls: Option<NullBuffer>, places: u8) -> Result<ArrayRef, ArrowError> {
     let units = values.iter().enumerate().map(|(row, value)| {
         if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
@@ -374,7 +382,7 @@ pub fn decimal_array(values: &Decimals, nulls: Option<NullBuffer>, places: u8) -
     Ok(Arc::new(array.with_precision_and_scale(DIGITS_MAX, places as i8)?))
 }
 
-/// A column as an array of this type.
+/// Converts a column to an array of type `ty`.
 fn array_of(column: &Column, nulls: Option<NullBuffer>, ty: &DataType) -> Result<ArrayRef, ArrowError> {
     Ok(match column {
         Column::Int(values) => Arc::new(Int64Array::new(values.clone().into(), nulls)),
@@ -406,7 +414,7 @@ fn array_of(column: &Column, nulls: Option<NullBuffer>, ty: &DataType) -> Result
     })
 }
 
-/// A value as text: strings, decimals and dates as CSV has them, anything else as its JSON.
+/// Formats a value as text: strings, decimals and dates as in CSV, anything else as its JSON.
 fn text_of(cell: Cell<'_>) -> Option<String> {
     match cell {
         Cell::Null => None,

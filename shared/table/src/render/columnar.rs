@@ -1,4 +1,4 @@
-//! Output in columns, of either form.
+//! Columnar output, as Parquet or Arrow.
 
 use super::OutputColumns;
 use super::ipc::IpcBatches;
@@ -8,7 +8,7 @@ use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Values};
 use quipu_spec::job::RowFormat;
 
-/// Rows of an output's units, of which a shard must hold whole ones: [`BLOCK_ROWS`], and for Parquet a row group.
+/// Returns the number of rows that a shard must hold a multiple of: a row group for Parquet, else [`BLOCK_ROWS`].
 pub fn unit_rows(format: RowFormat, columns: &OutputColumns) -> u64 {
     match format {
         RowFormat::Parquet => group_rows(columns.schema().fields().len()),
@@ -16,7 +16,7 @@ pub fn unit_rows(format: RowFormat, columns: &OutputColumns) -> u64 {
     }
 }
 
-/// The first bytes of an output in columns, whatever its rows; empty for text.
+/// Returns the bytes that begin a columnar output, regardless of its rows; empty for a text format.
 ///
 /// # Errors
 /// The format can't keep the type of a column; the message names it.
@@ -28,7 +28,7 @@ pub fn columnar_header(format: RowFormat, columns: &OutputColumns) -> Result<Vec
     }
 }
 
-/// Writes the rows of a shard in columns.
+/// Writes the rows of a shard in a columnar format.
 pub struct ColumnarWriter {
     columns: OutputColumns,
     form: RowEncoder,
@@ -40,10 +40,10 @@ enum RowEncoder {
 }
 
 impl ColumnarWriter {
-    /// For these columns; nothing for a form of text.
+    /// Creates a writer of these columns. Returns `None` for a text format.
     ///
     /// # Errors
-    /// The same as for [`columnar_header`].
+    /// As [`columnar_header`].
     pub fn new(format: RowFormat, columns: OutputColumns) -> Result<Option<Self>, String> {
         let form = match format {
             RowFormat::Parquet => RowEncoder::Parquet(Box::new(ParquetGroups::new(columns.schema().clone()))),
@@ -86,7 +86,7 @@ impl ColumnarWriter {
         }
     }
 
-    /// Memory of the rows that are not yet part of the output.
+    /// Returns the memory used by rows that are not yet part of the output.
     pub fn buffered_bytes(&self) -> u64 {
         match &self.form {
             RowEncoder::Parquet(groups) => groups.buffered_bytes(),
@@ -94,7 +94,7 @@ impl ColumnarWriter {
         }
     }
 
-    /// Appends what is still to be written of the shard.
+    /// Appends the shard's remaining buffered rows.
     ///
     /// # Errors
     /// The output can't be encoded.

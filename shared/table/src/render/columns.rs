@@ -1,8 +1,8 @@
-//! Rows of a columnar table with a computed column, as text.
+//! Renders the rows of a columnar table, with computed columns, as text.
 //!
-//! Numbers and text are written as everywhere. A `float` (32 bits) has the shortest form that reads back to the same
-//! 32 bits; dates, times and moments are as ISO 8601 has them; a duration is the number of its units; a decimal has all
-//! its digits, in JSON as text; bytes are base64; what is nested is JSON.
+//! Numbers and text are written as in every other output. A 32-bit float has the shortest digits that read back to the
+//! same 32 bits; dates, times and timestamps use ISO 8601; a duration is the number of its units; a decimal has all its
+//! digits, as a string in JSON; bytes are base64; nested values are JSON.
 
 use super::decimals::write_decimal;
 use super::layout::{computed, object_keys, own_names};
@@ -32,15 +32,15 @@ const MILLISECONDS_A_DAY: i64 = 86_400_000;
 #[derive(Clone, Debug)]
 pub struct ColumnsRenderer {
     format: RowFormat,
-    /// The output's columns, where a batch has the inputs.
+    /// The output's columns, with inputs at their indexes in a batch.
     layout: OutputLayout,
-    /// For JSON: what stands before each value.
+    /// For JSON, the text before each value.
     keys: Vec<Vec<u8>>,
 }
 
 impl ColumnsRenderer {
-    /// For a table of this schema, an output of these columns, and its form. `decoded` are the columns of each batch, in
-    /// their order.
+    /// Creates a renderer for a table of `schema`, and an output with this layout and format. `decoded` lists the
+    /// columns of each batch, in order.
     pub fn new(schema: &TableSchema, layout: &OutputLayout, decoded: &[usize], format: RowFormat) -> Self {
         let names = own_names(schema);
         let keys = object_keys(layout.headers(|input| names.get(input).copied().unwrap_or_default()).into_iter());
@@ -48,8 +48,8 @@ impl ColumnsRenderer {
         Self { format, layout, keys }
     }
 
-    /// Appends the rows of a block that was decoded as `batch`; `values` are those of each formula. Holes are left out.
-    /// Returns false if there is no room for all of them; further calls append the rest.
+    /// Appends the rows of a block that was decoded as `batch`, skipping holes. `values` has the results of each
+    /// formula. Returns false if `out` filled up first; further calls append the rest.
     pub fn render(&self, batch: &RecordBatch, values: &[Values], out: &mut RowText) -> bool {
         for row in out.rows_left(self.layout.rows(values)) {
             let start = out.len();
@@ -106,7 +106,7 @@ fn is_null(array: &dyn Array, row: usize) -> bool {
     array.is_null(row) || *array.data_type() == DataType::Null
 }
 
-/// Writes a value as a CSV field; a null is an empty one.
+/// Writes a value as a CSV field; a null is an empty field.
 fn write_csv_value(out: &mut RowText, array: &dyn Array, row: usize) {
     if is_null(array, row) {
         return;
@@ -118,7 +118,7 @@ fn write_csv_value(out: &mut RowText, array: &dyn Array, row: usize) {
         ty if ty.is_nested() => {
             let start = out.len();
             write_json_value(out, array, row);
-            // Quotes in it will be doubled.
+            // Quoting doubles each quote, so check that as many bytes again fit.
             let len = out.len() - start;
             if out.fits(len) {
                 quote_from(out, start, b',');
@@ -129,7 +129,7 @@ fn write_csv_value(out: &mut RowText, array: &dyn Array, row: usize) {
         _ => {
             let start = out.len();
             write_moment(out, array, row);
-            // Bytes of length 0 are no null.
+            // Quote empty bytes, to distinguish them from null.
             if out.len() == start {
                 out.extend_from_slice(b"\"\"");
             }
@@ -225,11 +225,11 @@ fn is_float(ty: &DataType) -> bool {
     matches!(ty, DataType::Float64 | DataType::Float32 | DataType::Float16)
 }
 
-/// A float's shortest form in its own width, as one of 64 bits.
+/// Returns a float as the f64 that prints with the shortest digits of the float's own width.
 fn float(array: &dyn Array, row: usize) -> Cell<'static> {
     let narrow = |value: f32| {
         if value.is_finite() {
-            // The digits of the narrow form: they are fewer, and as a wide float have the same shortest form.
+            // Parse the narrow float's shortest digits: the resulting f64 prints the same digits.
             Cell::Float(zmij::Buffer::new().format(value).parse().unwrap_or_else(|_| f64::from(value)))
         } else {
             Cell::Float(f64::from(value))
@@ -246,7 +246,7 @@ fn native<T: ArrowPrimitiveType>(array: &dyn Array, row: usize) -> T::Native {
     array.as_primitive::<T>().value(row)
 }
 
-/// Writes what needs no quotes in any form; false where the value is of another type.
+/// Writes a boolean, an integer, a duration or a decimal, without quotes. Returns false for any other type.
 fn write_bare(out: &mut Vec<u8>, array: &dyn Array, row: usize) -> bool {
     macro_rules! int {
         ($ty:ty) => {
@@ -281,7 +281,7 @@ fn write_bare(out: &mut Vec<u8>, array: &dyn Array, row: usize) -> bool {
     true
 }
 
-/// Writes dates, times, moments and bytes, none of which needs escapes.
+/// Writes a date, a time, a timestamp or bytes, none of which needs escaping.
 fn write_moment(out: &mut RowText, array: &dyn Array, row: usize) {
     match array.data_type() {
         DataType::Date32 => write_date(out, i64::from(native::<Date32Type>(array, row))),
@@ -311,7 +311,7 @@ fn write_moment(out: &mut RowText, array: &dyn Array, row: usize) {
         DataType::LargeBinary => write_bytes(out, array.as_binary::<i64>().value(row)),
         DataType::BinaryView => write_bytes(out, array.as_binary_view().value(row)),
         DataType::FixedSizeBinary(_) => write_bytes(out, array.as_fixed_size_binary().value(row)),
-        // Admission has refused the rest by name.
+        // Admission has already refused columns of any other type.
         _ => {}
     }
 }

@@ -28,7 +28,7 @@ pub fn compacted(batch: &RecordBatch) -> Result<RecordBatch> {
     RecordBatch::try_new_with_options(batch.schema(), columns, &options)
 }
 
-/// Compacts a child array. It has no values where its parent is null, which `visible` tells.
+/// Compacts a child array. `visible` is the parent's validity: the child has no values where its parent is null.
 fn child(array: &ArrayRef, visible: Option<&NullBuffer>, field: &Field) -> Result<ArrayRef> {
     compact(array, visible, field.is_nullable())
 }
@@ -37,9 +37,10 @@ fn compact(array: &ArrayRef, visible: Option<&NullBuffer>, is_nullable: bool) ->
     use DataType as T;
     let present = NullBuffer::union(array.nulls(), visible).filter(|present| present.null_count() > 0);
     let present = present.as_ref();
-    // A field that is not nullable gets zeros, and no nulls, under those of its parent.
+    // Under its parent's nulls, a non-nullable field gets zeros instead of nulls.
     let has_own_nulls = present.is_some_and(|all| all.null_count() > visible.map_or(0, NullBuffer::null_count));
-    let nulls = present.filter(|_| is_nullable || has_own_nulls).map(|nulls| NullBuffer::new(own_bits(nulls.inner())));
+    let nulls =
+        if is_nullable || has_own_nulls { present.map(|nulls| NullBuffer::new(own_bits(nulls.inner()))) } else { None };
     Ok(match array.data_type() {
         T::Null | T::Dictionary(..) => Arc::clone(array),
         T::Boolean => {
@@ -172,7 +173,7 @@ fn list<O: OffsetSizeTrait>(
     Ok(Arc::new(GenericListArray::try_new(Arc::clone(item), offsets, values, nulls)?))
 }
 
-/// Rows may share values, so each value that some row has is kept once.
+/// Compacts a list view. Rows may share values, so each value that any row uses is kept once.
 fn list_view<O: OffsetSizeTrait>(
     array: &GenericListViewArray<O>,
     item: &FieldRef,
@@ -226,7 +227,7 @@ mod tests {
     };
     use arrow_ipc::writer::StreamWriter;
 
-    /// Arrays of four rows. Only the second row, which is null where it can be, and the last one depend on `secret`.
+    /// Returns arrays of four rows. Only the second row, which is null if possible, and the last depend on `secret`.
     fn arrays(secret: i64) -> Vec<ArrayRef> {
         let nulls = || Some(NullBuffer::from(vec![true, false, true, secret > 0]));
         let numbers = [1, secret, 3, secret];
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn written_bytes_depend_only_on_the_values() {
+    fn written_bytes_depend_only_on_values() {
         let written = |array: &ArrayRef| {
             let batch = compacted(&first_rows(array)).unwrap();
             let mut writer = StreamWriter::try_new(Vec::new(), batch.schema_ref()).unwrap();
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_kept() {
+    fn compaction_preserves_values() {
         for array in arrays(5) {
             for (first, len) in [(0, 4), (1, 3), (2, 1), (3, 0)] {
                 let rows = array.slice(first, len);

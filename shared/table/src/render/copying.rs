@@ -26,7 +26,7 @@ pub enum CopyError {
     Output(#[from] ParquetError),
 }
 
-/// Writes the row groups of the input that begin in a shard. It needs all their rows, also those beyond the shard.
+/// Writes the input's row groups that begin in a shard. The caller must supply all their rows, even beyond the shard.
 pub struct CopyingWriter {
     copy: ChunkCopy,
     all: OutputColumns,
@@ -34,32 +34,32 @@ pub struct CopyingWriter {
     encoded: OutputColumns,
     /// The row groups that are still to be written, with their rows.
     groups: VecDeque<(usize, Range<u64>)>,
-    /// The encoded columns of the first of them.
+    /// The writer of the encoded columns of the first remaining group.
     open: Option<ArrowWriter<Vec<u8>>>,
 }
 
 impl CopyingWriter {
-    /// For the shard of `rows`. `encoded` are those of `all` columns that are not copied.
+    /// Creates a writer for the shard of `rows`. `encoded` is the subset of `all` columns that is not copied.
     pub fn new(copy: ChunkCopy, all: OutputColumns, encoded: OutputColumns, rows: &Range<u64>) -> Self {
         Self { groups: copy.groups_from(rows).into(), copy, all, encoded, open: None }
     }
 
-    /// The end of the rows that it needs, if it needs any.
+    /// Returns the end of the rows that the writer needs, if it needs any.
     pub fn end_row(&self) -> Option<u64> {
         self.groups.back().map(|(_, rows)| rows.end)
     }
 
-    /// The bytes that are copied once the rows before `end_row` have been written.
+    /// Returns the bytes that are copied once the rows before `end_row` have been written.
     pub fn copied_bytes(&self, end_row: u64) -> u64 {
         self.groups.iter().take_while(|(_, rows)| rows.end <= end_row).map(|(group, _)| self.copy.bytes(*group)).sum()
     }
 
-    /// The memory of the rows that are not yet part of the output.
+    /// Returns the memory used by rows that are not yet part of the output.
     pub fn buffered_bytes(&self) -> u64 {
         self.open.as_ref().map_or(0, |open| open.memory_size() as u64)
     }
 
-    /// Takes a block of `rows` that was decoded as `batch`. A row that has failed is written with nulls.
+    /// Writes a block of `rows` that was decoded as `batch`. A row that has failed is written with nulls.
     ///
     /// # Errors
     /// See [`CopyError`].
@@ -95,7 +95,7 @@ impl CopyingWriter {
             encoded = open.finish()?.row_groups().iter().flat_map(|group| group.columns().to_vec()).collect();
             encoded_bytes = std::mem::take(open.inner_mut()).into();
         }
-        // With room for the footer, so that the chunks are not moved again.
+        // Reserve space for the footer too, so that the chunks are not moved again.
         out.reserve(
             encoded_bytes.len() + self.copy.bytes(group) as usize + 1024 * (1 + self.all.schema().fields().len()),
         );

@@ -8,7 +8,7 @@ pub(super) fn write_units(out: &mut Vec<u8>, units: i64, scale: u8) {
     let (mut rest, places) = (units.unsigned_abs(), usize::from(scale));
     let digits = (rest.checked_ilog10().unwrap_or(0) as usize).max(places) + 1;
     let (start, sign, point) = (out.len(), usize::from(units < 0), usize::from(places > 0));
-    // A copy of a fixed length is no call.
+    // A copy of fixed length compiles to plain stores instead of a call.
     out.extend_from_slice(&[b'-'; 24]);
     out.truncate(start + sign + digits + point);
     let (whole, fraction) = out[start + sign..].split_at_mut(digits - places);
@@ -24,7 +24,7 @@ pub(super) fn write_units(out: &mut Vec<u8>, units: i64, scale: u8) {
     fill(whole);
 }
 
-/// A decimal's digits with the point where its scale has it.
+/// Writes a decimal, given its unscaled digits and its scale.
 pub(super) fn write_decimal(out: &mut Vec<u8>, digits: &str, scale: i8) {
     let (sign, digits) = digits.strip_prefix('-').map_or(("", digits), |digits| ("-", digits));
     out.extend_from_slice(sign.as_bytes());

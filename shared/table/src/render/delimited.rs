@@ -9,7 +9,7 @@ use std::io::{self, Write};
 
 /// The full-width forms of `=`, `+`, `-` and `@`, which spreadsheets accept in some locales.
 const FULL_WIDTH_SIGNS: [&str; 4] = ["＝", "＋", "－", "＠"];
-/// The first byte of each of them.
+/// The first UTF-8 byte of every full-width sign.
 const FULL_WIDTH_LEAD: u8 = 0xef;
 
 /// Returns the delimiter of a job's results in CSV: rows of a CSV table keep the table's.
@@ -29,7 +29,7 @@ pub struct RecordBuffer {
 }
 
 impl RecordBuffer {
-    /// For CSV with this delimiter, or for `None` a format with one record per line.
+    /// Creates a buffer for CSV with this delimiter, or, given `None`, for a format with one record per line.
     pub fn new(delimiter: Option<u8>) -> Self {
         Self { delimiter, partial: Vec::new() }
     }
@@ -105,11 +105,11 @@ pub fn without_header(records: &[u8], delimiter: u8) -> &[u8] {
 /// What happens to a cell that a spreadsheet would run as a formula.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormulaCells {
-    /// It is not looked for.
+    /// Cells are not checked.
     Keep,
-    /// It is kept, and [`CsvRewriter::first_formula`] returns the first.
+    /// The cell is kept, and [`CsvRewriter::first_formula`] returns the first such cell.
     Find,
-    /// It is prefixed with an apostrophe.
+    /// The cell is prefixed with an apostrophe.
     Escape,
 }
 
@@ -125,7 +125,7 @@ pub struct CsvRewriter {
 }
 
 impl CsvRewriter {
-    /// Reads the delimiter `from`, and writes `to`.
+    /// Creates a rewriter that changes the delimiter `from` to `to`.
     pub fn new(from: u8, to: u8, formulas: FormulaCells) -> Self {
         let records = RecordBuffer::new(Some(from));
         Self { records, from, to, formulas, first_formula: None, rewritten: Vec::new() }
@@ -232,8 +232,8 @@ fn continues_number(before: u8, byte: u8) -> bool {
     (byte.wrapping_sub(b'0') < 10) | (byte == b'.') | (is_inner & (before != b'-')) | (is_sign & is_exponent(before))
 }
 
-/// Returns false only if no cell is a formula. The loop has no branches, so that it is vectorised. It clears records that
-/// have no cell with a leading sign, and records that have only numbers.
+/// Returns false only if no cell is a formula. The loop has no branches, so that it is vectorised. It rules out records
+/// that have no cell with a leading sign, and records that have only numbers.
 #[multiversion::multiversion(targets("x86_64+avx2"))]
 fn may_have_formula(records: &[u8], delimiter: u8) -> bool {
     let Some((&first, rest)) = records.split_first() else { return false };
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_do_not_change_the_output() {
+    fn chunk_size_does_not_change_output() {
         let csv = "=a,b\n\"x,\n=y\",5\" pipe\n\"\"\"\n\",\"@\"\"\"\n,\"\"\na\tb,-1.5\n";
         for size in 1..=csv.len() {
             let escaped = "'=a,b\n\"x,\n=y\",5\" pipe\n\"\"\"\n\",\"'@\"\"\"\n,\"\"\na\tb,-1.5\n";
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn prefilter_clears_numbers_and_plain_text() {
+    fn prefilter_rules_out_harmless_records() {
         assert!(!may_have_formula(b"-1,-2.5e-7,,3\n-4,,,\n", b','));
         assert!(!may_have_formula(b"a-b\t\t2026-01-05\tx@y.org\n", b'\t'));
     }

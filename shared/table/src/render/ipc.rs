@@ -22,12 +22,12 @@ pub(super) struct IpcBatches {
 impl IpcBatches {
     pub(super) fn new(schema: &SchemaRef) -> Result<Self, ArrowError> {
         let mut writer = StreamWriter::try_new(Vec::new(), schema)?;
-        // The schema is the header's.
+        // Discard the schema message, which the output's header already has.
         writer.get_mut().clear();
         Ok(Self { writer })
     }
 
-    /// The first bytes of the output: the message of the schema.
+    /// Returns the first bytes of the output: the schema message.
     pub(super) fn header(schema: &SchemaRef) -> Result<Vec<u8>, ArrowError> {
         let mut writer = StreamWriter::try_new(Vec::new(), schema)?;
         Ok(std::mem::take(writer.get_mut()))
@@ -42,7 +42,7 @@ impl IpcBatches {
     }
 }
 
-/// Makes a file of the messages of a result.
+/// Assembles the messages of a result into an Arrow IPC file.
 #[derive(Default)]
 pub struct IpcJoiner {
     decoder: StreamDecoder,
@@ -52,7 +52,7 @@ pub struct IpcJoiner {
 }
 
 impl IpcJoiner {
-    /// For a file with this codec, if the format has it.
+    /// Creates a joiner that compresses with `codec`. Returns `None` if Arrow IPC does not support it.
     pub fn with_codec(codec: Codec) -> Option<Self> {
         let compression = match codec {
             Codec::None => None,
@@ -63,10 +63,10 @@ impl IpcJoiner {
         Some(Self { options: IpcWriteOptions::default().try_with_compression(compression).ok()?, ..Self::default() })
     }
 
-    /// Takes the next bytes of a result, in pieces of any size; gives the next bytes of the file.
+    /// Consumes the next chunk of a result, of any size. Returns the next bytes of the file.
     ///
     /// # Errors
-    /// The bytes are no such messages.
+    /// The bytes are not valid IPC messages.
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut bytes = Buffer::from(bytes);
         while !bytes.is_empty() {
@@ -89,12 +89,12 @@ impl IpcJoiner {
         Ok(())
     }
 
-    /// The end of the result; gives the rest of the file.
+    /// Ends the result, and returns the rest of the file.
     ///
     /// # Errors
     /// The result is not complete.
     pub fn finish(mut self) -> io::Result<Vec<u8>> {
-        // The mark also ends a schema that no batch follows.
+        // The end-of-stream marker also completes a schema that no batch follows.
         let mut last = self.push(&END)?;
         self.decoder.finish().map_err(broken)?;
         let cut_off = || io::Error::new(io::ErrorKind::UnexpectedEof, "the result is cut off");

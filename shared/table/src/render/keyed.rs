@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// The name of the last column.
 const TEXT_COLUMN: &str = "row text";
-/// The metadata of the schema that holds the header of the text.
+/// The schema metadata key under which the header of the text is stored.
 const HEADER_KEY: &str = "quipu:header";
 
 /// Returns the schema of rows with these keys, whose text begins with `header`.
@@ -41,7 +41,7 @@ pub struct KeyedWriter {
 }
 
 impl KeyedWriter {
-    /// For a schema that [`keyed_schema`] has made of `keys`.
+    /// Creates a writer for a schema that [`keyed_schema`] has built from `keys`.
     ///
     /// # Errors
     /// Arrow cannot hold the type of a key.
@@ -52,7 +52,7 @@ impl KeyedWriter {
     /// Returns the first bytes of the output.
     ///
     /// # Errors
-    /// The same as for [`Self::new`].
+    /// As [`Self::new`].
     pub fn header(schema: &SchemaRef) -> Result<Vec<u8>, ArrowError> {
         IpcBatches::header(schema)
     }

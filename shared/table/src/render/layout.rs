@@ -1,4 +1,4 @@
-//! What an output has for each row: inputs and computed values, in any order.
+//! The columns of an output: inputs and computed values, in any order.
 
 use super::Cell;
 use quipu_spec::block::{RowState, Values};
@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, HashSet};
 /// One column of an output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum OutputCell {
-    /// A column of the source, by its place there.
+    /// A column of the source, by its index there.
     Input(usize),
-    /// The value of a formula, by its place among those of the job.
+    /// The value of a formula, by its index among the job's formulas.
     Computed(usize),
 }
 
@@ -18,7 +18,7 @@ pub enum OutputCell {
 #[derive(Clone, Debug)]
 pub struct OutputLayout {
     cells: Vec<OutputCell>,
-    /// Names of the computed ones, in their order.
+    /// Names of the computed columns, in order.
     names: Vec<String>,
     /// A formula that is always evaluated: the holes of its values are the rows that are left out.
     witness: usize,
@@ -29,7 +29,8 @@ pub struct OutputLayout {
 }
 
 impl OutputLayout {
-    /// Every one of so many inputs, then formulas by place and name.
+    /// Creates a layout of the first `inputs` inputs, followed by the `computed` formulas, each given by index and
+    /// name.
     pub fn all(inputs: usize, computed: Vec<(usize, String)>) -> Self {
         let witness = computed.first().map_or(0, |(formula, _)| *formula);
         let formulas = computed.iter().map(|(formula, _)| OutputCell::Computed(*formula));
@@ -38,13 +39,13 @@ impl OutputLayout {
         Self { cells, names, witness, keeps_inputs: true, renamed: BTreeMap::new() }
     }
 
-    /// Chosen columns. `names` are those of the computed ones, in their order; the formula `witness` is evaluated whatever is
-    /// chosen.
+    /// Creates a layout of chosen columns. `names` are those of the computed columns, in order. The formula `witness`
+    /// is evaluated regardless of the choice.
     pub fn chosen(cells: Vec<OutputCell>, names: Vec<String>, witness: usize) -> Self {
         Self { cells, names, witness, keeps_inputs: false, renamed: BTreeMap::new() }
     }
 
-    /// The same with new names for the columns at these indexes.
+    /// Renames the columns at these indexes.
     pub fn with_names(mut self, new_names: &BTreeMap<usize, String>) -> Self {
         let mut computed = self.names.iter_mut();
         for (index, cell) in self.cells.iter().enumerate() {
@@ -58,19 +59,20 @@ impl OutputLayout {
         self
     }
 
-    /// The same with further computed columns at the end, each given by its formula and its name.
+    /// Appends computed columns, each given by its formula and its name.
     pub fn with_computed(mut self, computed: &[(usize, String)]) -> Self {
         self.cells.extend(computed.iter().map(|(formula, _)| OutputCell::Computed(*formula)));
         self.names.extend(computed.iter().map(|(_, name)| name.clone()));
         self
     }
 
-    /// The name of an input in the output, if it is renamed.
+    /// Returns the name of an input in the output, if it is renamed.
     pub fn new_name(&self, input: usize) -> Option<&str> {
         self.renamed.get(&input).map(String::as_str)
     }
 
-    /// The same where inputs have other places, such as those in a block. One that has none is left out.
+    /// Returns the layout with input indexes mapped by `place`, such as to those of a block. An input that maps to
+    /// `None` is left out.
     pub fn with_inputs_at(&self, place: impl Fn(usize) -> Option<usize>) -> Self {
         let cells = self.cells.iter().filter_map(|cell| match *cell {
             OutputCell::Input(input) => place(input).map(OutputCell::Input),
@@ -79,7 +81,7 @@ impl OutputLayout {
         Self { cells: cells.collect(), ..self.clone() }
     }
 
-    /// The same where formulas have other places.
+    /// Returns the layout with formula indexes mapped by `place`.
     pub fn with_formulas_at(&self, place: impl Fn(usize) -> usize) -> Self {
         let cells = self.cells.iter().map(|cell| match *cell {
             OutputCell::Computed(formula) => OutputCell::Computed(place(formula)),
@@ -88,12 +90,12 @@ impl OutputLayout {
         Self { cells: cells.collect(), witness: place(self.witness), ..self.clone() }
     }
 
-    /// The same with another formula that is always evaluated.
+    /// Replaces the formula that is always evaluated.
     pub fn with_witness(self, witness: usize) -> Self {
         Self { witness, ..self }
     }
 
-    /// The layout of its columns at these indexes.
+    /// Returns the layout of the columns at these indexes.
     pub fn projected(&self, indexes: &[usize]) -> Self {
         let headers = self.headers(|_| "");
         let computed = indexes.iter().filter(|index| matches!(self.cells[**index], OutputCell::Computed(_)));
@@ -102,12 +104,12 @@ impl OutputLayout {
         Self { renamed: self.renamed.clone(), ..Self::chosen(cells, names, self.witness) }
     }
 
-    /// Its columns.
+    /// Returns the columns.
     pub fn cells(&self) -> &[OutputCell] {
         &self.cells
     }
 
-    /// The inputs among them.
+    /// Returns the index of each input that the output has.
     pub fn inputs(&self) -> impl Iterator<Item = usize> + '_ {
         self.cells.iter().filter_map(|cell| match cell {
             OutputCell::Input(input) => Some(*input),
@@ -115,7 +117,7 @@ impl OutputLayout {
         })
     }
 
-    /// The formulas among them.
+    /// Returns the index of each formula that the output has.
     pub fn formulas(&self) -> impl Iterator<Item = usize> + '_ {
         self.cells.iter().filter_map(|cell| match cell {
             OutputCell::Input(_) => None,
@@ -123,7 +125,7 @@ impl OutputLayout {
         })
     }
 
-    /// Names of the computed columns, in their order.
+    /// Returns the names of the computed columns, in order.
     pub fn names(&self) -> &[String] {
         &self.names
     }
@@ -133,13 +135,13 @@ impl OutputLayout {
         self.keeps_inputs
     }
 
-    /// The columns that the plain form shows: without the inputs, unless they were chosen.
+    /// Returns the columns that the plain format shows. It omits the inputs, unless they were chosen.
     pub(super) fn plain(&self) -> impl Iterator<Item = OutputCell> + '_ {
         let keeps_inputs = self.keeps_inputs;
         self.cells.iter().copied().filter(move |cell| !keeps_inputs || matches!(cell, OutputCell::Computed(_)))
     }
 
-    /// The names of all columns, where these are those of the inputs.
+    /// Returns the names of all columns. `input` supplies the name of an input.
     pub fn headers<'a>(&'a self, input: impl Fn(usize) -> &'a str) -> Vec<&'a str> {
         let mut names = self.names.iter();
         let name = |cell: &OutputCell| match cell {
@@ -149,12 +151,12 @@ impl OutputLayout {
         self.cells.iter().map(name).collect()
     }
 
-    /// How many rows the values are of.
+    /// Returns the number of rows in `values`.
     pub(super) fn rows(&self, values: &[Values]) -> usize {
         values.get(self.witness).map_or(0, |values| values.states.len())
     }
 
-    /// Which rows are left out.
+    /// Returns the state of each row. A hole marks a row that is left out.
     pub fn states<'v>(&self, values: &'v [Values]) -> &'v [RowState] {
         values.get(self.witness).map_or(&[], |values| &values.states)
     }
@@ -164,7 +166,7 @@ impl OutputLayout {
     }
 }
 
-/// The value of a formula at a row.
+/// Returns the value of a formula at a row.
 pub(super) fn computed(values: &[Values], formula: usize, row: usize) -> Cell<'_> {
     match values.get(formula) {
         Some(values) if values.states.get(row) == Some(&RowState::Valid) => Cell::at(&values.column, row),
@@ -172,7 +174,7 @@ pub(super) fn computed(values: &[Values], formula: usize, row: usize) -> Cell<'_
     }
 }
 
-/// The names of a table's columns in an output that has each name once: a second column of a name goes by its variable.
+/// Returns unique output names for a table's columns. A column whose name is empty or repeated uses its variable.
 pub fn own_names(schema: &TableSchema) -> Vec<&str> {
     let mut seen = HashSet::new();
     let mut names = Vec::with_capacity(schema.columns.len());
@@ -183,7 +185,7 @@ pub fn own_names(schema: &TableSchema) -> Vec<&str> {
     names
 }
 
-/// The text before each value of an object: `{"x":`, `,"y":`.
+/// Returns the text before each value of an object: `{"x":`, `,"y":`.
 pub(super) fn object_keys<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Vec<u8>> {
     let key = |(index, name): (usize, &str)| {
         let mut key = vec![if index == 0 { b'{' } else { b',' }];

@@ -1,4 +1,4 @@
-//! A table's rows with a computed column, as text.
+//! Renders the rows of a text table, with computed columns, as text.
 //!
 //! If the output has the input's format, the input's fields stay as they are, byte for byte.
 
@@ -29,9 +29,9 @@ pub struct MapRenderer {
     decimal: u8,
     /// The text before each value of an object: `{"a":`, `,"result":`.
     keys: Vec<Vec<u8>>,
-    /// The same for the computed columns alone, without what stands before it: `"result":`.
+    /// The key of each computed column, without a leading brace or comma: `"result":`.
     name_keys: Vec<Vec<u8>>,
-    /// Columns by key, for objects whose values are looked for.
+    /// The index of each column by its key, for looking up values in objects.
     by_key: HashMap<String, usize>,
     nested: NestedNames,
     fields: Vec<Field>,
@@ -50,7 +50,7 @@ impl<'a> Computed<'a> {
         computed(self.values, formula, self.row)
     }
 
-    /// The value of an output's cell, or else the column of the record that it is copied from.
+    /// Returns the value of an output cell, or as `Err` the column of the record to copy it from.
     fn of(self, cell: OutputCell) -> Result<Cell<'a>, usize> {
         match cell {
             OutputCell::Computed(formula) => Ok(self.cell(formula)),
@@ -63,8 +63,8 @@ impl<'a> Computed<'a> {
 }
 
 impl MapRenderer {
-    /// For a table of this schema, an output of these columns, whose names were checked (see
-    /// [`crate::check_output_name`]), and its form.
+    /// Creates a renderer for a table of `schema`, and an output with this layout and format. The layout's names must
+    /// have passed [`crate::check_output_name`].
     pub fn new(schema: &TableSchema, layout: &OutputLayout, format: RowFormat) -> Self {
         let names = own_names(schema);
         let keys = object_keys(layout.headers(|input| names.get(input).copied().unwrap_or_default()).into_iter());
@@ -77,21 +77,21 @@ impl MapRenderer {
         Self { schema, layout, format, decimal, keys, name_keys, by_key, nested, fields: Vec::new() }
     }
 
-    /// The first bytes of the whole output.
+    /// Returns the first bytes of the whole output.
     pub fn header(&self) -> Option<Vec<u8>> {
         let names = self.layout.headers(|input| self.schema.columns.get(input).map_or("", |column| &column.name));
         (self.format == RowFormat::Csv).then(|| csv_header(names.into_iter(), self.delimiter()))
     }
 
-    /// Separator of CSV output: the input's, where that is CSV too.
+    /// Returns the separator of CSV output, which is the input's if that is CSV too.
     fn delimiter(&self) -> u8 {
         if self.schema.format == TableFormat::Csv { self.schema.delimiter } else { b',' }
     }
 
-    /// Appends the rows of a block whose records stand in `bytes` at `records`, as
-    /// [`crate::TableReader::next_block`] gave them; `values` are those of each formula. Holes are left out. A row
-    /// that could not be read and is kept (`--on-error null`) is made to fit the output: cells are added or cut, what is no
-    /// object becomes one. Returns false if there is no room for all rows; further calls append the rest.
+    /// Appends the rows of a block, skipping holes. `records` are its byte ranges in `bytes`, from
+    /// [`crate::TableReader::next_block`], and `values` has the results of each formula. An unreadable row that is kept
+    /// (`--on-error null`) is repaired to fit the output: cells are added or dropped, and a non-object becomes an
+    /// object. Returns false if `out` filled up first; further calls append the rest.
     pub fn render(
         &mut self,
         bytes: &[u8],
@@ -115,7 +115,7 @@ impl MapRenderer {
         let rows = out.rows_left(self.layout.rows(values).min(records.len()));
         let begin = records.get(rows.start).map_or(0, |first| first.start);
         let span = bytes.get(begin..records.last().map_or(0, |last| last.end)).unwrap_or_default();
-        // Records follow each other, so that one pass finds the fields of all.
+        // Records are consecutive, so one pass finds the fields of all.
         let is_chosen = !self.layout.keeps_inputs();
         let needs_fields = self.schema.format == TableFormat::Csv
             && (self.format == RowFormat::Ndjson || is_chosen || !replaced.is_empty());
@@ -159,7 +159,7 @@ impl MapRenderer {
                 (TableFormat::Csv, RowFormat::Ndjson) => self.csv_to_json(span, computed, out),
                 (TableFormat::Ndjson, RowFormat::Ndjson) => self.json_to_json(record, fault, computed, out),
                 (TableFormat::Ndjson, RowFormat::Csv) => self.chosen(record, span, fault, computed, out),
-                // Tables and outputs in columns have renderers of their own.
+                // Columnar tables and outputs have their own renderers.
                 (_, RowFormat::Csv | RowFormat::Ndjson | RowFormat::Parquet | RowFormat::Arrow) => {}
             }
             if !out.end_row(row, start) {
@@ -243,7 +243,7 @@ impl MapRenderer {
         end_csv_record(out, start, delimiter);
     }
 
-    /// Writes the record whose fields were found last.
+    /// Writes the CSV record in `self.fields` as a JSON object.
     fn csv_to_json(&self, bytes: &[u8], computed: Computed<'_>, out: &mut Vec<u8>) {
         for (index, (column, key)) in self.schema.columns.iter().zip(&self.keys).enumerate() {
             out.extend_from_slice(key);
@@ -265,7 +265,7 @@ impl MapRenderer {
         let body = match fault {
             Some(Code::BadRecord) => None,
             Some(Code::NameTaken) => {
-                // The key is there already; only its value may change.
+                // The object already has the result's key, so remove that member before appending the new value.
                 let mut object: Map<String, Value> = serde_json::from_slice(record).unwrap_or_default();
                 for name in self.layout.names() {
                     object.shift_remove(name);
@@ -282,7 +282,7 @@ impl MapRenderer {
         self.end_spliced(is_empty, computed, out);
     }
 
-    /// Ends an object that was written but for its brace.
+    /// Appends the computed members and the closing brace to an object that is otherwise written.
     fn end_spliced(&self, is_empty: bool, computed: Computed<'_>, out: &mut Vec<u8>) {
         for (index, (formula, key)) in self.layout.formulas().zip(&self.name_keys).enumerate() {
             if !is_empty || index > 0 {
@@ -294,7 +294,7 @@ impl MapRenderer {
         out.extend_from_slice(b"}\n");
     }
 
-    /// The JSON text of each column's value; nothing of a record that is no object.
+    /// Returns the JSON text of each column's value; all `None` if the record is not an object.
     fn json_values<'r>(&self, record: &'r [u8], fault: Option<Code>) -> Vec<Option<&'r str>> {
         let mut row = Row { by_key: &self.by_key, values: vec![None; self.schema.columns.len()] };
         if fault == Some(Code::BadRecord) || scan_object(record, &mut row).is_err() {
@@ -313,7 +313,7 @@ fn text_of(json: Option<&str>) -> Option<Cow<'_, str>> {
     Some(string.map_or(Cow::Borrowed(json), Cow::Owned))
 }
 
-/// Writes a CSV cell as the JSON of its type; one that does not fit stays text.
+/// Writes a CSV cell as a JSON value of its column's type. A cell that does not parse stays text.
 fn write_typed(out: &mut Vec<u8>, &TableColumn { ty, spelling, .. }: &TableColumn, text: &[u8]) {
     let text = if spelling.trim { trim(text) } else { text };
     let cell = match ty {
@@ -327,7 +327,7 @@ fn write_typed(out: &mut Vec<u8>, &TableColumn { ty, spelling, .. }: &TableColum
         ColumnType::Decimal(places) if spelling.numbers.is_some() => {
             spelling::decimal(spelling, text, places).map(Cell::Decimal)
         }
-        // As the text that they are.
+        // These are written as their original text.
         ColumnType::String | ColumnType::Date | ColumnType::Timestamp | ColumnType::Decimal(_) => None,
     };
     match cell {

@@ -1,11 +1,10 @@
-//! Values as text: JSON, CSV and what a person reads.
+//! Renders values as JSON, CSV and plain text for people.
 //!
-//! Rows are rendered where they are computed, so that a client only puts shards one after the other: [`RowRenderer`]
-//! for generated rows, [`MapRenderer`] for a table's.
+//! Rows are rendered where they are computed, so that a client only concatenates shards: [`RowRenderer`] for generated
+//! rows, [`MapRenderer`] for a table's.
 //!
-//! Floats are written so that they read back to the same bits (`1.0`, `1e300`), but for the plain form, which shows
-//! `8` for `8.0`. NaN and infinities are `NaN`, `inf` and `-inf`; JSON has them as strings, as it has dates and
-//! decimals.
+//! Floats are written so that they read back bit-identically (`1.0`, `1e300`), except that the plain format shows `8`
+//! for `8.0`. NaN and infinities are `NaN`, `inf` and `-inf`; JSON has them as strings, like dates and decimals.
 
 mod batch;
 mod columnar;
@@ -46,15 +45,15 @@ use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 use std::io::Write;
 
-/// Bytes that a result and its separator add to a row of text.
+/// Estimated bytes that a result and its separator add to a row of text.
 pub const RESULT_BYTES_GUESS: usize = 26;
 
-/// The plain form writes floats of this size and more with an exponent: beyond, not every whole number is a float.
+/// The plain format uses an exponent from this magnitude on, where floats no longer represent every integer.
 const PLAIN_EXPONENT_FROM: f64 = 1e16;
-/// The plain form writes floats below this size with an exponent.
+/// The plain format uses an exponent below this magnitude.
 const PLAIN_EXPONENT_BELOW: f64 = 1e-5;
 
-/// The value's type, as evalexpr's `typeof` says it.
+/// Returns the name of the value's type, as evalexpr's `typeof` does.
 pub fn type_name(value: &Scalar) -> &'static str {
     match value {
         Scalar::Int(_) => "int",
@@ -69,7 +68,7 @@ pub fn type_name(value: &Scalar) -> &'static str {
     }
 }
 
-/// A value that may stand in a column; spares a copy of its text.
+/// A borrowed value of a column, which avoids copying its text.
 #[derive(Clone, Copy, Debug)]
 pub enum Cell<'a> {
     /// An integer.
@@ -109,7 +108,7 @@ impl<'a> From<&'a Scalar> for Cell<'a> {
 }
 
 impl<'a> Cell<'a> {
-    /// The value of a column at a row; null where it has none.
+    /// Returns the value of a column at a row, or null if the column is too short.
     fn at(column: &'a Column, row: usize) -> Self {
         match column {
             Column::Int(values) => values.get(row).map(|value| Self::Int(*value)),
@@ -145,7 +144,7 @@ impl<'a> Cell<'a> {
                 }
                 out.push(b']');
             }
-            // Decimals too: most programs read numbers as floats.
+            // Decimals are quoted too, because most programs read JSON numbers as floats.
             Self::Date(_) | Self::Timestamp(_) | Self::Decimal(_) => {
                 out.push(b'"');
                 self.plain(out);
@@ -193,7 +192,7 @@ impl<'a> Cell<'a> {
         }
     }
 
-    /// Appends it to `out` as a CSV field.
+    /// Appends the value to `out` as a CSV field.
     pub fn csv(self, out: &mut Vec<u8>, delimiter: u8) {
         match self {
             Self::Int(value) => write_int(out, value),
@@ -217,13 +216,13 @@ pub fn write_json(out: &mut Vec<u8>, value: &Scalar) {
     Cell::from(value).json(out);
 }
 
-/// Writes a value for a person: text as it is, `8` for `8.0`, `1e300`, `(1, 2.5, "a")`, nothing for empty.
+/// Writes a value for people: text as it is, `8` for `8.0`, `1e300`, `(1, 2.5, "a")`, nothing for empty.
 pub fn write_plain(out: &mut Vec<u8>, value: &Scalar) {
     Cell::from(value).plain(out);
 }
 
-/// Writes a value as a field of a CSV record: text in quotes where it needs them (`""` where it is empty, as an empty
-/// field is null), tuples in their plain form within quotes.
+/// Writes a value as a CSV field. Text is quoted if necessary, and empty text is `""`, because an empty field is null.
+/// A tuple is its plain format in quotes.
 pub fn write_csv_field(out: &mut Vec<u8>, value: &Scalar, delimiter: u8) {
     Cell::from(value).csv(out, delimiter);
 }
@@ -232,12 +231,12 @@ fn write_int(out: &mut Vec<u8>, value: i64) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
-/// Shortest form that reads back to the same bits; `NaN`, `inf`, `-inf`.
+/// Writes the shortest digits that read back bit-identically, or `NaN`, `inf` or `-inf`.
 fn write_float(out: &mut Vec<u8>, value: f64) {
     let mut buffer = zmij::Buffer::new();
     let text = buffer.format(value).as_bytes();
     match text {
-        // From 1e16 on it has an exponent, with a plus sign that we don't write.
+        // From 1e16 on, `zmij` writes an exponent with a plus sign, which we drop.
         _ if value.abs() >= 1e16 => out.extend(text.iter().filter(|byte| **byte != b'+')),
         text => out.extend_from_slice(text),
     }
@@ -257,7 +256,7 @@ fn write_boolean(out: &mut Vec<u8>, value: bool) {
     out.extend_from_slice(if value { b"true" } else { b"false" });
 }
 
-/// Bytes that JSON needs to escape a byte of text.
+/// Returns the extra bytes that JSON needs to escape a byte of text.
 fn json_escape_bytes(byte: u8) -> usize {
     match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
@@ -266,7 +265,7 @@ fn json_escape_bytes(byte: u8) -> usize {
     }
 }
 
-/// Text as a JSON string.
+/// Writes text as a JSON string.
 pub fn write_json_text(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     let bytes = text.as_bytes();
@@ -292,7 +291,7 @@ pub fn write_json_text(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
 }
 
-/// Text as a formula's string literal.
+/// Writes text as a formula's string literal.
 fn write_literal(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     for byte in text.bytes() {
@@ -304,7 +303,7 @@ fn write_literal(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
 }
 
-/// Text as a CSV field.
+/// Writes text as a CSV field.
 pub fn write_csv_text(out: &mut Vec<u8>, text: &[u8], delimiter: u8) {
     if needs_quotes(text, delimiter) { write_quoted(out, text) } else { out.extend_from_slice(text) }
 }
@@ -357,8 +356,8 @@ pub fn end_csv_line(out: &mut Vec<u8>, start: usize) {
     end_csv_record(out, start, b',');
 }
 
-/// Ends a CSV line that began at `start`. A line of only blanks and delimiters would be no record, so its first field is
-/// quoted.
+/// Ends a CSV line that began at `start`. A line of only blanks and delimiters would not be a record, so its first
+/// field is quoted.
 pub fn end_csv_record(out: &mut Vec<u8>, start: usize, delimiter: u8) {
     if is_blank_line(&out[start..], delimiter) {
         let end = out[start..].iter().position(|byte| *byte == delimiter).map_or(out.len(), |length| start + length);

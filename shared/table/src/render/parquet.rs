@@ -1,8 +1,8 @@
 //! Output as Parquet: workers encode whole row groups, and the writer of the file concatenates them.
 //!
-//! A row group is made of the rows between two multiples of [`group_rows`], on any worker, so that the file
-//! does not depend on shards. On its way it is a small Parquet file of its own with its length in front; a file without
-//! rows comes first and names the columns.
+//! A row group has the rows between two multiples of [`group_rows`], whichever worker encodes it, so that the file does
+//! not depend on shards. In transit, each group is a part: a small Parquet file prefixed with its length. A part
+//! without rows comes first, and names the columns.
 
 use crate::TableError;
 use crate::columnar::{
@@ -26,21 +26,21 @@ use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Blocks of a row group of a narrow table: as many rows as DuckDB's groups have, and few enough that a group of wide
-/// rows fits into a worker's memory.
+/// Blocks per row group of a narrow table: as many rows as DuckDB's groups have, and few enough that a group of wide
+/// rows fits in a worker's memory.
 const GROUP_BLOCKS_MAX: u64 = 30;
-/// Cells of a row group: tables of more columns have smaller groups.
+/// Maximum number of cells per row group, so tables with more columns have smaller groups.
 const GROUP_CELLS_MAX: u64 = 8 * 1024 * 1024;
-/// Bytes of a column's dictionary in a row group: a column of more values is written plain from there on, as hashing
-/// every value of one that hardly repeats takes several times as long as writing it.
+/// Maximum size of a column's dictionary in a row group. Beyond it the column is written plain, because hashing values
+/// that rarely repeat takes several times as long as writing them.
 const DICTIONARY_BYTES_MAX: usize = 64 * 1024;
-/// Bytes in front of each part: its length.
+/// Size of each part's length prefix.
 const LENGTH_BYTES: usize = 8;
-/// Longest part; the length of a broken one is not believed.
+/// Maximum size of a part. A larger length prefix is taken as corruption.
 const PART_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 
-/// Rows of a row group of the output, for a table of so many columns with the computed one: a multiple of
-/// [`BLOCK_ROWS`].
+/// Returns the rows per row group for an output of `columns` columns, computed ones included. The result is a multiple
+/// of [`BLOCK_ROWS`].
 pub(crate) fn group_rows(columns: usize) -> u64 {
     let blocks = GROUP_CELLS_MAX / (columns.max(1) as u64).saturating_mul(BLOCK_ROWS);
     blocks.clamp(1, GROUP_BLOCKS_MAX) * BLOCK_ROWS
@@ -60,7 +60,7 @@ pub(super) fn properties(codec: Codec) -> WriterProperties {
 /// Returns a writer for batches of `schema` that have passed [`in_parquet_units`].
 pub(super) fn writer(schema: &Schema, properties: WriterProperties) -> Result<ArrowWriter<Vec<u8>>> {
     let (schema, columns) = parquet_schemas(schema)?;
-    // Only Arrow's readers find metadata within the Arrow schema.
+    // Repeat the metadata as key-value pairs, because only Arrow's readers look within the Arrow schema.
     let pairs = schema.metadata().iter().map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
     let properties = properties.into_builder().set_key_value_metadata(Some(pairs.collect())).build();
     let options = ArrowWriterOptions::new().with_properties(properties).with_parquet_schema(columns);
@@ -106,7 +106,8 @@ fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaD
         let is_nan = |bound: &T| bound.partial_cmp(&zero).is_none();
         let has_nan = of.nan_count_opt().is_some_and(|count| count > 0)
             || [of.min_opt(), of.max_opt()].into_iter().flatten().any(is_nan);
-        let bound = |bound: Option<&T>, zero| bound.filter(|_| !has_nan).map(|at| if *at == zero { zero } else { *at });
+        let bound =
+            |bound: Option<&T>, zero| if has_nan { None } else { bound.map(|at| if *at == zero { zero } else { *at }) };
         ValueStatistics::new(bound(of.min_opt(), -zero), bound(of.max_opt(), zero), None, of.null_count_opt(), false)
     }
     let statistics = match chunk.statistics() {
@@ -122,7 +123,7 @@ fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaD
 pub(super) struct ParquetGroups {
     schema: SchemaRef,
     group_rows: u64,
-    /// The group at hand, and the row that ends it.
+    /// The writer of the current row group. `end` is the row after that group.
     group: Option<ArrowWriter<Vec<u8>>>,
     end: u64,
 }
@@ -130,12 +131,12 @@ pub(super) struct ParquetGroups {
 impl ParquetGroups {
     pub(super) fn new(schema: SchemaRef) -> Self {
         let group_rows = group_rows(schema.fields().len());
-        // The header has the metadata.
+        // Only the header carries the metadata.
         let schema = Arc::new(Schema::new(schema.fields().clone()));
         Self { schema, group_rows, group: None, end: 0 }
     }
 
-    /// The first bytes of the output: a part without rows.
+    /// Returns the first bytes of the output: a part without rows.
     pub(super) fn header(schema: &SchemaRef) -> Result<Vec<u8>> {
         let mut out = Vec::new();
         write_part(writer(schema, properties(Codec::Snappy))?, &mut out)?;
@@ -158,7 +159,7 @@ impl ParquetGroups {
         group.write(&in_parquet_units(batch)?)
     }
 
-    /// Bytes of the group at hand.
+    /// Returns the memory used by the current row group.
     pub(super) fn buffered_bytes(&self) -> u64 {
         self.group.as_ref().map_or(0, |group| group.memory_size() as u64)
     }
@@ -212,17 +213,17 @@ pub(super) fn append_chunk<W: Write + Send>(
     group.append_column(bytes, closed_chunk(metadata.build()?, rows))
 }
 
-/// Puts the parts of a result together to one file.
+/// Joins the parts of a result into one Parquet file.
 #[derive(Default)]
 pub struct ParquetJoiner {
     partial: BytesMut,
-    /// That of the file, where it is not that of the parts.
+    /// The file's codec, if it differs from that of the parts.
     codec: Option<Codec>,
     file: Option<SerializedFileWriter<Written>>,
     written: Written,
 }
 
-/// Written bytes that are not yet taken.
+/// A shared buffer of bytes that were written but not yet taken.
 #[derive(Clone, Default)]
 pub(super) struct Written(Arc<Mutex<Vec<u8>>>);
 
@@ -244,15 +245,15 @@ impl Write for Written {
 }
 
 impl ParquetJoiner {
-    /// For a file with this codec.
+    /// Creates a joiner for a file with this codec.
     pub fn with_codec(codec: Codec) -> Self {
         Self { codec: (codec != Codec::Snappy).then_some(codec), ..Self::default() }
     }
 
-    /// Takes the next bytes of a result, in pieces of any size; gives the next bytes of the file.
+    /// Consumes the next chunk of a result, of any size. Returns the next bytes of the file.
     ///
     /// # Errors
-    /// The bytes are no parts, or a page that was copied from the input is damaged. That error holds a [`TableError`].
+    /// The bytes are not valid parts, or a page copied from the input is damaged. The latter holds a [`TableError`].
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         self.push_into(bytes, &mut out).map(|()| out)
@@ -261,7 +262,7 @@ impl ParquetJoiner {
     /// Like [`Self::push`], but writes the next bytes of the file to `out`, and reuses its buffers.
     ///
     /// # Errors
-    /// The same, and those of `out`.
+    /// As [`Self::push`], or writing to `out` fails.
     pub fn push_into(&mut self, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
         self.partial.extend_from_slice(bytes);
         while let Some(len) = self.partial.first_chunk().map(|head| u64::from_le_bytes(*head)) {
@@ -278,12 +279,12 @@ impl ParquetJoiner {
         Ok(())
     }
 
-    /// The end of the result; gives the rest of the file.
+    /// Ends the result, and returns the rest of the file.
     ///
     /// # Errors
     /// The result is not complete.
     pub fn finish(mut self) -> io::Result<Vec<u8>> {
-        let file = self.file.take().filter(|_| self.partial.is_empty());
+        let file = if self.partial.is_empty() { self.file.take() } else { None };
         let file = file.ok_or_else(|| io::Error::new(io::ErrorKind::UnexpectedEof, "the result is cut off"))?;
         let columns = file.close().map_err(broken)?.file_metadata().schema_descr().num_columns();
         let mut rest = self.written.take();
@@ -291,10 +292,10 @@ impl ParquetJoiner {
         Ok(rest)
     }
 
-    /// Returns the whole file of a result's parts, which come without their lengths.
+    /// Joins a result's parts, which come without their length prefixes, and returns the whole file.
     ///
     /// # Errors
-    /// The bytes are no parts.
+    /// The bytes are not valid parts.
     pub fn join(header: &Bytes, groups: &[Bytes], codec: Codec) -> io::Result<Vec<u8>> {
         let parts = std::iter::once(header).chain(groups);
         let written = Written(Arc::new(Mutex::new(Vec::with_capacity(parts.clone().map(Bytes::len).sum()))));
@@ -305,7 +306,7 @@ impl ParquetJoiner {
         joiner.finish()
     }
 
-    /// Returns a whole file of these batches, which have one schema, with what `metadata` says of their columns.
+    /// Encodes batches of one schema as a whole file, with the part of `metadata` that applies to their columns.
     ///
     /// # Errors
     /// If there is no batch, or Parquet cannot keep a column.
@@ -379,7 +380,7 @@ fn append(
     Ok(())
 }
 
-/// A column of a part with another codec: its pages are unpacked and packed, and no value is decoded.
+/// Recompresses the pages of a part's column with another codec, without decoding any value.
 fn recompressed(
     part: &Bytes,
     column: &ColumnChunkMetaData,

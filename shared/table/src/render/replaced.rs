@@ -21,7 +21,7 @@ const MILLISECONDS_A_DAY: i128 = 86_400_000;
 pub struct ReplacedCells {
     /// The index of the column in the table.
     pub column: usize,
-    /// [`Scalar::Empty`] for null.
+    /// The value to write; [`Scalar::Empty`] for null.
     pub value: Scalar,
     /// For each row, whether its cell is replaced.
     pub rows: Vec<bool>,
@@ -48,7 +48,7 @@ pub(super) fn with_replaced_values<'a>(
     present.sort_by_key(|cells| span(cells).start);
     let (mut out, mut copied) = (Vec::with_capacity(record.len()), 0);
     for cells in present {
-        // A value within an object that was replaced is gone.
+        // Skip a value that lies within an object that was already replaced.
         if let Some(before) = record.get(copied..span(cells).start) {
             out.extend_from_slice(before);
             write_json(&mut out, &cells.value);
@@ -106,10 +106,8 @@ fn single(value: &Scalar, ty: &DataType) -> Option<ArrayRef> {
         _ => {
             let (units, width) = (units(value, ty)?, ty.primitive_width()?);
             let bits = 8 * width.min(size_of::<i128>()) as u32;
-            let fits = match ty.is_unsigned_integer() {
-                true => units >> bits == 0,
-                false => matches!(units >> (bits - 1), 0 | -1),
-            };
+            let fits =
+                if ty.is_unsigned_integer() { units >> bits == 0 } else { matches!(units >> (bits - 1), 0 | -1) };
             Buffer::from_slice_ref(fits.then_some(&i256::from_i128(units).to_le_bytes()[..width])?)
         }
     };

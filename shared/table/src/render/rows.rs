@@ -1,4 +1,4 @@
-//! Generated rows (sweep, sample) as text.
+//! Renders generated rows (sweeps and samples) as text.
 
 use super::decimals::write_units;
 use super::layout::{computed, object_keys};
@@ -12,12 +12,12 @@ pub struct RowRenderer {
     names: Vec<String>,
     layout: OutputLayout,
     format: RowFormat,
-    /// For JSON: what stands before each value, as `{"x":` and `,"y":`.
+    /// For JSON, the text before each value, such as `{"x":` and `,"y":`.
     keys: Vec<Vec<u8>>,
 }
 
 impl RowRenderer {
-    /// For inputs of these names, in the order of the block's columns, and an output of these columns.
+    /// Creates a renderer for an output with this layout. `inputs` names the block's columns, in order.
     pub fn new(inputs: &[String], layout: &OutputLayout, format: RowFormat) -> Self {
         let names = layout.headers(|input| inputs.get(input).map_or("", String::as_str));
         let keys = object_keys(names.iter().copied());
@@ -25,13 +25,13 @@ impl RowRenderer {
         Self { names, layout: layout.clone(), format, keys }
     }
 
-    /// The first bytes of the whole output.
+    /// Returns the first bytes of the whole output.
     pub fn header(&self) -> Option<Vec<u8>> {
         (self.format == RowFormat::Csv).then(|| csv_header(self.names.iter().map(String::as_str), b','))
     }
 
-    /// Appends the block's rows, whose `values` are those of each formula; holes are left out, nulls are empty or null.
-    /// Returns false if there is no room for all of them; further calls append the rest.
+    /// Appends the block's rows, skipping holes. `values` has the results of each formula; nulls are written as empty
+    /// or `null`. Returns false if `out` filled up first; further calls append the rest.
     pub fn render(&mut self, block: &Block, values: &[Values], out: &mut RowText) -> bool {
         let units: Vec<_> = self.layout.cells().iter().map(|cell| units_of(block, *cell)).collect();
         for row in out.rows_left(self.layout.rows(values)) {
@@ -84,10 +84,13 @@ impl RowRenderer {
     }
 }
 
-/// The values and the scale of an input column of ints or short decimals that has no nulls.
+/// Returns the values and scale of an input column of ints or short decimals, if it has no nulls.
 fn units_of(block: &Block, cell: OutputCell) -> Option<(&[i64], u8)> {
     let OutputCell::Input(index) = cell else { return None };
-    match block.columns.get(index).filter(|_| block.nulls.get(index).is_none_or(Option::is_none))? {
+    if block.nulls.get(index).is_some_and(Option::is_some) {
+        return None;
+    }
+    match block.columns.get(index)? {
         Column::Int(ints) => Some((ints, 0)),
         Column::Decimal(Decimals::Scaled { units, scale: scale @ ..=18 }) => Some((units, *scale)),
         _ => None,
@@ -102,7 +105,7 @@ fn input(block: &Block, index: usize, row: usize) -> Cell<'_> {
     block.columns.get(index).map_or(Cell::Null, |column| Cell::at(column, row))
 }
 
-/// A header record with its line end.
+/// Returns a header record with its line end.
 pub(super) fn csv_header<'a>(names: impl Iterator<Item = &'a str>, delimiter: u8) -> Vec<u8> {
     let mut out = Vec::new();
     for (index, name) in names.enumerate() {
@@ -146,7 +149,7 @@ mod tests {
         out.extend(renderer.header().unwrap_or_default());
         let (block, values) = (block(), values(column));
         let mut room = 0;
-        // Some rows find no room at first.
+        // Start without capacity, so that some rows must be rendered again.
         while !renderer.render(&block, &values, &mut out) {
             room += 7;
             out.set_room(room);
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn csv_has_a_header_and_leaves_holes_out() {
+    fn csv_output_skips_holes() {
         assert_eq!(
             rendered(RowFormat::Csv, Column::Float(vec![1.0, 9.0, 9.0, 1e300])),
             "x,a b,\"res\"\"ult\"\n1,\"a,b\",1.0\n2,\"\",\n4,,1e300\n"
@@ -163,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn ndjson_has_an_object_a_row() {
+    fn ndjson_has_one_object_per_row() {
         let tuple = Scalar::Tuple(vec![Scalar::Int(1), Scalar::Float(f64::NAN)]);
         let mixed = vec![tuple, Scalar::Int(0), Scalar::Int(0), Scalar::Boolean(true)];
         assert_eq!(
@@ -173,13 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn plain_is_the_value_alone() {
+    fn plain_format_omits_inputs() {
         let texts = Column::String(["a", "b", "c", "d e"].into_iter().collect());
         assert_eq!(rendered(RowFormat::Plain, texts), "a\n\nd e\n");
     }
 
     #[test]
-    fn a_row_of_one_null_is_no_blank_line() {
+    fn single_null_row_is_not_blank_line() {
         let mut renderer = RowRenderer::new(&[], &one(0, "result"), RowFormat::Csv);
         let mut out = RowText::with_limit(100);
         renderer.render(&Block::default(), &values(Column::Int(vec![1, 2, 3, 4])), &mut out);
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn chosen_columns_come_in_their_order() {
+    fn chosen_columns_keep_their_order() {
         let cells = vec![OutputCell::Computed(1), OutputCell::Input(0), OutputCell::Computed(0)];
         let layout = OutputLayout::chosen(cells, vec!["b".into(), "a".into()], 0);
         let mut both = values(Column::Int(vec![1, 2, 3, 4]));

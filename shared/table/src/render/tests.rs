@@ -17,7 +17,7 @@ fn text(text: &str) -> Scalar {
 }
 
 #[test]
-fn values_have_three_forms() {
+fn values_render_in_each_text_format() {
     let table: &[(Scalar, &str, &str, &str)] = &[
         (Scalar::Int(i64::MIN), "-9223372036854775808", "-9223372036854775808", "-9223372036854775808"),
         (Scalar::Float(8.0), "8.0", "8", "8.0"),
@@ -56,7 +56,7 @@ fn values_have_three_forms() {
 }
 
 #[test]
-fn types_are_named_as_evalexpr_names_them() {
+fn type_names_match_evalexpr() {
     for formula in ["1", "1.5", "true", "\"a\"", "(1, 2)"] {
         let value = evalexpr::eval(formula).unwrap();
         let name = evalexpr::eval(&format!("typeof({formula})")).unwrap();
@@ -74,14 +74,14 @@ fn types_are_named_as_evalexpr_names_them() {
 }
 
 #[test]
-fn fields_are_quoted_for_the_delimiter_at_hand() {
+fn quoting_depends_on_delimiter() {
     assert_eq!(with(|out, value| write_csv_field(out, value, b';'), &text("a,b;c")), "\"a,b;c\"");
     assert_eq!(with(|out, value| write_csv_field(out, value, b';'), &text("a,b")), "a,b");
 }
 
-/// Results must not change with the writer.
+/// The text of results must not depend on the library that formats floats.
 #[test]
-fn floats_are_written_as_ryu_writes_them() {
+fn float_formatting_matches_ryu() {
     let check = |value: f64| {
         let mut out = Vec::new();
         super::write_float(&mut out, value);
@@ -111,7 +111,7 @@ fn floats_are_written_as_ryu_writes_them() {
 
 proptest! {
     #[test]
-    fn floats_read_back_to_the_same_bits(float in any::<f64>()) {
+    fn floats_round_trip_bit_identically(float in any::<f64>()) {
         let value = Scalar::Float(float);
         for text in [csv(&value), with(write_plain, &value), with(write_json, &value)] {
             let back: f64 = text.trim_matches('"').parse().unwrap();
@@ -120,11 +120,11 @@ proptest! {
     }
 
     #[test]
-    fn texts_read_back_from_json_and_csv(value in any::<String>()) {
+    fn texts_round_trip_through_output(value in any::<String>()) {
         prop_assert_eq!(serde_json::from_str::<String>(&with(write_json, &text(&value))).unwrap(), value.clone());
         let line = format!("{},x\n", csv(&text(&value)));
         let mut reader = csv::ReaderBuilder::new().has_headers(false).from_reader(line.as_bytes());
-        // A mark at the start of a file is none of the text's business.
+        // The csv crate strips a leading byte order mark, so skip such texts.
         if !value.starts_with('\u{feff}') {
             prop_assert_eq!(&reader.records().next().unwrap().unwrap()[0], value.as_str());
         }

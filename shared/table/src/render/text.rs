@@ -2,11 +2,10 @@
 
 use std::ops::{Deref, DerefMut, Range};
 
-/// Texts of this length and more are measured before they are written. Shorter ones may exceed the room before this is
-/// noticed.
+/// Texts of at least this length are measured before they are written. Shorter ones may briefly exceed the capacity.
 const LONG_TEXT_BYTES: usize = 64 * 1024;
 
-/// Rows as text, up to a number of bytes. If a row does not fit, it is removed and written again when there is more room.
+/// A bounded buffer of rows as text. A row that does not fit is removed, and written again once the capacity grows.
 #[derive(Debug, Default)]
 pub struct RowText {
     bytes: Vec<u8>,
@@ -27,7 +26,7 @@ impl RowText {
         text
     }
 
-    /// Makes room for so many bytes in all. They are allocated at once, so that growing does not copy them repeatedly.
+    /// Sets the total capacity in bytes. It is allocated at once, so that growing does not copy the text repeatedly.
     pub fn set_room(&mut self, room: usize) {
         self.room = room;
         self.bytes.reserve_exact(room.saturating_sub(self.bytes.len()));
@@ -39,7 +38,7 @@ impl RowText {
         self.row_ends.get_or_insert_default().clear();
     }
 
-    /// The rows since [`Self::restart_with_offsets`].
+    /// Returns the rows written since [`Self::restart_with_offsets`].
     pub(super) fn rows(&self) -> impl Iterator<Item = &[u8]> {
         let mut start = 0;
         self.row_ends
@@ -49,23 +48,23 @@ impl RowText {
             .map(move |end| &self.bytes[std::mem::replace(&mut start, *end)..*end])
     }
 
-    /// The text of all rows.
+    /// Returns the text of all rows.
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 
-    /// The rows of the current block, which has `rows`, that are not written yet.
+    /// Returns the unwritten rows of the current block, which has `rows` rows.
     pub(super) fn rows_left(&self, rows: usize) -> Range<usize> {
         self.next_row..rows
     }
 
-    /// Whether there is room for `more` bytes. If not, the current row counts as incomplete and is written again later.
+    /// Whether `more` bytes fit. If not, the current row counts as incomplete and is written again later.
     pub(super) fn fits(&mut self, more: usize) -> bool {
         self.is_cut |= self.bytes.len().saturating_add(more) > self.room;
         !self.is_cut
     }
 
-    /// The same for a text, where each byte needs `escapes` more bytes. Short texts always fit.
+    /// Like [`Self::fits`], for a text in which `escapes` gives the extra bytes of each byte. Short texts always fit.
     pub(super) fn fits_text(&mut self, text: &[u8], escapes: impl Fn(u8) -> usize) -> bool {
         text.len() < LONG_TEXT_BYTES
             || self.fits(text.len() + 2 + text.iter().map(|byte| escapes(*byte)).sum::<usize>())

@@ -1,4 +1,4 @@
-//! Dates and times in other forms than ISO 8601.
+//! Dates and times in formats other than ISO 8601.
 //!
 //! A date is three numbers with `/`, `.` or `-` between them, or a day and a year around or after an English month name,
 //! with an optional weekday in front. A time of `H:MM[:SS[.f]]` may follow, then `AM` or `PM`, then `Z`, `UTC`, `GMT` or an
@@ -27,7 +27,7 @@ const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "frid
 const PIVOT_YEAR: i64 = 69;
 const FRACTION_DIGITS: usize = 6;
 
-/// A date with an optional time, whose order of day and month may still be open.
+/// A date with an optional time, whose order of day and month may still be undecided.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WrittenMoment {
     date: WrittenDate,
@@ -72,7 +72,7 @@ impl WrittenMoment {
         matches!(self.date, WrittenDate::Short(_) | WrittenDate::ShortNamed(_))
     }
 
-    /// Returns whether it has its day and month as numbers in front.
+    /// Returns whether the day and month are leading numbers, whose order must be known.
     pub(crate) fn needs_order(self) -> bool {
         matches!(self.date, WrittenDate::YearLast(_) | WrittenDate::Short(_))
     }
@@ -95,7 +95,7 @@ impl WrittenMoment {
     }
 }
 
-/// The text that is left.
+/// A cursor over the remaining text.
 #[derive(Clone, Copy)]
 struct Scanner<'t>(&'t [u8]);
 
@@ -117,7 +117,7 @@ impl<'t> Scanner<'t> {
         found.inspect(|(_, rest)| self.0 = rest).is_some()
     }
 
-    /// Returns the value and the number of up to four digits.
+    /// Parses one to four digits. Returns their value and their count.
     fn number(&mut self) -> Option<(i64, usize)> {
         let digits = self.take(u8::is_ascii_digit);
         let value = || digits.iter().fold(0, |value, digit| value * 10 + i64::from(digit - b'0'));
@@ -128,7 +128,8 @@ impl<'t> Scanner<'t> {
         self.number().filter(|(value, digits)| *digits == 2 && *value < 60).map(|(value, _)| value)
     }
 
-    /// Returns the number, from 1, of the name that the next word is or abbreviates. Takes nothing if there is none.
+    /// Returns the position, from 1, of the name that the next word equals or abbreviates. Consumes nothing if none
+    /// matches.
     fn name(&mut self, names: &[&str]) -> Option<i64> {
         let mut rest = *self;
         let word = Some(rest.take(u8::is_ascii_alphabetic)).filter(|word| word.len() >= 3)?;
@@ -137,7 +138,7 @@ impl<'t> Scanner<'t> {
         Some(number)
     }
 
-    /// Takes nothing if there is no such date.
+    /// Parses a date of three numbers. Consumes nothing if there is no such date.
     fn numeric_date(&mut self) -> Option<WrittenDate> {
         let mut rest = *self;
         let (first, first_digits) = rest.number()?;
@@ -148,7 +149,7 @@ impl<'t> Scanner<'t> {
         let (third, third_digits) = rest.number()?;
         let numbers = [first, second, third];
         let date = match [first_digits, second_digits, third_digits] {
-            // Versions look like 2025.1.3 and 1.2.10.
+            // Reject what looks like a version number, such as 2025.1.3 or 1.2.10.
             [4, 1, _] | [4, _, 1] if separator == b"." => return None,
             [4, 1 | 2, 1 | 2] => WrittenDate::Known(numbers),
             [1 | 2, 1 | 2, 4] => WrittenDate::YearLast(numbers),
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_give_their_iso_moment() {
+    fn written_dates_match_iso_equivalent() {
         for (cell, order, iso) in [
             ("31/01/2025", DateOrder::Dmy, "2025-01-31"),
             ("1.2.2025", DateOrder::Dmy, "2025-02-01"),
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_no_date() {
+    fn non_date_text_is_rejected() {
         for cell in [
             "1.2.10",
             "2025.1.3",

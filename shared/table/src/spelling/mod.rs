@@ -58,8 +58,8 @@ pub(crate) fn timestamp(spelling: Spelling, cell: &[u8]) -> Option<(i64, bool)> 
     }
 }
 
-/// Returns the decimal separator for numbers that are written beside the table's own. Between commas, one column of
-/// floats with a point is enough to keep the point.
+/// Returns the decimal separator for numbers that are written beside the table's own. In a comma-delimited table, one
+/// float column with a point is enough to keep the point.
 pub fn decimal_separator(schema: &TableSchema) -> u8 {
     let separator = |column: &TableColumn| column.spelling.numbers.map_or(b'.', |format| format.decimal);
     let has_point = |column: &TableColumn| column.ty == ColumnType::Float && separator(column) == b'.';
@@ -73,7 +73,10 @@ pub fn decimal_separator(schema: &TableSchema) -> u8 {
 pub(crate) fn option_hint(column: &TableColumn, cell: &[u8]) -> Option<String> {
     let TableColumn { variable, ty, spelling, .. } = column;
     if matches!(ty, ColumnType::Date | ColumnType::Timestamp) {
-        let moment = WrittenMoment::parse(cell).filter(|_| timestamp(*spelling, cell).is_none())?;
+        let moment = WrittenMoment::parse(cell)?;
+        if timestamp(*spelling, cell).is_some() {
+            return None;
+        }
         let fits = [DateOrder::Dmy, DateOrder::Mdy].into_iter().any(|order| moment.microseconds(order).is_some());
         return fits.then(|| {
             format!("--date-order dmy, mdy or ymd sets the order of its dates, and --types {variable}=string keeps their text")

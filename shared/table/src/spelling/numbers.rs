@@ -32,7 +32,7 @@ fn leading_digits(text: &[u8]) -> (&[u8], &[u8]) {
     text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count())
 }
 
-/// Returns the length of the plain number.
+/// Writes the plain number into `buffer`, and returns its length.
 fn write_plain(format: NumberFormat, cell: &[u8], buffer: &mut [u8]) -> Option<usize> {
     let mut len = 0;
     let mut push = |bytes: &[u8]| {
@@ -87,7 +87,7 @@ mod tests {
     use crate::cell::parse_float;
 
     #[test]
-    fn separators_must_fit_the_format() {
+    fn separators_must_fit_format() {
         for (cell, point, comma) in [
             ("12", Some(12.0), Some(12.0)),
             ("1.5", Some(1.5), None),

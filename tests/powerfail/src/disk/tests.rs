@@ -16,7 +16,7 @@ fn power_cycle(disk: &mut Disk) {
     disk.restore();
 }
 
-/// Names and bytes of the root.
+/// Returns the names and contents of the files in the root directory.
 fn found(disk: &Disk) -> Vec<(String, Vec<u8>)> {
     let entries = disk.entries(ROOT).unwrap();
     entries
@@ -30,7 +30,7 @@ fn expected(files: &[(&str, &[u8])]) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn synced_bytes_stay_and_later_ones_go() {
+fn only_synced_bytes_survive() {
     for order in [Order::Strict, Order::Journal] {
         let mut disk = disk(order);
         let inode = file(&mut disk, "a");
@@ -46,7 +46,7 @@ fn synced_bytes_stay_and_later_ones_go() {
 }
 
 #[test]
-fn synced_file_without_its_folder_has_no_name_but_by_the_journal() {
+fn name_needs_directory_sync_or_journal() {
     for (order, files) in [(Order::Strict, vec![]), (Order::Journal, expected(&[("a", b"kept")]))] {
         let mut disk = disk(order);
         let inode = file(&mut disk, "a");
@@ -58,7 +58,7 @@ fn synced_file_without_its_folder_has_no_name_but_by_the_journal() {
 }
 
 #[test]
-fn rename_is_whole_and_durable_with_its_folder() {
+fn rename_is_durable_after_directory_sync() {
     let mut disk = disk(Order::Strict);
     for (name, bytes) in [("old", b"1"), ("new", b"2")] {
         let inode = file(&mut disk, name);
@@ -77,7 +77,7 @@ fn rename_is_whole_and_durable_with_its_folder() {
 }
 
 #[test]
-fn moved_folder_keeps_what_is_in_it() {
+fn moved_directory_keeps_its_contents() {
     let mut disk = disk(Order::Journal);
     let folder = disk.create(ROOT, OsStr::new("d"), Body::Folder(BTreeMap::new()), ATTRIBUTES).unwrap();
     let inode = disk.create(folder, OsStr::new("a"), Body::File(Contents::default()), ATTRIBUTES).unwrap();
@@ -92,7 +92,7 @@ fn moved_folder_keeps_what_is_in_it() {
 }
 
 #[test]
-fn journal_commits_a_name_before_unsynced_bytes() {
+fn journal_commits_name_before_bytes() {
     let mut disk = disk(Order::Journal);
     let (empty, other) = (file(&mut disk, "empty"), file(&mut disk, "other"));
     disk.write(empty, 0, b"bytes", NOW).unwrap();
@@ -102,7 +102,7 @@ fn journal_commits_a_name_before_unsynced_bytes() {
 }
 
 #[test]
-fn cut_of_a_file_is_durable_with_it_or_by_the_journal() {
+fn truncation_needs_file_sync_or_journal() {
     for (order, left) in [(Order::Strict, &b"whole"[..]), (Order::Journal, b"wh")] {
         let mut disk = disk(order);
         let inode = file(&mut disk, "a");
@@ -117,7 +117,7 @@ fn cut_of_a_file_is_durable_with_it_or_by_the_journal() {
 }
 
 #[test]
-fn handles_from_before_a_cut_are_dead_and_nothing_is_answered_without_power() {
+fn power_cut_invalidates_handles() {
     let mut disk = disk(Order::Strict);
     let inode = file(&mut disk, "a");
     disk.sync(ROOT).unwrap();
@@ -132,7 +132,7 @@ fn handles_from_before_a_cut_are_dead_and_nothing_is_answered_without_power() {
 }
 
 #[test]
-fn armed_change_finds_the_power_cut_and_is_not_done() {
+fn armed_cut_fails_its_request() {
     let mut disk = disk(Order::Strict);
     let inode = file(&mut disk, "a");
     disk.sync(ROOT).unwrap();
@@ -144,7 +144,7 @@ fn armed_change_finds_the_power_cut_and_is_not_done() {
 }
 
 #[test]
-fn removed_file_comes_back_until_its_folder_is_synced() {
+fn unlink_is_durable_after_directory_sync() {
     let mut disk = disk(Order::Strict);
     let inode = file(&mut disk, "a");
     disk.write(inode, 0, b"kept", NOW).unwrap();
@@ -163,10 +163,10 @@ fn removed_file_comes_back_until_its_folder_is_synced() {
     assert_eq!(found(&disk), []);
 }
 
-/// Every page of a torn file is the old one, the new one, or a hole; over many seeds all of them are seen, and a torn
+/// Every page of a torn file is the old one, the new one, or a hole. Over many seeds all of these occur, and a torn
 /// rename has exactly one of its two outcomes.
 #[test]
-fn torn_cut_keeps_any_part_of_what_was_not_synced_and_all_that_was() {
+fn torn_cut_keeps_any_unsynced_subset() {
     const PAGES: u64 = 4;
     let mut outcomes = BTreeSet::new();
     for seed in 0..2000 {
@@ -186,6 +186,6 @@ fn torn_cut_keeps_any_part_of_what_was_not_synced_and_all_that_was() {
         outcomes.insert((name.clone(), pages));
     }
     let kept_of_two = 4;
-    // Of the two new pages: none, the first, the last behind a hole, or both.
+    // Either of the two new pages may survive: none, the first, the last behind a hole, or both.
     assert_eq!(outcomes.len(), 2 * kept_of_two * 4, "{outcomes:?}");
 }

@@ -26,7 +26,7 @@ const LONG: Duration = Duration::from_secs(60);
 struct Master {
     store: Store,
     member: LogMember,
-    /// What its observer knows.
+    /// The job states that the master's observer has seen.
     jobs: Arc<Mutex<BTreeMap<JobId, JobState>>>,
 }
 
@@ -59,7 +59,7 @@ impl Masters {
         Ok(Master { store, member, jobs })
     }
 
-    /// Takes masters with empty folders into the log of the first one.
+    /// Adds masters with empty directories to the log of `first`, as voters.
     async fn join(&self, first: &Master, others: &[&Master]) {
         for other in others {
             first.member.raft.add_learner(other.member.id, BasicNode::new("other"), true).await.expect("it follows");
@@ -79,15 +79,15 @@ impl Masters {
     }
 }
 
-/// Waits until a master has all that another one has.
+/// Waits until `master` has applied everything that `with` has committed.
 async fn caught_up(master: &Master, with: &Master) {
-    // A command is answered before the metrics tell of it, so these may be behind.
+    // Read the Raft state, since the metrics may lag behind an answered command.
     let last = with.member.raft.with_raft_state(|state| state.local_committed().map(|last| last.index));
     let last = last.await.expect("it runs");
     master.member.raft.wait(Some(LONG)).applied_index_at_least(last, "all of it").await.expect("it follows");
 }
 
-/// Asks again while nobody leads: one that was just elected waits for word of the others.
+/// Proposes commands, and retries while there is no leader. A newly elected one must first hear from its followers.
 async fn decide(master: &Master, commands: Vec<Command>) -> Vec<CommandOutcome> {
     let decided = async {
         loop {
@@ -111,10 +111,10 @@ fn folders<const N: usize>() -> [TempDir; N] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_master_becomes_three_and_its_jobs_outlive_it() {
+async fn jobs_survive_loss_of_founding_master() {
     let [one, two, three] = folders();
     {
-        // As it was, with a job that has an output in a file.
+        // Start from a standalone store, with a job that has an output in a file.
         let store = open(one.path());
         let epoch = lead(&store);
         let done = complete(1, epoch, 0, 5, OutputRecord::Filed { len: 3, digest: [7; 32] });
@@ -144,10 +144,8 @@ async fn one_master_becomes_three_and_its_jobs_outlive_it() {
     masters.stop(first);
     let elected = |now: &openraft::RaftMetrics<Types>| now.current_leader.is_some_and(|leader| leader != gone);
     let seen = second.member.raft.wait(Some(LONG)).metrics(elected, "another one leads").await.expect("elected");
-    let (leader, other) = match seen.current_leader == Some(second.member.id) {
-        true => (&second, &third),
-        false => (&third, &second),
-    };
+    let (leader, other) =
+        if seen.current_leader == Some(second.member.id) { (&second, &third) } else { (&third, &second) };
     let [CommandOutcome::Leading(epoch)] = decide(leader, vec![Command::BeginLeader]).await[..] else {
         panic!("leads")
     };
@@ -155,7 +153,7 @@ async fn one_master_becomes_three_and_its_jobs_outlive_it() {
     let outcomes = decide(leader, vec![submit(new_job(Some("after"))), conclude(1, epoch, JobState::Succeeded)]).await;
     assert_eq!(outcomes, [CommandOutcome::Known(2), CommandOutcome::Done]);
 
-    // It comes back with its old folder, and follows.
+    // The old leader returns with its directory, as a follower.
     let first = masters.start(one.path()).expect("starts");
     caught_up(&first, leader).await;
     caught_up(other, leader).await;
@@ -164,7 +162,7 @@ async fn one_master_becomes_three_and_its_jobs_outlive_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jobs_that_wait_are_settled_by_who_leads() {
+async fn leader_settles_dependent_jobs() {
     let [folder] = folders();
     let masters = Masters::new();
     let master = masters.start(folder.path()).expect("starts");
@@ -182,9 +180,9 @@ async fn jobs_that_wait_are_settled_by_who_leads() {
     assert_eq!(master.store.waiting_bytes(), 0);
 }
 
-/// A leader whose disk was full told its clients that the store had stopped, and they gave up though the others went on.
+/// A failed log must give a retryable error, or clients would give up although the other masters continue.
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_a_leader_whose_log_has_ended_are_told_to_ask_again() {
+async fn ended_log_gives_retryable_error() {
     let [folder] = folders();
     let master = Masters::new().start(folder.path()).expect("starts");
     master.member.found("alone").await.expect("it leads");
@@ -195,7 +193,7 @@ async fn clients_of_a_leader_whose_log_has_ended_are_told_to_ask_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_master_that_has_forgotten_its_promises_votes_no_more_and_a_new_one_takes_its_place() {
+async fn master_with_lost_promises_must_be_replaced() {
     let [one, two, lost, new] = folders();
     let masters = Masters::new();
     let [first, second, third] = [&one, &two, &lost].map(|folder| masters.start(folder.path()).expect("starts"));
@@ -203,7 +201,7 @@ async fn a_master_that_has_forgotten_its_promises_votes_no_more_and_a_new_one_ta
     masters.join(&first, &[&second, &third]).await;
     for _ in 0..20 {
         decide(&first, vec![submit(new_job(None))]).await;
-        // Or else it may take all entries at once, and the end of its journal has no promise in it.
+        // Otherwise the follower may receive all entries at once, and the end of its journal would hold no promise.
         caught_up(&third, &first).await;
     }
     masters.stop(third);
@@ -225,7 +223,7 @@ async fn a_master_that_has_forgotten_its_promises_votes_no_more_and_a_new_one_ta
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_of_several_masters_goes_on_alone_with_the_state_that_it_was_sent() {
+async fn recovered_follower_keeps_received_state() {
     let [one, two] = folders();
     let masters = Masters::new();
     let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
@@ -251,7 +249,7 @@ async fn the_last_of_several_masters_goes_on_alone_with_the_state_that_it_was_se
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_master_goes_on_alone_though_its_tables_have_lost_the_removal_of_the_other() {
+async fn unapplied_removal_allows_running_alone() {
     use crate::raft::machine::APPLIED_KEY;
     let [one, two] = folders();
     let masters = Masters::new();
@@ -270,7 +268,7 @@ async fn the_last_master_goes_on_alone_though_its_tables_have_lost_the_removal_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_any_entry_takes_in_a_new_master() {
+async fn leader_with_purged_log_adds_master() {
     let [one, two] = folders();
     let masters = Masters::new();
     let [first, second] = [&one, &two].map(|folder| masters.start(folder.path()).expect("starts"));
@@ -281,7 +279,7 @@ async fn a_leader_without_any_entry_takes_in_a_new_master() {
     let raft = &first.member.raft;
     let last = raft.metrics().borrow_watched().last_applied;
     raft.trigger().snapshot().await.expect("asked");
-    // What is measured may be a little old.
+    // The metrics may lag slightly.
     let is_whole = |now: &openraft::RaftMetrics<Types>| now.snapshot >= last && now.snapshot == now.last_applied;
     let last = raft.wait(Some(LONG)).metrics(is_whole, "a snapshot of it all").await.expect("made").snapshot;
     raft.trigger().purge_log(last.map_or(0, |last| last.index)).await.expect("asked");
@@ -294,7 +292,7 @@ async fn a_leader_without_any_entry_takes_in_a_new_master() {
 }
 
 #[test]
-fn a_state_has_every_table_but_those_of_a_machine() {
+fn snapshot_omits_only_local_tables() {
     let [from, to] = folders();
     let (sender, receiver) = (open(from.path()), open(to.path()));
     let disk = |store: &Store| -> Arc<dyn LogKv> { store.disk().expect("it is on the disk") };
@@ -313,7 +311,7 @@ fn a_state_has_every_table_but_those_of_a_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_takes_the_place_of_another_whole_or_not_at_all() {
+async fn snapshot_installs_atomically() {
     use std::io::Read;
     let [from, to] = folders();
     let (sender, receiver) = (open(from.path()), open(to.path()));

@@ -10,7 +10,7 @@ mod wire;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Draws of one seed, in the order in which they are asked for.
+/// A seeded random number generator. Clones share one sequence.
 #[derive(Clone)]
 struct Chance(Arc<Mutex<u64>>);
 
@@ -19,7 +19,7 @@ impl Chance {
         Self(Arc::new(Mutex::new(seed)))
     }
 
-    /// SplitMix64.
+    /// Returns a number in `0..end`, from SplitMix64.
     fn below(&self, end: u64) -> u64 {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -33,7 +33,7 @@ impl Chance {
         self.below(count) == 0
     }
 
-    /// Some time up to this one.
+    /// Returns a random duration of at most `up_to`.
     fn time(&self, up_to: Duration) -> Duration {
         Duration::from_micros(self.below(up_to.as_micros() as u64 + 1))
     }

@@ -26,11 +26,11 @@ type Raft<C> = openraft::Raft<C, Machine>;
 
 struct Running<C: LogTypes> {
     members: BTreeMap<MemberId, (Raft<C>, Arc<dyn LogKv>)>,
-    /// How often one has died.
+    /// Number of times that each master has died.
     deaths: BTreeMap<MemberId, u64>,
 }
 
-/// The masters that run, with their tables.
+/// The running masters, with their tables.
 pub struct Rafts<C: LogTypes>(Arc<Mutex<Running<C>>>);
 
 impl<C: LogTypes> Clone for Rafts<C> {
@@ -62,7 +62,7 @@ impl<C: LogTypes> Rafts<C> {
         self.lock().members.get(&id).map(|(raft, _)| raft.clone())
     }
 
-    /// One that believes to lead.
+    /// Returns a master that believes itself to be the leader.
     pub fn leader(&self) -> Option<(MemberId, Raft<C>)> {
         let running = self.lock();
         let leader = running.members.iter().find(|(_, (raft, _))| raft.is_leader());
@@ -77,14 +77,14 @@ impl<C: LogTypes> Rafts<C> {
 #[derive(Clone)]
 pub struct Network<C: LogTypes> {
     rafts: Rafts<C>,
-    /// From whom to whom nothing goes.
+    /// The (sender, receiver) pairs whose messages are dropped.
     cuts: Arc<Mutex<BTreeSet<(MemberId, MemberId)>>>,
     /// Masters that refuse to vote.
     pub abstainers: Arc<Mutex<BTreeSet<MemberId>>>,
-    /// Set where messages are late or lost.
+    /// The source of delays and losses, if messages have any.
     chance: Option<Chance>,
     from: MemberId,
-    /// How often the sender had died when it was started: from a process that is gone comes nothing.
+    /// The sender's death count when it started. Messages of an earlier process are dropped.
     deaths: u64,
     to: MemberId,
 }
@@ -116,7 +116,7 @@ impl<C: LogTypes> Network<C> {
         Self { from, deaths: self.rafts.deaths(from), ..self.clone() }
     }
 
-    /// Nobody of the others hears of this master, and it may hear of nobody.
+    /// Drops the messages from `lone` to `others` and, if `is_deaf`, also those in the other direction.
     pub fn cut(&self, lone: MemberId, others: &[MemberId], is_deaf: bool) {
         let mut cuts = self.cuts.lock().expect("no panic");
         for other in others.iter().filter(|other| **other != lone) {
@@ -140,16 +140,18 @@ impl<C: LogTypes> Network<C> {
             }
         }
         let is_gone = self.rafts.deaths(self.from) != self.deaths;
-        match is_gone || self.cuts.lock().expect("no panic").contains(&(from, to)) {
-            true => Err(lost("the network is cut")),
-            false => Ok(()),
+        if is_gone || self.cuts.lock().expect("no panic").contains(&(from, to)) {
+            Err(lost("the network is cut"))
+        } else {
+            Ok(())
         }
     }
 
     fn check_voter(&self) -> Result<(), RPCError<C>> {
-        match self.abstainers.lock().expect("no panic").contains(&self.to) {
-            true => Err(RPCError::Unreachable(lost("it does not vote"))),
-            false => Ok(()),
+        if self.abstainers.lock().expect("no panic").contains(&self.to) {
+            Err(RPCError::Unreachable(lost("it does not vote")))
+        } else {
+            Ok(())
         }
     }
 
@@ -239,7 +241,7 @@ impl<C: LogTypes> RaftNetworkV2<C> for Network<C> {
         let SnapshotData::Own(view) = snapshot.snapshot else { return Err(failed("it is another master's".into())) };
         let mut stream = Outgoing::new(view);
         if let Some(chance) = self.chance.as_ref().filter(|chance| chance.one_in(4)) {
-            // Its connection breaks.
+            // The connection breaks during the transfer.
             let cut = stream.take(chance.below(2_000));
             return Err(failed(receive(kv, cut).err().map_or("it is whole".into(), |error| error.to_string())));
         }

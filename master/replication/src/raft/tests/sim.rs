@@ -45,23 +45,23 @@ type Raft = openraft::Raft<SimTypes, Machine>;
 
 /// Seeds unless the environment sets a number. Each takes seconds unoptimised; `scripts/nightly` runs 40.
 const SEEDS_DEFAULT: u64 = 3;
-/// Seeds of the scheduler's simulator for each one of this.
+/// Divisor of `QUIPU_SIM_SEEDS`, which counts seeds of the scheduler's simulator.
 const SEEDS_FOR_ONE: u64 = 500;
-/// A check plays the same seeds each time; `QUIPU_SIM_FIRST` chooses others.
+/// The first seed, fixed so that every run is the same. `QUIPU_SIM_FIRST` overrides it.
 const FIRST_DEFAULT: u64 = 100;
-/// Masters that there ever are.
+/// Total number of masters, members or not.
 const MASTERS: u64 = 5;
 const FAULTS: u64 = 12;
-/// Seeds in which a defect must be noticed.
+/// Number of seeds within which an injected defect must be detected.
 const CONTROL_SEEDS: u64 = 60;
-/// Jobs from before the log.
+/// Number of jobs stored before the log is founded.
 const JOBS_BEFORE: u64 = 3;
 
 fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// Waits for some time up to this one.
+/// Sleeps for a random duration of at most `up_to`.
 async fn pause(chance: &Chance, up_to: Duration) {
     SimRuntime::sleep(chance.time(up_to)).await;
 }
@@ -71,7 +71,7 @@ struct World {
     rafts: Rafts<SimTypes>,
     network: Network<SimTypes>,
     disks: Vec<Arc<Mutex<Disk>>>,
-    /// What the observers of each master know: the states of its jobs.
+    /// The job states that each master's observer has seen.
     observed: Vec<Arc<Mutex<BTreeMap<JobId, JobState>>>>,
     states: Arc<Mutex<States>>,
     fault: Option<Fault>,
@@ -118,7 +118,7 @@ impl World {
         self.rafts.insert(id, raft, kv);
     }
 
-    /// It is gone at once, with what was not synced.
+    /// Kills a master immediately. It may lose its unsynced writes.
     fn crash(&self, id: MemberId) {
         let raft = self.rafts.remove(id);
         self.disks[id as usize].lock().expect("alone").lose_power(&self.chance);
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// Jobs that were there before the log.
+    /// Stores the jobs that precede the log.
     fn fill(&self, id: MemberId) {
         let kv = Handle::open(&self.disks[id as usize], None, id);
         let commands = (0..JOBS_BEFORE).map(|number| submit(new_job(Some(&format!("before-{number}"))))).collect();
@@ -135,7 +135,7 @@ impl World {
         kv.commit(applied.writes).expect("written");
     }
 
-    /// Starts all of them, and makes three of them voters.
+    /// Starts all masters, and makes three of them voters.
     async fn begin(&self) -> Result<(), String> {
         self.fill(0);
         for id in 0..MASTERS {
@@ -154,19 +154,20 @@ impl World {
         let Some((_, leader)) = self.rafts.leader() else { return };
         let voters: BTreeSet<MemberId> = leader.voter_ids().collect();
         let id = self.chance.below(MASTERS);
-        // With three at least, one may be down.
-        let change = match voters.contains(&id) {
-            true if voters.len() > 3 => ChangeMembers::RemoveVoters([id].into()),
-            true => return,
-            false => {
-                let joined = leader.add_learner(id, BasicNode::default(), false);
-                if !matches!(SimRuntime::timeout(seconds(2), joined).await, Ok(Ok(_))) {
-                    return;
-                }
-                ChangeMembers::AddVoterIds([id].into())
+        // Keep at least three voters, so that one may be down.
+        let change = if voters.contains(&id) {
+            if voters.len() <= 3 {
+                return;
             }
+            ChangeMembers::RemoveVoters([id].into())
+        } else {
+            let joined = leader.add_learner(id, BasicNode::default(), false);
+            if !matches!(SimRuntime::timeout(seconds(2), joined).await, Ok(Ok(_))) {
+                return;
+            }
+            ChangeMembers::AddVoterIds([id].into())
         };
-        // Whatever it comes to, the next change starts from there.
+        // Ignore the outcome: the next change starts from whatever membership results.
         let _ = SimRuntime::timeout(seconds(3), leader.change_membership(change, true)).await;
     }
 
@@ -234,7 +235,7 @@ fn states(kv: &dyn Kv) -> BTreeMap<JobId, JobState> {
     records(kv, |record| record.state)
 }
 
-/// Something of each job.
+/// Returns `of` applied to the record of each job.
 fn records<T>(kv: &dyn Kv, of: impl Fn(&JobRecord) -> T) -> BTreeMap<JobId, T> {
     use quipu_master_store::reads::Reads;
     struct Tables<'a>(&'a dyn Kv);
@@ -252,11 +253,11 @@ fn records<T>(kv: &dyn Kv, of: impl Fn(&JobRecord) -> T) -> BTreeMap<JobId, T> {
     found
 }
 
-/// Runs one seed; gives how many commands were acknowledged, or what was wrong.
+/// Runs one seed. Returns the number of acknowledged commands, or the violation found.
 async fn run(seed: u64, fault: Option<Fault>) -> Result<u64, String> {
     let world = World::new(seed, fault);
     let ran = live(&world).await;
-    // That is the cause of whatever else was wrong.
+    // Report diverged states first, since they cause any other failure.
     let problem = world.states.lock().expect("alone").problem.take();
     problem.map_or(ran, Err)
 }
@@ -274,7 +275,7 @@ async fn live(world: &World) -> Result<u64, String> {
 /// Stops the clients, and checks all masters against what was acknowledged.
 async fn settle(world: &World, clients: Clients) -> Result<u64, String> {
     let said = clients.stop().await?;
-    // Those that were left out follow again.
+    // Wait for a stable leader, and then add the removed masters back as learners.
     SimRuntime::sleep(seconds(5)).await;
     let (_, leader) = world.rafts.leader().ok_or("nobody leads, without any fault")?;
     for id in 0..MASTERS {
@@ -316,7 +317,7 @@ fn from_env(name: &str) -> Option<u64> {
 
 #[test]
 #[expect(clippy::print_stderr, reason = "what a person reads of a run")]
-fn sim_masters_keep_what_they_acknowledge() {
+fn sim_masters_keep_acknowledged_commands() {
     let (first, seeds) = match from_env("QUIPU_SIM_SEED") {
         Some(seed) => (seed, 1),
         None => {
@@ -351,10 +352,10 @@ fn sim_masters_keep_what_they_acknowledge() {
     eprintln!("{seeds} seeds from {first} on: {} commands were acknowledged", acknowledged.into_inner());
 }
 
-/// If these were not noticed, the simulation would show nothing; and without them, the same seeds must pass.
+/// Negative control: the simulation must detect each injected defect, and the same seeds must pass without it.
 #[test]
 #[ignore = "long: scripts/nightly runs it"]
-fn sim_notices_what_breaks_the_log() {
+fn sim_detects_injected_defects() {
     let mut passed = 0;
     for fault in [Fault::AcknowledgedTooEarly, Fault::ReadsItsClock, Fault::SnapshotLacksATable] {
         let noticed = (1..=CONTROL_SEEDS).find(|seed| outcome(*seed, Some(fault)).is_err());
@@ -366,7 +367,7 @@ fn sim_notices_what_breaks_the_log() {
     }
 }
 
-/// Proposes until somebody accepts it.
+/// Proposes a command until a leader accepts it, and returns that leader.
 async fn accepted(world: &World, number: u64) -> Result<MemberId, String> {
     let ask = async {
         loop {
@@ -384,7 +385,7 @@ async fn accepted(world: &World, number: u64) -> Result<MemberId, String> {
 }
 
 #[test]
-fn sim_a_broken_disk_stops_its_master_alone() {
+fn sim_broken_disk_stops_only_its_master() {
     for (seed, broken) in [(1, Broken::State), (2, Broken::All)] {
         let ran = simulate(seed, async {
             let world = World::new(seed, None);
@@ -406,8 +407,8 @@ fn sim_a_broken_disk_stops_its_master_alone() {
     }
 }
 
-/// What a seed does is the same each time, so that one that fails can be replayed.
+/// A seed gives the same outcome each time, so that a failure can be replayed.
 #[test]
-fn sim_a_seed_is_replayed() {
+fn sim_seed_is_reproducible() {
     assert_eq!(outcome(7, None), outcome(7, None));
 }

@@ -33,13 +33,13 @@ impl StoreBuilder<Types, LogStore<Types>, Machine, TempDir> for Folders {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn log_and_state_are_what_openraft_asks_for() {
+async fn storage_passes_openraft_suite() {
     Suite::test_all(Folders).await.expect("all of it");
 }
 
-/// Entries go after a snapshot, and a master that was being sent a large state lacked those that followed it.
+/// Entries are purged after a snapshot, so a master that is receiving a large state would lack those that follow it.
 #[tokio::test]
-async fn no_snapshot_is_made_while_a_state_is_on_its_way() {
+async fn no_snapshot_is_built_during_transfer() {
     let (_folder, _log, mut machine) = Folders.build().await.expect("built");
     let entries = stream::iter([Ok((blank_ent::<Types>(1, 1, 0), None))]);
     RaftStateMachine::<Types>::apply(&mut machine, entries).await.expect("applied");

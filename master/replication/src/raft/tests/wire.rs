@@ -1,5 +1,5 @@
-//! Pins the bytes of Raft's stored records and messages. `golden.txt` has those of openraft 0.10.0-alpha.37, which older
-//! releases use: a difference breaks rolling upgrades or stored logs, so do not regenerate it.
+//! Pins the bytes of Raft's stored records and messages. `golden.txt` has those of openraft 0.10.0-alpha.37, which
+//! older releases use: a difference breaks rolling upgrades or stored logs, so do not regenerate it.
 
 use crate::raft::log::TailRecord;
 use crate::raft::machine::AppliedRecord;
@@ -28,7 +28,7 @@ fn log_id(index: u64) -> LogId {
     LogId::new(leader(299), index)
 }
 
-/// A joint membership with a learner.
+/// Returns a joint membership with a learner.
 fn joint() -> MemberConfig {
     let nodes = [1, 2, 3, ONE].map(|id| (id, BasicNode::new(format!("m{} at 10.0.0.1:7403", id % 10))));
     let voters = vec![BTreeSet::from([1, ONE]), BTreeSet::from([2, ONE])];
@@ -97,7 +97,7 @@ fn bytes_match_older_releases() {
 }
 
 #[test]
-fn append_results_survive_the_wire() {
+fn append_results_round_trip() {
     let request = append(Some(log_id(1_000)), entries());
     let conflict = AppendError::Conflict { log_id: log_id(1_000), hint: None };
     for result in [Ok(Some(log_id(1_003))), Err(conflict), Err(AppendError::HigherVote(Vote::new(301, 2)))] {
@@ -106,12 +106,12 @@ fn append_results_survive_the_wire() {
 }
 
 #[test]
-fn conflict_without_previous_entry_is_an_error() {
+fn conflict_without_previous_entry_fails() {
     assert!(AppendReply::Conflict.into_result(&append(None, entries())).is_err());
 }
 
 #[test]
-fn transfer_overrides_only_the_lease_of_its_term() {
+fn transfer_overrides_only_lease_of_its_term() {
     let overridden = |message: VoteMessage, own| message.into_request::<Types>(own).leadership_transfer_from;
     assert_eq!(overridden(campaign(Some(vote())), vote()), Some(vote()));
     assert_eq!(overridden(campaign(Some(vote())), Vote::new_committed(301, 1)), None);

@@ -5,7 +5,7 @@ use crate::SchedulerEvent;
 use crate::sim::store::Record;
 use quipu_spec::ids::JobId;
 
-/// How often a client that looks at its job changes it, where clients do so.
+/// Chance per step that a client changes its job, in simulations with such clients.
 const CHANGED_PERMILLE: u64 = 150;
 
 impl World {
@@ -34,7 +34,7 @@ impl World {
             return;
         };
         if let Some(outcome) = seen.outcome {
-            // Perhaps durable since before a crash that kept the client from hearing of it.
+            // The outcome may have become durable just before a crash that lost the acknowledgement.
             if self.store.recover()[&job].outcome.is_some() {
                 self.acknowledge_end(job, outcome);
             }

@@ -90,7 +90,7 @@ impl World {
         self.processes[index].host_until = self.now + self.chance.within(1_000..30_000);
     }
 
-    /// Somebody edits the configuration of the master.
+    /// Changes the master's configuration, or the group's rate limit.
     fn change_config(&mut self) {
         if self.chance.permille(500) {
             self.counts.note(Counted::GroupRateChanged);
@@ -103,17 +103,17 @@ impl World {
         }
     }
 
-    /// The master's word on the group that has a rate.
+    /// Sends the current rate limit of the metered group to the core.
     pub(super) fn set_rate(&mut self) {
         let terms = GroupTerms { rows_per_s: self.rows_per_s, ..GroupTerms::default() };
         self.deliver(SchedulerEvent::GroupChanged { group: GROUP.into(), terms });
     }
 }
 
-/// Rates of the group. With the lowest of them, the largest job still ends in time.
+/// Rate limits of the metered group. Even at the lowest, the largest job ends in time.
 pub(super) const RATES: [Option<u64>; 5] = [None, Some(150), Some(700), Some(3_000), Some(1 << 40)];
 
-/// The configuration that a seed is run with.
+/// Returns a random configuration.
 pub(super) fn config(chance: &mut Chance) -> SchedulerConfig {
     SchedulerConfig::from(SchedulerSettings {
         placement: chance.pick(&PlacementPolicy::ALL),

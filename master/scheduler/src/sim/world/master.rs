@@ -10,13 +10,13 @@ use quipu_spec::ids::{Epoch, JobId, WorkerId};
 use quipu_spec::scheduling::Lease;
 
 impl World {
-    /// Steps the core, holds it against the invariants and carries its effects out.
+    /// Steps the core, checks the invariants, and executes the effects.
     pub(super) fn deliver(&mut self, event: SchedulerEvent) {
         if self.ledger.armed_at.is_some_and(|at| at <= self.now) && event != SchedulerEvent::TimerFired {
             let epoch = self.ledger.epoch;
             self.deliver(SchedulerEvent::TimerFired);
             if self.ledger.epoch != epoch {
-                // The master crashed in that step, and what it was about to see is lost with it.
+                // The master crashed in that step, so `event` is lost.
                 return;
             }
         }
@@ -94,7 +94,7 @@ impl World {
         self.begin_commit();
     }
 
-    /// Syncs what is proposed by now; what comes meanwhile is for the next time.
+    /// Starts to sync the records proposed so far. Later ones go into the next commit.
     fn begin_commit(&mut self) {
         if self.is_committing || self.store.proposed() == self.store.committed() {
             return;
@@ -154,7 +154,7 @@ impl World {
         assert!(first == outcome, "invariant acknowledged_end_never_changes: {job} {first:?} {outcome:?}");
     }
 
-    /// The worker may drop its output: the rows are durable, or will never be wanted, whoever crashes.
+    /// Lets the worker drop its output, after checking that no crash can make it necessary again.
     fn acknowledge_shard(&mut self, worker: WorkerId, lease: Lease) {
         let durable = self.store.recover().get(&lease.job).filter(|job| job.outcome.is_none());
         if let (Some(job), Some(seen)) = (durable, self.ledger.leases.get(&lease)) {
@@ -182,7 +182,7 @@ impl World {
         }
     }
 
-    /// Only what is durable survives, and perhaps a little more than was acknowledged.
+    /// Crashes and restarts the master. Committed records survive, and possibly some unacknowledged ones.
     fn crash_master(&mut self) {
         self.counts.note(Counted::MasterCrash);
         self.crash_after = None;
@@ -211,7 +211,7 @@ impl World {
             let durable = &self.store.recover()[&job];
             let (mut plan, done) = (durable.plan.clone(), durable.done());
             if !plan.rows_final && self.chance.permille(300) {
-                // Its input is read again from where the last recorded shard ends.
+                // The job's input is read again from the end of the last recorded shard.
                 let read_row = durable.ranges.values().map(|&(end_row, _)| end_row).max().unwrap_or(0);
                 if let Some(seen) = self.ledger.jobs.get_mut(&job) {
                     (seen.rows_known, seen.rows_final) = (read_row, false);
@@ -226,7 +226,7 @@ impl World {
 
     // The links.
 
-    /// Whether the master is there to see something of this link; puts it off while the master is paused.
+    /// Returns whether the master can receive on this link now. While the master is paused, reschedules the message.
     pub(super) fn master_holds<A>(
         &mut self,
         link: WorkerId,
@@ -256,7 +256,7 @@ impl World {
             Report::Host(host) => self.deliver(SchedulerEvent::HostReported { worker, host }),
             Report::DrainStarted(returned) => self.deliver(SchedulerEvent::WorkerDraining { worker, returned }),
             Report::Completed(lease, output) => {
-                // Where tenants compete, outputs are small: while one is fetched, its executor waits for the next shard.
+                // Skip the fetch when tenants compete: an executor would idle during it.
                 if !self.core.wants(&lease) || self.sharing.is_some() || self.chance.permille(700) {
                     self.deliver_completion(worker, lease, output);
                 } else if self.fault(50, Counted::OutputGone) {

@@ -23,17 +23,17 @@ use quipu_spec::scheduling::PlacementPolicy;
 use sharing::Sharing;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Running attempts report this often.
+/// Interval between the progress reports of a running attempt.
 const PROGRESS_MS: Millis = 1_000;
-/// Reports between two offers of an output that is not acknowledged.
+/// Progress intervals between two offers of an unacknowledged output.
 const PERIODS_UNANSWERED_MAX: u64 = 5;
 /// Time within which every job ends once faults have stopped: a closed worker, some expired leases, and the work.
 const CONVERGENCE_MS_MAX: Millis = 400_000;
-/// Time within which every pause and restart from before is over: until then, a worker that always fails may be alone.
+/// Time within which every earlier pause and restart is over. Until then, a broken worker may be the only one.
 const HEALED_MS_MAX: Millis = 100_000;
-/// Time within which workers have answered for the last attempts once all jobs have ended, or are closed.
+/// Time after the last job within which workers have reported their last attempts, or are closed.
 const SETTLED_MS_MAX: Millis = 200_000;
-/// Steps after which a seed is taken for a hot loop.
+/// Number of steps after which a seed counts as a hot loop.
 const STEPS_MAX: u64 = 200_000;
 
 /// An event of the simulation.
@@ -57,9 +57,9 @@ enum Act {
 struct Link {
     process: usize,
     up: bool,
-    /// The master that welcomed it.
+    /// The epoch of the master that accepted the link.
     epoch: Epoch,
-    /// Earliest times of the next messages, to and from the worker: a link keeps their order.
+    /// Earliest delivery times of the next messages to and from the worker, which keep them in order.
     next_at: [Millis; 2],
 }
 
@@ -81,20 +81,21 @@ pub struct World {
     faults_left: u64,
     fault_spacing_ms: u64,
     master_paused_until: Millis,
-    /// Effects until the master crashes.
+    /// Number of effects until the master crashes.
     crash_after: Option<u64>,
     store: Store,
     is_committing: bool,
-    /// Of the one group that may have a rate.
+    /// The rate limit of the metered group.
     rows_per_s: Option<u64>,
-    /// Acknowledgements that wait until the log is committed up to a position, in its order.
+    /// Acknowledgements in log order, each waiting for the log to be committed up to its position.
     held_back: VecDeque<(u64, Effect)>,
     /// Jobs that were acknowledged to clients; none may be lost.
     acknowledged_submits: BTreeSet<JobId>,
     acknowledged_ends: BTreeMap<JobId, JobOutcome>,
-    /// Where jobs are paused, resumed and given other priorities: its own chance, so that the seeds of others stay.
+    /// Randomness for pausing, resuming and reprioritising jobs, if enabled. It is separate from `chance`, so that the
+    /// seeds of other simulations keep their histories.
     changes: Option<Chance>,
-    /// The share that one tenant has had, where that is watched.
+    /// The share of the watched tenant, in simulations of fairness.
     sharing: Option<Sharing>,
 }
 
@@ -118,7 +119,7 @@ impl World {
         let rows_per_s = chance.pick(&faults::RATES);
         let mut jobs = workload::jobs(&mut chance);
         if processes[0].broken_until == Millis::MAX {
-            // It is to be alone among healthy ones.
+            // No shard may kill processes, so that the broken worker is the only unhealthy one.
             for (_, fate) in jobs.iter_mut().filter_map(|truth| truth.poison.as_mut()) {
                 *fate = Fate::Panics;
             }
@@ -157,7 +158,7 @@ impl World {
         }
     }
 
-    /// The same with a part of all shards verified.
+    /// Creates a world in which some shards are verified.
     pub fn verified(seed: u64) -> Self {
         let mut world = Self::new(seed);
         for truth in &mut world.jobs {
@@ -166,12 +167,12 @@ impl World {
         world
     }
 
-    /// The same with clients who pause and resume their jobs, and change their priorities.
+    /// Creates a world like [`Self::verified`], whose clients pause and resume jobs and change their priorities.
     pub fn changing(seed: u64) -> Self {
         Self { changes: Some(Chance::new(!seed)), ..Self::verified(seed) }
     }
 
-    /// The same with a policy of its own to begin with.
+    /// Creates a world that starts with the given placement policy.
     pub fn placed(seed: u64, placement: PlacementPolicy) -> Self {
         let mut world = Self::new(seed);
         world.ledger.config.settings.placement = placement;
@@ -183,12 +184,12 @@ impl World {
         self.ledger.shards_leased.len()
     }
 
-    /// Whether a job is in the group that may have a rate.
+    /// Returns whether any job is in the metered group.
     pub fn is_metered(&self) -> bool {
         self.jobs.iter().any(|job| &*job.plan.group == workload::GROUP)
     }
 
-    /// Phase 1 until the last fault, phase 2 until every job has ended.
+    /// Runs phase 1 until the last fault, then phase 2 until every job has ended.
     pub fn run(&mut self) {
         self.set_rate();
         for process in 0..self.processes.len() {
@@ -232,7 +233,7 @@ impl World {
         self.acknowledged_ends.len() == self.jobs.len()
     }
 
-    /// Turns the faults off and lets everyone come back.
+    /// Turns the faults off, and lets workers recover.
     fn calm(&mut self) {
         self.crash_after = None;
         for index in 0..self.processes.len() {
@@ -246,7 +247,8 @@ impl World {
         }
     }
 
-    /// Every job ended as its rows say, and the one that knew no faults exactly so.
+    /// Checks that every job has the outcome that its rows imply, or a legitimate other one. The probe job has no
+    /// other.
     fn check_outcomes(&self) {
         for (&outcome, truth) in self.acknowledged_ends.values().zip(&self.jobs) {
             let excused = match outcome {

@@ -35,7 +35,7 @@ impl World {
         }
     }
 
-    /// Cuts a link; each side learns of it in its own time, and the worker dials again.
+    /// Cuts a link. Each side notices after its own delay, and the worker dials again.
     pub(super) fn break_link(&mut self, id: WorkerId) {
         let Some(link) = self.links.get_mut(&id).filter(|link| link.up) else { return };
         link.up = false;
@@ -45,7 +45,7 @@ impl World {
         self.at(closed_at, Act::LinkSeenClosed(id));
         if self.processes[process].link == Some(id) {
             self.processes[process].link = None;
-            // Leased to others by now, as far as the worker knows.
+            // The worker assumes that its queued shards were leased to others.
             self.processes[process].queue.clear();
             let incarnation = self.processes[process].incarnation;
             self.at(back_at, Act::Connect(process, incarnation));

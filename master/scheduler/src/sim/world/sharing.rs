@@ -7,37 +7,37 @@ use crate::{Millis, SchedulerEvent};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// In any stretch of time as long as this, a tenant with work to do has half of its share.
+/// Length of the window in which a tenant with work must get half of its share.
 const STRETCH_MS: Millis = 10_000;
-/// How often what it had is looked at.
+/// Interval between samples of the tenant's usage.
 const SAMPLE_MS: Millis = 250;
 /// How long tenants compete.
 const DURATION_MS: Millis = 30_000;
-/// When the workers are there and the first jobs are durable.
+/// Time by which the workers have joined and the first jobs are durable.
 const BEGUN_MS: Millis = 1_000;
 
-/// Time of executors up to some moment.
+/// Cumulative executor time at one moment.
 #[derive(Clone, Copy, Default)]
 struct Sample {
     at: Millis,
-    /// Of shards of the tenant that is watched.
+    /// Time spent on shards of the watched tenant.
     modest_ms: u64,
-    /// Of all executors, whatever they did.
+    /// Time of all executors, busy or idle.
     all_ms: u64,
 }
 
 /// The share that a tenant has had so far.
 pub struct Sharing {
-    /// Its weight, and that of all tenants.
+    /// The watched tenant's weight, and the total of all weights.
     weights: (u64, u64),
     tenants: Vec<Arc<str>>,
     now: Sample,
-    /// One each [`SAMPLE_MS`], up to [`STRETCH_MS`] back.
+    /// One sample per [`SAMPLE_MS`], covering the last [`STRETCH_MS`].
     before: VecDeque<Sample>,
 }
 
 impl World {
-    /// A cluster without faults whose tenants have other ideas of what is fair.
+    /// Creates a fault-free cluster whose tenants compete for the executors.
     pub fn shared(seed: u64) -> Self {
         let mut world = Self::new(seed);
         for process in &mut world.processes {
@@ -55,7 +55,7 @@ impl World {
             before: VecDeque::new(),
         });
         (world.jobs, world.faults_left) = (jobs, 0);
-        // The one that is watched comes last where others have had as much.
+        // Register the watched tenant last, so that it loses every tie.
         for (group, terms) in tenants.into_iter().rev() {
             world.deliver(SchedulerEvent::GroupChanged { group, terms });
         }
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Counts the time until the next act, and holds what the tenant has had against its share.
+    /// Accounts for the time until the next act, and checks the watched tenant's usage against its share.
     pub(super) fn watch_sharing(&mut self, at: Millis) {
         let Some(sharing) = &mut self.sharing else { return };
         let elapsed_ms = at - self.now;

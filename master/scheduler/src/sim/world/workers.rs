@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// An attempt of an older epoch goes on under a new lease. (Adoption may come twice.)
+    /// Continues an attempt of an older epoch under a new lease. The command may arrive twice.
     fn adopt(&mut self, index: usize, held: Lease, lease: Lease) {
         let process = &mut self.processes[index];
         if lease.epoch != process.epoch {
@@ -84,7 +84,7 @@ impl World {
         self.send_report(index, report);
     }
 
-    /// Sends finished attempts, again perhaps.
+    /// Sends or resends the completions of the leases that `which` selects.
     pub(super) fn offer_outputs(&mut self, index: usize, which: impl Fn(&Lease) -> bool) {
         for (lease, kept) in self.processes[index].outputs.clone() {
             if which(&lease) {
@@ -127,9 +127,11 @@ impl World {
 
     pub(super) fn end_run(&mut self, index: usize, incarnation: u64, number: u64, fate: Fate, output: Output) {
         let process = &mut self.processes[index];
-        // By its number: the lease may be another one by now.
-        let found = process.running.iter().find(|run| run.number == number).copied();
-        let Some(run) = found.filter(|_| process.incarnation == incarnation) else { return };
+        if process.incarnation != incarnation {
+            return;
+        }
+        // Find the run by its number, since its lease may have changed.
+        let Some(run) = process.running.iter().find(|run| run.number == number).copied() else { return };
         let lease = run.lease;
         if process.paused_until > self.now {
             let resumed_at = process.paused_until;
@@ -178,7 +180,7 @@ impl World {
             self.send_report(index, Report::Progressed(run.lease, 0));
         }
         self.report_host(index);
-        // What nobody acknowledged is offered again, also of older epochs: the message that adopts it may be lost.
+        // Resend unacknowledged outputs, including those of older epochs, whose adoption message may have been lost.
         let ticks = self.now / PROGRESS_MS;
         if ticks.is_multiple_of(PERIODS_UNANSWERED_MAX) {
             self.offer_outputs(index, |_| true);
@@ -186,7 +188,8 @@ impl World {
         self.at(self.now + PROGRESS_MS, Act::ProgressTick(index, incarnation));
     }
 
-    /// Each second if there is anything to say, and now and then in any case: a message may be lost.
+    /// Reports the host's load each second while it is abnormal, and periodically otherwise, since a message may be
+    /// lost.
     fn report_host(&mut self, index: usize) {
         let process = &mut self.processes[index];
         let is_over = process.host != HostLoad::default() && process.host_until <= self.now;

@@ -1,4 +1,4 @@
-//! One situation each, on the model of [`world`]. [`sim`] checks random histories.
+//! Tests of one situation each, on the model in [`world`]. [`sim`] checks random histories.
 
 mod sim;
 mod world;
@@ -24,7 +24,7 @@ fn without_master(workers: &[Site]) -> World {
     cluster(Site::unmounted(MASTERS), workers)
 }
 
-/// A restarted master without the mount, whose job log has a write to the shared disk.
+/// Returns a cluster with a restarted master that lacks the mount, and whose job log has a write to the shared disk.
 fn with_history(workers: &[Site]) -> World {
     let mut world = without_master(&[Site::on(SHARED)]);
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
@@ -80,44 +80,44 @@ fn two_workers_outvote_one_that_joined_first() {
 }
 
 #[test]
-fn the_master_breaks_a_tie() {
+fn master_breaks_tie() {
     assert_eq!(write(&mut cluster(Site::on(SHARED), &[Site::on(1), Site::on(SHARED)])), Ok(vec![SHARED]));
 }
 
 #[test]
-fn an_existing_dataset_breaks_a_tie() {
+fn existing_dataset_breaks_tie() {
     let mut world = without_master(&[Site::on(1), Site::on(SHARED)]);
     world.disk(SHARED).content = StorageContent::Dataset;
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
 }
 
 #[test]
-fn the_recorded_mount_beats_a_copy() {
+fn recorded_mount_beats_copy() {
     let mut world = with_history(&[Site::on(1), Site::on(SHARED)]);
     world.disk(1).content = StorageContent::Dataset;
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
 }
 
 #[test]
-fn a_network_mount_beats_a_host_with_several_nodes() {
+fn network_mount_beats_host_with_two_nodes() {
     let workers = [Site::unmounted(MASTERS), Site { is_network: true, ..Site::on(SHARED) }];
     assert_eq!(write(&mut without_master(&workers)), Ok(vec![SHARED]));
 }
 
 #[test]
-fn a_tie_fails_the_job_and_names_both() {
+fn tie_fails_job_blaming_both_workers() {
     let mut world = without_master(&[Site::on(1), Site::on(SHARED)]);
     assert_refused(&mut world, &format!("worker w1 cannot use {FOLDER}: it sees other storage there than worker w2"));
     assert_eq!(blamed(&world), ["w1", "w2"]);
 }
 
 #[test]
-fn a_majority_against_the_recorded_mount_fails_the_job() {
+fn majority_against_recorded_mount_fails_job() {
     assert_refused(&mut with_history(&[Site::on(SHARED), Site::on(1), Site::on(1)]), "other storage");
 }
 
 #[test]
-fn an_overlay_is_private_although_it_shows_the_shared_files() {
+fn overlay_counts_as_private_storage() {
     let overlay = Site { is_overlay: true, ..Site::on(1) };
     for workers in [[overlay.clone(), Site::on(SHARED)], [Site::on(SHARED), overlay]] {
         assert_eq!(write(&mut cluster(Site::on(SHARED), &workers)), Ok(vec![SHARED]));
@@ -125,38 +125,38 @@ fn an_overlay_is_private_although_it_shows_the_shared_files() {
 }
 
 #[test]
-fn a_lone_worker_without_the_recorded_mount_is_refused() {
+fn lone_worker_needs_recorded_mount() {
     assert_refused(&mut with_history(&[Site::unmounted(1)]), "/out/ is not mounted");
     assert_refused(&mut with_history(&[Site::on(1)]), "not the storage that earlier jobs wrote to");
 }
 
 #[test]
-fn a_host_that_lost_its_mount_does_not_confirm_itself() {
+fn unmounted_host_cannot_confirm_itself() {
     assert_refused(&mut with_history(&[Site::unmounted(MASTERS), Site::unmounted(MASTERS)]), "is not mounted");
 }
 
 #[test]
-fn a_lone_worker_without_the_masters_dataset_is_refused() {
+fn lone_worker_needs_masters_dataset() {
     let mut world = cluster(Site::on(SHARED), &[Site::on(1)]);
     world.disk(SHARED).content = StorageContent::Dataset;
     assert_refused(&mut world, "than the master");
 }
 
 #[test]
-fn a_read_only_worker_still_knows_the_shared_storage() {
+fn read_only_worker_identifies_shared_storage() {
     let mut world = without_master(&[Site::on(1), Site::on(SHARED).read_only()]);
     world.disk(SHARED).content = StorageContent::Dataset;
     assert_refused(&mut world, "read-only");
 }
 
 #[test]
-fn a_stopped_worker_is_not_outvoted_by_one() {
+fn one_worker_cannot_outvote_stopped_one() {
     let stopped = Site { stopped_until: 60_000, ..Site::on(SHARED) };
     assert_refused(&mut without_master(&[Site::on(1), stopped]), "does not respond");
 }
 
 #[test]
-fn a_stopped_worker_delays_only_one_job() {
+fn stopped_worker_delays_only_one_job() {
     let mut world = with_history(&[Site::on(SHARED), Site { stopped_until: 60_000, ..Site::on(SHARED) }]);
     write(&mut world).unwrap();
     let began = world.now;
@@ -165,14 +165,14 @@ fn a_stopped_worker_delays_only_one_job() {
 }
 
 #[test]
-fn a_job_waits_while_all_workers_are_stopped() {
+fn job_waits_while_all_workers_are_stopped() {
     let mut world = with_history(&[Site { stopped_until: 60_000, ..Site::on(SHARED) }]);
     let job = world.submit(true, true);
     assert_eq!(result(&mut world, job), Ok(vec![SHARED]));
 }
 
 #[test]
-fn a_job_waits_for_a_healthy_worker_that_joins_later() {
+fn job_waits_for_late_healthy_worker() {
     let mut world = with_history(&[Site::unmounted(1)]);
     let job = world.submit(false, true);
     world.pass(8_000);
@@ -181,7 +181,7 @@ fn a_job_waits_for_a_healthy_worker_that_joins_later() {
 }
 
 #[test]
-fn the_first_write_of_a_lone_worker_waits_for_others_to_join() {
+fn first_write_waits_for_workers_to_join() {
     let mut world = without_master(&[Site::on(1)]);
     let job = world.submit(false, true);
     world.pass(2_000);
@@ -191,7 +191,7 @@ fn the_first_write_of_a_lone_worker_waits_for_others_to_join() {
 }
 
 #[test]
-fn a_paused_job_waits_without_a_limit() {
+fn paused_job_waits_without_timeout() {
     let mut world = with_history(&[Site::unmounted(1)]);
     let job = world.submit(false, true);
     world.step(StorageEvent::JobPaused { job, is_paused: true });
@@ -200,7 +200,7 @@ fn a_paused_job_waits_without_a_limit() {
 }
 
 #[test]
-fn an_emptied_directory_is_used_by_a_lone_worker() {
+fn lone_worker_uses_emptied_directory() {
     let mut world = with_history(&[Site::on(SHARED)]);
     world.disk(SHARED).content = StorageContent::Nothing;
     assert_eq!(write(&mut world), Ok(vec![SHARED]));
@@ -212,7 +212,7 @@ fn new_storage_is_used_once_two_nodes_share_it() {
 }
 
 #[test]
-fn an_operator_accepts_new_storage_once() {
+fn operator_accepts_new_storage_once() {
     let mut world = with_history(&[Site::unmounted(1)]);
     world.disk(1).is_accepted = true;
     assert_eq!(write(&mut world), Ok(vec![1]));
@@ -221,7 +221,7 @@ fn an_operator_accepts_new_storage_once() {
 }
 
 #[test]
-fn the_master_is_not_asked_while_workers_agree_on_a_recorded_mount() {
+fn agreed_recorded_mount_needs_no_witness() {
     let mut world = with_history(&[Site::on(SHARED), Site::on(SHARED)]);
     world.master_probes = 0;
     let job = world.submit(true, true);
@@ -230,7 +230,7 @@ fn the_master_is_not_asked_while_workers_agree_on_a_recorded_mount() {
 }
 
 #[test]
-fn a_mount_that_vanishes_in_mid_job_gets_no_rows() {
+fn mount_lost_during_job_gets_no_rows() {
     let mut world = with_history(&[Site::on(SHARED), Site::on(SHARED)]);
     let job = world.submit(false, true);
     while world.runs[&job].written.is_empty() {
@@ -242,7 +242,7 @@ fn a_mount_that_vanishes_in_mid_job_gets_no_rows() {
 }
 
 #[test]
-fn a_repaired_worker_leaves_the_status_without_a_job() {
+fn repair_clears_fault_without_new_job() {
     let mut world = with_history(&[Site::unmounted(1), Site::on(SHARED)]);
     write(&mut world).unwrap();
     world.pass(60_000);
@@ -253,14 +253,14 @@ fn a_repaired_worker_leaves_the_status_without_a_job() {
 }
 
 #[test]
-fn a_worker_without_the_mount_runs_other_jobs() {
+fn unmounted_worker_runs_other_jobs() {
     let mut world = with_history(&[Site::unmounted(1)]);
     world.submit(false, true);
     assert_eq!(read(&mut world), Ok(Vec::new()));
 }
 
 #[test]
-fn a_survey_names_a_broken_worker_before_any_job() {
+fn survey_finds_broken_worker_before_any_job() {
     let mut world = cluster(Site::on(SHARED), &[]);
     world.roots = vec!["/out/".into()];
     world.restart();
@@ -274,7 +274,7 @@ fn a_survey_names_a_broken_worker_before_any_job() {
 }
 
 #[test]
-fn a_survey_ignores_a_directory_that_no_nodes_share() {
+fn survey_ignores_unshared_directory() {
     let mut world = without_master(&[]);
     world.roots = vec!["/out/".into()];
     world.restart();
@@ -285,13 +285,13 @@ fn a_survey_ignores_a_directory_that_no_nodes_share() {
 }
 
 #[test]
-fn an_output_that_all_workers_refuse_is_not_allowed() {
+fn output_denied_everywhere_is_not_allowed() {
     let (code, _) = write(&mut without_master(&[Site::on(SHARED).read_only()])).unwrap_err();
     assert_eq!(code, Code::UrlNotAllowed);
 }
 
 #[test]
-fn a_stale_input_is_the_workers_fault() {
+fn stale_input_is_blamed_on_worker() {
     let mut world = without_master(&[lacking_input(StorageProblem::OtherVersion), Site::on(SHARED)]);
     read(&mut world).unwrap();
     assert_eq!(leased_to(&world), [2]);
@@ -299,14 +299,14 @@ fn a_stale_input_is_the_workers_fault() {
 }
 
 #[test]
-fn a_stale_input_on_every_worker_is_no_change() {
+fn input_stale_on_all_workers_is_unavailable() {
     let (code, message) = read(&mut without_master(&[lacking_input(StorageProblem::OtherVersion)])).unwrap_err();
     assert_eq!(code, Code::StorageUnavailable);
     assert!(message.contains(&format!("worker w1 cannot use {INPUT}")), "{message}");
 }
 
 #[test]
-fn an_input_that_the_master_sees_changed_blames_no_worker() {
+fn changed_input_blames_no_worker() {
     let changed = lacking_input(StorageProblem::OtherVersion);
     let mut world = cluster(changed.clone(), &[changed]);
     assert_eq!(read(&mut world).unwrap_err().0, Code::TableChanged);
@@ -314,14 +314,14 @@ fn an_input_that_the_master_sees_changed_blames_no_worker() {
 }
 
 #[test]
-fn a_master_that_lost_its_mount_does_not_stop_workers_that_have_it() {
+fn unmounted_master_does_not_block_workers() {
     let mut world = without_master(&[lacking_input(StorageProblem::Missing), Site::on(SHARED)]);
     world.sites.insert(ProbedNode::Master, lacking_input(StorageProblem::Missing));
     assert_eq!(read(&mut world), Ok(Vec::new()));
 }
 
 #[test]
-fn stages_after_the_rows_need_no_input() {
+fn later_stages_need_no_input() {
     let mut world = with_history(&[lacking_input(StorageProblem::Missing)]);
     let job = world.submit(true, true);
     world.step(StorageEvent::InputsRead { job });
@@ -336,7 +336,7 @@ fn in_bucket(master: Site, stores: &[u64]) -> World {
 }
 
 #[test]
-fn a_lone_worker_is_refused_if_its_endpoint_leads_to_another_store() {
+fn lone_worker_on_other_store_is_refused() {
     let mut world = in_bucket(Site::in_store(SHARED), &[SHARED]);
     write(&mut world).unwrap();
     world.set(world.workers()[0], Site::in_store(1));
@@ -344,7 +344,7 @@ fn a_lone_worker_is_refused_if_its_endpoint_leads_to_another_store() {
 }
 
 #[test]
-fn a_master_that_cannot_reach_a_bucket_delays_only_one_job() {
+fn unreachable_bucket_delays_only_one_job() {
     let mut world = in_bucket(Site { stopped_until: 600_000, ..Site::in_store(SHARED) }, &[SHARED]);
     write(&mut world).unwrap();
     write(&mut world).unwrap();

@@ -65,7 +65,7 @@ fn run(seed: u64) -> (usize, usize) {
 }
 
 #[test]
-fn sim_no_shard_writes_to_a_private_disk() {
+fn sim_no_shard_writes_to_private_disk() {
     let number = |name| std::env::var(name).ok().map(|text: String| text.parse::<u64>().expect("a number"));
     if let Some(seed) = number("QUIPU_SIM_SEED") {
         run(seed);

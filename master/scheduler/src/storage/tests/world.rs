@@ -25,17 +25,17 @@ pub struct Disk {
     pub is_accepted: bool,
 }
 
-/// What one node has under the job's paths.
+/// The storage that one node sees under the job's paths.
 #[derive(Clone, Debug)]
 pub struct Site {
     pub disk: u64,
     pub point: &'static str,
     pub is_network: bool,
-    /// Whether it also sees the files of [`SHARED`], as on an overlay.
+    /// Whether the node also sees the files of [`SHARED`], as on an overlay.
     pub is_overlay: bool,
     pub write_problem: Option<StorageProblem>,
     pub read_problem: Option<StorageProblem>,
-    /// Its messages are delayed until then.
+    /// Time until which the node's messages are delayed.
     pub stopped_until: Millis,
 }
 
@@ -45,7 +45,7 @@ impl Site {
         Self { disk, point: "/out/", is_network, is_overlay, write_problem, read_problem, stopped_until }
     }
 
-    /// The empty mount point.
+    /// Returns a site with only the empty mount point.
     pub fn unmounted(disk: u64) -> Self {
         Self { point: "/", ..Self::on(disk) }
     }
@@ -75,7 +75,7 @@ enum Message {
 pub struct Run {
     needs: StorageNeeds,
     pub leased_to: BTreeSet<WorkerId>,
-    /// The disks on which its completed shards have written.
+    /// The disks on which the job's completed shards have written.
     pub written: BTreeSet<u64>,
     pub end: Option<Result<(), (Code, String)>>,
 }
@@ -92,7 +92,7 @@ pub struct World {
     pub sites: BTreeMap<ProbedNode, Site>,
     pub runs: BTreeMap<JobId, Run>,
     pub master_probes: u64,
-    /// By the time of delivery and a serial number.
+    /// Messages in flight, by delivery time and serial number.
     messages: BTreeMap<(Millis, u64), (ProbedNode, Message)>,
     /// When the last message to or from each node arrives. Links keep the order.
     arrivals: BTreeMap<ProbedNode, Millis>,
@@ -105,7 +105,7 @@ fn input() -> PinnedInput {
 }
 
 impl World {
-    /// A master that sees `site`, and no worker.
+    /// Creates a world with a master that sees `site`, and no worker.
     pub fn new(seed: u64, site: Site) -> Self {
         let (roots, recorded, disks, runs, messages, arrivals) = Default::default();
         Self {
@@ -211,7 +211,7 @@ impl World {
         }
     }
 
-    /// The workers that the status names.
+    /// Returns the workers that the status names.
     pub fn blamed(&self) -> BTreeSet<String> {
         self.checks.faults().into_iter().map(|(node, ..)| node.to_string()).collect()
     }
@@ -314,8 +314,9 @@ impl World {
         let needs = &self.runs[&lease.job].needs;
         let (reads, writes) = (!needs.inputs.is_empty(), needs.output.is_some());
         let remounted = (mount != Some(site.mount())).then_some(StorageProblem::Remounted);
-        let of_output = remounted.or(site.write_problem.clone()).filter(|_| writes).map(StorageFault::Output);
-        let of_input = site.read_problem.clone().filter(|_| reads).map(|problem| StorageFault::Input(input(), problem));
+        let of_output = if writes { remounted.or(site.write_problem.clone()).map(StorageFault::Output) } else { None };
+        let of_input =
+            if reads { site.read_problem.clone().map(|problem| StorageFault::Input(input(), problem)) } else { None };
         if let Some(fault) = of_output.or(of_input) {
             self.step(StorageEvent::AttemptFailed { worker, job: lease.job, fault });
             return self.schedule(SchedulerEvent::ShardRejected { worker, lease });

@@ -2,7 +2,7 @@
 
 use quipu_formula::typed::RegisterType;
 
-/// Where the operations have their corners.
+/// Floats at which operations have edge cases.
 const FLOATS: [f64; 24] = [
     0.0,
     -0.0,
@@ -35,7 +35,7 @@ const NANS: [u64; 3] = [0x7ff8_0000_0000_0000, 0xfff8_0000_0000_0000, 0x7ff0_000
 const INTS: [i64; 16] =
     [0, 1, -1, 2, -2, 3, 7, 62, 63, 64, -63, i64::MAX, i64::MIN, i64::MAX - 1, i64::MIN + 1, 9_007_199_254_740_993];
 
-/// A stream of choices: splitmix64.
+/// A splitmix64 random generator.
 pub(crate) struct Generator(pub u64);
 
 impl Generator {
@@ -54,7 +54,7 @@ impl Generator {
         values[self.below(values.len())]
     }
 
-    /// Bits of a value: a corner, something of everyday size, or any bits.
+    /// Returns the bits of an edge case, a small value or an arbitrary value.
     pub(crate) fn value(&mut self, ty: RegisterType) -> u64 {
         let kind = self.below(8);
         let small = self.next() as i64 % 1000;
@@ -69,7 +69,7 @@ impl Generator {
         }
     }
 
-    /// The text of a formula of a type, of so many levels at most.
+    /// Returns the text of a formula of type `ty`, nested at most `levels` deep.
     pub(crate) fn formula(&mut self, ty: RegisterType, levels: usize) -> String {
         if levels == 0 || self.below(8) == 0 {
             return self.leaf(ty);
@@ -160,7 +160,7 @@ impl Generator {
         format!("({a} {operator} {b})")
     }
 
-    /// What dates have in machine code: an order.
+    /// Generates only operations that order or select dates, since no others are compiled.
     fn date(&mut self, ty: RegisterType, levels: usize) -> String {
         let (a, b) = (self.formula(ty, levels), self.formula(ty, levels));
         if self.below(2) == 0 {

@@ -10,7 +10,7 @@ use std::io;
 
 const TEXT: &str = "math::sin(x * y) * 2.5 + i * j";
 
-/// Bytes of executable memory that is no file's, after checking that none of it is writable.
+/// Returns the bytes of anonymous executable memory, and asserts that no executable memory is writable.
 #[cfg(target_os = "linux")]
 fn executable_bytes() -> u64 {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
@@ -29,7 +29,7 @@ fn executable_bytes() -> u64 {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn no_memory_is_writable_and_executable() {
+fn code_is_never_writable_while_executable() {
     let formula = typed(TEXT);
     let code: Vec<Compiled> = (0..50).map(|_| Compiled::new(&formula, Checks::Checked).unwrap()).collect();
     assert!(executable_bytes() > 0);
@@ -39,8 +39,8 @@ fn no_memory_is_writable_and_executable() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn dropped_code_leaves_no_memory() {
-    // Each takes a page, so that leaked ones would be 8 MB.
+fn dropped_code_frees_its_memory() {
+    // Each formula takes a page, so a leak would total 8 MB.
     const COMPILED: usize = 2000;
     const OTHER_TESTS_BYTES: u64 = 4 << 20;
     let formula = typed("x + 1.0");
@@ -67,7 +67,7 @@ impl JITMemoryProvider for Refusing {
 
     #[allow(unsafe_code, reason = "the trait's method is unsafe")]
     unsafe fn free_memory(&mut self) {
-        // SAFETY: the caller's promise is passed on.
+        // SAFETY: the caller upholds the same contract.
         unsafe { self.inner.free_memory() }
     }
 
@@ -78,7 +78,7 @@ impl JITMemoryProvider for Refusing {
 }
 
 #[test]
-fn a_system_that_refuses_executable_memory_gives_an_error() {
+fn refused_executable_memory_is_error() {
     let formula = typed(TEXT);
     let plan = CodePlan::new(&formula).unwrap();
     for at_allocation in [false, true] {

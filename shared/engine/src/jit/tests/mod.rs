@@ -29,7 +29,7 @@ const COLUMNS: [(&str, ColumnType); 12] = [
     ("u", ColumnType::Timestamp),
 ];
 
-/// Around the ends of vectors, passes and chunks.
+/// Row counts around the boundaries of vectors, passes and chunks.
 const ROW_COUNTS: [usize; 9] = [0, 1, 2, 3, 7, 1023, 1024, 1025, 4096];
 
 fn limits() -> FormulaLimits {
@@ -42,7 +42,7 @@ fn typed(text: &str) -> TypedFormula {
     TypedFormula::new(&formula, &variables, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
-/// What the operations' definitions give for a row; `None` where it fails.
+/// Returns the result of a row by the scalar definitions of the operations, or `None` if the row fails.
 fn expected(formula: &TypedFormula, inputs: &[Vec<u64>], row: usize) -> Option<u64> {
     let mut values: Vec<u64> = Vec::new();
     for instruction in formula.instructions() {
@@ -60,8 +60,8 @@ fn expected(formula: &TypedFormula, inputs: &[Vec<u64>], row: usize) -> Option<u
     Some(if is_float { canonical(f64::from_bits(bits)).to_bits() } else { bits })
 }
 
-/// Compares one run over `rows` rows of drawn inputs with the definitions, and once more with failing rows' inputs
-/// replaced, where everything must succeed, checked or proven.
+/// Compares a run over `rows` random rows with the scalar definitions. Then replaces the inputs of failing rows and
+/// runs again, when both the checked and the unchecked code must succeed.
 fn compare(text: &str, formula: &TypedFormula, code: &[Compiled; 2], generator: &mut Generator, rows: usize) {
     let mut scratch = Scratch::default();
     let mut inputs: Vec<Vec<u64>> =

@@ -1,4 +1,4 @@
-//! Tests each operation alone, in vector and scalar form, at every row count.
+//! Tests each operation alone, as vector and as scalar code, at every row count.
 
 use super::generator::Generator;
 use super::{ROW_COUNTS, both, compare, compare_all, typed};
@@ -122,9 +122,8 @@ const OF_BOOLEANS: [&str; 10] = [
     "if(p, x < y, i < j)",
 ];
 
-/// Beside the product of two ints, which has no vector form, ints are taken one by one.
 #[test]
-fn operations_keep_to_their_definitions() {
+fn vector_operations_match_definitions() {
     let mut generator = Generator(1);
     for text in OF_FLOATS.iter().chain(&OF_INTS).chain(&OF_BOOLEANS) {
         compare_all(text, &mut generator);
@@ -132,11 +131,11 @@ fn operations_keep_to_their_definitions() {
 }
 
 #[test]
-fn operations_one_by_one_keep_to_their_definitions() {
+fn scalar_operations_match_definitions() {
     let mut generator = Generator(2);
     for text in OF_INTS.iter().chain(&OF_BOOLEANS) {
         let ty = typed(text).result_type().name();
-        // The product is between small numbers, so that it seldom fails.
+        // An int product has no vector instruction, so it forces scalar code. Small factors keep it from failing.
         let beside = format!("a = bitand(k, 255) * bitand(k, 15); {text}");
         compare_all(&beside, &mut generator);
         let text = match ty {
@@ -149,7 +148,7 @@ fn operations_one_by_one_keep_to_their_definitions() {
 }
 
 #[test]
-fn every_kernel_is_called_with_each_kind_of_argument() {
+fn kernels_take_every_kind_of_argument() {
     let mut generator = Generator(3);
     for name in [
         "cbrt", "exp", "exp2", "ln", "log2", "log10", "sin", "cos", "tan", "asin", "acos", "atan", "sinh", "cosh",
@@ -178,7 +177,7 @@ fn every_kernel_is_called_with_each_kind_of_argument() {
 }
 
 #[test]
-fn a_formula_of_constants_alone_fills_its_rows() {
+fn constant_formula_fills_all_rows() {
     let mut generator = Generator(4);
     for text in ["1.5", "7", "true", "false", "0.0 / 0.0", "1 / 0"] {
         compare_all(text, &mut generator);
@@ -186,7 +185,7 @@ fn a_formula_of_constants_alone_fills_its_rows() {
 }
 
 #[test]
-fn a_failing_row_is_noticed_wherever_it_is() {
+fn failing_row_is_detected_at_any_position() {
     for text in ["i * i", "i + i", "-i", "j / i", "a = i + i; math::sin(x)", "math::abs(i + 0) * 1.5"] {
         let formula = typed(text);
         let code = both(text, &formula);
@@ -194,7 +193,7 @@ fn a_failing_row_is_noticed_wherever_it_is() {
         for rows in ROW_COUNTS {
             compare(text, &formula, &code, &mut generator, rows);
             for bad in (0..rows).step_by(97).chain(rows.checked_sub(1)) {
-                // The boolean inputs of these formulas say which rows are null: none.
+                // The boolean inputs of these formulas are null flags, and no row is null.
                 let column = |ty| vec![u64::from(ty != super::RegisterType::Boolean); rows];
                 let mut inputs: Vec<Vec<u64>> = formula.inputs().iter().map(|input| column(input.ty)).collect();
                 let int = formula.inputs().iter().position(|input| input.column == 3).unwrap_or_default();

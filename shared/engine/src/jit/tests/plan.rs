@@ -3,7 +3,7 @@
 use super::typed;
 use crate::jit::plan::{Call, CodePlan, CodeStep, Operand};
 
-/// Steps in short: `code` with its number of operations, kernels with their arguments and slot.
+/// Describes each step: `code` with its number of operations, or a kernel with its arguments and slot.
 fn shown(text: &str) -> Vec<String> {
     let plan = CodePlan::new(&typed(text)).unwrap();
     let source = |source: Operand| match source {
@@ -28,18 +28,18 @@ fn shown(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_formula_without_kernels_is_one_piece() {
+fn formula_without_kernels_is_one_segment() {
     assert_eq!(shown("x * y + 1.5"), ["code 2, result"]);
     assert_eq!(shown("x"), ["code 0, result"]);
 }
 
 #[test]
-fn what_only_the_end_reads_is_computed_there() {
+fn operations_are_scheduled_late() {
     assert_eq!(shown("math::sqrt(x*x + y*y) * math::sin(x)"), ["Sin column 0 to slot 0", "code 5, result"]);
 }
 
 #[test]
-fn values_pass_through_slots_and_slots_are_used_again() {
+fn slots_are_reused_between_kernels() {
     assert_eq!(
         shown("math::sin(math::cos(x + 1.0) * 2.0) + y"),
         ["code 1", "Cos slot 0 to slot 1", "code 1", "Sin slot 0 to slot 1", "code 1, result"]
@@ -49,6 +49,6 @@ fn values_pass_through_slots_and_slots_are_used_again() {
 }
 
 #[test]
-fn constants_go_to_kernels_as_such() {
+fn kernels_take_constants_directly() {
     assert_eq!(shown("x ^ 2.0"), ["Pow column 0, 2.0 to slot 0", "code 0, result"]);
 }

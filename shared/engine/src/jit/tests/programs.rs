@@ -1,4 +1,4 @@
-//! Random formulas, long ones, and many threads.
+//! Tests of random formulas, long formulas, and code shared by threads.
 
 use super::generator::Generator;
 use super::{Checks, Compiled, Scratch, both, compare, expected, limits, typed};
@@ -9,7 +9,7 @@ use quipu_formula::typed::RegisterType;
 const FORMULAS: u64 = 600;
 
 #[test]
-fn random_formulas_keep_to_the_definitions() {
+fn random_formulas_match_definitions() {
     let mut compared = 0;
     for seed in 0..FORMULAS {
         let mut generator = Generator(seed << 20);
@@ -29,14 +29,14 @@ fn random_formulas_keep_to_the_definitions() {
     assert!(compared > FORMULAS / 2, "{compared} formulas were compared");
 }
 
-/// A sum of products of different constants, of about so many instructions.
+/// Returns a sum of products with distinct constants, about `instructions` long.
 fn long(instructions: usize) -> String {
     let terms: Vec<String> = (0..instructions / 3).map(|n| format!("(x * {n}.25)")).collect();
     terms.join(" + ")
 }
 
 #[test]
-fn formulas_are_compiled_up_to_the_cap() {
+fn formulas_compile_up_to_work_limit() {
     let text = long(COMPILED_WORK_MAX - 10);
     let formula = typed(&text);
     assert!(formula.instructions().len() > COMPILED_WORK_MAX - 100, "{}", formula.instructions().len());
@@ -53,7 +53,7 @@ fn formulas_are_compiled_up_to_the_cap() {
 }
 
 #[test]
-fn checked_ints_count_more_towards_the_cap() {
+fn checked_ints_count_as_more_work() {
     let terms: Vec<String> = (0..COMPILED_WORK_MAX / 10).map(|n| format!("(i * {n})")).collect();
     let formula = typed(&terms.join(" + "));
     assert!(matches!(Compiled::new(&formula, Checks::Checked), Err(JitError::TooLong { .. })));
@@ -76,7 +76,7 @@ fn many_values_across_kernels_fit_small_chunks() {
 }
 
 #[test]
-fn threads_share_one_code() {
+fn threads_share_compiled_code() {
     let formula = typed("a = math::sin(x) * y + i; if(a < 0.5, a, x * y) + j");
     let code = Compiled::new(&formula, Checks::Checked).unwrap();
     std::thread::scope(|scope| {

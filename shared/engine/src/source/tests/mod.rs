@@ -36,7 +36,7 @@ fn points(text: &str) -> Column {
 }
 
 #[test]
-fn ranges_are_half_open_and_linear() {
+fn ranges_are_half_open() {
     assert_eq!(points("x=0:10:3"), Column::Int(vec![0, 3, 6, 9]));
     assert_eq!(points("x=5:-5:-5"), Column::Int(vec![5, 0]));
     assert_eq!(points("x=0:1:0.25"), Column::Float(vec![0.0, 0.25, 0.5, 0.75]));
@@ -68,7 +68,7 @@ fn lists_have_one_type() {
 }
 
 #[test]
-fn last_axis_is_the_fastest() {
+fn last_axis_varies_fastest() {
     let source = sweep(&["a=1,2", "b=0:3:1"]);
     assert_eq!(source.variables(), ["a", "b"]);
     assert_eq!(source.column_types(), [ColumnType::Int, ColumnType::Int]);
@@ -76,7 +76,7 @@ fn last_axis_is_the_fastest() {
 }
 
 #[test]
-fn refused_axes_name_the_fix() {
+fn axis_errors_suggest_fix() {
     let cases = [
         ("x", "write a name, = and values, as in x=0:10:1, x=0:1/11 or x=1,2,3"),
         (
@@ -132,7 +132,7 @@ fn refused_axes_name_the_fix() {
 }
 
 #[test]
-fn names_must_be_variables_of_the_language() {
+fn names_must_be_valid_variables() {
     for name in ["", "1x", "a b", "a-b", "nan", "inf", "Infinity", "true", "x\"", "a+b", &"x".repeat(257)] {
         assert!(matches!(parse_axis(&format!("{name}=1")), Err(SourceError::Name { .. })), "{name:?}");
         assert!(matches!(parse_draw(&format!("{name}=uniform(0,1)")), Err(SourceError::Name { .. })), "{name:?}");
@@ -146,7 +146,7 @@ fn names_must_be_variables_of_the_language() {
 }
 
 #[test]
-fn too_many_rows_are_refused_with_the_lengths() {
+fn row_limit_error_lists_axis_lengths() {
     let axes = [axis("a=0:1000000:1"), axis("b=0:1000000:1"), axis("c=0:1001:1")];
     let error = SweepSource::new(&axes).unwrap_err();
     assert_eq!(error.to_string(), "1000000 x 1000000 x 1001 rows; at most 1000000000000000 are allowed");
@@ -154,7 +154,7 @@ fn too_many_rows_are_refused_with_the_lengths() {
 }
 
 #[test]
-fn axes_of_a_spec_are_checked_too() {
+fn axes_from_specs_are_validated() {
     let list = |values: Vec<Scalar>| Axis { name: "x".into(), values: AxisValues::List(values) };
     for values in [
         vec![],
@@ -174,7 +174,7 @@ fn axes_of_a_spec_are_checked_too() {
     assert!(SweepSource::new(&[Axis { name: "x".into(), values: range }]).is_err());
 }
 
-/// What row `row` of a product is, one division an axis.
+/// Computes one row of a Cartesian product, with one division per axis.
 fn naive(lists: &[Vec<i64>], row: u64) -> Vec<i64> {
     let mut rest = row;
     let mut values = Vec::new();
@@ -188,7 +188,7 @@ fn naive(lists: &[Vec<i64>], row: u64) -> Vec<i64> {
 
 proptest! {
     #[test]
-    fn any_range_of_rows_is_the_product_s(
+    fn row_ranges_match_naive_product(
         lists in proptest::collection::vec(proptest::collection::vec(any::<i64>(), 1..7), 1..5),
         first in 0_u64..500,
         len in 0_usize..300,
@@ -204,7 +204,7 @@ proptest! {
         let (source, strings) = (SweepSource::new(&axes).unwrap(), SweepSource::new(&texts).unwrap());
         let first = first % source.rows();
         let len = len.min((source.rows() - first) as usize);
-        // A block that has been used before, with other types.
+        // Start from a used block with columns of another type.
         let mut block = Block { columns: vec![Column::String(["old"; 9].into_iter().collect())], ..Block::default() };
         source.fill(first, len, &mut block);
         let columns = rows(&strings, first, len);
@@ -218,7 +218,7 @@ proptest! {
     }
 
     #[test]
-    fn points_are_the_decimals_that_one_would_write(first in 0_u64..9_990, len in 1_usize..9_000, outer in 1_i64..4) {
+    fn points_equal_their_decimal_literals(first in 0_u64..9_990, len in 1_usize..9_000, outer in 1_i64..4) {
         let source = sweep(&[&format!("a=0:{outer}:1"), "x=-6:6/10001", "y=0:7:0.7"]);
         let first = first * 3;
         let len = len.min((source.rows() - first) as usize);
@@ -231,9 +231,9 @@ proptest! {
         }
     }
 
-    /// Where 15 digits do not do.
+    /// Covers numbers that need more than 15 digits.
     #[test]
-    fn points_of_long_numbers_are_start_plus_i_steps(first in 0_u64..9_990, len in 1_usize..9_000) {
+    fn long_numbers_use_float_steps(first in 0_u64..9_990, len in 1_usize..9_000) {
         let source = sweep(&["x=-6.000000000000001:6/10000"]);
         let len = len.min((source.rows() - first) as usize);
         let column = &rows(&source, first, len)[0];
@@ -246,7 +246,7 @@ proptest! {
     }
 
     #[test]
-    fn parsing_any_text_gives_an_axis_or_an_error(text in "x=[-0-9.:/,\"a-z\\\\e ]{0,24}") {
+    fn parsed_text_yields_valid_source(text in "x=[-0-9.:/,\"a-z\\\\e ]{0,24}") {
         if let Ok(axis) = parse_axis(&text) {
             SweepSource::new(&[axis]).unwrap();
         }
@@ -256,7 +256,7 @@ proptest! {
     }
 
     #[test]
-    fn draws_depend_on_seed_name_and_row_alone(first in 0_u64..1 << 40, len in 0_usize..1200, seed in any::<u64>()) {
+    fn draws_depend_only_on_seed_name_row(first in 0_u64..1 << 40, len in 0_usize..1200, seed in any::<u64>()) {
         let texts = ["u=uniform(-1,1)", "n=normal(0,1)", "i=integer(-5,5)", "c=choice(\"a\",\"b\",\"c\")"];
         let backwards: Vec<&str> = texts.iter().rev().copied().collect();
         let whole = rows(&sample(&texts, 1 << 41, seed), first, len);
@@ -276,7 +276,7 @@ proptest! {
 }
 
 #[test]
-fn samples_have_up_to_a_thousand_variables() {
+fn sample_size_limits_are_enforced() {
     let draws = |count: usize, text: &str| -> Vec<_> {
         (0..count).map(|i| parse_draw(&format!("x{i}={text}")).unwrap()).collect()
     };
@@ -289,7 +289,7 @@ fn samples_have_up_to_a_thousand_variables() {
 }
 
 #[test]
-fn draws_are_written_as_they_are_read() {
+fn draw_text_round_trips() {
     let texts = [
         "x = uniform(-1, 0.5)",
         "x = normal(0, 1)",
@@ -327,7 +327,7 @@ fn parameters_may_be_formulas() {
     assert_eq!((draw.distribution, draw.formula), (Distribution::Dependent(dependent), None));
 }
 
-/// Draws of a distribution in which `k` is 3: as a constant, or as a column.
+/// Returns the draws of a distribution in which `k` is 3, either as a constant or as a column.
 fn dependent_draws(text: &str, is_constant: bool) -> Vec<Scalar> {
     let (draw, len) = (parse_draw(&format!("x={text}")).unwrap(), 300);
     let Distribution::Dependent(dependent) = &draw.distribution else { panic!("{text} has no formula") };
@@ -343,7 +343,7 @@ fn dependent_draws(text: &str, is_constant: bool) -> Vec<Scalar> {
 }
 
 #[test]
-fn formula_parameter_gives_the_draws_of_its_value() {
+fn formula_parameters_match_literals() {
     let all = "uniform(0,k) normal(k,2) lognormal(0,k) exponential(k) weibull(2,k) triangular(0,1,k) pert(0,k,9) beta(k,2) \
         gamma(k,2) student(k) poisson(k) binomial(k,0.3) integer(-2,k) discrete(1,k,2,4)";
     let forms = |whole: &str| [whole.into(), format!("truncated({whole},0.5,2.5)"), format!("truncated({whole},,k)")];
@@ -364,7 +364,7 @@ fn formula_parameter_gives_the_draws_of_its_value() {
 }
 
 #[test]
-fn draws_are_read() {
+fn draws_are_validated_when_parsed() {
     assert_eq!(parse_draw("u = uniform( 0 , 1.5 )").unwrap().distribution, Distribution::Uniform(0.0, 1.5));
     assert_eq!(parse_draw("k=integer(-1,6)").unwrap().distribution, Distribution::Integer(-1, 6));
     assert_eq!(

@@ -16,7 +16,7 @@ fn floats(draw: &str, seed: u64) -> Vec<f64> {
     }
 }
 
-/// Fails where mean or variance is more than five of its standard errors off; `kurtosis` is the fourth standardised
+/// Fails if the mean or variance is off by more than five standard errors. `kurtosis` is the fourth standardised
 /// moment, on which the error of the variance depends.
 fn check_moments(draw: &str, mean: f64, variance: f64, kurtosis: f64) {
     for seed in [1, 7, u64::MAX] {
@@ -31,7 +31,7 @@ fn check_moments(draw: &str, mean: f64, variance: f64, kurtosis: f64) {
     }
 }
 
-/// Fails where the Kolmogorov-Smirnov distance is one that a right generator exceeds once in 100,000 times.
+/// Fails if the Kolmogorov-Smirnov distance is so large that a correct generator reaches it once in 100,000 runs.
 fn check_shape(draw: &str, below: impl Fn(f64) -> f64) {
     for seed in [1, 7, u64::MAX] {
         let mut values = floats(draw, seed);
@@ -65,14 +65,14 @@ fn exponential_is_exponential() {
 }
 
 #[test]
-fn lognormal_is_the_exponential_of_a_normal() {
+fn lognormal_matches_its_distribution() {
     let e = |x: f64| libm::exp(x / 4.0);
     check_moments("x=lognormal(0,0.5)", e(0.5), (e(1.0) - 1.0) * e(1.0), e(4.0) + 2.0 * e(3.0) + 3.0 * e(2.0) - 3.0);
     check_shape("x=lognormal(1,0.5)", |x| libm::erfc((1.0 - libm::log(x)) / 0.5_f64.sqrt()) / 2.0);
 }
 
 #[test]
-fn triangular_and_pert_have_their_three_points() {
+fn three_point_draws_match_distributions() {
     check_moments("x=triangular(0,1,4)", 5.0 / 3.0, 13.0 / 18.0, 2.4);
     let below = |x: f64| if x < 1.0 { x * x / 4.0 } else { 1.0 - (4.0 - x) * (4.0 - x) / 12.0 };
     check_shape("x=triangular(0,1,4)", below);
@@ -86,7 +86,7 @@ fn triangular_and_pert_have_their_three_points() {
 }
 
 #[test]
-fn beta_gamma_and_weibull_have_their_shapes() {
+fn shaped_draws_match_distributions() {
     check_moments("x=beta(2,3)", 0.4, 0.04, 3.0 - 9.0 / 14.0);
     check_shape("x=beta(2,3)", |x| x * x * (6.0 - 8.0 * x + 3.0 * x * x));
     check_shape("x=beta(0.5,0.5)", |x| libm::asin(x.sqrt()) / std::f64::consts::FRAC_PI_2);
@@ -106,7 +106,7 @@ fn student_is_student() {
     check_shape("x=student(1e9)", |x| libm::erfc(-x / std::f64::consts::SQRT_2) / 2.0);
 }
 
-/// Fails where the sums of counts are further from those of the probabilities than Kolmogorov and Smirnov allow.
+/// Fails if the cumulative frequencies differ from `probabilities` by more than the Kolmogorov-Smirnov bound.
 fn check_counts(draw: &str, first: i64, probabilities: &[f64]) {
     for seed in [1, 7, u64::MAX] {
         let values = floats(draw, seed);
@@ -134,14 +134,15 @@ fn counts_have_their_probabilities() {
     check_counts("k=discrete(0,1,0,3,0)", 0, &[0.0, 0.25, 0.0, 0.75, 0.0]);
 }
 
-/// As [`check_shape`], where `tails` gives the probabilities to be below and above a value without the bounds.
+/// Like [`check_shape`], for a truncated distribution. `tails` returns the untruncated probabilities below and above a
+/// value.
 fn check_truncated(distribution: &str, lo: Option<f64>, hi: Option<f64>, tails: impl Fn(f64) -> [f64; 2]) {
     let text = |bound: Option<f64>| bound.map(|bound| bound.to_string()).unwrap_or_default();
     let draw = format!("x=truncated({distribution},{},{})", text(lo), text(hi));
     let ([below_lo, above_lo], [below_hi, above_hi]) = (lo.map_or([0.0, 1.0], &tails), hi.map_or([1.0, 0.0], &tails));
     check_shape(&draw, |x| {
         let [below, above] = tails(x);
-        // The side on which digits are left.
+        // Use the smaller tail, which keeps its precision.
         if above < below {
             (above_lo - above) / (above_lo - above_hi)
         } else {
@@ -153,11 +154,11 @@ fn check_truncated(distribution: &str, lo: Option<f64>, hi: Option<f64>, tails: 
 }
 
 #[test]
-fn truncated_distributions_keep_their_shape_between_their_bounds() {
+fn truncation_keeps_shape_within_bounds() {
     let normal = |x: f64| [-x, x].map(|x| libm::erfc(x / std::f64::consts::SQRT_2) / 2.0);
     check_truncated("normal(0,1)", Some(-1.0), Some(2.0), normal);
     check_truncated("normal(0,1)", Some(-0.001), Some(0.0), normal);
-    // Nobody would draw these without bounds: 1e-23, 1e-16 and 1e-197.
+    // Untruncated draws never reach these ranges, whose probabilities are 1e-23, 1e-16 and 1e-197.
     check_truncated("normal(0,1)", Some(10.0), None, normal);
     check_truncated("normal(0,1)", Some(-9.0), Some(-8.2), normal);
     check_truncated("normal(0,1)", None, Some(-30.0), normal);
@@ -189,7 +190,7 @@ fn truncated_counts_have_their_probabilities() {
     let shares =
         |weights: &[f64]| weights.iter().map(|weight| weight / weights.iter().sum::<f64>()).collect::<Vec<_>>();
     check_counts("k=truncated(poisson(3),1.5,4)", 2, &shares(&[4.5, 4.5, 3.375]));
-    // Each is 1,000 times as likely as the next one.
+    // Each count is 1,000 times as likely as the next.
     check_counts("k=truncated(poisson(1),999,)", 999, &shares(&[1.0, 1e-3, 1e-6]));
     check_counts("k=truncated(binomial(3,0.5),,1)", 0, &shares(&[1.0, 3.0]));
     check_counts("k=truncated(geometric(0.5),3,4)", 3, &shares(&[2.0, 1.0]));
@@ -235,7 +236,7 @@ fn correlation(x: &[f64], y: &[f64]) -> f64 {
 }
 
 #[test]
-fn normal_draws_have_the_correlations_that_are_asked_for() {
+fn normals_have_requested_correlations() {
     let draws = ["a=normal(5,2)", "b=normal(0,1)", "c=normal(-1,3)", "d=normal(0,1)"];
     for seed in [1, 7, u64::MAX] {
         let values = correlated(&draws, &["a,b=0.7", "c,b=-0.4"], seed);
@@ -250,10 +251,10 @@ fn normal_draws_have_the_correlations_that_are_asked_for() {
     }
 }
 
-/// Each keeps its distribution, and a greater draw of one makes greater ones of the other likelier.
+/// Each variable keeps its distribution, and a greater draw of one makes greater draws of the other likelier.
 #[test]
-fn draws_of_any_distribution_can_depend_on_others() {
-    // Of uniform draws, 6 / pi asin(r / 2) of the normal variables' correlation is left.
+fn any_distribution_can_be_correlated() {
+    // Uniform draws have the correlation 6 / pi asin(r / 2), where r is that of the latent normals.
     let uniform = 6.0 / std::f64::consts::PI * libm::asin(0.4);
     let e = |x: f64| libm::expm1(x / 4.0);
     for (draw, r) in [
@@ -283,7 +284,7 @@ fn draws_of_any_distribution_can_depend_on_others() {
 }
 
 #[test]
-fn order_of_draws_and_correlations_changes_nothing() {
+fn draws_ignore_declaration_order() {
     let one = correlated(&["a=normal(0,1)", "b=normal(0,1)", "c=gamma(2,1)"], &["a,b=0.7", "b,c=0.4"], 7);
     let other = correlated(&["c=gamma(2,1)", "b=normal(0,1)", "a=normal(0,1)"], &["c,b=0.4", "b,a=0.7"], 7);
     assert!(one.iter().eq(other.iter().rev()));
@@ -291,7 +292,7 @@ fn order_of_draws_and_correlations_changes_nothing() {
 }
 
 #[test]
-fn refused_correlations_name_the_fix() {
+fn correlation_errors_suggest_fix() {
     let draws = ["a=normal(0,1)", "b=normal(0,1)", "c=normal(0,1)"];
     let refused = |texts: &[&str]| {
         let parsed = texts.iter().map(|text| parse_correlation(text)).collect::<Result<Vec<_>, _>>();
@@ -315,9 +316,9 @@ fn refused_correlations_name_the_fix() {
     }
 }
 
-/// The mean of a smooth function, whose error is that of the square root of the rows at random.
+/// Estimates the mean of a smooth function. With random sampling, the error falls with the square root of the rows.
 #[test]
-fn hypercube_and_sequence_converge_faster() {
+fn stratified_methods_converge_faster() {
     let error = |method: SampleMethod, seed: u64| {
         let draws = ["a=normal(0,1)", "b=exponential(1)", "c=triangular(0,1,2)", "d=uniform(0,1)"];
         let values = numbers(&sample(&draws, 1 << 14, seed).spread(method), 1 << 14);
@@ -331,7 +332,7 @@ fn hypercube_and_sequence_converge_faster() {
 }
 
 #[test]
-fn distributions_of_one_value_give_it() {
+fn degenerate_distributions_are_constant() {
     let cases = [
         ("k=poisson(0)", 0.0),
         ("k=binomial(0,0.5)", 0.0),
@@ -355,7 +356,7 @@ fn bernoulli_has_its_probability() {
 }
 
 #[test]
-fn integers_and_choices_are_equally_likely() {
+fn discrete_uniform_draws_are_unbiased() {
     // Chi squared with 5 degrees of freedom is above 32 once in 200,000 times.
     let check = |draw: &str, index: &dyn Fn(Scalar) -> usize| {
         let column = rows(&sample(&[draw], N as u64, 7), 0, N).remove(0);
@@ -377,7 +378,7 @@ fn integers_and_choices_are_equally_likely() {
 }
 
 #[test]
-fn integer_of_a_span_that_refuses_half_of_all_words_is_uniform() {
+fn integer_is_uniform_despite_rejections() {
     // 2^63 + 1 values: nearly every other word must be drawn again.
     let width = 2.0_f64.powi(63);
     check_moments("k=integer(-9223372036854775808,0)", -width / 2.0, width * width / 12.0, 1.8);
@@ -386,8 +387,8 @@ fn integer_of_a_span_that_refuses_half_of_all_words_is_uniform() {
 }
 
 #[test]
-fn bounds_are_kept_where_rounding_would_pass_them() {
-    // Between 1 and the next float nothing but 1 is left, though most products round up.
+fn rounding_never_exceeds_bounds() {
+    // The range from 1 to the next float contains only 1, though most products round up.
     assert!(floats("u=uniform(1,1.0000000000000002)", 1).iter().all(|x| *x == 1.0));
     assert!(floats("u=uniform(-1,1)", 1).iter().all(|x| (-1.0..1.0).contains(x)));
     assert!(floats("k=integer(5,5)", 1).iter().all(|x| *x == 5.0));
@@ -396,10 +397,10 @@ fn bounds_are_kept_where_rounding_would_pass_them() {
 }
 
 #[test]
-fn neighbours_and_variables_do_not_correlate() {
+fn independent_draws_do_not_correlate() {
     let (one, other) = (floats("x=uniform(-1,1)", 7), floats("y=uniform(-1,1)", 7));
     let other_seed = floats("x=uniform(-1,1)", 8);
-    // A product of two has mean 0 and variance 1/9.
+    // A product of two draws has mean 0 and variance 1/9.
     let bound = 5.0 * (N as f64).sqrt() / 3.0;
     let correlation = |a: &[f64], b: &[f64]| a.iter().zip(b).map(|(a, b)| a * b).sum::<f64>();
     for (name, sum) in [
@@ -412,7 +413,7 @@ fn neighbours_and_variables_do_not_correlate() {
     }
 }
 
-/// Results of jobs depend on these bits: they change with the numerics version only.
+/// Job results depend on these bits, so they may change only with the numerics version.
 #[test]
 fn bits_of_draws_are_pinned() {
     let draws = [

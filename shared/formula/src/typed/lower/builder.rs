@@ -12,8 +12,8 @@ use quipu_kernel::decimal::{DecimalFunction, DecimalPair};
 use quipu_spec::decimal::{DIGITS_MAX, Decimal};
 use std::collections::HashMap;
 
-/// The first decimal constants, 0 and 1, stand only where their value reaches no result: for nulls, and as the harmless
-/// operands of guards. So the bits of a harmless operand mean the same for every type.
+/// Number of placeholder decimal constants, 0 and 1. They appear only where their value reaches no result: for nulls,
+/// and as the harmless operands of guards. So the bits of a harmless operand mean the same for every type.
 pub(in crate::typed) const PLACEHOLDERS: usize = 2;
 
 /// The instructions emitted so far, and the tables that they index.

@@ -67,7 +67,7 @@ impl Lowerer<'_> {
         let (value, assigned) = self.branch(always, value)?;
         let mut fails = std::mem::replace(&mut self.guards.caught, outer).unwrap_or(never);
         if self.effects.defers && fails == never {
-            // evalexpr may still take the other value, whose type counts.
+            // The tree-walking evaluator may still take the fallback, so its type matters.
             fails = self.unfolded_false()?;
         }
         let works = self.not(fails)?;
@@ -118,7 +118,7 @@ impl Lowerer<'_> {
         let names: BTreeSet<&String> = yes.keys().chain(no.keys()).collect();
         for name in names {
             if !(yes.contains_key(name) && no.contains_key(name)) && self.type_of(name)?.is_none() {
-                // Only the branch can read it.
+                // The variable is local to the branch.
                 self.locals.assign(name, None);
                 continue;
             }

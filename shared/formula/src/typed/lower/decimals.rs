@@ -21,7 +21,10 @@ impl Lowerer<'_> {
 
     /// Returns the value of a register that holds a decimal constant.
     fn known(&self, register: Register) -> Option<Decimal> {
-        self.bits(register).filter(|_| self.is_decimal(register)).map(|place| self.builder.decimals()[place as usize])
+        if !self.is_decimal(register) {
+            return None;
+        }
+        self.bits(register).map(|place| self.builder.decimals()[place as usize])
     }
 
     /// Converts a number to a decimal.

@@ -1,7 +1,8 @@
 //! Guards: how an operation that can fail is lowered inside a branch or `try`.
 //!
-//! The intermediate representation has no jumps, so every instruction runs for every row. In rows where an operation must
-//! not fail, a `Select` replaces one of its operands with a harmless value. No tier needs to know about branches or `try`.
+//! The intermediate representation has no jumps, so every instruction runs for every row. In rows where an operation
+//! must not fail, a `Select` replaces one of its operands with a harmless value. No tier needs to know about branches
+//! or `try`.
 
 use super::{Lowered, Lowerer};
 use crate::typed::{BinaryOperation, Comparison, Instruction, Operation, Register, RegisterType, UnaryOperation};
@@ -85,7 +86,7 @@ impl Lowerer<'_> {
                     (self.both(is_minus, is_least)?, self.comparison(Comparison::Equal, b, zero)?);
                 self.either(overflows, by_zero)
             }
-            // The bounds of `a` are computed from those of the result, on the side where that can't overflow.
+            // Derive the bounds of `a` from those of the result, on the side where that can't overflow.
             Operation::Binary(sum @ (B::AddInt | B::SubInt), a, b) => {
                 let (below, above) = (self.binary(B::MinInt, b, zero, Int)?, self.binary(B::MaxInt, b, zero, Int)?);
                 let (inverse, for_least, for_greatest) =
@@ -99,7 +100,7 @@ impl Lowerer<'_> {
                 let (is_minus, is_least) =
                     (self.comparison(Comparison::Equal, b, minus_one)?, self.comparison(Comparison::Equal, a, least)?);
                 let overflows = self.both(is_minus, is_least)?;
-                // No quotient by 0 or -1 is needed.
+                // Avoid dividing by 0 or -1: those factors need no bounds.
                 let is_other = self.is_outside(b, minus_one, zero)?;
                 let by = self.select(is_other, b, one)?;
                 let (of_least, of_greatest) =

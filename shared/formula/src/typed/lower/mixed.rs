@@ -89,7 +89,7 @@ impl<'a> Lowerer<'a> {
         self.select(is_int, of_int, of_float)
     }
 
-    /// `min` or `max` of ints and floats: the best float wins a tie with the best int, and a NaN loses.
+    /// Lowers `min` or `max` of ints and floats. The float wins a tie with the int, and NaN loses.
     pub(super) fn mixed_extreme(
         &mut self,
         lowering: Lowering,

@@ -92,10 +92,10 @@ impl TypedFormula {
             effects: Effects::default(),
         };
         let tree = formula.tree();
-        // A level of lowering takes up to 5 KiB without optimisation.
+        // A level of lowering takes up to 5 KiB of stack without optimisation.
         let result = with_levels(2 * tree.depth(), || lowerer.value(tree.root()))?;
         if lowerer.effects.has_texts && lowerer.effects.has_try && formula.assigns() {
-            // Each `try` copies the variables, for fuel that the engine does not count.
+            // Each `try` copies the assigned variables, which costs fuel that the engine does not count.
             return untyped("it has strings, assignments and try");
         }
         let nulls = result.null.map(|null| Box::new(lowerer.finish(null, false, None)));

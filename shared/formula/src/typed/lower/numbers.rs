@@ -95,7 +95,7 @@ impl Lowerer<'_> {
         if (self.ty(a), self.ty(b)) != (RegisterType::Int, RegisterType::Int) {
             return self.pair(Function2::Mod, "mod", a, b);
         }
-        // Numbers of different signs: the sum never overflows.
+        // The addends differ in sign, so the sum never overflows.
         let (rest, more) = self.remainder(a, b, b)?;
         self.binary(BinaryOperation::AddInt, rest, more, RegisterType::Int)
     }

@@ -90,7 +90,7 @@ impl Lowerer<'_> {
         let Some(constant) = self.bits(float).map(f64::from_bits) else {
             return self.binary(BinaryOperation::CompareMixed(comparison), int, float, Boolean);
         };
-        // The first whole number on the side where the comparison changes; no int is equal to another float.
+        // Round to the integer at which the comparison flips. No int equals a fractional float.
         let bound = match comparison {
             Comparison::Less | Comparison::GreaterEqual => constant.ceil(),
             Comparison::LessEqual | Comparison::Greater => constant.floor(),

@@ -115,7 +115,10 @@ impl Lowerer<'_> {
                 let mut pairs = Vec::with_capacity(entries.len());
                 for entry in entries.iter().map(unwrapped) {
                     let [key, value] = entry.children() else { return None };
-                    pairs.push((key, self.text(key).filter(|_| *entry.operator() == Operator::Tuple)?, value));
+                    if *entry.operator() != Operator::Tuple {
+                        return None;
+                    }
+                    pairs.push((key, self.text(key)?, value));
                 }
                 self.skip(text);
                 Some(self.text_lookup(column, &pairs, otherwise))

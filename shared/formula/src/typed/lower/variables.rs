@@ -141,7 +141,7 @@ impl<'a> Lowerer<'a> {
                 Some(ty) => Ok(Some(RegisterType::of_column(ty))),
                 None => untyped("it reads a tuple"),
             },
-            // Assigned first, the name of a constant is a variable like any other.
+            // A constant's name counts only if it is read first. If it is assigned first, it is an ordinary variable.
             None if functions::constant(name).is_some() && self.formula.variables().iter().any(|read| read == name) => {
                 Ok(Some(RegisterType::Float))
             }

@@ -1,4 +1,4 @@
-//! How far the functions are from the exact values, over random and hard arguments.
+//! Measures the error of each function over random and hard arguments.
 //!
 //! `QUIPU_ACCURACY_POINTS` sets how many arguments each function gets, `QUIPU_ACCURACY_SEED` which ones. With
 //! `--nocapture`, the tests print each function's largest error.
@@ -7,12 +7,12 @@ use super::arguments::Words;
 use super::reference::{Reference, error_in_ulps};
 use crate::math::{Function1, Function2};
 
-/// What docs/FORMULAS.md promises: within one unit of the last place of the exact value, and so at most one float beside
-/// the correctly rounded one.
+/// The bound that docs/FORMULAS.md promises: within one ulp of the exact value, and so at most one float away from the
+/// correctly rounded one.
 const ULPS_MAX: f64 = 1.0;
-/// A few seconds in all.
+/// Default arguments per function, which take a few seconds in total.
 const POINTS: usize = 1500;
-/// Of a run that nobody has given another one.
+/// The default seed.
 const SEED: u64 = 1;
 
 fn points() -> usize {
@@ -23,7 +23,7 @@ fn seed() -> u64 {
     std::env::var("QUIPU_ACCURACY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(SEED)
 }
 
-/// The largest error that was found, and where.
+/// The largest error found, with its argument.
 struct Worst {
     ulps: f64,
     at: String,
@@ -52,7 +52,7 @@ impl Worst {
     }
 }
 
-/// An argument of the function's domain made from any finite one.
+/// Maps any finite argument into the function's domain.
 fn within_domain(function: Function1, x: f64) -> f64 {
     match function {
         Function1::Ln | Function1::Log2 | Function1::Log10 => x.abs(),
@@ -63,10 +63,10 @@ fn within_domain(function: Function1, x: f64) -> f64 {
         Function1::Acosh => x.abs(),
         Function1::Log1p if x <= -1.0 => x.abs(),
         Function1::Expm1 if x < -800.0 => 1.0 / x,
-        // Where it is not 0.
+        // Stay where the result does not underflow to 0.
         Function1::Erfc | Function1::NormCdf => x % 26.0,
         Function1::NormInv => (x.abs() % 1.0).max(1e-300),
-        // Exactly 0 at 1 and 2.
+        // The result is exactly 0 at 1 and 2.
         Function1::LnGamma if x.abs() == 1.0 || x.abs() == 2.0 => 3.0,
         Function1::LnGamma => x.abs(),
         Function1::Gamma if x < 0.0 && x.fract() == 0.0 => -x % 180.0,
@@ -76,7 +76,7 @@ fn within_domain(function: Function1, x: f64) -> f64 {
 }
 
 #[test]
-fn functions_are_within_one_ulp_of_the_exact_value() {
+fn unary_functions_meet_ulp_bounds() {
     let (seed, mut reference) = (seed(), Reference::new());
     for function in Function1::ALL {
         let (mut words, mut worst) = (Words::new(seed), Worst::new());
@@ -93,7 +93,7 @@ fn functions_are_within_one_ulp_of_the_exact_value() {
 }
 
 #[test]
-fn functions_of_two_are_within_one_ulp_of_the_exact_value() {
+fn binary_functions_are_within_one_ulp() {
     let (seed, mut reference) = (seed(), Reference::new());
     for function in Function2::ALL {
         let (mut words, mut worst) = (Words::new(seed), Worst::new());

@@ -2,7 +2,7 @@
 
 use std::f64::consts::{FRAC_PI_2, LN_2};
 
-/// Where some kernel takes another path.
+/// Arguments at which some kernel switches to another path.
 const THRESHOLDS: &[f64] = &[
     f64::MIN_POSITIVE,
     1e-140,
@@ -37,7 +37,7 @@ const THRESHOLDS: &[f64] = &[
     f64::MAX,
 ];
 
-/// Arguments at which IEEE 754 or the kernels have something to decide.
+/// Arguments that are special cases for IEEE 754 or the kernels.
 pub(super) const SPECIAL: &[f64] = &[
     0.0,
     0.5,
@@ -79,7 +79,7 @@ impl Words {
         self.word() % end
     }
 
-    /// In [0, 1).
+    /// Returns a float in [0, 1).
     pub(super) fn unit(&mut self) -> f64 {
         (self.word() >> 11) as f64 / (1_u64 << 53) as f64
     }
@@ -88,13 +88,14 @@ impl Words {
         0.5_f64.powi(i32::try_from(self.below(count)).unwrap_or(0))
     }
 
-    /// A few floats up or down.
+    /// Moves `x` a few floats up or down.
     fn near(&mut self, x: f64) -> f64 {
         let steps = self.below(9);
         (0..steps / 2).fold(x, |x, _| if steps & 1 == 0 { x.next_up() } else { x.next_down() })
     }
 
-    /// A finite float: any bits, of every usual size, near 1, near multiples of pi/2, near thresholds.
+    /// Returns a finite float: arbitrary bits, a typical magnitude, or a value near 1, a multiple of pi/2 or a
+    /// threshold.
     pub(super) fn float(&mut self) -> f64 {
         let unit = self.unit();
         let size = match self.below(12) {
@@ -126,8 +127,8 @@ impl Words {
         if self.word() & 1 == 0 { size } else { -size }
     }
 
-    /// A second argument that goes with the first: of its own, of a similar size, of a very different one, or such that
-    /// a power is finite or near the ends of the range.
+    /// Returns a second argument for `x`: independent, of similar or very different magnitude, or such that the power
+    /// is finite or near the ends of the range.
     pub(super) fn partner(&mut self, x: f64) -> f64 {
         let found = match self.below(6) {
             0 => self.float(),

@@ -1,13 +1,13 @@
-//! A block has the bits of single values, wherever its vectors begin and end.
+//! Tests that blocks are bit-identical to single values, wherever their vectors begin and end.
 
 use super::arguments::{SPECIAL, Words};
 use crate::math::{Argument, Function1, Function2};
 
-/// Around the widths of vectors and of unrolled loops, and beyond one chunk of a block.
+/// Block lengths around the widths of vectors and unrolled loops, and beyond one chunk.
 const LENGTHS: &[usize] = &[0, 1, 2, 3, 5, 7, 8, 9, 15, 17, 31, 33, 63, 65, 127, 511, 512, 513, 1031];
 const SEED: u64 = 0x51ed_270b;
 
-/// Any bits, numbers of usual sizes, and what is special, in turns.
+/// Returns arbitrary bits, typical numbers and special values, in turn.
 fn numbers(words: &mut Words, count: usize) -> Vec<f64> {
     (0..count)
         .map(|at| match at % 3 {
@@ -30,7 +30,7 @@ fn assert_same(what: &str, arguments: (f64, f64), block: f64, single: f64) {
 }
 
 #[test]
-fn blocks_have_the_bits_of_single_values() {
+fn unary_blocks_match_single_values() {
     let mut words = Words::new(SEED);
     for function in Function1::ALL {
         for length in LENGTHS.iter().copied().chain([20_000]) {
@@ -45,11 +45,11 @@ fn blocks_have_the_bits_of_single_values() {
 }
 
 #[test]
-fn stages_have_the_bits_of_single_values() {
+fn staged_kernels_match_single_values() {
     let mut words = Words::new(SEED);
     let ordinary = (-200_000..200_000).map(|step| f64::from(step) * 0.003_751);
     let mut x: Vec<f64> = numbers(&mut words, 200_000).into_iter().chain(ordinary).collect();
-    // Sorted, most batches have only ordinary arguments.
+    // After sorting, most batches have only ordinary arguments.
     x.sort_by(f64::total_cmp);
     x.extend(SPECIAL.iter().flat_map(|x| [[*x; 1024], [-x; 1024]]).flatten());
     let mut out = vec![0.0; x.len()];
@@ -61,13 +61,13 @@ fn stages_have_the_bits_of_single_values() {
 }
 
 #[test]
-fn blocks_of_pairs_have_the_bits_of_single_pairs() {
+fn binary_blocks_match_single_pairs() {
     let mut words = Words::new(SEED);
     for function in Function2::ALL {
         let name = format!("{function:?}");
         for length in LENGTHS.iter().copied().chain([20_000]) {
             let (mut x, mut y) = (numbers(&mut words, length), numbers(&mut words, length));
-            // Special values beside each other, too.
+            // Also pair each special value with every other.
             x.extend(SPECIAL.iter().flat_map(|x| [*x; SPECIAL.len()]));
             y.extend(SPECIAL.iter().cycle().take(SPECIAL.len() * SPECIAL.len()));
             let mut out = vec![0.0; x.len()];
@@ -80,7 +80,7 @@ fn blocks_of_pairs_have_the_bits_of_single_pairs() {
 }
 
 #[test]
-fn one_argument_for_all_rows_has_the_bits_of_one_a_row() {
+fn constant_argument_matches_single_pairs() {
     let mut words = Words::new(SEED);
     let many = numbers(&mut words, 1031);
     let mut out = vec![0.0; many.len()];
@@ -103,7 +103,7 @@ fn one_argument_for_all_rows_has_the_bits_of_one_a_row() {
 }
 
 #[test]
-fn every_nan_is_the_canonical_one() {
+fn every_nan_is_canonical() {
     let nans = [f64::NAN, -f64::NAN, f64::from_bits(0x7ff0_0000_0000_0001), f64::from_bits(0xfff8_0000_dead_beef)];
     let canonical = f64::NAN.to_bits();
     for nan in nans {

@@ -1,4 +1,4 @@
-//! What the functions give at the edges of their domains, by IEEE 754 and C's annex F.
+//! Tests the functions at the edges of their domains against IEEE 754 and Annex F of C.
 
 use crate::math::{Function1, Function2};
 use std::f64::consts::{FRAC_PI_2, FRAC_PI_4, PI};
@@ -194,7 +194,7 @@ const ODD: &[Function1] = &[
 ];
 
 #[test]
-fn edges_are_those_of_annex_f() {
+fn edge_cases_follow_annex_f() {
     for (function, x, result) in ONE {
         assert_eq!(function.of(*x).to_bits(), result.to_bits(), "{function:?} of {x:?} is {:?}", function.of(*x));
     }
@@ -205,7 +205,7 @@ fn edges_are_those_of_annex_f() {
 }
 
 #[test]
-fn odd_functions_keep_the_sign_of_zero_and_the_smallest_floats() {
+fn odd_functions_are_exact_near_zero() {
     for function in ODD {
         for x in [0.0, -0.0] {
             assert_eq!(function.of(x).to_bits(), x.to_bits(), "{function:?} of {x:?}");
@@ -220,7 +220,7 @@ fn odd_functions_keep_the_sign_of_zero_and_the_smallest_floats() {
 }
 
 #[test]
-fn powers_that_are_one_operation_are_that_operation() {
+fn simple_powers_equal_single_operation() {
     for x in [3.3, -0.1, 1e200, 1e-200, 5e-324, -7.7e-310] {
         assert_eq!(Function2::Pow.of(x, 2.0), x * x);
         assert_eq!(Function2::Pow.of(x, -1.0), 1.0 / x);

@@ -1,4 +1,4 @@
-//! Tests of the math functions: their accuracy, their edges, and that blocks have the bits of single values.
+//! Tests of the math functions: their accuracy, their edge cases, and that blocks are bit-identical to single values.
 
 mod accuracy;
 mod arguments;

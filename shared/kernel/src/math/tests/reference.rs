@@ -1,23 +1,23 @@
-//! The functions to hundreds of bits, by `astro-float`, and the distance of a float from them.
+//! Reference values with hundreds of bits, from `astro-float`, and a float's distance from them.
 
 use super::special::Special;
 use crate::math::{Function1, Function2};
 use astro_float::{BigFloat, Consts, RoundingMode, Sign};
 
-/// Bits of the reference: twice a float's, and room for what sums lose.
+/// Bits of the reference: twice a float's, plus a margin for rounding in sums.
 pub(super) const PRECISION: usize = 192;
-/// For sums of terms that may cancel, and for arguments a float's least bit from where a function is 0.
+/// Bits for sums whose terms may cancel, and for arguments within one ulp of a function's zero.
 pub(super) const PRECISION_WIDE: usize = 320;
-/// The last bits of a reference do not matter, and to round them takes long where they are all 0.
+/// The last bits of a reference do not matter, and rounding them is slow when they are all 0.
 pub(super) const ROUNDING: RoundingMode = RoundingMode::None;
-/// What an ulp is at least: the spacing of subnormal floats, 2^-1074.
+/// The exponent of the smallest ulp: the spacing of subnormal floats, 2^-1074.
 const LAST_EXPONENT: i64 = -1074;
-/// A power whose logarithm is beyond is infinite or 0 as a float; and such a power's exponent.
+/// The logarithm beyond which a power is infinite or 0 as a float, and the exponent that stands in for such a power.
 const POWER_MAX: f64 = 1000.0;
 const FAR_EXPONENT: i32 = 100_000;
-/// Lifts subnormal floats among the normal ones.
+/// The exponent that scales subnormal floats into the normal range.
 const LIFT: i32 = 64;
-/// Bits of a float's fraction.
+/// Bits of a float's significand.
 const DIGITS: i64 = 53;
 
 /// Computes references.
@@ -30,7 +30,7 @@ pub(super) fn big(x: f64) -> BigFloat {
     if !x.is_subnormal() {
         return BigFloat::from_f64(x, PRECISION_WIDE);
     }
-    // The crate takes the exponent of subnormal floats for one more than it is.
+    // `astro-float` reads the exponent of a subnormal float as one too high.
     let mut lifted = BigFloat::from_f64(x * 2.0_f64.powi(LIFT), PRECISION_WIDE);
     let exponent = lifted.exponent().unwrap_or(0);
     lifted.set_exponent(exponent - LIFT);
@@ -44,7 +44,7 @@ impl Reference {
         Self { consts, pi }
     }
 
-    /// A function at a finite argument of its domain.
+    /// Returns the reference value of a function at a finite argument in its domain.
     pub(super) fn one(&mut self, function: Function1, x: f64) -> BigFloat {
         if let Some(found) = (Special { consts: &mut self.consts, pi: &self.pi }).one(function, x) {
             return found;
@@ -89,11 +89,12 @@ impl Reference {
         }
     }
 
-    /// A function at finite arguments of its domain that are not 0; none for those that are exact.
+    /// Returns the reference value of a function at finite, nonzero arguments in its domain, or `None` if the function
+    /// is exact.
     pub(super) fn two(&mut self, function: Function2, x: f64, y: f64) -> Option<BigFloat> {
         let (p, wide, rm) = (PRECISION, PRECISION_WIDE, ROUNDING);
         Some(match function {
-            // Infinite or 0: known without the reference, which would take long.
+            // The float result is infinite or 0, so skip the slow reference computation.
             Function2::Pow if (y * x.abs().ln()).abs() > POWER_MAX => {
                 let beyond = if y * x.abs().ln() > 0.0 { FAR_EXPONENT } else { -FAR_EXPONENT };
                 let mut power = big(1.0);
@@ -124,8 +125,8 @@ impl Reference {
     }
 }
 
-/// |found - exact| in units of the last place of `exact` as a float. Infinity is right where the exact value rounds to
-/// it, and far off elsewhere.
+/// Returns |found - exact| in ulps of `exact` as a float. An infinite `found` has error 0 if the exact value rounds to
+/// it, and an infinite error otherwise.
 pub(super) fn error_in_ulps(found: f64, exact: &BigFloat) -> f64 {
     if exact.is_nan() || found.is_nan() {
         return f64::INFINITY;
@@ -144,13 +145,13 @@ pub(super) fn error_in_ulps(found: f64, exact: &BigFloat) -> f64 {
     in_units(&big(found).sub(exact, PRECISION_WIDE, ROUNDING), ulp).abs()
 }
 
-/// x / 2^exponent, roughly.
+/// Returns roughly x / 2^exponent.
 fn in_units(x: &BigFloat, exponent: i64) -> f64 {
     let Some((words, _, sign, e, _)) = x.as_raw_parts() else { return f64::INFINITY };
     if x.is_zero() {
         return 0.0;
     }
-    // A fraction in [1/2, 1) by 2^e, the most significant word last.
+    // The value is a fraction in [1/2, 1) times 2^e, with the most significant word last.
     let fraction = words.last().map_or(0.0, |word| *word as f64 / 2.0_f64.powi(64));
     let power = i32::try_from((i64::from(e) - exponent).clamp(-1000, 1000)).unwrap_or(0);
     let size = fraction * 2.0_f64.powi(power);
@@ -158,7 +159,7 @@ fn in_units(x: &BigFloat, exponent: i64) -> f64 {
 }
 
 #[test]
-fn errors_are_counted_in_units_of_the_last_place() {
+fn error_is_measured_in_ulps() {
     let exact = big(1.0).add_full_prec(&big(2.0_f64.powi(-54)));
     assert_eq!(error_in_ulps(1.0, &exact), 0.25);
     assert_eq!(error_in_ulps(1.0 + f64::EPSILON, &exact), 0.75);

@@ -4,12 +4,12 @@ use super::reference::{PRECISION, PRECISION_WIDE, ROUNDING, big};
 use crate::math::Function1;
 use astro_float::{BigFloat, Consts};
 
-/// From here on the continued fraction of erfc converges soon; below, the series of erf does.
+/// From this argument on, the continued fraction of erfc converges quickly. Below it, the series of erf does.
 const FRACTION_MIN: f64 = 3.0;
-/// Steps of the fraction and terms of the series that give 128 bits there.
+/// Steps of the fraction and terms of the series that give 128 bits at that argument.
 const FRACTION_STEPS: i64 = 140;
 const SERIES_TERMS: i64 = 120;
-/// From here on Stirling's series with these terms gives 150 bits.
+/// From this argument on, Stirling's series with the terms below gives 150 bits.
 const STIRLING_MIN: f64 = 60.0;
 /// The Bernoulli numbers of even index from 2 on.
 const BERNOULLI: [(i64, i64); 15] = [
@@ -34,7 +34,7 @@ fn int(value: i64) -> BigFloat {
     BigFloat::from_i64(value, PRECISION)
 }
 
-/// A reference with its constants.
+/// The constants needed to compute the references of special functions.
 pub(super) struct Special<'c> {
     pub(super) consts: &'c mut Consts,
     pub(super) pi: &'c BigFloat,
@@ -53,13 +53,13 @@ impl Special<'_> {
         a.add(b, PRECISION_WIDE, ROUNDING)
     }
 
-    /// e^(-x^2) / sqrt(pi)
+    /// Returns e^(-x^2) / sqrt(pi).
     fn bell(&mut self, x: &BigFloat) -> BigFloat {
         let power = x.mul_full_prec(x).neg().exp(PRECISION, ROUNDING, self.consts);
         Self::over(&power, &self.pi.sqrt(PRECISION, ROUNDING))
     }
 
-    /// `size` is about |x|.
+    /// Returns erf(x). `size` is about |x|.
     fn erf(&mut self, x: &BigFloat, size: f64) -> BigFloat {
         if size >= FRACTION_MIN {
             let rest = self.erfc(&x.abs(), size);
@@ -91,7 +91,7 @@ impl Special<'_> {
         Self::over(&self.erfc(&z, x.abs() / std::f64::consts::SQRT_2), &int(2))
     }
 
-    /// One step of Newton's method from the value that is tested, which squares its error.
+    /// Refines the value under test by one step of Newton's method, which squares its error.
     fn norm_inv(&mut self, p: f64) -> BigFloat {
         let near = Function1::NormInv.of(p);
         let z = big(near);
@@ -101,7 +101,7 @@ impl Special<'_> {
         z.sub(&Self::over(&miss, &density), PRECISION_WIDE, ROUNDING)
     }
 
-    /// ln |gamma(x)| and whether gamma is negative; x is no whole number below 1.
+    /// Returns ln |gamma(x)| and whether gamma is negative. x must not be an integer below 1.
     fn ln_gamma(&mut self, x: f64) -> (BigFloat, bool) {
         let (mut z, mut product, mut is_negative) = (big(x), int(1), false);
         for _ in 0..(STIRLING_MIN - x).ceil().max(0.0) as u32 {
@@ -126,7 +126,7 @@ impl Special<'_> {
         (sum.sub(&shift, PRECISION_WIDE, ROUNDING), is_negative)
     }
 
-    /// A function at an argument of its domain; `None` for those of [`super::reference`].
+    /// Returns the reference value of a function in its domain, or `None` if [`super::reference`] computes it.
     pub(super) fn one(&mut self, function: Function1, x: f64) -> Option<BigFloat> {
         Some(match function {
             Function1::Erf => self.erf(&big(x), x.abs()),

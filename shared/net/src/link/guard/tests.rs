@@ -34,9 +34,8 @@ fn frame(tag: u8, len: usize) -> Vec<u8> {
     bytes
 }
 
-// Requirement 1: a byte budget before authentication, and no byte beyond it.
 #[tokio::test(start_paused = true)]
-async fn flood_before_authentication_is_read_up_to_the_budget() {
+async fn preauth_reads_stop_at_byte_budget() {
     let (mut far, mut read, _write, gate) = guarded(1 << 20);
     far.write_all(&[7; 5000]).await.unwrap();
     let mut seen = vec![0; 5000];
@@ -49,9 +48,9 @@ async fn flood_before_authentication_is_read_up_to_the_budget() {
     assert!(seen.iter().all(|&byte| byte == 7));
 }
 
-// Requirement 1: a deadline before authentication, which bytes do not move.
+// Incoming bytes do not extend the authentication deadline.
 #[tokio::test(start_paused = true)]
-async fn trickle_before_authentication_ends_at_the_deadline() {
+async fn preauth_trickle_ends_at_deadline() {
     let (mut far, mut read, _write, gate) = guarded(1 << 20);
     let start = Instant::now();
     tokio::spawn(async move {
@@ -66,9 +65,8 @@ async fn trickle_before_authentication_ends_at_the_deadline() {
     assert_eq!(gate.reason(), Some("the peer did not authenticate in time"));
 }
 
-// Requirement 2: a silent peer.
 #[tokio::test(start_paused = true)]
-async fn silence_closes_and_bytes_postpone_it() {
+async fn idle_timeout_counts_from_last_byte() {
     let (mut far, mut read, _write, gate) = guarded(1 << 20);
     gate.authenticate();
     let start = Instant::now();
@@ -85,7 +83,6 @@ async fn silence_closes_and_bytes_postpone_it() {
     assert_eq!(gate.reason(), Some("the peer is silent"));
 }
 
-// Requirement 2: a peer that takes nothing.
 #[tokio::test(start_paused = true)]
 async fn write_stall_closes_both_halves() {
     let (_far, mut read, mut write, gate) = guarded(64);
@@ -99,7 +96,7 @@ async fn write_stall_closes_both_halves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_peer_that_takes_something_is_kept() {
+async fn slow_reader_is_not_disconnected() {
     let (mut far, _read, mut write, gate) = guarded(64);
     gate.authenticate();
     let taker = tokio::spawn(async move {
@@ -115,13 +112,13 @@ async fn slow_peer_that_takes_something_is_kept() {
     assert_eq!(taker.await.unwrap(), 640);
 }
 
-// Requirement 3: what the owner does not take is not read, and that is not the peer's silence.
+// The socket is not read while the owner is behind, and that pause does not count as the peer's silence.
 #[tokio::test(start_paused = true)]
-async fn unread_messages_stop_the_reader_without_closing() {
+async fn backpressure_pauses_without_closing() {
     let (mut far, mut read, _write, gate) = guarded(1 << 20);
     gate.authenticate();
     far.write_all(b"ab").await.unwrap();
-    // One byte through a buffered reader takes both; so a new one is needed to see the gate.
+    // The buffered reader takes both bytes at once, so only a later byte has to pass the gate.
     assert_eq!(read.read_u16().await.unwrap(), u16::from_be_bytes(*b"ab"));
     gate.add_inbound(600);
     gate.add_inbound(600);
@@ -135,16 +132,15 @@ async fn unread_messages_stop_the_reader_without_closing() {
     assert_eq!(start.elapsed().as_secs(), 10, "silence counts anew after the pause");
 }
 
-// Requirement 3: the outbound queue is bounded and counted.
 #[tokio::test(start_paused = true)]
-async fn queued_messages_are_counted_until_they_are_flushed() {
+async fn queued_messages_count_until_flushed() {
     let (mut far, _read, mut write, gate) = guarded(1 << 20);
     gate.authenticate();
     for bytes in [10, 20, 30] {
         gate.add_outbound(bytes, None, 60).unwrap();
     }
     assert_eq!(gate.add_outbound(1, None, 60), Err(60));
-    // A ping in between is no message.
+    // The ping between them is not counted as a message.
     write.write_all(&[frame(TAG_NODE, 12), frame(0x1a, 5), frame(TAG_NODE, 25)].concat()).await.unwrap();
     assert_eq!(gate.outbound_bytes(), 60, "written is not flushed");
     write.flush().await.unwrap();
@@ -165,7 +161,7 @@ async fn queued_messages_are_counted_until_they_are_flushed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_bulk_frame_arrives_just_before_its_message() {
+async fn bulk_frame_precedes_its_message() {
     for pipe_bytes in [1, 3, 8, 13, 1 << 20] {
         let (far, _read, mut write, sender) = guarded(pipe_bytes);
         let limits = LinkLimits::default();
@@ -207,7 +203,7 @@ async fn malformed_bulk_frames_are_errors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bulk_frames_without_messages_stop_the_reader() {
+async fn orphan_bulk_frames_pause_reader() {
     let (mut far, mut read, _write, gate) = guarded(1 << 20);
     gate.authenticate();
     for _ in 0..5 {
@@ -219,7 +215,7 @@ async fn bulk_frames_without_messages_stop_the_reader() {
 }
 
 #[test]
-fn frames_are_found_however_they_are_cut() {
+fn frames_are_found_across_any_split() {
     let bytes = [frame(TAG_NODE, 3), frame(0x0a, 300), frame(TAG_NODE, 0), frame(TAG_NODE, 9), frame(0x1a, 1)].concat();
     for step in 1..=bytes.len() {
         let mut walk = FrameWalk::default();
@@ -229,7 +225,7 @@ fn frames_are_found_however_they_are_cut() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropped_reader_ends_the_admission_and_the_writer() {
+async fn dropping_reader_ends_session() {
     struct Admission(Arc<std::sync::atomic::AtomicBool>);
     impl Drop for Admission {
         fn drop(&mut self) {

@@ -1,5 +1,5 @@
-//! Requirement 1: who has no certificate of the cluster, no secret, or another name than it says, does not get in; and
-//! none of them keeps others out.
+//! Tests that a peer without a cluster certificate, without the secret, or with a false name is refused, and cannot
+//! block other peers.
 
 use super::support::{Cluster, DEADLINE, trust_of, until, within};
 use crate::link::handshake::{Channel, read_preface, read_status, write_preface};
@@ -82,7 +82,7 @@ async fn tell<S: AsyncWrite + Unpin>(stream: &mut S, auth: Auth) -> io::Result<(
     stream.flush().await
 }
 
-/// The node server's challenge to an announced name.
+/// Announces `name`, and returns the node server's challenge.
 pub(super) async fn challenge<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, name: &str) -> io::Result<Challenge> {
     tell(stream, name_message(name)).await?;
     loop {
@@ -94,7 +94,7 @@ pub(super) async fn challenge<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S,
     }
 }
 
-/// Waits for the other end to close, whatever it says before.
+/// Waits for the other end to close, discarding what it sends.
 pub(super) async fn closed<S: AsyncRead + Unpin>(stream: &mut S) {
     within("the close", async {
         let mut bytes = [0; 4096];
@@ -116,7 +116,7 @@ pub(super) async fn link_tls(cluster: &Cluster, trust: &NodeTrust) -> io::Result
     tls(cluster.address(), trust.link_client_config().unwrap()).await
 }
 
-/// A party with an identity of the cluster, up to where ractor_cluster begins.
+/// Connects with a valid cluster identity, and stops before ractor_cluster's handshake.
 pub(super) async fn insider(cluster: &Cluster, trust: &NodeTrust) -> TlsStream<TcpStream> {
     let mut stream = link_tls(cluster, trust).await.unwrap();
     let channel = Channel::of_client(stream.get_ref().1).unwrap();
@@ -127,7 +127,8 @@ pub(super) async fn insider(cluster: &Cluster, trust: &NodeTrust) -> TlsStream<T
     stream
 }
 
-/// In TLS 1.3 the client is done before the server has seen its certificate: the refusal comes with the first read.
+/// Asserts that the master refuses a connection. In TLS 1.3 the client finishes before the server has seen its
+/// certificate, so the refusal comes with the first read.
 async fn refused(cluster: &Cluster, shaken: io::Result<TlsStream<TcpStream>>) {
     if let Ok(mut stream) = shaken {
         let read = within("the refusal", stream.read_u8()).await;
@@ -138,7 +139,7 @@ async fn refused(cluster: &Cluster, shaken: io::Result<TlsStream<TcpStream>>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn plain_tcp_gets_no_answer_of_the_node_server() {
+async fn plain_tcp_never_reaches_node_server() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let mut stream = tcp(cluster.address()).await;
     let answer = within("the close", challenge(&mut stream, "worker-x@a")).await;
@@ -148,12 +149,12 @@ async fn plain_tcp_gets_no_answer_of_the_node_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tls_without_a_client_certificate_is_refused() {
+async fn missing_client_certificate_is_refused() {
     let cluster = Cluster::start(LinkLimits::default()).await;
-    // It even knows the cluster's authority.
+    // The client even knows the cluster's authority.
     let ca = cluster.secret.ca_pem("link-tests").unwrap();
     let config = http_client_config(ca.as_bytes()).unwrap();
-    // With the right name, so that the client has no objection of its own.
+    // Use the right server name, so that the client itself accepts the handshake.
     let name = ServerName::try_from(cluster.name.to_string()).expect("random node ids make short names");
     let shaken = within("TLS", TlsConnector::from(Arc::new(config)).connect(name, tcp(cluster.address()).await)).await;
     assert!(shaken.is_ok(), "the client has no objection: {:?}", shaken.err());
@@ -166,7 +167,8 @@ async fn certificate_of_another_cluster_is_refused() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let foreign_secret = ClusterSecret::generate().unwrap();
     let foreign = trust_of(&foreign_secret, node_name(Role::Worker, &NodeId::random(Role::Worker), Uuid::new_v4()));
-    // As itself it does not trust the master; so with the cluster's own eyes and its foreign certificate.
+    // The foreign worker does not trust the master. So the second attempt pairs its certificate with this cluster's
+    // roots.
     let own = link_tls(&cluster, &foreign).await;
     assert!(own.is_err(), "the foreign worker trusts this master");
     until("the count", || cluster.master.stats().handshakes_failed == 1).await;
@@ -180,7 +182,7 @@ async fn certificate_of_another_cluster_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn name_other_than_the_certificates_is_refused_in_the_preface() {
+async fn preface_refuses_uncertified_name() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let (certified, announced) = (cluster.worker_trust(), cluster.worker_trust());
     let mut stream = link_tls(&cluster, &certified).await.unwrap();
@@ -193,13 +195,13 @@ async fn name_other_than_the_certificates_is_refused_in_the_preface() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn name_other_than_the_certificates_is_refused_by_the_node_server() {
+async fn node_server_refuses_uncertified_name() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let trust = cluster.worker_trust();
     let mut stream = insider(&cluster, &trust).await;
     let victim = cluster.worker_trust();
     let asked = within("the challenge", challenge(&mut stream, &cluster_name(victim.name()))).await.unwrap();
-    // Its own cookie is no secret: the answer is right, only the name is not.
+    // The cookie is not secret, so the reply is correct and only the name is wrong.
     let mut digest = Sha256::new();
     digest.update(asked.challenge.to_be_bytes());
     digest.update(b"quipu/v1/link");
@@ -212,7 +214,7 @@ async fn name_other_than_the_certificates_is_refused_by_the_node_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn master_does_not_link_to_a_master() {
+async fn master_does_not_link_to_master() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let other = trust_of(&cluster.secret, node_name(Role::Master, &NodeId::random(Role::Master), Uuid::new_v4()));
     let mut stream = insider(&cluster, &other).await;
@@ -220,7 +222,7 @@ async fn master_does_not_link_to_a_master() {
     assert_eq!(cluster.master.stats().handshakes_failed, 1);
 }
 
-/// Certificates of an own authority for one name, good for `Pki::Own`.
+/// Writes a certificate for one name from a custom authority, for use with `Pki::Own`.
 fn own_certificate(folder: &Path, dns: &str) -> OwnCertificate {
     let ca_key = rcgen::KeyPair::generate().unwrap();
     let mut ca = rcgen::CertificateParams::default();
@@ -245,9 +247,9 @@ fn own_certificate(folder: &Path, dns: &str) -> OwnCertificate {
     files
 }
 
-// With an own authority, others than this cluster's nodes may have certificates of it: they lack the secret.
+// A custom authority may issue certificates to parties outside this cluster, which lack the secret.
 #[tokio::test]
-async fn certificate_without_the_secret_fails_the_proof() {
+async fn certificate_without_secret_fails_proof() {
     let folder = tempfile::tempdir().unwrap();
     let files = own_certificate(folder.path(), "seven.example");
     let id = NodeId::try_from("seven".to_owned()).unwrap();
@@ -272,7 +274,7 @@ async fn certificate_without_the_secret_fails_the_proof() {
         write_preface(&mut client, Side::Client, &at_client, &worker).await.unwrap();
         let read = read_preface(&mut server, Side::Client, &at_server, &master).await;
         assert_eq!(read.is_ok(), good, "{:?}", read.err());
-        // A proof that comes back to its maker is of the wrong side.
+        // A proof that is reflected to its sender names the wrong side.
         write_preface(&mut server, Side::Server, &at_server, &master).await.unwrap();
         let reflected = read_preface(&mut client, Side::Client, &at_client, &master).await;
         assert!(reflected.is_err());
@@ -280,7 +282,7 @@ async fn certificate_without_the_secret_fails_the_proof() {
 }
 
 #[tokio::test]
-async fn foreign_protocols_and_versions_are_told_apart() {
+async fn bad_prefaces_give_specific_errors() {
     let secret = ClusterSecret::generate().unwrap();
     let trust = trust_of(&secret, node_name(Role::Worker, &NodeId::random(Role::Worker), Uuid::new_v4()));
     let certified = crate::trust::CertificateNames::of(&trust.link_identity().current().cert[0]);
@@ -309,13 +311,13 @@ async fn foreign_protocols_and_versions_are_told_apart() {
     }
 }
 
-// The reflection of ractor_cluster's handshake needs a listener that answers; its own, on loopback, answers nobody.
+// Reflecting ractor_cluster's handshake needs a listener that answers. Its own loopback listener never does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_servers_own_listener_answers_nobody() {
+async fn node_server_listener_refuses_everything() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let trust = cluster.worker_trust();
     let mut stream = insider(&cluster, &trust).await;
-    // The challenge tells its port.
+    // The challenge reveals the listener's port.
     let told = within("the challenge", challenge(&mut stream, &cluster_name(trust.name()))).await.unwrap();
     let port: u16 = told.connection_string.rsplit(':').next().unwrap().parse().unwrap();
     let inner: SocketAddr = ([127, 0, 0, 1], port).into();
@@ -331,7 +333,7 @@ async fn node_servers_own_listener_answers_nobody() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_clients_do_not_block_accepts() {
-    // Only by pushing out the oldest can a worker get in before the deadline of the tests.
+    // A worker can connect before the test's deadline only if the oldest handshakes are evicted.
     let limits = LinkLimits { handshake_timeout: 10 * DEADLINE, handshakes_max: 8, ..LinkLimits::default() };
     let cluster = Cluster::start(limits).await;
     let mut silent = Vec::new();
@@ -344,7 +346,7 @@ async fn silent_clients_do_not_block_accepts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_client_is_dropped_after_the_handshake_timeout() {
+async fn silent_client_hits_handshake_timeout() {
     let limits = LinkLimits { handshake_timeout: Duration::from_millis(200), ..LinkLimits::default() };
     let cluster = Cluster::start(limits).await;
     let mut before_tls = tcp(cluster.address()).await;
@@ -355,7 +357,7 @@ async fn silent_client_is_dropped_after_the_handshake_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oversized_frame_before_authentication_closes_at_its_header() {
+async fn oversized_preauth_frame_closes_link() {
     let cluster = Cluster::start(LinkLimits { preauth_timeout: 10 * DEADLINE, ..LinkLimits::default() }).await;
     let mut stream = insider(&cluster, &cluster.worker_trust()).await;
     stream.write_u64((16 << 20) + 1).await.unwrap();
@@ -369,7 +371,7 @@ async fn oversized_frame_before_authentication_closes_at_its_header() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flood_before_authentication_is_bounded_in_bytes_and_time() {
+async fn preauth_flood_is_bounded() {
     let limits = LinkLimits { preauth_timeout: Duration::from_millis(500), ..LinkLimits::default() };
     let cluster = Cluster::start(limits).await;
     let mut stream = insider(&cluster, &cluster.worker_trust()).await;
@@ -387,15 +389,15 @@ async fn flood_before_authentication_is_bounded_in_bytes_and_time() {
         }
     })
     .await;
-    // What both sockets buffer, at most a few MB; without a budget it goes on for as long as it likes.
+    // The sockets buffer a few MB at most. Without a budget, the flood would be unbounded.
     assert!(sent < 64 << 20, "{sent} bytes were taken");
     assert!(start.elapsed() < DEADLINE / 2, "{:?}", start.elapsed());
     cluster.still_serves().await;
 }
 
-// Requirement 5: the process gave its old link up, which this end has not noticed: the new one replaces it.
+// The worker has given up its old link, but the master has not noticed yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newer_connection_of_a_process_replaces_the_older() {
+async fn newer_connection_replaces_older() {
     let cluster = Cluster::start(LinkLimits { preauth_timeout: 10 * DEADLINE, ..LinkLimits::default() }).await;
     let trust = cluster.worker_trust();
     let mut older = insider(&cluster, &trust).await;

@@ -20,9 +20,9 @@ fn hub(peers_max: usize) -> Arc<TestHub> {
     TestHub::new(LinkLimits { peers_max, ..LinkLimits::default() }).0
 }
 
-// Requirement 4: what a closed session had under way is dropped, so the layer above acknowledges and sends again.
+// The in-flight frames of a closed session are dropped, so the layer above must acknowledge and resend.
 #[test]
-fn frames_without_an_authenticated_session_are_stale() {
+fn unauthenticated_frames_are_stale() {
     let hub = hub(8);
     hub.frame([1; 16], vec![5]);
     let admission = hub.admit(&name(), [1; 16], None).ok().unwrap();
@@ -34,7 +34,7 @@ fn frames_without_an_authenticated_session_are_stale() {
 }
 
 #[test]
-fn name_is_admitted_once_at_a_time() {
+fn duplicate_name_is_not_admitted() {
     let hub = hub(8);
     let name = name();
     let first = hub.admit(&name, [1; 16], None).ok().unwrap();
@@ -63,7 +63,7 @@ fn peers_are_capped() {
 }
 
 #[tokio::test]
-async fn waiting_for_the_end_of_a_session_does_not_miss_it() {
+async fn session_end_wakes_waiters() {
     let hub = hub(8);
     let name = name();
     let admission = hub.admit(&name, [1; 16], None).ok().unwrap();

@@ -1,4 +1,4 @@
-//! Workers without the secret: how they come in, and what a hostile one of them can't do.
+//! Tests of workers without the secret: how they join, and what a hostile one can't do.
 
 use super::attacks::{challenge, closed, insider, link_tls};
 use super::support::{Cluster, DEADLINE, MASTER_ZONE, within};
@@ -30,7 +30,7 @@ fn trust_of(credentials: &WorkerCredentials) -> Arc<NodeTrust> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_gives_a_link_once_and_its_replay_gives_nothing() {
+async fn single_use_token_cannot_be_replayed() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let token = cluster.join_token(1);
     let guest = join_as(&cluster, &token, "guest").await.unwrap();
@@ -49,7 +49,7 @@ async fn token_gives_a_link_once_and_its_replay_gives_nothing() {
     cluster.still_serves().await;
 }
 
-// The token's secret must not go to whoever answers at the master's address.
+// The token's secret must not be sent to an impostor at the master's address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn master_of_another_authority_gets_no_token() {
     let cluster = Cluster::start(LinkLimits::default()).await;
@@ -67,7 +67,7 @@ async fn master_of_another_authority_gets_no_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn joined_worker_is_itself_and_nobody_else() {
+async fn joined_worker_cannot_impersonate_others() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let guest = join_as(&cluster, &cluster.join_token(1), "guest").await.unwrap();
     join_as(&cluster, &cluster.join_token(1), "victim").await.unwrap();
@@ -83,7 +83,7 @@ async fn joined_worker_is_itself_and_nobody_else() {
         let mut stream = link_tls(&cluster, &trust).await.unwrap();
         let channel = Channel::of_client(stream.get_ref().1).unwrap();
         within("the preface", read_preface(&mut stream, Side::Server, &channel, &trust)).await.unwrap();
-        // Its own certificate, with a preface that names another.
+        // The worker presents its own certificate, but its preface names another node.
         let posing = trust.posing_as(other);
         write_preface(&mut stream, Side::Client, &channel, &posing).await.unwrap();
         closed(&mut stream).await;
@@ -93,9 +93,9 @@ async fn joined_worker_is_itself_and_nobody_else() {
     cluster.still_serves().await;
 }
 
-// Neither workers with the secret nor those without take one for a master.
+// No worker, with or without the secret, accepts a joined worker as its master.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn joined_worker_is_no_master_to_anybody() {
+async fn joined_worker_cannot_pose_as_master() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let guest = join_as(&cluster, &cluster.join_token(1), "guest").await.unwrap();
     let other = join_as(&cluster, &cluster.join_token(1), "other").await.unwrap();
@@ -117,7 +117,7 @@ async fn joined_worker_is_no_master_to_anybody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoked_worker_is_out_at_once_and_for_good() {
+async fn revoked_worker_stays_disconnected() {
     let cluster = Cluster::start(LinkLimits { preauth_timeout: 10 * DEADLINE, ..LinkLimits::default() }).await;
     let guest = join_as(&cluster, &cluster.join_token(1), "guest").await.unwrap();
     let trust = trust_of(&guest);
@@ -131,7 +131,7 @@ async fn revoked_worker_is_out_at_once_and_for_good() {
     closed(&mut again).await;
     let renewed = renew(cluster.address(), &trust, &node("guest")).await.unwrap_err();
     assert!(matches!(renewed, JoinError::Refused(JoinRefusal::NotMember(_))), "{renewed}");
-    // Who joins under its name has a certificate of its own, and the old one stays worth nothing.
+    // A new worker with the same name gets its own certificate, and the old one stays invalid.
     let heir = join_as(&cluster, &cluster.join_token(1), "guest").await.unwrap();
     let mut again = insider(&cluster, &trust).await;
     closed(&mut again).await;
@@ -142,7 +142,7 @@ async fn revoked_worker_is_out_at_once_and_for_good() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificate_is_renewed_for_who_has_it_until_it_ends() {
+async fn certificate_is_renewable_until_expiry() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let guest = join_as(&cluster, &cluster.join_token(1), "guest").await.unwrap();
     let renewed = renew(cluster.address(), &trust_of(&guest), &node("guest")).await.unwrap();
@@ -161,7 +161,7 @@ async fn certificate_is_renewed_for_who_has_it_until_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn endless_or_torn_requests_to_join_are_dropped() {
+async fn malformed_join_requests_are_dropped() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let tls = crate::trust::identity::join_client_config(cluster.join_token(1).authority).unwrap();
     for (request, refused) in [(&u32::MAX.to_be_bytes()[..], 1), (&[0, 0, 0, 2, 0xff, 0xff], 2), (&[0, 0, 0, 0], 3)] {
@@ -175,7 +175,7 @@ async fn endless_or_torn_requests_to_join_are_dropped() {
 }
 
 #[test]
-fn joined_worker_has_a_name_of_its_own_in_its_certificate() {
+fn certificate_identifies_joined_worker() {
     let worker = |id: &str| JoinedWorker { node_id: node(id), number: 7, zone: "a zone".into() };
     let secret = ClusterSecret::generate().unwrap();
     let authority = crate::trust::Authority::derive_all(&secret, "test").unwrap().remove(0);
@@ -191,7 +191,7 @@ fn joined_worker_has_a_name_of_its_own_in_its_certificate() {
 }
 
 #[test]
-fn join_token_reads_as_it_was_written() {
+fn join_token_text_round_trips() {
     let foreign = ClusterSecret::generate().unwrap().ca_pem("test").unwrap();
     let authority = rustls_pki_types::pem::PemObject::from_pem_slice(foreign.as_bytes()).unwrap();
     let secret = JoinToken::new_secret().unwrap();

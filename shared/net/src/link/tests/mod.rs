@@ -1,6 +1,5 @@
-//! Two ends of a link need two processes, since ractor's registries are global: the master is the test, its workers
-//! are this same binary, started again with [`support::WorkerProcess`]. Comments name the requirements of the design
-//! ("Wire", 1 to 8) that a test is for.
+//! The two ends of a link need two processes, since ractor's registries are global. The test is the master, and its
+//! workers are this same binary, started again with [`support::WorkerProcess`].
 
 mod attacks;
 mod hub;

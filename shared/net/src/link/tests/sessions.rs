@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 // The first line makes this test the main function of worker processes.
 #[test]
-fn limits_that_make_no_sense_are_refused() {
+fn inconsistent_limits_are_refused() {
     if ran_as_worker() {
         return;
     }
@@ -27,7 +27,7 @@ fn limits_that_make_no_sense_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frames_arrive_in_order_after_the_connect_of_a_certified_name() {
+async fn frames_arrive_in_order_after_connect() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let boot = Uuid::new_v4();
     let _worker = WorkerProcess::start(&cluster, "worker-a", boot);
@@ -59,7 +59,7 @@ async fn killed_worker_is_seen_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn workers_learn_within_a_second_who_leads() {
+async fn workers_learn_of_leader_change_quickly() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (mut peer, _) = cluster.connected().await;
@@ -76,14 +76,14 @@ async fn workers_learn_within_a_second_who_leads() {
             }
             other => panic!("expected what the worker was told, got {other:?}"),
         }
-        // Ten times what it takes.
+        // The bound is ten times the usual duration.
         assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     }
 }
 
-// Requirement 2, read-idle; requirements 5 and 6: redialed, and the new port is found.
+// The idle timeout closes the link. The worker then redials, and its new port is found.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_worker_is_closed_and_comes_back() {
+async fn silent_worker_reconnects_after_timeout() {
     // Above the longest pause between two pings, which is 5 s.
     let limits = LinkLimits { idle_timeout: Duration::from_millis(5500), ..LinkLimits::default() };
     let cluster = Cluster::start(limits).await;
@@ -100,9 +100,9 @@ async fn silent_worker_is_closed_and_comes_back() {
     assert_eq!(cluster.master.send(old, ping(3)), Err(SendError::NotConnected(old)));
 }
 
-// Requirement 2, write stall; requirement 3: what waits for a peer is bounded.
+// The outbound queue is bounded, and the write stall closes the link.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_worker_fills_a_bounded_queue_and_is_closed() {
+async fn stalled_worker_has_bounded_queue() {
     let limits = LinkLimits {
         write_stall_timeout: Duration::from_millis(500),
         outbound_bytes_max: 20 << 20,
@@ -127,7 +127,7 @@ async fn stalled_worker_fills_a_bounded_queue_and_is_closed() {
     cluster.round_trip(peer, 1).await;
 }
 
-// Requirements 3 and 7: an owner that is busy for long neither loses its link nor gathers messages without bound.
+// An owner that is busy for a long time neither loses its link nor accumulates unbounded messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn owner_that_does_not_receive_is_not_flooded() {
     let limits = LinkLimits {
@@ -139,17 +139,17 @@ async fn owner_that_does_not_receive_is_not_flooded() {
     let cluster = Cluster::start(limits).await;
     let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (peer, _) = cluster.connected().await;
-    // 60 MiB are asked for at once, which is more than sockets buffer.
+    // Request 60 MiB at once, which is more than the sockets buffer.
     for _ in 0..240 {
         cluster.master.send(peer, WorkerCommand::FetchOutput { lease: lease(0), offset: 256 << 10 }).unwrap();
     }
     until("the budget to be full", || cluster.master.stats().frames_received >= 8).await;
-    // Were the socket read on, all of it would be here in this time.
+    // Without backpressure, all frames would arrive within this time.
     let flood = until("more than the budget", || cluster.master.stats().frames_received > 40);
     assert!(tokio::time::timeout(Duration::from_secs(2), flood).await.is_err(), "messages gather without bound");
     for taken in 0..240_u64 {
         let stats = cluster.master.stats();
-        // Those within the budget, and those that were read with the last one and had no chance to be stopped.
+        // Allow for the frames within the budget, and those that were read together with the last one.
         assert!(stats.frames_received <= taken + 32, "{} came while {taken} were taken", stats.frames_received);
         match cluster.event().await {
             LinkEvent::Frame { message: WorkerEvent::OutputDelivered { bytes, .. }, .. } => {
@@ -161,9 +161,8 @@ async fn owner_that_does_not_receive_is_not_flooded() {
     cluster.round_trip(peer, 1).await;
 }
 
-// Requirement 5: a link that either end closes is dialed again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn link_closed_by_either_end_comes_back() {
+async fn link_closed_by_either_end_reconnects() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (first, _) = cluster.connected().await;
@@ -178,9 +177,9 @@ async fn link_closed_by_either_end_comes_back() {
     cluster.round_trip(third, 3).await;
 }
 
-// Requirement 5: the old process is half open here (stopped), and the new one does not wait for that to be noticed.
+// The old process is stopped, so its session is half open. The new process must not wait for its timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restart_under_the_same_id_works_while_the_old_session_is_half_open() {
+async fn restart_bypasses_half_open_session() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let old_process = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (old, old_name) = cluster.connected().await;
@@ -197,7 +196,7 @@ async fn restart_under_the_same_id_works_while_the_old_session_is_half_open() {
     cluster.round_trip(new, 2).await;
 }
 
-// Requirement 5: one session a master, under however many addresses it is known.
+// A worker has one session per master, however many addresses the master has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn master_with_two_addresses_is_linked_once() {
     let cluster = Cluster::start_at("0.0.0.0:0", LinkLimits::default()).await;
@@ -215,9 +214,9 @@ async fn master_with_two_addresses_is_linked_once() {
     cluster.round_trip(second, 2).await;
 }
 
-// Requirement 3: a message too large is the sender's error and harms nothing else.
+// An oversized message is the sender's error, and does not affect the link.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oversized_message_is_refused_before_it_is_sent() {
+async fn oversized_message_is_refused_by_send() {
     let limits = LinkLimits { message_bytes_max: 1 << 20, ..LinkLimits::default() };
     let cluster = Cluster::start(limits).await;
     let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
@@ -228,9 +227,9 @@ async fn oversized_message_is_refused_before_it_is_sent() {
     cluster.round_trip(peer, 1).await;
 }
 
-// Requirement 6: whatever is remotable can be called by every peer. Requirement 8: garbage is a value.
+// Every peer can call any remotable actor, so the port must be the only one, and must tolerate garbage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_port_is_remotable_and_it_survives_garbage() {
+async fn only_remotable_actor_survives_garbage() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (peer, _) = cluster.connected().await;
@@ -251,7 +250,7 @@ async fn only_the_port_is_remotable_and_it_survives_garbage() {
         cast("other", Some(vec![0; 16])),
         SerializedMessage::Call { variant: "frame".to_owned(), args: vec![], reply: reply.into(), metadata: None },
         SerializedMessage::CallReply(7, vec![]),
-        // Well formed, of no session.
+        // A well-formed frame that belongs to no session.
         cast("frame", Some(vec![0; 16])),
     ];
     for message in garbage {
@@ -263,7 +262,7 @@ async fn only_the_port_is_remotable_and_it_survives_garbage() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn process_has_one_link_and_can_start_another_after_it() {
+async fn concurrent_second_link_is_refused() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let _worker = WorkerProcess::start(&cluster, "worker-a", Uuid::new_v4());
     let (peer, _) = cluster.connected().await;
@@ -275,7 +274,7 @@ async fn process_has_one_link_and_can_start_another_after_it() {
     within("the stop", cluster.master.stop()).await;
     assert!(matches!(cluster.master.recv().await, Some(LinkEvent::Disconnected { peer: last, .. }) if last == peer));
     assert!(cluster.master.recv().await.is_none());
-    // At the same address, where the worker finds it again.
+    // Restart at the same address, where the worker finds the master again.
     let (second, _) = MasterLink::start(cluster.address(), config).await.unwrap();
     let event = within("the worker", second.recv()).await;
     assert!(matches!(event, Some(LinkEvent::Connected { .. })), "{event:?}");
@@ -283,7 +282,7 @@ async fn process_has_one_link_and_can_start_another_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn taken_address_is_an_error_that_names_it() {
+async fn bind_error_names_taken_address() {
     let cluster = Cluster::start(LinkLimits::default()).await;
     let name = node_name(Role::Master, &NodeId::random(Role::Master), Uuid::new_v4());
     let config = LinkConfig::new(trust_of(&ClusterSecret::generate().unwrap(), name));

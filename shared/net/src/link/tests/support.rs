@@ -20,13 +20,13 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{Mutex, MutexGuard, watch};
 use uuid::Uuid;
 
-/// The whole path of the test that is the worker process's main.
-const CHILD_TEST: &str = "link::tests::sessions::limits_that_make_no_sense_are_refused";
+/// The full path of the test that serves as the worker process's main function.
+const CHILD_TEST: &str = "link::tests::sessions::inconsistent_limits_are_refused";
 const CLUSTER_ID: &str = "link-tests";
-/// Ten times what anything here takes on a busy machine.
+/// Ten times the longest that any step here takes on a busy machine.
 pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Tests that hold the process's link take turns (where they share a process at all).
+/// Serialises the tests that hold the process's link, if they share a process.
 static TURN: Mutex<()> = Mutex::const_new(());
 
 pub(super) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
@@ -36,7 +36,7 @@ pub(super) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T 
     }
 }
 
-/// Waits until a condition holds that nothing notifies about.
+/// Polls until a condition holds.
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let mut looks = tokio::time::interval(Duration::from_millis(5));
     within(what, async {
@@ -64,7 +64,7 @@ pub(super) fn trust_of(secret: &ClusterSecret, name: NodeName) -> Arc<NodeTrust>
     Arc::new(NodeTrust::new(secret, CLUSTER_ID, name, &Pki::Derived, SystemTime::now()).unwrap())
 }
 
-/// The zone of who joins with a token of [`Cluster::join_token`].
+/// The zone of workers that join with a token from [`Cluster::join_token`].
 pub(super) const MASTER_ZONE: &str = "rack 2, left";
 
 /// A registry in memory.
@@ -75,7 +75,7 @@ pub(super) struct Members {
 
 #[derive(Default)]
 struct MembersInner {
-    /// Digest of the secret and uses that are left, by number.
+    /// The digest of the secret and the remaining uses, by token id.
     tokens: BTreeMap<TokenId, ([u8; 32], u32)>,
     members: BTreeMap<NodeId, JoinedWorker>,
     last: u64,
@@ -94,7 +94,7 @@ impl Members {
         self.lock().members.remove(node_id).expect("a member");
     }
 
-    /// A certificate as of another time.
+    /// Signs a certificate as if the time were `now`.
     pub(super) fn sign(
         &self,
         cluster: &Cluster,
@@ -148,7 +148,7 @@ pub(super) struct Cluster {
     pub(super) master: MasterLink,
     address: SocketAddr,
     pub(super) name: NodeName,
-    /// In which term the master leads.
+    /// The term in which the master leads.
     pub(super) leads: Arc<StdMutex<Option<u64>>>,
     _turn: MutexGuard<'static, ()>,
 }
@@ -160,7 +160,7 @@ impl Cluster {
 
     pub(super) async fn start_at(bind: &str, limits: LinkLimits) -> Self {
         let turn = TURN.lock().await;
-        // Where tests share a process, the last one's link may still be on its way out.
+        // If tests share a process, the previous test's link may still be shutting down.
         until("the end of the last link", || {
             let pids = ractor::registry::pid_registry::get_all_pids();
             !pids.iter().any(|cell| cell.get_id().is_local() && cell.supports_remoting())
@@ -190,7 +190,7 @@ impl Cluster {
         self.address
     }
 
-    /// The right of so many workers to join.
+    /// Creates a join token for `uses` workers.
     pub(super) fn join_token(&self, uses: u32) -> JoinToken {
         let authority = trust_of(&self.secret, self.name.clone()).fingerprint().unwrap();
         let secret = JoinToken::new_secret().unwrap();
@@ -200,7 +200,7 @@ impl Cluster {
         JoinToken { id, authority, secret }
     }
 
-    /// An identity of a worker of this cluster, for attackers that have one.
+    /// Returns a valid worker identity of this cluster, for insider attacks.
     pub(super) fn worker_trust(&self) -> Arc<NodeTrust> {
         trust_of(&self.secret, node_name(Role::Worker, &NodeId::random(Role::Worker), Uuid::new_v4()))
     }
@@ -232,13 +232,13 @@ impl Cluster {
         }
     }
 
-    /// One message there and one back.
+    /// Sends a ping and waits for its answer.
     pub(super) async fn round_trip(&self, peer: PeerId, attempt: u64) {
         self.master.send(peer, ping(attempt)).unwrap();
         self.accepted(peer, attempt).await;
     }
 
-    /// A well-behaved worker gets in and is heard: what every attack must leave as it was.
+    /// Asserts that a well-behaved worker can still connect and exchange messages, as it must after every attack.
     pub(super) async fn still_serves(&self) {
         let _worker = WorkerProcess::start(self, "bystander", Uuid::new_v4());
         let (peer, _) = self.connected().await;
@@ -284,7 +284,7 @@ impl Drop for WorkerProcess {
     }
 }
 
-/// Runs a worker if this process was started as one; it ends with its parent, whose end of stdin then closes.
+/// Runs a worker if this process was started as one. The worker exits when its parent's end of stdin closes.
 pub(super) fn ran_as_worker() -> bool {
     let Ok(secret) = std::env::var("LINK_TEST_SECRET") else { return false };
     std::thread::spawn(|| {
@@ -302,8 +302,8 @@ pub(super) fn ran_as_worker() -> bool {
     true
 }
 
-/// Answers each acknowledgement with `ShardAccepted`, and `FetchOutput` with as many bytes as its offset says. Repeats the
-/// term of a master that shares its store.
+/// Answers each acknowledgement with `ShardAccepted`, and `FetchOutput` with `offset` bytes. Echoes the term of a
+/// replicated master on connect.
 async fn serve(trust: Arc<NodeTrust>, masters: BTreeSet<SocketAddr>) {
     let limits = LinkLimits { idle_timeout: Duration::from_secs(6), ..LinkLimits::default() };
     let (_keep, masters) = watch::channel(masters);
@@ -318,7 +318,7 @@ async fn serve(trust: Arc<NodeTrust>, masters: BTreeSet<SocketAddr>) {
             }
             _ => continue,
         };
-        // A send fails where the link has just closed: the master sees the same.
+        // A send fails if the link has just closed, which the master sees too.
         let _ = match message {
             WorkerCommand::AcknowledgeShard { lease } => link.send(peer, WorkerEvent::ShardAccepted(lease)),
             WorkerCommand::FetchOutput { lease, offset } => {

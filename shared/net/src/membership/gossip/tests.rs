@@ -55,7 +55,7 @@ fn names(handle: &GossipHandle) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn three_nodes_join_through_a_worker_and_leave() {
+async fn membership_follows_joins_then_leaves() {
     let a = start("a", &[]).await;
     let b = start("b", &[a.local_addr()]).await;
     let mut events = a.events();
@@ -80,7 +80,7 @@ async fn three_nodes_join_through_a_worker_and_leave() {
 }
 
 #[tokio::test]
-async fn nodes_of_another_cluster_id_and_of_another_secret_are_told_apart() {
+async fn foreign_nodes_are_reported_as_strangers() {
     let a = start("a", &[]).await;
     let mut events = a.events();
     let mut relative = config("b", &[a.local_addr()]);
@@ -100,7 +100,7 @@ async fn nodes_of_another_cluster_id_and_of_another_secret_are_told_apart() {
 }
 
 #[tokio::test]
-async fn what_a_master_says_of_itself_reaches_all_and_nobody_takes_it_for_a_restart() {
+async fn announcement_is_not_seen_as_restart() {
     let a = start("a", &[]).await;
     let b = start("b", &[a.local_addr()]).await;
     let mut events = b.events();
@@ -120,14 +120,14 @@ async fn what_a_master_says_of_itself_reaches_all_and_nobody_takes_it_for_a_rest
         }
     };
     tokio::time::timeout(DEADLINE, told).await.unwrap();
-    // It still takes part after that.
+    // The node is still a member afterwards.
     let member = a.me();
     a.leave().await;
     assert_eq!(next(&mut events).await, MemberEvent::Down(member, DownReason::Left));
 }
 
 #[tokio::test]
-async fn dropped_handle_ends_without_goodbye_and_is_found_dead() {
+async fn dropped_handle_is_detected_as_failure() {
     let a = start("a", &[]).await;
     let b = start("b", &[a.local_addr()]).await;
     let mut events = a.events();
@@ -138,7 +138,7 @@ async fn dropped_handle_ends_without_goodbye_and_is_found_dead() {
 }
 
 #[tokio::test]
-async fn quick_restart_is_seen_as_a_new_generation() {
+async fn quick_restart_is_new_generation() {
     let a = start("a", &[]).await;
     let b = start("b", &[a.local_addr()]).await;
     let mut events = a.events();
@@ -162,8 +162,8 @@ async fn quick_restart_is_seen_as_a_new_generation() {
 }
 
 #[tokio::test]
-async fn forged_and_replayed_datagrams_are_counted_and_change_nothing() {
-    // a is reached through a relay, which sees what b says to it, and repeats it later.
+async fn bad_datagrams_leave_membership_unchanged() {
+    // Node `a` is reached through a relay, which records what `b` sends to it and replays that later.
     let relay = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let relay_address = relay.local_addr().unwrap();
     let mut behind_relay = config("a", &[]);
@@ -213,7 +213,7 @@ async fn forged_and_replayed_datagrams_are_counted_and_change_nothing() {
 }
 
 #[tokio::test]
-async fn nodes_of_another_key_never_meet() {
+async fn nodes_with_different_keys_never_meet() {
     let a = start("a", &[]).await;
     let mut stranger = config("b", &[a.local_addr()]);
     stranger.keys = vec![[8; 32]];
@@ -228,7 +228,7 @@ async fn nodes_of_another_key_never_meet() {
 }
 
 #[tokio::test]
-async fn all_addresses_need_an_advertised_one() {
+async fn wildcard_bind_needs_advertise_address() {
     let mut everywhere = config("a", &[]);
     everywhere.bind = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let error = Gossip::start(everywhere.clone()).await.err().unwrap();
@@ -266,7 +266,7 @@ async fn bad_configuration_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn seed_that_does_not_resolve_does_not_stop_the_others() {
+async fn unresolvable_seed_does_not_block_others() {
     let a = start("a", &[]).await;
     let mut named = config("b", &[a.local_addr()]);
     // A name with a NUL byte fails before it reaches the resolver, so no query is sent.

@@ -75,7 +75,7 @@ fn wrong_key_is_refused() {
 }
 
 #[test]
-fn rotation_opens_all_keys_and_seals_with_the_first() {
+fn only_first_key_seals_during_rotation() {
     let mut old = Sealer::new(&[KEY], [1; 16]);
     let mut both = Sealer::new(&[OTHER_KEY, KEY], [2; 16]);
     let mut new = Sealer::new(&[OTHER_KEY], [3; 16]);
@@ -87,7 +87,7 @@ fn rotation_opens_all_keys_and_seals_with_the_first() {
 }
 
 #[test]
-fn clock_off_by_more_than_a_minute_is_stale_in_both_directions() {
+fn skew_over_one_minute_is_stale() {
     let mut b = sealer(2);
     for (sent, heard, skew_ms) in [(0, 60_001, -60_001), (120_001, 60_000, 60_001)] {
         let mut a = Sealer::new(&[KEY], [sent as u8; 16]);
@@ -100,7 +100,7 @@ fn clock_off_by_more_than_a_minute_is_stale_in_both_directions() {
 }
 
 #[test]
-fn old_datagram_of_a_known_session_is_a_replay_not_a_clock() {
+fn known_old_datagram_is_replay_not_skew() {
     let (mut a, mut b) = (sealer(1), sealer(2));
     let datagram = one(&mut a, at(0), b"hello");
     assert!(open(&mut b, at(0), &datagram).is_ok());
@@ -135,14 +135,14 @@ fn fragments_come_in_any_order() {
 }
 
 #[test]
-fn message_over_the_limit_is_not_sealed() {
+fn oversized_message_is_not_sealed() {
     let mut a = sealer(1);
     assert_eq!(a.seal(at(0), &vec![0; MESSAGE_BYTES_MAX + 1]), Vec::<Vec<u8>>::new());
     assert_eq!(a.stats().full, 1);
 }
 
 #[test]
-fn lone_fragments_are_bounded_and_do_not_starve_others() {
+fn fragment_flood_does_not_starve_others() {
     let (mut flood, mut honest, mut b) = (sealer(1), sealer(2), sealer(3));
     let message = vec![1; 2 * CHUNK_BYTES];
     let begun = honest.seal(at(0), &message);
@@ -164,7 +164,7 @@ fn lone_fragments_are_bounded_and_do_not_starve_others() {
 }
 
 #[test]
-fn message_that_lost_a_fragment_is_given_up() {
+fn incomplete_message_expires() {
     let (mut a, mut b) = (sealer(1), sealer(2));
     let message = vec![1; 2 * CHUNK_BYTES];
     let lost = a.seal(at(0), &message);
@@ -176,7 +176,7 @@ fn message_that_lost_a_fragment_is_given_up() {
 }
 
 #[test]
-fn sessions_are_bounded_and_the_idle_make_room() {
+fn full_session_table_evicts_only_idle() {
     let mut b = sealer(255);
     let session = |n: usize| {
         let mut id = [0; 16];
@@ -196,7 +196,7 @@ fn sessions_are_bounded_and_the_idle_make_room() {
 }
 
 #[test]
-fn junk_is_refused_and_leaves_nothing_behind() {
+fn junk_leaves_no_state_behind() {
     let mut b = sealer(2);
     let mut junk = vec![0_u8; 1200];
     junk[..2].copy_from_slice(&MAGIC);
@@ -210,7 +210,7 @@ fn junk_is_refused_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn window_takes_each_counter_once_within_its_reach() {
+fn window_accepts_each_counter_once() {
     let mut window = Window::new();
     for counter in [1, 3, 2, 2000, 2048, 2049] {
         assert_eq!(window.accept(at(0), counter), Ok(()), "{counter}");

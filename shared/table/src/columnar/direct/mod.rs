@@ -1,6 +1,6 @@
-//! Decodes flat Parquet columns from their pages straight into a block, and only the rows that are asked for.
+//! Decodes the requested rows of flat Parquet columns from their pages straight into a block.
 //!
-//! This covers the plain and the dictionary encoding, which most files use. A dictionary of strings stays one. Other
+//! This covers the plain and dictionary encodings, which most files use, and keeps strings dictionary-encoded. Other
 //! columns go through the `parquet` crate's Arrow reader, which can do neither cheaply for scattered rows.
 
 mod output;
@@ -22,20 +22,20 @@ use std::sync::Arc;
 
 pub(super) use output::OutputColumn;
 
-/// One column of the rows of a shard.
+/// A reader of one column over the rows of a shard.
 pub(super) struct DirectColumn {
     file: Arc<ParquetFile>,
     leaf: usize,
     stored: DataType,
     storage: Storage,
-    /// A longer string fails its row.
+    /// Maximum length of a string; a longer one fails its row.
     text_bytes_max: usize,
     /// The row groups of the shard.
     groups: Range<usize>,
     /// The rows that statistics exclude, in order. They are read as nulls.
     gaps: Arc<[Range<u64>]>,
     charges: Arc<PageCharges>,
-    /// With the number of its row group.
+    /// The open column chunk, with the number of its row group.
     chunk: Option<(usize, ChunkReader)>,
     scratch: PageBuffers,
 }
@@ -91,7 +91,7 @@ impl DirectColumn {
         }
     }
 
-    /// Whether every block is so small that it need not be cut into parts.
+    /// Whether every block is small enough that it need not be split.
     pub(super) fn has_small_blocks(&mut self) -> bool {
         let groups = if self.storage == Storage::Text { self.groups.clone() } else { 0..0 };
         // In reverse, so that the first chunk stays open.
@@ -101,8 +101,8 @@ impl DirectColumn {
         })
     }
 
-    /// Replaces `values` and `nulls` with the cells of `rows`, or with those at `offsets` among them. Calls must come in
-    /// the order of their rows.
+    /// Replaces `values` and `nulls` with the cells of `rows`, or only those at `offsets` within `rows`. Calls must be
+    /// in row order.
     pub(super) fn read(
         &mut self,
         column: &TableColumn,

@@ -1,4 +1,4 @@
-//! Decodes the rows that a filter has left of an output column, as the array that the Arrow reader would give.
+//! Decodes the filtered rows of an output column into the array that the Arrow reader would produce.
 
 use super::DirectColumn;
 use crate::TableError;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 const ROW_TEXT_BYTES_MAX: i64 = 256;
 const CHUNK_TEXT_BYTES_MAX: i64 = 64 << 20;
 
-/// A column that passes from the input to the output. No cell of it fails a row.
+/// A column that passes from the input to the output. Its cells never fail a row.
 pub(in crate::columnar) struct OutputColumn(DirectColumn);
 
 impl OutputColumn {
@@ -39,7 +39,7 @@ impl OutputColumn {
         is_supported.then(|| Self(DirectColumn { text_bytes_max: usize::MAX, ..pages }))
     }
 
-    /// Returns the cells of `rows`, or those at `offsets` among them. Calls must come in the order of their rows.
+    /// Returns the cells of `rows`, or only those at `offsets` within `rows`. Calls must be in row order.
     pub(in crate::columnar) fn read(
         &mut self,
         rows: &Range<u64>,
@@ -70,7 +70,7 @@ impl OutputColumn {
     }
 }
 
-/// `texts` has only the rows that are not null.
+/// Builds a string array. `texts` has only the rows that are not null.
 fn text_array(texts: &Texts, nulls: &[bool]) -> ArrayRef {
     let (mut array, mut values) = (StringViewBuilder::with_capacity(nulls.len()), texts.iter());
     // Many rows may refer to one long entry of a dictionary.
@@ -81,7 +81,7 @@ fn text_array(texts: &Texts, nulls: &[bool]) -> ArrayRef {
     Arc::new(array.finish())
 }
 
-/// Returns `None` for the less common types.
+/// Builds an array of an integer-backed type. Returns `None` for the less common types.
 fn int_array(ints: &[i64], nulls: Option<NullBuffer>, ty: &DataType) -> Option<ArrayRef> {
     fn typed<T: ArrowPrimitiveType>(values: Vec<T::Native>, nulls: Option<NullBuffer>, ty: &DataType) -> ArrayRef {
         Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(ty.clone()))

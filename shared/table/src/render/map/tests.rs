@@ -10,12 +10,12 @@ fn schema_of(text: &str, format: TableFormat, delimiter: u8, types: &str) -> Tab
     schema
 }
 
-/// The table with a column `r` that counts rows from 0: null where the row is bad, a hole where `holes` says so.
+/// Renders the table with a column `r` that counts rows from 0. It is null in bad rows, and a hole at `holes`.
 fn mapped(text: &str, schema: &TableSchema, format: RowFormat, holes: &[usize]) -> String {
     mapped_to(text, schema, &all(schema), format, holes)
 }
 
-/// Every column of the table, then `r`.
+/// Returns the layout of every column of the table, then `r`.
 fn all(schema: &TableSchema) -> OutputLayout {
     OutputLayout::all(schema.columns.len(), vec![(0, "r".into())])
 }
@@ -43,7 +43,7 @@ fn mapped_to(text: &str, schema: &TableSchema, layout: &OutputLayout, format: Ro
         let column = Column::Int((0..rows as i64).collect());
         let values = [Values { first_row: 0, column, states, errors: Vec::new() }];
         let mut room = 0;
-        // Some rows find no room at first.
+        // Start without capacity, so that some rows must be rendered again.
         while !renderer.render(bytes, &records, &block, &values, &mut out) {
             room += 7;
             out.set_room(room);
@@ -61,7 +61,7 @@ fn json_to(text: &str, format: RowFormat, holes: &[usize]) -> String {
 }
 
 #[test]
-fn csv_records_stay_as_they_are() {
+fn csv_records_are_copied_verbatim() {
     let text = "\u{feff}a,\"b, c\"\r\n 1,\"x\"\"\ny\"\r\n\r\n2,\"q\"z\r3,\n4,5";
     assert_eq!(csv_to(text, RowFormat::Csv, &[2]), "a,\"b, c\",r\n 1,\"x\"\"\ny\",0\n2,\"q\"z,1\n4,5,3\n");
     assert_eq!(csv_to(text, RowFormat::Plain, &[2]), "0\n1\n3\n");
@@ -87,7 +87,7 @@ fn csv_rows_become_typed_objects() {
 }
 
 #[test]
-fn csv_rows_that_could_not_be_read_keep_the_table_whole() {
+fn unreadable_csv_rows_are_repaired() {
     let text = "a,b\n1\n1,2,3\nx,5\n7,\"8\n9";
     let schema = schema_of(text, TableFormat::Csv, b',', "a=int,b=int");
     assert_eq!(mapped(text, &schema, RowFormat::Csv, &[]), "a,b,r\n1,,\n1,2,\nx,5,\n7,\"8\n9\",\n");
@@ -98,18 +98,18 @@ fn csv_rows_that_could_not_be_read_keep_the_table_whole() {
 }
 
 #[test]
-fn objects_stay_as_they_are() {
+fn json_objects_are_copied_verbatim() {
     let text = " {\"a\" : 1.50, \"s\":\"\\u00e9\" } \r\n{}\n{ }\n{\"z\":\"}\"}";
     assert_eq!(
         json_to(text, RowFormat::Ndjson, &[]),
         "{\"a\" : 1.50, \"s\":\"\\u00e9\" ,\"r\":0}\n{\"r\":1}\n{ \"r\":2}\n{\"z\":\"}\",\"r\":3}\n"
     );
-    // An array is nothing that a formula reads, but it goes through.
+    // No formula can read an array, but it passes through.
     assert_eq!(json_to("{\"a\":[1, 2]}", RowFormat::Ndjson, &[]), "{\"a\":[1, 2],\"r\":null}\n");
 }
 
 #[test]
-fn objects_that_could_not_be_read_become_objects() {
+fn unreadable_json_rows_become_objects() {
     let text = "{\"a\":1}\n{\"a\":\n[1]\n{\"a\":2,\"r\":5,\"b\":3}\n{\"r\":1}";
     let schema = schema_of("{\"a\":1}", TableFormat::Ndjson, b',', "");
     assert_eq!(
@@ -120,7 +120,7 @@ fn objects_that_could_not_be_read_become_objects() {
 }
 
 #[test]
-fn objects_become_csv_by_the_schema() {
+fn json_to_csv_follows_schema() {
     let text = "{\"b\":\"x,\\\"y\\\"\",\"a\":1.50}\n{\"a\":null}\n{\"b\":\"\",\"c\":{\"k\":[1,2]}}\n{\"c\":true}\n";
     assert_eq!(
         json_to(text, RowFormat::Csv, &[]),
@@ -145,7 +145,7 @@ fn chosen_columns_keep_their_text() {
     let json = "{\"a\":1.50,\"b\":[1, 2],\"c\":0}\n{\"b\":\"x,y\"}\n";
     let schema = schema_of(json, TableFormat::Ndjson, b',', "");
     let of_json = |format| mapped_to(json, &schema, &layout, format, &[]);
-    // No formula can read a list, which is kept all the same.
+    // No formula can read a list, but the output still keeps it.
     assert_eq!(
         of_json(RowFormat::Ndjson),
         "{\"b\":[1, 2],\"r\":null,\"a\":1.50}\n{\"b\":\"x,y\",\"r\":1,\"a\":null}\n"
@@ -176,9 +176,9 @@ fn values_of_every_type_are_written() {
 }
 
 proptest! {
-    /// Whatever the records are, CSV output has the input's cells and one more; bad rows are made to fit.
+    /// For any records, CSV output has the input's cells and one more; bad rows are repaired to fit.
     #[test]
-    fn csv_output_is_the_input_and_a_column(text in "a,b\n[\",\r\nab]{0,40}") {
+    fn csv_output_appends_one_column(text in "a,b\n[\",\r\nab]{0,40}") {
         let schema = schema_of(&text, TableFormat::Csv, b',', "a=string,b=string");
         let out = mapped(&text, &schema, RowFormat::Csv, &[]);
         let mut before = csv::ReaderBuilder::new().flexible(true).from_reader(text.as_bytes());
@@ -199,7 +199,7 @@ proptest! {
     }
 
     #[test]
-    fn json_output_is_json_whatever_comes_in(lines in proptest::collection::vec("[{}\":ar1,\\[\\] ]{0,10}|\\{\"[ar]\":[0-9]\\}", 0..8)) {
+    fn json_output_is_valid_for_any_input(lines in proptest::collection::vec("[{}\":ar1,\\[\\] ]{0,10}|\\{\"[ar]\":[0-9]\\}", 0..8)) {
         let schema = schema_of("{\"a\":1}", TableFormat::Ndjson, b',', "a=string");
         let out = mapped(&lines.join("\n"), &schema, RowFormat::Ndjson, &[]);
         let rows = lines.iter().filter(|line| !line.trim().is_empty()).count();

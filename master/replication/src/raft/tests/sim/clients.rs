@@ -20,10 +20,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const SUBMITTERS: u64 = 4;
-/// The clocks of masters differ by so much.
+/// Maximum difference between the clocks of masters.
 const SKEW_MAX_MS: u64 = 600_000;
 
-/// What clients were told.
+/// The responses that clients have received.
 #[derive(Default)]
 pub struct Said {
     submitted: BTreeMap<String, JobId>,
@@ -64,7 +64,7 @@ impl Clients {
         Self { client, tasks }
     }
 
-    /// Lets everybody finish what is under way, without any fault.
+    /// Lets the clients finish their requests without faults, and returns their responses.
     pub async fn stop(self) -> Result<Said, String> {
         SimRuntime::sleep(seconds(3)).await;
         let before = self.client.said.lock().expect("alone").acknowledged;
@@ -86,7 +86,7 @@ impl Client {
         *self.is_over.lock().expect("alone")
     }
 
-    /// Proposes a command once; `None` where it is not known what has become of it, or nobody took it.
+    /// Proposes a command once. Returns `None` if no leader accepted it, or its outcome is unknown.
     async fn try_ask(&self, command: Command) -> Option<CommandOutcome> {
         let Some((_, leader)) = self.rafts.leader() else {
             pause(&self.chance, Duration::from_millis(40)).await;
@@ -95,7 +95,7 @@ impl Client {
         let now = self.begun.elapsed();
         let mut commands = vec![command];
         let mut outcome = None;
-        // What follows from an entry is proposed by whoever proposed that one.
+        // The proposer of an entry also proposes the entries that settle its dependents.
         while !commands.is_empty() {
             let now_ms = now.as_millis() as u64 + self.chance.below(SKEW_MAX_MS);
             let entry = LogEntry { now_ms, commands: std::mem::take(&mut commands) };
@@ -111,7 +111,7 @@ impl Client {
         outcome
     }
 
-    /// Proposes it again and again, under the same key.
+    /// Proposes a command until it has an outcome, or the clients are stopped.
     async fn ask(&self, command: &Command) -> Option<CommandOutcome> {
         while !self.is_over() {
             if let Some(outcome) = self.try_ask(command.clone()).await {
@@ -126,14 +126,16 @@ impl Client {
         for job in 0.. {
             let key = format!("{number}-{job}");
             let mut new = new_job(Some(&key));
-            if let Some(last) = last.filter(|_| self.chance.one_in(4)) {
+            if let Some(last) = last
+                && self.chance.one_in(4)
+            {
                 new.facts.after = waiting_job(&[(last.0, DependencyEnd::Success)]).facts.after;
             }
             let Some(outcome) = self.ask(&submit(new)).await else { return };
             let accepted = match outcome {
                 CommandOutcome::Accepted(job) => Some(job),
                 CommandOutcome::Known(job) => Some(JobId(job)),
-                // What it was to wait for is forgotten.
+                // The job's dependency was forgotten.
                 CommandOutcome::Unknown => None,
                 other => return self.said.lock().expect("alone").problems.push(format!("{key}: {other:?}")),
             };
@@ -141,7 +143,9 @@ impl Client {
                 self.said.lock().expect("alone").submitted.insert(key.clone(), job);
                 last = accepted;
             }
-            if let Some(job) = accepted.filter(|_| self.chance.one_in(8)) {
+            if let Some(job) = accepted
+                && self.chance.one_in(8)
+            {
                 let Some(again) = self.ask(&submit(new_job(Some(&key)))).await else { return };
                 let mut said = self.said.lock().expect("alone");
                 if again != CommandOutcome::Known(job.0) && !said.forgotten.contains(&job) {
@@ -152,7 +156,7 @@ impl Client {
         }
     }
 
-    /// Works on jobs, as a dispatcher does: for an epoch, until another master leads.
+    /// Works on jobs like a dispatcher, which begins a new epoch whenever the leader changes.
     async fn lead(self) {
         let mut leading = None;
         while !self.is_over() {
@@ -199,7 +203,7 @@ impl Client {
 }
 
 impl Said {
-    /// Holds it against the tables of a master; gives how much was acknowledged.
+    /// Checks the responses against a master's tables. Returns the number of acknowledged commands.
     pub fn check(self, kv: &dyn Kv) -> Result<u64, String> {
         if let Some(problem) = self.problems.first() {
             return Err(problem.clone());

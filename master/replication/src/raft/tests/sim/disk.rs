@@ -21,11 +21,11 @@ type Records = BTreeMap<(Table, Vec<u8>), Bytes>;
 /// A defect that the simulation must notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Before it is synced.
+    /// A write is acknowledged before it is synced.
     AcknowledgedTooEarly,
     /// The state of a master depends on its own clock.
     ReadsItsClock,
-    /// Masters that have fallen behind get all but the idempotency keys.
+    /// A snapshot lacks the table of idempotency keys.
     SnapshotLacksATable,
 }
 
@@ -33,11 +33,11 @@ pub enum Fault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
     All,
-    /// Those of the state; the log is still written.
+    /// Only writes of the state fail. The log is still written.
     State,
 }
 
-/// What the state was after each entry, whichever master came there first.
+/// The digest of the state after each entry, as reported by the first master to reach it.
 #[derive(Default)]
 pub struct States {
     by_entry: BTreeMap<u64, (u128, u64)>,
@@ -57,7 +57,7 @@ impl States {
 #[derive(Clone, Default)]
 struct Tables {
     records: Records,
-    /// The sum of the digests of all records that must be the same at every master, in whatever order they were written.
+    /// The sum of the digests of all replicated records. It does not depend on the order of writes.
     digest: u128,
 }
 
@@ -91,10 +91,10 @@ pub struct Disk {
     /// Writes since the last sync, by their numbers.
     unsynced: VecDeque<(u64, Writes)>,
     written: u64,
-    /// Grows with each start: what an earlier process still wants to write comes too late.
+    /// Incremented by each power failure, so that late writes of an earlier process are refused.
     process: u64,
     pub is_slow: bool,
-    /// No sync returns.
+    /// Whether syncs never return.
     pub is_hung: bool,
     pub broken: Option<Broken>,
     states: Arc<Mutex<States>>,
@@ -105,7 +105,7 @@ impl Disk {
         Self { states: Arc::clone(states), ..Self::default() }
     }
 
-    /// Tells how far the state follows the log, if that is among these writes.
+    /// Reports the state's digest, if `writes` record a newly applied entry.
     fn report(&self, writes: &Writes, master: u64) -> Result<(), StoreError> {
         let Some(Some(applied)) = writes.get(&(Table::Member, APPLIED_KEY.to_vec())) else { return Ok(()) };
         let applied: AppliedRecord = decode(Table::Member, applied)?;
@@ -128,18 +128,18 @@ impl Disk {
         self.now = self.durable.clone();
     }
 
-    /// Replaces its contents with those of another disk. No process may use it.
+    /// Replaces the contents with those of another disk. No process may be using this one.
     pub fn restore(&mut self, copy: Self) {
         *self = Self { process: self.process, ..copy };
     }
 
-    /// The synced votes and appends.
+    /// Returns the number of synced votes and appends.
     pub fn promises(&self) -> u64 {
         let tail = self.durable.records.get(&(Table::Member, quipu_master_store::shared::TAIL_KEY.to_vec()));
         tail.map_or(0, |bytes| decode(Table::Member, bytes).expect("a tail"))
     }
 
-    /// All that must be the same at every master.
+    /// Returns the records that must be identical on every master.
     pub fn shared_records(&self) -> Records {
         let records = &self.now.records;
         records
@@ -150,7 +150,7 @@ impl Disk {
     }
 }
 
-/// The disk, as one process has it.
+/// One process's handle to a disk.
 pub struct Handle {
     disk: Arc<Mutex<Disk>>,
     process: u64,
@@ -287,7 +287,7 @@ impl Syncs<SimTypes> for SimSyncs {
             while handle.lock().is_ok_and(|disk| disk.is_hung) {
                 SimRuntime::sleep(Duration::from_millis(100)).await;
             }
-            // Nobody hears of a process that is gone.
+            // A process that has died gets no completion.
             if let Ok(mut disk) = handle.lock() {
                 disk.sync(written);
                 drop(disk);

@@ -19,7 +19,7 @@ use uuid::Uuid;
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 const SEEDS_DEFAULT: u64 = 3;
 
-/// What one process knows of itself and of the others.
+/// One process's knowledge of itself and of the other masters.
 #[derive(Default)]
 struct SimProcess {
     boot: Uuid,
@@ -32,7 +32,7 @@ struct SimProcess {
 struct Orchestrated {
     world: World,
     processes: Mutex<BTreeMap<MemberId, SimProcess>>,
-    /// False in the control, where a master votes whatever it has forgotten.
+    /// False in the negative control, in which a master votes even after losing writes.
     obeys_fitness: bool,
 }
 
@@ -98,7 +98,8 @@ impl Orchestrated {
         Ok((leader, raft.voter_ids().filter(|voter| *voter != leader).collect()))
     }
 
-    /// The worst case: the leader dies, and the only other master with the latest entries returns from an old snapshot.
+    /// Injects the worst case: the leader dies, and the only other master with the latest entries returns from an old
+    /// snapshot.
     async fn restore_old_snapshot(&self) -> Result<(), String> {
         let (leader, followers) = self.leader_and_followers().await?;
         let (restored, disk) = (followers[0], &self.world.disks[followers[0] as usize]);
@@ -121,7 +122,7 @@ impl Orchestrated {
         let disk = &self.world.disks[leader as usize];
         disk.lock().expect("alone").is_hung = true;
         SimRuntime::sleep(seconds(4)).await;
-        // It stops sending once it has noticed.
+        // The leader stops sending once it notices the hung disk.
         self.world.network.cut(leader, &followers, false);
         pause(&self.world.chance, seconds(4)).await;
         disk.lock().expect("alone").is_hung = false;
@@ -129,7 +130,7 @@ impl Orchestrated {
         Ok(())
     }
 
-    /// A follower returns empty, under the new id `spare`, and takes the place of its former self.
+    /// Loses a follower's volume. It returns empty under the new id `spare`, and replaces its former member.
     async fn lose_volume(&self, spare: MemberId) -> Result<(), String> {
         let (leader, followers) = self.leader_and_followers().await?;
         let raft = self.world.rafts.get(leader).ok_or("it runs")?;
@@ -168,7 +169,7 @@ fn outcome(seed: u64, obeys_fitness: bool) -> Result<u64, String> {
 }
 
 #[test]
-fn sim_faults_of_volumes_lose_nothing() {
+fn sim_volume_faults_lose_nothing() {
     let seeds = from_env("QUIPU_SIM_SEEDS").map_or(SEEDS_DEFAULT, |seeds| (seeds / super::SEEDS_FOR_ONE).max(1));
     for seed in 1..=seeds {
         assert!(outcome(seed, true).unwrap_or_else(|problem| panic!("seed {seed}: {problem}")) > 0);
