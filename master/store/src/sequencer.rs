@@ -270,6 +270,7 @@ pub fn bytes_of(command: &Command) -> usize {
             OutputRecord::Partial(bytes) | OutputRecord::Run(bytes) | OutputRecord::Inline(bytes) => bytes.len(),
             OutputRecord::None | OutputRecord::Spooled { .. } | OutputRecord::Filed { .. } => 0,
         },
+        Command::Plan(step) => step.spec.len() + step.totals.as_ref().map_or(0, |job| job.spec.len()),
         Command::AddPiece(piece) => piece.partial.len(),
         Command::Conclude(end) => match &end.result {
             Some(ResultHead::Document(bytes)) => bytes.len().min(COUNTED_RESULT_BYTES_MAX),

@@ -50,7 +50,7 @@ pub(crate) struct InputArgs {
     ///
     /// INPUT must be in a directory listed in cluster.shared_paths.
     #[arg(long)]
-    shared: bool,
+    pub(crate) shared: bool,
 
     /// Show the inferred types even if standard error is not a terminal
     #[arg(long)]

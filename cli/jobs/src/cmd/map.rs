@@ -114,7 +114,10 @@ impl MapJob {
         }
         let is_only = self.input.paths.is_empty();
         let say_what = reduced.iter().all(|one| one.of.is_some() || one.reduction == Reduction::Count);
+        // A shared table that is resolved when the job starts need not exist yet.
+        let is_future_table = |word: &str| word.ends_with('/') || word.split('.').skip(1).any(is_table_extension);
         let needs_none = has_columns
+            || (is_only && self.input.shared && self.formula.as_deref().is_some_and(is_future_table))
             || starts_with_table
             || (is_only && self.formula.as_deref().is_some_and(|word| word == "-" || names_files(word)))
             || self.common.columns.may_stand_alone(is_only)

@@ -15,8 +15,8 @@ use quipu_master_stages::graph::{FinalStage, StageGraph, StageOutput, StageStart
 use quipu_master_store::record::{OutputRecord, ResultHead};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::wire::Lease;
-use quipu_scheduler::storage::StorageEvent;
 use quipu_node::objects::is_url;
+use quipu_scheduler::storage::StorageEvent;
 use quipu_scheduler::{JobOutcome, JobPlan, RowRange, SchedulerEvent};
 use quipu_spec::ids::{JobId, WorkerId};
 use quipu_spec::stage::Stage;
