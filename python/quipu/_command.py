@@ -184,6 +184,17 @@ def _wait(running: RunningCommand, progress: "_Progress", timeout: float | None)
         progress.clear()
 
 
+def _progress_text(done: int, total: int | None, stage: str | None) -> str:
+    """With a stage, `done` and `total` measure all stages, and are not rows.
+
+    >>> _progress_text(999, 1000, "merge (2 of 3)"), _progress_text(1500, 3000, None), _progress_text(7, None, None)
+    ('99%: merge (2 of 3)', '50%: 1,500 of 3,000 rows', '7 rows')
+    """
+    if not total:
+        return f"{done:,} rows"
+    return f"{100 * done // total}%: " + (stage or f"{done:,} of {total:,} rows")
+
+
 class _Progress:
     """A line on standard error, by default only in a terminal or a notebook."""
 
@@ -195,11 +206,9 @@ class _Progress:
         self.shown_at = time.monotonic()
         self.width = 0
 
-    def show(self, rows: tuple[int, int | None], notes: list[str]) -> None:
+    def show(self, progress: tuple[int, int | None, str | None], notes: list[str]) -> None:
         if self.is_on and time.monotonic() - self.shown_at >= _PROGRESS_PERIOD_S:
-            done, total = rows
-            line = f"{done / total:.0%}: {done:,} of {total:,} rows" if total else f"{done:,} rows"
-            line = "; ".join([line, *notes[-1:]])
+            line = "; ".join([_progress_text(*progress), *notes[-1:]])
             print("\r" + line.ljust(self.width), end="", file=sys.stderr, flush=True)
             self.shown_at, self.width = time.monotonic(), len(line)
 

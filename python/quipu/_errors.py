@@ -9,7 +9,7 @@ class Error(Exception):
     """The base of all errors.
 
     Attributes:
-        code: A stable name, such as "division_by_zero".
+        code: A stable name, such as "division_by_zero". That of an `InputError` also equals its kind, such as "usage".
         position: The line and character in the formula, both from 1, if they are known.
         row: The index of the failed row, from 0. Messages count rows from 1.
     """
@@ -61,7 +61,7 @@ class QuipuWarning(UserWarning):
     __module__ = "quipu"
 
 
-# The class and the default code for each exit code of the command line.
+# The class and the kind for each exit code of the command line.
 _EXITS: dict[int, tuple[type[Error], str]] = {
     1: (EvaluationError, "evaluation"),
     2: (InputError, "usage"),
@@ -76,16 +76,43 @@ _EXITS: dict[int, tuple[type[Error], str]] = {
 }
 
 
+# A table in an object store can be forbidden or unreachable, which is no `InputError`.
+_CODES_OF_TABLES = ("unreadable_table", "url_not_allowed")
+
+
+class _CodeWithKind(str):
+    """A code that also equals its kind, since programs compare `Error.code` with either."""
+
+    kind = ""
+
+    def __eq__(self, other: object) -> bool:
+        return other in (str(self), self.kind)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = str.__hash__
+
+
 def from_failure(text: str, exit_code: int, code: str | None, position: tuple[int, int] | None) -> Error:
-    kind, default_code = _EXITS.get(exit_code, (Error, "internal"))
+    """Returns the exception for a failure of the extension.
+
+    >>> code = from_failure("read a.csv", 66, "unreadable_table", None).code
+    >>> code, code == "unreadable_table", code == "not_found", code != "not_found", code == "usage"
+    ('unreadable_table', True, True, False, False)
+    """
+    exception, kind = _EXITS.get(exit_code, (Error, "internal"))
     message = text.removeprefix("error: ").rstrip()
-    if position and kind is InputError:
-        kind = FormulaError
+    if position and exception is InputError:
+        exception = FormulaError
+    if code and (exception is InputError or code in _CODES_OF_TABLES):
+        code = _CodeWithKind(code)
+        code.kind = kind
     # A cluster reports a failed row as text.
     row = re.match(r"row (\d+): ", message)
     if row and not position and (at := re.search(r"\(at (?:line (\d+), )?character (\d+)\)", message)):
         position = (int(at[1] or 1), int(at[2]))
-    return kind(in_python_terms(message), code or default_code, position, int(row[1]) - 1 if row else None)
+    return exception(in_python_terms(message), code or kind, position, int(row[1]) - 1 if row else None)
 
 
 def in_python_terms(message: str) -> str:

@@ -10,7 +10,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use quipu_run::failure::{Exit, Failure};
-use quipu_run::host::{ColumnCaveat, CommandHost, HostOptions};
+use quipu_run::host::{ColumnCaveat, CommandHost, HostOptions, ReportedProgress};
 use quipu_run::hosted::{self, HostedOutput};
 use quipu_run::partitions;
 use quipu_spec::error::{Code, ServiceError};
@@ -94,7 +94,7 @@ impl RunningCommand {
         self.host.interrupt();
     }
 
-    fn progress(&self) -> (u64, Option<u64>) {
+    fn progress(&self) -> ReportedProgress {
         self.host.progress()
     }
 

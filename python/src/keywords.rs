@@ -1,6 +1,7 @@
 //! Reads the keyword arguments of a call, by name and with their types.
 
 use quipu_run::failure::Failure;
+use quipu_spec::error::Code;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -26,13 +27,31 @@ fn flag_of(keyword: &str) -> String {
     format!("--{}", keyword.replace('_', "-"))
 }
 
+/// Returns the code with which a master refuses a wrong value of this field of a query.
+fn code_of(keyword: &str) -> Code {
+    match keyword {
+        "over" => Code::BadAxis,
+        "draw" | "correlate" => Code::BadDraw,
+        "reduce" | "by" | "exact" => Code::BadReduction,
+        "priority" => Code::BadPriority,
+        "label" => Code::BadLabel,
+        "verify" => Code::BadVerify,
+        "idempotency_key" => Code::BadIdempotencyKey,
+        _ => Code::BadField,
+    }
+}
+
 impl Keywords {
     pub(crate) fn new(given: BTreeMap<String, Option<Vec<KeywordValue>>>) -> Self {
         Self { given, ..Self::default() }
     }
 
     pub(crate) fn refuse(&mut self, message: String) {
-        self.error.get_or_insert_with(|| Failure::usage(message));
+        self.refuse_as(Code::BadField, message);
+    }
+
+    pub(crate) fn refuse_as(&mut self, code: Code, message: String) {
+        self.error.get_or_insert_with(|| Failure::usage(message).with_code(code));
     }
 
     /// Returns the value, or keeps the error.
@@ -55,7 +74,7 @@ impl Keywords {
     /// Refuses `keyword` without `other`. Call it before they are taken.
     pub(crate) fn require(&mut self, keyword: &str, other: &str) {
         if self.has(keyword) && !self.has(other) {
-            self.refuse(format!("{} needs {}", flag_of(keyword), flag_of(other)));
+            self.refuse_as(code_of(keyword), format!("{} needs {}", flag_of(keyword), flag_of(other)));
         }
     }
 
@@ -94,7 +113,8 @@ impl Keywords {
             match result.unwrap_or_else(|| Err("it is not valid Unicode".into())) {
                 Ok(value) => parsed.push(value),
                 Err(error) => {
-                    self.refuse(format!("invalid value '{}' for {}: {error}", value.display(), flag_of(keyword)));
+                    let message = format!("invalid value '{}' for {}: {error}", value.display(), flag_of(keyword));
+                    self.refuse_as(code_of(keyword), message);
                 }
             }
         }
@@ -148,6 +168,7 @@ impl Keywords {
         let nearest = scored.filter(|(score, _)| *score >= SIMILARITY_MIN).max_by(|a, b| a.0.total_cmp(&b.0));
         let hint = nearest.map(|(_, known)| format!("did you mean {}?", flag_of(known)));
         let unknown = Vec::from_iter(self.given.keys().map(|keyword| format!("'{keyword}'")));
-        Err(Failure { hint, ..Failure::usage(format!("unexpected keyword {}", unknown.join(", "))) })
+        let failure = Failure::usage(format!("unexpected keyword {}", unknown.join(", ")));
+        Err(Failure { hint, ..failure.with_code(Code::BadField) })
     }
 }

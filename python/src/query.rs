@@ -6,6 +6,7 @@ use quipu_calc::reduce::split_name;
 use quipu_run::failure::Failure;
 use quipu_run::parse;
 use quipu_run::queue::ms;
+use quipu_spec::error::Code;
 use quipu_spec::job::{QueueOptions, Scalar, SortKey};
 use quipu_spec::lookup::{LookupJoin, OnMissing};
 use quipu_spec::query::{Query, QueryFormula, QueryLookup, TableSource};
@@ -70,15 +71,17 @@ pub(crate) fn query(kind: &str, formula: Option<String>, inputs: CallInputs, key
 fn check_generated(kind: &str, has_formula: bool, keywords: &mut Keywords) {
     keywords.exclude("from", &["over"]);
     let has_any = |names: &[&str]| names.iter().any(|name| keywords.has(name));
-    let problem = match kind {
-        "sweep" if !has_any(&["over", "from"]) => "a sweep needs --over or --from",
-        "sample" if !has_any(&["rows"]) => "a sample needs n, its number of draws",
-        "sample" if !has_any(&["draw"]) => "a sample needs --draw",
-        _ if has_formula && has_any(&["set"]) => "a formula cannot be used with --set",
-        _ if !has_formula && !has_any(&["set", "reduce", "file", "select"]) => "give a formula, --set or --reduce",
+    let (code, problem) = match kind {
+        "sweep" if !has_any(&["over", "from"]) => (Code::BadAxis, "a sweep needs --over or --from"),
+        "sample" if !has_any(&["rows"]) => (Code::BadField, "a sample needs n, its number of draws"),
+        "sample" if !has_any(&["draw"]) => (Code::BadDraw, "a sample needs --draw"),
+        _ if has_formula && has_any(&["set"]) => (Code::BadField, "a formula cannot be used with --set"),
+        _ if !has_formula && !has_any(&["set", "reduce", "file", "select"]) => {
+            (Code::BadField, "give a formula, --set or --reduce")
+        }
         _ => return,
     };
-    keywords.refuse(problem.into());
+    keywords.refuse_as(code, problem.into());
 }
 
 pub(crate) fn variables(typed: Vec<(String, Scalar)>, keywords: &mut Keywords) -> Vec<(String, Scalar)> {

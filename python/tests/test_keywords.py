@@ -1,5 +1,6 @@
 """Each flag of a command is a keyword of its function, with the same meaning and the same errors."""
 
+import pickle
 import re
 import subprocess
 
@@ -66,6 +67,23 @@ def test_keywords_that_do_not_fit_are_refused(command, options, message):
     with pytest.raises(quipu.InputError, match=message) as refused:
         CALLS[command](**options)
     assert refused.value.code == "usage"
+
+
+@pytest.mark.parametrize(
+    ("table", "options", "code", "kind"),
+    [
+        ("missing.csv", {}, "unreadable_table", "not_found"),
+        (DATA, {"sort": "y"}, "bad_name", "usage"),
+        (DATA, {"by": "k"}, "bad_reduction", "usage"),
+        (DATA, {"zzz": 1}, "bad_field", "usage"),
+    ],
+)
+def test_input_error_has_the_code_of_http_and_equals_its_kind(table, options, code, kind):
+    with pytest.raises(quipu.InputError) as refused:
+        quipu.map(table, "v", **options)
+    for error in (refused.value, pickle.loads(pickle.dumps(refused.value))):
+        assert str(error.code) == code
+        assert error.code == kind
 
 
 @pytest.mark.parametrize("kind", [dict, pd.DataFrame, pl.DataFrame, pa.table])

@@ -4,6 +4,7 @@
 #![allow(clippy::print_stderr, reason = "tests say what they measured or skipped")]
 
 mod access;
+mod builders;
 mod cli;
 mod cluster;
 mod collector;

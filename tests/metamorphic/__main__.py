@@ -19,6 +19,7 @@ from . import constants, services
 from .fronts import FRONTS, fronts
 from .options import ALWAYS, COMMANDS, EXEMPT, Job, covering_jobs, format_jobs, formats, options_in_help, options_of
 from .properties import PROPERTIES, Property, strict
+from .refusals import CASES, refusals
 from .running import EXIT_DATA, EXIT_USAGE, Product, Trial, Violation, product, require
 
 REPORTS_MAX = 3
@@ -119,6 +120,9 @@ def cases(
         for check, number in (constants.CHECKS | services.CHECKS).items():
             for name in (f"{seed}/{check.__name__}/{n}" for n in range(number)):
                 yield name, partial(check_case, tested, check, name)
+    refused = update_wrapper(partial(refusals, names=only_fronts or FRONTS), refusals)
+    for name in (f"{seed}/refusals/{n}" for n in range(len(CASES))):
+        yield name, partial(check_case, tested, refused, name)
     for command in COMMANDS:
         for job in chain(covering_jobs(command, seed), format_jobs(command, seed)):
             if checks := properties_of(job, only_fronts):

@@ -19,7 +19,7 @@ from tests.releases import grpc
 from .commands import Command, command_of, has_table
 from .options import OPTIONS, Job
 from .queries import Call, Json, call_of, keywords_of, query_of
-from .running import Outcome, Trial, Violation, require, write_files
+from .running import EXIT_DATA, EXIT_USAGE, Outcome, Trial, Violation, require, write_files
 from .workbooks import workbook_of
 
 # Options that say how a client runs a job and delivers its result. A query has no field for them.
@@ -32,22 +32,26 @@ COPIED_DIALECT = [name for name, option in OPTIONS.items() if "--shared" in opti
 FAULTS = ["{qty} * (", "no_such_column + 1", "no_such_function({qty})", "{price} && true", "1 % ({qty} - {qty})"]
 FAULT_SHARE = 0.25
 EXITS = {"evaluation": 1, "usage": 2, "invalid": 65, "conflict": 65, "too_large": 65, "not_found": 66}
-# The codes that Python gives to errors that have only a kind.
-KINDS_AS_CODES = ("usage", "invalid", "not_found")
 FAILED_ROWS = re.compile(r"(\d+) of \d+ rows failed")
 NEVER = "0 0 29 2 *"
-QUERY_JSON_FIELD, JOB_ID_FIELD = 4, 1
+# Field numbers of quipu.proto.
+QUERY_JSON_FIELD, JOB_ID_FIELD, WITH_WARNINGS_FIELD, CHUNK_DATA_FIELD, PROBLEM_CODE_FIELD = 4, 1, 2, 1, 1
+JOB_ROWS_FAILED_FIELD, JOB_ERROR_FIELD, JOB_WARNINGS_FIELD = 9, 10, 13
 # The filters of Python's warnings belong to the process.
 PYTHON_LOCK = threading.Lock()
 
 
 @dataclass(frozen=True)
 class Refusal:
-    """An error, as far as a front end tells it: a command has only an exit code."""
-
+    # The exit code, or that of the error's kind. Python and gRPC do not have all kinds.
     exit: int | None
     code: str | None
     message: str
+
+    @property
+    def is_of_parser(self) -> bool:
+        """Whether the parser of the command line has refused an argument, which it does without a code."""
+        return self.exit == EXIT_USAGE and "try '--help'" in self.message
 
 
 @dataclass(frozen=True)
@@ -64,34 +68,39 @@ Answer = Result | Refusal
 @dataclass(frozen=True)
 class Case:
     trial: Trial
-    job: Job
     call: Call
+    # The format of its result.
+    output: str
+    # Whether a cluster can read its files as they are.
+    is_shared: bool
 
     @property
-    def is_shared(self) -> bool:
-        """Whether a cluster can read its files as they are."""
-        is_plain = self.job.input in OPTIONS["--shared"].inputs and not self.job.options.intersection(COPIED_DIALECT)
-        return is_plain or not has_table(self.job)
+    def is_one_result(self) -> bool:
+        return self.output == "json"
 
     @property
     def rows_as(self) -> str:
-        return "csv" if self.job.is_one_result else self.job.output
+        return "csv" if self.is_one_result else self.output
+
+    def execute(self, args: list[str], on_cluster: bool, files: dict[str, bytes] | None = None) -> Outcome:
+        return self.trial.execute(Command([*args, "--log-format=json"], files or {}), on_cluster)
 
     def query(self) -> Json:
         return query_of(self.call) | {"format": self.rows_as}
 
     def result(self, output: bytes, given: Iterable[str], rows_failed: int = 0) -> Result:
-        # A workbook names the table that a warning is about.
-        texts = [text.split("\n")[0].removeprefix(f"{self.call.table}: ") for text in given]
+        # A workbook names the file that a warning is about.
+        texts = [re.sub(rf"^{re.escape(str(self.call.table))}\S*: ", "", text.split("\n")[0]) for text in given]
         failures = [match for match in map(FAILED_ROWS.match, texts) if match]
         # Python spells `--on-error null` as `on_error="null"`.
         words = (re.sub(r"[\W_]", "", text.replace(" -v ", " var ")) for text in texts if not FAILED_ROWS.match(text))
-        values = json.loads(output)["result"] if self.job.is_one_result else output
+        values = json.loads(output)["result"] if self.is_one_result else output
         return Result(values, frozenset(words), int(failures[0][1]) if failures else rows_failed)
 
     def answer(self, outcome: Outcome) -> Answer:
         if outcome.exit:
-            return Refusal(outcome.exit, None, outcome.stderr)
+            events = [json.loads(line) for line in outcome.stderr.splitlines() if line.startswith("{")]
+            return Refusal(outcome.exit, events[-1].get("code") if events else None, outcome.stderr)
         return self.result(outcome.files["-"], outcome.warnings)
 
     def awaited(self, job: int | str) -> Answer:
@@ -106,7 +115,7 @@ class Case:
         return self.result(output, master.get(f"{path}/detail").get("warnings", []), view["rows_failed"])
 
     def submitted(self, *flags: str) -> Outcome:
-        return self.trial.execute(Command(["submit", *self.call.args(), "--rows-as", self.rows_as, *flags]), True)
+        return self.execute(["submit", *self.call.args(), "--rows-as", self.rows_as, *flags], True)
 
 
 def refusal_of(error: Json) -> Refusal:
@@ -114,7 +123,7 @@ def refusal_of(error: Json) -> Refusal:
 
 
 def command(case: Case, on_cluster: bool = False) -> Answer:
-    return case.answer(case.trial.execute(Command([*case.call.args(), "--format", case.job.output]), on_cluster))
+    return case.answer(case.execute([*case.call.args(), "--format", case.output], on_cluster))
 
 
 def submit(case: Case) -> Answer:
@@ -127,7 +136,7 @@ def schedule(case: Case) -> Answer:
     if outcome.exit:
         return case.answer(outcome)
     number = outcome.stdout.strip()
-    run = case.trial.execute(Command(["schedule", "run-now", number]), True)
+    run = case.execute(["schedule", "run-now", number], True)
     case.trial.product.master.request("DELETE", f"/v1/schedules/{number}")
     return case.answer(run) if run.exit else case.awaited(run.stdout.strip())
 
@@ -142,10 +151,22 @@ def http(case: Case) -> Answer | None:
 def over_grpc(case: Case) -> Answer | None:
     if not case.is_shared:
         return None
-    request = grpc.string_field(QUERY_JSON_FIELD, json.dumps(case.query()).encode())
-    job = grpc.Message(grpc.call(case.trial.product.master, "/quipu.v1.Quipu/Submit", request)).numbers[JOB_ID_FIELD]
-    # The client does not decode trailers, which have the code.
-    return case.awaited(job) if job else Refusal(None, None, "Submit is refused")
+
+    def call(method: str, request: bytes) -> grpc.Reply:
+        return grpc.call(case.trial.product.master, f"/quipu.v1.Quipu/{method}", request)
+
+    submitted = call("Submit", grpc.string_field(QUERY_JSON_FIELD, json.dumps(case.query()).encode()))
+    if not submitted.messages:
+        return Refusal(None, submitted.code, "Submit fails")
+    job = grpc.number_field(JOB_ID_FIELD, submitted.messages[0].numbers[JOB_ID_FIELD])
+    ended, results = call("Watch", job).messages[-1], call("Results", job)
+    for error in ended.messages(JOB_ERROR_FIELD):
+        code = error.text(PROBLEM_CODE_FIELD)
+        require(results.code == code, f"Results fails with {results.code}, and its job with {code}")
+        return Refusal(None, code, "the job fails")
+    output = b"".join(chunk.data(CHUNK_DATA_FIELD) for chunk in results.messages)
+    reviewed = call("GetJob", job + grpc.number_field(WITH_WARNINGS_FIELD, 1)).messages[0]
+    return case.result(output, reviewed.texts(JOB_WARNINGS_FIELD), ended.numbers[JOB_ROWS_FAILED_FIELD])
 
 
 def workbook(case: Case, on_cluster: bool = False) -> Answer | None:
@@ -154,8 +175,12 @@ def workbook(case: Case, on_cluster: bool = False) -> Answer | None:
         return None
     (text, shown), path = written, Path(case.call.table).with_name("book.toml")
     path.write_text(text)
-    run = Command(["run", str(path), "--show", shown, "--format", case.job.output], {path.name: text.encode()})
-    return case.answer(case.trial.execute(run, on_cluster))
+    args = ["run", str(path), "--show", shown, "--format", case.output]
+    answer = case.answer(case.execute(args, on_cluster, {path.name: text.encode()}))
+    if isinstance(answer, Refusal) and answer.exit == EXIT_DATA and f"{path}:" in answer.message:
+        # All errors that have a position in a workbook have this exit code.
+        return replace(answer, exit=None)
+    return answer
 
 
 def python(case: Case, on_cluster: bool = False) -> Answer | None:
@@ -166,10 +191,9 @@ def python(case: Case, on_cluster: bool = False) -> Answer | None:
     arguments = [call.table, call.formula] if call.table else [call.formula]
     with PYTHON_LOCK, warnings.catch_warnings(record=True, action="always") as given:
         try:
-            output = getattr(api, call.command)(*arguments, format=case.job.output, **keywords_of(call))
+            output = getattr(api, call.command)(*arguments, format=case.output, **keywords_of(call))
         except quipu.Error as error:
-            is_kind = error.code in KINDS_AS_CODES
-            return Refusal(EXITS[error.code] if is_kind else None, None if is_kind else error.code, str(error))
+            return Refusal(None, str(error.code), str(error))
     return case.result(output, [str(own.message) for own in given if own.category is quipu.QuipuWarning])
 
 
@@ -201,30 +225,43 @@ def as_query(job: Job) -> Job:
 def fronts(trial: Trial, job: Job, names: Iterable[str] = FRONTS) -> None:
     """Every front end gives the same values, errors and warnings."""
     job = as_query(job)
-    relative = command_of(job)
+    is_plain = job.input in OPTIONS["--shared"].inputs and not job.options.intersection(COPIED_DIALECT)
+    answers = answers_of(trial, command_of(job), job.output, is_plain or not has_table(job), names)
+    for name, answer in answers.items():
+        require_same(name, answers["command"], answer)
+    codes = {name: own.code for name, own in answers.items() if isinstance(own, Refusal) and not own.is_of_parser}
+    require(all(codes.values()) and len(set(codes.values())) <= 1, f"the error codes differ: {codes}")
+
+
+def answers_of(
+    trial: Trial, relative: Command, output: str, is_shared: bool, names: Iterable[str]
+) -> dict[str, Answer]:
+    """Returns the answers of the command, and of those front ends in `names` that can express it."""
     trial.log.append(relative)
     directory = Path(tempfile.mkdtemp(dir=trial.product.box.directory / "runs"))
     write_files(relative, directory)
     try:
-        case = Case(trial, job, call_of(relative, directory))
-        expected, codes = command(case), {}
-        for name in names:
-            if answer := FRONTS[name](case):
-                require_same(name, expected, answer)
-                codes |= {name: answer.code} if isinstance(answer, Refusal) and answer.code else {}
-        require(len(set(codes.values())) <= 1, f"the error codes differ: {codes}")
+        case = Case(trial, call_of(relative, directory), output, is_shared)
+        return {"command": command(case)} | {name: answer for name in names if (answer := FRONTS[name](case))}
     finally:
         shutil.rmtree(directory)
 
 
 def require_same(front: str, expected: Answer, answer: Answer) -> None:
+    """Compares all but the codes of errors."""
+    both = f"{front} has {answer!s:.250}, and the command {expected!s:.250}"
     if isinstance(expected, Refusal) and isinstance(answer, Refusal):
-        require(answer.exit in (None, expected.exit), f"{front} has {answer}, and the command {expected}")
+        require(answer.exit in (None, expected.exit), both)
     elif isinstance(expected, Refusal) or isinstance(answer, Refusal):
-        raise Violation(f"{front} has {answer!s:.250}, and the command {expected!s:.250}")
+        raise Violation(both)
+    elif answer.values != expected.values:
+        raise Violation(f"{front} has {first_difference(answer.values, expected.values)}")
     else:
+        if front.startswith("workbook"):
+            # It parses all columns of its table, and so also warns about those that the command does not read.
+            unread = {words for words in answer.warnings - expected.warnings if words.startswith("column")}
+            answer = replace(answer, warnings=answer.warnings - unread)
         require(answer.warnings == expected.warnings, f"{front} warns differently: {differing(expected, answer)}")
-        require(answer.values == expected.values, f"{front} has {first_difference(answer.values, expected.values)}")
         require(answer.rows_failed == expected.rows_failed, f"{front} has {answer.rows_failed} failed rows")
 
 

@@ -3,8 +3,10 @@
 import socket
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+from . import hpack
 from .cluster import Master
 from .compare import Observations, includes
 from .sandbox import TIMEOUT_S, ScenarioError
@@ -13,9 +15,12 @@ SERVICE = b"quipu.v1.Quipu"
 REFLECTION_PATH = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY = 0, 1, 3, 4, 7
+DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 7, 8
 END_STREAM, END_HEADERS = 1, 4
 FRAME_HEADER_BYTES = 9
+# Added to the flow-control windows, so that a response never waits.
+WINDOW_BYTES = 1 << 30
+CODE_KEY = "quipu-code"
 # A compression flag and a length precede each gRPC message.
 MESSAGE_PREFIX_BYTES = 5
 VARINT, LENGTH_DELIMITED = 0, 2
@@ -44,30 +49,52 @@ class Message:
             else:
                 raise ScenarioError(f"a descriptor has a field of wire type {key & 7}")
 
+    def data(self, field: int) -> bytes:
+        """Returns a bytes field."""
+        return b"".join(self._chunks[field])
+
     def text(self, field: int) -> str:
         """Returns a string field."""
-        return b"".join(self._chunks[field]).decode()
+        return self.data(field).decode()
+
+    def texts(self, field: int) -> list[str]:
+        """Returns a repeated string field."""
+        return [chunk.decode() for chunk in self._chunks[field]]
 
     def messages(self, field: int) -> list["Message"]:
         """Returns a repeated message field."""
         return [Message(chunk) for chunk in self._chunks[field]]
 
 
+@dataclass(frozen=True)
+class Reply:
+    """The outcome of a call."""
+
+    messages: list[Message]
+    # The error code in its metadata, if it failed.
+    code: str | None
+
+
 def string_field(field: int, value: bytes) -> bytes:
     """Encodes a field whose number is below 16."""
-    head, length = [field << 3 | LENGTH_DELIMITED], len(value)
-    while length >= 0x80:
-        head.append(length & 0x7F | 0x80)
-        length >>= 7
-    return bytes([*head, length]) + value
+    return bytes([field << 3 | LENGTH_DELIMITED]) + _encoded(len(value)) + value
+
+
+def number_field(field: int, value: int) -> bytes:
+    """Encodes a field whose number is below 16."""
+    return bytes([field << 3 | VARINT]) + _encoded(value)
+
+
+def _encoded(number: int) -> bytes:
+    return bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80]) + _encoded(number >> 7)
 
 
 def describe(master: Master) -> Observations:
     """Returns the methods of each service, the fields of each message and the values of each enum."""
     file_containing_symbol = string_field(4, SERVICE)
-    response = Message(call(master, REFLECTION_PATH, file_containing_symbol))
+    responses = call(master, REFLECTION_PATH, file_containing_symbol).messages
     found: Observations = {}
-    for file in (file for files in response.messages(4) for file in files.messages(1)):
+    for file in (file for response in responses for files in response.messages(4) for file in files.messages(1)):
         package = file.text(2)
         for service in file.messages(6):
             found[f"grpc {package}.{service.text(1)}"] = includes(map(_method, service.messages(2)))
@@ -111,8 +138,8 @@ def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
 
 
-def call(master: Master, path: str, request: bytes) -> bytes:
-    """Returns the first response message, which must fit the initial flow-control window of 64 KiB; none if refused."""
+def call(master: Master, path: str, request: bytes) -> Reply:
+    """Sends one request, which must fit a frame of 16 KiB, and reads its responses."""
     url = urlsplit(master.ready()["http"])
     headers = {
         ":method": "POST",
@@ -130,15 +157,24 @@ def call(master: Master, path: str, request: bytes) -> bytes:
             PREFACE
             + _frame(SETTINGS, 0, 0, b"")
             + _frame(HEADERS, END_HEADERS, 1, block)
+            + _frame(WINDOW_UPDATE, 0, 0, WINDOW_BYTES.to_bytes(4))
+            + _frame(WINDOW_UPDATE, 0, 1, WINDOW_BYTES.to_bytes(4))
             + _frame(DATA, END_STREAM, 1, len(request).to_bytes(MESSAGE_PREFIX_BYTES) + request)
         )
-        body = b""
+        body, code = b"", None
         with connection.makefile("rb") as frames:
             while header := frames.read(FRAME_HEADER_BYTES):
                 payload = frames.read(int.from_bytes(header[:3]))
                 kind, flags = header[3:5]
                 if kind == DATA:
                     body += payload
+                elif kind == HEADERS:
+                    code = hpack.field(payload, CODE_KEY)
                 if kind in (RST_STREAM, GOAWAY) or (kind in (DATA, HEADERS) and flags & END_STREAM):
                     break
-    return body[MESSAGE_PREFIX_BYTES:]
+    messages = []
+    while body:
+        end = MESSAGE_PREFIX_BYTES + int.from_bytes(body[1:MESSAGE_PREFIX_BYTES])
+        messages.append(Message(body[MESSAGE_PREFIX_BYTES:end]))
+        body = body[end:]
+    return Reply(messages, code)

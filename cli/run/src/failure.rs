@@ -3,7 +3,7 @@
 pub use quipu_dataset::encode::sanitise;
 
 use crate::output::harmless::is_harmful;
-use quipu_api::service::{CodeText, ErrorKind, Place, ServiceError};
+use quipu_api::service::{Code, CodeText, ErrorKind, Place, ServiceError};
 use quipu_dataset::DatasetError;
 use quipu_plan::PlanError;
 use std::fmt;
@@ -58,7 +58,7 @@ pub struct Failure {
     pub exit: Exit,
     /// For people; empty if everything has been printed already (failed rows, a broken pipe).
     pub message: String,
-    /// The error code of the cluster, if the failure comes from there.
+    /// The code that every front end gives this error. Errors that only a client can have may lack one.
     pub code: Option<CodeText>,
     pub place: Option<Place>,
     pub hint: Option<String>,
@@ -81,6 +81,10 @@ impl Failure {
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    pub fn with_code(self, code: Code) -> Self {
+        Self { code: Some(code.into()), ..self }
     }
 
     /// An error of writing output; a reader that has gone needs no message.
@@ -132,7 +136,7 @@ impl From<PlanError> for Failure {
         match error {
             PlanError::Service(error) => error.into(),
             PlanError::Input { error, hint } => {
-                Self { hint: hint.map(str::to_owned), ..Self::new(error.kind.into(), error.message) }
+                Self { hint: hint.map(str::to_owned), place: None, ..Self::from(error) }
             }
         }
     }
@@ -251,6 +255,13 @@ mod tests {
         assert_eq!(sanitise("a\x1b[2Jb\n"), "a\\u{1b}[2Jb\n");
         assert_eq!(sanitise("a\u{202e}b\u{9b}\u{2069}"), "a\\u{202e}b\\u{9b}\\u{2069}");
         assert!(matches!(sanitise("plain"), Cow::Borrowed("plain")));
+    }
+
+    #[test]
+    fn error_of_the_planner_keeps_its_code() {
+        let error = DatasetError::Read { path: "a.csv".into(), error: io::ErrorKind::NotFound.into() };
+        let failure = Failure::from(error);
+        assert_eq!((failure.exit, failure.code.as_deref()), (Exit::NoInput, Some("unreadable_table")));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! What a command shares with a program that runs it in its own process, such as Python.
 
 use crate::failure::Failure;
+pub use crate::output::progress::ReportedProgress;
 use crate::signals::Signals;
 use quipu_api::service::{JobView, ServiceError};
 use quipu_calc::program::{CompileError, JobProgram, sort_column};
@@ -46,7 +47,7 @@ pub struct RowLayout {
 pub struct CommandHost {
     pub(crate) options: HostOptions,
     pub(crate) signals: Signals,
-    pub(crate) progress: watch::Sender<(u64, Option<u64>)>,
+    pub(crate) progress: watch::Sender<ReportedProgress>,
     pub(crate) layout: OnceLock<RowLayout>,
     /// The job that the command has submitted or asked about.
     pub(crate) job: OnceLock<JobView>,
@@ -64,9 +65,9 @@ impl CommandHost {
         self.signals.interrupt();
     }
 
-    /// The rows that the current job has done, and all its rows if they are known.
-    pub fn progress(&self) -> (u64, Option<u64>) {
-        *self.progress.borrow()
+    /// Returns the progress of the current job.
+    pub fn progress(&self) -> ReportedProgress {
+        self.progress.borrow().clone()
     }
 
     /// Takes the lines that the command would have printed on standard error.

@@ -142,7 +142,9 @@ impl Spooled {
     fn note_failure(&mut self, error: &io::Error) {
         self.failure = match error.get_ref() {
             _ if self.spool.signals.has_arrived() => Some(runner::interrupted()),
-            Some(cause) => cause.is::<CompileError>().then(|| Failure::usage(cause.to_string())),
+            Some(cause) => cause
+                .downcast_ref::<CompileError>()
+                .map(|error| Failure::usage(error.to_string()).with_code(error.code())),
             None => Some(temporary_file_failure(error)),
         };
     }

@@ -6,6 +6,7 @@ use quipu_calc::formula::{self, ErrorCode, define_module, module_file, split_def
 use quipu_calc::result_list::{ResultEntry, parse_results};
 use quipu_calc::table::TableError;
 use quipu_node::config::{parse_address, parse_ip};
+use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Axis, ColumnType, Correlation, Draw, Scalar};
 use quipu_spec::lookup::{LookupJoin, LookupKey};
@@ -114,7 +115,7 @@ pub fn named_formulas(
     }
     let mut seen = BTreeSet::new();
     if let Some((name, _)) = set.iter().chain(&lets).find(|(name, _)| !seen.insert(name)) {
-        return Err(Failure::usage(format!("the name {name} is given to two formulas")));
+        return Err(Failure::usage(format!("the name {name} is given to two formulas")).with_code(Code::BadName));
     }
     Ok((set.into_iter().collect(), lets.into_iter().collect()))
 }

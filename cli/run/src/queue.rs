@@ -6,6 +6,7 @@ use crate::parse::SubmitLimit;
 use crate::select::{self, JobFilter, Selectors};
 use quipu_master_core::calendar::{CronPattern, parse_time, rfc3339};
 use quipu_plan::Resolution;
+use quipu_spec::error::Code;
 use quipu_spec::job::{Dependency, DependencyEnd, JobSpec, MissedRuns, Overlap, QueueOptions, ScheduleSpec};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -50,7 +51,8 @@ pub struct QueueRequest {
 impl QueueRequest {
     pub fn check(&self) -> Result<(), Failure> {
         if let Some(pattern) = &self.cron {
-            CronPattern::parse(pattern, &self.zone()?).map_err(|error| Failure::usage(error.to_string()))?;
+            CronPattern::parse(pattern, &self.zone()?)
+                .map_err(|error| Failure::usage(error.to_string()).with_code(Code::BadCron))?;
         }
         self.not_before(now_ms()).map(drop)
     }

@@ -39,7 +39,7 @@ use quipu_cli_jobs::cmd::{
     Context, Globals, Session, Sources, Terminal, argv, cluster, dataset, describe, eval, explain, flags, job, map,
     parse, patience, plot, queue, sample, signals, submit, sweep, wants_colour, workbook,
 };
-use quipu_node::config::{ContextUse, Loaded};
+use quipu_node::config::{ContextUse, Loaded, LogFormat};
 use quipu_node::telemetry::{self};
 use std::io;
 use std::path::Path;
@@ -356,15 +356,22 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
         // Jobs, results and secrets are their owner's alone, in every file that is made from now on.
         umask(Mode::S_IRWXG | Mode::S_IRWXO);
     }
+    let logs_failure = loaded.config.log.format == LogFormat::Json && !cli.command.is_node();
+    let log = |failure: &Failure| {
+        if logs_failure {
+            let (code, exit_code) = (failure.code.as_deref(), failure.exit as u8);
+            tracing::error!(code, exit_code, error = failure.message.as_str(), "command failed");
+        }
+    };
     let context = Context::new(loaded, sources, ui, &cli.globals);
     if let Command::Eval(args) = &cli.command
         && let Some(result) = args.run_directly(&context)
     {
         // The process ends, and the code that would free them is not in memory yet.
         std::mem::forget((cli, context));
-        return result;
+        return result.inspect_err(log);
     }
-    run_async(cli, context, ui)
+    run_async(cli, context, ui).inspect_err(log)
 }
 
 // The command's future takes tens of kilobytes of stack, which a direct `eval` would otherwise fault in.

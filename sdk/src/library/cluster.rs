@@ -9,6 +9,7 @@ use futures_util::stream::BoxStream;
 use quipu_api::driver::{self, EvalRunner};
 use quipu_api::eval::{EvalRequest, Evaluated, Outcome};
 use quipu_api::service::{JobService, JobView, ServiceError, SubmitRequest};
+use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::render::EvalOutcome;
 use quipu_node::config::{Config, LimitsConfig, WorkerConfig};
 use quipu_plan::JobTables;
@@ -97,8 +98,8 @@ impl Cluster {
             idempotency_key: Some(uuid::Uuid::new_v4().to_string()),
             token: None,
         };
-        let id = self.service.submit(request).await?.id;
-        Ok(Running { id, service: Arc::clone(&self.service), _tables: None })
+        let JobView { id, warnings, .. } = self.service.submit(request).await?;
+        Ok(Running { id, warnings, service: Arc::clone(&self.service), _tables: None })
     }
 
     /// Runs a job to its end and keeps its whole output in memory.
@@ -128,6 +129,8 @@ impl EvalRunner for InMemory<'_> {
 /// A submitted job.
 pub struct Running {
     id: JobId,
+    /// Only the answer to its submission has them.
+    warnings: Vec<String>,
     service: Arc<dyn JobService>,
     /// Keeps the temporary copies of its tables.
     _tables: Option<Box<JobTables>>,
@@ -143,9 +146,11 @@ impl Running {
         self.id
     }
 
-    /// The job as it is now.
+    /// The job as it is now, with the warnings of its submission and those about its estimates.
     pub async fn view(&self) -> Result<JobView, Error> {
-        Ok(self.service.job(self.id).await?)
+        let view = self.service.job(self.id).await?;
+        let warnings = self.warnings.iter().cloned().chain(estimate_warnings(&view.estimates)).collect();
+        Ok(JobView { warnings, ..view })
     }
 
     /// Cancels the job; its output then ends with an error.

@@ -1,6 +1,7 @@
 //! Errors of the library.
 
-use quipu_api::service::ServiceError;
+use quipu_api::service::{Code, CodeText, ServiceError};
+use quipu_calc::result_list::parse_results;
 
 /// Why a job has no result.
 #[derive(Debug, thiserror::Error)]
@@ -25,4 +26,19 @@ pub enum Error {
     /// The cluster's answer is invalid: a defect.
     #[error("read results: {0}")]
     Results(String),
+}
+
+impl Error {
+    /// Returns the code that HTTP has for this error, or `None` if it is not an error of a job.
+    pub fn code(&self) -> Option<CodeText> {
+        let code = match self {
+            Self::Service(error) => return Some(error.code.clone()),
+            Self::Argument { what: "axis", .. } => Code::BadAxis,
+            Self::Argument { what: "draw" | "correlation", .. } => Code::BadDraw,
+            Self::Argument { what: "reductions", text, .. } => parse_results(text).err()?.code(),
+            Self::Argument { .. } => Code::BadField,
+            Self::Start(_) | Self::Results(_) => return None,
+        };
+        Some(code.into())
+    }
 }

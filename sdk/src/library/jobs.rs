@@ -377,6 +377,14 @@ mod tests {
     }
 
     #[test]
+    fn unreadable_argument_has_the_code_of_http() {
+        let code = |sweep: Sweep| sweep.spec().unwrap_err().code().unwrap();
+        assert_eq!(code(Sweep::new("x").over("x=3:1")), "bad_axis");
+        assert_eq!(code(Sweep::new("x").reduce("n=mode(x)")), "unknown_reduction");
+        assert_eq!(Sample::new("u", 5).draw("u=normal(0,-1)").spec().unwrap_err().code().unwrap(), "bad_draw");
+    }
+
+    #[test]
     fn first_argument_that_cannot_be_read_is_named() {
         let error = Sweep::new("x").over("x").reduce("mode").spec().unwrap_err();
         assert!(matches!(&error, Error::Argument { what: "axis", text, .. } if text == "x"), "{error}");

@@ -10,6 +10,7 @@ use crate::failure::Failure;
 use clap::{Args, ValueEnum};
 use quipu_calc::formula::{FunctionLibrary, add_needed, defined_name};
 use quipu_run::{JobOptions, QueryRun};
+use quipu_spec::error::Code;
 use quipu_spec::job::{Aggregate, Division, FunctionSet, OnError, QueueOptions, Scalar, SortKey, SymbolPolicy};
 use quipu_spec::query::{Query, QueryFormula};
 use std::time::Duration;
@@ -109,7 +110,9 @@ impl FormulaArgs {
     pub(crate) fn bindings(&self) -> Result<Vec<(String, Scalar)>, Failure> {
         for (i, (name, _)) in self.vars.iter().enumerate() {
             if self.vars[..i].iter().any(|(earlier, _)| earlier == name) {
-                return Err(Failure::usage(format!("variable {name} is given twice with -v")));
+                return Err(
+                    Failure::usage(format!("variable {name} is given twice with -v")).with_code(Code::BoundTwice)
+                );
             }
         }
         Ok(self.vars.clone())

@@ -54,7 +54,8 @@ impl EvalWriter {
         };
         if self.alone {
             let exit = if error.is_refusal() { Exit::Data } else { Exit::Evaluation };
-            return Err(Failure { place: place(&formula, &error), ..Failure::new(exit, error.message) });
+            let place = place(&formula, &error);
+            return Err(Failure { code: Some(error.code), place, ..Failure::new(exit, error.message) });
         }
         let (written, failed) = self.outcomes.counts();
         let summary = format!(

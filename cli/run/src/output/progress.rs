@@ -29,6 +29,14 @@ const QUIET: Duration = Duration::from_millis(400);
 /// Time between lines.
 const LINE_EVERY: Duration = Duration::from_secs(2);
 
+/// The finished part, the whole if it is known, and the current stage. The unit is rows, or thousandths with a stage.
+pub type ReportedProgress = (u64, Option<u64>, Option<String>);
+
+fn reported(job: &JobView) -> ReportedProgress {
+    let (done, total) = job.completion().map_or((job.rows_done, None), |(done, total)| (done, Some(total)));
+    (done, total, job.progress.as_ref().map(ToString::to_string))
+}
+
 pub enum ProgressDisplay {
     Bar {
         /// Drawn from the first update after [`QUIET`].
@@ -38,8 +46,8 @@ pub enum ProgressDisplay {
     Lines {
         last: Instant,
     },
-    /// Sends the rows done, and all rows if they are known.
-    Reported(tokio::sync::watch::Sender<(u64, Option<u64>)>),
+    /// For a host program, which shows it.
+    Reported(tokio::sync::watch::Sender<ReportedProgress>),
     Off,
 }
 
@@ -72,8 +80,8 @@ impl ProgressDisplay {
                 if started.elapsed() < QUIET || job.state.is_final() {
                     return;
                 }
-                let (done, total) = job.completion().map_or((job.rows_done, None), |(done, total)| (done, Some(total)));
-                let stage = job.progress.as_ref().map(ToString::to_string).unwrap_or_default();
+                let (done, total, stage) = reported(job);
+                let stage = stage.unwrap_or_default();
                 if bar.is_hidden() || total != bar.length() || stage != bar.message() {
                     bar.set_style(style(total.is_some(), job.progress.is_some()));
                     bar.set_message(stage);
@@ -91,7 +99,7 @@ impl ProgressDisplay {
                     let _ = writeln!(std::io::stderr(), "{}", line(job));
                 }
             }
-            Self::Reported(sender) => _ = sender.send_replace((job.rows_done, job.rows_total)),
+            Self::Reported(sender) => _ = sender.send_replace(reported(job)),
             Self::Off => {}
         }
     }
@@ -175,11 +183,12 @@ mod tests {
     }
 
     #[test]
-    fn line_names_the_stage() {
+    fn line_and_report_name_the_stage() {
         let progress =
             quipu_api::service::StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
         let job = JobView { progress: Some(progress), ..crate::harness::view(quipu_spec::ids::JobId(1)) };
         assert_eq!(line(&job), "progress: 61 %, merge (2 of 3)");
+        assert_eq!(reported(&job), (615, Some(1000), Some("merge (2 of 3)".into())));
     }
 
     #[test]

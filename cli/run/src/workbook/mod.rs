@@ -118,10 +118,12 @@ impl OpenBook {
     }
 }
 
-/// Prints the errors of a plan, a line each, and fails if there are any.
+/// Prints the errors of a plan, a line each, and fails with the code of the first.
 pub fn require_sound(session: &Session, plan: &BookPlan) -> Result<(), Failure> {
     plan.errors.iter().for_each(|error| session.ui.say(format_args!("{error}")));
-    if plan.errors.is_empty() { Ok(()) } else { Err(Failure::silent(Exit::Data)) }
+    plan.errors
+        .first()
+        .map_or(Ok(()), |first| Err(Failure { code: Some(first.code.clone()), ..Failure::silent(Exit::Data) }))
 }
 
 /// Prints a line on standard output.

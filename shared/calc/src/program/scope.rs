@@ -130,7 +130,7 @@ impl<'a> Scopes<'a> {
     fn new(job: &'a JobProgram) -> Option<Self> {
         let scans = job.window_passes().iter().flat_map(|pass| &pass.scans);
         let windows: Vec<&WindowCall> = scans.flat_map(|scan| &scan.calls).collect();
-        if windows.is_empty() && super::totals::bound_total(&job.spec).is_none() {
+        if windows.is_empty() && super::totals::bound_total(job.spec()).is_none() {
             return None;
         }
         let mut scopes = Self { job, named: BTreeMap::new(), windows };
@@ -160,7 +160,8 @@ impl<'a> Scopes<'a> {
             }
             let input = viewed_column(&name).unwrap_or(&name);
             let is_input = self.job.variables.iter().any(|(own, _)| own == input);
-            let is_bound = self.job.spec.bindings.iter().any(|(own, _)| *own == name);
+            // Unlike the field, `spec()` binds totals that are null, as all are before they have been computed.
+            let is_bound = self.job.spec().bindings.iter().any(|(own, _)| *own == name);
             if let Some((text, variables)) = self.named.get(name.as_str()) {
                 pending.extend(variables.iter().filter(|_| enters(text)).cloned());
                 reads.inputs.extend(is_input.then(|| input.to_owned()));
@@ -228,7 +229,8 @@ impl<'a> Scopes<'a> {
         // A formula that is only a call names that value on purpose.
         let is_call = |text: &str| {
             let text = text.trim();
-            spec.bindings.iter().any(|(name, _)| name == text) || self.windows.iter().any(|call| call.text == text)
+            self.job.spec().bindings.iter().any(|(name, _)| name == text)
+                || self.windows.iter().any(|call| call.text == text)
         };
         let has_default = !spec.reductions.is_empty() || spec.aggregates.iter().any(|own| own.of.is_none());
         let computed = self.named.iter().filter(|(name, _)| has_default && !spec.lets.contains_key(**name));

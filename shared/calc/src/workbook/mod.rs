@@ -26,6 +26,7 @@ use quipu_spec::job::{OnError, Scalar, SortKey, SymbolPolicy, TableSchema};
 use quipu_spec::lookup::LookupJoin;
 use quipu_spec::query::TableSource;
 use serde::Serialize;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -273,6 +274,23 @@ impl Workbook {
             }
         }
         keys
+    }
+
+    /// Replaces the headers in `select` by their variables. Any other name of the workbook hides a header.
+    fn with_selected_variables(&self, schemas: &BookSchemas) -> Cow<'_, Self> {
+        let columns = schemas.input.as_ref().map_or(&[][..], |schema| &schema.columns[..]);
+        let mut book = Cow::Borrowed(self);
+        for (position, BookText { text, .. }) in self.select.iter().enumerate() {
+            let owner = text.split('.').next().unwrap_or_default();
+            let is_hidden = [&self.set, &self.lets].iter().any(|named| named.contains_key(text))
+                || self.lookups.contains_key(owner)
+                || self.groups.contains_key(owner)
+                || columns.iter().any(|column| column.variable == *text);
+            if !is_hidden && let Some(column) = columns.iter().find(|column| column.name == *text) {
+                book.to_mut().select[position].text.clone_from(&column.variable);
+            }
+        }
+        book
     }
 
     /// The names of its results, the main one first: rows where it computes or selects columns, `[reduce]`, groups.

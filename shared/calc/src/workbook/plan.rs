@@ -114,7 +114,8 @@ impl BookPass {
 impl Workbook {
     /// Checks all of the workbook, and plans the passes that make the `wanted` results.
     pub fn plan(&self, schemas: &BookSchemas, wanted: &[String], limits: &FormulaLimits) -> BookPlan {
-        let mut graph = CellGraph::new(self, schemas, limits);
+        let book = self.with_selected_variables(schemas);
+        let mut graph = CellGraph::new(&book, schemas, limits);
         graph.check_results(wanted);
         let input = schemas.input.as_ref().filter(|_| graph.knows_tables() && graph.errors.is_empty());
         let passes = input.and_then(|input| graph.passes(input, wanted)).unwrap_or_default();

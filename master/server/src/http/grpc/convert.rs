@@ -10,7 +10,7 @@ use quipu_api::eval::{
     CheckAnswer, CheckRequest, CheckedColumn, CheckedError, EvalRequest, EvalSubject, Evaluated, Evaluation, Numbers,
     Variables,
 };
-use quipu_api::service::{ErrorKind, JobState as State, JobView, Place, ServiceError};
+use quipu_api::service::{ErrorKind, JobState as State, JobView, Place, ServiceError, StagedProgress};
 use quipu_calc::render::EvalFailure;
 use quipu_spec::access::Namespace;
 use quipu_spec::calendar::{DATES, TIMESTAMPS};
@@ -110,7 +110,13 @@ pub(super) fn job(view: JobView) -> Result<Job, Status> {
         traceparent: view.traceparent.unwrap_or_default(),
         view_json,
         warnings: view.warnings,
+        progress: view.progress.map(progress),
     })
+}
+
+fn progress(progress: StagedProgress) -> proto::StagedProgress {
+    let StagedProgress { stage, number, stages, permille } = progress;
+    proto::StagedProgress { stage, number, stages, permille }
 }
 
 fn state(state: State) -> JobState {
@@ -398,6 +404,14 @@ mod tests {
         for scalar_in in others.into_iter().chain(dates) {
             assert_eq!(format!("{:?}", scalar(value(scalar_in.clone()), 0).ok()), format!("{:?}", Some(scalar_in)));
         }
+    }
+
+    #[test]
+    fn job_has_the_progress_of_all_stages() {
+        let staged = StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
+        let queued = JobView::queued(quipu_spec::ids::JobId(1), &quipu_test_master::eval_spec(), 0);
+        let expected = proto::StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
+        assert_eq!(job(JobView { progress: Some(staged), ..queued }).unwrap().progress, Some(expected));
     }
 
     #[test]

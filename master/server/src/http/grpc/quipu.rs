@@ -82,7 +82,12 @@ impl Quipu for Calls {
     }
 
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {
-        job(self.view(request.get_ref().id, request.extensions()).await?).map(Response::new)
+        let GetJobRequest { id, with_warnings } = *request.get_ref();
+        let mut view = self.view(id, request.extensions()).await?;
+        if with_warnings {
+            view.warnings = self.api.service.job_detail(view.id).await.map_err(|error| status_of(&error))?.warnings;
+        }
+        job(view).map(Response::new)
     }
 
     async fn cancel(&self, request: Request<CancelRequest>) -> Result<Response<Job>, Status> {

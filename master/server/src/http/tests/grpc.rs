@@ -134,10 +134,10 @@ async fn jobs_are_submitted_watched_and_read() {
     let broken = results.message().await.unwrap_err();
     assert_eq!((broken.code(), code(&broken)), (Code::FailedPrecondition, "row_failed"));
 
-    assert_eq!(client.get_job(ours(GetJobRequest { id: 1 })).await.unwrap().into_inner().id, 1);
+    assert_eq!(client.get_job(ours(GetJobRequest { id: 1, with_warnings: false })).await.unwrap().into_inner().id, 1);
     let id = server.master.add_running(&eval_spec()).await.0;
     assert_eq!(client.cancel(ours(CancelRequest { id })).await.unwrap().into_inner().state(), JobState::Cancelled);
-    let missing = client.get_job(ours(GetJobRequest { id: 9 })).await.unwrap_err();
+    let missing = client.get_job(ours(GetJobRequest { id: 9, with_warnings: false })).await.unwrap_err();
     assert_eq!((missing.code(), code(&missing)), (Code::NotFound, "unknown_job"));
     let nothing = client.submit(ours(SubmitRequest::default())).await.unwrap_err();
     assert_eq!((nothing.code(), code(&nothing)), (Code::InvalidArgument, "no_job"));
@@ -159,7 +159,7 @@ async fn refusals_of_the_guard_are_statuses() {
     .await;
     let mut client = client(&server).await;
     let id = server.master.add_running(&eval_spec()).await;
-    let job = GetJobRequest { id: id.0 };
+    let job = GetJobRequest { id: id.0, with_warnings: false };
     let none = client.get_job(job).await.unwrap_err();
     assert_eq!((none.code(), code(&none)), (Code::Unauthenticated, "no_token"));
     let wrong = client.get_job(with("wrong", job)).await.unwrap_err();
@@ -201,7 +201,7 @@ async fn requests_over_the_limits_are_statuses_too() {
     let mut other = client.clone();
     let first = tokio::spawn(async move { other.submit(ours(formulas())).await });
     wait_until("the first is submitted", || server.master.spy.calls().submissions.len() == 1).await;
-    let second = client.get_job(ours(GetJobRequest { id })).await.unwrap_err();
+    let second = client.get_job(ours(GetJobRequest { id, with_warnings: false })).await.unwrap_err();
     assert_eq!((second.code(), code(&second)), (Code::ResourceExhausted, "too_many_requests"));
     server.master.spy.hold_submissions(false);
     assert!(first.await.unwrap().is_ok());
@@ -375,7 +375,8 @@ async fn what_is_not_there_is_unimplemented_or_not_found() {
     for (path, expected) in [("/quipu.v1.Quipu/Nothing", Code::Unimplemented), ("/nobody.v1/X", Code::Unimplemented)] {
         grpc.ready().await.unwrap();
         let codec = tonic_prost::ProstCodec::<GetJobRequest, GetJobRequest>::default();
-        let answer = grpc.unary(ours(GetJobRequest { id: 1 }), path.parse().unwrap(), codec).await;
+        let answer =
+            grpc.unary(ours(GetJobRequest { id: 1, with_warnings: false }), path.parse().unwrap(), codec).await;
         assert_eq!(answer.unwrap_err().code(), expected, "{path}");
     }
     // Over HTTP/1.1 there are no trailers to say a status in.
@@ -531,4 +532,6 @@ async fn warnings_come_with_values_and_jobs() {
     let job = Some(submit_request::Job::Formulas(Formulas { formulas: vec!["7 / 2".into()] }));
     let job = client.submit(ours(SubmitRequest { job, ..SubmitRequest::default() })).await.unwrap().into_inner();
     assert_eq!(job.warnings, notes);
+    let later = client.get_job(ours(GetJobRequest { id: job.id, with_warnings: true })).await.unwrap().into_inner();
+    assert_eq!(later.warnings, notes);
 }

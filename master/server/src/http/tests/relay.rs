@@ -129,7 +129,7 @@ async fn calls_of_grpc_are_passed_on_with_their_trailers() {
     let job = Some(submit_request::Job::Formulas(Formulas { formulas: vec!["1+2".into()] }));
     client.submit(ours(SubmitRequest { job, idempotency_key: String::new() })).await.unwrap();
     assert_eq!(leader.server.master.jobs().await.len(), 1);
-    let unknown = client.get_job(ours(GetJobRequest { id: 9 })).await.unwrap_err();
+    let unknown = client.get_job(ours(GetJobRequest { id: 9, with_warnings: false })).await.unwrap_err();
     assert_eq!(unknown.code(), tonic::Code::NotFound, "{unknown:?}");
     leader.server.master.emit(JobId(1), "ab").await;
     let mut results = client.results(ours(ResultsRequest { id: 1, ..Default::default() })).await.unwrap().into_inner();
@@ -139,7 +139,7 @@ async fn calls_of_grpc_are_passed_on_with_their_trailers() {
     }
     assert_eq!(all, b"ab");
     follower.lead.send_replace(Lead::Unknown);
-    let refused = client.get_job(ours(GetJobRequest { id: 1 })).await.unwrap_err();
+    let refused = client.get_job(ours(GetJobRequest { id: 1, with_warnings: false })).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused:?}");
 }
 
