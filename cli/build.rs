@@ -1,5 +1,5 @@
-//! Lists the documents that an optimised binary carries, for its master to serve. Other builds read them from the tree,
-//! so that an edit of a document compiles nothing.
+//! Lists the documents that an optimised binary embeds for its master to serve. Other builds read them from the source
+//! tree, so that editing a document triggers no rebuild.
 
 use std::error::Error;
 use std::fmt::Write;
@@ -10,7 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     let mut list = String::new();
     if env::var("PROFILE")? == "release" {
-        // A new document changes the summary. The compiler itself follows what is in the files.
+        // Adding a document changes `SUMMARY.md`. The compiler itself tracks the contents of included files.
         println!("cargo::rerun-if-changed=../docs/SUMMARY.md");
         println!("cargo::rerun-if-changed=../docs/images");
         let mut names = Vec::new();

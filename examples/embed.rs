@@ -1,6 +1,6 @@
-//! Quipu inside a program: a cluster of two executors, three jobs, and nothing that listens.
+//! Embeds Quipu in a program: runs a few jobs on an in-process cluster with two slots, which opens no sockets.
 //!
-//! `cargo run --example embed`; `examples/embed.expected` is what it prints.
+//! Run it with `cargo run --example embed`. Its output is in `examples/embed.expected`.
 
 #![allow(clippy::print_stdout)] // An example prints.
 
@@ -8,7 +8,7 @@ use quipu::{Cluster, Error, EvalResult, Sample, Sweep};
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
-    // Ends with its last handle. `Cluster::connect` gives the same type for a cluster elsewhere.
+    // The cluster stops when its last handle is dropped. `Cluster::connect` returns the same type for a remote cluster.
     let cluster = Cluster::embedded(2).await?;
 
     println!("formulas");

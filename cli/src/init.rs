@@ -1,7 +1,7 @@
-//! The first process of a container.
+//! The init process (PID 1) of a container.
 //!
-//! The system gives it every process whose parent has died, and it has to wait for their ends; and a signal that it does
-//! not handle is lost. So a node that is started as such runs in a child, which may wait for its own children alone.
+//! PID 1 inherits every orphaned process and must reap it, and signals that it does not handle are lost. A node that
+//! starts as PID 1 therefore runs in a child, which only has to wait for its own children.
 
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::SignalFd;
@@ -10,10 +10,10 @@ use nix::unistd::Pid;
 use std::io;
 use std::process::{Command, ExitCode};
 
-/// Signals that are passed on to the child.
+/// Signals that are forwarded to the child.
 const FORWARDED: [Signal; 6] =
     [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGUSR2];
-/// `si_code` of a signal that the kernel sent, as for Ctrl-C: then the terminal's whole group has it.
+/// `si_code` of a signal from the kernel, such as Ctrl-C. The terminal's whole process group receives such a signal.
 const SI_KERNEL: i32 = 0x80;
 /// The offset that shells add to a signal's number for the exit code of the process that it ended.
 const SIGNALLED: i32 = 128;
@@ -22,11 +22,11 @@ pub(crate) fn is_first_process() -> bool {
     std::process::id() == 1
 }
 
-/// Runs this command line in a child until that ends, and gives its exit code.
+/// Runs this command line in a child process, and returns its exit code.
 pub(crate) fn run_in_child() -> io::Result<ExitCode> {
     let child = Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).spawn()?;
     let child = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
-    // Later than the start, because a child inherits what is blocked.
+    // Block the signals only after the spawn, because a child inherits the signal mask.
     let signals: SigSet = FORWARDED.into_iter().chain([Signal::SIGCHLD]).collect();
     signals.thread_block()?;
     let signals = SignalFd::new(&signals)?;
@@ -34,7 +34,7 @@ pub(crate) fn run_in_child() -> io::Result<ExitCode> {
         if let Some(code) = reap(child) {
             return Ok(ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX)));
         }
-        // An error is an interruption; then the children are looked at again.
+        // An error means that the read was interrupted, so poll the children again.
         let Ok(Some(signal)) = signals.read_signal() else { continue };
         let number = i32::try_from(signal.ssi_signo).ok().and_then(|number| Signal::try_from(number).ok());
         if let Some(forwarded) =
@@ -46,7 +46,7 @@ pub(crate) fn run_in_child() -> io::Result<ExitCode> {
     }
 }
 
-/// Takes note of everybody who has ended; gives the exit code of `child` if it is among them.
+/// Reaps the processes that have exited. Returns the exit code of `child` if it is among them.
 fn reap(child: Pid) -> Option<i32> {
     loop {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {

@@ -27,10 +27,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Ended jobs that an embedded cluster keeps.
+/// Maximum number of finished jobs that an embedded cluster keeps.
 const JOBS_KEPT_MAX: usize = 1000;
 
-/// A value of `limits.formula.lookup_bytes_max` for an embedded cluster: a quarter of this machine's memory, and at least
+/// Returns `limits.formula.lookup_bytes_max` for an embedded cluster: a quarter of this machine's memory, and at least
 /// the default.
 pub fn lookup_bytes_max() -> u64 {
     FormulaLimits::default().lookup_bytes_max.max(memory_bytes_max().unwrap_or(0) / 4)
@@ -66,10 +66,10 @@ impl From<LocalMasterError> for StartError {
 }
 
 impl Embedded {
-    /// Starts a master and a worker with these settings; 0 slots mean one a core. Fails where a thread can't be
+    /// Starts a master and a worker with these settings. 0 slots means one per core. Fails if a thread can't be
     /// started.
     pub async fn start(worker: &WorkerConfig, limits: &LimitsConfig) -> Result<Self, StartError> {
-        // The limit takes a millisecond to read, which another thread does while the master starts.
+        // Reading the memory limit takes a millisecond, so do it on another thread while the master starts.
         tasks::spawn_blocking(memory_bytes_max);
         let slots = match worker.slots {
             0 => std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1)),
@@ -98,7 +98,7 @@ impl Embedded {
             weight: 1,
             tier: worker.tier,
         };
-        // A default that is made for lookups of the default size grows with their limit.
+        // The default memory budget assumes the default lookup limit, so it grows with that limit.
         let lookups = limits.formula.effective().lookup_bytes_max;
         let more = lookups.saturating_sub(FormulaLimits::default().lookup_bytes_max);
         let memory_bytes_max =
@@ -119,12 +119,12 @@ impl Embedded {
         Ok(Self { master, worker, service: Arc::new(service), introducer, monitor })
     }
 
-    /// The cluster as a service.
+    /// Returns the cluster as a [`JobService`].
     pub fn service(&self) -> Arc<dyn JobService> {
         Arc::clone(&self.service) as Arc<dyn JobService>
     }
 
-    /// Stops everything; jobs that have not ended are cancelled.
+    /// Stops the cluster, and cancels its unfinished jobs.
     pub async fn stop(self) {
         self.introducer.abort();
         self.monitor.abort();
@@ -146,7 +146,7 @@ async fn monitor(master: Arc<LocalMaster>, worker: Arc<WorkerTree>) {
     match master.fail_jobs(ServiceError::new(Code::Panic, message)).await {}
 }
 
-/// Connects agent and dispatcher, again after a restart of either.
+/// Connects the agent to the dispatcher, and reconnects them after either restarts.
 async fn introduce(
     mut dispatchers: watch::Receiver<Option<DispatcherHandle>>,
     mut agents: watch::Receiver<Option<ActorRef<AgentMessage>>>,
@@ -157,7 +157,7 @@ async fn introduce(
         if let (Some(dispatcher), Some(agent)) = both {
             let worker = WorkerId(connections.fetch_add(1, Ordering::Relaxed) + 1);
             let link = Arc::new(LocalLink { agent: agent.clone() });
-            // Either may be gone again by now; its successor then appears in its watch.
+            // Either actor may already have died. Its successor then appears in its watch channel.
             dispatcher.worker_connected(worker, link);
             let to_master = Arc::new(move |event| dispatcher.worker_said(worker, event));
             let _ = agent.cast(AgentMessage::Connected(to_master));
@@ -178,7 +178,7 @@ struct LocalLink {
 
 impl WorkerConnection for LocalLink {
     fn send(&self, command: WorkerCommand) {
-        // An agent that is gone is restarted and connects anew.
+        // A dead agent is restarted and reconnects.
         let _ = self.agent.cast(AgentMessage::Core(CoreEvent::Commanded(command)));
     }
 
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn job_survives_the_death_of_its_dispatcher_and_of_its_agent() {
+    async fn job_survives_actor_crashes() {
         let cluster = started(2).await;
         let service = cluster.service();
         let rows = 3_000_000;
@@ -238,9 +238,9 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn jobs_that_follow_each_other_closely_are_all_served() {
-        // A job was shown to a dispatcher that just served the next one before its spec was available: one in ten
-        // failed with `unknown_job`.
+    async fn back_to_back_jobs_all_succeed() {
+        // A dispatcher that is still serving the previous job must not see a job before its spec is available, or the
+        // job fails with `unknown_job`.
         let cluster = started(1).await;
         let service = cluster.service();
         for number in 0..500 {
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn job_waits_for_a_slow_reader_across_a_dispatcher_restart() {
+    async fn backpressure_survives_dispatcher_restart() {
         let cluster = started(1).await;
         let service = cluster.service();
         let job = long_output(&*service).await;
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn job_without_a_reader_ends() {
+    async fn job_without_reader_finishes() {
         let cluster = started(1).await;
         let service = cluster.service();
         for had_reader in [false, true] {

@@ -6,7 +6,7 @@ use quipu_node::config::{Config, ConfigError, ContextUse, Loaded, LogFormat, Ove
 use quipu_spec::access::Namespace;
 use std::path::PathBuf;
 
-/// Each format of the log with its name and its description.
+/// The log formats, each with its name and description.
 pub const LOG_FORMATS: &[(&str, LogFormat, &str)] =
     &[("text", LogFormat::Text, "Human-readable lines"), ("json", LogFormat::Json, "One JSON object per line")];
 

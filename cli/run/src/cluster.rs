@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A token file has one line; a longer file is probably the wrong one.
+/// Maximum length of a token. A longer file is probably the wrong one.
 const TOKEN_BYTES_MAX: usize = 4096;
 
 pub async fn open(settings: &Config, ui: Terminal, trace: TraceParent) -> Result<Cluster, Failure> {
@@ -44,7 +44,8 @@ pub async fn open(settings: &Config, ui: Terminal, trace: TraceParent) -> Result
     }
 }
 
-/// The secret that is given; else that of this user's nodes, whose token is never sent to another machine unasked.
+/// Returns the configured secret file, or else that of this user's nodes. The latter is used only for loopback URLs, so
+/// that its token never goes to another machine implicitly.
 fn secret_file(settings: &Config) -> Option<PathBuf> {
     let is_loopback = |host: &str| host == "localhost" || parse_ip(host).is_some_and(|ip| ip.is_loopback());
     let is_here = |url: &str| reqwest::Url::parse(url).is_ok_and(|url| url.host_str().is_some_and(is_loopback));
@@ -55,10 +56,10 @@ fn secret_file(settings: &Config) -> Option<PathBuf> {
         .cluster
         .secret_file
         .clone()
-        .or_else(|| secret_file::local_secret(&settings.cluster).filter(|_| takes_local))
+        .or_else(|| if takes_local { secret_file::local_secret(&settings.cluster) } else { None })
 }
 
-/// The user's folder for what Quipu can compute again.
+/// Returns Quipu's directory in the user's cache.
 fn user_cache() -> Option<PathBuf> {
     let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     Some(folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")))?.join("quipu"))
@@ -90,7 +91,7 @@ fn trust(settings: &Config, config: &mut ClientConfig) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The certificates (PEM) of the cluster's authorities: from their file, or as they follow from the secret.
+/// Returns the cluster's CA certificates (PEM), read from their file or derived from the secret.
 pub fn authorities(settings: &Config) -> Result<Option<Vec<u8>>, Failure> {
     let mut config = ClientConfig::new("", None);
     trust(settings, &mut config)?;

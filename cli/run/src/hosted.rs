@@ -20,13 +20,13 @@ use quipu_spec::job::{JobSpec, ResultFormat, TableColumn};
 use quipu_spec::query::Query;
 use std::sync::Arc;
 
-/// What a program asks for.
+/// A command from a host program.
 pub enum HostedCommand {
     Run(Box<QueryRun>),
     /// The partial of the aggregates of one partition.
     Partial(Box<Query>),
     Workbook(Box<WorkbookCommand>),
-    /// With a command for its end, the job is also awaited.
+    /// Submits a job. With an [`EndCommand`], also waits for the job to end.
     Submit(Box<QuerySubmit>, Option<EndCommand>),
     Result(JobId, OutputOptions),
     Show(JobId),
@@ -36,12 +36,12 @@ pub enum HostedCommand {
 
 /// The output of a command.
 pub enum HostedOutput {
-    /// It has written files.
+    /// The command wrote its output to files.
     Written,
-    /// Output in the format that its options name, or a partial.
+    /// Output in the format that the command's options name, or a partial.
     Bytes(Vec<u8>),
     Rows(SchemaRef, Vec<RecordBatch>, Option<RowLayout>),
-    /// The JSON document of aggregates, and the types of those that have one.
+    /// The JSON document of aggregates, and the types of those that have a column type.
     Aggregates(Vec<u8>, Vec<TableColumn>),
     Job(Box<JobView>),
 }
@@ -58,7 +58,7 @@ impl HostedOutput {
 }
 
 /// Runs a command on this thread. No thread outlives it for long, so the host may fork afterwards.
-// Only the caller compiles an inline function, and the binary has no use for it.
+// `#[inline]` defers code generation to the caller, so the binary, which never calls this, does not compile it.
 #[inline]
 pub fn run(command: HostedCommand, options: &ClientOptions, host: &Arc<CommandHost>) -> Result<HostedOutput, Failure> {
     let mut context = context_of(options, host)?;

@@ -1,4 +1,4 @@
-//! `--on-end`: a command of the user's, once a job has ended.
+//! `--on-end`: runs a user's shell command once a job has ended.
 
 use crate::Session;
 use quipu_api::service::JobView;
@@ -18,7 +18,10 @@ impl EndCommand {
 
     /// Runs the command, if there is one and the job has ended.
     pub async fn run(&self, session: &Session, job: &JobView) {
-        let Some(text) = self.on_end.as_deref().filter(|_| job.state.is_final()) else { return };
+        if !job.state.is_final() {
+            return;
+        }
+        let Some(text) = self.on_end.as_deref() else { return };
         let ran = Command::new("sh")
             .args(["-c", text])
             .env("JOB_ID", job.id.to_string())
@@ -45,7 +48,7 @@ mod tests {
     use quipu_test_master::TestMaster;
 
     #[tokio::test]
-    async fn the_command_hears_how_a_job_ended() {
+    async fn end_command_gets_job_in_environment() {
         let master = TestMaster::start().await;
         let (_interrupt, session) = session(&master.spy);
         let mut job = JobView { name: Some("$(x) 'y'".into()), state: JobState::Running, ..view(JobId(7)) };

@@ -23,18 +23,18 @@ pub struct OutputOptions {
     pub compression: Option<String>,
     /// Prefix CSV and TSV cells that a spreadsheet would run as formulas with '.
     pub escape_formulas: bool,
-    /// Takes the place of standard output.
+    /// A buffer that receives the output instead of standard output.
     pub capture: Option<Capture>,
 }
 
 /// The results that an encoder receives.
 #[derive(Clone, Copy)]
 pub struct Results<'a> {
-    /// Whether they are rows in the format that [`Format::rows`] names, and not a document of reductions.
+    /// Whether the results are rows in the format that [`Format::rows`] names, rather than a document of reductions.
     pub(crate) has_rows: bool,
     /// The delimiter of rows in CSV.
     pub delimiter: u8,
-    /// Their job. Charts and xlsx need it.
+    /// The job's spec, which charts and xlsx need.
     pub spec: Option<&'a JobSpec>,
 }
 
@@ -49,7 +49,7 @@ fn codec_of_file(path: &Path) -> Option<Codec> {
 }
 
 impl OutputOptions {
-    /// For outputs that are never compressed.
+    /// Fails if compression is requested. `what` names an output that is never compressed.
     pub fn refuse_codec(&self, what: &str) -> Result<(), Failure> {
         match self.codec() {
             None => Ok(()),
@@ -57,18 +57,19 @@ impl OutputOptions {
         }
     }
 
-    /// The codec: as given, or by the file's extension.
+    /// Returns the codec of `--compression`, or else of the file's extension.
     pub fn codec(&self) -> Option<Codec> {
         let given = Codec::NAMES.into_iter().find(|(name, _)| Some(*name) == self.compression.as_deref());
         given.map(|(_, codec)| codec).or_else(|| codec_of_file(self.file()?))
     }
 
-    /// The output format: as given, by the file's extension, as configured, or `otherwise`.
+    /// Returns the output format: from `-O`, the file's extension, the configuration or `otherwise`, in that order.
     pub fn format_or(&self, context: &Context, otherwise: Format) -> Result<Format, Failure> {
         self.format_or_rendered(context.config().client.output.map_or(otherwise, Format::from))
     }
 
-    /// The same for existing results, which are in the format `rendered`.
+    /// Returns the format from `-O` or the file's extension, or else `rendered`, the format that the results already
+    /// have.
     pub fn format_or_rendered(&self, rendered: Format) -> Result<Format, Failure> {
         match (&self.format, self.file()) {
             (Some(format), _) => Ok(*format),
@@ -118,7 +119,9 @@ impl OutputOptions {
 
     /// Opens the output.
     pub fn open(&self, format: Format) -> Result<Destination, Failure> {
-        if let Some(capture) = self.capture.clone().filter(|_| self.file().is_none()) {
+        if self.file().is_none()
+            && let Some(capture) = self.capture.clone()
+        {
             return Ok(Destination::Captured(Vec::new(), capture));
         }
         let out = Destination::open(self.file())?;
@@ -128,7 +131,8 @@ impl OutputOptions {
         Ok(out)
     }
 
-    /// Opens the output of a command that writes CSV, with cells of these `types`, if the format is TSV or xlsx.
+    /// Opens the output of a command that writes text. For TSV or xlsx, the command writes CSV with cells of these
+    /// `types`, and the destination converts it.
     pub fn open_for_text(
         &self,
         ui: &Terminal,
@@ -182,7 +186,7 @@ pub(crate) fn refuse_binary(format: Format) -> Result<(), Failure> {
     Err(Failure::usage(format!("{file} can't be written to a terminal")).hint("name a file with --output"))
 }
 
-/// Whether the extension of this path names a format: not for devices and pipes.
+/// Returns whether `path` is a regular file or does not exist. The extension of a device or a pipe names no format.
 fn is_ordinary(path: &Path) -> bool {
     std::fs::metadata(path).map_or(true, |there| there.is_file())
 }

@@ -26,7 +26,7 @@ pub(crate) async fn partial(query: Query, context: &Context) -> Result<Vec<u8>, 
     let query = Query { format: RowFormat::Arrow, ..query };
     let PreparedJob { mut spec, tables, .. } = session.prepare(&query, &PlanOptions::default(), false).await?;
     check_partitionable(&spec, query.limit.is_some())?;
-    // Other sums depend on the positions of rows in their blocks. Those of groups are always exact.
+    // Without `exact`, a sum depends on the positions of rows in their blocks. Sums of groups are always exact.
     spec.exact |= spec.by.is_empty();
     warnings::review(&session, &mut spec)?;
     let program = JobProgram::compile(&spec, &session.formula_limits, TierChoice::Auto).map_err(ServiceError::from)?;

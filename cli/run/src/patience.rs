@@ -7,9 +7,9 @@ use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long to wait if the cluster does not say.
+/// Retry delay in seconds, if the cluster names none.
 const PAUSE_S: u64 = 1;
-/// The shortest pause, even if the cluster says 0.
+/// Minimum retry delay, even if the cluster asks for 0.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// Waits for a busy cluster, and prints each reason once.
@@ -20,12 +20,12 @@ pub struct Patience<'a> {
 }
 
 impl<'a> Patience<'a> {
-    /// With `no_wait` a busy cluster is a failure at once.
+    /// Creates the retry state. With `no_wait`, a busy cluster is an immediate failure.
     pub fn new(session: &'a Session, no_wait: bool) -> Self {
         Self { session, no_wait, told: BTreeSet::new() }
     }
 
-    /// Waits as long as the error says; any other error than a busy cluster is a failure.
+    /// Waits for the retry delay of a `Busy` error. Any other error is returned as a failure.
     async fn wait(&mut self, error: ServiceError) -> Result<(), Failure> {
         if error.kind != ErrorKind::Busy || self.no_wait {
             return Err(error.into());
@@ -42,7 +42,7 @@ impl<'a> Patience<'a> {
         }
     }
 
-    /// Repeats a call until the cluster has time. The call must keep its idempotency key.
+    /// Repeats `call` while the cluster is busy. Every try must use the same idempotency key.
     pub async fn call<T>(
         &mut self,
         mut call: impl AsyncFnMut(&dyn JobService) -> Result<T, ServiceError>,
@@ -60,12 +60,12 @@ impl<'a> Patience<'a> {
         }
     }
 
-    /// Submits a job. The request must have its key.
+    /// Submits a job. The request must have an idempotency key.
     pub async fn submit(&mut self, request: SubmitRequest) -> Result<JobView, Failure> {
         if let Some(upload) = self.session.upload.get() {
-            // The outer result is for what may be tried again, which the upload is not.
+            // The outer result holds retryable errors. The upload can't be retried, so its error goes in the inner one.
             let early = self.call(async |service| match service.submit(request.clone()).await {
-                // This cluster takes the job only when its upload has ended.
+                // This cluster accepts the job only once its upload has finished.
                 Err(error) if error.known_code() == Some(Code::UnknownUpload) => Ok(upload.clone().await.map(|_| None)),
                 answer => answer.map(|job| Ok(Some(job))),
             });
@@ -76,8 +76,8 @@ impl<'a> Patience<'a> {
         self.call(async |service| service.submit(request.clone()).await).await
     }
 
-    /// Submits many jobs; those that the cluster refuses as busy are submitted again until it accepts them. The
-    /// requests must have their keys; the answers are in their order.
+    /// Submits many jobs, and resubmits those that the cluster refuses as busy until it accepts them. The requests must
+    /// have idempotency keys. The answers are in request order.
     pub async fn submit_batch(
         &mut self,
         requests: Vec<SubmitRequest>,
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn busy_cluster_is_asked_until_it_takes_the_job() {
+    async fn submit_retries_while_cluster_is_busy() {
         let master = TestMaster::start().await;
         master.spy.set_busy(2);
         let (_interrupt, session) = session(&master.spy);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_jobs_without_a_place_are_submitted_again() {
+    async fn batch_resubmits_only_refused_jobs() {
         let master = TestMaster::start().await;
         master.spy.set_busy(2);
         let (_interrupt, session) = session(&master.spy);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_will_not_wait_is_told_at_once() {
+    async fn no_wait_fails_immediately() {
         let master = TestMaster::start().await;
         master.spy.set_busy(9);
         let (_interrupt, session) = session(&master.spy);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_errors_are_not_waited_for_and_an_interrupt_ends_it() {
+    async fn retrying_ends_on_error_or_interrupt() {
         let master = TestMaster::start().await;
         master.spy.set_error(Some(error(ErrorKind::Invalid, "no")));
         let (_interrupt, refused) = session(&master.spy);

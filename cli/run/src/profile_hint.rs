@@ -1,15 +1,15 @@
-//! Tells the user of an unoptimised build, once, that an optimised one is faster.
+//! Prints a hint, once, that an optimised build would run a long job faster.
 
 use crate::Session;
 use std::convert::Infallible;
 use std::sync::Once;
 use std::time::Duration;
 
-/// A job that runs this long in this process is worth an optimised build.
+/// Run time of an embedded job after which the hint is printed.
 const LONG_JOB: Duration = Duration::from_secs(3);
 const HINT: &str = "note: this is an unoptimised build; large jobs run several times faster with `cargo run --release`";
 
-/// Prints the hint when the job has become long, and never returns: the caller drops it when the job ends.
+/// Prints the hint after [`LONG_JOB`]. Never completes: the caller drops the future when the job ends.
 pub(crate) async fn hint_at_release(session: &Session) -> Infallible {
     static PRINTED: Once = Once::new();
     if cfg!(debug_assertions) && !session.remote && !session.ui.quiet && session.ui.host.is_none() {

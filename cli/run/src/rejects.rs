@@ -11,7 +11,7 @@ use quipu_plan::{JobTables, OpenTable};
 use quipu_spec::job::{JobSpec, OnError};
 use std::path::PathBuf;
 
-/// What is told of rows that `--on-error` lets pass.
+/// How failed rows are reported when `--on-error` lets the job continue.
 #[derive(Clone, Debug, Default)]
 pub struct RejectOptions {
     /// Write failed rows to this CSV file, with their file, line and reason; requires --on-error null or skip.
@@ -21,7 +21,7 @@ pub struct RejectOptions {
 }
 
 impl RejectOptions {
-    /// Whether the job's spec is run again over the local table.
+    /// Returns whether the job is rerun over the local table, to find its failed rows.
     pub(crate) fn reads_table(&self) -> bool {
         self.rejects.is_some()
     }
@@ -34,7 +34,7 @@ impl RejectOptions {
         }
     }
 
-    /// Runs a job over a table, and tells of the rows that failed.
+    /// Runs a job over a table, and reports its failed rows.
     pub(crate) async fn run(
         &self,
         session: &Session,
@@ -46,12 +46,14 @@ impl RejectOptions {
         let out = self.rejects.as_deref().map(|path| Destination::open(Some(path))).transpose()?;
         session.signals.leftover(out.as_ref().and_then(Destination::temporary));
         let ended = plan.run_to_end(session, spec.clone(), args).await;
-        // A damaged file is the better explanation of a failure.
+        // Finish reading the input, because a corrupt file explains a failure better than the job's own error.
         let has_read = ended
             .as_ref()
             .err()
             .is_none_or(|failure| failure.place.is_none() && matches!(failure.exit, Exit::Evaluation | Exit::Data));
-        if let Some(copy) = table.take_unfinished().filter(|_| has_read) {
+        if let Some(copy) = table.take_unfinished()
+            && has_read
+        {
             blocking(&session.signals, move || Ok(copy.finish()?)).await?.iter().for_each(|text| session.ui.warn(text));
         }
         let job = match ended {
@@ -76,7 +78,7 @@ impl RejectOptions {
     }
 }
 
-/// A failure with what only this side knows of the table: its name, and why a column has its type.
+/// Adds to a failure what only the client knows about the table: the file's name, and why a column has its type.
 async fn explained(session: &Session, mut failure: Failure, spec: &JobSpec, table: &OpenTable) -> Failure {
     if failure.place.is_some() {
         failure.hint = failure.hint.or_else(|| table.advice.clone());

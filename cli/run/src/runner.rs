@@ -19,21 +19,21 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long to try to cancel a job that nobody will read.
+/// Timeout for cancelling a job whose results will not be read.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an interrupted command waits for a master that is away, to cancel its job.
+/// How long an interrupted command waits for an unreachable master in order to cancel its job.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How a command submits its jobs.
 #[derive(Clone, Debug, Default)]
 pub struct JobOptions {
     pub idempotency_key: Option<String>,
-    /// Whether a busy cluster is a failure at once.
+    /// Whether to fail immediately if the cluster is busy.
     pub no_wait: bool,
 }
 
 impl JobOptions {
-    /// The idempotency key of the command's n-th job, counted from 1.
+    /// Returns the idempotency key of the command's n-th job, counted from 1.
     pub fn key(&self, number: u64) -> String {
         match (&self.idempotency_key, number) {
             (None, _) => uuid::Uuid::new_v4().to_string(),
@@ -45,9 +45,9 @@ impl JobOptions {
 
 pub struct Submission {
     pub spec: JobSpec,
-    /// Its idempotency key.
+    /// The job's idempotency key.
     pub key: String,
-    /// Whether a busy cluster is a failure at once.
+    /// Whether to fail immediately if the cluster is busy.
     pub no_wait: bool,
 }
 
@@ -58,7 +58,7 @@ impl Submission {
     }
 }
 
-/// A cluster's results of this size take the master seconds to store and forward.
+/// Result size from which `--direct` is suggested. The master takes seconds to store and forward this much.
 const DIRECT_HINT_BYTES_MIN: u64 = 200_000_000;
 
 /// Submits a job, writes its results through `encoder` and returns its final view.
@@ -75,7 +75,8 @@ pub async fn run(
     let request = submission.request(session);
     let repeat = (worker_commits && !session.signals.has_arrived()).then(|| request.clone());
     let job = match (patience.submit(request).await, repeat) {
-        // The master may have accepted the job, which would then commit. Its key finds it, so that it can be cancelled.
+        // The master may have accepted the job, which would then commit. Resubmitting with the same key returns its ID,
+        // so that it can be cancelled.
         (Err(failure), Some(request)) if failure.exit == Exit::Interrupted => {
             let repeated = tokio::time::timeout(CANCEL_TIMEOUT, session.service.submit(request)).await;
             repeated.ok().and_then(Result::ok).ok_or(failure)?.id
@@ -97,11 +98,12 @@ pub async fn run(
     }
     warn_of_estimates(session, &view);
     warn_of_failed_rows(session, &view);
-    // Before the caller commits the output.
+    // Check now, before the caller commits the output.
     session.ui.check_strict().map(|()| view)
 }
 
-/// Returns the view of an interrupted job if its commit came first, so that the exit code says whether the rows are there.
+/// Returns the view of an interrupted job that had already committed, so that the exit code shows whether the rows were
+/// written.
 async fn unless_committed(session: &Session, job: JobId, interrupted: Failure) -> Result<JobView, Failure> {
     let Ok(Ok(view)) = tokio::time::timeout(CANCEL_TIMEOUT, session.service.job(job)).await else {
         return Err(interrupted);
@@ -148,7 +150,7 @@ impl Encoder for Copying<'_> {
     }
 }
 
-/// The job's fate after an interrupt, or when the reader of the output has gone.
+/// What happens to a job after an interrupt, or when the reader of the output has gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnInterrupt {
     /// This command has started the job: cancel it.
@@ -178,7 +180,7 @@ pub(crate) async fn follow(
         Ok(()) => Ok(service.job(job).await?),
         Err(RunTrouble::Job(failure)) => Err(failure),
         Err(RunTrouble::Write(error)) => {
-            // Nobody needs the job any more; an error of the cancellation does not matter to the user.
+            // The results can't be written, so cancel the job. A failure to cancel does not matter to the user.
             if on_interrupt == OnInterrupt::Cancel {
                 let _ = tokio::time::timeout(CANCEL_TIMEOUT, service.cancel(job)).await;
             }
@@ -231,12 +233,12 @@ async fn copy(
             piece = results.next() => piece,
         };
         match piece {
-            // The job may have succeeded in the same moment, but the user has asked for its end.
+            // The job may have succeeded at the same moment, but the user asked to cancel it.
             None | Some(Err(_)) if cancelled => return Err(RunTrouble::Job(interrupted())),
             Some(Ok(_)) if cancelled => {}
             Some(Ok(bytes)) => {
                 encoder.push(&bytes, out).map_err(RunTrouble::Write)?;
-                // Rows for a terminal or pipe are written at once.
+                // Flush, so that a terminal or a pipe gets the rows without delay.
                 if out.is_stdout() {
                     out.flush().map_err(RunTrouble::Write)?;
                 }
@@ -271,7 +273,7 @@ pub fn interrupted() -> Failure {
     Failure::new(Exit::Interrupted, "interrupted")
 }
 
-/// Shows progress in a task of its own, so that slow readers do not freeze it.
+/// Shows progress in a separate task, so that a slow reader of the output does not freeze it.
 struct ShownProgress(Option<tokio::task::JoinHandle<()>>);
 
 impl ShownProgress {
@@ -289,7 +291,7 @@ impl ShownProgress {
                 }
             }
             let mut shown = Cleared(progress);
-            // Without a watch the job still runs, only without progress.
+            // If the watch fails, the job still runs, only without a progress display.
             if let Ok(mut views) = service.watch(job).await {
                 while let Some(view) = views.next().await {
                     shown.0.update(&view);
@@ -301,14 +303,13 @@ impl ShownProgress {
     async fn stop(self) {
         if let Some(task) = self.0 {
             task.abort();
-            // The task has removed the bar, so further output starts on a clean line.
+            // Wait until the task has removed the bar, so that further output starts on a clean line.
             let _ = task.await;
         }
     }
 }
 
-/// What a job's end means for the exit code: its state says whether it succeeded. Failed rows that `--on-error` allows are
-/// reported.
+/// Converts a job's final state into the command's result. Warns about failed rows that `--on-error` allowed.
 pub fn verdict(session: &Session, job: &JobView) -> Result<(), Failure> {
     match (job.state, &job.error) {
         (JobState::Succeeded, _) => {

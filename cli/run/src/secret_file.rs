@@ -6,15 +6,15 @@ use quipu_node::config::ClusterConfig;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// Name of the secret in the state folder.
+/// Name of the secret file in the state directory.
 pub const SECRET: &str = "secret";
 
-/// The secret that a node of this user has made because it was given none, if there is one.
+/// Returns the secret file that this user's nodes generated for lack of a configured one, if it exists.
 pub fn local_secret(config: &ClusterConfig) -> Option<PathBuf> {
     Some(state_folder(config).ok()?.join(SECRET)).filter(|path| !config.strict && path.is_file())
 }
 
-/// The folder for files that a node creates itself.
+/// Returns the directory for files that a node creates itself.
 pub fn state_folder(config: &ClusterConfig) -> Result<PathBuf, Failure> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     config

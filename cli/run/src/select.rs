@@ -9,12 +9,12 @@ use quipu_spec::ids::{JobId, ScheduleId};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Jobs of one request.
+/// Number of jobs fetched per request.
 const PAGE: usize = 1_000;
 /// A list of selectors, as one value for clap.
 pub type Selectors = Arc<[JobChoice]>;
 
-/// A selector as people write it.
+/// A selector as written on the command line, which may be a name.
 #[derive(Clone, Debug)]
 pub enum JobChoice {
     Numbered(Selector),
@@ -37,7 +37,7 @@ pub async fn schedule(session: &Session, text: &str) -> Result<ScheduleId, Failu
     Err(failure.hint("quipu schedule list has their names and numbers"))
 }
 
-/// `17,3-9,last:5,nightly`.
+/// Parses a list of selectors, such as `17,3-9,last:5,nightly`.
 pub fn selectors(text: &str) -> Result<Selectors, String> {
     let mut choices = Vec::new();
     for part in text.split(',').map(str::trim) {
@@ -52,7 +52,7 @@ pub fn selectors(text: &str) -> Result<Selectors, String> {
     Ok(choices.into())
 }
 
-/// The selectors with a number in the place of each name.
+/// Returns the selectors with each name replaced by the ID of the newest job with that name.
 pub async fn numbered(
     session: &Session,
     selections: &[Selectors],
@@ -75,7 +75,7 @@ pub async fn numbered(
 /// Filters that narrow a selection.
 #[derive(Clone, Debug, Default)]
 pub struct JobFilter {
-    /// Only jobs in these states, separated by commas.
+    /// Only jobs in these states.
     pub states: Vec<JobState>,
     /// Only jobs with this label; if repeated, all labels must match.
     pub labels: Vec<(String, String)>,
@@ -97,7 +97,7 @@ impl JobFilter {
         })
     }
 
-    /// These jobs, as far as they fit.
+    /// Returns the selection of those `jobs` that match this filter.
     pub fn selection(&self, jobs: &[Selector]) -> Result<JobSelection, Failure> {
         let JobQuery { states, labels, name, namespace, schedule, .. } = self.query(0)?;
         Ok(JobSelection { jobs: jobs.to_vec(), states, labels, name, namespace, schedule })
@@ -107,7 +107,7 @@ impl JobFilter {
         self.states.is_empty() && self.labels.is_empty() && self.name.is_none() && self.schedule.is_none()
     }
 
-    /// The same with these states, unless the user has chosen states.
+    /// Returns the filter with `states`, unless the user has chosen states.
     pub fn or_states(mut self, states: &[JobState]) -> Self {
         if self.states.is_empty() {
             self.states = states.to_vec();
@@ -116,8 +116,8 @@ impl JobFilter {
     }
 }
 
-/// The selected jobs, each once, in the order of the selectors. Without a filter, a job that is named by its number is
-/// not looked up: the next request reports whether it exists.
+/// Returns the selected jobs without duplicates, in the order of the selectors. Without a filter, a job given by its ID
+/// is not looked up: the next request reports whether it exists.
 pub async fn resolve(session: &Session, selections: &[Selectors], filter: &JobFilter) -> Result<Vec<JobId>, Failure> {
     let plain = filter.is_plain();
     let mut found = Vec::new();
@@ -148,7 +148,7 @@ pub async fn resolve(session: &Session, selections: &[Selectors], filter: &JobFi
     if found.is_empty() { none_found(&selectors, filter).map(|()| found) } else { Ok(found) }
 }
 
-/// No job is selected: an error, unless all were meant.
+/// Returns the error for an empty selection. `all` may select nothing without an error.
 pub fn none_found(selectors: &[Selector], filter: &JobFilter) -> Result<(), Failure> {
     if selectors.contains(&Selector::All) {
         return Ok(());
@@ -162,7 +162,7 @@ fn no_job(which: &str, filter: &JobFilter) -> Failure {
     Failure::new(Exit::NoInput, problem).hint("quipu job list names them")
 }
 
-/// The only selected job.
+/// Resolves a selection that must contain exactly one job.
 pub async fn resolve_one(session: &Session, selectors: &Selectors) -> Result<JobId, Failure> {
     let found = resolve(session, std::slice::from_ref(selectors), &JobFilter::default()).await?;
     match found[..] {
@@ -172,7 +172,7 @@ pub async fn resolve_one(session: &Session, selectors: &Selectors) -> Result<Job
     }
 }
 
-/// The jobs of a query, page by page, as long as the caller wants more.
+/// Fetches the jobs of a query page by page, up to the first for which `is_wanted` is false.
 pub async fn list(
     session: &Session,
     mut query: JobQuery,
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn selections_are_resolved_in_their_order_and_once() {
+    async fn selectors_resolve_to_unique_ordered_ids() {
         let master = TestMaster::start().await;
         for _ in 1..=6 {
             master.submit(&eval_spec()).await;
@@ -229,7 +229,7 @@ mod tests {
         assert_eq!(ids(&["0-2"], plain()).await, Ok(vec![1, 2]));
         assert_eq!(ids(&["2499-9999999"], plain()).await, Ok(vec![2_499, 2_500]));
         assert_eq!(ids(&["all"], plain()).await.unwrap().len(), 2_500);
-        // A named job is not looked up.
+        // A job given by its ID is not looked up.
         assert_eq!(ids(&["99999"], plain()).await, Ok(vec![99_999]));
         assert_eq!(ids(&["9000-9999"], plain()).await, Err(Exit::NoInput));
         let failed = JobFilter { states: vec![JobState::Failed], ..plain() };
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_job_is_one() {
+    async fn resolve_one_requires_exactly_one_job() {
         let master = with_jobs(3).await;
         let (_interrupt, session) = session(&master.spy);
         let one = async |text: &str| resolve_one(&session, &selectors(text).unwrap()).await.map_err(|f| f.exit);

@@ -1,4 +1,4 @@
-//! What a command runs with: its configuration, and its connection to a cluster.
+//! A command's configuration, and its connection to a cluster.
 
 use crate::failure::Failure;
 use crate::output::progress::ProgressMode;
@@ -46,7 +46,8 @@ impl Context {
         &self.loaded.config
     }
 
-    /// Without a cluster, lookups may use more of this machine's memory than a shared node allows by default.
+    /// Raises the default memory limit of lookups for an embedded cluster, which may use more of the machine than a
+    /// shared node.
     pub fn fit_limits_to_machine(&mut self) {
         let is_set = self.loaded.source("limits.formula.lookup_bytes_max") != "default";
         if self.config().client.cluster.is_none() && !is_set {
@@ -60,7 +61,7 @@ impl Context {
         TableOpener::for_user(&self.config().limits, self.signals.cancel.clone(), report)
     }
 
-    /// For commands that need a cluster outside this process: an embedded one has nothing to show.
+    /// Fails unless a remote cluster is configured. An embedded cluster would have nothing to show.
     pub fn require_cluster(&self) -> Result<(), Failure> {
         match self.config().client.cluster {
             Some(_) => Ok(()),
@@ -79,10 +80,10 @@ pub struct Session {
     pub ui: Terminal,
     pub signals: Signals,
     pub traceparent: String,
-    /// Under which this side reads formulas.
+    /// The limits under which the client parses formulas.
     pub(crate) formula_limits: FormulaLimits,
     pub(crate) planner: Planner,
-    /// Set where the upload of its job's table may not have ended.
+    /// The upload of the job's table, if it may still be in progress.
     pub upload: std::sync::OnceLock<UploadEnd>,
 }
 

@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// Signals that come together are one request to stop: `timeout` sends one to its command, and one to their group.
+/// Signals within this interval count as one request to stop: `timeout` signals both its command and their process
+/// group.
 const ONE_REQUEST: Duration = Duration::from_millis(100);
 
-/// Requests to stop, by SIGINT, SIGTERM, and where it is said by SIGHUP.
+/// A stream of stop requests: SIGINT, SIGTERM and optionally SIGHUP.
 pub struct StopRequests {
     interrupt: Signal,
     terminate: Signal,
@@ -30,7 +31,7 @@ impl StopRequests {
         Ok(Self { interrupt, terminate, hang_up: None, last: None })
     }
 
-    /// A terminal that closes sends SIGHUP.
+    /// Also listens for SIGHUP, which a closing terminal sends.
     pub fn and_hang_up(self) -> std::io::Result<Self> {
         Ok(Self { hang_up: Some(signal(SignalKind::hangup())?), ..self })
     }
@@ -76,7 +77,7 @@ impl Signals {
             loop {
                 requests.next().await;
                 if own.interrupted.send_replace(true) {
-                    // The command's own task may be stuck in a write to a reader that does not read.
+                    // The command's task may be blocked on a write to a stalled reader, so exit from here.
                     own.cancel.cancel();
                     std::process::exit(i32::from(Exit::Interrupted as u8));
                 }
@@ -85,12 +86,12 @@ impl Signals {
         Ok(self.clone())
     }
 
-    /// Acts like a first signal.
+    /// Interrupts the command as a first signal would.
     pub fn interrupt(&self) {
         self.interrupted.send_replace(true);
     }
 
-    /// Signals that come only from the sender, for tests.
+    /// Returns a sender and signals that only it triggers, for tests.
     pub fn silent() -> (watch::Sender<bool>, Self) {
         let signals = Self::default();
         (signals.interrupted.clone(), signals)
@@ -100,7 +101,7 @@ impl Signals {
     pub async fn supervise(&self, command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
         let is_unhandled = async {
             self.arrival().await;
-            // The command is polled again before this goes on.
+            // Yield, so that the command is polled first and can handle the signal.
             tokio::task::yield_now().await;
             !self.is_handled.load(Ordering::Relaxed)
         };
@@ -125,13 +126,13 @@ impl Signals {
         self.is_handled.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a signal has come, for work that does not await.
+    /// Returns whether a signal has arrived, for code that does not await.
     pub(crate) fn has_arrived(&self) -> bool {
         *self.interrupted.borrow()
     }
 
     async fn arrival(&self) {
-        // It fails only without a sender, and `self` has one.
+        // This fails only without a sender, and `self` holds one.
         let _ = self.interrupted.subscribe().wait_for(|came| *came).await;
     }
 
@@ -143,7 +144,7 @@ impl Signals {
         tokio::select! {
             biased;
             () = self.first() => {
-                // The process exits before the thread can remove its temporary files.
+                // Remove the temporary files here: the process would exit before the working thread could.
                 self.cancel.cancel();
                 Err(super::runner::interrupted())
             }
@@ -151,8 +152,8 @@ impl Signals {
         }
     }
 
-    /// Registers a temporary file that a second signal removes before the process ends. It can stay registered after
-    /// its end, because no other file gets its random name.
+    /// Registers a temporary file that a second signal removes before the process exits. The path can stay registered
+    /// after the file is gone, because no other file gets its random name.
     pub fn leftover(&self, path: Option<PathBuf>) {
         if let Some(path) = path {
             self.cancel.remove_on_cancel(path);
@@ -174,14 +175,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn first_signal_ends_a_command_that_waits() {
+    async fn first_signal_ends_pending_command() {
         let (interrupt, signals) = Signals::silent();
         interrupt.send_replace(true);
         assert_eq!(signals.supervise(std::future::pending()).await.unwrap_err().exit, Exit::Interrupted);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn signal_during_a_commit_keeps_the_outcome() {
+    async fn signal_during_commit_keeps_outcome() {
         let (interrupt, signals) = Signals::silent();
         let command = async {
             signals.await_outcome();
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_command_sees_a_signal_before_it_is_woken() {
+    fn first_sees_signal_before_wakeup() {
         let (interrupt, signals) = Signals::silent();
         let (mut first, mut context) =
             (pin!(signals.first()), std::task::Context::from_waker(std::task::Waker::noop()));
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn command_that_handles_the_signal_may_finish_its_cleanup() {
+    async fn handled_signal_lets_cleanup_finish() {
         let (interrupt, signals) = Signals::silent();
         interrupt.send_replace(true);
         let command = async {

@@ -101,7 +101,7 @@ impl DirectOutput {
 
 /// With `--strict`, makes failed rows and estimates prevent the commit of a job whose workers write its files.
 pub(crate) fn apply_strict(session: &Session, spec: &mut JobSpec) {
-    // Only where it can matter, because older masters reject the field.
+    // Set the field only where it can matter, because older masters reject it.
     let is_strict = session.ui.is_strict() && (spec.on_error != OnError::Fail || may_estimate(spec));
     spec.commit.iter_mut().for_each(|commit| commit.strict = is_strict);
 }
@@ -150,12 +150,12 @@ impl StagedOutput {
         Ok(Some(Self(args.target(target, limits)?)))
     }
 
-    /// Notes the tables that the job reads, so that it overwrites no other version of them.
+    /// Records the tables that the job reads, so that the commit cannot overwrite another version of them.
     pub(crate) fn note_read(&mut self, tables: &JobTables) {
         self.0.note_read(&Vec::from_iter(tables.versions().cloned()));
     }
 
-    /// Returns whether it takes results as the service renders them, rather than encoded as one file.
+    /// Returns whether this output takes results as the service renders them, rather than encoded as one file.
     pub(crate) fn takes_results(&self) -> bool {
         is_folder(self.0.location().as_ref())
     }
@@ -179,7 +179,7 @@ impl StagedOutput {
         if !self.takes_results() {
             return Ok((out, Staging(spawn_blocking(move || self.0.stage_object(&mut results)))));
         }
-        // The job of an embedded cluster dies with this process, whose lock tells other writers of that.
+        // An embedded job dies with this process, so the process holds a lock from which other writers can detect that.
         let claims = self.is_direct() && !session.remote;
         let (job, target) = (spec.clone(), self.0.with_key(key));
         let begin = move || {
@@ -194,7 +194,7 @@ impl StagedOutput {
             biased;
             writer = &mut begun => writer?,
             () = session.signals.first() => {
-                // The check of an object store removes its probe when it ends.
+                // Wait for the check of an object store, which removes its probe object when it finishes.
                 if let Ok(writer) = timeout(CHECK_END_TIMEOUT, begun).await {
                     let _ = spawn_blocking(move || drop(writer)).await;
                 }
@@ -212,7 +212,7 @@ impl StagedOutput {
 }
 
 impl Staging {
-    /// Commits the output if the job has succeeded. Its [`Destination`] is gone by now.
+    /// Commits the output if the job has succeeded. The caller must have closed its [`Destination`].
     pub async fn end<T>(self, session: &Session, ran: Result<T, Failure>) -> Result<T, Failure> {
         let staged = ended(self.0).await;
         match ran {

@@ -14,12 +14,12 @@ use std::path::PathBuf;
 /// A `map`, `sweep` or `sample` that a cluster runs without this process.
 #[derive(Debug, Default)]
 pub struct QuerySubmit {
-    /// Its `output` and `limit` are not used: the options below replace them.
+    /// The query. The options below replace its `output` and `limit`.
     pub query: Query,
     pub job: JobOptions,
     pub output: DirectOutput,
     pub queue: QueueRequest,
-    /// Whether the columns of its table are listed even if standard error is not a terminal.
+    /// Whether the table's columns are listed even if standard error is not a terminal.
     pub is_verbose: bool,
 }
 

@@ -13,7 +13,7 @@ pub fn wants_colour() -> bool {
         && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
-/// The abilities of the terminal.
+/// The terminal's capabilities, and the user's settings for messages.
 #[derive(Clone)]
 pub struct Terminal {
     pub stdout_terminal: bool,
@@ -21,7 +21,7 @@ pub struct Terminal {
     pub colour: bool,
     pub quiet: bool,
     pub warnings: Arc<warnings::Warnings>,
-    /// Takes the place of the terminal for a command that runs within another program.
+    /// The host program, which replaces the terminal for a command that runs within it.
     pub host: Option<Arc<CommandHost>>,
     pub progress: ProgressMode,
 }
@@ -47,7 +47,7 @@ impl Terminal {
         ProgressDisplay::new(self.progress, self.quiet, self.stderr_terminal, rows_to_stdout && self.stdout_terminal)
     }
 
-    /// Whether notes are shown: on a terminal only.
+    /// Returns whether notes are shown, which requires a terminal and no `--quiet`.
     pub fn takes_notes(&self) -> bool {
         self.stderr_terminal && !self.quiet
     }

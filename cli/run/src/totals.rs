@@ -14,7 +14,7 @@ pub(crate) async fn bind(session: &Session, spec: &mut JobSpec, no_wait: bool) -
 
 /// Runs a job that computes totals, and returns its id and its output.
 pub(crate) async fn run(session: &Session, spec: JobSpec, no_wait: bool) -> Result<(JobId, Vec<u8>), Failure> {
-    // Only this job has the formulas within the totals.
+    // Review this job too, because only it contains the formulas inside the totals.
     warnings::review(session, &mut spec.clone())?;
     let (submission, mut output) = (Submission { spec, key: uuid::Uuid::new_v4().to_string(), no_wait }, Vec::new());
     let job = runner::collect(session, submission, &mut output).await?;

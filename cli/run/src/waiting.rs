@@ -1,4 +1,4 @@
-//! Tells the user of a command that follows a job when the job waits because no worker is connected.
+//! Warns when a followed job is waiting because no worker is connected.
 
 use crate::Session;
 use quipu_api::service::NO_WORKER;
@@ -7,27 +7,28 @@ use quipu_spec::ids::JobId;
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// Most jobs have ended before the first look.
+/// Delay before the first check. Most jobs have ended by then.
 const FIRST_LOOK: Duration = Duration::from_secs(1);
-/// Before a warning: workers need a moment to go over to a master that has just begun to lead.
+/// Delay before the check that confirms a warning: workers need a moment to connect to a new leader.
 const SECOND_LOOK: Duration = Duration::from_secs(2);
-/// Time between looks while there are workers.
+/// Maximum interval between checks while there are workers.
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(60);
-/// Time between the first warnings; it doubles.
+/// Initial interval between warnings. It doubles after each one.
 const WARN_EVERY: Duration = Duration::from_secs(10);
-/// Time between warnings at last.
+/// Maximum interval between warnings.
 const WARN_EVERY_MAX: Duration = Duration::from_secs(600);
 
-/// Looks again and again why a job stands where it stands, and never ends: whoever follows the job drops it.
+/// Polls the job's explanation, and warns while it has no worker. Never completes: the caller drops the future when the
+/// job ends.
 pub async fn warn_without_workers(session: &Session, job: JobId) -> Infallible {
     if !session.remote {
-        // The worker of an embedded cluster is there.
+        // An embedded cluster always has its worker.
         std::future::pending::<()>().await;
     }
     let mut looks = Looks::default();
     loop {
         tokio::time::sleep(looks.pause).await;
-        // Who follows the job reports a master that is away.
+        // Ignore errors: the code that follows the job reports an unreachable master.
         let Ok(lines) = session.service.explain(job).await else { continue };
         if looks.take(lines.iter().any(|line| line == NO_WORKER)) {
             session.ui.alert(&format!(
@@ -38,10 +39,10 @@ pub async fn warn_without_workers(session: &Session, job: JobId) -> Infallible {
     }
 }
 
-/// When to look next.
+/// The schedule of the checks.
 struct Looks {
     pause: Duration,
-    /// How often in a row there was no worker.
+    /// Consecutive checks that found no worker.
     misses: u32,
     /// Consecutive checks that found a worker, not counting the first one after a miss.
     hits: u32,
@@ -54,7 +55,7 @@ impl Default for Looks {
 }
 
 impl Looks {
-    /// Takes what was seen; returns whether to warn.
+    /// Records the result of a check, and returns whether to warn.
     fn take(&mut self, is_without_workers: bool) -> bool {
         let misses = std::mem::take(&mut self.misses);
         if is_without_workers {
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_come_within_seconds_and_then_with_growing_pauses() {
+    fn warnings_back_off_after_second_miss() {
         let mut looks = Looks::default();
         let seen = [false, true, true, true, true, false, true].map(|is_without_workers| {
             let warns = looks.take(is_without_workers);

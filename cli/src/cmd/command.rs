@@ -9,8 +9,8 @@ use quipu_node::telemetry::spans::{SpanKind, TraceSpan};
 /// The variable with the trace context of the program that started this command.
 const TRACEPARENT_VARIABLE: &str = "TRACEPARENT";
 
-/// Begins the span of a command that uses a cluster; must be called within the runtime. Nodes start to export later,
-/// when they know their names.
+/// Begins the span of a command that uses a cluster. Must be called within the runtime. Nodes start their exporter
+/// later, once they know their node ID.
 pub(super) fn begin(config: &Config, command: &Command) -> Result<TraceSpan, Failure> {
     if command.is_node() || !command.needs_runtime() {
         return Ok(TraceSpan::default());

@@ -1,5 +1,5 @@
-//! Completion of the command line. The script of `quipu completions` calls this program at each Tab, which asks the
-//! cluster where a job, a node, a schedule or a token is wanted.
+//! Shell completion. The script that `quipu completions` prints runs this program at each Tab. Jobs, nodes, schedules
+//! and tokens are completed by querying the cluster.
 
 use super::{Cli, Terminal, cluster};
 use crate::failure::Failure;
@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-/// Set by the script, to the name of its shell.
+/// The environment variable that the completion script sets to the name of its shell.
 const VARIABLE: &str = "_QUIPU_COMPLETE";
-/// How long a Tab waits for the cluster.
+/// Timeout of a completion's query to the cluster.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The newest jobs are offered.
+/// Number of most recent jobs offered as candidates.
 const JOBS_MAX: usize = 30;
 
 /// Print a completion script for a shell
@@ -45,7 +45,8 @@ impl CompletionsArgs {
     }
 }
 
-/// Answers the shell and ends the process, if a completion script has started it. No other thread may run yet.
+/// Prints the completions and exits, if a completion script started this process. Must be called before any other
+/// thread starts.
 pub(super) fn answer_shell() {
     // `complete` checks this too, but only after work that would slow every start.
     if std::env::var_os(VARIABLE).is_some() {
@@ -53,7 +54,7 @@ pub(super) fn answer_shell() {
     }
 }
 
-/// `family` is the command at the top that this one belongs to.
+/// Adds completion candidates to `command` and its subcommands. `family` is the name of its top-level command.
 fn with_candidates(command: Command, family: &str) -> Command {
     command.mut_args(|option| offer(option, family)).mut_subcommands(|inner| {
         let family = if family.is_empty() { inner.get_name() } else { family }.to_owned();
@@ -84,13 +85,13 @@ fn offer(option: Arg, family: &str) -> Arg {
             || Contexts::of(&Surroundings::of_process()).map(|contexts| contexts.names()).unwrap_or_default()
         }
         (_, "reduce", _) => {
-            // The second paragraph of its help lists them.
+            // The second paragraph of the option's help lists the reductions.
             let help = option.get_long_help().map(ToString::to_string).unwrap_or_default();
             let calls = help.split("\n\n").nth(1).unwrap_or_default().split_whitespace();
             let names = words(calls.filter_map(|call| call.split('(').next()));
             return option.value_delimiter(',').add(ArgValueCandidates::new(move || candidates(names.clone())));
         }
-        // Beside --set or --reduce, the table stands in the place of the formula.
+        // With --set or --reduce, this positional argument is the table rather than a formula.
         ("map" | "submit" | "plot", "formula", _) => return option.value_hint(clap::ValueHint::AnyPath),
         _ => return option,
     };
@@ -101,7 +102,8 @@ fn words<'w>(words: impl IntoIterator<Item = &'w str>) -> Vec<String> {
     words.into_iter().map(str::to_owned).collect()
 }
 
-/// Each word once. Other people have chosen the names, and a shell inserts them unquoted, so only plain ones are offered.
+/// Turns words into candidates, without duplicates. Other users choose the names and a shell inserts them unquoted, so
+/// words with special characters are dropped.
 fn candidates(words: Vec<String>) -> Vec<CompletionCandidate> {
     let is_plain = |word: &String| {
         word.starts_with(char::is_alphanumeric) && word.chars().all(|c| c.is_alphanumeric() || "-_.:".contains(c))
@@ -122,7 +124,7 @@ async fn schedules(service: &dyn JobService) -> Words {
     Ok(schedules.into_iter().flat_map(|one| [Some(one.id.to_string()), one.spec.job.name]).flatten().collect())
 }
 
-/// Asks the cluster that the line being typed would use. Whatever goes wrong, there are no candidates and no message.
+/// Queries the cluster that the command line being typed would use. Any error silently yields no candidates.
 fn ask(question: impl AsyncFnOnce(&dyn JobService) -> Words) -> Vec<String> {
     let answer = async {
         let cli = Cli::try_parse_from([words(["quipu", "status", "--quiet"]), typed_globals()].concat()).ok()?;
@@ -138,9 +140,9 @@ fn ask(question: impl AsyncFnOnce(&dyn JobService) -> Words) -> Vec<String> {
     words.unwrap_or_default()
 }
 
-/// The global options of the line being typed, with their values.
+/// Returns the global options of the command line being typed, with their values.
 fn typed_globals() -> Vec<String> {
-    // Bash makes words of their own of the colons in a URL, and of an equals sign.
+    // Bash splits words at equals signs and at the colons of a URL, so join them again.
     let line: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let line = line.join("\0").replace("\0:\0", ":").replace("\0=\0", "=");
     let root = Cli::command();

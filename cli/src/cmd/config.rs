@@ -1,4 +1,4 @@
-//! `quipu config`: what is configured, and where.
+//! `quipu config`: shows each setting and its source.
 
 use crate::cmd::Context;
 use crate::cmd::flags::choice;

@@ -1,4 +1,4 @@
-//! `quipu context`: clusters by name.
+//! `quipu context`: manages named clusters.
 
 use super::Context;
 use crate::cmd::flags::choice;
@@ -55,7 +55,7 @@ pub(crate) enum ContextCommand {
     },
 }
 
-/// The JSON form is stable: members may be added.
+/// An entry of `context list`. Its JSON is stable, but fields may be added.
 #[derive(Debug, Serialize)]
 struct Listed {
     name: String,
@@ -66,10 +66,13 @@ impl ContextCommand {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let contexts = contexts()?;
         let trouble = |error: io::Error| Failure::new(Exit::Internal, format!("write the contexts: {error}"));
-        let known = |name: &str| match contexts.names().iter().any(|known| known == name) {
-            true => Ok(()),
-            false => Err(Failure::new(Exit::NoInput, format!("there is no context {name:?}"))
-                .hint("`quipu context list` shows them")),
+        let known = |name: &str| {
+            if contexts.names().iter().any(|known| known == name) {
+                Ok(())
+            } else {
+                Err(Failure::new(Exit::NoInput, format!("there is no context {name:?}"))
+                    .hint("`quipu context list` shows them"))
+            }
         };
         match self {
             Self::Add { name } => {
@@ -119,7 +122,7 @@ fn contexts() -> Result<Contexts, Failure> {
     })
 }
 
-/// A configuration whose files are found from any folder.
+/// Returns `config` with absolute paths to its credential files, so that it works from any directory.
 fn absolute(config: &Config) -> Config {
     let mut config = config.clone();
     let files = [&mut config.client.token_file, &mut config.client.ca_file, &mut config.cluster.secret_file];

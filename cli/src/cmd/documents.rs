@@ -1,8 +1,9 @@
-//! The files of `docs/`, which a master serves. They are here, so that an edit does not compile the master again.
+//! The files of `docs/`, which a master serves. They are embedded in this crate, so that editing one does not recompile
+//! the master.
 
 use std::borrow::Cow;
 
-/// Empty in a development build.
+/// The embedded documents by name. Empty in a development build.
 static CARRIED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/documents.rs"));
 
 pub(super) fn file(name: &str) -> Option<Cow<'static, [u8]>> {

@@ -1,4 +1,4 @@
-//! `quipu fmt`: a formula in its usual layout. Nothing is started for it.
+//! `quipu fmt`: formats a formula, without starting a cluster.
 
 use crate::cmd::{Context, argv};
 use crate::failure::{Exit, Failure};
@@ -36,7 +36,7 @@ impl FmtArgs {
             Some(text) => text,
             None => {
                 let mut text = String::new();
-                // One byte more than fits is refused with the limit's name.
+                // Read just past the limit, so that the parser rejects a longer formula and names the limit.
                 let mut input = io::stdin().take(limits.formula_bytes_max as u64 + 2);
                 input.read_to_string(&mut text).map_err(|error| Failure::read(&error, &"standard input"))?;
                 text
@@ -45,10 +45,9 @@ impl FmtArgs {
         let formula =
             Formula::parse(text.trim_end(), limits).map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
         let layout = formula.layout(self.width);
-        match self.check {
-            true if layout == text.trim_end() => Ok(()),
-            true => Err(Failure::silent(Exit::Evaluation)),
-            false => writeln!(io::stdout(), "{layout}").map_err(|error| Failure::write(&error, &"standard output")),
+        if !self.check {
+            return writeln!(io::stdout(), "{layout}").map_err(|error| Failure::write(&error, &"standard output"));
         }
+        if layout == text.trim_end() { Ok(()) } else { Err(Failure::silent(Exit::Evaluation)) }
     }
 }

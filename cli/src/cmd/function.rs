@@ -1,4 +1,4 @@
-//! `quipu function`: functions that a namespace of a cluster has for all its formulas.
+//! `quipu function`: manages the user-defined functions of a namespace.
 
 use crate::cmd::flags::choice;
 use crate::cmd::job::print_list;

@@ -1,4 +1,4 @@
-//! `quipu functions`: the functions of formulas. Nothing is started for it.
+//! `quipu functions`: describes the built-in functions, without starting a cluster.
 
 use crate::failure::{Exit, Failure};
 use clap::{Args, ValueEnum};
@@ -29,7 +29,7 @@ pub(crate) struct FunctionsArgs {
     format: FunctionsFormat,
 }
 
-/// Forms of a list of functions.
+/// The output formats of `quipu functions`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum FunctionsFormat {
     /// Human-readable text
@@ -41,7 +41,8 @@ enum FunctionsFormat {
 impl FunctionsArgs {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let window = self.name.as_deref().and_then(WindowFunctionInfo::named).map(WindowFunctionInfo::help);
-        let one = self.name.filter(|_| window.is_none()).map(|name| function_named(&name)).transpose();
+        let name = if window.is_none() { self.name } else { None };
+        let one = name.map(|name| function_named(&name)).transpose();
         let one = one.map_err(|message| Failure::new(Exit::NoInput, message))?.map(|info| info.help());
         let text = match (self.format, one.as_ref().or(window.as_ref())) {
             (FunctionsFormat::Json, Some(function)) => format!("{}\n", json!(function)),

@@ -1,4 +1,4 @@
-//! `quipu health`: the probes of a container, which has neither a shell nor curl, and whose worker has no port.
+//! `quipu health`: health probes for containers. The image has neither a shell nor curl, and a worker has no HTTP port.
 
 use crate::failure::{Exit, Failure};
 use quipu_net::tasks;
@@ -10,15 +10,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// After a connection that could not be accepted, as when no file is left.
+/// Delay after a failed `accept`, for example when file descriptors have run out.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether this process has printed its ready line.
 static HAS_STARTED: AtomicBool = AtomicBool::new(false);
-/// Whether this process can work now.
+/// The readiness check, which returns whether this node can work now.
 static IS_READY: OnceLock<Box<dyn Fn() -> bool + Send + Sync>> = OnceLock::new();
 
-/// A node's answer. Each state implies the earlier ones.
+/// A node's answer to a probe. Each state implies the earlier ones.
 #[derive(Clone, Copy, Debug)]
 enum ProbeState {
     Live,
@@ -66,12 +66,13 @@ impl HealthArgs {
     }
 }
 
-/// An abstract name, which needs no directory to write to. Containers may share a network, so it has their PID namespace.
+/// Returns the name of the probe socket. It is abstract, so that it needs no writable directory, and includes the PID
+/// namespace, because containers may share a network namespace.
 fn socket() -> io::Result<String> {
     Ok(format!("\0quipu-health-{}", std::fs::read_link("/proc/self/ns/pid")?.display()))
 }
 
-/// Answers probes from now on, if this node is the child of the first process. A second call has no effect.
+/// Starts answering probes, if this node is a child of PID 1. A second call has no effect.
 pub(super) fn serve() {
     if std::os::unix::process::parent_id() != 1 {
         return;
@@ -100,7 +101,7 @@ pub(super) fn started() {
     serve();
 }
 
-/// Sets the check of readiness.
+/// Sets the readiness check.
 pub(super) fn follow(is_ready: impl Fn() -> bool + Send + Sync + 'static) {
     IS_READY.get_or_init(|| Box::new(is_ready));
 }

@@ -1,21 +1,22 @@
 //! Decides when freed memory goes back to the system: periodically on a node, and not between the shards of a job.
 //!
-//! glibc keeps freed memory in an arena for each thread, where the others can't use it: so the peaks of different work would add up.
+//! glibc keeps freed memory in per-thread arenas that other threads can't use, so the peaks of different tasks would
+//! add up.
 
 use std::time::{Duration, Instant};
 
-/// The interval of checks while the resident memory changes. Otherwise it doubles up to [`IDLE_PERIOD`].
+/// Polling interval while the resident memory changes. Otherwise it doubles up to [`IDLE_PERIOD`].
 const BUSY_PERIOD: Duration = Duration::from_millis(250);
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
-/// Smaller changes between two checks count as none.
+/// Smallest change between two polls that counts as activity.
 const CHANGE_BYTES_MIN: u64 = 256 << 10;
 /// Growth of the resident memory after which freed memory is released.
 const GROWTH_BYTES: u64 = 32 << 20;
-/// The interval at which it is released in any case, since the work that needed it may have ended.
+/// Interval at which a master releases freed memory even without growth, since the work that needed it may have ended.
 pub(crate) const MASTER_TRIM_PERIOD: Duration = Duration::from_secs(10);
-/// A worker's next job usually needs the same buffers, and every worker would pay the page faults again.
+/// A worker's interval is longer: its next job usually needs the same buffers, and would repeat the page faults.
 pub(crate) const WORKER_TRIM_PERIOD: Duration = Duration::from_secs(60);
-/// About the memory that the chunks of an upload or a shard's input take at once.
+/// Approximate size of the chunks that an upload or a shard's input holds in memory at once.
 const TRANSFER_BYTES: usize = 2 << 20;
 
 /// Keeps freed buffers for the next shard: new pages from the system cost more than the work that fills them.
@@ -29,7 +30,7 @@ pub(crate) fn keep_freed_buffers() {
     }
 }
 
-/// Returns freed memory to the system for as long as the process lives.
+/// Starts a thread that returns freed memory to the system for the life of the process.
 pub(crate) fn keep_trimmed(trim_period: Duration) {
     // Freeing a block raises glibc's dynamic thresholds to its size, so that it keeps such buffers: see mallopt(3).
     drop(std::hint::black_box(Vec::<u8>::with_capacity(TRANSFER_BYTES)));
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_between_blocks_in_use_is_given_back() {
+    fn trim_releases_memory_between_live_blocks() {
         let mut blocks: Vec<Vec<u8>> = (0..4_000).map(|_| vec![1; 64 << 10]).collect();
         let mut number = 0;
         blocks.retain(|_| {

@@ -1,7 +1,7 @@
 //! Help and manual pages, made from the declarations of the commands.
 //!
-//! A nested command without examples of its own shows those of its parent that name it. None of this costs a command
-//! that runs: the command line is parsed a second time when it asks for help.
+//! A nested command without its own examples shows those of its parent that name it. Ordinary runs pay nothing for
+//! this: only a command line that asks for help is parsed a second time.
 
 use super::Cli;
 use crate::failure::Failure;
@@ -13,9 +13,9 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 const EXAMPLES: &str = "Examples:\n";
-/// Stands for a space while clap wraps the help, which breaks lines at spaces alone.
+/// Placeholder for a space while clap wraps the help, because clap breaks lines only at ordinary spaces.
 const UNBREAKABLE: &str = "\u{2007}";
-/// A line of prose that is at least this long was wrapped by hand.
+/// Length from which a line of prose counts as wrapped by hand.
 const WRAPPED_CHARS_MIN: usize = 80;
 const SHORT_EXAMPLES_MAX: usize = 3;
 /// The sections of `quipu --help`. Every command is in exactly one.
@@ -26,7 +26,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
     ("Tools", &["check", "explain", "functions", "fmt", "lsp", "config", "completions", "man"]),
 ];
 
-/// Prints the help that a command line asks for, or that it gets for naming no command.
+/// Prints the help for a command line that asks for it or names no command.
 pub(super) fn print(arguments: Vec<OsString>) -> io::Result<()> {
     let Err(help) = grouped(for_terminal(documented())).try_get_matches_from(arguments) else { return Ok(()) };
     let is_terminal = if help.use_stderr() { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
@@ -55,7 +55,7 @@ fn grouped(root: Command) -> Command {
     root.override_usage(usage).help_template(template).mut_subcommands(|command| command.hide(true))
 }
 
-/// All commands, each with its examples.
+/// Returns the command tree, with examples added to the nested commands.
 fn documented() -> Command {
     Cli::command().mut_subcommands(|parent| {
         let (name, all) = (parent.get_name().to_owned(), examples(&parent));
@@ -63,15 +63,16 @@ fn documented() -> Command {
             let call = format!("quipu {name} {} ", command.get_name());
             let own = all.iter().filter(|example| example.replace('\n', " ").contains(&call));
             let own: String = own.map(String::as_str).collect();
-            match command.get_after_long_help().is_none() && !own.is_empty() {
-                true => command.after_long_help(format!("{EXAMPLES}{}", own.trim_end())),
-                false => command,
+            if command.get_after_long_help().is_none() && !own.is_empty() {
+                command.after_long_help(format!("{EXAMPLES}{}", own.trim_end()))
+            } else {
+                command
             }
         })
     })
 }
 
-/// The examples of a command, each with the lines that continue it and a final line end.
+/// Returns the examples of a command, each with its continuation lines and a final newline.
 fn examples(command: &Command) -> Vec<String> {
     let text = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
     let lines = text.split_once(EXAMPLES).map_or("", |(_, rest)| rest).lines();
@@ -98,7 +99,7 @@ fn for_terminal(command: Command) -> Command {
     })
 }
 
-/// Whether a line is an example or part of a table.
+/// Returns whether a line is an example or part of a table.
 fn is_laid_out(line: &str) -> bool {
     line.contains("  ")
 }
@@ -146,15 +147,16 @@ fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
     man.render_name_section(&mut page)?;
     man.render_synopsis_section(&mut page)?;
     man.render_description_section(&mut page)?;
-    // The library's own section would fill the examples into one paragraph.
+    // `clap_mangen`'s own section would reflow the examples into one paragraph.
     let mut roff = Roff::new();
     roff.control("SH", ["EXAMPLES"]);
     let text = command.get_after_long_help().map(ToString::to_string).unwrap_or_default();
     for line in text.trim_start_matches(EXAMPLES).lines() {
-        match is_laid_out(line) {
-            true => roff.control("nf", []).text([roman(line)]).control("fi", []),
-            false => roff.text([roman(line)]),
-        };
+        if is_laid_out(line) {
+            roff.control("nf", []).text([roman(line)]).control("fi", []);
+        } else {
+            roff.text([roman(line)]);
+        }
     }
     roff.to_writer(&mut page)?;
     if command.has_subcommands() {

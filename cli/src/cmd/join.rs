@@ -1,4 +1,4 @@
-//! A worker without the cluster's secret: its join token, and the certificate that it gets for it.
+//! Lets a worker without the cluster secret exchange a join token for a certificate.
 
 use super::serve::{STDIN, stdin_until_blank_line};
 use crate::failure::{Exit, Failure};
@@ -12,24 +12,24 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// Name of the file in the state folder that holds the worker's key and certificate.
+/// Name of the file in the state directory that holds the worker's key and certificate.
 const CREDENTIALS_FILE: &str = "worker.pem";
 
-/// How a worker comes by its certificate.
+/// A worker's means of obtaining its certificate.
 pub(crate) struct Joining {
-    /// Where the certificate is kept.
+    /// The file that stores the certificate.
     file: PathBuf,
     right: Right,
 }
 
 enum Right {
-    /// It has joined before.
+    /// The credentials from an earlier join.
     Joined(Box<WorkerCredentials>),
     Token(JoinToken, NodeId),
 }
 
 impl Joining {
-    /// Looks for the certificate of an earlier start, and reads the token where there is none that is good.
+    /// Loads the certificate of an earlier start, or reads the token if there is no valid certificate.
     pub(crate) fn new(config: &Config, token_file: &Path) -> Result<Self, Failure> {
         if config.cluster.secret_file.is_some() || config.cluster.tls_cert.is_some() {
             let problem = "a worker that joins with a token uses neither the cluster's secret nor its own certificate";
@@ -56,7 +56,7 @@ impl Joining {
         Ok(Self { file, right })
     }
 
-    /// The certificate, and the file where it is kept. Waits for a master as long as it takes.
+    /// Returns the certificate and its file, joining first if necessary. Waits indefinitely for a master.
     pub(crate) async fn finish(self, masters: &[String]) -> Result<(WorkerCredentials, PathBuf), Failure> {
         let credentials = match self.right {
             Right::Joined(kept) => *kept,

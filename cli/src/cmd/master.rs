@@ -153,7 +153,7 @@ pub(crate) struct MasterArgs {
     lifeline: Lifeline,
 }
 
-/// Of a running cluster whose masters share a job log.
+/// The subcommands that manage the replicated masters of a running cluster.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum MasterCommand {
     /// List the masters that replicate the job log
@@ -236,7 +236,7 @@ fn print(format: Format, masters: &[MasterView]) -> Result<(), Failure> {
         .map_err(|error| Failure::write(&error, &"standard output"))
 }
 
-/// Fails with what is wrong with these masters.
+/// Returns an error that describes the problems of `masters`, if there are any.
 fn verdict(masters: &[MasterView]) -> Result<(), Failure> {
     if let [MasterView { votes: false, trouble: Some(trouble), .. }] = masters {
         return Err(
@@ -269,7 +269,7 @@ async fn backup(session: &Session, file: &Path) -> Result<(), Failure> {
     let mut out = Destination::open(Some(file))?;
     session.signals.leftover(out.temporary());
     if let Some(temporary) = out.temporary() {
-        // It has the data of every namespace.
+        // A backup contains the data of every namespace.
         fs::set_permissions(temporary, fs::Permissions::from_mode(0o600)).map_err(|error| out.failure(&error))?;
     }
     let mut pieces = session.service.backup().await?;
@@ -377,7 +377,7 @@ impl MasterArgs {
             return Err(Failure::new(Exit::Config, "cluster.strict is set, and no data directory is given".to_owned())
                 .hint("set cluster.data_dir (--data-dir), or choose another profile"));
         }
-        // Kept until the end, because dropping it removes the folder.
+        // Kept until the master exits, because dropping it removes the directory.
         let temporary = match config.cluster.data_dir {
             Some(_) => None,
             None => Some(tempfile::Builder::new().prefix("quipu-").tempdir().map_err(|error| failed(&error))?),
@@ -472,7 +472,7 @@ impl MasterArgs {
             () = shutdown.clone() => {}
         }
         node.run(shutdown).await.map_err(|error| match &error {
-            // The next start joins the other log.
+            // After a restart, this master joins the other job log.
             MasterNodeError::OtherStore { contents: None, .. } if config.master.expect.is_some() => {
                 Failure::new(Exit::TryAgain, error.to_string())
             }
@@ -481,7 +481,7 @@ impl MasterArgs {
     }
 }
 
-/// Files that a master has open beside its connections: links, tables, results, the store.
+/// File descriptors that a master needs in addition to its connections: for links, tables, results and the store.
 const FILES_BESIDE: u64 = 1_024;
 
 /// Raises this process's limit of open files as far as the system allows: many systems start services with 1,024.
@@ -502,8 +502,8 @@ fn make_room_for_connections(connections: usize) {
     }
 }
 
-/// The exit code of a master's error: it distinguishes errors that a person must fix, damaged data, and errors that a
-/// restart may not meet again.
+/// Maps a master's error to an exit code, which distinguishes configuration errors, corrupt data, and errors that a
+/// restart may clear.
 fn failure(error: MasterNodeError) -> Failure {
     let exit = match &error {
         MasterNodeError::Http(HttpError::BasePath(_))

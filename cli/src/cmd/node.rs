@@ -126,7 +126,7 @@ fn cells(node: &NodeView) -> Vec<String> {
         node.id.to_string(),
         node.role.to_string(),
         state_name(node).to_owned(),
-        // To the second.
+        // Truncate to whole seconds.
         rfc3339(node.since_ms / 1000 * 1000),
         node.slots.to_string(),
         node.leased.to_string(),
@@ -173,7 +173,7 @@ fn bytes(bytes: u64) -> String {
     format!("{} MiB", bytes >> 20)
 }
 
-/// A node's state; a worker in quarantine is not shown as up.
+/// Returns the name of a node's state. A quarantined worker is not shown as up.
 fn state_name(node: &NodeView) -> &'static str {
     match (node.state, node.breaker) {
         (NodeState::Up, BreakerState::Open) => "quarantined",

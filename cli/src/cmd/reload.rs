@@ -1,5 +1,5 @@
-//! Reloads a node's configuration while it runs: on SIGHUP and when one of its files has changed. SIGHUP opens its log
-//! file again, too.
+//! Reloads a running node's configuration on SIGHUP, or when one of its files changes. SIGHUP also reopens the log
+//! file.
 //!
 //! An error is logged, and the node keeps its configuration. A valid configuration is compared with the old one: each
 //! key that differs is logged with both values, and is either applied or reported to need a restart.
@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// How often the files are checked: soon enough for a person who waits, and cheap.
+/// Polling interval for the files: cheap, yet short enough for an operator who waits.
 const PERIOD: Duration = Duration::from_secs(2);
 
-/// Time and size of a file: every editor changes one of these.
+/// A file's modification time and size. Every editor changes at least one of them.
 type Look = Option<(SystemTime, u64)>;
 
 fn look(file: &Path) -> Look {
@@ -39,7 +39,7 @@ pub(crate) struct Follower {
     in_force: Live<Vec<Shown>>,
 }
 
-/// Files that the configuration names, and what reads them again.
+/// Files that the configuration names, with the callback that reloads them.
 struct WatchedFiles {
     files: Vec<PathBuf>,
     looks: Vec<Look>,
@@ -55,12 +55,12 @@ enum News {
 
 impl Follower {
     pub(crate) fn new(role: Role, sources: Sources, current: Loaded) -> Self {
-        // Before the first check, every change since the start counts.
+        // Record the files' state now, so that the first poll sees every change since the start.
         let looks = look_all(&current.files);
         Self { role, sources, current, looks, watched: Vec::new(), in_force: Live::default() }
     }
 
-    /// Keeps the live keys of this list up to date; the others stay as the node was started.
+    /// Keeps the reloadable keys in `in_force` up to date. The other keys keep their values from the node's start.
     pub(crate) fn showing(self, in_force: Live<Vec<Shown>>) -> Self {
         Self { in_force, ..self }
     }
@@ -113,7 +113,7 @@ impl Follower {
         self.read_watched(is_asked);
     }
 
-    /// Loads the configuration again, if there is reason to.
+    /// Reloads the configuration if a file has changed or `is_asked` is set.
     fn look(&mut self, is_asked: bool) -> News {
         let looks = look_all(&self.current.files);
         if std::mem::replace(&mut self.looks, looks) == self.looks && !is_asked {
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn watched_files_are_read_when_they_change_and_when_asked() {
+    fn watched_files_reload_on_change_or_request() {
         let folder = tempfile::tempdir().expect("folder");
         let certificate = folder.path().join("cert.pem");
         fs::write(&certificate, "one").expect("written");
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn file_that_changes_is_read_and_what_is_live_applied() {
+    fn changed_config_applies_only_live_keys() {
         let folder = tempfile::tempdir().expect("folder");
         let file = folder.path().join("quipu.toml");
         let mut follower = follower(folder.path());
@@ -226,7 +226,7 @@ mod tests {
         let told = follow(&mut follower, false);
         assert!(told.contains("tokens_max") && told.contains("is_live: false"), "{told}");
         assert_eq!(*applied.borrow(), [1_000]);
-        // SIGHUP loads it in any case.
+        // SIGHUP reloads even an unchanged file.
         assert_eq!(follow(&mut follower, true), "Changes([])");
         fs::remove_file(&file).expect("removed");
         assert!(follow(&mut follower, false).contains("limits.rows_max"));

@@ -194,10 +194,7 @@ impl Changes {
 }
 
 fn read_spec(file: &Path) -> Result<ScheduleSpec, Failure> {
-    let text = match file == Path::new("-") {
-        true => io::read_to_string(io::stdin()),
-        false => std::fs::read_to_string(file),
-    };
+    let text = if file == Path::new("-") { io::read_to_string(io::stdin()) } else { std::fs::read_to_string(file) };
     let text = text.map_err(|error| Failure::read(&error, &file.display()))?;
     ScheduleSpec::from_json(text.as_bytes()).map_err(|error| {
         Failure::new(Exit::Data, format!("{}: {error}", file.display()))
@@ -229,7 +226,7 @@ fn next(view: &ScheduleView) -> String {
     }
 }
 
-/// The outcome of the last run that was due and is over.
+/// Describes the outcome of the last run that has ended or was refused.
 fn outcome(view: &ScheduleView) -> String {
     let last = match (&view.refused, &view.last_end) {
         (Some(_), _) => "refused",
@@ -350,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_changes_what_is_named_and_nothing_else() {
+    fn edit_changes_only_given_fields() {
         let before = view().spec;
         let edited = |changes: Changes| {
             let mut spec = before.clone();
@@ -369,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_is_a_row_and_a_page() {
+    fn schedule_renders_as_row_or_details() {
         assert_eq!(
             cells(&view()),
             ["3", "@daily", "Asia/Tokyo", "2027-01-15T08:00:00Z", "17", "succeeded", "2", "n", "default"]

@@ -1,4 +1,4 @@
-//! `quipu secret`: the cluster's secret, and what clients need of it.
+//! `quipu secret`: generates the cluster secret, and derives client credentials from it.
 
 use crate::failure::{Exit, Failure};
 use clap::Subcommand;

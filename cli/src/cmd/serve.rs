@@ -25,10 +25,10 @@ use tokio::time::timeout;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-/// File of a secret or a token that means standard input.
+/// The path that means standard input, for a secret or a token.
 pub(crate) const STDIN: &str = "-";
 
-/// How long the name of a seed may take to resolve, before the node starts without its address.
+/// Timeout for resolving a seed's name. After it, the node starts without that address.
 const RESOLVE_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The use of a node's standard input.
@@ -80,7 +80,7 @@ impl NodeParts {
     }
 }
 
-/// The address at which others reach a node that gossips on `bind`, if it is not that one.
+/// Returns the advertised address of a node that gossips on `bind`, or `None` if `bind` itself is used.
 async fn advertised(config: &Config, bind: SocketAddr) -> Result<Option<SocketAddr>, Failure> {
     if !config.gossip.advertises_route() {
         return Ok(config.gossip.advertise_address());
@@ -90,13 +90,13 @@ async fn advertised(config: &Config, bind: SocketAddr) -> Result<Option<SocketAd
     };
     let mut found = None;
     for place in config.gossip.seeds.iter().chain(&config.worker.masters) {
-        // One that is not known yet does not matter: there is another way to find the address.
+        // A name that does not resolve yet is harmless: the default route is the fallback.
         found = resolved(place).await.and_then(source);
         if found.is_some() {
             break;
         }
     }
-    // Addresses that belong to nobody (RFC 5737, RFC 3849): the route there is the one to the world.
+    // These documentation addresses (RFC 5737, RFC 3849) belong to no host, so they select the default route.
     let world = vec![SocketAddr::from(([192, 0, 2, 1], 9)), SocketAddr::from(([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1], 9))];
     match found.or_else(|| source(world)) {
         Some(ip) => {
@@ -110,7 +110,7 @@ async fn advertised(config: &Config, bind: SocketAddr) -> Result<Option<SocketAd
     }
 }
 
-/// The address that datagrams to `target` go out from. Sends nothing.
+/// Returns the source address of datagrams to `target`. Sends nothing.
 fn source_towards(target: SocketAddr) -> Option<IpAddr> {
     let any: SocketAddr =
         if target.is_ipv4() { (Ipv4Addr::UNSPECIFIED, 0).into() } else { (Ipv6Addr::UNSPECIFIED, 0).into() };
@@ -119,7 +119,7 @@ fn source_towards(target: SocketAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
 }
 
-/// The addresses of `HOST:PORT`; `None` if they are not known now.
+/// Resolves `HOST:PORT`. Returns `None` if the lookup fails or times out.
 async fn resolved(place: &str) -> Option<Vec<SocketAddr>> {
     timeout(RESOLVE_PATIENCE, lookup_host(place)).await.ok()?.ok().map(Iterator::collect)
 }
@@ -139,7 +139,7 @@ pub(crate) async fn until_a_seed_resolves(seeds: &[String]) {
     }
 }
 
-/// Refuses gossip that can reach none of its seeds, whatever they are.
+/// Fails if the gossip socket can reach none of its seeds. Succeeds if any seed does not resolve yet.
 pub(crate) async fn check_reach(gossip: &GossipConfig) -> Result<(), Failure> {
     let (bind, mut known) = (gossip.bind, Vec::new());
     for seed in &gossip.seeds {
@@ -158,7 +158,7 @@ pub(crate) async fn check_reach(gossip: &GossipConfig) -> Result<(), Failure> {
         .hint(format!("give --gossip {any}:{} --advertise auto", bind.port())))
 }
 
-/// The identity of a node that starts now.
+/// Returns the identity of a node that starts now.
 pub(crate) fn identity(node_id: NodeId, role: Role, slots: u32, zone: String, boot_id: Uuid) -> Identity {
     let started_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     Identity {
@@ -177,7 +177,7 @@ pub(crate) fn identity(node_id: NodeId, role: Role, slots: u32, zone: String, bo
     }
 }
 
-/// Begins to export traces of a node, where a collector is given.
+/// Starts exporting a node's traces, if a collector is configured.
 pub(crate) fn export_traces(config: &Config, identity: &Identity) -> Result<(), Failure> {
     let service = match identity.role {
         Role::Master => Service::Master,
@@ -187,7 +187,7 @@ pub(crate) fn export_traces(config: &Config, identity: &Identity) -> Result<(), 
         .map_err(|error| Failure::new(Exit::Config, error.to_string()))
 }
 
-/// Reads the secret from its file, from standard input, or from the state folder, where a missing one is created.
+/// Reads the secret from its file, from standard input, or from the state directory, where a missing one is created.
 fn secret(config: &ClusterConfig) -> Result<ClusterSecret, Failure> {
     let read = match &config.secret_file {
         Some(path) if path == Path::new(STDIN) => ClusterSecret::parse(&stdin_until_blank_line()?, path),
@@ -198,7 +198,7 @@ fn secret(config: &ClusterConfig) -> Result<ClusterSecret, Failure> {
         }
         None => {
             let folder = state_folder(config)?;
-            // What a master has there beside it is closed when its store is opened.
+            // A master's other files in this directory are made private when its store opens.
             own_folder(&folder, |name| name == SECRET)
                 .map_err(|error| Failure::new(Exit::Config, format!("make the state directory: {error}")))?;
             let path = folder.join(SECRET);
@@ -209,7 +209,7 @@ fn secret(config: &ClusterConfig) -> Result<ClusterSecret, Failure> {
     read.map_err(|error| Failure::new(Exit::Config, error.to_string()))
 }
 
-/// The lines of a secret or a token. What comes after a blank line may be of use to others.
+/// Reads a secret or a token from standard input, up to a blank line. The rest is left for other readers.
 pub(crate) fn stdin_until_blank_line() -> Result<Zeroizing<Vec<u8>>, Failure> {
     let mut text = Zeroizing::new(Vec::new());
     let mut stdin = io::stdin().lock();
@@ -238,14 +238,14 @@ fn pki(config: &ClusterConfig) -> Pki {
     }
 }
 
-/// The files with certificates and keys that a node reads again.
+/// Returns the certificate and key files that a node reloads.
 pub(crate) fn certificate_files(config: &Config) -> Vec<PathBuf> {
     let (cluster, master) = (&config.cluster, &config.master);
     let files = [&cluster.tls_cert, &cluster.tls_key, &master.http_cert, &master.http_key];
     files.into_iter().flatten().cloned().collect()
 }
 
-/// The file that a node's secret stands in; none where it came over standard input.
+/// Returns the file that holds a node's secret, or `None` if the secret came from standard input.
 pub(crate) fn secret_file(config: &ClusterConfig) -> Option<PathBuf> {
     match &config.secret_file {
         Some(path) => (path != Path::new(STDIN)).then(|| path.clone()),
@@ -253,7 +253,7 @@ pub(crate) fn secret_file(config: &ClusterConfig) -> Option<PathBuf> {
     }
 }
 
-/// Prints a line of JSON by which scripts know that a node is ready, and tells the service manager.
+/// Prints the JSON line that signals readiness to scripts, and notifies the service manager.
 pub(crate) fn print_ready(
     identity: &Identity,
     http: Option<String>,
@@ -280,7 +280,8 @@ pub(crate) fn print_ready(
     Ok(())
 }
 
-/// Resolves on SIGINT, SIGTERM or, if that is a lifeline, the end of standard input. A second signal ends the process.
+/// Returns a future that resolves on SIGINT, on SIGTERM or, with `--until-stdin-closes`, at the end of standard input.
+/// A second signal exits the process.
 pub(crate) fn shutdown(lifeline: &Lifeline) -> Result<impl Future<Output = ()> + use<>, Failure> {
     let mut requests =
         StopRequests::listen().map_err(|error| Failure::new(Exit::Internal, format!("listen for signals: {error}")))?;
@@ -292,7 +293,7 @@ pub(crate) fn shutdown(lifeline: &Lifeline) -> Result<impl Future<Output = ()> +
             () = stdin => {}
         }
         service_manager::stopping();
-        // Without a receiver the node has stopped by itself.
+        // The receiver is gone if the node has already stopped.
         let _ = stop.send(());
         requests.next().await;
         tracing::warn!("second signal, stopping immediately");
@@ -304,13 +305,13 @@ pub(crate) fn shutdown(lifeline: &Lifeline) -> Result<impl Future<Output = ()> +
     })
 }
 
-/// Completes when standard input closes, or never unless it `is_watched`.
+/// Completes when standard input closes. Never completes unless `is_watched` is set.
 pub(crate) async fn stdin_closed(is_watched: bool) {
     if !is_watched {
         return std::future::pending().await;
     }
     let (closed, stdin) = oneshot::channel::<()>();
-    // A thread of its own, because a read of standard input cannot be cancelled.
+    // Use a dedicated thread, because a read of standard input cannot be cancelled.
     std::thread::spawn(move || {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
         drop(closed);

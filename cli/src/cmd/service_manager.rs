@@ -1,4 +1,4 @@
-//! Tells the service manager how this process is (`sd_notify`), where one listens.
+//! Reports this process's state to the service manager (`sd_notify`), if there is one.
 
 use quipu_net::tasks;
 use sd_notify::NotifyState;
@@ -23,12 +23,12 @@ fn tell(states: &[NotifyState<'_>]) {
     }
 }
 
-/// It does not serve yet.
+/// Reports the status of a node that does not serve yet.
 pub(crate) fn starting(status: &str) {
     tell(&[NotifyState::Status(status)]);
 }
 
-/// It serves. From now on the manager also hears that the runtime is alive, if it wants to.
+/// Reports that the node serves, and starts the watchdog pings if the service manager wants them.
 pub(crate) fn ready(status: &str) {
     super::health::started();
     tell(&[NotifyState::Ready, NotifyState::Status(status)]);
@@ -42,12 +42,12 @@ pub(crate) fn ready(status: &str) {
     }
 }
 
-/// It was told to end, and finishes what it has.
+/// Reports that the node was asked to stop and is finishing its work.
 pub(crate) fn stopping() {
     tell(&[NotifyState::Stopping, NotifyState::Status("stopping: finishing work in progress first")]);
 }
 
-/// Reads its configuration again.
+/// Runs `read`, and reports a reload for its duration.
 pub(crate) fn reload(read: impl FnOnce()) {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => tell(&[NotifyState::Reloading, now]),

@@ -1,4 +1,4 @@
-//! `quipu status`: the cluster in a few lines.
+//! `quipu status`: prints a summary of the cluster.
 
 use crate::cmd::flags::choice;
 use crate::cmd::{Context, Session};
@@ -27,15 +27,14 @@ pub(crate) struct StatusArgs {
     format: Format,
 }
 
-/// The JSON form is stable: members may be added.
+/// The summary of a cluster. Its JSON is stable, but fields may be added.
 #[derive(Debug, Default, PartialEq, Serialize)]
 struct Status {
     version: u32,
     cluster: String,
-    /// The name under which it was chosen.
+    /// The name of the context that selected the cluster.
     context: Option<String>,
     masters: u64,
-    /// The master that leads.
     leader: Option<NodeId>,
     workers_up: u64,
     workers_draining: u64,
@@ -50,14 +49,14 @@ struct Status {
     jobs_succeeded: u64,
     jobs_failed: u64,
     jobs_cancelled: u64,
-    /// The same by namespace: those with the most jobs that have not ended.
+    /// Job counts of the namespaces with the most unfinished jobs.
     namespaces: BTreeMap<Namespace, StateCounts>,
     paused: PausedView,
-    /// Jobs that wait until their results have room on the disk.
+    /// Jobs that wait for disk space for their results.
     jobs_held: u64,
-    /// Of the master's disk; none where this token sees one namespace only.
+    /// Free space on the master's disk. `None` if the token is scoped to one namespace.
     disk_free_bytes: Option<u64>,
-    /// Results and uploads there.
+    /// Size of the results and uploads on the master's disk.
     stored_bytes: u64,
     /// Warnings for an operator.
     warnings: Vec<String>,
@@ -203,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_masters_the_one_that_leads_is_named() {
+    fn status_names_leader_of_several_masters() {
         let told = |leader: Option<&str>| {
             let nodes = ["m1", "m2", "m3"].map(|id| master(id, leader == Some(id)));
             let mut out = Vec::new();

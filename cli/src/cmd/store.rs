@@ -1,4 +1,4 @@
-//! `quipu store`: looks after the data folder of a master that does not run.
+//! `quipu store`: maintains the data directory of a stopped master.
 
 use crate::cmd::Context;
 use crate::cmd::flags::choice;
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_trouble_has_its_exit_code() {
+    fn store_errors_map_to_exit_codes() {
         let path = PathBuf::from("/data");
         for (error, exit) in [
             (StoreError::Locked { path: path.clone() }, Exit::TryAgain),
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_is_told_in_lines() {
+    fn report_renders_as_lines() {
         let mut report = StoreReport { store: "s".into(), problem_count: 3, ..StoreReport::default() };
         report.jobs.insert("succeeded", 2);
         report.problems.push("job 1 has no spec".into());

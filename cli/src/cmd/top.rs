@@ -1,4 +1,4 @@
-//! `quipu top`: the cluster in a terminal, as it changes.
+//! `quipu top`: a live view of the cluster in a terminal.
 
 use crate::cmd::{Context, Terminal, cluster};
 use crate::failure::{Exit, Failure};
@@ -28,7 +28,7 @@ impl TopArgs {
         }
         let set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let colour = !set("NO_COLOR") && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
-        // No messages beside the screen, which itself shows that the master is away.
+        // Suppress messages, which would garble the screen. The screen itself shows an unreachable master.
         let cluster =
             cluster::open(context.config(), Terminal { quiet: true, ..context.ui.clone() }, context.trace).await?;
         let url = context.config().client.cluster.clone().unwrap_or_default();

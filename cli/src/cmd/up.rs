@@ -1,4 +1,4 @@
-//! `quipu up`: a whole cluster from one command, here or over ssh.
+//! `quipu up`: starts a whole cluster, locally or over ssh.
 
 use super::signals::StopRequests;
 use crate::cmd::{Context, parse, service_manager};
@@ -25,15 +25,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Default number of workers on this machine: one may die.
+/// Default number of local workers, so that the cluster survives the loss of one.
 const WORKERS: u32 = 2;
-/// Masters that share a job log at most.
+/// Maximum number of masters that share a job log.
 const MASTERS_MAX: i64 = quipu_node::config::MASTERS_MAX as i64;
-/// Between the ports of one master and those of the next.
+/// Offset between the ports of consecutive masters.
 const PORTS_APART: u16 = 10;
-/// Longest hosts file that is read: its lines are short.
+/// Maximum size of a hosts file. Real ones are far smaller.
 const HOSTS_BYTES_MAX: u64 = 1 << 20;
-/// Longest time of an option, in seconds: a day.
+/// Upper bound of the timeout options, in seconds: one day.
 const SECONDS_MAX: u64 = 86_400;
 
 /// Start and supervise a master and workers
@@ -152,12 +152,14 @@ impl UpArgs {
         let (masters, workers) = (plan.masters.len(), plan.workers.len());
         let spares = plan.spare_workers.len();
         let bounds = ScaleBounds { min: Some(workers as u32), max: Some((workers + spares) as u32) };
-        // Until the end, so that the name goes with the cluster.
+        // Held until the fleet ends, so that the context `local` lasts as long as the cluster.
         let mut local = None;
         let end = fleet::run(plan, interrupts, |up| {
             local = hold_context(context.config(), up, &secret_file);
             announce(context, up, (masters, workers), &secret_file, local.is_some());
-            if let Some(urls) = up.http.as_ref().filter(|_| spares > 0) {
+            if spares > 0
+                && let Some(urls) = &up.http
+            {
                 match super::cluster::with_secret(context.config(), urls, &secret_file) {
                     Ok(client) => drop(tasks::spawn(scaling::poll(client, bounds, wanted))),
                     Err(failure) => tracing::error!(error = failure.message, "workers are not scaled"),
@@ -279,14 +281,15 @@ impl UpArgs {
     }
 }
 
-/// The plans of masters that share a job log, and the folder that they have where none is given.
+/// Returns the plans of `count` replicated masters, and their temporary directory if no data directory is given.
 fn several(first: MasterPlan, count: u16) -> io::Result<(Vec<MasterPlan>, Option<tempfile::TempDir>)> {
     let temporary = match first.data_dir {
         Some(_) => None,
         None => Some(tempfile::Builder::new().prefix("quipu-").tempdir()?),
     };
     let folder = first.data_dir.clone().or_else(|| Some(temporary.as_ref()?.path().to_owned())).unwrap_or_default();
-    // Each knows all others before it starts, so their ports must be known. They are taken until all are found.
+    // Each master needs the others' ports before it starts. Keep the sockets bound until all ports are chosen, so that
+    // they differ.
     let (mut taken_udp, mut taken_tcp) = (Vec::new(), Vec::new());
     let mut masters = Vec::new();
     for number in 0..count {
@@ -354,7 +357,7 @@ fn read_hosts(path: &Path) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// The address at which other nodes reach a host.
+/// Returns the address at which other nodes reach a host.
 async fn address_of(host: &Host, master: IpAddr) -> Result<IpAddr, String> {
     if let Some(address) = host.advertise.or_else(|| host.name.parse().ok()) {
         return Ok(address);
@@ -373,7 +376,7 @@ async fn address_of(host: &Host, master: IpAddr) -> Result<IpAddr, String> {
     })
 }
 
-/// The secret's file: as configured, or one in the user's state folder.
+/// Returns the path of the secret: the configured one, or a file in the user's state directory.
 fn secret_file(context: &Context) -> Result<PathBuf, Failure> {
     if let Some(path) = &context.config().cluster.secret_file {
         if path == Path::new("-") {
@@ -411,7 +414,7 @@ fn interrupts(until_stdin_closes: bool) -> io::Result<watch::Receiver<u32>> {
     Ok(receiver)
 }
 
-/// Makes this cluster the context `local`. It works without, too.
+/// Registers this cluster as the context `local`. The cluster still runs if that fails.
 fn hold_context(config: &Config, up: &Up, secret_file: &Path) -> Option<File> {
     let mut config = config.clone();
     config.client = ClientSettings { cluster: Some(up.http.clone()?), ..ClientSettings::default() };
@@ -439,11 +442,11 @@ fn announce(context: &Context, up: &Up, (masters, workers): (usize, usize), secr
         "nodes": nodes,
     });
     let mut stdout = io::stdout().lock();
-    // If the reader has gone, the cluster is up all the same.
+    // Ignore a closed pipe: the cluster is up regardless.
     let _ = writeln!(stdout, "{line}").and_then(|()| stdout.flush());
     let masters = if masters == 1 { "a master".to_owned() } else { format!("{masters} masters") };
     service_manager::ready(&format!("{masters} and {workers} workers are up"));
-    // Who reads a log in JSON has the line above.
+    // A reader of JSON logs needs only the line above.
     if context.config().log.format == LogFormat::Json {
         return;
     }

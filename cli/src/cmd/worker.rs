@@ -112,10 +112,10 @@ pub(crate) struct WorkerArgs {
     lifeline: Lifeline,
 }
 
-/// A worker may have two connections to each other worker.
+/// The open file limit that a worker requests. It may have two connections to each other worker.
 const FILES_WANTED: u64 = 10_240;
 
-/// A time of the configuration, where 0 means never.
+/// Converts a configured time in milliseconds, where 0 means never.
 fn time(ms: u64) -> Option<Duration> {
     (ms > 0).then(|| Duration::from_millis(ms))
 }
@@ -208,7 +208,7 @@ impl WorkerArgs {
             memory_bytes_max,
             runs: RunStore::new(&config.worker, memory_bytes_max, true),
             // The certificate of a worker without the secret is only valid for a client.
-            exchange: config.worker.exchange.filter(|_| trust.holds_secret()),
+            exchange: if trust.holds_secret() { config.worker.exchange } else { None },
             advertise,
             storage: SharedStorage {
                 folders: config.shared_folders(),
@@ -249,7 +249,7 @@ fn failure(error: WorkerNodeError) -> Failure {
     Failure::new(exit, error.to_string())
 }
 
-/// Resolves where every seed is the port of something else than gossip.
+/// Resolves with an error if every seed turns out not to be a gossip port. Otherwise never resolves.
 async fn wrong_ports(seeds: &[String]) -> Failure {
     for seed in seeds {
         if probe_seed(seed).await != SeedFinding::NotGossip {

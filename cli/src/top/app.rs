@@ -1,4 +1,5 @@
-//! The state of `quipu top`. Pure: keys, time and answers of the cluster are arguments; requests are results.
+//! The state of `quipu top`. It is pure: keys, time and the cluster's responses are arguments, and requests are
+//! returned.
 
 use super::meter::RateMeter;
 use quipu_api::service::{JobView, NodeState, NodeView};
@@ -6,7 +7,7 @@ use quipu_spec::ids::{JobId, NodeId, Role};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// After this long without an answer, the master counts as away.
+/// Time without a snapshot after which the master counts as unreachable.
 const AWAY_AFTER: Duration = Duration::from_secs(3);
 const NOTICE_FOR: Duration = Duration::from_secs(6);
 const PAGE_ROWS: usize = 10;
@@ -32,9 +33,9 @@ pub(super) enum Key {
 /// One snapshot of the cluster.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
-    /// By id.
+    /// The nodes, sorted by ID.
     pub nodes: Vec<NodeView>,
-    /// Newest first.
+    /// The jobs, newest first.
     pub jobs: Vec<JobView>,
 }
 
@@ -84,11 +85,11 @@ pub(super) struct App {
     pub overlay: Overlay,
     pub filter: String,
     pub meter: RateMeter,
-    /// The selected node and job; they stay selected while others come and go.
+    /// The selected node and job. They are IDs, so that the selection survives changes of the lists.
     node: Option<NodeId>,
     job: Option<JobId>,
     seen: Seen,
-    /// When the last snapshot came.
+    /// Arrival time of the last snapshot.
     seen_at: Option<Duration>,
     now: Duration,
     trouble: Option<String>,
@@ -116,7 +117,7 @@ impl App {
         }
     }
 
-    /// The only entry point. `now` is time since any fixed origin.
+    /// Applies an input, and returns the request that it causes, if any. `now` is the time since any fixed origin.
     pub(super) fn step(&mut self, now: Duration, input: AppInput) -> Option<Request> {
         self.now = self.now.max(now);
         self.notice.take_if(|(_, until)| *until <= self.now);
@@ -128,7 +129,7 @@ impl App {
                 self.seen_at = Some(self.now);
                 self.trouble = None;
                 self.settle();
-                // The explanation changes while the details are open.
+                // Refresh the explanation while the details are open.
                 if self.overlay == Overlay::Details {
                     return self.explain();
                 }
@@ -141,7 +142,7 @@ impl App {
         None
     }
 
-    /// Why the snapshot is old, if it is.
+    /// Returns why the snapshot is stale, or `None` if it is current.
     pub(super) fn away(&self) -> Option<&str> {
         let is_old = self.seen_at.is_none_or(|at| self.now.saturating_sub(at) >= AWAY_AFTER);
         match &self.trouble {
@@ -173,20 +174,20 @@ impl App {
         nodes
     }
 
-    /// Jobs that match the filter: running and waiting ones first, then the newest.
+    /// Returns the jobs that match the filter: unfinished ones first, and each group newest first.
     pub(super) fn jobs(&self) -> Vec<&JobView> {
         let mut jobs: Vec<&JobView> = self.seen.jobs.iter().filter(|job| self.fits(&job_text(job))).collect();
         jobs.sort_by_key(|job| (job.state.is_final(), std::cmp::Reverse(job.id)));
         jobs
     }
 
-    /// Whether each word of the filter is in the text; case does not matter.
+    /// Returns whether `text` contains every word of the filter, ignoring case.
     fn fits(&self, text: &str) -> bool {
         let text = text.to_lowercase();
         self.filter.split_whitespace().all(|word| text.contains(&word.to_lowercase()))
     }
 
-    /// Index of the selected item in its list.
+    /// Returns the index of the selected item in the list of `pane`.
     pub(super) fn chosen_index(&self, pane: Pane) -> Option<usize> {
         match pane {
             Pane::Nodes => self.nodes().iter().position(|node| Some(&node.id) == self.node.as_ref()),
@@ -292,7 +293,10 @@ impl App {
     }
 
     fn explain(&self) -> Option<Request> {
-        let job = self.chosen_job().filter(|_| self.pane == Pane::Jobs)?;
+        if self.pane != Pane::Jobs {
+            return None;
+        }
+        let job = self.chosen_job()?;
         Some(Request::Explain(job.id))
     }
 
@@ -311,7 +315,8 @@ impl App {
     }
 
     fn ask_to_cancel(&mut self) -> Option<Request> {
-        match self.chosen_job().filter(|_| self.pane == Pane::Jobs) {
+        let chosen = if self.pane == Pane::Jobs { self.chosen_job() } else { None };
+        match chosen {
             Some(job) if !job.state.is_final() => self.overlay = Overlay::Confirm(Request::Cancel(job.id)),
             Some(job) => self.say(format!("job {} has ended: {}", job.id, job.state.name())),
             None => self.say("choose a job to cancel (tab switches to the jobs)".to_owned()),
@@ -320,7 +325,8 @@ impl App {
     }
 
     fn ask_to_drain(&mut self) -> Option<Request> {
-        match self.chosen_node().filter(|_| self.pane == Pane::Nodes) {
+        let chosen = if self.pane == Pane::Nodes { self.chosen_node() } else { None };
+        match chosen {
             Some(node) if node.role == Role::Worker && node.state == NodeState::Up => {
                 self.overlay = Overlay::Confirm(Request::Drain(node.id.clone()));
             }

@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 
 /// Time between two snapshots.
 const PERIOD: Duration = Duration::from_secs(1);
-/// After this long without an answer the master counts as away. The client would wait longer.
+/// Timeout after which the master counts as unreachable. The client's own timeout is longer.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Jobs that are shown: this many of the newest, and of those that have not ended.
+/// Maximum number of newest jobs to fetch, and separately of unfinished jobs.
 const JOBS_MAX: usize = 200;
 
 pub(super) async fn look(service: &dyn JobService) -> Result<Seen, ServiceError> {

@@ -5,10 +5,10 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, Ke
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How long one read of a key waits, and so how long the thread may outlive its receiver.
+/// Timeout of one poll for a key, which bounds how long the thread outlives its receiver.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// Reads keys on a thread of its own until the receiver or the terminal is gone.
+/// Reads keys on a dedicated thread until the receiver or the terminal is gone.
 pub(super) fn read(inputs: mpsc::Sender<AppInput>) {
     std::thread::spawn(move || {
         while !inputs.is_closed() {
@@ -19,7 +19,7 @@ pub(super) fn read(inputs: mpsc::Sender<AppInput>) {
                         Some(key) => AppInput::Key(key),
                         None => continue,
                     },
-                    // Any input draws the screen again, now with its new size.
+                    // Any input redraws the screen, at its new size.
                     Ok(Event::Resize(..)) => AppInput::Tick,
                     Ok(_) => continue,
                     Err(_) => return,
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_c_is_no_letter_and_releases_are_no_keys() {
+    fn modifiers_or_releases_are_not_plain_keys() {
         assert_eq!(key_of(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL)), Some(Key::Interrupt));
         assert_eq!(key_of(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::NONE)), Some(Key::Char('c')));
         assert_eq!(key_of(KeyEvent::new(KeyCode::Char('x'), KeyModifiers::ALT)), None);

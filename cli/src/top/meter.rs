@@ -1,13 +1,13 @@
-//! Measures rows a second from the progress of jobs in each snapshot.
+//! Measures rows per second from the progress of jobs between snapshots.
 
 use quipu_api::service::JobView;
 use quipu_spec::ids::JobId;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Measurements that are kept for the chart.
+/// Number of measurements kept for the chart.
 const HISTORY_MAX: usize = 240;
-/// Weight of the newest measurement in a job's rate: the rate follows within a few seconds and does not jump.
+/// Weight of the newest measurement in a job's moving average, which adapts within a few seconds without jumping.
 const WEIGHT: f64 = 0.5;
 
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ impl RateMeter {
             let mut sum = 0.0;
             let mut rates = BTreeMap::new();
             for job in jobs {
-                // A job that is new here started after the last sample. Progress can go back when a master restarts.
+                // A job missing from the last snapshot started after it. Progress can decrease when a master restarts.
                 let before = self.rows.get(&job.id).copied().unwrap_or(0);
                 let known = self.rows.contains_key(&job.id);
                 let newest = job.rows_done.saturating_sub(before) as f64 / elapsed_s;
@@ -56,7 +56,7 @@ impl RateMeter {
         self.history.back().copied().unwrap_or(0)
     }
 
-    /// The last measurements, oldest first.
+    /// Returns the last `most` measurements, oldest first.
     pub(super) fn history(&self, most: usize) -> Vec<u64> {
         self.history.iter().skip(self.history.len().saturating_sub(most)).copied().collect()
     }

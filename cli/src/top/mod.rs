@@ -1,12 +1,12 @@
-//! `quipu top`: the cluster in a terminal, as it changes.
+//! `quipu top`: a live view of the cluster in a terminal.
 //!
 //! ```text
 //!   keys, what the cluster says, the clock --> App::step (pure) --> orders: cancel, drain, explain, quit
 //!                                                  |
 //!                                               view::draw --> the screen
 //! ```
-//! [`app`] decides, [`view`] draws, [`feed`] asks the cluster, [`run`] connects them and restores the terminal in any
-//! case.
+//! [`app`] holds the state, [`view`] draws it, and [`feed`] queries the cluster. [`run`] connects them, and always
+//! restores the terminal.
 
 mod app;
 mod feed;
@@ -27,16 +27,16 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// How often the screen is drawn at least, because ages change, and the master may be lost.
+/// Longest interval between redraws: ages change, and the master may become unreachable.
 const TICK: Duration = Duration::from_millis(250);
-/// Inputs that may wait; further senders block.
+/// Capacity of the input channel.
 const INPUTS_MAX: usize = 64;
 
 /// Restores the terminal on drop.
 struct Screen(ratatui::DefaultTerminal);
 
 impl Screen {
-    /// Takes the terminal. After a panic it is restored before the message is printed.
+    /// Takes over the terminal. On a panic, the terminal is restored before the message is printed.
     fn take() -> io::Result<Self> {
         ratatui::try_init().map(Self)
     }
@@ -51,7 +51,7 @@ impl Drop for Screen {
 pub(crate) async fn run(service: Arc<dyn JobService>, cluster: String, colour: bool) -> Result<(), Failure> {
     let trouble =
         |doing: &'static str| move |error: io::Error| Failure::new(Exit::Internal, format!("{doing}: {error}"));
-    // Before the screen is taken, so that a wrong address or token is reported as by any other command.
+    // Query before taking over the screen, so that a wrong address or token is reported as in any other command.
     let first = feed::look(&*service).await?;
     let listen = |kind| signal(kind).map_err(trouble("listen for signals"));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);

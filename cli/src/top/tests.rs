@@ -1,4 +1,4 @@
-//! Keys in, orders and pictures out: no terminal, no cluster, no clock.
+//! Feeds keys to the app, and checks its requests and screens, without a terminal, a cluster or a clock.
 
 use super::app::{App, AppInput, Key, Overlay, Pane, Request, Seen};
 use super::view;
@@ -85,7 +85,7 @@ fn seen() -> Seen {
     }
 }
 
-/// A user in front of the screen.
+/// A simulated user, with the app and a test terminal.
 struct User {
     app: App,
     now: Duration,
@@ -110,7 +110,7 @@ impl User {
         }
     }
 
-    /// A second later.
+    /// Advances the clock by one second, and applies `input`.
     fn later(&mut self, input: AppInput) -> Option<Request> {
         self.now += Duration::from_secs(1);
         self.app.step(self.now, input)
@@ -131,7 +131,7 @@ impl User {
 }
 
 #[test]
-fn picture_at_80_by_24() {
+fn full_layout_fits_80_by_24() {
     let mut user = User::at(80, 24);
     let mut later = seen();
     later.jobs[1].rows_done = 750_000;
@@ -159,7 +159,7 @@ fn picture_at_80_by_24() {
 }
 
 #[test]
-fn picture_on_a_small_screen_has_what_matters() {
+fn small_screen_shows_only_focused_pane() {
     let mut user = User::at(44, 10);
     let expected = [
         "quipu top  http://127.0.0.1:7402  workers 1",
@@ -183,7 +183,7 @@ fn picture_on_a_small_screen_has_what_matters() {
 }
 
 #[test]
-fn what_is_chosen_stays_chosen_while_others_come_and_go() {
+fn selection_survives_list_changes() {
     let mut user = User::at(80, 24);
     user.press(Key::Down);
     assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(3)));
@@ -202,7 +202,7 @@ fn what_is_chosen_stays_chosen_while_others_come_and_go() {
 }
 
 #[test]
-fn a_job_is_cancelled_only_after_a_yes() {
+fn cancel_requires_confirmation() {
     let mut user = User::at(80, 24);
     user.press(Key::Down);
     assert_eq!(user.press(Key::Char('c')), None);
@@ -225,7 +225,7 @@ fn a_job_is_cancelled_only_after_a_yes() {
 }
 
 #[test]
-fn a_worker_is_drained_only_after_a_yes() {
+fn drain_requires_confirmation() {
     let mut user = User::at(80, 24);
     user.press(Key::Tab);
     assert_eq!(user.app.pane, Pane::Nodes);
@@ -241,7 +241,7 @@ fn a_worker_is_drained_only_after_a_yes() {
 }
 
 #[test]
-fn filter_shows_what_has_all_its_words() {
+fn filter_requires_every_word() {
     let mut user = User::at(80, 24);
     user.press(Key::Char('/'));
     user.type_text("q FAIL");
@@ -261,7 +261,7 @@ fn filter_shows_what_has_all_its_words() {
 }
 
 #[test]
-fn details_show_errors_and_why_a_job_waits() {
+fn details_describe_selected_item() {
     let mut user = User::at(80, 24);
     user.press(Key::Char('j'));
     user.press(Key::Char('j'));
@@ -283,7 +283,7 @@ fn details_show_errors_and_why_a_job_waits() {
 }
 
 #[test]
-fn a_master_that_is_away_shows_and_comes_back() {
+fn unreachable_master_shows_reconnecting() {
     let mut user = User::at(80, 24);
     user.later(AppInput::Trouble("connection refused".into()));
     assert!(user.sees("reconnecting to http://127.0.0.1:7402: connection refused"));
@@ -297,7 +297,7 @@ fn a_master_that_is_away_shows_and_comes_back() {
 }
 
 #[test]
-fn help_names_the_keys_and_quit_quits_from_everywhere() {
+fn overlays_do_not_block_quitting() {
     let mut user = User::at(80, 24);
     user.press(Key::Char('?'));
     assert!(user.sees("drain the chosen worker"));
@@ -312,7 +312,7 @@ fn help_names_the_keys_and_quit_quits_from_everywhere() {
 }
 
 #[test]
-fn without_colour_there_is_none_and_the_choice_still_shows() {
+fn selection_is_visible_without_colour() {
     let mut user = User::at(80, 24);
     user.screen();
     let has_colour =
@@ -326,7 +326,7 @@ fn without_colour_there_is_none_and_the_choice_still_shows() {
 }
 
 #[test]
-fn names_from_elsewhere_can_not_write_on_the_terminal() {
+fn job_names_cannot_inject_escape_codes() {
     let mut user = User::at(80, 24);
     let mut evil = seen();
     evil.jobs[0].name = Some("a\u{1b}[2Jb".into());

@@ -1,5 +1,5 @@
-//! Draws the state of [`App`]. Needs 40 columns and 10 lines; with fewer it shows less. Colours only repeat what words
-//! say.
+//! Draws the state of [`App`]. Below 40 columns or 10 lines, some of it is left out. Colour never carries information
+//! that the text lacks.
 
 use super::app::{App, Overlay, Pane, Request};
 use crate::failure::sanitise;
@@ -12,11 +12,11 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Block, Clear, Paragraph, Row, Sparkline, Table, TableState, Wrap};
 
-/// With fewer lines only the pane with the focus is shown.
+/// Minimum height for both panes. Below it, only the focused pane is shown.
 const BOTH_PANES_LINES_MIN: u16 = 18;
-/// With fewer lines there is no chart.
+/// Minimum height for the chart.
 const BARS_LINES_MIN: u16 = 14;
-/// With fewer columns tables leave out the less important ones.
+/// Minimum width at which tables include their less important columns.
 const WIDE_COLUMNS_MIN: u16 = 72;
 /// The width of the chart's scale.
 const AXIS_COLUMNS: u16 = 17;
@@ -204,7 +204,7 @@ fn job_style(app: &App, state: JobState) -> Style {
     }
 }
 
-/// Busy executors, as a bar and as numbers.
+/// Formats a worker's busy slots as numbers, preceded by a bar if `wide`.
 fn slots(node: &NodeView, wide: bool) -> String {
     let busy = node.leased.min(node.slots);
     let numbers = format!("{busy}/{}", node.slots);
@@ -231,7 +231,7 @@ fn filled(part: f64, width: usize) -> String {
     "█".repeat(full) + &"░".repeat(width - full)
 }
 
-/// `850 ms`, `12.3 s`, `4m05s`, `3h12m`, `2d04h`.
+/// Formats a duration as `850ms`, `12.3s`, `4m05s`, `3h12m` or `2d04h`.
 fn age(ms: u64) -> String {
     let s = ms / 1_000;
     match s {

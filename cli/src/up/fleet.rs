@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use zeroize::Zeroizing;
 
-/// Events that may wait: a few of each node.
+/// Capacity of the event channel: a few events per node.
 const EVENTS_MAX: usize = 256;
 
 pub(crate) enum WorkerPlace {
@@ -33,9 +33,9 @@ pub(crate) enum WorkerPlace {
 pub(crate) struct WorkerSpec {
     pub(crate) node_id: String,
     pub(crate) place: WorkerPlace,
-    /// The address at which others reach it.
+    /// The address at which other nodes reach the worker.
     pub(crate) advertise: IpAddr,
-    /// Executors; one for each core if not set.
+    /// Number of slots. Defaults to one per core.
     pub(crate) slots: Option<u32>,
     pub(crate) zone: Option<String>,
 }
@@ -49,22 +49,22 @@ pub(crate) struct FleetPlan {
     pub(crate) program: PathBuf,
     /// Settings of all nodes.
     pub(crate) common: Common,
-    /// One, or several that share a job log.
+    /// One master, or several that share a job log.
     pub(crate) masters: Vec<MasterPlan>,
     pub(crate) workers: Vec<WorkerSpec>,
-    /// Further workers, which run only while they are wanted.
+    /// Additional workers, which run only while autoscaling wants them.
     pub(crate) spare_workers: Vec<WorkerSpec>,
-    /// The wanted number of all workers.
+    /// The wanted total number of workers.
     pub(crate) wanted: watch::Receiver<usize>,
     /// The cluster's secrets, one on each line.
     pub(crate) secret: Arc<Zeroizing<String>>,
     pub(crate) policy: RestartPolicy,
     /// How long all nodes together may take to become ready.
     pub(crate) start_patience: Duration,
-    /// How long a node may take to leave.
+    /// Time limit for a node to drain and exit.
     pub(crate) stop_patience: Duration,
     pub(crate) log: LogTarget,
-    /// Removed at the end.
+    /// The masters' temporary data directory, which is removed on drop.
     pub(crate) _temporary: Option<tempfile::TempDir>,
 }
 
@@ -105,16 +105,16 @@ pub(crate) struct Up {
 /// How a fleet ended without a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FleetEnd {
-    /// It was interrupted, and every node has left.
+    /// The fleet was interrupted, and every node has exited.
     Clean,
-    /// It was interrupted before it was up.
+    /// The fleet was interrupted before all nodes were ready.
     BeforeUp,
-    /// It was interrupted twice: the nodes were killed.
+    /// The fleet was interrupted twice, and its nodes were killed.
     Killed,
 }
 
-/// Runs a fleet until `interrupts`, the number of interrupts, rises. `on_up` is called once, when all nodes are ready.
-/// No process is left at the end, however it comes.
+/// Runs a fleet until the counter `interrupts` rises. Calls `on_up` once, when all nodes are ready. No child process
+/// outlives this function, whatever the outcome.
 pub(crate) async fn run(
     plan: FleetPlan,
     mut interrupts: watch::Receiver<u32>,
@@ -139,7 +139,7 @@ struct FleetNode {
 }
 
 struct Fleet {
-    /// The masters first.
+    /// All nodes, the masters first.
     nodes: Vec<FleetNode>,
     events: mpsc::Receiver<NodeEvent>,
     sender: mpsc::Sender<NodeEvent>,
@@ -147,7 +147,7 @@ struct Fleet {
     master_orders: watch::Sender<NodeOrder>,
     workers: JoinSet<()>,
     worker_orders: watch::Sender<NodeOrder>,
-    /// The orders of each spare worker. One without a receiver does not run.
+    /// The order channel of each spare worker. A channel without a receiver means that the worker is not running.
     spare_orders: Vec<watch::Sender<NodeOrder>>,
 }
 
@@ -201,7 +201,7 @@ impl Fleet {
         let Some(()) = self.until_ready(count, deadline, plan, interrupts).await? else {
             return Ok(FleetEnd::BeforeUp);
         };
-        // Ready, since the wait has ended.
+        // `until_ready` has returned, so every master has a ready line.
         let ready: Vec<Ready> = self.nodes[..count].iter().filter_map(|node| node.ready.clone()).collect();
         let seed = |(master, ready): (&MasterPlan, &Ready)| master.seed(ready).ok_or(FleetError::NoSeed(ready.gossip));
         let seeds = plan.masters.iter().zip(&ready).map(seed).collect::<Result<Vec<_>, _>>()?;
@@ -260,7 +260,7 @@ impl Fleet {
         }
     }
 
-    /// Waits until the first `count` nodes have been ready. `None` after an interrupt.
+    /// Waits until the first `count` nodes have been ready. Returns `None` after an interrupt.
     async fn until_ready(
         &mut self,
         count: usize,
@@ -296,7 +296,7 @@ impl Fleet {
                 let FleetNode { name, log, .. } = &self.nodes[node];
                 return Err(FleetError::GaveUp { node: name.clone(), why, tail: log.tail() });
             }
-            // This can't happen: this side holds a sender.
+            // Unreachable, because the fleet itself holds a sender.
             None => {}
         }
         Ok(())

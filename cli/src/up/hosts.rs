@@ -10,34 +10,35 @@
 use quipu_node::config::{SLOTS_MAX, parse_ip};
 use std::net::IpAddr;
 
-/// Hosts in one file: each is an ssh process on this machine, and larger clusters should use a service manager.
+/// Maximum number of hosts. Each costs an ssh process on this machine, and larger clusters should use a service
+/// manager.
 pub(crate) const HOSTS_MAX: usize = 256;
-/// Longest name in DNS.
+/// Maximum length of a DNS name.
 const NAME_BYTES_MAX: usize = 253;
-/// Longest zone in gossip.
+/// Maximum length of a zone in gossip.
 const ZONE_BYTES_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Host {
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub(crate) line: usize,
-    /// The user for ssh, if ssh should not choose.
+    /// The ssh user. `None` leaves the choice to ssh.
     pub(crate) user: Option<String>,
     /// Name, address, or alias of the ssh configuration.
     pub(crate) name: String,
-    /// The port for ssh, if ssh should not choose.
+    /// The ssh port. `None` leaves the choice to ssh.
     pub(crate) port: Option<u16>,
-    /// Executors; one for each core if not set.
+    /// Number of slots. Defaults to one per core.
     pub(crate) slots: Option<u32>,
     pub(crate) zone: Option<String>,
-    /// Address at which other nodes reach it, if its name resolves to another one.
+    /// Address at which other nodes reach the host, if its name resolves to another one.
     pub(crate) advertise: Option<IpAddr>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {problem}")]
 pub(crate) struct HostsError {
-    /// Counted from 1.
+    /// The line number, counted from 1.
     pub(crate) line: usize,
     pub(crate) problem: HostsProblem,
 }
@@ -46,7 +47,7 @@ pub(crate) struct HostsError {
 pub(crate) enum HostsProblem {
     #[error("{0:?} is not [user@]host: letters, digits, '.', '_', '-' (not first), or an IPv6 address")]
     Name(String),
-    /// A word after the host is no option.
+    /// A word after the host is not a known option.
     #[error("{0:?} is not an option; the options are slots=N, zone=Z, port=P and advertise=IP")]
     Option(String),
     #[error("{0} appears twice")]
@@ -93,7 +94,7 @@ fn host<'a>(line: usize, target: &str, options: impl Iterator<Item = &'a str>) -
     // ssh takes IPv6 addresses without brackets.
     let name = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
     let word = |text: &str| {
-        // ssh would take a word that begins with '-' for an option, and one of its options runs commands on this
+        // ssh would parse a word that begins with '-' as an option, and one of its options runs commands on this
         // machine.
         !text.is_empty()
             && !text.starts_with('-')
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_may_have_users_options_and_comments() {
+    fn host_lines_parse_with_optional_parts() {
         let text = "# ours\n\n  a.example  # the first\ncrunch@10.0.0.1 slots=4 zone=rack-1 port=2222\n[fd00::1]\tadvertise=fd00::1\n";
         let hosts = parse(text).unwrap();
         let plain = Host {
@@ -181,12 +182,12 @@ mod tests {
     }
 
     #[test]
-    fn windows_line_ends_are_taken() {
+    fn crlf_line_endings_are_accepted() {
         assert_eq!(parse("a slots=2\r\nb\r\n").unwrap().len(), 2);
     }
 
     #[test]
-    fn refusals_name_the_line_and_the_fix() {
+    fn errors_name_line_with_fix() {
         assert_eq!(problem("a\nb slots=0").0, 2);
         assert_eq!(problem("a slots=0").1, "slots=\"0\" is not a number from 1 to 1024");
         assert_eq!(problem("a slots=2 slots=3").1, "slots appears twice");
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_that_ssh_or_a_shell_would_misread_are_refused() {
+    fn unsafe_host_names_are_rejected() {
         for target in [
             "-oProxyCommand=x",
             "-a",
@@ -223,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn too_many_hosts_are_refused_at_the_line_that_is_too_much() {
+    fn host_limit_reports_first_excess_line() {
         let text: String = (0..=HOSTS_MAX).map(|n| format!("h{n}\n")).collect();
         assert_eq!(parse(&text).unwrap_err(), HostsError { line: HOSTS_MAX + 1, problem: HostsProblem::TooMany });
     }
 
     proptest! {
         #[test]
-        fn no_text_panics_and_no_host_is_an_option(text in "[-a-z@:#=. \n\\[\\]0-9]{0,200}|\\PC{0,100}") {
+        fn parsed_hosts_never_look_like_options(text in "[-a-z@:#=. \n\\[\\]0-9]{0,200}|\\PC{0,100}") {
             for host in parse(&text).unwrap_or_default() {
                 prop_assert!(!host.name.starts_with('-') && !host.name.is_empty());
                 prop_assert!(host.user.is_none_or(|user| !user.starts_with('-') && !user.is_empty()));

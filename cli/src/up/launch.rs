@@ -1,4 +1,4 @@
-//! Arguments of nodes, here and over ssh. They never contain the secret, which goes through standard input
+//! Builds the command lines of local and ssh nodes. They never contain the secret, which goes through standard input
 //! (`--secret-file -`).
 
 use crate::up::hosts::Host;
@@ -27,7 +27,7 @@ pub(crate) struct Common {
 }
 
 impl Common {
-    /// Further arguments for nodes on this machine, which name local files.
+    /// Returns the additional arguments for nodes on this machine, which refer to local files.
     pub(crate) fn args_here(&self) -> impl Iterator<Item = OsString> {
         let file = self.config_file.iter().flat_map(|file| ["--config".into(), file.clone().into_os_string()]);
         let profile = self.profile.iter().flat_map(|profile| ["--profile".into(), profile.into()]);
@@ -41,25 +41,25 @@ pub(crate) struct MasterPlan {
     pub(crate) http: SocketAddr,
     pub(crate) rpc: SocketAddr,
     pub(crate) gossip: SocketAddr,
-    /// The address at which others reach it.
+    /// The address at which other nodes reach the master.
     pub(crate) advertise: Option<IpAddr>,
     pub(crate) data_dir: Option<PathBuf>,
-    /// Set where several masters share a job log.
+    /// Replication settings, if the masters share a job log.
     pub(crate) peers: Option<PeersPlan>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PeersPlan {
-    /// Its address for the other masters.
+    /// The listen address for the other masters.
     pub(crate) bind: SocketAddr,
-    /// Whether it joins the first one.
+    /// Whether this master joins the first master's job log.
     pub(crate) join: bool,
-    /// The gossip of all masters.
+    /// The gossip addresses of all masters.
     pub(crate) seeds: Vec<SocketAddr>,
 }
 
 impl MasterPlan {
-    /// The plan with the ports of its first start, so that clients and workers find the master again after a restart.
+    /// Pins the ports of the first start, so that clients and workers find the master again after a restart.
     pub(crate) fn pin(&mut self, ready: &Ready) {
         for (address, port) in [
             (&mut self.http, ready.http_port()),
@@ -74,7 +74,7 @@ impl MasterPlan {
         }
     }
 
-    /// The address for workers, once the master is ready. `None` if it listens on all addresses and none is advertised.
+    /// Returns the seed address for workers, or `None` if the master listens on all addresses and advertises none.
     pub(crate) fn seed(&self, ready: &Ready) -> Option<SocketAddr> {
         let ip = self.advertise.unwrap_or(ready.gossip.ip());
         (!ip.is_unspecified()).then(|| SocketAddr::new(ip, ready.gossip.port()))
@@ -105,17 +105,17 @@ impl MasterPlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WorkerPlan {
     pub(crate) node_id: String,
-    /// The gossip of all masters.
+    /// The gossip addresses of all masters.
     pub(crate) seeds: Vec<SocketAddr>,
-    /// The address at which others reach it.
+    /// The address at which other nodes reach the worker.
     pub(crate) advertise: IpAddr,
-    /// Executors; one for each core if not set.
+    /// Number of slots. Defaults to one per core.
     pub(crate) slots: Option<u32>,
     pub(crate) zone: Option<String>,
 }
 
 impl WorkerPlan {
-    /// Arguments of `quipu`, as text, because a remote shell takes nothing else.
+    /// Returns the arguments of `quipu` as strings, because a remote shell accepts only text.
     pub(crate) fn args(&self, common: &Common) -> Vec<String> {
         let mut args = Args::new("worker", &self.node_id, common);
         for seed in &self.seeds {
@@ -141,7 +141,7 @@ impl Args {
         args.option("--node-id", node_id).option("--cluster-id", &common.cluster_id);
         args.option("--secret-file", "-").0.push("--until-stdin-closes".to_owned());
         args.option("--log-level", &common.log_level).option("--log-format", &common.log_format);
-        // Standard error, which `up` reads.
+        // Log to standard error, which `up` reads.
         args.option("--log-file", "-");
         args
     }
@@ -153,8 +153,8 @@ impl Args {
     }
 }
 
-/// The address on which a node listens that others reach at `advertise`: loopback, or all addresses, since with NAT
-/// `advertise` may not be an address of this machine.
+/// Returns the listen address of a node that is reached at `advertise`: loopback, or else all addresses, since behind
+/// NAT `advertise` may not be a local address.
 pub(crate) fn bind_for(advertise: IpAddr, port: u16) -> SocketAddr {
     let ip = match advertise {
         ip if ip.is_loopback() => ip,
@@ -164,9 +164,9 @@ pub(crate) fn bind_for(advertise: IpAddr, port: u16) -> SocketAddr {
     SocketAddr::new(ip, port)
 }
 
-/// Options for every ssh. The user's options come first, and ssh uses the first value of each.
+/// Options for every ssh command. The user's options come first, and ssh uses the first value of each.
 ///
-/// - `BatchMode`: nobody can type a password.
+/// - `BatchMode`: a password prompt could not be answered.
 /// - `ConnectTimeout`, `ServerAlive*`: detect a lost host, so that its worker is started again.
 /// - `ControlPath`: a shared connection would outlive its own worker, and end the others with it.
 /// - `ClearAllForwardings`: forwardings of the user's configuration are for shells, and can be opened only once.
@@ -184,15 +184,15 @@ const SSH_OPTIONS: [&str; 6] = [
 #[error("{0:?} can't be passed to a remote shell: it holds a zero byte")]
 pub(crate) struct QuoteError(String);
 
-/// Splits the value of `--ssh` into words as a shell does. `None` without any word, or with an open quote.
+/// Splits the value of `--ssh` into words as a shell does. Returns `None` if it is empty or has an unclosed quote.
 pub(crate) fn split_ssh(text: &str) -> Option<Vec<String>> {
     shlex::split(text).filter(|words| words.first().is_some_and(|program| !program.is_empty()))
 }
 
-/// The ssh command that runs the worker on a host.
+/// Builds the ssh command that runs the worker on a host.
 ///
-/// The remote command is one argument, quoted for a POSIX shell, because ssh joins arguments with blanks and passes
-/// them to the login shell of the host. With `exec` no shell remains that would outlive the worker, or hide its end.
+/// The remote command is one argument, quoted for a POSIX shell, because ssh joins arguments with spaces and passes
+/// them to the host's login shell. With `exec`, no shell remains that could outlive the worker or hide its exit.
 pub(crate) fn over_ssh(
     ssh: &[String],
     host: &Host,
@@ -220,9 +220,9 @@ pub(crate) fn over_ssh(
     Ok(Invocation { program: program.to_owned(), args: words.into_iter().map(OsString::from).collect() })
 }
 
-/// Name of the worker on a host: the host's name without characters that node ids can't have.
+/// Derives a worker's node ID from its host's name, replacing the characters that IDs can't contain.
 pub(crate) fn node_id_of(host: &Host, number: usize) -> String {
-    // Names may differ only in removed characters, so the number makes them unique.
+    // Two names may differ only in replaced characters, so the number keeps the IDs unique.
     let tail = format!("-{number}");
     let kept: String = host
         .name

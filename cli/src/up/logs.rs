@@ -1,5 +1,5 @@
-//! The nodes' logs: line by line to standard error with the node's name, or to one file for each. The last lines are
-//! kept, to be shown when `up` gives up a node.
+//! Forwards the nodes' logs line by line, to standard error with the node's name or to one file per node. The last
+//! lines are kept, to be shown when `up` gives up on a node.
 
 use crate::failure::sanitise;
 use std::collections::VecDeque;
@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, Stderr};
 
-/// Longer lines are cut into several, so that a line need not fit into memory.
+/// Longer lines are split, which bounds memory use.
 const LINE_BYTES_MAX: usize = 16 * 1024;
-/// Lines that are kept of each node: its last error, and some lines before it.
+/// Number of lines kept per node: enough for its last error and some context.
 const TAIL_LINES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) enum LogForm {
     Json,
 }
 
-/// A line of a node for standard error, with its line break.
+/// Formats a node's log line for standard error, with its newline.
 pub(crate) fn decorate(form: LogForm, node: &str, line: &str) -> String {
     match form {
         LogForm::Text { width } => format!("{node:width$} | {}\n", sanitise(line)),
@@ -54,7 +54,7 @@ enum Target {
     File(tokio::sync::Mutex<File>),
 }
 
-/// The log of one node, over all of its starts.
+/// The log of one node, across restarts.
 pub(crate) struct NodeLog {
     node: String,
     target: Target,
@@ -66,7 +66,7 @@ impl NodeLog {
         Self { node: node.to_owned(), target: Target::Stderr(stderr, form), tail: Mutex::default() }
     }
 
-    /// Appends to `FOLDER/NODE.log`.
+    /// Opens a log that appends to `NODE.log` in `folder`.
     pub(crate) async fn to_folder(node: &str, folder: &Path) -> io::Result<Self> {
         let path = folder.join(format!("{node}.log"));
         let file = OpenOptions::new().create(true).append(true).open(path).await?;
@@ -95,10 +95,10 @@ impl NodeLog {
         tail.push_back(line);
     }
 
-    /// Logs all output of a node until its end; `heard` gets each line first and returns whether to log it.
+    /// Logs a node's output until it ends. `heard` sees each line first, and returns `true` to keep it out of the log.
     pub(crate) async fn follow(&self, mut from: impl AsyncBufRead + Unpin, mut heard: impl FnMut(&[u8]) -> bool) {
         let mut line = Vec::new();
-        // An error of a pipe counts as its end.
+        // Treat a read error as the end of the pipe.
         while let Ok(true) = read_line(&mut from, &mut line).await {
             if !heard(&line) {
                 self.line(String::from_utf8_lossy(&line).into_owned()).await;
@@ -111,7 +111,7 @@ impl NodeLog {
     }
 }
 
-/// Reads a line, or the first `LINE_BYTES_MAX` of it, without its end. `false` at the end of input.
+/// Reads a line without its terminator, up to `LINE_BYTES_MAX` bytes. Returns `false` at the end of input.
 async fn read_line(from: &mut (impl AsyncBufRead + Unpin), line: &mut Vec<u8>) -> io::Result<bool> {
     line.clear();
     loop {
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_lines_stand_under_the_nodes_name_and_obey_no_control_characters() {
+    fn text_lines_are_prefixed_after_escaping() {
         let form = LogForm::Text { width: 8 };
         assert_eq!(decorate(form, "master", "hello"), "master   | hello\n");
         assert_eq!(decorate(form, "worker-12", "\x1b[2J"), "worker-12 | \\u{1b}[2J\n");
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn endless_lines_are_cut_and_the_last_ones_kept() {
+    async fn overlong_lines_are_split() {
         let folder = tempfile::tempdir().unwrap();
         let log = NodeLog::to_folder("w", folder.path()).await.unwrap();
         let mut said = vec![b'x'; 2 * LINE_BYTES_MAX];
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_last_lines_are_kept() {
+    async fn tail_keeps_only_last_lines() {
         let folder = tempfile::tempdir().unwrap();
         let log = NodeLog::to_folder("w", folder.path()).await.unwrap();
         let said: String = (0..50).map(|n| format!("{n}\n")).collect();

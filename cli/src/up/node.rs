@@ -1,5 +1,5 @@
-//! One node: one process at a time, from its first start to its last end. Owned by the fleet, which gets [`NodeEvent`]s
-//! and sends [`NodeOrder`]s. [`policy`](crate::up::policy) decides what the death of a process means.
+//! Supervises one node, which is one process at a time, across restarts. The fleet owns it, receives its [`NodeEvent`]s
+//! and sends it [`NodeOrder`]s. [`policy`](crate::up::policy) decides whether a dead process is restarted.
 
 use crate::up::launch::{Common, Invocation, MasterPlan};
 use crate::up::logs::NodeLog;
@@ -22,8 +22,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use zeroize::Zeroizing;
 
-/// How long one start may take before it counts as a death: ten times what it takes on a busy machine, or over a slow
-/// ssh.
+/// Timeout after which a start counts as failed: ten times what it takes on a busy machine, or over a slow ssh
+/// connection.
 const READY_PATIENCE: Duration = Duration::from_secs(30);
 /// How long to wait for the last output of a dead process. Another process that it has started may keep its pipes open.
 const LAST_WORDS_PATIENCE: Duration = Duration::from_secs(1);
@@ -34,27 +34,27 @@ const KILL_PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) enum NodeOrder {
     /// Run, and restart after a death.
     Run,
-    /// Finish and leave.
+    /// Finish the running work and exit.
     Drain,
     Kill,
 }
 
 #[derive(Debug)]
 pub(crate) enum NodeEvent {
-    /// A start of the node has become ready.
+    /// The node's current process has become ready.
     Ready { node: usize, ready: Ready },
     /// The node died, and will be started again.
     Died { node: usize, how: String },
-    /// It left at somebody else's request, and stays away.
+    /// The node exited on an outside request, and is not restarted.
     Left { node: usize },
-    /// It will not be started again.
+    /// The node failed, and is not restarted.
     GaveUp { node: usize, why: String },
 }
 
 pub(crate) enum Launch {
     Master {
         program: PathBuf,
-        /// Its ports are fixed once they are known.
+        /// The master's plan, whose ports are pinned after the first start.
         plan: Box<MasterPlan>,
         common: Common,
     },
@@ -65,7 +65,7 @@ pub(crate) enum Launch {
 }
 
 pub(crate) struct SupervisedNode {
-    /// Its index in the fleet.
+    /// The node's index in the fleet.
     pub(crate) number: usize,
     pub(crate) name: String,
     pub(crate) launch: Launch,
@@ -74,21 +74,21 @@ pub(crate) struct SupervisedNode {
     pub(crate) secret: Arc<Zeroizing<String>>,
     pub(crate) policy: RestartPolicy,
     pub(crate) stop_patience: Duration,
-    /// Whether it was ready once.
+    /// Whether any start of the node has become ready.
     pub(crate) ever_ready: bool,
 }
 
 struct Process {
     child: Child,
     pid: u32,
-    /// Closing it makes the process leave; `None` once that was done.
+    /// The process's standard input. Closing it makes the process exit; `None` once it is closed.
     stdin: Option<ChildStdin>,
     ready: oneshot::Receiver<Ready>,
     followers: [JoinHandle<()>; 2],
 }
 
 enum ProcessEnd {
-    /// On request.
+    /// The fleet ordered the process to stop.
     Ordered,
     Died {
         death: Death,
@@ -97,7 +97,7 @@ enum ProcessEnd {
 }
 
 impl SupervisedNode {
-    /// Runs the node until it is told to stop, has left, or is given up.
+    /// Runs the node until the fleet stops it, it exits on request, or the restart policy gives up.
     pub(crate) async fn tend(mut self, mut orders: watch::Receiver<NodeOrder>, events: mpsc::Sender<NodeEvent>) {
         let mut restarts = Restarts::new(self.policy);
         let began = Instant::now();
@@ -117,7 +117,7 @@ impl SupervisedNode {
             };
             let verdict = restarts.died(began.elapsed(), rand::random());
             let (event, delay) = self.judge(&death, was_ready, pid, verdict);
-            // Without a fleet there is no receiver, and the order to die comes at once.
+            // If the fleet has stopped receiving events, its order to stop follows immediately.
             let _ = events.send(event).await;
             let Some(delay) = delay else { return };
             tokio::select! {
@@ -127,7 +127,7 @@ impl SupervisedNode {
         }
     }
 
-    /// Decides after a death: returns the event for the fleet, and the time until a restart.
+    /// Classifies a death. Returns the event for the fleet, and the delay before the restart if there is one.
     fn judge(
         &self,
         death: &Death,
@@ -192,8 +192,7 @@ impl SupervisedNode {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // Ctrl-C goes to the terminal's whole foreground group, but the nodes should only stop when `up` tells
-            // them.
+            // Ctrl-C goes to the terminal's whole foreground group, but only `up` should stop the nodes.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -204,8 +203,8 @@ impl SupervisedNode {
         let mut stdin = child.stdin.take().ok_or_else(missing)?;
         let stdout = child.stdout.take().ok_or_else(missing)?;
         let stderr = child.stderr.take().ok_or_else(missing)?;
-        // Shorter than a pipe's buffer, so this does not wait; if the process has ended already, that is noticed
-        // elsewhere.
+        // The secret is smaller than a pipe's buffer, so this does not block. `watch` notices if the process has
+        // already exited.
         let _ = stdin.write_all(self.secret.as_bytes()).await;
         let _ = stdin.write_all(b"\n").await;
         let _ = stdin.flush().await;
@@ -239,7 +238,7 @@ impl SupervisedNode {
                 status = process.child.wait() => break death_of(status),
                 said = &mut process.ready, if listening => {
                     listening = false;
-                    // An error means that its standard output is closed, so it can't become ready.
+                    // An error means that the process closed its standard output, so it can't become ready.
                     if let Ok(ready) = said {
                         was_ready = true;
                         self.became_ready(ready, events).await;
@@ -273,7 +272,7 @@ impl SupervisedNode {
         let _ = events.send(NodeEvent::Ready { node: self.number, ready }).await;
     }
 
-    /// Asks a process to leave, and kills it if it takes too long or the order changes.
+    /// Asks a process to drain, and kills it after the stop timeout or on an order to kill.
     async fn stop(&self, process: &mut Process, orders: &mut watch::Receiver<NodeOrder>) {
         if *orders.borrow() == NodeOrder::Drain {
             if self.over_ssh() {
@@ -314,7 +313,7 @@ impl Process {
     }
 }
 
-/// Waits for an order, or for the end of the fleet: a node must not outlive it.
+/// Waits for an order of at least `least`, or for the fleet to be dropped: a node must not outlive it.
 async fn at_least(orders: &mut watch::Receiver<NodeOrder>, least: NodeOrder) {
     let _ = orders.wait_for(|order| *order >= least).await;
 }

@@ -20,13 +20,12 @@ pub(crate) struct RestartPolicy {
 impl Default for RestartPolicy {
     fn default() -> Self {
         Self {
-            // Short enough that a killed node is not missed, and long enough that a node that can't start does not use
-            // a core.
+            // Short enough to replace a killed node promptly, and long enough that a crash loop does not occupy a core.
             delay_min: Duration::from_millis(100),
-            // A host that is away for an hour is back in the cluster seconds after it returns.
+            // A host that was unreachable for an hour rejoins the cluster seconds after it returns.
             delay_max: Duration::from_secs(10),
-            // The delays of ten restarts add up to 25 to 50 s: a node that dies at once each time uses them up within
-            // the window.
+            // The delays of ten restarts add up to 25 to 50 s, so a node that always dies immediately exhausts them
+            // within the window.
             restarts_max: 10,
             window: Duration::from_secs(60),
         }
@@ -51,7 +50,8 @@ impl Restarts {
         Self { policy, recent: VecDeque::new() }
     }
 
-    /// The node died `at` (since any fixed time; never less than before). `chance` is uniform in 0..1.
+    /// Records a death at time `at`, and decides whether to restart. `at` counts from any fixed origin and never
+    /// decreases. `chance` is uniform in 0..1.
     ///
     /// The delay doubles with each death within the window. Its jitter keeps nodes that died together from returning
     /// together.
@@ -75,7 +75,7 @@ impl Restarts {
 pub(crate) enum Death {
     Exited(i32),
     Signalled(i32),
-    /// It was not ready within this time, and was killed.
+    /// The process was not ready within this time, and was killed.
     NotReady(Duration),
     NotStarted(String),
 }
@@ -94,7 +94,7 @@ impl fmt::Display for Death {
     }
 }
 
-/// The facts about a node when it dies.
+/// The state of a node at the time of its death.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Circumstances {
     pub(crate) role: Role,
@@ -136,8 +136,8 @@ pub(crate) fn classify_exit(death: &Death, of: Circumstances) -> ExitClass {
         SSH_FAILED if of.over_ssh => {
             ExitClass::Transient(Some("ssh could not connect or log in: try the same ssh command by hand, with -v"))
         }
-        // Wrong options, a port that is taken, a directory that can't be written: people should see that now and not after
-        // ten restarts. Once the node has run, the same code may be transient.
+        // Wrong options, a port in use or an unwritable directory should be reported now, not after ten restarts. Once
+        // the node has run, the same exit code may be transient.
         _ if !of.ever_ready => ExitClass::Fatal("it never became ready: see its output"),
         _ => ExitClass::Transient(None),
     }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_double_up_to_the_longest() {
+    fn delays_double_up_to_maximum() {
         let mut restarts = Restarts::new(RestartPolicy::default());
         let delays: Vec<u128> = (0..10)
             .map(|second| match restarts.died(seconds(second), 1.0) {
@@ -177,13 +177,13 @@ mod tests {
     }
 
     #[test]
-    fn no_restarts_means_none() {
+    fn zero_restart_limit_gives_up_at_once() {
         let mut restarts = Restarts::new(RestartPolicy { restarts_max: 0, ..RestartPolicy::default() });
         assert_eq!(restarts.died(seconds(0), 0.5), Verdict::GiveUp);
     }
 
     #[test]
-    fn immediate_deaths_use_up_the_restarts_within_the_window() {
+    fn crash_loop_gives_up_within_window() {
         for chance in [0.0, 0.5, 1.0] {
             let policy = RestartPolicy::default();
             let mut restarts = Restarts::new(policy);
@@ -197,7 +197,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn delays_and_counts_stay_within_the_limits(
+        fn restarts_respect_policy_limits(
             gaps in prop::collection::vec(0_u64..30_000, 1..100),
             chance in any::<f64>(),
             restarts_max in 0_u32..20,
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn drained_worker_is_not_brought_back_and_a_master_is() {
+    fn clean_exit_is_final_only_for_workers() {
         assert_eq!(classify_exit(&Death::Exited(0), WORKER), ExitClass::Requested);
         let master = Circumstances { role: Role::Master, ..WORKER };
         assert_eq!(classify_exit(&Death::Exited(0), master), ExitClass::Transient(None));
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn exits_are_fatal_only_before_the_node_was_ever_ready() {
+    fn exit_is_fatal_only_before_first_ready() {
         let first = Circumstances { was_ready: false, ever_ready: false, ..WORKER };
         let later = Circumstances { was_ready: false, ..WORKER };
         for code in [0, 2, 66, 70, 77, 78, 101] {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_of_ssh_are_told_from_those_of_the_node() {
+    fn ssh_failures_get_their_own_hints() {
         let ssh = Circumstances { over_ssh: true, was_ready: false, ever_ready: false, ..WORKER };
         assert!(
             matches!(classify_exit(&Death::Exited(255), ssh), ExitClass::Transient(Some(hint)) if hint.contains("log in"))
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn deaths_are_named() {
+    fn death_displays_signal_or_exit_code() {
         assert_eq!(Death::Signalled(9).to_string(), "signal 9 (SIGKILL)");
         assert_eq!(Death::Exited(70).to_string(), "exit code 70");
     }

@@ -3,18 +3,18 @@
 use serde::Deserialize;
 use std::net::SocketAddr;
 
-/// Unknown keys are ignored: a newer node may have more.
+/// A node's ready line. Unknown keys are ignored, because a newer node may add some.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct Ready {
     event: Event,
     pub(crate) node_id: String,
-    /// URL of its HTTP API, if it has one.
+    /// URL of the node's HTTP API, if it has one.
     #[serde(default)]
     pub(crate) http: Option<String>,
     #[serde(default)]
     pub(crate) rpc: Option<SocketAddr>,
     pub(crate) gossip: SocketAddr,
-    /// Its process id, on its own machine.
+    /// The node's process ID on its own machine.
     pub(crate) pid: u32,
 }
 
@@ -25,7 +25,7 @@ enum Event {
 }
 
 impl Ready {
-    /// `None` for any other line: the shells of some machines print a greeting.
+    /// Parses a ready line. Returns `None` for any other line, such as a login shell's greeting.
     pub(crate) fn parse(line: &[u8]) -> Option<Self> {
         serde_json::from_slice(line).ok()
     }
@@ -40,7 +40,7 @@ mod tests {
     use super::Ready;
 
     #[test]
-    fn ready_lines_are_told_from_greetings() {
+    fn only_ready_lines_parse() {
         let line = br#"{"event":"ready","role":"master","node_id":"master","http":"https://[::1]:7402","rpc":"[::1]:7401","gossip":"[::1]:7400","pid":7,"new":1}"#;
         let ready = Ready::parse(line).unwrap();
         assert_eq!((ready.http_port(), ready.gossip.port(), ready.pid), (Some(7402), 7400, 7));

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Each worker is a process with its own threads.
+/// Maximum number of local workers. Each is a process with its own threads.
 const WORKERS_MAX: u32 = 1024;
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
@@ -31,7 +31,8 @@ impl FromStr for WorkerRange {
     }
 }
 
-/// Publishes the wanted number of workers until no receiver is left. It stays while the cluster does not answer.
+/// Publishes the wanted number of workers until no receiver is left. The number is unchanged while the cluster does not
+/// answer.
 pub(crate) async fn poll(client: HttpClient, bounds: ScaleBounds, wanted: watch::Sender<usize>) {
     while !wanted.is_closed() {
         match client.scale(bounds).await {

@@ -9,9 +9,9 @@ use quipu_spec::ids::JobId;
 use reqwest::Method;
 use reqwest::header::CONTENT_TYPE;
 
-/// Jobs of one request: half of the master's default limit.
+/// Maximum number of jobs per request: half of the master's default limit.
 const REQUEST_JOBS_MAX: usize = 5_000;
-/// Bytes of one request: half of the master's default limit. A single job may be larger.
+/// Maximum size of a request: half of the master's default limit. A single job may exceed it.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
 
 type Answers = Vec<Result<JobId, ServiceError>>;
@@ -21,7 +21,7 @@ type Answers = Vec<Result<JobId, ServiceError>>;
 pub(super) async fn submit(client: &HttpClient, mut requests: Vec<SubmitRequest>) -> Result<Answers, ServiceError> {
     let mut answers = Vec::with_capacity(requests.len());
     let (mut left, mut body, mut jobs) = (requests.len(), Vec::new(), 0);
-    // The key is chosen before the first try, so that a repeated request makes no second job.
+    // Choose the idempotency keys before the first try, so that a repeated request creates no duplicate jobs.
     for request in &mut requests {
         request.idempotency_key = Some(chosen(request.idempotency_key.take())?);
         client.place(&mut request.spec.queue.namespace);
@@ -47,7 +47,8 @@ pub(super) async fn submit(client: &HttpClient, mut requests: Vec<SubmitRequest>
     Ok(answers)
 }
 
-/// Adds the error to the answers so far, so that accepted jobs are not lost with it.
+/// Reports `error` for each of the `left` remaining jobs, so that the earlier answers are not lost. Fails with `error`
+/// if there are none.
 fn told(mut answers: Answers, left: usize, error: ServiceError) -> Result<Answers, ServiceError> {
     if answers.is_empty() {
         return Err(error);

@@ -1,7 +1,7 @@
-//! Compresses an upload while that makes it faster.
+//! Compresses an upload as long as compression makes it faster.
 //!
-//! Each chunk is a zstd frame of its own. A chunk is compressed if the time that this saves on the link exceeds the time
-//! that it takes, both as measured on earlier chunks. Other chunks get a level that only copies them.
+//! Each chunk is a separate zstd frame. A chunk is compressed if the time saved on the link exceeds the time spent
+//! compressing, both as measured on earlier chunks. Other chunks use a level that only copies them.
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -9,7 +9,7 @@ use std::io;
 use std::time::Instant;
 use zstd::bulk::Compressor;
 
-/// One chunk in this many is compressed in any case, to follow changes in the data.
+/// Interval, in chunks, at which a chunk is always compressed to detect changes in the data.
 const PROBE_CHUNKS: u64 = 64;
 /// Decay factor per chunk of the moving averages. It is close to 1 because socket writes are bursty.
 const DECAY: f64 = 0.98;
@@ -68,7 +68,7 @@ pub(super) fn compressed(chunks: UploadChunks) -> UploadChunks {
 mod tests {
     use super::*;
 
-    /// How many of 640 chunks of 1 MB are compressed, if that takes 3 ms for each.
+    /// Returns how many of 640 chunks of 1 MB are compressed, if compressing one takes 3 ms.
     fn compressed_chunks(link_bytes_per_s: f64, saved_bytes: usize) -> usize {
         let mut policy = CompressionPolicy::default();
         let send = |_: &u32| {
@@ -85,12 +85,12 @@ mod tests {
     }
 
     #[test]
-    fn text_on_a_slow_link_is_compressed() {
+    fn text_on_slow_link_is_compressed() {
         assert_eq!(compressed_chunks(12e6, 600_000), 640);
     }
 
     #[test]
-    fn fast_links_and_dense_data_are_only_probed() {
+    fn unprofitable_compression_is_only_probed() {
         assert_eq!(compressed_chunks(1e9, 600_000), 10);
         assert_eq!(compressed_chunks(12e6, 1_000), 10);
     }

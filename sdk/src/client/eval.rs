@@ -10,8 +10,8 @@ use reqwest::Method;
 use reqwest::header::CONTENT_TYPE;
 use serde::Deserialize;
 
-/// Evaluations of one request: the master's default limit. If a master accepts fewer, or fewer bytes, requests are
-/// halved.
+/// Maximum number of evaluations per request: the master's default limit. A request that a master rejects as too large
+/// is halved.
 const EVALUATIONS_MAX: usize = 1_000;
 
 #[derive(Deserialize)]
@@ -67,7 +67,7 @@ fn append(done: &mut Evaluated, answer: Answer, subject: &EvalSubject) -> Result
     Ok(())
 }
 
-/// Makes a list of a single formula: its failure is then an outcome, not an error of the request.
+/// Wraps a single formula in a list, so that its failure is an outcome rather than an error of the request.
 fn in_list(request: EvalRequest) -> EvalRequest {
     let subject = match request.subject {
         EvalSubject::One(formula) => EvalSubject::Many(vec![Evaluation { formula, variables: Default::default() }]),
@@ -76,7 +76,7 @@ fn in_list(request: EvalRequest) -> EvalRequest {
     EvalRequest { subject, ..request }
 }
 
-/// The second half, and the first one.
+/// Splits a request in two. The second half comes first, because the halves are pushed onto a stack.
 fn halves(mut request: EvalRequest) -> [EvalRequest; 2] {
     let middle = request.evaluations() / 2;
     let subject = match &mut request.subject {

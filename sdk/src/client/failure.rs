@@ -29,7 +29,7 @@ impl RequestFailure {
             None if error.is_dns() => "check the host's name",
             None if error.is_timeout() => "check the address, and that nothing on the way blocks it",
             None if error.is_connect() => "check the address and the network",
-            // A TLS server closes the connection on plain HTTP, or answers with bytes that are no HTTP.
+            // A TLS server closes the connection on plain HTTP, or answers with bytes that are not HTTP.
             None if base.scheme() == "http" => "if it keeps happening: does the server want https://?",
             None => "the connection was lost; try again",
         };
@@ -51,7 +51,7 @@ impl RequestFailure {
 fn tls_fix(error: &rustls::Error) -> &'static str {
     match error {
         rustls::Error::InvalidCertificate(problem) => match problem {
-            // Derived authorities are called like their cluster.
+            // A derived CA is named after its cluster, so another cluster ID gives an unknown issuer.
             CertificateError::UnknownIssuer => {
                 "its certificate is not of a known authority: give the cluster's with --ca-file, or with --secret-file and \
                  the --cluster-id of the cluster"
@@ -89,12 +89,12 @@ fn as_io<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a io::Error> {
     error.downcast_ref()
 }
 
-/// The innermost cause. The outer ones only say that a request failed, and to which URL.
+/// Returns the innermost cause. The outer errors only say that a request failed, and to which URL.
 pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
     chain(error).last().unwrap_or(error).to_string()
 }
 
-/// The answer if it is a success, else its error.
+/// Returns `response` if its status is a success, and otherwise converts it to an error.
 pub(super) async fn answered(base: &Url, response: Response) -> Result<Response, ServiceError> {
     let status = response.status();
     if status.is_success() {

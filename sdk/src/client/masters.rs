@@ -13,20 +13,20 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use zeroize::Zeroize;
 
-/// How long an idle connection is kept: less than the server does, so that no request is sent while the server closes
-/// it.
+/// How long an idle connection is kept. It is shorter than the server's idle timeout, so that no request races with the
+/// server's close.
 const POOL_IDLE: Duration = Duration::from_secs(10);
 /// Interval of probes on a silent connection; after three without an answer it is closed. Streams have no other
 /// timeout.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 const TCP_KEEPALIVE_RETRIES: u32 = 3;
-/// If no master is ready within this time, they are tried in the given order.
+/// Timeout of the readiness probes. If no master is ready by then, the masters are tried in the given order.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Masters {
-    /// At least one.
+    /// The masters, in the given order. Never empty.
     all: Vec<Master>,
-    /// Whose turn it is. It stays with a master that answers.
+    /// Index of the current master. It stays the same while that master answers.
     turn: AtomicUsize,
     is_probed: OnceCell<()>,
 }
@@ -37,7 +37,7 @@ pub(super) struct Master {
 }
 
 impl Masters {
-    /// Of URLs that are separated by commas.
+    /// Creates a client for each of the comma-separated `urls`.
     pub(super) fn new(
         urls: &str,
         mut token: Option<String>,
@@ -54,7 +54,7 @@ impl Masters {
         Ok(Self { all, turn: AtomicUsize::new(0), is_probed: OnceCell::new() })
     }
 
-    /// On the first call, gives the turn to the nearest healthy master: the first to report that it is ready.
+    /// On the first call, selects the nearest healthy master: the first to report that it is ready.
     pub(super) async fn prefer_nearest(&self) {
         let probe = |(place, master): (usize, &Master)| {
             let request = master.http.get(format!("{}{}", master.base, READY_PATH.trim_start_matches('/')));
@@ -90,7 +90,8 @@ impl Masters {
         &self.all[self.turn()]
     }
 
-    /// Makes it the next one's turn. Of requests that have failed at the same master only the first one does so.
+    /// Fails over to the master after `failed`. If several requests fail at the same master, only the first advances
+    /// the index.
     pub(super) fn pass(&self, failed: usize) {
         let next = (failed + 1) % self.all.len();
         let _ = self.turn.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);
@@ -98,7 +99,7 @@ impl Masters {
 }
 
 impl Master {
-    /// With connections of its own: what goes to loopback in the clear must not meet a proxy.
+    /// Creates a separate connection pool for one master, because plain HTTP to loopback must bypass any proxy.
     fn new(base: Url, headers: &HeaderMap, ca_pem: Option<&[u8]>, connect: Duration) -> Result<Self, ServiceError> {
         let mut http = reqwest::Client::builder()
             .default_headers(headers.clone())

@@ -66,19 +66,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use zeroize::Zeroizing;
 
-/// Bytes of a JSON answer at most: a page of a thousand jobs with their row errors is far smaller.
+/// Maximum size of a JSON response. A page of a thousand jobs with their row errors is far smaller.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Failed tries of a master before [`OnAway`] is called: a single lost connection does not mean that it is away.
+/// Failed tries before [`OnAway`] is called. A single lost connection does not mean that the master is unreachable.
 const AWAY_TRIES: u32 = 2;
-/// Several masters need this long at most to elect another leader, which nobody has to hear of.
+/// The longest time that a leader election takes. [`OnAway`] is not called before it has passed.
 const ELECTION_PATIENCE: Duration = Duration::from_secs(5);
-/// The factor by which [`ClientTimeouts::backoff`] grows at most, before jitter.
+/// Maximum factor by which [`ClientTimeouts::backoff`] grows, before jitter.
 const BACKOFF_GROWTH_MAX: u32 = 16;
 /// The longest pause between two tries, with jitter.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Called while the client waits for a master that is away; the argument says whether a job continues meanwhile. May be
-/// called many times.
+/// A callback for when the client waits for an unreachable master. Its argument is whether a job continues meanwhile.
+/// It may be called many times.
 pub type OnAway = Arc<dyn Fn(bool) + Send + Sync>;
 
 /// How to reach a cluster.
@@ -90,7 +90,7 @@ pub struct ClientConfig {
     pub token: Option<String>,
     /// Certificate authorities (PEM) to trust instead of the system's.
     pub ca_pem: Option<Vec<u8>>,
-    /// How long to wait, and how often to try.
+    /// Timeouts and retry limits.
     pub timeouts: ClientTimeouts,
     /// The namespace of submitted and listed jobs, for requests that do not name one.
     pub namespace: Option<Namespace>,
@@ -100,7 +100,7 @@ pub struct ClientConfig {
     pub trace: Option<TraceParent>,
 }
 
-// By hand: the token must not reach a log.
+// Implemented by hand, so that the token never reaches a log.
 impl fmt::Debug for ClientConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClientConfig")
@@ -113,7 +113,7 @@ impl fmt::Debug for ClientConfig {
 }
 
 impl ClientConfig {
-    /// A configuration with the system's authorities and the default timeouts.
+    /// Returns a configuration with the system's certificate authorities and the default timeouts.
     pub fn new(url: impl Into<String>, token: Option<String>) -> Self {
         Self {
             url: url.into(),
@@ -127,22 +127,23 @@ impl ClientConfig {
     }
 }
 
-/// How long the client waits, and how often it tries.
+/// The client's timeouts and retry limits.
 #[derive(Clone, Debug)]
 pub struct ClientTimeouts {
-    /// For a connection, TLS included.
+    /// Timeout for establishing a connection, including TLS.
     pub connect: Duration,
-    /// For a whole answer, or the head of a stream.
+    /// Timeout for a whole response, or for the head of a stream.
     pub request: Duration,
-    /// For any bytes on an event stream; the server sends a comment every 15 s.
+    /// Longest silence on an event stream. The server sends a comment every 15 s.
     pub event_idle: Duration,
-    /// Tries of a request at each master, the first included, and of a lost watch.
+    /// Maximum number of tries of a request at each master, including the first, and of a lost watch.
     pub tries_max: u32,
-    /// Before the second try of a master; doubled before each further one, and spread by half.
+    /// Delay before the second try of a master. It doubles with each further try, and has 50 % jitter.
     pub backoff: Duration,
-    /// No further try is made later than this after the first one, whether the connection was lost or the master busy.
+    /// Time after the first try within which a request is retried, whether the connection was lost or the master was
+    /// busy.
     pub retry_within: Duration,
-    /// How long to wait for a master that has answered before and is away now.
+    /// How long to wait for an unreachable master that has answered before.
     pub restart_patience: Duration,
 }
 
@@ -163,9 +164,9 @@ impl Default for ClientTimeouts {
 /// Reaction to a master that is over a limit (429).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Busy {
-    /// It waits as long as the master says, within [`ClientTimeouts::retry_within`].
+    /// Waits for the master's `Retry-After` delay, within [`ClientTimeouts::retry_within`].
     Wait,
-    /// It fails: the caller decides how long to wait, and may want to know at once.
+    /// Fails immediately, so that the caller decides whether and how long to wait.
     Tell,
 }
 
@@ -175,10 +176,10 @@ pub struct HttpClient {
     masters: Arc<Masters>,
     timeouts: ClientTimeouts,
     namespace: Option<Namespace>,
-    /// Whether a master has answered.
+    /// Whether any master has ever answered.
     reached: Arc<AtomicBool>,
     on_away: Option<OnAway>,
-    /// Whether it follows a job, which continues while the master is away.
+    /// Whether this client follows a job, which continues while the master is unreachable.
     following: bool,
     trace: Option<TraceParent>,
 }
@@ -192,14 +193,14 @@ impl fmt::Debug for HttpClient {
 }
 
 impl HttpClient {
-    /// Prepares a client; nothing is sent yet. Errors are [`ErrorKind::Usage`] and say what is wrong in `config`.
+    /// Creates a client without sending anything. An invalid `config` fails with [`ErrorKind::Usage`].
     pub fn new(config: ClientConfig) -> Result<Self, ServiceError> {
         let ClientConfig { url, token, ca_pem, timeouts, namespace, on_away, trace } = config;
         let masters = Arc::new(Masters::new(&url, token, ca_pem.as_deref(), timeouts.connect)?);
         Ok(Self { masters, timeouts, namespace, reached: Arc::default(), on_away, following: false, trace })
     }
 
-    /// The URL of the master that is asked.
+    /// Returns the URL of the current master.
     pub fn url(&self) -> &str {
         self.base().as_str()
     }
@@ -208,7 +209,7 @@ impl HttpClient {
         &self.masters.asked().base
     }
 
-    /// The version of the master.
+    /// Fetches the master's version.
     pub async fn version(&self) -> Result<VersionView, ServiceError> {
         self.get(VERSION_PATH).await
     }
@@ -222,28 +223,30 @@ impl HttpClient {
         master.http.request(method, url)
     }
 
-    /// Puts a new job or schedule into the namespace of this client.
+    /// Replaces the default namespace with this client's namespace, if it has one.
     fn place(&self, namespace: &mut Namespace) {
-        if let Some(own) = self.namespace.as_ref().filter(|_| namespace.is_default()) {
+        if namespace.is_default()
+            && let Some(own) = &self.namespace
+        {
             *namespace = own.clone();
         }
     }
 
-    /// A copy of this client for requests that follow a job.
+    /// Marks this client as following a job.
     fn following(self) -> Self {
         Self { following: true, ..self }
     }
 
-    /// Passes over masters that do not answer, and waits for a leader, before a request that can't be repeated.
+    /// Fails over to a master that answers, and waits for a leader. Called before a request that can't be retried.
     async fn find_master(&self) -> Result<(), ServiceError> {
         if self.masters.count() > 1 {
-            // Only a leader answers this.
+            // This request succeeds only when there is a leader.
             self.count_jobs(None).await?;
         }
         Ok(())
     }
 
-    /// One try: a second one might make a second token.
+    /// Creates a token. The request is not retried, because that might create a second token.
     async fn make_token<T: DeserializeOwned>(&self, path: &str, token: &impl Serialize) -> Result<T, ServiceError> {
         self.find_master().await?;
         let request = self.request(Method::POST, path).header(CONTENT_TYPE, "application/json");
@@ -256,7 +259,8 @@ impl HttpClient {
         })
     }
 
-    /// Sends until there is an answer, and returns it if it is a success. `make` is called for each try.
+    /// Sends a request with retries, and returns the response if it is a success. `make` builds the request for each
+    /// try.
     async fn send(&self, make: impl Fn() -> RequestBuilder, busy: Busy) -> Result<Response, ServiceError> {
         self.masters.prefer_nearest().await;
         let begun = Instant::now();
@@ -294,26 +298,30 @@ impl HttpClient {
             let waits = self.is_reached() && elapsed < self.timeouts.restart_patience;
             let tries_on =
                 tries < self.timeouts.tries_max.saturating_mul(masters) && elapsed < self.timeouts.retry_within;
-            // However long the first one was silent, the others are asked.
             if failure.error.known_code() == Some(Code::NoLeader) {
                 leaderless = Some(failure.error.clone());
             }
             // Another master may have a valid certificate.
             let is_certificate_of_one = masters > 1 && failure.is_tls && (waits || tries < masters);
+            // Every master is tried at least once, however long the first one took to time out.
             if !(failure.may_retry && (waits || tries_on || tries < masters) || is_certificate_of_one) {
-                // The answer of a live master says more than the silence of a dead one.
+                // A live master's `NoLeader` is more informative than a dead master's connection error.
                 let is_silence = failure.error.known_code() == Some(Code::Unreachable);
-                return Err(leaderless.filter(|_| is_silence).unwrap_or(failure.error));
+                return Err(if is_silence { leaderless.unwrap_or(failure.error) } else { failure.error });
             }
             self.masters.pass(turn);
             let is_one_of_several = masters > 1 || failure.error.known_code() == Some(Code::NoLeader);
             let is_away = if is_one_of_several { elapsed >= ELECTION_PATIENCE } else { tries >= AWAY_TRIES };
-            if let Some(on_away) = self.on_away.as_ref().filter(|_| waits && is_away && !is_told) {
+            if waits
+                && is_away
+                && !is_told
+                && let Some(on_away) = &self.on_away
+            {
                 is_told = true;
                 on_away(self.following);
             }
             tracing::debug!(tries, error = %failure.error, "request retried");
-            // The next master is asked at once, until all were.
+            // Try the next master immediately, and back off only after a full round.
             if tries % masters == 0 {
                 self.back_off(tries / masters).await;
             }
@@ -329,14 +337,14 @@ impl HttpClient {
         }
     }
 
-    /// How long to wait for a busy master; `None` if that would take too long, or if the master does not say that
-    /// waiting helps.
+    /// Returns how long to wait for a busy master, or `None` if that would exceed `retry_within` or the master sent no
+    /// `Retry-After`.
     fn pause(&self, error: &ServiceError, begun: Instant) -> Option<Duration> {
         if error.known_code() == Some(Code::ForeignAnswer) {
             return None;
         }
         let pause = Duration::from_secs(error.retry_after_s?).max(self.timeouts.backoff);
-        // Spread, so that clients with the same answer do not return together.
+        // Add jitter, so that clients with the same delay do not retry together.
         let pause = pause.mul_f64(rand::random_range(1.0..1.25));
         (begun.elapsed() + pause < self.timeouts.retry_within).then_some(pause)
     }
@@ -356,7 +364,7 @@ impl HttpClient {
         self.ask(|| self.request(Method::GET, path), Busy::Wait).await
     }
 
-    /// Sends, and reads the answer's JSON; a connection that is lost in the meantime is an error.
+    /// Sends a request and parses its JSON response. A connection that is lost while reading the body is not retried.
     async fn ask<T: DeserializeOwned>(&self, make: impl Fn() -> RequestBuilder, busy: Busy) -> Result<T, ServiceError> {
         let body = self.ask_bytes(make, busy).await?;
         serde_json::from_slice(&body).map_err(|error| {
@@ -474,8 +482,8 @@ impl JobService for HttpClient {
         }
     }
 
-    /// Reconnects when the stream is lost, as often as [`ClientTimeouts::tries_max`] without news of the job and for at
-    /// least [`ClientTimeouts::restart_patience`]; then it ends without a final state.
+    /// Reconnects when the stream is lost. After [`ClientTimeouts::tries_max`] losses and at least
+    /// [`ClientTimeouts::restart_patience`] without progress of the job, the stream ends without a final state.
     async fn watch(&self, job: JobId) -> Result<BoxStream<'static, JobView>, ServiceError> {
         watch::watch(self.clone(), job).await
     }
@@ -492,7 +500,7 @@ impl JobService for HttpClient {
         results::results(self.clone(), job, offset).await
     }
 
-    /// One try: the stream of bytes can't be read twice.
+    /// Never retries, because the stream of bytes can't be read twice.
     async fn upload_announced(
         &self,
         namespace: &Namespace,

@@ -11,7 +11,7 @@ use quipu_spec::ids::JobId;
 use reqwest::Method;
 use std::time::Instant;
 
-/// How often to ask why results ended early while the job still seems to run.
+/// Number of times to query why the results ended early, while the job still appears to run.
 const REASON_TRIES: u32 = 3;
 
 type Pieces = BoxStream<'static, reqwest::Result<Bytes>>;
@@ -21,15 +21,15 @@ type Pieces = BoxStream<'static, reqwest::Result<Bytes>>;
 struct Results {
     client: HttpClient,
     job: JobId,
-    /// `None` once they have ended.
+    /// The open response stream. `None` once the results have ended.
     pieces: Option<Pieces>,
-    /// Bytes that were passed on.
+    /// Offset of the next byte to deliver.
     offset: u64,
-    /// Since when none has come, and how often the connection was lost since.
+    /// The time of the first lost connection since the last data, and the number of losses since then.
     lost: Option<(Instant, u32)>,
 }
 
-/// Streams the results from a byte on. An error of the first request is returned at once.
+/// Streams the results from byte `offset`. An error of the first request is returned immediately.
 pub(super) async fn results(
     client: HttpClient,
     job: JobId,
@@ -91,15 +91,15 @@ impl Results {
         open(&self.client, self.job, self.offset).await
     }
 
-    /// Why the results broke off with `error`.
+    /// Determines why the result stream failed with `error`.
     async fn why_broken(&mut self, error: &reqwest::Error) -> ServiceError {
         use quipu_api::service::JobService;
         let job = self.job;
         for tries in 1..=REASON_TRIES {
             match self.client.job(job).await {
                 Err(error) => return error,
-                // The error of a job that is tried again is the reason for that, not a failure.
                 Ok(view) if view.has_results() => break,
+                // A job that waits for a retry keeps the error that caused it, but has not failed.
                 Ok(JobView { error: Some(error), state, .. }) if state.is_final() || state == JobState::Running => {
                     return error;
                 }

@@ -2,14 +2,14 @@
 
 use bytes::{Buf, BytesMut};
 
-/// Bytes of one event at most: a job's view with its row errors is far smaller.
+/// Maximum size of an event. A job's view with its row errors is far smaller.
 pub(super) const EVENT_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SseEvent {
-    /// The latest id.
+    /// The most recent `id` field, which may come from an earlier event.
     pub(super) id: String,
-    /// Its data lines, joined by line feeds.
+    /// The event's data lines, joined by line feeds.
     pub(super) data: String,
 }
 
@@ -36,7 +36,7 @@ impl SseParser {
         Ok(())
     }
 
-    /// The next complete event. Events without data are skipped, as the standard requires.
+    /// Returns the next complete event. Events without data are skipped, as the standard requires.
     pub(super) fn next(&mut self) -> Option<SseEvent> {
         while let Some(line) = self.line() {
             if line.is_empty() {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_the_same_however_they_are_cut() {
+    fn events_are_independent_of_chunking() {
         let text = b": hello\n\nid: 1\ndata: {\"a\":\n\nretry: 5\r\nid:2\r\ndata: x\r\ndata:  y\r\n\r\n:\n\ndata\n\nevent: z\n\ndata: half\n";
         let expected = [event("1", "{\"a\":"), event("2", "x\n y"), event("2", "")];
         assert_eq!(parse(&[text]), expected);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_events_are_refused() {
+    fn oversized_event_is_rejected() {
         let mut parser = SseParser::default();
         let line = vec![b'x'; EVENT_BYTES_MAX];
         parser.push(&line).unwrap();

@@ -6,8 +6,8 @@ use quipu_spec::trace::TraceParent;
 use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Request, RequestBuilder, Response, Url};
 
-/// Sends a request in the trace that its headers name, or else in this one; where traces are exported, with a span of
-/// its own, which ends with the answer's head.
+/// Sends a request in the trace that its headers name, or else in `trace`. If traces are exported, the request gets its
+/// own span, which ends with the response's head.
 pub(super) async fn send(request: RequestBuilder, trace: Option<TraceParent>) -> reqwest::Result<Response> {
     let (client, request) = request.build_split();
     let mut request = request?;
@@ -52,7 +52,7 @@ fn begin(request: &Request, parent: TraceParent) -> TraceSpan {
     span
 }
 
-/// A path without the ids of one request: these are numbers, or follow `nodes`.
+/// Returns the URL's path with `{id}` in place of IDs: segments that begin with a digit or follow `nodes`.
 fn template(url: &Url) -> String {
     let mut template = String::new();
     let mut before = "";
@@ -75,7 +75,7 @@ mod tests {
     use super::template;
 
     #[test]
-    fn templates_leave_out_what_is_particular() {
+    fn url_templates_omit_ids() {
         let of = |path: &str| template(&format!("http://localhost:1{path}").parse().unwrap());
         assert_eq!(of("/v1/jobs?limit=3&name=x"), "/v1/jobs");
         assert_eq!(of("/v1/jobs/17:cancel"), "/v1/jobs/{id}:cancel");

@@ -10,11 +10,11 @@ use reqwest::{Body, Method};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Masters decode uploads from this protocol version on.
+/// The first protocol version whose masters decompress uploads.
 const DECODING_PROTOCOL_MIN: u32 = 17;
 
 impl HttpClient {
-    /// Whether the master is on another machine, and decodes uploads.
+    /// Returns whether the master is on another machine and can decompress uploads.
     pub(super) async fn is_worth_compressing(&self) -> Result<bool, ServiceError> {
         let is_loopback = |host: &str| host == "localhost" || parse_ip(host).is_some_and(|ip| ip.is_loopback());
         let is_local = self.base().host_str().is_some_and(is_loopback);
@@ -34,11 +34,10 @@ impl HttpClient {
             Err(error) => _ = source.1.set(error.to_string()),
         });
         let request = self.request(Method::PUT, path);
-        let request = match compresses {
-            true => request
-                .header(CONTENT_ENCODING, "zstd")
-                .body(Body::wrap_stream(compression::compressed(chunks.boxed()))),
-            false => request.body(Body::wrap_stream(chunks)),
+        let request = if compresses {
+            request.header(CONTENT_ENCODING, "zstd").body(Body::wrap_stream(compression::compressed(chunks.boxed())))
+        } else {
+            request.body(Body::wrap_stream(chunks))
         };
         let sent = traced::send(request, self.trace).await;
         if let Some(error) = read_error.get() {

@@ -27,16 +27,16 @@ struct Watch {
     parser: SseParser,
     opened: Instant,
     last_id: String,
-    /// The last state and number of rows, to distinguish news from a repetition.
+    /// The last state and progress, to distinguish a change from a repeated event.
     seen: Option<(JobState, u64)>,
-    /// Connections lost since the last news.
+    /// Connections lost since the last change.
     losses: u32,
-    /// When the last news came.
+    /// The time of the last change.
     news: Instant,
     ended: bool,
 }
 
-/// Streams the job now and at each change. An error of the first request is returned at once.
+/// Streams the job's current view, and a new one at each change. An error of the first request is returned immediately.
 pub(super) async fn watch(client: HttpClient, job: JobId) -> Result<BoxStream<'static, JobView>, ServiceError> {
     let client = client.following();
     let pieces = open(&client, job, "").await?;
@@ -74,7 +74,7 @@ async fn open(client: &HttpClient, job: JobId, last_id: &str) -> Result<Pieces, 
 }
 
 impl Watch {
-    /// The next view; `None` after the final one, and when the job can't be watched any more.
+    /// Returns the next view, or `None` after the final one or when the watch has given up.
     async fn next(&mut self) -> Option<JobView> {
         while !self.ended {
             while let Some(event) = self.parser.next() {

@@ -17,25 +17,25 @@ impl Output {
         Ok(Self { text, job })
     }
 
-    /// The output as the cluster rendered it: a JSON document of reductions, or rows in the job's format.
+    /// Returns the output as the cluster rendered it: a JSON document of reductions, or rows in the job's format.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// The job at its end: rows, failed rows, times.
+    /// Returns the job's final view, with its row counts and times.
     pub fn job(&self) -> &JobView {
         &self.job
     }
 
-    /// The value of a reduction, by its name as it was asked for (`sum`, `quantile(0.5)`).
+    /// Returns the value of a reduction, by the name under which it was requested (`sum`, `quantile(0.5)`).
     ///
-    /// Floats that JSON has no number for are `"NaN"`, `"inf"` and `"-inf"`.
+    /// Non-finite floats are the strings `"NaN"`, `"inf"` and `"-inf"`.
     pub fn reduction(&self, name: &str) -> Option<Value> {
         let mut document: Value = serde_json::from_str(&self.text).ok()?;
         document.get_mut("result")?.get_mut(name).map(Value::take)
     }
 
-    /// The rows of a job without reductions, as JSON objects; the builders ask for this form.
+    /// Returns the rows of a job without reductions as JSON objects. The builders request this format.
     pub fn rows(&self) -> impl Iterator<Item = Result<Value, Error>> + '_ {
         self.text.lines().map(|line| serde_json::from_str(line).map_err(|error| Error::Results(error.to_string())))
     }

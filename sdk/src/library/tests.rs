@@ -1,4 +1,4 @@
-//! The driver of `quipu-api` on an embedded cluster.
+//! Tests the driver of `quipu-api` on an embedded cluster.
 
 use crate::{Cluster, Error, WorkbookRequest};
 use quipu_api::driver::{self, EvalRunner, PassRunner, SYNCHRONOUS_FORMULAS_MAX, WorkbookRun};
@@ -126,7 +126,7 @@ async fn requested_intermediate_pass_runs_once() {
 }
 
 #[tokio::test]
-async fn failed_pass_stops_the_workbook() {
+async fn failed_pass_stops_workbook() {
     let mut recorder = Recorder { failing: Some("collect reduce"), ..Recorder::new().await };
     let error = recorder.run_workbook(shares(&["rows"])).await.unwrap_err();
     assert_eq!(error.to_string(), "read results: injected");
@@ -141,14 +141,14 @@ async fn small_batch_needs_no_job() {
 }
 
 #[tokio::test]
-async fn large_batch_is_a_job() {
+async fn large_batch_runs_as_job() {
     let mut recorder = Recorder::new().await;
     recorder.evaluate(sums(SYNCHRONOUS_FORMULAS_MAX + 1)).await.unwrap();
     assert_eq!(recorder.calls, ["job"]);
 }
 
 #[tokio::test]
-async fn runner_can_require_a_job() {
+async fn runner_can_require_job() {
     let mut recorder = Recorder { needs_job: true, ..Recorder::new().await };
     recorder.evaluate(sums(1)).await.unwrap();
     assert_eq!(recorder.calls, ["job"]);
@@ -162,7 +162,7 @@ async fn interrupt_submits_no_job() {
 }
 
 #[tokio::test]
-async fn refused_reservation_stops_the_read() {
+async fn refused_reservation_stops_read() {
     let cluster = Cluster::embedded(1).await.unwrap();
     let job = cluster.submit(sums(1)).await.unwrap().id();
     let refusal = ServiceError::new(Code::RequestTooLarge, "no memory");
@@ -183,7 +183,7 @@ async fn workbook_returns_each_result() {
 }
 
 #[tokio::test]
-async fn workbook_sorts_and_limits_rows_with_a_window() {
+async fn workbook_sorts_windowed_rows() {
     let workbook =
         "input.paths = 'a.csv'\nset.share = 'cumsum(x) / sum(x)'\noutput = { sort = ['share:desc'], limit = 1 }";
     let request = WorkbookRequest { workbook: workbook.into(), ..shares(&[]) };
@@ -192,7 +192,7 @@ async fn workbook_sorts_and_limits_rows_with_a_window() {
 }
 
 #[tokio::test]
-async fn job_and_synchronous_outcomes_agree() {
+async fn job_outcomes_match_synchronous_ones() {
     let cluster = Cluster::embedded(1).await.unwrap();
     for count in [1, SYNCHRONOUS_FORMULAS_MAX + 1] {
         let cluster = cluster.clone();

@@ -44,7 +44,7 @@ impl DatasetCommand {
         let Self::Clean(CleanArgs { folder, older_than, without_manifest, dry_run }) = self;
         let folder = DatasetFolder::new(&folder, &context.config().limits)?;
         if !without_manifest && !folder.has_manifest()? {
-            // It may be a part of a dataset, or a copy of one.
+            // The directory may be a part or a copy of a dataset, whose files would all look abandoned.
             return Err(Failure::new(
                 Exit::NoInput,
                 format!("{} has no manifest that lists its committed files", folder.root),
@@ -52,9 +52,10 @@ impl DatasetCommand {
             .hint("to remove the files of all runs, give --without-manifest"));
         }
         let mut out = Destination::open(None)?;
-        let paths = match dry_run {
-            true => folder.abandoned_files(older_than)?.collect::<Result<_, _>>()?,
-            false => folder.clean(older_than)?,
+        let paths = if dry_run {
+            folder.abandoned_files(older_than)?.collect::<Result<_, _>>()?
+        } else {
+            folder.clean(older_than)?
         };
         for path in paths {
             writeln!(out, "{path}").map_err(|error| out.failure(&error))?;

@@ -1,4 +1,4 @@
-//! `quipu describe`: what a table is and holds, and how to read it.
+//! `quipu describe`: summarises a table's format and columns, and suggests options to read it.
 
 use crate::cmd::Context;
 use crate::cmd::args::OutputArgs;
@@ -21,13 +21,13 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-/// Characters of a value that the table for people shows.
+/// Maximum number of characters of a value in the human-readable table.
 const SHOWN_CHARS_MAX: usize = 24;
-/// Significant digits of a statistic that the table for people shows, unless its whole part has more.
+/// Significant digits of a statistic in the human-readable table, unless its integer part has more.
 const SHOWN_DIGITS: usize = 6;
 const HEADER: [&str; 11] =
     ["column", "type", "nulls", "min", "max", "examples", "distinct", "mean", "q1", "median", "q3"];
-/// The index of the examples in [`HEADER`]. The table for people has them last.
+/// The index of the examples in [`HEADER`]. The human-readable table moves them to the end.
 const EXAMPLES: usize = 5;
 /// The types of the cells under [`HEADER`].
 const HEADER_TYPES: &[CellType] = &[
@@ -75,7 +75,7 @@ struct Description {
     rows_failed: u64,
     columns: Vec<DescribedColumn>,
     notes: Vec<String>,
-    /// Arguments to add to those that were given.
+    /// Suggested options, to add to those already given.
     options: Vec<String>,
 }
 
@@ -83,7 +83,7 @@ struct Description {
 struct DescribedColumn {
     name: String,
     variable: String,
-    /// None where formulas can't read it.
+    /// The column's type, or `None` if formulas can't read the column.
     r#type: Option<ColumnType>,
     nulls: Option<u64>,
     min: Value,
@@ -147,10 +147,13 @@ fn describe(table: &LocalTable, mut notes: Vec<String>, files: usize) -> Result<
     })
 }
 
-/// The options with which columns of text become what they look like.
+/// Returns the options that would parse text columns as the types that their values resemble.
 fn better_options(schema: &TableSchema, summary: &TableSummary) -> Vec<String> {
+    if schema.format.is_columnar() {
+        return Vec::new();
+    }
     let (mut nulls, mut types) = (BTreeSet::new(), Vec::new());
-    for (column, summary) in schema.columns.iter().zip(&summary.columns).filter(|_| !schema.format.is_columnar()) {
+    for (column, summary) in schema.columns.iter().zip(&summary.columns) {
         let Some(ColumnSummary { looks_like: Some(ty), null_words, .. }) = summary else { continue };
         if *ty != ColumnType::String && (schema.format == TableFormat::Csv || null_words.is_empty()) {
             nulls.extend(null_words.iter().cloned());
@@ -182,7 +185,7 @@ impl DescribedColumn {
         Self { name, variable, r#type, nulls, min, max, examples, distinct, distinct_estimated, mean, q1, median, q3 }
     }
 
-    /// Its cells under [`HEADER`]. For people, texts are cut and statistics are rounded.
+    /// Returns the column's cells under [`HEADER`]. With `is_for_people`, text is truncated and statistics are rounded.
     fn cells(&self, is_for_people: bool) -> Vec<String> {
         let chars_max = if is_for_people { SHOWN_CHARS_MAX } else { usize::MAX };
         let text = |value: &Value| match value {
@@ -195,9 +198,9 @@ impl DescribedColumn {
         };
         let (ty, nulls) = (self.r#type.map_or("-", ColumnType::name).to_owned(), text(&self.nulls.into()));
         let examples = self.examples.iter().map(text).collect::<Vec<_>>().join(", ");
-        let statistic = |value: &Value| match value.as_f64().filter(|_| is_for_people) {
-            Some(number) => text(&rounded(number).into()),
-            None => text(value),
+        let statistic = |value: &Value| match value.as_f64() {
+            Some(number) if is_for_people => text(&rounded(number).into()),
+            _ => text(value),
         };
         let distinct = text(&self.distinct.into());
         let mut cells = vec![self.variable.clone(), ty, nulls, text(&self.min), text(&self.max), examples, distinct];
@@ -206,7 +209,7 @@ impl DescribedColumn {
     }
 }
 
-/// Rounds to [`SHOWN_DIGITS`], but keeps the whole part and one decimal place.
+/// Rounds to [`SHOWN_DIGITS`], but keeps the integer part and one decimal place.
 fn rounded(number: f64) -> f64 {
     let is_large = number.abs() >= 10_u32.pow(SHOWN_DIGITS as u32 - 1).into();
     let text = if is_large { format!("{number:.1}") } else { format!("{number:.*e}", SHOWN_DIGITS - 1) };

@@ -1,4 +1,4 @@
-//! `quipu eval`: a formula, or a batch of them.
+//! `quipu eval`: evaluates a formula, or a batch of them.
 
 use crate::cmd::args::{FormulaArgs, JobArgs, OutputArgs};
 use crate::cmd::formulas::FormulaReader;
@@ -68,7 +68,7 @@ pub(crate) struct EvalJob {
     pub job: JobArgs,
 }
 
-/// The most formulas that are evaluated without starting a cluster.
+/// Maximum number of formulas that are evaluated without starting a cluster.
 const DIRECT_FORMULAS_MAX: usize = 16;
 
 impl EvalArgs {
@@ -86,7 +86,7 @@ impl EvalArgs {
         }
         let format = self.format(context).ok()?;
         let mut spec = self.job.spec(context, formulas.clone()).ok()?;
-        // A user-defined function may run for long, so it must be possible to interrupt it.
+        // A user-defined function may run for a long time, and this path can't be interrupted.
         if !spec.symbols.definitions.is_empty() {
             return None;
         }
@@ -163,7 +163,7 @@ impl EvalArgs {
     }
 }
 
-/// Ends the output, and fails if a formula did.
+/// Commits the output, and fails if any formula failed.
 fn end(writer: ByLine<EvalWriter>, mut out: Destination, ui: &Terminal) -> Result<(), Failure> {
     let mut writer = writer.into_inner();
     writer.end(&mut out).map_err(|error| out.failure(&error))?;
@@ -220,7 +220,7 @@ impl EvalRunner for EvalOutput<'_> {
 
     fn accept(&mut self, spec: &JobSpec, outcomes: Vec<Outcome>) -> Result<(), Failure> {
         warnings::review(self.session, &mut spec.clone())?;
-        // The encoder reads the format of a job's results.
+        // Render the outcomes like a job's results, which is what the encoder expects.
         let mut lines = Vec::new();
         for (index, outcome) in (0..).zip(&outcomes) {
             write_eval_line(&mut lines, index, outcome);
@@ -238,7 +238,7 @@ impl EvalRunner for EvalOutput<'_> {
     }
 }
 
-/// The remaining time until the command's deadline, which all of its jobs share.
+/// Returns the milliseconds left until the command's deadline, which all of its jobs share.
 fn left_ms(at: Instant) -> Result<u64, Failure> {
     let left = at.saturating_duration_since(Instant::now());
     match u64::try_from(left.as_millis()) {
@@ -250,9 +250,9 @@ fn left_ms(at: Instant) -> Result<u64, Failure> {
 
 /// The source of the formulas.
 pub(crate) enum Batch {
-    /// Arguments of the command line; taken once.
+    /// Formulas from the command line, all returned by the first call of `next`.
     Arguments(Vec<Item>),
-    /// A file; `None` while it is being read.
+    /// Formulas from a file. `reader` is `None` while a blocking task reads from it.
     File { reader: Option<FormulaReader<Box<dyn BufRead + Send>>>, name: String },
 }
 
@@ -271,13 +271,13 @@ impl Batch {
         Ok(Self::File { reader: Some(FormulaReader::new(lines)), name })
     }
 
-    /// The formulas of the next job; empty at the end.
+    /// Returns the formulas of the next job, or none at the end of the input.
     pub async fn next(&mut self) -> Result<Vec<Item>, Failure> {
         match self {
             Self::Arguments(items) => Ok(std::mem::take(items)),
             Self::File { reader, name } => {
                 let Some(mut lines) = reader.take() else { return Ok(Vec::new()) };
-                // Reading standard input may block a thread for any time.
+                // Reading standard input may block indefinitely.
                 let read = tasks::spawn_blocking(move || (lines.next_job(), lines)).await;
                 let (items, lines) =
                     read.map_err(|error| Failure::new(Exit::Internal, format!("read {name}: {error}")))?;

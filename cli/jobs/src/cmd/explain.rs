@@ -1,4 +1,4 @@
-//! `quipu explain`: how a formula, a workbook or a query is evaluated. No job runs for it.
+//! `quipu explain`: shows how a formula, a workbook or a query is evaluated, without running a job.
 
 use crate::cmd::args::{FormulaArgs, QueryArgs};
 use crate::cmd::map::MapJob;
@@ -99,7 +99,7 @@ impl<J: Args + QueryArgs> PlanArgs<J> {
     }
 }
 
-/// Forms of an explanation.
+/// The output formats of `quipu explain`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum ExplainFormat {
     /// Human-readable text
@@ -141,7 +141,7 @@ impl ExplainArgs {
         let calls_unknown =
             |refused: &RefusedFormula| refused.errors.iter().any(|error| error.code == Code::UnknownFunction);
         if context.config().client.cluster.is_some() && program.as_ref().is_err_and(calls_unknown) {
-            // The cluster may have it.
+            // The unknown function may be stored on the cluster.
             let session = Session::open(context).await?;
             let library = session.cluster_functions(context).await?;
             add_needed(&mut symbols.definitions, &[&library], formula());
@@ -187,7 +187,7 @@ impl ExplainArgs {
         Ok(FormulaProgram::compile(self.formula(), surroundings, &config.limits.formula, config.worker.tier))
     }
 
-    /// The types that are given.
+    /// Returns the column types of `--types`. Fails if a column appears twice.
     fn types(&self) -> Result<Vec<(String, ColumnType)>, Failure> {
         let mut types: Vec<(String, ColumnType)> = Vec::new();
         for (name, ty) in self.types.iter().flat_map(|types| types.iter()) {

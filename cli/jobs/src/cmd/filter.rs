@@ -6,7 +6,7 @@ use clap::Args;
 use quipu_api::service::JobState;
 use quipu_run::select::JobFilter;
 
-/// A state of a job on the command line.
+/// Parses the name of a job state.
 fn state(text: &str) -> Result<JobState, String> {
     JobState::ALL.into_iter().find(|state| state.name() == text).ok_or_else(|| {
         format!("{text:?} is not a state; the states are {}", JobState::ALL.map(JobState::name).join(", "))

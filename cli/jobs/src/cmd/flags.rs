@@ -1,4 +1,4 @@
-//! Connects flags to the plain options of `quipu-run`, which knows no command line.
+//! Connects flags to the plain options of `quipu-run`, which does not depend on clap.
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
@@ -46,7 +46,7 @@ macro_rules! options_from_flags {
 
 pub(crate) use options_from_flags;
 
-/// Returns the parser of one of these values, each with its name and its help.
+/// Returns a parser that accepts one of `choices`, each a name, a value and a help text.
 pub fn choice<T: Copy + Send + Sync>(
     choices: &'static [(&'static str, T, &'static str)],
 ) -> impl TypedValueParser<Value = T> {

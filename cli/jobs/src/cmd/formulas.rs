@@ -5,13 +5,13 @@ use quipu_calc::render::EvalFailure;
 use quipu_spec::error::Code;
 use std::io::{self, BufRead};
 
-/// A longer line is refused here, so that a file without line breaks does not fill the memory. The cluster's limit for
-/// formulas is far lower.
+/// Maximum length of a line, so that a file without line breaks does not exhaust memory. The cluster's limit for a
+/// formula is far lower.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// Formulas of one job.
+/// Maximum number of formulas per job.
 const JOB_FORMULAS_MAX: usize = 250_000;
-/// Bytes of the formulas of one job: as JSON they stay below the default of `limits.request_bytes_max`, 16 MiB, even if
-/// every other character is a quote.
+/// Size at which a job takes no more formulas. As JSON they stay below the default `limits.request_bytes_max` of 16
+/// MiB, even if every other character is a quote.
 const JOB_BYTES_MAX: usize = 6 << 20;
 
 pub(crate) struct FormulaReader<R> {
@@ -24,7 +24,7 @@ impl<R: BufRead> FormulaReader<R> {
         Self { lines, at_start: true }
     }
 
-    /// The formulas of the next job; empty at the end of the file.
+    /// Returns the formulas of the next job, or none at the end of the file.
     pub(crate) fn next_job(&mut self) -> io::Result<Vec<Item>> {
         let (mut items, mut bytes) = (Vec::new(), 0);
         while items.len() < JOB_FORMULAS_MAX && bytes < JOB_BYTES_MAX {
@@ -53,7 +53,7 @@ impl<R: BufRead> FormulaReader<R> {
         Ok(items)
     }
 
-    /// A line without its end (LF or CRLF).
+    /// Reads a line without its terminator (LF or CRLF).
     fn next_line(&mut self) -> io::Result<Option<FormulaLine>> {
         let (mut line, mut too_long, mut any) = (Vec::new(), false, false);
         loop {
@@ -119,14 +119,14 @@ mod tests {
     }
 
     #[test]
-    fn blank_lines_are_skipped_and_line_ends_cut() {
+    fn reader_yields_only_non_blank_lines() {
         assert_eq!(formulas(b"\xef\xbb\xbf1+1\r\n\n  \t\r\n2 \n3"), ["1+1", "2 ", "3"]);
         assert_eq!(formulas(b""), Vec::<String>::new());
         assert_eq!(formulas(b"\n\n"), Vec::<String>::new());
     }
 
     #[test]
-    fn unreadable_lines_fail_alone() {
+    fn unreadable_line_does_not_affect_others() {
         assert_eq!(formulas(b"1\n\xff\xfe\n2\n"), ["1", "<invalid_utf8>", "2"]);
         let mut long = vec![b'1'; LINE_BYTES_MAX + 1];
         long.extend_from_slice(b"\n2\n");
@@ -134,14 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn longest_line_is_taken() {
+    fn line_at_length_limit_is_accepted() {
         let long = vec![b'1'; LINE_BYTES_MAX];
         let items = FormulaReader::new(&long[..]).next_job().unwrap();
         assert!(matches!(&items[..], [Item::Formula(f)] if f.len() == LINE_BYTES_MAX));
     }
 
     #[test]
-    fn many_formulas_are_cut_into_jobs() {
+    fn many_formulas_are_split_into_jobs() {
         let text = "1\n".repeat(JOB_FORMULAS_MAX + 5);
         let mut reader = FormulaReader::new(text.as_bytes());
         let sizes: Vec<_> = (0..3).map(|_| reader.next_job().unwrap().len()).collect();

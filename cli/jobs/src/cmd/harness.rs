@@ -20,7 +20,7 @@ pub(crate) fn view(id: JobId) -> JobView {
     JobView { state: JobState::Succeeded, elapsed_ms: 5, rows_total: Some(10), rows_done: 10, ..queued }
 }
 
-/// A session on `service`, and the sender that interrupts it.
+/// Returns a session on `service`, and the sender that interrupts it.
 pub(crate) fn session(service: &Arc<ServiceSpy>) -> (watch::Sender<bool>, Session) {
     Session::detached(service.clone())
 }

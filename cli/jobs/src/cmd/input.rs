@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_reach_the_dialect() {
+    fn flags_set_dialect_fields() {
         let flags = "--no-header --names a,b --skip-lines 2 --comment # --quote ' --pad --null NA,- --decimal , --thousands . --encoding auto \
                      --skip-footer 1 --date-order mdy --trim --json-key data";
         let expected = TableSource {

@@ -108,7 +108,7 @@ impl DirectOutputArgs {
     }
 }
 
-/// What is told of rows that `--on-error` lets pass.
+/// How failed rows are reported when `--on-error` lets the job continue.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Rows")]
 struct RejectFlags {

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn options_are_completed() {
+    async fn queue_flags_fill_queue_options() {
         let master = with_jobs(5).await;
         let (_interrupt, session) = session(&master.spy);
         let mut queue = QueueOptions { priority: 3, ..QueueOptions::default() };
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_frozen_for_a_schedule_only_where_that_is_asked_for() {
+    fn scheduled_upload_requires_frozen() {
         let check = |args: &[&str], file: &str| {
             let checked = parsed(args).unwrap().check_file(Some(Path::new(file)), "read it anew; ");
             checked.map_err(|failure| (failure.exit, failure.hint.unwrap_or_default()))
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_are_checked_before_anything_is_sent() {
+    fn cron_flags_are_validated_locally() {
         let check = |args: &[&str]| parsed(args).unwrap().check().map_err(|failure| failure.exit);
         assert_eq!(check(&["--cron", "@daily", "--tz", "Europe/Paris"]), Ok(()));
         assert_eq!(check(&["--cron", "0 0 30 2 *", "--tz", "UTC"]), Err(Exit::Usage));

@@ -129,7 +129,7 @@ pub(crate) struct AnswerArgs {
     format: AnswerForm,
 }
 
-/// Forms of the answer.
+/// The output formats of a submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum AnswerForm {
     /// The job's ID
@@ -147,13 +147,13 @@ impl AnswerArgs {
         Ok(())
     }
 
-    /// Prints a job that was accepted, unless it is printed as it is at its end.
+    /// Prints an accepted job, unless `wait` will print its final view instead.
     fn accepted(&self, job: &JobView) -> Result<(), Failure> {
         let is_told_later = self.wait && self.format == AnswerForm::Json;
         if is_told_later { Ok(()) } else { print(self.format, &job.id.to_string(), job) }
     }
 
-    /// Waits for the ends of accepted jobs, if that is asked for.
+    /// Waits for the accepted jobs to end, if `--wait` is given.
     async fn wait(&self, session: &Session, jobs: &[JobView]) -> Result<(), Failure> {
         if !self.wait {
             return Ok(());
@@ -167,7 +167,7 @@ impl AnswerArgs {
         };
         let waited = job::wait_all(session, &ids, tell).await;
         if self.format == AnswerForm::Json {
-            // After an interrupt: the numbers of jobs that go on must not be lost.
+            // After an interrupt, print the jobs that are still running, so that their IDs are not lost.
             jobs[told..].iter().try_for_each(|job| print(self.format, "", job))?;
         }
         waited
@@ -243,7 +243,8 @@ impl EvalSubmit {
     }
 }
 
-/// The formulas of the next job. An unreadable line is an error, because nobody would see it in the results.
+/// Returns the formulas of the next job. An unreadable line is an error, because it would not appear in the job's
+/// results.
 async fn next_formulas(session: &Session, batch: &mut Batch) -> Result<Vec<String>, Failure> {
     let items = tokio::select! {
         biased;
@@ -259,7 +260,7 @@ async fn next_formulas(session: &Session, batch: &mut Batch) -> Result<Vec<Strin
     items.into_iter().map(readable).collect()
 }
 
-/// Submits a job or its schedule, and prints its number.
+/// Submits a job, or a schedule with `--cron`, and prints its ID.
 async fn submit_one(
     session: &Session,
     spec: JobSpec,

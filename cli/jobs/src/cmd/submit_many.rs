@@ -23,13 +23,13 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Jobs that are submitted together: two requests of the client.
+/// Maximum number of jobs per batch: two requests of the client.
 const JOBS_AT_ONCE: usize = 10_000;
-/// Bytes of lines that are submitted together.
+/// Input size at which a batch takes no more lines.
 const BYTES_AT_ONCE: usize = 16 << 20;
-/// A longer line can't be a job.
+/// Maximum length of a line. No valid job is longer.
 const LINE_BYTES_MAX: usize = 16 << 20;
-/// Refused jobs that are printed one by one; `-O ndjson` has all of them.
+/// Maximum number of refusals printed to standard error. `-O json` lists all of them.
 const REFUSALS_TOLD_MAX: u64 = 10;
 /// Time between lines of progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ impl BatchArgs {
         let mut many = Many::new(&session, self.no_wait, self.format);
         let mut number = 0;
         loop {
-            // Reading standard input may block a thread for any time.
+            // Reading standard input may block indefinitely.
             let first = number;
             let read = tasks::spawn_blocking(move || (read_lines(&mut lines, first), lines));
             let read = tokio::select! {
@@ -106,10 +106,10 @@ impl BatchArgs {
     }
 }
 
-/// Lines that were read, with their numbers from 1; blank ones are left out.
+/// A batch of parsed lines with their 1-based numbers. Blank lines are omitted.
 struct Lines {
     jobs: Vec<(u64, Result<SubmitRequest, ServiceError>)>,
-    /// The number of the last line.
+    /// The number of the last line read.
     next: u64,
 }
 
@@ -142,20 +142,21 @@ fn read_lines(lines: &mut dyn BufRead, mut number: u64) -> io::Result<Lines> {
     Ok(Lines { jobs, next: number })
 }
 
-/// An unreadable formula, as a refused job.
+/// Converts the error of an unreadable formula into the refusal of its job.
 fn unreadable(error: EvalFailure) -> ServiceError {
     let EvalFailure { code, message, .. } = error;
     ServiceError { kind: ErrorKind::Invalid, code, message, place: None, retry_after_s: None }
 }
 
-/// The error of a line of JSON with its position: the parser counts lines from this one.
+/// Formats a JSON error with its position in the file. The parser sees one line at a time, so its line number is
+/// replaced.
 fn place(number: u64, error: &serde_json::Error) -> String {
     let (text, column) = (error.to_string(), error.column());
     let problem = text.strip_suffix(&format!(" at line {} column {column}", error.line())).unwrap_or(&text);
     format!("line {number}, column {column}: {problem}")
 }
 
-/// Submits each formula as a job like `base`, with the functions of a library that it calls.
+/// Submits each formula as a copy of `base`, with the functions from `library` that the formula calls.
 pub(crate) async fn each(
     session: &Session,
     batch: &mut Batch,
@@ -200,7 +201,7 @@ pub(crate) async fn each(
     many.finish()
 }
 
-/// Submits pieces of a long list, prints each outcome, and remembers the worst.
+/// Submits a long list of jobs in batches, prints each outcome, and keeps the worst failure.
 struct Many<'a> {
     session: &'a Session,
     patience: Patience<'a>,
@@ -224,7 +225,7 @@ impl<'a> Many<'a> {
         for job in jobs {
             match job {
                 Ok(mut request) => {
-                    // Kept over all tries.
+                    // Choose the key here, so that every retry uses the same one.
                     request.idempotency_key.get_or_insert_with(|| uuid::Uuid::new_v4().to_string());
                     request.traceparent.get_or_insert_with(|| self.session.traceparent.clone());
                     requests.push(request);
@@ -233,10 +234,8 @@ impl<'a> Many<'a> {
                 Err(error) => refused.push(Some(error)),
             }
         }
-        let mut answers = match requests.is_empty() {
-            true => Vec::new().into_iter(),
-            false => self.patience.submit_batch(requests).await?.into_iter(),
-        };
+        let answers = if requests.is_empty() { Vec::new() } else { self.patience.submit_batch(requests).await? };
+        let mut answers = answers.into_iter();
         let mut out = Vec::new();
         for error in refused {
             let answer = match error {
@@ -315,7 +314,7 @@ mod tests {
     const JOB: &str = r#"{"spec":{"kind":{"eval":{"formulas":["1"]}}}}"#;
 
     #[test]
-    fn lines_are_read_in_pieces_with_their_numbers() {
+    fn batched_lines_keep_their_numbers() {
         let text = format!("{JOB}\n\n \r\n{JOB}\r\nnonsense\n{JOB}");
         let mut reader = BufReader::with_capacity(3, text.as_bytes());
         let read = read_lines(&mut reader, 10).unwrap();
@@ -331,14 +330,14 @@ mod tests {
     }
 
     #[test]
-    fn line_without_an_end_is_refused_and_not_kept() {
+    fn endless_line_is_rejected() {
         let mut endless = BufReader::new(io::repeat(b'x'));
         let refused = read_lines(&mut endless, 0).err().unwrap();
         assert!(refused.to_string().contains("line 1 is longer"), "{refused}");
     }
 
     #[tokio::test]
-    async fn every_job_has_a_key_and_the_worst_decides() {
+    async fn batch_submits_valid_jobs_with_keys() {
         let master = TestMaster::start().await;
         let (_interrupt, session) = session(&master.spy);
         let mut many = Many::new(&session, false, AnswerForm::Json);

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 #[derive(Debug, Default)]
 pub(crate) struct CapturedOutput {
-    /// Set if the bytes are the results of this job as the cluster has sent them.
+    /// The job's spec, if `bytes` are its results exactly as the cluster sent them.
     pub(crate) spec: Option<JobSpec>,
-    /// Set once the output is complete.
+    /// The output, once it is complete.
     pub(crate) bytes: Option<Vec<u8>>,
 }
 

@@ -14,12 +14,12 @@ pub(crate) struct ChartEncoder {
 }
 
 impl ChartEncoder {
-    /// For a result in the form `rendered`, whose rows are drawn over their first column.
+    /// Creates an encoder for a result in the format `rendered`. Rows are plotted against their first column.
     pub fn new(format: Format, rendered: ResultFormat) -> Self {
         Self { format, rendered, keys: ChartKeys::default(), result: Vec::new() }
     }
 
-    /// For the rows of this job, in NDJSON.
+    /// Creates an encoder for the NDJSON rows of `spec`.
     pub fn of(format: Format, spec: &JobSpec) -> Box<dyn Encoder> {
         Box::new(Self { keys: ChartKeys::of(spec), ..Self::new(format, ResultFormat::Ndjson) })
     }

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 /// Standard output is written in chunks of this size.
 const BUFFER_BYTES: usize = 128 * 1024;
 
-/// A file that is dropped without [`Destination::commit`] leaves nothing behind, and an old file stays.
+/// The destination of a command's output. If it is dropped without [`Destination::commit`], no new file remains and an
+/// existing file is unchanged.
 pub enum Destination {
     Stdout(BufWriter<Harmless<Stdout>>),
     File(OutputFile),
@@ -32,7 +33,7 @@ impl Destination {
         Ok(Self::File(OutputFile::create(path)?))
     }
 
-    /// Refuses a path that names a dataset, where only a file can be written.
+    /// Fails if `path` names a directory, because this output is a single file.
     fn refuse_directory(path: &Path) -> Result<(), Failure> {
         if !is_folder(path) {
             return Ok(());
@@ -58,7 +59,7 @@ impl Destination {
         }
     }
 
-    /// The file that must be removed if the process has to end at once.
+    /// Returns the temporary file to remove if the process must exit immediately.
     pub fn temporary(&self) -> Option<PathBuf> {
         match self {
             Self::Stdout(_) | Self::Captured(..) => None,
@@ -79,7 +80,8 @@ impl Destination {
         }
     }
 
-    /// Commits the output, unless `check` fails once all of it is encoded. An encoder may warn as late as that.
+    /// Finishes encoding, and commits the output if `check` then succeeds. The check comes last because an encoder may
+    /// warn while it finishes.
     pub fn commit_if(self, check: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
         let out = self.finish_encoding()?;
         check()?;
@@ -92,7 +94,7 @@ impl Destination {
         out.finish_encoding()
     }
 
-    /// Completes the output; a file is synced and gets its final name in one step.
+    /// Completes the output. A file is synced and atomically renamed.
     pub fn commit(mut self) -> Result<(), Failure> {
         match self {
             Self::Stdout(_) => self.flush().map_err(|error| self.failure(&error)),
@@ -143,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_that_cannot_be_written_are_named() {
+    fn unwritable_path_is_named_in_error() {
         let folder = tempfile::tempdir().unwrap();
         let failure = Destination::open(Some(&folder.path().join("no/out.csv"))).err().unwrap();
         assert_eq!(failure.exit, Exit::Usage);

@@ -1,4 +1,4 @@
-//! Converts the service's rendering into the output format, piece by piece.
+//! Converts the service's rendering into the output format, chunk by chunk.
 
 pub use quipu_dataset::encode::{ByLine, Encoder, LineEncoder, Verbatim};
 
@@ -9,8 +9,8 @@ use quipu_calc::table::columnar::Codec;
 use quipu_dataset::encode::{self, ReductionFormat};
 use quipu_spec::job::ResultFormat;
 
-/// The encoder for rows in this format; the service renders them as [`Format::rows`] says. TSV and xlsx
-/// are made by a further encoder, which the output options choose.
+/// Returns the encoder for rows in `format`, which the service renders as [`Format::rows`]. TSV and xlsx need a further
+/// encoder, which the output options choose.
 pub(crate) fn for_rows(format: Format) -> Box<dyn Encoder> {
     match format {
         Format::Plain | Format::Csv | Format::Tsv | Format::Xlsx | Format::Ndjson => Box::new(Verbatim),
@@ -22,19 +22,19 @@ pub(crate) fn for_rows(format: Format) -> Box<dyn Encoder> {
     }
 }
 
-/// The encoder for the JSON document of a job with reductions.
+/// Returns the encoder for the JSON document of a job with reductions.
 pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
     encode::reductions(match format {
         Format::Chart | Format::Svg => return Box::new(ChartEncoder::new(format, ResultFormat::Json)),
         Format::Json | Format::Ndjson => ReductionFormat::Json,
         Format::Plain => ReductionFormat::Plain,
         Format::Csv | Format::Tsv | Format::Xlsx => ReductionFormat::Csv,
-        // Columnar formats were refused before.
+        // Callers have already rejected the columnar formats.
         Format::Table | Format::Parquet | Format::Arrow => ReductionFormat::Table,
     })
 }
 
-/// The encoder of a format with a codec, in place of the `plain` one.
+/// Returns an encoder that compresses `format` with `codec`, wrapping or replacing `plain`.
 pub fn compressed(plain: Box<dyn Encoder>, format: Format, codec: Option<Codec>) -> Result<Box<dyn Encoder>, Failure> {
     let refuse = |what: &str| Failure::usage(format!("--compression of {what}"));
     Ok(match (format, codec) {
@@ -67,7 +67,7 @@ mod tests {
     const ROWS: &str = "{\"x\":1,\"s\":\"a\"}\n{\"x\":20,\"s\":\"b\\nc\"}\n";
 
     #[test]
-    fn pieces_of_any_size_make_the_same_array() {
+    fn json_array_is_independent_of_chunking() {
         for piece in [1, 2, 7, 1000] {
             let json = encoded(Format::Json, ROWS, piece);
             assert_eq!(json, "[\n{\"x\":1,\"s\":\"a\"},\n{\"x\":20,\"s\":\"b\\nc\"}\n]\n");
@@ -76,18 +76,18 @@ mod tests {
     }
 
     #[test]
-    fn no_rows_are_an_empty_array() {
+    fn no_rows_give_empty_array() {
         assert_eq!(encoded(Format::Json, "", 1), "[]\n");
         assert_eq!(encoded(Format::Table, "", 1), "");
     }
 
     #[test]
-    fn tables_take_their_columns_from_the_first_row() {
+    fn table_columns_come_from_first_row() {
         assert_eq!(encoded(Format::Table, ROWS, 3), " x  s\n 1  a\n20  b\\nc\n");
     }
 
     #[test]
-    fn csv_and_ndjson_pass_unchanged() {
+    fn rendered_text_passes_unchanged() {
         for format in [Format::Csv, Format::Ndjson, Format::Plain] {
             assert_eq!(encoded(format, ROWS, 5), ROWS);
         }

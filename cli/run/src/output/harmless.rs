@@ -24,7 +24,7 @@ mod tests {
     const HOSTILE: &str = "a\u{202e}b\u{9b}2Jc\u{2066}\u{2069}\u{202a} é数→\u{2065}\u{7f}\u{200b}€ \u{a0}";
 
     #[test]
-    fn json_says_the_same_to_a_program() {
+    fn escaped_json_round_trips() {
         let mut out = Vec::new();
         write_pretty_json(&mut out, &[HOSTILE]).unwrap();
         write_json_line(&mut out, &[HOSTILE]).unwrap();

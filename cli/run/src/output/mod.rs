@@ -33,7 +33,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Each value with its name and its description.
+    /// The formats, each with its name and description.
     pub const CHOICES: &[(&str, Self, &str)] = &[
         ("plain", Self::Plain, "Values only, one per line"),
         ("json", Self::Json, "One JSON document"),
@@ -62,7 +62,7 @@ impl From<OutputFormat> for Format {
 }
 
 impl Format {
-    /// The format of a file's extension; an unknown extension is an error.
+    /// Returns the format that a file's extension names. An unknown extension is an error.
     pub fn of_file(path: &Path) -> Result<Self, Failure> {
         let ending = path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
         match ending.as_str() {
@@ -80,7 +80,7 @@ impl Format {
         }
     }
 
-    /// The format in which the service has to render rows for this one.
+    /// Returns the format in which the service must render rows for this output format.
     pub fn rows(self) -> RowFormat {
         match self {
             Self::Plain => RowFormat::Plain,
@@ -113,7 +113,7 @@ mod tests {
     use crate::failure::Exit;
 
     #[test]
-    fn endings_choose_the_form() {
+    fn extension_selects_format() {
         for (name, format) in [
             ("out.csv", Format::Csv),
             ("a.b/OUT.NDJSON", Format::Ndjson),

@@ -40,7 +40,7 @@ async fn embedded() -> (Embedded, Arc<ServiceSpy>) {
 }
 
 #[tokio::test]
-async fn results_are_written_in_order_and_submitted_with_a_trace_and_a_key() {
+async fn run_writes_results_of_traced_submission() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("out.csv");
     let (_cluster, spy) = embedded().await;
@@ -69,7 +69,7 @@ async fn failed_job_leaves_old_output() {
 }
 
 #[tokio::test]
-async fn refused_job_is_the_failure_of_its_kind() {
+async fn refusal_kind_sets_exit_code() {
     let master = TestMaster::start().await;
     let (_interrupt, session) = session(&master.spy);
     for (kind, exit) in [
@@ -86,7 +86,7 @@ async fn refused_job_is_the_failure_of_its_kind() {
 }
 
 #[tokio::test]
-async fn interrupt_cancels_the_job_and_waits_for_its_end() {
+async fn interrupt_cancels_own_job() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("out.csv");
     let master = TestMaster::start().await;
@@ -102,7 +102,7 @@ async fn interrupt_cancels_the_job_and_waits_for_its_end() {
 }
 
 #[tokio::test]
-async fn reader_that_has_gone_cancels_the_job() {
+async fn broken_pipe_cancels_job() {
     struct Gone;
     impl Encoder for Gone {
         fn push(&mut self, _bytes: &[u8], _out: &mut dyn Write) -> io::Result<()> {
@@ -127,7 +127,7 @@ async fn reader_that_has_gone_cancels_the_job() {
 }
 
 #[tokio::test]
-async fn job_of_somebody_else_outlives_an_interrupt() {
+async fn interrupt_leaves_foreign_job_running() {
     let master = TestMaster::start().await;
     let job = master.add_running(&spec()).await;
     let (interrupt, session) = session(&master.spy);
@@ -140,7 +140,7 @@ async fn job_of_somebody_else_outlives_an_interrupt() {
 }
 
 #[tokio::test]
-async fn state_decides_on_the_exit_code_whatever_rows_failed() {
+async fn exit_code_follows_state_not_failed_rows() {
     let master = TestMaster::start().await;
     let (_interrupt, session) = session(&master.spy);
     let mut job = view(JobId(1));

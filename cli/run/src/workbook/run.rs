@@ -200,7 +200,7 @@ impl BookJobs<'_> {
         ran.map(|job| (job, collected.bytes))
     }
 
-    /// Gives a job the options of the command, and the time that is left of its deadline.
+    /// Applies the command's options to a job, with the time left until the command's deadline.
     fn with_options(&self, spec: JobSpec) -> JobSpec {
         let deadline_ms = self.args.deadline_ms.map(|ms| ms.saturating_sub(self.begun.elapsed().as_millis() as u64));
         let name = self.args.name.clone().or_else(|| spec.name.clone());

@@ -141,7 +141,7 @@ fn is_as_expected(expected: &str, found: &Value, tolerance: f64) -> bool {
     }
 }
 
-/// Whether a result is a timestamp as they are written, and the expected text says the same one.
+/// Returns whether `expected` parses as a timestamp whose canonical text is `found`.
 fn is_same_moment(expected: &str, found: &str) -> bool {
     let mut moment = Scalar::String(expected.to_owned());
     become_type(&mut moment, ColumnType::Timestamp);

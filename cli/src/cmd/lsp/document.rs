@@ -1,4 +1,4 @@
-//! A file with formulas as an editor sees it: what is wrong where, and what a word means.
+//! Analyses a file of formulas for an editor: diagnostics, hover text and completions.
 
 use crate::cmd::parse;
 use crate::cmd::workbook::BookFolder;
@@ -17,27 +17,27 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A longer text is not looked at: no file of formulas comes near.
+/// Longer documents are treated as empty. Real formula files are far smaller.
 const TEXT_BYTES_MAX: usize = 1 << 20;
-/// Errors of each sort that are shown of a formula.
+/// Maximum number of errors of each kind reported per formula.
 const ERRORS_EACH_MAX: usize = 16;
 
-/// A text with what its formulas mean.
+/// A document's text with its parsed formulas.
 pub(super) struct Document {
     text: String,
     pieces: Vec<Piece>,
-    /// Of a workbook, which has no pieces.
+    /// The plan, if the document is a workbook. A workbook has no `pieces`.
     plan: Option<BookPlan>,
-    /// Functions that the text defines, or why they are none.
+    /// The functions that the document defines, or the error in their definitions.
     definitions: Result<Arc<Definitions>, FormulaError>,
 }
 
-/// A formula of a text.
+/// One formula of a document.
 struct Piece {
-    /// Where its text begins, in bytes.
+    /// Byte offset of the formula in the document.
     start: usize,
     text: String,
-    /// Set where it is that of a function; the parameters are its variables.
+    /// The function whose body this formula is, if any. Its parameters are the formula's variables.
     function: Option<Function>,
     parsed: Result<Formula, FormulaError>,
 }
@@ -45,14 +45,14 @@ struct Piece {
 struct Function {
     /// The whole definition.
     text: String,
-    /// Where that begins.
+    /// Byte offset of the definition in the document.
     start: usize,
     parameters: Vec<String>,
-    /// The error of the file of its module.
+    /// The error from reading the function's WebAssembly module, if any.
     file_error: Option<String>,
 }
 
-/// Something to tell about a place.
+/// A diagnostic for a range of the document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) range: TextRange,
@@ -60,7 +60,7 @@ pub(super) struct Finding {
     pub(super) message: String,
 }
 
-/// A place from 0 on; characters are counted as in UTF-16.
+/// A zero-based position. `character` counts UTF-16 code units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct TextPosition {
     line: usize,
@@ -103,7 +103,7 @@ impl Document {
         Self { text: text.to_owned(), pieces: pieces.collect(), plan: None, definitions }
     }
 
-    /// Everything that is wrong, in the order of the text.
+    /// Returns all diagnostics, in document order.
     pub(super) fn findings(&self) -> Vec<Finding> {
         if let Some(plan) = &self.plan {
             let finding = |error: &BookError| Finding {
@@ -118,7 +118,7 @@ impl Document {
         if let Err(error) = &self.definitions
             && found.is_empty()
         {
-            // It is about several functions: one of them is named.
+            // The error involves several functions, so attach it to one that its message names.
             let named = |function: &&Function| error.message.contains(defined_name(&function.text));
             let function = self.functions().find(named).or_else(|| self.functions().next());
             let at =
@@ -145,7 +145,7 @@ impl Document {
             Err(error) => vec![error.clone()],
         };
         let is_real = |error: &FormulaError| {
-            // While one definition is wrong, the others can't be called.
+            // While any definition is invalid, all the document's functions are unknown. Don't report calls to them.
             let called = || error.range.clone().and_then(|range| piece.text.get(range)).unwrap_or_default();
             self.definitions.is_ok() || error.code != ErrorCode::UnknownFunction || !names.contains(called())
         };
@@ -160,8 +160,8 @@ impl Document {
         Finding { range: self.range(at), code: error.code.as_str(), message: error.message.clone() }
     }
 
-    /// What the formula may name. Which columns there are is not known here, so that every variable is one, of any type; a
-    /// function sees its parameters alone.
+    /// Returns the names that the formula may use. The table's columns are unknown here, so every variable counts as a
+    /// column of any type. A function sees only its parameters.
     fn symbols(&self, piece: &Piece, formula: &Formula) -> Symbols {
         let names = match &piece.function {
             Some(function) => &function.parameters[..],
@@ -171,7 +171,7 @@ impl Document {
         Symbols { variables, ..Symbols::default() }
     }
 
-    /// The cells of a workbook that formulas can name.
+    /// Returns the cells of a workbook that formulas can refer to.
     fn cells(&self) -> impl Iterator<Item = &BookCell> {
         self.plan.iter().flat_map(|plan| &plan.cells).filter(|cell| !cell.name.starts_with('('))
     }
@@ -180,7 +180,7 @@ impl Document {
         self.pieces.iter().filter_map(|piece| piece.function.as_ref())
     }
 
-    /// The meaning of the word at a place, and the type of the formula there.
+    /// Returns the hover text for a position: the meaning of the word there, and the type of its formula.
     pub(super) fn about(&self, (line, character): (usize, usize)) -> Option<String> {
         let at = self.byte(line, character)?;
         let is_word = |letter: char| letter.is_alphanumeric() || matches!(letter, '_' | ':' | '.');
@@ -214,7 +214,7 @@ impl Document {
         (!parts.is_empty()).then(|| parts.join("\n\n"))
     }
 
-    /// All completions: the editor chooses what fits.
+    /// Returns all completions. The editor filters them.
     pub(super) fn completions(&self) -> Vec<Value> {
         const FUNCTION: u8 = 3;
         const VARIABLE: u8 = 6;
@@ -249,7 +249,7 @@ impl Document {
         TextPosition { line, character: before[line_start..].encode_utf16().count() }
     }
 
-    /// The byte of a place.
+    /// Converts a position to a byte offset.
     fn byte(&self, line: usize, character: usize) -> Option<usize> {
         let (start, line) = *lines(&self.text).get(line)?;
         let mut left = character;
@@ -263,7 +263,7 @@ impl Document {
     }
 }
 
-/// The lines of a text without their ends, and where each begins.
+/// Returns each line's byte offset and its text without the terminator.
 fn lines(text: &str) -> Vec<(usize, &str)> {
     let mut start = 0;
     let lines = text.split_inclusive('\n').map(|line| {
@@ -274,7 +274,7 @@ fn lines(text: &str) -> Vec<(usize, &str)> {
     lines.collect()
 }
 
-/// The parameters of a definition, if a text begins with one: `name(a, b) =` or `name(int) -> int =`.
+/// Returns the parameters, if `text` begins with a definition: `name(a, b) =` or `name(int) -> int =`.
 fn head(text: &str) -> Option<Vec<String>> {
     let (head, _) = text.split_once('=')?;
     let (name, rest) = head.split_once('(')?;
@@ -293,8 +293,8 @@ fn is_of_module(piece: &Piece) -> bool {
         .is_some_and(|function| function.text.split('=').next().is_some_and(|head| head.contains("->")))
 }
 
-/// The functions of a text: each begins a line, and goes on in lines that begin with white space. Gives where the formula of
-/// each begins, and that.
+/// Returns the functions that `text` defines, each with the offset and text of its body. A definition starts at the
+/// beginning of a line and continues on indented lines.
 fn functions(text: &str, lines: &[(usize, &str)], folder: &Path) -> Vec<(usize, String, Function)> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for (start, line) in lines {
@@ -320,7 +320,7 @@ fn functions(text: &str, lines: &[(usize, &str)], folder: &Path) -> Vec<(usize, 
     ranges.into_iter().map(function).collect()
 }
 
-/// The folder of a document, where files of modules are.
+/// Returns the directory of a document, against which the paths of modules are resolved.
 fn folder_of(uri: &str) -> PathBuf {
     let path = Url::parse(uri).ok().and_then(|url| url.to_file_path().ok());
     path.and_then(|path| path.parent().map(Path::to_owned)).unwrap_or_default()

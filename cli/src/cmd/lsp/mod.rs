@@ -1,7 +1,7 @@
-//! `quipu lsp`: a language server for files with formulas, over standard input and output. Nothing is started for it.
+//! `quipu lsp`: a language server for formula files, over standard input and output. It starts no cluster.
 //!
-//! Of the protocol it speaks what editors need most: documents come whole, errors go back with their ranges, and it answers
-//! what stands at a place and what could be written there. [`document`] knows the formulas; here are the messages.
+//! It implements full document synchronisation, diagnostics, hover and completion. This module handles the messages,
+//! and [`document`] analyses the formulas.
 
 mod document;
 mod workbook;
@@ -33,7 +33,7 @@ impl LspArgs {
         let (connection, threads) = Connection::stdio();
         let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Data, format!("talk to the editor: {error}"));
         serve(&connection, &context.config().limits.formula).map_err(|error| failed(&*error))?;
-        // Its threads end with the last sender.
+        // The I/O threads exit when the last sender is dropped.
         drop(connection);
         threads.join().map_err(|error| failed(&error))
     }
@@ -79,12 +79,12 @@ fn serve(connection: &Connection, limits: &FormulaLimits) -> Served {
     Ok(())
 }
 
-/// Tells what is wrong with a document.
+/// Builds the notification that publishes a document's diagnostics.
 fn findings(uri: &str, found: &[Finding]) -> Notification {
     let one = |finding: &Finding| {
         json!({
             "range": finding.range,
-            // An error.
+            // 1 is `DiagnosticSeverity.Error`.
             "severity": 1,
             "code": finding.code,
             "source": "quipu",

@@ -1,4 +1,4 @@
-//! A workbook as an editor sees it. Of its tables only the heads of plain files are read, so that typing never waits.
+//! Analyses a workbook for an editor. Schemas come only from the heads of plain files, so that typing never blocks.
 
 use crate::cmd::workbook::BookFolder;
 use quipu_calc::table::columnar::Source;
@@ -9,10 +9,10 @@ use quipu_spec::job::{TableFormat, TableSchema};
 use std::fs::File;
 use std::io::Read;
 
-/// Bytes that tell a table's delimiter.
+/// Number of bytes read to detect a table's delimiter.
 const HEAD_BYTES: u64 = 64 * 1024;
 
-/// The plan of a workbook. Errors of the files that it includes stand at its start.
+/// Returns the plan of a workbook. Errors in included files are reported at the workbook's start.
 pub(super) fn plan(folder: &BookFolder, name: &str, text: &str, limits: &FormulaLimits) -> BookPlan {
     let (book, mut schemas) = (folder.read(name, text, limits), BookSchemas::default());
     for (lookup, table) in book.tables() {

@@ -1,4 +1,4 @@
-//! Argument lists: what they hold, what they never hold, and what a shell makes of them.
+//! Tests the contents of argument lists, and how a shell parses them.
 
 use super::*;
 use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
@@ -61,7 +61,7 @@ fn words(invocation: &Invocation) -> Vec<String> {
 }
 
 #[test]
-fn masters_get_their_addresses_and_a_lifeline() {
+fn master_args_reflect_plan() {
     let args: Vec<_> = master().args(&common()).into_iter().map(|arg| arg.into_string().unwrap()).collect();
     let expected = [
         "master",
@@ -86,7 +86,7 @@ fn masters_get_their_addresses_and_a_lifeline() {
 }
 
 #[test]
-fn restarted_masters_keep_the_ports_of_their_first_start() {
+fn restarted_master_keeps_its_ports() {
     let mut plan = master();
     plan.pin(&ready());
     let ports = [plan.http.port(), plan.rpc.port(), plan.gossip.port()];
@@ -99,7 +99,7 @@ fn restarted_masters_keep_the_ports_of_their_first_start() {
 }
 
 #[test]
-fn seeds_are_where_others_reach_the_master() {
+fn seed_prefers_advertised_address() {
     let mut plan = master();
     assert_eq!(plan.seed(&ready()).unwrap().to_string(), "127.0.0.1:43");
     plan.advertise = "10.0.0.1".parse().ok();
@@ -111,7 +111,7 @@ fn seeds_are_where_others_reach_the_master() {
 }
 
 #[test]
-fn workers_listen_everywhere_only_where_others_must_reach_them() {
+fn only_remote_workers_bind_all_addresses() {
     let args = worker().args(&common());
     assert!(args.contains(&"--gossip=0.0.0.0:0".to_owned()), "{args:?}");
     let near = WorkerPlan { advertise: "127.0.0.1".parse().unwrap(), ..worker() };
@@ -120,7 +120,7 @@ fn workers_listen_everywhere_only_where_others_must_reach_them() {
 }
 
 #[test]
-fn ssh_gets_the_users_options_first_and_the_host_behind_two_dashes() {
+fn ssh_gets_user_options_first() {
     let ssh = split_ssh("ssh -i 'my key' -o BatchMode=no").unwrap();
     let invocation = over_ssh(&ssh, &host(), "quipu", &["worker".into(), "--zone=a b".into()]).unwrap();
     assert_eq!(invocation.program, "ssh");
@@ -133,20 +133,20 @@ fn ssh_gets_the_users_options_first_and_the_host_behind_two_dashes() {
 }
 
 #[test]
-fn ssh_commands_without_words_are_refused() {
+fn malformed_ssh_command_is_rejected() {
     for text in ["", "  ", "''", "ssh 'open"] {
         assert_eq!(split_ssh(text), None, "{text:?}");
     }
 }
 
 #[test]
-fn zero_bytes_can_not_be_passed_on() {
+fn nul_bytes_cannot_be_quoted() {
     assert_eq!(over_ssh(&[], &host(), "a\0b", &[]), Err(QuoteError("a\0b".into())));
 }
 
 proptest! {
     #[test]
-    fn shells_read_remote_arguments_as_they_were(args in prop::collection::vec("[^\0]{0,20}", 0..6)) {
+    fn remote_arguments_survive_quoting(args in prop::collection::vec("[^\0]{0,20}", 0..6)) {
         let invocation = over_ssh(&[], &host(), "quipu", &args).unwrap();
         let command = invocation.args.last().unwrap().to_str().unwrap();
         let read = shlex::split(command).unwrap();
@@ -155,7 +155,7 @@ proptest! {
     }
 
     #[test]
-    fn no_argument_holds_the_secret(key in any::<[u8; 32]>(), zone in "[a-z]{0,10}", slots in any::<Option<u32>>()) {
+    fn no_argument_contains_secret(key in any::<[u8; 32]>(), zone in "[a-z]{0,10}", slots in any::<Option<u32>>()) {
         let secret = ClusterSecret::from_bytes(key).to_line();
         let plan = WorkerPlan { zone: Some(zone), slots, ..worker() };
         let ssh = over_ssh(&[], &host(), "quipu", &plan.args(&common())).unwrap();
@@ -166,15 +166,15 @@ proptest! {
     }
 
     #[test]
-    fn names_of_hosts_make_names_of_nodes(name in "[A-Za-z0-9._:-]{1,253}", number in 0_usize..1000) {
+    fn host_names_yield_valid_node_ids(name in "[A-Za-z0-9._:-]{1,253}", number in 0_usize..1000) {
         let id = node_id_of(&Host { name, ..host() }, number);
         prop_assert!(NodeId::try_from(id.clone()).is_ok(), "{}", id);
     }
 }
 
-/// Not what a library says of shells, but what a shell says.
+/// Checks the quoting against a real shell, rather than against `shlex`.
 #[test]
-fn sh_reads_remote_arguments_as_they_were() {
+fn sh_reads_remote_arguments_unchanged() {
     let args: Vec<String> = ["", "a b", "$HOME", "`id`", "it's", "\\", "*", "a\nb", "~", "!x", "#y", "\"", "-n", "é"]
         .map(String::from)
         .to_vec();

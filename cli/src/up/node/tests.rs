@@ -1,12 +1,12 @@
-//! Nodes on processes of `sh`: what is done about deaths, and how processes are ended.
+//! Tests restarts and shutdown, with `sh` processes as nodes.
 
 use super::*;
 use crate::up::logs::{LogForm, SharedStderr};
 use std::path::Path;
 
-/// Ten times what any of this takes on a busy machine.
+/// Timeout of every wait: ten times the longest one on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// `sh` that says that it is ready.
+/// A shell command that prints a ready line.
 const READY: &str = r#"echo '{"event":"ready","role":"worker","node_id":"w","gossip":"127.0.0.1:1","pid":'$$'}';"#;
 
 struct Tended {
@@ -65,7 +65,7 @@ fn kill_9(pid: u32) {
 }
 
 #[tokio::test]
-async fn killed_process_is_started_again_until_it_is_too_often() {
+async fn killed_process_restarts_up_to_limit() {
     let mut node = tend(&format!("{READY} exec cat >&2"), false, quick(2), PATIENCE);
     let mut pids = Vec::new();
     for _ in 0..2 {
@@ -83,7 +83,7 @@ async fn killed_process_is_started_again_until_it_is_too_often() {
 }
 
 #[tokio::test]
-async fn secret_comes_through_standard_input_up_to_a_blank_line() {
+async fn secret_arrives_on_standard_input() {
     let script = "while read line; do echo \"got [$line]\" >&2; test -n \"$line\" || exit 70; done";
     let mut node = tend(script, false, quick(0), PATIENCE);
     assert!(matches!(node.event().await, NodeEvent::GaveUp { why, .. } if why.contains("exit code 70")));
@@ -92,7 +92,7 @@ async fn secret_comes_through_standard_input_up_to_a_blank_line() {
 }
 
 #[tokio::test]
-async fn last_words_are_heard_and_hopeless_starts_not_repeated() {
+async fn fatal_exit_is_not_restarted() {
     let mut node = tend("echo no such option >&2; exit 2", false, quick(10), PATIENCE);
     assert!(matches!(node.event().await, NodeEvent::GaveUp { why, .. } if why.starts_with("ended with exit code 2")));
     assert_eq!(node.log.tail(), ["no such option"]);
@@ -100,7 +100,7 @@ async fn last_words_are_heard_and_hopeless_starts_not_repeated() {
 }
 
 #[tokio::test]
-async fn missing_program_is_a_death_like_any_other() {
+async fn missing_program_counts_as_death() {
     let log = Arc::new(NodeLog::to_stderr("w", SharedStderr::new(), LogForm::Text { width: 1 }));
     let invocation = Invocation { program: "/nowhere/ssh".into(), args: Vec::new() };
     let launch = Launch::Worker { invocation, over_ssh: true };
@@ -116,7 +116,7 @@ async fn missing_program_is_a_death_like_any_other() {
 }
 
 #[tokio::test]
-async fn drained_worker_is_left_alone() {
+async fn drained_worker_is_not_restarted() {
     let mut node = tend(&format!("{READY} exit 0"), false, quick(10), PATIENCE);
     node.pid().await;
     assert!(matches!(node.event().await, NodeEvent::Left { node: 3 }));
@@ -124,7 +124,7 @@ async fn drained_worker_is_left_alone() {
 }
 
 #[tokio::test]
-async fn greetings_before_the_ready_line_go_to_the_log() {
+async fn output_before_ready_line_is_logged() {
     let mut node = tend(&format!("echo welcome; {READY} exec cat >&2"), false, quick(0), PATIENCE);
     let pid = node.pid().await;
     assert!(node.log.tail().contains(&"welcome".to_owned()));
@@ -134,7 +134,7 @@ async fn greetings_before_the_ready_line_go_to_the_log() {
 }
 
 #[tokio::test]
-async fn order_to_drain_is_a_signal_and_the_end_is_waited_for() {
+async fn drain_waits_for_exit_after_sigterm() {
     let script = format!("trap 'echo draining >&2; exit 0' TERM; {READY} while :; do read line || exit 9; done");
     let mut node = tend(&script, false, quick(0), PATIENCE);
     let pid = node.pid().await;
@@ -146,7 +146,7 @@ async fn order_to_drain_is_a_signal_and_the_end_is_waited_for() {
 }
 
 #[tokio::test]
-async fn order_to_drain_over_ssh_is_the_end_of_the_lifeline() {
+async fn drain_over_ssh_closes_standard_input() {
     let script = format!("trap 'echo signal >&2' TERM; {READY} cat >&2; echo drained >&2");
     let mut node = tend(&script, true, quick(0), PATIENCE);
     node.pid().await;
@@ -157,7 +157,7 @@ async fn order_to_drain_over_ssh_is_the_end_of_the_lifeline() {
 }
 
 #[tokio::test]
-async fn process_that_does_not_leave_is_killed_in_the_end() {
+async fn process_is_killed_after_stop_timeout() {
     let script = format!("trap '' TERM; {READY} while :; do sleep 0.01; done");
     let mut node = tend(&script, false, quick(0), Duration::from_millis(50));
     let pid = node.pid().await;
@@ -167,7 +167,7 @@ async fn process_that_does_not_leave_is_killed_in_the_end() {
 }
 
 #[tokio::test]
-async fn order_to_kill_does_not_wait_for_a_draining_process() {
+async fn kill_order_interrupts_draining() {
     let script = format!("trap '' TERM; {READY} while :; do sleep 0.01; done");
     let mut node = tend(&script, false, quick(0), Duration::from_secs(3600));
     let pid = node.pid().await;
@@ -178,7 +178,7 @@ async fn order_to_kill_does_not_wait_for_a_draining_process() {
 }
 
 #[tokio::test]
-async fn node_without_a_fleet_ends() {
+async fn node_stops_when_fleet_is_dropped() {
     let mut node = tend(&format!("{READY} exec cat >&2"), false, quick(10), PATIENCE);
     let pid = node.pid().await;
     let Tended { orders, task, .. } = node;

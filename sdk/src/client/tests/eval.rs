@@ -24,7 +24,7 @@ fn list(formulas: impl IntoIterator<Item = String>) -> EvalRequest {
 }
 
 #[tokio::test]
-async fn formulas_go_in_as_many_requests_as_the_limits_demand() {
+async fn requests_are_split_to_fit_limits() {
     let server = start(|http| {
         http.eval = EvalEngine::new(EvalConfig {
             limits: LimitsConfig { eval_batch_max: 3, ..LimitsConfig::default() },
@@ -46,7 +46,7 @@ async fn formulas_go_in_as_many_requests_as_the_limits_demand() {
 }
 
 #[tokio::test]
-async fn split_request_keeps_its_notes_and_column_types() {
+async fn split_request_matches_unsplit_result() {
     let limits = LimitsConfig { eval_batch_max: 2, ..LimitsConfig::default() };
     let server = start(|http| http.eval = EvalEngine::new(EvalConfig { limits, ..EvalConfig::default() })).await;
     let client = client(server.address);
@@ -64,7 +64,7 @@ async fn split_request_keeps_its_notes_and_column_types() {
 }
 
 #[tokio::test]
-async fn what_can_not_be_answered_at_once_is_left_to_a_job() {
+async fn costly_evaluation_falls_back_to_job() {
     let (formulas, symbols) = (["1 + x".to_owned(), "1 / 0".to_owned()], SymbolPolicy::default());
     let bindings = [("x".to_owned(), Scalar::Int(2))];
     let server = start(|_| {}).await;
@@ -78,21 +78,21 @@ async fn what_can_not_be_answered_at_once_is_left_to_a_job() {
         Ok(None),
         "too many of them"
     );
-    // No time for them.
+    // A deadline of zero leaves no time to evaluate synchronously.
     let config = EvalConfig {
         limits: LimitsConfig { eval_deadline_ms: 0, eval_inline_cost_ns_max: 0, ..LimitsConfig::default() },
         ..EvalConfig::default()
     };
     let late = start(|http| http.eval = EvalEngine::new(config)).await;
     assert_eq!(evaluate_synchronously(&client(late.address), &formulas, &bindings, &symbols).await, Ok(None));
-    // Another error is the job's as well.
+    // Any other error is returned, because a job would fail with it too.
     server.master.spy.set_error(Some(error(ErrorKind::Forbidden, "role")));
     let refused = evaluate_synchronously(&*server.master.spy, &formulas, &bindings, &symbols).await.unwrap_err();
     assert_eq!(refused.kind, ErrorKind::Forbidden);
 }
 
 #[tokio::test]
-async fn formulas_of_a_client_with_a_namespace_stand_under_its_rules() {
+async fn evaluation_uses_client_namespace() {
     let server = start(|_| {}).await;
     let namespace: Namespace = "team-a".parse().unwrap();
     let config = ClientConfig::new(format!("http://{}", server.address), Some(super::TOKEN.into()));

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-/// A client that asks in the given order.
+/// Returns a client that tries the masters in the given order.
 fn client(masters: [SocketAddr; 2], timeouts: ClientTimeouts) -> HttpClient {
     let client = probing_client(masters, timeouts);
     client.masters.keep_order();
@@ -26,13 +26,13 @@ fn probing_client(masters: [SocketAddr; 2], timeouts: ClientTimeouts) -> HttpCli
     HttpClient::new(ClientConfig { timeouts, ..ClientConfig::new(urls, Some(TOKEN.into())) }).unwrap()
 }
 
-/// Where nothing listens.
+/// Returns an address on which nothing listens.
 async fn closed_port() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
 }
 
 #[tokio::test]
-async fn the_next_one_is_asked_and_gets_what_can_not_be_repeated() {
+async fn requests_fail_over_to_next_master() {
     let server = start(|_| {}).await;
     let client = || async { client([closed_port().await, server.address], timeouts()) };
     let asked = client().await;
@@ -43,7 +43,7 @@ async fn the_next_one_is_asked_and_gets_what_can_not_be_repeated() {
 }
 
 #[tokio::test]
-async fn what_the_first_one_has_taken_is_not_a_second_job_at_the_next() {
+async fn failover_creates_no_duplicate_job() {
     let server = start(|_| {}).await;
     let (proxy, connections) = lossy_proxy(server.address, usize::MAX, Lose::Answer).await;
     assert_eq!(client([proxy, server.address], timeouts()).submit(submit_request()).await.unwrap().id, JobId(1));
@@ -51,7 +51,7 @@ async fn what_the_first_one_has_taken_is_not_a_second_job_at_the_next() {
 }
 
 #[tokio::test]
-async fn a_silent_one_is_passed_over_however_long_it_was() {
+async fn failover_outlasts_retry_deadline() {
     let server = start(|_| {}).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let timeouts =
@@ -61,7 +61,7 @@ async fn a_silent_one_is_passed_over_however_long_it_was() {
 }
 
 #[tokio::test]
-async fn each_is_tried_as_often_as_one_alone() {
+async fn each_master_gets_full_retry_count() {
     let server = start(|_| {}).await;
     let (first, at_first) = lossy_proxy(server.address, usize::MAX, Lose::Request).await;
     let (second, at_second) = lossy_proxy(server.address, usize::MAX, Lose::Request).await;
@@ -72,7 +72,7 @@ async fn each_is_tried_as_often_as_one_alone() {
 }
 
 #[tokio::test]
-async fn an_election_is_waited_for_under_the_same_key_and_nobody_hears_of_it() {
+async fn election_is_awaited_silently() {
     let (one, other) = (start(|_| {}).await, start(|_| {}).await);
     for server in [&one, &other] {
         let error = ServiceError::new(Code::NoLeader, "no master leads now").retry_after(1);
@@ -89,7 +89,7 @@ async fn an_election_is_waited_for_under_the_same_key_and_nobody_hears_of_it() {
     let (client, begun) = (client.unwrap(), Instant::now());
     let submission = tokio::spawn(async move { client.submit(submit_request()).await });
     let asked_often = async {
-        // More often than masters that have never answered.
+        // Wait for more tries than a master that has never answered would get.
         while one.master.spy.calls().submissions.len() <= timeouts().tries_max as usize {
             tokio::task::yield_now().await;
         }
@@ -114,7 +114,7 @@ async fn first_ready_master_is_asked_first() {
 }
 
 #[tokio::test]
-async fn missing_leader_is_reported_instead_of_a_dead_master() {
+async fn missing_leader_outranks_dead_master() {
     let server = start(|_| {}).await;
     server.master.spy.set_error(Some(ServiceError::new(Code::NoLeader, "there is no leader")));
     let failed = client([server.address, closed_port().await], timeouts()).submit(submit_request()).await.unwrap_err();

@@ -62,18 +62,19 @@ fn submit_request() -> SubmitRequest {
     SubmitRequest { spec: eval_spec(), traceparent: None, idempotency_key: None, token: None }
 }
 
-/// What the proxy does with a connection that it is to lose.
+/// The point at which the proxy drops a connection.
 #[derive(Clone, Copy)]
 enum Lose {
-    /// Before anything is sent on.
+    /// Before forwarding the request.
     Request,
-    /// Once the server has begun to answer.
+    /// After the server has begun to respond, without forwarding the response.
     Answer,
-    /// Some time after the answer began: all of its first piece is passed on.
+    /// After forwarding the first chunk of the response.
     Rest,
 }
 
-/// Loses the first `losses` connections, and passes on the others; gives its address and the count of connections.
+/// Starts a proxy that drops the first `losses` connections and forwards the rest. Returns its address and a counter of
+/// connections.
 async fn lossy_proxy(server: SocketAddr, losses: usize, lose: Lose) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -163,9 +164,9 @@ async fn every_method_round_trips() {
 }
 
 #[tokio::test]
-async fn every_kind_of_error_round_trips_through_every_method() {
+async fn every_error_kind_round_trips() {
     let server = start(|_| {}).await;
-    // There is no time to wait as long as is said.
+    // `retry_within` is shorter than the errors' `Retry-After`, so the client does not wait.
     let timeouts = ClientTimeouts { retry_within: Duration::from_secs(2), ..timeouts() };
     let config = ClientConfig::new(format!("http://{}", server.address), Some(TOKEN.into()));
     let client = HttpClient::new(ClientConfig { timeouts, ..config }).unwrap();
@@ -217,7 +218,7 @@ async fn every_kind_of_error_round_trips_through_every_method() {
 }
 
 #[tokio::test]
-async fn long_lists_come_in_pages() {
+async fn long_lists_are_paginated() {
     let server = start(|_| {}).await;
     server.master.add_queued(&eval_spec(), 1500).await;
     let client = client(server.address);
@@ -228,7 +229,7 @@ async fn long_lists_come_in_pages() {
 }
 
 #[tokio::test]
-async fn lost_connections_never_make_a_second_job() {
+async fn lost_connection_creates_no_duplicate_job() {
     for lose in [Lose::Request, Lose::Answer] {
         let server = start(|_| {}).await;
         let (proxy, connections) = lossy_proxy(server.address, 2, lose).await;
@@ -240,7 +241,7 @@ async fn lost_connections_never_make_a_second_job() {
 }
 
 #[tokio::test]
-async fn unreachable_clusters_are_named_with_a_fix() {
+async fn unreachable_cluster_error_suggests_fix() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -257,7 +258,7 @@ async fn unreachable_clusters_are_named_with_a_fix() {
 }
 
 #[tokio::test]
-async fn silent_server_is_not_waited_for() {
+async fn silent_server_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let config = ClientConfig::new(format!("http://{}", listener.local_addr().unwrap()), None);
     let timeouts = ClientTimeouts { request: Duration::from_millis(50), tries_max: 2, ..timeouts() };
@@ -267,7 +268,7 @@ async fn silent_server_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn foreign_answers_are_no_masters() {
+async fn foreign_response_errors_name_url() {
     for (answer, kind) in [
         ("HTTP/1.1 502 Bad Gateway\r\nContent-Length: 4\r\n\r\n<p/>", ErrorKind::Unreachable),
         ("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n", ErrorKind::NotFound),
@@ -287,7 +288,7 @@ async fn foreign_answers_are_no_masters() {
 }
 
 #[tokio::test]
-async fn broken_results_end_with_the_jobs_reason() {
+async fn broken_results_report_job_error() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     for (state, kind) in [
@@ -337,7 +338,7 @@ async fn watch_survives_lost_connections() {
 }
 
 #[tokio::test]
-async fn watch_of_a_lost_cluster_ends() {
+async fn watch_ends_when_cluster_is_lost() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec()).await;
     let (proxy, connections) = lossy_proxy(server.address, usize::MAX, Lose::Rest).await;
@@ -347,7 +348,7 @@ async fn watch_of_a_lost_cluster_ends() {
 }
 
 #[tokio::test]
-async fn dropped_watch_frees_the_server() {
+async fn dropped_watch_closes_server_stream() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec()).await;
     let mut views = client(server.address).watch(job).await.unwrap();
@@ -358,7 +359,7 @@ async fn dropped_watch_frees_the_server() {
 }
 
 #[tokio::test]
-async fn upload_over_the_limit_is_told_while_it_is_sent() {
+async fn oversized_upload_fails_while_streaming() {
     let server = start(|config| config.limits.upload_bytes_max = 1 << 20).await;
     let taken = Arc::new(AtomicUsize::new(0));
     let counter = taken.clone();
@@ -375,7 +376,7 @@ async fn upload_over_the_limit_is_told_while_it_is_sent() {
 }
 
 #[tokio::test]
-async fn compressed_upload_is_stored_and_limited_as_its_plain_bytes() {
+async fn compressed_upload_counts_as_plain_bytes() {
     let server = start(|config| config.limits.upload_bytes_max = 1 << 20).await;
     let client = client(server.address);
     let chunks = |count, rows| stream::repeat_with(move || Ok(b"1,2\n".repeat(rows).into())).take(count).boxed();
@@ -387,7 +388,7 @@ async fn compressed_upload_is_stored_and_limited_as_its_plain_bytes() {
 }
 
 #[tokio::test]
-async fn upload_source_that_fails_is_named() {
+async fn upload_reports_source_error() {
     let server = start(|_| {}).await;
     let pieces = [Ok(Bytes::from_static(b"a\n")), Err(std::io::Error::other("disk on fire"))];
     let failed = client(server.address).upload(&Namespace::default(), stream::iter(pieces).boxed()).await.unwrap_err();
@@ -397,7 +398,7 @@ async fn upload_source_that_fails_is_named() {
 }
 
 #[tokio::test]
-async fn wrong_tokens_are_refused_and_not_repeated() {
+async fn rejected_token_is_not_echoed() {
     let server = start(|_| {}).await;
     for token in [None, Some("wr0ng-token".to_owned())] {
         let client = HttpClient::new(ClientConfig::new(format!("http://{}", server.address), token)).unwrap();
@@ -439,7 +440,7 @@ fn unusable_configurations_are_refused() {
 }
 
 #[tokio::test]
-async fn tls_is_checked_and_its_faults_are_named() {
+async fn tls_failures_suggest_fix() {
     let authority = Authority::from_seed([7; 32], "test").unwrap();
     let signed = authority.sign_http(&["127.0.0.1".into()], SystemTime::now()).unwrap();
     let tls = rustls::ServerConfig::builder_with_provider(crypto_provider())
@@ -449,7 +450,7 @@ async fn tls_is_checked_and_its_faults_are_named() {
         .with_single_cert(vec![signed.certificate], signed.key)
         .unwrap();
     let server = start(|config| {
-        // With TLS it may leave loopback.
+        // With TLS, the server may listen beyond loopback.
         config.bind = "0.0.0.0:0".parse().unwrap();
         config.tls = Some(Arc::new(tls));
     })
@@ -485,7 +486,7 @@ async fn tls_is_checked_and_its_faults_are_named() {
 }
 
 #[tokio::test]
-async fn node_ids_fit_a_path() {
+async fn node_id_round_trips_in_path() {
     let server = start(|_| {}).await;
     let nobody = NodeId::try_from("nobody".to_owned()).unwrap();
     assert_eq!(client(server.address).drain(nobody).await.unwrap_err().code, "unknown_node");

@@ -24,7 +24,7 @@ fn batches(server: &Server) -> Vec<usize> {
 }
 
 #[tokio::test]
-async fn batches_are_cut_into_requests_and_keep_their_order() {
+async fn split_batch_keeps_job_order() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     server.master.pause_queue(true).await;
@@ -40,7 +40,7 @@ async fn batches_are_cut_into_requests_and_keep_their_order() {
 }
 
 #[tokio::test]
-async fn large_jobs_go_in_requests_of_their_own() {
+async fn batches_are_split_by_size() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     server.master.pause_queue(true).await;
@@ -51,7 +51,7 @@ async fn large_jobs_go_in_requests_of_their_own() {
 }
 
 #[tokio::test]
-async fn jobs_of_a_batch_fail_alone() {
+async fn invalid_job_does_not_fail_batch() {
     let server = start(|_| {}).await;
     let mut requests = vec![formula("1".into()), submit_request(), formula("2".into())];
     let sweep = r#"{"sweep":{"formula":"nowhere","name":"y","axes":[{"name":"x","values":{"list":[{"int":1}]}}]}}"#;
@@ -63,7 +63,7 @@ async fn jobs_of_a_batch_fail_alone() {
 }
 
 #[tokio::test]
-async fn lost_batches_make_no_second_jobs() {
+async fn lost_batch_creates_no_duplicate_jobs() {
     for lose in [Lose::Request, Lose::Answer] {
         let server = start(|_| {}).await;
         let (proxy, connections) = lossy_proxy(server.address, 2, lose).await;
@@ -75,7 +75,7 @@ async fn lost_batches_make_no_second_jobs() {
 }
 
 #[tokio::test]
-async fn accepted_jobs_are_told_before_the_error_that_came_after() {
+async fn accepted_jobs_survive_later_batch_error() {
     let server = start(|config| config.limits.batch_jobs_max = 4_999).await;
     let client = client(server.address);
     server.master.pause_queue(true).await;
@@ -90,7 +90,7 @@ async fn accepted_jobs_are_told_before_the_error_that_came_after() {
 }
 
 #[tokio::test]
-async fn answers_that_do_not_fit_the_batch_are_refused() {
+async fn malformed_batch_response_is_rejected() {
     for answer in [
         "HTTP/1.1 202 Accepted\r\nContent-Length: 0\r\n\r\n",
         "HTTP/1.1 202 Accepted\r\nContent-Length: 10\r\n\r\n{\"job\":1}\n",
@@ -104,7 +104,7 @@ async fn answers_that_do_not_fit_the_batch_are_refused() {
 }
 
 #[tokio::test]
-async fn busy_master_is_asked_again_but_a_submit_is_told() {
+async fn busy_master_is_retried_except_on_submit() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     let job = client.submit(submit_request()).await.unwrap().id;
@@ -120,7 +120,7 @@ async fn busy_master_is_asked_again_but_a_submit_is_told() {
 }
 
 #[tokio::test]
-async fn queries_reach_the_service_whole() {
+async fn job_filters_reach_service_intact() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     let mut spec = submit_request().spec;
@@ -147,7 +147,7 @@ async fn queries_reach_the_service_whole() {
 }
 
 #[tokio::test]
-async fn ended_jobs_are_retried_explained_and_forgotten() {
+async fn finished_job_operations_round_trip() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     let job = client.submit(submit_request()).await.unwrap().id;
@@ -159,7 +159,7 @@ async fn ended_jobs_are_retried_explained_and_forgotten() {
     assert_eq!(client.retry(job, Some("again".into())).await.unwrap().id, again);
     assert_eq!(client.job(again).await.unwrap().retry_of, Some(job));
     assert_eq!(client.retry(job, Some("a b".into())).await.unwrap_err().code, "bad_idempotency_key");
-    // The key is chosen before the first try here too.
+    // A retry's idempotency key is also chosen before the first try.
     let (proxy, _) = lossy_proxy(server.address, 1, Lose::Answer).await;
     let third = super::client(proxy).retry(job, None).await.unwrap().id;
     assert_eq!((third, client.jobs(page(None, 10)).await.unwrap().len()), (JobId(3), 3));

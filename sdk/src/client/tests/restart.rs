@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A client that waits so long, and what it tells of a master that is away.
+/// Returns a client with this `restart_patience`, and the arguments of its `on_away` calls.
 fn patient(address: SocketAddr, restart_patience: Duration) -> (HttpClient, Arc<Mutex<Vec<bool>>>) {
     let told = Arc::new(Mutex::new(Vec::new()));
     let config = ClientConfig::new(format!("http://{address}"), Some(TOKEN.into()));
@@ -27,7 +27,7 @@ fn patient(address: SocketAddr, restart_patience: Duration) -> (HttpClient, Arc<
     (HttpClient::new(config).unwrap(), told)
 }
 
-/// So that a stream that breaks off soon has begun all the same.
+/// Makes the server start its response immediately, so that even a stream that breaks early has begun.
 fn begin_at_once(config: &mut HttpConfig) {
     config.protocol.small_job_patience = Duration::ZERO;
 }
@@ -37,7 +37,7 @@ fn rows(text: &'static str) -> Result<Bytes, ServiceError> {
 }
 
 #[tokio::test]
-async fn results_go_on_where_they_broke_off() {
+async fn results_resume_at_last_offset() {
     let server = start(begin_at_once).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "x\n1\n2\n3\n").await;
@@ -58,7 +58,7 @@ async fn results_go_on_where_they_broke_off() {
 }
 
 #[tokio::test]
-async fn a_job_that_has_failed_is_not_waited_for() {
+async fn failed_job_ends_results_immediately() {
     let server = start(begin_at_once).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "1\n").await;
@@ -72,7 +72,7 @@ async fn a_job_that_has_failed_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn results_without_an_end_are_given_up() {
+async fn repeatedly_broken_results_time_out() {
     let server = start(begin_at_once).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "1\n").await;
@@ -88,7 +88,7 @@ async fn results_without_an_end_are_given_up() {
 }
 
 #[tokio::test]
-async fn a_master_that_has_answered_is_waited_for() {
+async fn reached_master_is_awaited() {
     for lose in [Lose::Request, Lose::Answer] {
         let server = start(|_| {}).await;
         let (proxy, connections) = lossy_proxy(server.address, 7, lose).await;
@@ -102,21 +102,21 @@ async fn a_master_that_has_answered_is_waited_for() {
 }
 
 #[tokio::test]
-async fn a_master_that_never_answered_is_not() {
+async fn unreachable_master_is_not_awaited() {
     let server = start(|_| {}).await;
     let (proxy, connections) = lossy_proxy(server.address, 100, Lose::Request).await;
     let (client, told) = patient(proxy, DEADLINE);
     assert_eq!(client.nodes().await.unwrap_err().kind, ErrorKind::Unreachable);
     assert_eq!(connections.load(Ordering::Relaxed), timeouts().tries_max as usize);
     assert_eq!(told.lock().unwrap().len(), 0);
-    // Nor is something else that answers in its place.
+    // A server that is not a Quipu master is not awaited either.
     let other = stub("HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n").await;
     let (client, _) = patient(other, DEADLINE);
     assert_eq!(timeout(DEADLINE, client.nodes()).await.unwrap().unwrap_err().code, "foreign_answer");
 }
 
 #[tokio::test]
-async fn a_master_that_stops_is_waited_for_and_given_up() {
+async fn stopped_master_is_awaited_until_timeout() {
     let problem = r#"{"type":"urn:quipu:problem:master_stopped","title":"t","status":503,"detail":"the master stopped",
         "code":"master_stopped","kind":"unreachable"}"#;
     let head = "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/problem+json\r\nConnection: close\r\n";
@@ -129,7 +129,7 @@ async fn a_master_that_stops_is_waited_for_and_given_up() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_after_many_losses() {
+async fn watch_outlasts_retry_limit() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&submit_request().spec).await;
     let (proxy, connections) = lossy_proxy(server.address, 9, Lose::Rest).await;
@@ -148,7 +148,7 @@ async fn a_watch_goes_on_after_many_losses() {
 }
 
 #[tokio::test]
-async fn who_follows_a_job_is_told_that_it_goes_on() {
+async fn on_away_reports_that_job_continues() {
     let server = start(|_| {}).await;
     let (proxy, _) = lossy_proxy(server.address, 3, Lose::Request).await;
     let job = server.master.add_running(&submit_request().spec).await;
@@ -159,7 +159,7 @@ async fn who_follows_a_job_is_told_that_it_goes_on() {
 }
 
 #[tokio::test]
-async fn an_offset_is_a_number_of_bytes() {
+async fn results_offset_counts_bytes() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&submit_request().spec).await;
     server.master.emit(job, "abcd").await;

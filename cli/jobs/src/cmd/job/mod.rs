@@ -1,4 +1,4 @@
-//! `quipu job`: jobs of a cluster.
+//! `quipu job`: lists, inspects and controls the jobs of a cluster.
 
 mod print;
 pub(crate) mod result;
@@ -158,7 +158,8 @@ pub struct WaitArgs {
 }
 
 impl SelectArgs {
-    /// The selected jobs: those that are named by number, and others in `states` unless the user has chosen states.
+    /// Resolves the selection. If it has a range, `last` or `all`, only jobs in `states` are selected, unless the user
+    /// gave `--state`.
     async fn resolve(self, session: &Session, states: &[JobState]) -> Result<Selected, Failure> {
         let several = self
             .jobs
@@ -177,7 +178,7 @@ struct Selected {
 }
 
 impl Selected {
-    /// Adds the jobs that waited for these, as far as they fit the filter.
+    /// Adds the dependents of the selected jobs that match `filter`.
     async fn add_dependents(&mut self, session: &Session, filter: &JobFilter) -> Result<(), Failure> {
         let mut all: BTreeSet<JobId> = self.jobs.iter().copied().collect();
         for job in &self.jobs {
@@ -190,7 +191,7 @@ impl Selected {
     }
 }
 
-/// Selectors of one request: as numbers they are shorter than a selection may be.
+/// Maximum number of selectors per request, which keeps a list of IDs within the size limit of a selection.
 const REQUEST_SELECTORS_MAX: usize = 10_000;
 const UNDONE: [JobState; 2] = [JobState::Failed, JobState::Cancelled];
 
@@ -261,7 +262,7 @@ fn write(text: &str) -> Result<(), Failure> {
         .map_err(|error| Failure::write(&error, &"standard output"))
 }
 
-/// Changes all selected jobs; one that it can't be done with does not stop the others.
+/// Applies `change` to all selected jobs. A job that refuses the change does not stop the others.
 async fn change(session: &Session, args: &SelectArgs, change: JobChange, done: &str) -> Result<(), Failure> {
     let selectors = select::numbered(session, &args.jobs, &args.filter).await?;
     let several = !matches!(selectors[..], [Selector::One(_)]);
@@ -293,7 +294,7 @@ async fn change(session: &Session, args: &SelectArgs, change: JobChange, done: &
     worst.map_or(Ok(()), Err)
 }
 
-/// Those of these jobs whose results are lost. The master says so before it sends the first byte of them.
+/// Returns those of `jobs` whose results are lost. The master reports the loss before it sends the first byte.
 async fn lost(session: &Session, jobs: Vec<JobId>) -> Result<Vec<JobId>, Failure> {
     let mut lost = Vec::new();
     for job in jobs {
@@ -306,8 +307,8 @@ async fn lost(session: &Session, jobs: Vec<JobId>) -> Result<Vec<JobId>, Failure
     Ok(lost)
 }
 
-/// Submits jobs again. One that waits for another of them is refused as long as that one is not submitted again, and is
-/// tried after it: mostly that is their order already.
+/// Resubmits jobs. A job that depends on another of them is refused until that one is resubmitted, so refused jobs are
+/// tried again in a further round. ID order usually makes that unnecessary.
 async fn retry(session: &Session, selected: Selected) -> Result<(), Failure> {
     let Selected { mut jobs, several } = selected;
     jobs.sort_unstable();
@@ -369,7 +370,8 @@ async fn list(session: &Session, args: &ListArgs) -> Result<(), Failure> {
         .map_err(|error| Failure::write(&error, &"standard output"))
 }
 
-/// Waits until all jobs have ended, and tells of each as it is then; the failure is that of the worst.
+/// Waits until all jobs have ended, and calls `tell` with each final view. Returns the failure with the highest exit
+/// code.
 pub async fn wait_all(
     session: &Session,
     jobs: &[JobId],

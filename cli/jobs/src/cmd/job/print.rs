@@ -199,7 +199,7 @@ mod tests {
     use quipu_spec::ids::{JobId, ScheduleId};
 
     #[test]
-    fn everything_about_a_job_is_shown() {
+    fn job_table_shows_queue_fields() {
         let on = |job, on| Dependency { job: JobId(job), on };
         let shown = JobView {
             labels: [("team".into(), "pricing".into()), ("tier".into(), "1".into())].into(),
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn list_has_a_column_a_cell() {
+    fn list_cells_match_header() {
         assert_eq!(list_cells(&view(JobId(17))).len(), HEADER.len());
     }
 }

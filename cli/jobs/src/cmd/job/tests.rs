@@ -36,7 +36,7 @@ async fn run_on(master: &TestMaster, command: JobCommand) -> (Vec<String>, Resul
     let before = master.jobs().await;
     let (_interrupt, session) = session(&master.spy);
     let result = command.run_in(&session).await.map_err(|failure| failure.exit);
-    // The dispatcher updates the views of running jobs, and answers this only after it has done so.
+    // The dispatcher updates the views of running jobs, and answers `explain` only after it has done so.
     if let Some(running) = before.iter().find(|job| job.state == JobState::Running) {
         let _ = session.service.explain(running.id).await;
     }
@@ -64,7 +64,7 @@ async fn run_on(master: &TestMaster, command: JobCommand) -> (Vec<String>, Resul
 }
 
 #[tokio::test]
-async fn all_means_those_that_it_can_be_done_with() {
+async fn ranges_select_only_applicable_jobs() {
     assert_eq!(run(JobCommand::Cancel(some("all"))).await, (vec!["cancel 5".into(), "cancel 6".into()], Ok(())));
     assert_eq!(run(retry("1-6")).await, (vec!["retry 3".into(), "retry 4".into()], Ok(())));
     let forgotten = ["forget 1", "forget 2", "forget 3", "forget 4"].map(String::from).to_vec();
@@ -79,7 +79,7 @@ async fn all_means_those_that_it_can_be_done_with() {
 }
 
 #[tokio::test]
-async fn job_that_is_named_is_tried_and_the_others_go_on() {
+async fn refused_job_does_not_stop_others() {
     assert_eq!(run(JobCommand::Cancel(some("1"))).await, (vec![], Ok(())));
     assert_eq!(run(JobCommand::Forget(some("5"))).await, (vec![], Err(Exit::Data)));
     assert_eq!(run(retry("99")).await, (vec![], Err(Exit::NoInput)));
@@ -88,7 +88,7 @@ async fn job_that_is_named_is_tried_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn dependents_are_tried_again_with_their_job_unless_they_succeeded() {
+async fn with_dependents_skips_succeeded_jobs() {
     let master = TestMaster::start().await;
     let dependent = after(master.add_failed(&eval_spec(), Code::RowFailed).await, DependencyEnd::Any);
     master.add_succeeded(&dependent).await;
@@ -99,7 +99,7 @@ async fn dependents_are_tried_again_with_their_job_unless_they_succeeded() {
 }
 
 #[tokio::test]
-async fn job_is_tried_again_after_those_that_it_waits_for() {
+async fn job_is_retried_after_its_dependencies() {
     let master = TestMaster::start_with(JobLog::Disk, EvalEngine::new(EvalConfig::default())).await;
     let first = master.add_running(&eval_spec()).await;
     let dependent = master.submit(&after(first, DependencyEnd::Success)).await;
@@ -113,7 +113,7 @@ async fn job_is_tried_again_after_those_that_it_waits_for() {
 }
 
 #[tokio::test]
-async fn worst_end_decides() {
+async fn wait_exits_with_highest_code() {
     for (jobs, exit) in
         [("1,2", Ok(())), ("1,3", Err(Exit::Deadline)), ("3,4,1", Err(Exit::Interrupted)), ("99", Err(Exit::NoInput))]
     {
@@ -126,7 +126,7 @@ async fn worst_end_decides() {
 }
 
 #[tokio::test]
-async fn commands_for_one_job_take_one() {
+async fn single_job_commands_reject_ranges() {
     let explain = |text: &str| JobCommand::Explain { job: select::selectors(text).unwrap() };
     assert_eq!(run(explain("last")).await.1, Ok(()));
     assert_eq!(run(explain("1-2")).await.1, Err(Exit::Usage));

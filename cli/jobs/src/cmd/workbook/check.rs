@@ -1,4 +1,4 @@
-//! `quipu check`: every error of a workbook, without a pass over its table.
+//! `quipu check`: reports every error of a workbook, without running a pass over its table.
 
 use super::{OpenBook, print, require_sound};
 use crate::cmd::{Context, Session};
@@ -38,7 +38,8 @@ pub struct CheckArgs {
 
 impl CheckArgs {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let Some(path) = self.book.as_ref().filter(|_| !self.schema) else {
+        let book = if self.schema { None } else { self.book.as_ref() };
+        let Some(path) = book else {
             return print(&format_args!("{:#}", json_schema()));
         };
         let session = Session::open(context).await?;

@@ -1,4 +1,4 @@
-//! The plan of a workbook for people, and for Graphviz.
+//! Prints the plan of a workbook as text, or as a Graphviz graph.
 
 use crate::output::table::TextTable;
 use quipu_calc::workbook::{BookCell, BookPlan};
@@ -13,7 +13,7 @@ fn type_name(cell: &BookCell) -> &'static str {
     cell.ty.map_or("", ColumnType::name)
 }
 
-/// The cells, each behind those that it reads, and the passes.
+/// Writes a table of the cells in dependency order, and a table of the passes.
 pub(crate) fn as_table(plan: &BookPlan, out: &mut dyn Write) -> io::Result<()> {
     let mut cells = TextTable::new(["cell", "kind", "type", "ns / row", "passes", "reads"]);
     for cell in &plan.cells {
@@ -34,7 +34,7 @@ pub(crate) fn as_table(plan: &BookPlan, out: &mut dyn Write) -> io::Result<()> {
     passes.finish(out)
 }
 
-/// The graph, with each cell in the box of the first pass that needs it.
+/// Writes the dependency graph, with each cell in the box of the first pass that needs it.
 pub(crate) fn as_dot(plan: &BookPlan, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "digraph workbook {{\n  rankdir=LR;\n  node [shape=box];")?;
     for pass in &plan.passes {
