@@ -1,19 +1,26 @@
-# Sourced by `scripts/check` and `scripts/nightly`.
+# Sourced by `scripts/check`, `scripts/nightly` and `scripts/platforms`.
 
-# run_steps 'DEFAULT STEPS' [--no-skip] [STEP ...]: runs the function step_NAME of each step, up to the first failure. A step
-# that exits with 69 lacks a tool; it is named in the last line, or fails with --no-skip. A default step that ends with & runs
-# beside the later ones, and its output comes last.
+# The exit code of a step that lacks a tool (see `need` in tools.sh), and that of one which `requires` has ended.
+readonly STEP_SKIPPED=69 STEP_BLOCKED=125
+
+# run_steps 'DEFAULT STEPS' [--no-skip] [STEP ...]: runs the function step_NAME of each step, also after a failure. Lists the
+# failed steps last, and exits with 1 if there are any. A step that lacks a tool is skipped, or fails with --no-skip. A
+# default step that ends with & runs beside the later ones, and its output comes after theirs.
 run_steps() {
-    local steps=$1 may_skip=true passed=() skipped=() step logs
+    local steps=$1 may_skip=true passed=() skipped=() blocked=() failed=() step logs
     local -A started=()
     shift
     if [ "${1:-}" = --no-skip ]; then may_skip=false && shift; fi
     for step; do
-        declare -F "step_$step" >/dev/null || { echo "there is no step $step; the steps are: ${steps//&/}" >&2 && exit 2; }
+        declare -F "step_$step" >/dev/null && continue
+        echo "there is no step $step; the steps are: $(compgen -A function step_ | sed 's/^step_//' | paste -sd ' ')" >&2
+        exit 2
     done
     logs=$(mktemp -d)
     # shellcheck disable=SC2064
     trap "rm -rf '$logs'; for job in \$(jobs -p); do kill -- -\$job; done 2>/dev/null" EXIT
+    # Without this, the next step would start if the current one handles Ctrl-C and exits.
+    trap 'exit 130' INT
     # A step is not run behind `||`, which would switch `set -e` off within it.
     set +e
     for step in ${*:-$steps}; do
@@ -34,6 +41,19 @@ run_steps() {
         count_step "$step" $? "$logs/$step"
     done
     echo "== ${#passed[@]} steps passed in $SECONDS s; skipped for lack of a tool: ${skipped[*]:-none}"
+    [ ${#blocked[@]} = 0 ] || echo "== not run after a failed build: ${blocked[*]}"
+    if [ ${#failed[@]} != 0 ]; then
+        echo "== FAILED: ${failed[*]}"
+        exit 1
+    fi
+}
+
+# requires STEP ...: ends the calling step if one of these builds has failed earlier in this run.
+requires() {
+    local required
+    for required; do
+        [[ " ${failed[*]} " != *" $required "* ]] || exit $STEP_BLOCKED
+    done
 }
 
 run_step() {
@@ -50,9 +70,12 @@ count_step() {
     [ -z "${3:-}" ] || cat "$3" >&2
     if [ "$2" = 0 ]; then
         passed+=("$1")
-    elif [ "$2" = 69 ] && $may_skip; then
+    elif [ "$2" = $STEP_SKIPPED ] && $may_skip; then
         skipped+=("$1")
+    # Other programs exit with that code too, so it must never turn the only failure into a success.
+    elif [ "$2" = $STEP_BLOCKED ] && [ ${#failed[@]} != 0 ]; then
+        blocked+=("$1")
     else
-        exit "$2"
+        failed+=("$1")
     fi
 }

@@ -35,7 +35,7 @@ try {
   await cluster.fetch(`/v1/jobs/${stopped}:cancel`, { method: 'POST' });
   await cluster.until(histogram, 'succeeded', 120_000);
 
-  const look = { light: { colorScheme: 'light' }, dark: { colorScheme: 'dark' }, phone: { colorScheme: 'light', viewport: { width: 390, height: 844 }, isMobile: true, hasTouch: true, deviceScaleFactor: 1.5 } };
+  const look = { light: { colorScheme: 'light' }, dark: { colorScheme: 'dark' } };
   const visitors = {};
   for (const [name, options] of Object.entries(look)) visitors[name] = await (await Visitor.open(browser, cluster.origin, { viewport: { width: 1280, height: 800 }, locale: 'en-GB', ...options })).logIn(cluster.token);
   const shoot = async (page, name, height) => {
@@ -46,22 +46,16 @@ try {
   };
 
   await visitors.light.page.goto('/');
-  await visitors.dark.page.goto('/');
-  await visitors.phone.page.goto('/');
   await new Promise((resolve) => setTimeout(resolve, LIVELY_MS));
   await cluster.kill('lima-3');
   await cluster.fetch('/v1/nodes/cusco-3:drain', { method: 'POST' });
   await visitors.light.page.locator('.node.lost').waitFor();
   await waitFor('a draining or a left worker', async () => (await visitors.light.page.locator('.node.draining, .node.left').count()) > 0);
   await shoot(visitors.light.page, 'overview-light', 1120);
-  await shoot(visitors.dark.page, 'overview-dark', 1120);
-  await shoot(visitors.phone.page, 'overview-phone', 1500);
-  for (const [name, visitor] of Object.entries(visitors)) {
-    await visitor.page.goto(`/jobs/${main}`);
-    await visitor.page.locator('#link[data-state="live"], #link[data-state="ended"]').waitFor();
-    await new Promise((resolve) => setTimeout(resolve, 3_000));
-    await shoot(visitor.page, `job-${name}`, 1500);
-  }
+  await visitors.dark.page.goto(`/jobs/${main}`);
+  await visitors.dark.page.locator('#link[data-state="live"], #link[data-state="ended"]').waitFor();
+  await new Promise((resolve) => setTimeout(resolve, 3_000));
+  await shoot(visitors.dark.page, 'job-dark', 1500);
   await visitors.light.page.goto(`/jobs/${histogram}`);
   await shoot(visitors.light.page, 'results-light', 1300);
   await visitors.light.page.goto('/jobs');
@@ -76,19 +70,17 @@ try {
     await visitors.light.page.goto(path);
     await shoot(visitors.light.page, `${name}-light`, 600);
   }
-  for (const [name, visitor] of [['light', visitors.light], ['dark', visitors.dark], ['phone', visitors.phone]]) {
-    const { page } = visitor;
-    await page.goto('/try');
-    await page.getByLabel('Formula', { exact: true }).fill('math::exp(-x * x / (2.0 * k)) * math::cos(4.0 * x)');
-    await page.getByRole('radio', { name: /As a sweep/ }).check();
-    await page.getByLabel('x', { exact: true }).fill('-6.0:6.0/400');
-    await page.getByLabel('k', { exact: true }).fill('0.5, 2.0, 8.0');
-    await page.locator('#verdict', { hasText: 'returns' }).waitFor();
-    await page.getByRole('button', { name: 'Sweep' }).click();
-    await page.locator('#answer svg path.line').first().waitFor();
-    await page.mouse.move(0, 0);
-    await shoot(page, `try-${name}`, name === 'phone' ? 1500 : 1250);
-  }
+  const { page } = visitors.light;
+  await page.goto('/try');
+  await page.getByLabel('Formula', { exact: true }).fill('math::exp(-x * x / (2.0 * k)) * math::cos(4.0 * x)');
+  await page.getByRole('radio', { name: /As a sweep/ }).check();
+  await page.getByLabel('x', { exact: true }).fill('-6.0:6.0/400');
+  await page.getByLabel('k', { exact: true }).fill('0.5, 2.0, 8.0');
+  await page.locator('#verdict', { hasText: 'returns' }).waitFor();
+  await page.getByRole('button', { name: 'Sweep' }).click();
+  await page.locator('#answer svg path.line').first().waitFor();
+  await page.mouse.move(0, 0);
+  await shoot(page, 'try-light', 1250);
 } finally {
   await browser.close();
   await cluster.stop();

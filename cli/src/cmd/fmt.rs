@@ -42,12 +42,13 @@ impl FmtArgs {
                 text
             }
         };
-        let formula =
-            Formula::parse(text.trim_end(), limits).map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
+        // Input that may have been cut off is not trimmed, which could make it fit.
+        let trimmed = if text.len() > limits.formula_bytes_max + 1 { &text } else { text.trim_end() };
+        let formula = Formula::parse(trimmed, limits).map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
         let layout = formula.layout(self.width);
         if !self.check {
             return writeln!(io::stdout(), "{layout}").map_err(|error| Failure::write(&error, &"standard output"));
         }
-        if layout == text.trim_end() { Ok(()) } else { Err(Failure::silent(Exit::Evaluation)) }
+        if layout == trimmed { Ok(()) } else { Err(Failure::silent(Exit::Evaluation)) }
     }
 }

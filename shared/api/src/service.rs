@@ -395,7 +395,7 @@ impl JobState {
         match self {
             Scheduled => matches!(next, Waiting | Queued | Failed | Cancelled),
             Waiting => matches!(next, Queued | Failed | Cancelled),
-            Queued => matches!(next, Running | Scheduled | Succeeded | Failed | Cancelled),
+            Queued => matches!(next, Waiting | Running | Scheduled | Succeeded | Failed | Cancelled),
             Running => matches!(next, Queued | Scheduled | Succeeded | Failed | Cancelled),
             Succeeded | Failed | Cancelled => false,
         }

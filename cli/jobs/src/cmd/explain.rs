@@ -30,6 +30,8 @@ Examples:
   quipu explain 'if(n > 3, n / 2, 0)' --types n=int
   quipu explain 'len(name) > 3' --types name=string -O json
   quipu explain map sales.csv --set 'share=qty / sum(qty)' --sort share:desc --limit 3
+  quipu explain sweep 'x * y' --over x=0:10 --over y=1,2 --reduce max
+  quipu explain sample u -n 1000 --draw 'u=uniform(0,1)' --reduce mean
   quipu explain sales.toml -O dot | dot -Tsvg > sales.svg")]
 pub struct ExplainArgs {
     /// A formula, or a workbook (*.toml) whose cells and passes to show

@@ -36,7 +36,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 /// Submit jobs from a file, one JSON document per line
 ///
-/// Each line has the format of POST /v1/jobs:batch: {\"spec\":{..},\"idempotency_key\":\"..\"}, where spec is the body
+/// Each line has the format of POST /v1/jobs:batch: {"spec":{..},"idempotency_key":".."}, where spec is the body
 /// of POST /v1/jobs. In its place, query is the body of POST /v1/queries. Prints a job ID for each non-blank line, or an
 /// empty line if the job is rejected.
 #[derive(Debug, Args)]
