@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .btree_map(".")
         .bytes(".quipu.v1.ResultChunk.data")
-        // For reflection: clients read it at run time.
+        // Clients read the descriptors at run time, through reflection.
         .file_descriptor_set_path(PathBuf::from(std::env::var("OUT_DIR")?).join("quipu.bin"))
         .compile_with_config(config, &["../proto/quipu/v1/quipu.proto".into()], &includes)?;
     Ok(())

@@ -1,6 +1,7 @@
 //! Borrows the memory of plain NumPy arrays: contiguous, aligned, in native byte order and not empty.
 //!
-//! As in NumPy's own functions, the GIL is released meanwhile, and the caller must not write to them from another thread.
+//! As in NumPy's own functions, the GIL is released during evaluation, and the caller must not write to the arrays from
+//! another thread.
 
 #![allow(unsafe_code, reason = "the buffer protocol gives pointers")]
 
@@ -13,7 +14,8 @@ use quipu_calc::ColumnType;
 use quipu_calc::engine::InputSlice;
 use std::ops::Range;
 
-/// Without a conversion, a subclass such as a masked array would lose what it adds.
+/// Returns whether the type of `value` is exactly `ndarray`. Borrowing a subclass would lose its additions, such as a
+/// mask.
 fn is_ndarray(value: &Bound<'_, PyAny>) -> bool {
     static NDARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let py = value.py();
@@ -71,7 +73,7 @@ impl PlainArray {
         }
     }
 
-    /// Returns its bytes if it can take results of this type for all `inputs`, and overlaps none of them.
+    /// Returns the array's bytes if it can hold the results of type `ty` for `inputs`, and overlaps no input.
     pub(crate) fn as_output(&mut self, ty: ColumnType, inputs: &[&Self]) -> Option<&mut [u8]> {
         let own = self.addresses();
         let is_apart = |other: Range<usize>| other.end <= own.start || own.end <= other.start;

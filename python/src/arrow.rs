@@ -27,7 +27,7 @@ impl ArrowStream {
         let capsule = table.call_method0("__arrow_c_stream__")?.cast_into::<PyCapsule>()?;
         let stream = capsule.pointer_checked(Some(STREAM))?;
         #[allow(unsafe_code, reason = "the Arrow C stream interface")]
-        // SAFETY: a capsule of this name holds a stream. It is moved out, which leaves a released one to the destructor.
+        // SAFETY: a capsule of this name holds a stream. Moving it out leaves a released stream for the destructor.
         let reader = unsafe { RecordBatchStreamReader::from_raw(stream.as_ptr().cast()) };
         let read =
             reader.and_then(|reader| Ok(Self { types: reader.schema(), batches: reader.collect::<Result<_, _>>()? }));
@@ -50,7 +50,7 @@ impl ArrowStream {
     }
 }
 
-/// Gives a table a path until it is closed. With `in_place`, its rows stay in memory, where only this process finds them.
+/// Gives a table a path until `close`. With `in_place`, the rows stay in memory, where only this process can read them.
 #[pyclass(frozen, module = "quipu._native")]
 pub(crate) struct TablePath {
     #[pyo3(get)]

@@ -1,4 +1,4 @@
-//! Turns a call of the package into a command of `quipu-run`.
+//! Turns a call of the Python package into a command of `quipu-run`.
 
 use crate::keywords::Keywords;
 use crate::query::{self, CallInputs, variant};
@@ -18,7 +18,7 @@ use std::ffi::OsString;
 /// The keywords of `quipu submit` that describe a schedule.
 const OF_SCHEDULES: [&str; 5] = ["cron", "after_schedule", "missed", "missed_within", "overlap"];
 
-/// Returns the command `name` with its options. `first` is its formula, its workbook or its job.
+/// Builds the command `name` and its client options. `first` is the positional argument: a formula, workbook or job id.
 pub(crate) fn command(
     name: &str,
     first: Option<OsString>,
@@ -131,7 +131,7 @@ fn submit(query: Query, keywords: &mut Keywords) -> HostedCommand {
     if keywords.flag("frozen") || of_schedules.iter().any(|count| *count > 0) {
         keywords.refuse("schedules are added with the command line".into());
     }
-    // It chooses what the command line prints, and a call returns the job.
+    // `format` is only validated: it selects what the command line prints, whereas a Python call returns the job.
     keywords.one("format", |name| parse::choice(&[("plain", (), ""), ("json", (), "")], name));
     let submit = QuerySubmit {
         is_verbose: query.table.is_some() && keywords.flag("verbose"),

@@ -21,10 +21,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// That of a main thread, on which the binary runs its commands.
+/// The stack size of a main thread, on which the binary runs its commands.
 const STACK_BYTES: usize = 8 << 20;
 
-/// The fields of a [`ColumnCaveat`], in their order.
+/// The fields of a [`ColumnCaveat`], in declaration order.
 type CaveatFields = (Option<String>, String, String, bool, bool);
 
 #[pyclass(frozen, module = "quipu._native")]

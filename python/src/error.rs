@@ -18,12 +18,12 @@ pub(crate) fn raised(failure: impl Into<Failure>) -> PyErr {
     })
 }
 
-/// An error of an argument or a variable.
+/// Returns the exception for an invalid argument or variable.
 pub(crate) fn invalid(code: Code, message: impl ToString) -> PyErr {
     raised(ServiceError::new(code, message.to_string()).of_kind(ErrorKind::Usage))
 }
 
-/// An error of compiling (`Exit::Data`) or evaluating (`Exit::Evaluation`) a formula.
+/// Returns the exception for an error in compiling (`Exit::Data`) or evaluating (`Exit::Evaluation`) a formula.
 pub(crate) fn of_formula(text: &str, mut error: FormulaError, exit: Exit) -> PyErr {
     if exit == Exit::Data && error.line.is_none() {
         (error.line, error.column) = (Some(1), Some(1));

@@ -7,17 +7,17 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::path::PathBuf;
 
-/// The least similarity at which an unknown keyword is taken for a misspelling.
+/// The minimum Jaro similarity at which an unknown keyword counts as a misspelling.
 const SIMILARITY_MIN: f64 = 0.8;
 
-/// One value of a keyword. It has a name if it is an entry of a dict.
+/// One value of a keyword, with its key if it is an entry of a dict.
 pub(crate) type KeywordValue = (Option<String>, OsString);
 
-/// The keywords of a call. Each is taken once. Errors are kept for [`Self::finish`], so that an unknown keyword is
-/// reported first. Messages spell keywords as flags, which `quipu._errors` translates.
+/// The keyword arguments of a call. Reading a keyword removes it. Errors are deferred to [`Self::finish`], so that an
+/// unknown keyword is reported first. Messages spell keywords as flags, which `quipu._errors` translates.
 #[derive(Default)]
 pub(crate) struct Keywords {
-    /// `None` stands for `True`.
+    /// The keywords not yet taken. A value of `None` stands for `True`.
     given: BTreeMap<String, Option<Vec<KeywordValue>>>,
     known: Vec<&'static str>,
     error: Option<Failure>,
@@ -27,7 +27,7 @@ fn flag_of(keyword: &str) -> String {
     format!("--{}", keyword.replace('_', "-"))
 }
 
-/// Returns the code with which a master refuses a wrong value of this field of a query.
+/// Returns the error code with which a master rejects an invalid value for this query field.
 fn code_of(keyword: &str) -> Code {
     match keyword {
         "over" => Code::BadAxis,
@@ -54,7 +54,7 @@ impl Keywords {
         self.error.get_or_insert_with(|| Failure::usage(message).with_code(code));
     }
 
-    /// Returns the value, or keeps the error.
+    /// Returns the value of `result`, or records its error for [`Self::finish`].
     pub(crate) fn check<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
         result.map_err(|error| _ = self.error.get_or_insert(error)).ok()
     }
@@ -64,14 +64,14 @@ impl Keywords {
         self.given.contains_key(keyword)
     }
 
-    /// Refuses `keyword` together with any of `others`. Call it before they are taken.
+    /// Rejects `keyword` together with any of `others`. Call this before those keywords are taken.
     pub(crate) fn exclude(&mut self, keyword: &str, others: &[&str]) {
         if let Some(other) = others.iter().find(|other| self.has(keyword) && self.has(other)) {
             self.refuse(format!("{} cannot be used with {}", flag_of(keyword), flag_of(other)));
         }
     }
 
-    /// Refuses `keyword` without `other`. Call it before they are taken.
+    /// Rejects `keyword` without `other`. Call this before either keyword is taken.
     pub(crate) fn require(&mut self, keyword: &str, other: &str) {
         if self.has(keyword) && !self.has(other) {
             self.refuse_as(code_of(keyword), format!("{} needs {}", flag_of(keyword), flag_of(other)));
@@ -87,7 +87,7 @@ impl Keywords {
         value.is_some()
     }
 
-    /// Takes a keyword that is `True`, and leaves one with values.
+    /// Takes `keyword` if it is `True`. A keyword with values is left in place.
     pub(crate) fn take_true(&mut self, keyword: &'static str) -> bool {
         matches!(self.given.get(keyword), Some(None)) && self.flag(keyword)
     }
@@ -101,7 +101,7 @@ impl Keywords {
         values.flatten().unwrap_or_default()
     }
 
-    /// Parses each value, with its name if it has one.
+    /// Parses each value of `keyword`. `parse` also gets the key of a dict entry.
     pub(crate) fn entries<T, E: Display>(
         &mut self,
         keyword: &'static str,
@@ -121,7 +121,7 @@ impl Keywords {
         parsed
     }
 
-    /// Parses each value, for a keyword whose syntax begins with an identifier: an entry of a dict is `NAME=VALUE`.
+    /// Parses each value of a keyword whose syntax begins with an identifier. A dict entry is passed as `NAME=VALUE`.
     pub(crate) fn all<T, E: Display>(&mut self, keyword: &'static str, parse: impl Fn(&str) -> Result<T, E>) -> Vec<T> {
         self.entries(keyword, |name, text| match name {
             Some(name) if name.contains('=') => Err(format!("the name {name:?} must not contain =")),
@@ -155,7 +155,7 @@ impl Keywords {
         self.only(keyword, values).map(|(_, path)| path.into())
     }
 
-    /// Takes names, which a text separates by commas.
+    /// Takes a list of names, splitting each value at commas.
     pub(crate) fn names(&mut self, keyword: &'static str) -> Vec<String> {
         let lists: Vec<String> = self.all(keyword, str::parse);
         lists.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect()

@@ -1,7 +1,7 @@
 //! `quipu._native`, the extension of the Python package. `quipu/_native.pyi` has its signatures.
 //!
-//! It converts values and errors. What a formula or a job means belongs in the crates below, and what concerns a Python
-//! library, such as pandas, in the package's Python modules.
+//! This crate converts values and errors. The meaning of formulas and jobs belongs in the crates that it depends on.
+//! Code for a Python library, such as pandas, belongs in the package's Python modules.
 
 mod arrays;
 mod arrow;

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 /// Estimated work that pays for waking one more thread, or for one more morsel.
 const MORSEL_NS_MIN: f64 = 25_000.0;
 const THREAD_MORSELS_MAX: usize = 16;
-/// Morsels are multiples of this, so that vector loops have no remainder.
+/// A morsel's row count is a multiple of this, so that vector loops have no remainder.
 const MORSEL_ROWS_MIN: usize = 512;
-/// Estimated work of a morsel at most, which bounds the delay of Ctrl-C.
+/// Maximum estimated work of a morsel, which bounds the delay of Ctrl-C.
 const MORSEL_NS_MAX: f64 = 4_000_000.0;
-/// 16 MiB of results, so that threads seldom wait for each other's fault of a huge page.
+/// 16 MiB of results, so that threads seldom wait for each other's huge-page faults.
 const MORSEL_ROWS_MAX: usize = 2 << 20;
 const SIGNAL_PERIOD: Duration = Duration::from_millis(25);
-/// That of `--slots`.
+/// The same maximum as for `--slots`.
 const THREADS_MAX: usize = 1024;
 
 static THREADS: AtomicUsize = AtomicUsize::new(0);
@@ -45,7 +45,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 pub(crate) struct MorselPlan {
     threads: usize,
-    /// The rows of each morsel.
+    /// The number of rows per morsel.
     pub(crate) rows: usize,
 }
 
@@ -59,7 +59,8 @@ impl MorselPlan {
         Self { threads, rows: rows.next_multiple_of(MORSEL_ROWS_MIN) }
     }
 
-    /// Starts `work` on the morsels in order until it returns false. So all morsels before a failed one are completed.
+    /// Runs `work` on the morsels until it returns false, and returns whether all succeeded. Morsels start in order, so
+    /// all morsels before a failed one complete.
     pub(crate) fn run<M>(
         &self,
         py: Python<'_>,

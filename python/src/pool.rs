@@ -1,7 +1,7 @@
-//! Threads that assist a call, and are kept for the next one.
+//! Threads that assist a call, and are kept for the next call.
 //!
-//! Unlike a scope of rayon, a call never waits for a thread to wake up, which takes as long as 10,000 rows, and the pool
-//! works in a forked process.
+//! Unlike with a rayon scope, a call never waits for a thread to wake up, which takes as long as evaluating 10,000
+//! rows. The pool also works in a forked process.
 
 use crate::morsels::lock;
 use pyo3::Python;
@@ -25,9 +25,9 @@ struct Assignment {
 
 #[derive(Default)]
 struct TaskSlot {
-    /// Its thread holds this lock while it runs the task.
+    /// The slot's thread holds this lock while it runs the task.
     assignment: Mutex<Assignment>,
-    /// A hint for polling: there is a task, waiting or running.
+    /// Whether a task is waiting or running. Only a hint for polling.
     is_busy: AtomicBool,
 }
 
@@ -56,7 +56,7 @@ impl TaskSlot {
         }
     }
 
-    /// Withdraws the task, or waits for its end if it has begun.
+    /// Withdraws the task, or waits for it to finish if it has started.
     fn recall(&self) -> MutexGuard<'_, Assignment> {
         let mut assignment = self.assignment.try_lock().unwrap_or_else(|_| {
             self.spin_until(false);
@@ -77,7 +77,8 @@ struct ThreadPool {
 }
 
 impl ThreadPool {
-    /// The pool is locked only under the GIL, so never during `os.fork`. A child starts threads of its own.
+    /// Locks the pool. This needs the GIL, so the pool is never locked during `os.fork`. A child process starts its own
+    /// threads.
     fn get(_: Python<'_>) -> MutexGuard<'static, Self> {
         static POOL: Mutex<ThreadPool> = Mutex::new(ThreadPool { process: 0, started: 0, idle: Vec::new() });
         let (mut pool, process) = (lock(&POOL), std::process::id());
@@ -125,8 +126,8 @@ impl Assistants<'_> {
     }
 }
 
-/// Runs `lead` without the GIL, while up to `wanted` other threads run `task`. None may start in time, so `lead` must be
-/// able to do all the work.
+/// Runs `lead` without the GIL, while up to `wanted` other threads run `task`. Those threads may all start too late, so
+/// `lead` must be able to do all the work.
 pub(crate) fn assisted<R: Send>(
     py: Python<'_>,
     wanted: usize,

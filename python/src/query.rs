@@ -23,12 +23,12 @@ pub(crate) struct CallInputs {
     pub(crate) lookups: Vec<(String, PathBuf, String)>,
 }
 
-/// Reads a variant of an enum by its name.
+/// Parses the name of an enum variant.
 pub(crate) fn variant<T: DeserializeOwned>(name: &str) -> serde_json::Result<T> {
     serde_json::from_value(name.into())
 }
 
-/// Returns the query of a call of `kind`, which is `map`, `sweep` or `sample`. It has no limit.
+/// Returns the query for a call of `kind`, which is `map`, `sweep` or `sample`. The query's `limit` is left unset.
 pub(crate) fn query(kind: &str, formula: Option<String>, inputs: CallInputs, keywords: &mut Keywords) -> Query {
     keywords.exclude("as", &["set"]);
     keywords.require("exact", "reduce");
@@ -159,7 +159,7 @@ fn lookups(typed: Vec<(String, PathBuf, String)>, keywords: &mut Keywords) -> BT
         }
         let mut own = Keywords::new(own);
         let mut table = table(vec![file], &mut own);
-        // The command line accepts it among the options of a table.
+        // The command line accepts `verbose` among the options of a table.
         own.flag("verbose");
         keywords.check(own.finish());
         let own_types = types.extract_if(.., |(column, _)| column.starts_with(&prefix));
@@ -210,9 +210,9 @@ fn read_results(query: &mut Query, keywords: &mut Keywords) {
     let results = |name: Option<&str>, text: &str| {
         let parts = parse::formulas(text)?;
         // The name belongs to the first result of a list.
-        let named = |(index, part): (usize, &String)| match (name.filter(|_| index == 0), split_name(part)) {
-            (Some(name), _) => formula(Some(name.trim()), part),
-            (None, (name, text)) => formula(name, text),
+        let named = |(index, part): (usize, &String)| match (name, split_name(part)) {
+            (Some(name), _) if index == 0 => formula(Some(name.trim()), part),
+            (_, (name, text)) => formula(name, text),
         };
         Ok::<_, String>(Vec::from_iter(parts.iter().enumerate().map(named)))
     };

@@ -31,7 +31,7 @@ pub(crate) fn from_python(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Opti
     }))
 }
 
-/// Returns a valid float, int, string or boolean, without a copy.
+/// Borrows a valid float, int, string or boolean. Returns `None` for any other value.
 #[inline(always)]
 pub(crate) fn borrowed<'a>(value: &'a Bound<'_, PyAny>) -> Option<ValueRef<'a>> {
     if let Ok(float) = value.cast_exact::<PyFloat>() {
@@ -64,7 +64,7 @@ pub(crate) fn to_python<'py>(py: Python<'py>, value: &Scalar) -> PyResult<Bound<
     }
 }
 
-/// Returns `None` for a value that no column can hold.
+/// Borrows `value` as a cell. Returns `None` for a value that no column can hold.
 pub(crate) fn as_cell(value: &Scalar) -> Option<ValueRef<'_>> {
     Some(match value {
         Scalar::Int(int) => ValueRef::Int(*int),

@@ -1,4 +1,4 @@
-//! Delay and loss between the first hosts of a test, by `delay.py`. The test must run in their router's namespace.
+//! Adds delay and loss between a test's first hosts, using `delay.py`. The test must run in the router's namespace.
 
 use crate::support::{Node, START_PATIENCE, wait_for};
 use nix::sys::signal::Signal;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// While this exists, the hosts reach each other through it.
+/// A running `delay.py`, through which the hosts' packets pass.
 pub struct DelayedNetwork(Node);
 
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct PacketCounts {
 }
 
 impl DelayedNetwork {
-    /// `args` are those of `delay.py`. Its log goes to `directory`.
+    /// Starts `delay.py` with `args`, and writes its log to `directory`.
     pub fn start(args: &[&str], directory: &Path) -> Self {
         let mut command = Command::new("python3");
         command.args(["-c", include_str!("delay.py")]).args(args);

@@ -1,4 +1,4 @@
-//! A job that is long enough to do harm in its middle, and the bits that it must give.
+//! A job that runs long enough to inject faults in its middle, and its expected result.
 
 use crate::support::{Cluster, quipu, wait_for};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use std::{env, fs};
 
 /// Long enough that every fault starts during the job. `QUIPU_CHAOS_JOB_SECONDS` overrides it.
 const JOB_SECONDS: f64 = 6.0;
-/// Ten times what the slowest scenario takes.
+/// Timeout for the job: ten times what the slowest scenario takes.
 pub const JOB_PATIENCE: Duration = Duration::from_secs(200);
 const FORMULA: &str =
     "math::sin(x) * math::exp(-x * x / 50.0) + if(x > 3.0 && x < 4.0, math::sqrt(x), x / (x * x + 1.0))";
@@ -20,14 +20,15 @@ fn job_args(points: u64) -> Vec<String> {
     ["sweep", FORMULA, "--over", &over, "--reduce", REDUCE, "-O", "json"].map(ToOwned::to_owned).to_vec()
 }
 
-/// On so many executors; 0 is one a core.
+/// Runs the job on an embedded cluster with `slots` executors, where 0 means one per core.
 fn run_embedded(points: u64, slots: &str) -> String {
     let output = quipu().args(job_args(points)).args(["--slots", slots]).output().expect("runs");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-/// Points that keep this machine's cores busy for [`JOB_SECONDS`], and the result of one executor. Found once a build.
+/// Returns a number of points that keeps all cores busy for [`JOB_SECONDS`], and the result of one executor. Both are
+/// cached until the binary is rebuilt.
 fn reference() -> (u64, String) {
     let job_seconds = env::var("QUIPU_CHAOS_JOB_SECONDS").map_or(JOB_SECONDS, |text| text.parse().expect("seconds"));
     let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("chaos-reference-{job_seconds}.json"));
@@ -54,7 +55,7 @@ fn reference() -> (u64, String) {
     (points, result)
 }
 
-/// A job that runs on a cluster while the test does harm.
+/// A job that runs on a cluster while the test injects faults.
 pub struct Job {
     client: Child,
     expected: String,
@@ -62,7 +63,7 @@ pub struct Job {
 }
 
 impl Job {
-    /// Starts the job through a client's command and waits until some of it is done.
+    /// Starts the job with a client command, and waits until a tenth of its rows are done.
     pub fn start(cluster: &Cluster, client: impl FnOnce(&[&str]) -> Command) -> Self {
         let (points, expected) = reference();
         let args = job_args(points);
@@ -73,7 +74,7 @@ impl Job {
         job
     }
 
-    /// Waits for the end: same bits, every row once.
+    /// Waits for the job, and asserts that its result is bit-identical and that each row was counted once.
     pub fn finish(mut self, cluster: &Cluster) {
         wait_for("the end of the job", JOB_PATIENCE, || self.client.try_wait().expect("waitable"));
         let output = self.client.wait_with_output().expect("output");

@@ -1,5 +1,5 @@
-//! What kills, stops and partitions nodes while they work. A binary of its own, so that nextest can run these tests one
-//! at a time and give them longer.
+//! Tests that kill, stop and partition busy nodes. They are a separate binary, so that nextest can run them one at a
+//! time and with longer timeouts.
 
 #![allow(clippy::print_stderr, reason = "tests say what they measured or skipped")]
 
@@ -19,7 +19,7 @@ mod up;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Lets one test of this process run at a time, where a runner starts several: they measure deadlines.
+/// Serialises the tests of this process under a multithreaded runner, because they measure deadlines.
 fn alone() -> MutexGuard<'static, ()> {
     static RUNNING: Mutex<()> = Mutex::new(());
     RUNNING.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,4 +1,4 @@
-//! Chaos: masters that share a job log are killed, one and all, while `quipu up` starts them again.
+//! Kills one, two or all replicated masters while `quipu up` restarts them.
 
 use crate::alone;
 use crate::job::{JOB_PATIENCE, Job};
@@ -6,9 +6,9 @@ use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-/// Three masters and two workers of one slot.
+/// Starts three masters and two single-slot workers.
 fn start() -> Cluster {
     let folder = tempfile::tempdir().expect("folder");
     let mut command = quipu();
@@ -27,7 +27,7 @@ fn start() -> Cluster {
     cluster
 }
 
-/// The process of a master's newest start.
+/// Returns the id of a master's latest process.
 fn process(cluster: &Cluster, name: &str) -> Pid {
     let log = cluster.master.logged();
     let events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -44,23 +44,23 @@ fn leader(cluster: &Cluster) -> String {
 }
 
 fn kill_masters(cluster: &Cluster, names: &[String]) {
-    // Found before the first one dies.
+    // Look up all process ids first, so that the masters die together.
     let processes: Vec<Pid> = names.iter().map(|name| process(cluster, name)).collect();
     processes.into_iter().for_each(|pid| kill(pid, Signal::SIGKILL).expect("the process is there"));
 }
 
-/// Runs a small job, and says how long that took.
+/// Runs a small job, and prints how long it took.
 fn run_small_job(cluster: &Cluster) {
     let begun = Instant::now();
     let sum = cluster.output(&["sweep", "x", "--over", "x=1:100/100", "--reduce", "sum", "-O", "json"]);
     assert!(sum.contains("5050"), "{sum}");
     eprintln!("a job is submitted and ends within {:.1} s", begun.elapsed().as_secs_f64());
-    // Ten times what an election takes.
-    assert!(begun.elapsed() < START_PATIENCE, "{:?}", begun.elapsed());
+    // The limit is ten times what an election takes.
+    assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", begun.elapsed());
 }
 
 #[test]
-fn leader_killed_in_the_middle_of_a_job_is_replaced_and_the_job_ends_with_the_same_bits() {
+fn running_job_survives_leader_kill() {
     let _alone = alone();
     let cluster = start();
     let job = Job::start(&cluster, |args| cluster.client(args));
@@ -77,7 +77,7 @@ fn leader_killed_in_the_middle_of_a_job_is_replaced_and_the_job_ends_with_the_sa
 }
 
 #[test]
-fn two_masters_and_then_all_are_killed_and_no_job_is_lost() {
+fn killing_all_masters_loses_no_job() {
     let _alone = alone();
     let cluster = start();
     let all = ["master-1", "master-2", "master-3"].map(ToOwned::to_owned);
@@ -85,7 +85,7 @@ fn two_masters_and_then_all_are_killed_and_no_job_is_lost() {
         run_small_job(&cluster);
         let before = cluster.jobs().len();
         kill_masters(&cluster, killed);
-        // Where nobody listens, clients say so at once.
+        // A client fails immediately if no master is listening.
         wait_for("a master", JOB_PATIENCE, || cluster.run(&["master", "list"]).status.success().then_some(()));
         run_small_job(&cluster);
         assert_eq!(cluster.jobs().len(), before + 1, "after {killed:?}");

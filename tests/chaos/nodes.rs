@@ -1,5 +1,5 @@
-//! Chaos on real processes: a long job on three workers, while nodes are killed, paused, added, drained.
-//! Each time the job ends, and its bits are those of one executor in one process.
+//! Runs a long job on worker processes that are killed, paused, added or drained. The result must always be
+//! bit-identical to that of a single executor.
 
 use crate::alone;
 use crate::job::{JOB_PATIENCE, Job};
@@ -16,7 +16,7 @@ fn assert_logged(log: &str, message: &str) {
 }
 
 #[test]
-fn one_killed_worker_costs_nothing_but_time() {
+fn job_survives_one_killed_worker() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let job = start_job(&cluster);
@@ -26,7 +26,7 @@ fn one_killed_worker_costs_nothing_but_time() {
 }
 
 #[test]
-fn one_worker_is_enough_when_all_others_are_killed() {
+fn last_worker_finishes_job() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let job = start_job(&cluster);
@@ -37,7 +37,7 @@ fn one_worker_is_enough_when_all_others_are_killed() {
 }
 
 #[test]
-fn paused_worker_loses_its_leases_and_is_taken_back() {
+fn paused_worker_rejoins_after_losing_leases() {
     let _alone = alone();
     let cluster = Cluster::start(3);
     let job = start_job(&cluster);
@@ -52,7 +52,7 @@ fn paused_worker_loses_its_leases_and_is_taken_back() {
 }
 
 #[test]
-fn workers_added_midway_take_their_share() {
+fn workers_added_midway_get_shards() {
     let _alone = alone();
     let mut cluster = Cluster::start(1);
     let job = start_job(&cluster);
@@ -69,7 +69,7 @@ fn workers_added_midway_take_their_share() {
 }
 
 #[test]
-fn drained_worker_hands_back_and_exits_with_success() {
+fn drained_worker_exits_successfully() {
     let _alone = alone();
     let mut cluster = Cluster::start(3);
     let job = start_job(&cluster);

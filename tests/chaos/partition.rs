@@ -1,5 +1,5 @@
-//! Chaos: a worker is cut off in the middle of a job and comes back. Hosts are network namespaces of the test's own,
-//! so it needs root and iproute2; without them it says that it was skipped.
+//! Partitions a worker in the middle of a job, and reconnects it. Hosts are network namespaces, so the tests are
+//! skipped without root and iproute2.
 
 use crate::alone;
 use crate::job::{JOB_PATIENCE, Job};
@@ -29,7 +29,7 @@ fn port(cluster: &Cluster, field: &str) -> String {
     cluster.master.address(field).rsplit(':').next().map(ToOwned::to_owned).expect("a port")
 }
 
-/// Lets clients run on the master's host.
+/// Makes clients run on the master's host.
 fn serve_clients(cluster: &mut Cluster, hosts: &Hosts) {
     let url = format!("https://{}:{}", hosts.address(0, 1), port(cluster, "http"));
     let (client, secret) = (hosts.on(&hosts.master(), &quipu()), cluster.secret());
@@ -42,7 +42,7 @@ fn serve_clients(cluster: &mut Cluster, hosts: &Hosts) {
 }
 
 #[test]
-fn partitioned_worker_is_replaced_and_taken_back() {
+fn partitioned_worker_rejoins() {
     let _alone = alone();
     let Some(hosts) = hosts(3) else { return };
     let mut cluster = Cluster::master_on("0.0.0.0:0", on_master(&hosts));
@@ -68,7 +68,7 @@ fn partitioned_worker_is_replaced_and_taken_back() {
 }
 
 #[test]
-fn worker_whose_host_lets_nothing_in_works_and_comes_back() {
+fn worker_needs_no_inbound_connections() {
     let _alone = alone();
     let Some(hosts) = hosts(1) else { return };
     let mut cluster = Cluster::master_on("0.0.0.0:0", on_master(&hosts));

@@ -1,4 +1,5 @@
-//! What an orchestrator does to replicated masters: lost and copied volumes, swapped addresses, hung disks, wrong clocks.
+//! Faults that orchestrators cause in replicated masters: lost or copied volumes, swapped addresses, hung disks and
+//! wrong clocks.
 
 use crate::alone;
 use crate::support::clock::Clock;
@@ -65,7 +66,7 @@ fn assert_refused(ensemble: &mut Ensemble, master: usize, said: &str) {
 }
 
 #[test]
-fn one_command_founds_one_log_and_survives_lost_volumes_and_swapped_addresses() {
+fn expect_flag_founds_log_only_once() {
     let _alone = alone();
     let mut ensemble = ensemble(true);
     (0..2).for_each(|master| ensemble.start(master));
@@ -88,7 +89,7 @@ fn one_command_founds_one_log_and_survives_lost_volumes_and_swapped_addresses() 
 }
 
 #[test]
-fn empty_founder_does_not_displace_a_majority() {
+fn empty_founder_does_not_displace_majority() {
     let _alone = alone();
     let mut ensemble = ensemble(false);
     ensemble.start_all(0);
@@ -133,7 +134,7 @@ fn founder_waits_while_no_seed_resolves() {
 }
 
 #[test]
-fn old_copy_catches_up_and_clone_and_removed_master_are_named() {
+fn stale_cloned_or_removed_master_is_handled() {
     let _alone = alone();
     let mut ensemble = ensemble(true);
     ensemble.start_all(0);
@@ -181,7 +182,7 @@ fn leader_whose_disk_hangs_is_replaced() {
 }
 
 #[test]
-fn master_with_a_wrong_clock_does_not_lead() {
+fn master_with_wrong_clock_does_not_lead() {
     let _alone = alone();
     let mut ensemble = ensemble(true);
     (0..MASTERS).for_each(|master| drop(ensemble.clocks.insert(master, Clock::true_one(&ensemble.home(master)))));
@@ -201,7 +202,7 @@ fn master_with_a_wrong_clock_does_not_lead() {
 }
 
 #[test]
-fn revoked_token_survives_a_crash_and_a_restore_reuses_no_id() {
+fn revocation_survives_crash_but_not_restore() {
     let _alone = alone();
     let mut ensemble = ensemble(true);
     ensemble.start_all(0);
@@ -230,7 +231,7 @@ fn revoked_token_survives_a_crash_and_a_restore_reuses_no_id() {
 }
 
 #[test]
-fn workers_that_dial_a_follower_find_the_leader() {
+fn workers_find_leader_through_follower() {
     let _alone = alone();
     let mut ensemble = ensemble(true);
     ensemble.start_all(0);

@@ -8,8 +8,8 @@ use crate::support::{Node, START_PATIENCE, quipu, wait_for};
 use std::process::Command;
 use std::time::Instant;
 
-const TEST: &str = "regions::a_region_is_lost_and_the_job_ends_with_the_same_bits";
-/// Names the router's namespace, for the run inside it.
+const TEST: &str = "regions::running_job_survives_lost_region";
+/// Environment variable with the name of the router's namespace, set when the test reruns itself there.
 const INSIDE: &str = "CHAOS_REGIONS_HOST";
 const ZONES: [&str; MASTERS] = ["eu/a", "us/a", "ap/a"];
 const DELAYS_MS: [&str; MASTERS] = ["30", "50", "100"];
@@ -42,7 +42,7 @@ fn wait_for_preferred_leader(ensemble: &Ensemble) {
     ensemble.output(&["sweep", "x", "--over", "x=0:9"]);
 }
 
-/// Runs the job, and returns its time at the leader in seconds.
+/// Runs the job, and returns the seconds that the leader measured for it.
 fn timed(ensemble: &Ensemble, expected: &str) -> f64 {
     let job = ensemble.output(&[&["submit"], &JOB[..]].concat());
     finish(ensemble, job.trim(), expected)
@@ -57,7 +57,7 @@ fn finish(ensemble: &Ensemble, job: &str, expected: &str) -> f64 {
 
 #[test]
 #[ignore = "needs root, and takes minutes: docs/REGIONS.md has its command"]
-fn a_region_is_lost_and_the_job_ends_with_the_same_bits() {
+fn running_job_survives_lost_region() {
     let _alone = alone();
     let Ok(router) = std::env::var(INSIDE) else {
         let hosts = Hosts::new(MASTERS).expect("network namespaces");

@@ -1,4 +1,4 @@
-//! What docs/HIGH-AVAILABILITY.md tells operators of several masters to do, and what becomes of results and uploads meanwhile.
+//! Follows the procedures of docs/HIGH-AVAILABILITY.md, and checks that results and uploads survive them.
 
 use crate::alone;
 use crate::support::masters::{Ensemble, MASTERS, Site, name};
@@ -6,14 +6,14 @@ use crate::support::{START_PATIENCE, quipu, wait_for};
 use std::fs;
 use std::path::PathBuf;
 
-/// Its nodes do not take a busy machine for a dead one.
+/// Returns a cluster whose timeouts are long enough that a busy node is not mistaken for a dead one.
 fn patient_ensemble() -> Ensemble {
     let mut ensemble = Ensemble::new(Site::Loopback);
     ensemble.settings = vec![("QUIPU_MASTER__ELECTION_MS", "2000"), ("QUIPU_GOSSIP__SUSPICION_MS", "6000")];
     ensemble
 }
 
-/// Runs a job over an upload of its own, with results that are too large for the log, and gives those.
+/// Runs a job over a new upload, and returns its result, which is too large to inline in the job log.
 fn map(ensemble: &Ensemble, first: u64) -> String {
     let rows: String = (first..first + 9_000).map(|x| format!("{x}\n")).collect();
     fs::write(ensemble.folder.path().join("table.csv"), format!("x\n{rows}")).expect("a table");
@@ -27,7 +27,7 @@ fn assert_result(ensemble: &Ensemble, job: &str, expected: &str) {
     assert!(ensemble.output(&["job", "result", job, "-O", "csv"]) == expected, "job {job} has another result");
 }
 
-/// The results of a job are there, and so is its upload.
+/// Asserts that a job's result and its upload both still exist.
 #[track_caller]
 fn assert_kept(ensemble: &Ensemble, job: &str, expected: &str) {
     assert_result(ensemble, job, expected);
@@ -40,7 +40,7 @@ fn blobs(ensemble: &Ensemble, master: usize, job: u64) -> Vec<PathBuf> {
     whole.map(|file| file.path()).collect()
 }
 
-/// The machine is gone, with its disk.
+/// Simulates the loss of a master's machine and its disk.
 fn destroy(ensemble: &mut Ensemble, master: usize) {
     ensemble.kill(master);
     fs::remove_dir_all(ensemble.data(master)).expect("removed");
@@ -54,7 +54,7 @@ fn store(ensemble: &Ensemble, master: usize, args: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Waits until `quipu master status` ends with this code, and says this.
+/// Waits until `quipu master status` exits with `code` and prints `said` to stderr.
 #[track_caller]
 fn status(ensemble: &Ensemble, code: i32, said: &str) {
     wait_for(&format!("status {code}: {said}"), START_PATIENCE, || {
@@ -63,7 +63,7 @@ fn status(ensemble: &Ensemble, code: i32, said: &str) {
     });
 }
 
-/// Starts a master by itself, with a new worker.
+/// Starts a master without replication, and one new worker.
 fn go_on_alone(ensemble: &mut Ensemble, master: usize) {
     ensemble.workers.clear();
     ensemble.start_alone(master, &[]);
@@ -72,7 +72,8 @@ fn go_on_alone(ensemble: &mut Ensemble, master: usize) {
 }
 
 #[test]
-fn a_long_result_of_groups_outlives_the_master_that_made_it() {
+fn large_grouped_result_outlives_leader() {
+    let _alone = alone();
     let mut ensemble = patient_ensemble();
     ensemble.start_all(1);
     let job = ["sweep", "--over", "i=0:250000:1", "--by", "i", "--reduce", "sum(i / 7.0),max(i / 3.0)", "-O", "csv"];
@@ -85,7 +86,7 @@ fn a_long_result_of_groups_outlives_the_master_that_made_it() {
 }
 
 #[test]
-fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_everything() {
+fn membership_changes_keep_all_data() {
     let _alone = alone();
     let mut ensemble = patient_ensemble();
     go_on_alone(&mut ensemble, 0);
@@ -104,7 +105,7 @@ fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_ever
     status(&ensemble, 75, "--replace m0");
     let refused = ensemble.run(&["master", "remove", "m1"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("would have no quorum"), "{refused:?}");
-    // Under its old name it became a fourth voter, so that the next death ended the quorum.
+    // Reusing the name must not add a fourth voter, with which the next failure would cost the quorum.
     ensemble.start_with(0, &["--join"]);
     wait_for("the refusal of its name", START_PATIENCE, || {
         ensemble.logged(|line| line.contains("m0 already exists")).pop()
@@ -121,7 +122,7 @@ fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_ever
     }
     ensemble.stop(3);
     store(&ensemble, 3, &["verify"]);
-    // The seeds name this address.
+    // Run as master 0, because only the first three masters are seeds.
     fs::rename(ensemble.data(3), ensemble.data(0)).expect("moved");
     go_on_alone(&mut ensemble, 0);
     assert_kept(&ensemble, "1", &of_one);
@@ -129,7 +130,7 @@ fn one_master_becomes_three_of_which_one_is_replaced_and_is_then_alone_with_ever
 }
 
 #[test]
-fn results_and_uploads_outlive_their_leader_are_repaired_and_go_with_their_job() {
+fn blob_replicas_converge_after_faults() {
     let _alone = alone();
     let mut ensemble = patient_ensemble();
     ensemble.settings.push(("QUIPU_MASTER__SCRUB_MS", "300"));
@@ -171,17 +172,17 @@ fn results_and_uploads_outlive_their_leader_are_repaired_and_go_with_their_job()
 }
 
 #[test]
-fn lost_quorum_is_said_on_every_face_and_the_last_master_or_a_backup_goes_on() {
+fn lost_quorum_is_recoverable() {
     let _alone = alone();
     let mut ensemble = patient_ensemble();
     ensemble.start_all(1);
     let result = map(&ensemble, 0);
     ensemble.output(&["master", "backup", "backup.tar"]);
-    // The leader has everything.
+    // Keep the leader, which has all the data.
     let last = ensemble.leader();
     (0..MASTERS).filter(|master| *master != last).for_each(|master| destroy(&mut ensemble, master));
 
-    let mut client = ensemble.client();
+    let mut client = ensemble.client().with_timeout(START_PATIENCE);
     assert_eq!(
         client.get("/v1/jobs/1").expect("an answer").code(),
         "no_leader",

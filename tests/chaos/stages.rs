@@ -1,5 +1,6 @@
 //! Faults while workers merge the groups or sorted rows of a job, or while the master sorts its rows.
 
+use crate::alone;
 use crate::support::command::{run, wait};
 use crate::support::masters::{Ensemble, Site};
 use crate::support::tables::dataset_digests;
@@ -11,28 +12,29 @@ const GROUPS: &str =
 const SORT: &str = "sweep --over i=0:600000 --set k=i*7919%200003 --sort k --direct --file-rows 2048";
 
 #[test]
-fn files_are_identical_after_losing_workers_in_each_stage_and_the_leader_between_them() {
+fn merged_groups_survive_stage_faults() {
     survives_faults(GROUPS, &[], &["-O", "csv"]);
 }
 
 #[test]
-fn a_worker_commits_identical_files_after_the_same_faults() {
+fn worker_commit_survives_stage_faults() {
     survives_faults(GROUPS, &["submit"], &["--wait"]);
 }
 
 #[test]
-fn sorted_rows_are_identical_after_the_same_faults() {
+fn sorted_rows_survive_stage_faults() {
     survives_faults(SORT, &[], &["-O", "csv"]);
 }
 
 #[test]
-fn window_functions_are_identical_after_the_same_faults() {
+fn window_functions_survive_stage_faults() {
     survives_faults(&format!("{SORT} --set total=cumsum(i*0.1,k%100)"), &[], &["-O", "csv"]);
 }
 
 #[test]
-fn new_leader_repeats_the_sort_of_a_submitted_job() {
+fn new_leader_repeats_interrupted_sort() {
     const ROWS: u64 = 600_000;
+    let _alone = alone();
     let job = format!("sweep --over i=0:{ROWS} --set k=i*7919%200003 --sort k");
     let job: Vec<&str> = job.split(' ').collect();
     let expected = run(&[&job[..], &["-O", "csv", "-q"]].concat()).ok();
@@ -41,7 +43,7 @@ fn new_leader_repeats_the_sort_of_a_submitted_job() {
     cluster.start_all(1);
     let (leader, mut client) = (cluster.leader(), cluster.client());
     cluster.output(&[&["submit"], &job[..]].concat());
-    // The sort begins after the last shard, and takes hundreds of polls.
+    // The sort starts after the last shard and lasts for hundreds of polls, so the kill interrupts it.
     wait_for("the last shard", 2 * START_PATIENCE, || {
         (client.get(&format!("{JOBS_PATH}/1")).ok()?.json()["rows_done"] == ROWS).then_some(())
     });
@@ -53,10 +55,11 @@ fn new_leader_repeats_the_sort_of_a_submitted_job() {
 }
 
 fn survives_faults(job: &str, command: &[&str], options: &[&str]) {
+    let _alone = alone();
     let out = tempfile::tempdir().expect("a directory");
     let [local, remote] = ["local/", "remote/"].map(|name| out.path().join(name).display().to_string());
     let job = |to| job.split(' ').chain(["-o", to]).collect::<Vec<&str>>();
-    // Sorting after a window function has a warning.
+    // `-q` hides the warning about sorting after a window function.
     run(&[&job(&local)[..], &["-O", "csv", "-q"]].concat()).ok();
 
     let mut cluster = Ensemble::new(Site::Loopback);

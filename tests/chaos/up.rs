@@ -1,4 +1,4 @@
-//! Chaos: a worker is killed again and again while `quipu up` starts it again.
+//! Kills a worker repeatedly while `quipu up` restarts it.
 
 use crate::alone;
 use crate::job::{JOB_PATIENCE, Job};
@@ -7,10 +7,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-/// Fewer than `up` puts up with in a minute.
+/// Number of kills, which stays below the restarts that `up` allows per minute.
 const KILLS: usize = 4;
 
-/// Process ids of all starts of a node, in their order.
+/// Returns the process id of each start of a node, oldest first.
 fn starts(up: &Node, name: &str) -> Vec<i32> {
     let log = up.logged();
     let events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -21,7 +21,7 @@ fn starts(up: &Node, name: &str) -> Vec<i32> {
 }
 
 #[test]
-fn worker_killed_again_and_again_is_started_again() {
+fn repeatedly_killed_worker_is_restarted() {
     let _alone = alone();
     let folder = tempfile::tempdir().expect("folder");
     let mut command = quipu();

@@ -1,4 +1,4 @@
-//! Tokens, namespaces and certificates, as operators and clients meet them: real processes, the command line.
+//! Tests tokens, namespaces and certificates through the command line, against real processes.
 
 use crate::support::{Cluster, http, quipu, wait_for};
 use serde_json::Value;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const NOT_ALLOWED: Option<i32> = Some(77);
 
-/// Makes a token and writes it to a file.
+/// Creates a token, and returns the path of a file that holds it.
 fn token(cluster: &Cluster, args: &[&str]) -> PathBuf {
     let text = cluster.output(&[&["token", "new"], args].concat());
     assert!(text.starts_with("qp_") && text.trim_end().len() == 46, "{text:?}");
@@ -21,7 +21,7 @@ fn token(cluster: &Cluster, args: &[&str]) -> PathBuf {
     path
 }
 
-/// A client that has a token and nothing else.
+/// Runs a client command that has a token as its only credential.
 fn client(cluster: &Cluster, token: &Path, args: &[&str]) -> Output {
     let mut command = quipu();
     command.args(args).args(["--cluster", &cluster.master.address("http"), "--token-file"]).arg(token);
@@ -37,7 +37,7 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn tokens_have_roles_outlive_the_master_and_can_be_revoked() {
+fn token_grants_its_role_until_revoked() {
     let mut cluster = Cluster::start(1);
     let (read, submit) = (token(&cluster, &["reader", "--role", "read"]), token(&cluster, &["ci", "--role", "submit"]));
     assert_eq!(stdout(&client(&cluster, &submit, &["eval", "--name", "job", "6 * 7"])), "42\n");
@@ -62,7 +62,7 @@ fn tokens_have_roles_outlive_the_master_and_can_be_revoked() {
     assert_eq!(revoked.status.code(), NOT_ALLOWED, "{revoked:?}");
     assert!(client(&cluster, &submit, &["status"]).status.success());
 
-    // The text of no token is on the disk, in a log, or in the audit log, which has the rest.
+    // The token's secret must not appear in the data directory, the log or the audit log.
     let text = fs::read_to_string(&submit).expect("token");
     let data = cluster.folder.path().join("data");
     let mut files = vec![cluster.master.log.clone()];
@@ -91,7 +91,7 @@ fn walk(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn namespaces_see_nothing_of_each_other_and_keep_to_their_quotas() {
+fn namespaces_are_isolated() {
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.env("QUIPU_NAMESPACES__B__JOBS_PENDING_MAX", "2").env("QUIPU_NAMESPACES__B__FUNCTIONS", "none");
         command
@@ -108,13 +108,13 @@ fn namespaces_see_nothing_of_each_other_and_keep_to_their_quotas() {
     }
     let waits = submit(&b, &["1", "--after-job", "1"]);
     assert_eq!(waits.status.code(), Some(66), "a job of another namespace is not there: {waits:?}");
-    // There is no worker: what is submitted stays.
+    // Without a worker, submitted jobs stay pending.
     assert!(submit(&b, &["1"]).status.success() && submit(&b, &["2"]).status.success());
     let over = submit(&b, &["3", "--no-wait"]);
     assert_eq!(over.status.code(), Some(75), "{over:?}");
     assert!(stderr(&over).contains("namespaces.b.jobs_pending_max"), "{over:?}");
     assert!(submit(&a, &["3"]).status.success(), "the other namespace has room");
-    // What the operator does concerns all of them.
+    // The operator sees all namespaces.
     let listed = cluster.output(&["job", "list", "-O", "ndjson"]);
     let spaces: Vec<Value> = listed.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")).collect();
     assert_eq!(spaces.iter().filter(|job| job["namespace"] == "b").count(), 2);
@@ -122,7 +122,7 @@ fn namespaces_see_nothing_of_each_other_and_keep_to_their_quotas() {
     assert_eq!(cluster.output(&["job", "list", "--namespace", "b", "-O", "ndjson"]).lines().count(), 2);
     cluster.add_worker();
     cluster.wait_for_workers(1);
-    // At once, and as a job.
+    // Check both synchronous evaluation and a job.
     for eval in [&["eval", "math::sqrt(4.0)"][..], &["eval", "math::sqrt(4.0)", "--name", "job"]] {
         let narrowed = client(&cluster, &b, eval);
         assert!(!narrowed.status.success() && stderr(&narrowed).contains("math::sqrt"), "{narrowed:?}");
@@ -135,7 +135,7 @@ fn namespaces_see_nothing_of_each_other_and_keep_to_their_quotas() {
         listed["functions"].as_array().expect("a list").iter().any(|function| function["name"] == "math::sqrt")
     };
     assert_eq!((offers_sqrt(&a), offers_sqrt(&b)), (true, false));
-    // Who names a namespace gets its rules without a job, too.
+    // With `--namespace`, that namespace's rules also apply to synchronous evaluation.
     let own = cluster.folder.path().join("own.token");
     fs::write(&own, cluster.output(&["secret", "token"])).expect("token file");
     let listed = || cluster.output(&["job", "list", "--namespace", "b", "-O", "ndjson"]).lines().count();
@@ -147,7 +147,7 @@ fn namespaces_see_nothing_of_each_other_and_keep_to_their_quotas() {
 }
 
 #[test]
-fn endless_work_of_the_highest_priority_does_not_keep_another_namespace_waiting() {
+fn priority_cannot_starve_other_namespace() {
     let cluster = Cluster::start(1);
     let [a, b] = ["a", "b"].map(|name| token(&cluster, &[name, "--role", "submit", "--in", name]));
     let endless = ["submit", "sweep", "math::sin(x)", "--over", "x=0:100000000000:1", "--reduce", "sum"];
@@ -164,13 +164,13 @@ fn endless_work_of_the_highest_priority_does_not_keep_another_namespace_waiting(
         let small = client(&cluster, &b, &["eval", "--name", "small", "1 + 1"]);
         let elapsed = begun.elapsed();
         assert_eq!(stdout(&small), "2\n", "{small:?}");
-        // Without shares it would not come to its end at all.
+        // Without fair shares, the job would never finish.
         assert!(elapsed < Duration::from_secs(20), "{elapsed:?}");
     }
 }
 
 #[test]
-fn one_key_in_two_namespaces_names_two_jobs_and_two_schedules() {
+fn idempotency_keys_are_per_namespace() {
     let cluster = Cluster::master();
     let [a, b] = ["a", "b"].map(|name| token(&cluster, &[name, "--role", "submit", "--in", name]));
     let submit = |token: &Path, args: &[&str]| {
@@ -186,14 +186,14 @@ fn one_key_in_two_namespaces_names_two_jobs_and_two_schedules() {
         assert_eq!(refused.status.code(), Some(65), "{refused:?}");
         assert!(stderr(&refused).contains(&format!("used for {owner} with another body")), "{refused:?}");
     }
-    // The operator's own key can't be taken for one of theirs.
+    // The operator's key must not collide with a namespace's key.
     let slash = cluster.output(&["submit", "eval", "1 + 1", "--idempotency-key", "a/same"]);
     assert_eq!(slash, "3\n");
     assert_eq!(stdout(&submit(&a, &["1 + 1"])), "1\n");
 }
 
 #[test]
-fn uploads_and_schedules_of_one_namespace_are_not_there_for_another() {
+fn namespace_hides_its_stored_resources() {
     let cluster = Cluster::master();
     let http = cluster.master.address("http").trim_start_matches("http://").parse().expect("an address");
     let [mut a, mut b] = ["a", "b"].map(|name| {
@@ -231,13 +231,13 @@ fn uploads_and_schedules_of_one_namespace_are_not_there_for_another() {
     let listed =
         |client: &mut http::Client| client.get("/v1/schedules").expect("an answer").json()["schedules"].clone();
     assert_eq!((listed(&mut a)[0].clone(), listed(&mut b)), (added, Value::Array(Vec::new())));
-    // Specs of schedules stay in memory, so a namespace has few bytes of them.
+    // Schedules stay in memory, so their size per namespace has a small limit.
     let large = yearly(&format!(r#"{{"kind":{{"eval":{{"formulas":["{}"]}}}}}}"#, " ".repeat(3 << 20)));
     let refused = a.ask("POST", "/v1/schedules", &json, large.as_bytes()).expect("an answer");
     assert_eq!((refused.status, refused.code().as_str()), (429, "namespace_storage"));
 }
 
-/// A certificate for localhost of an authority of its own, as PEM files: certificate, key, authority.
+/// Creates a CA, and a certificate for `names` and 127.0.0.1. Returns the PEM files of the certificate, key and CA.
 pub(super) fn own_certificate(folder: &Path, names: &[&str]) -> [PathBuf; 3] {
     let run = |args: &[&str]| {
         let output = Command::new("openssl").args(args).current_dir(folder).output().expect("openssl runs");
@@ -259,7 +259,7 @@ pub(super) fn own_certificate(folder: &Path, names: &[&str]) -> [PathBuf; 3] {
 }
 
 #[test]
-fn http_may_have_a_certificate_that_browsers_take() {
+fn http_serves_custom_certificate() {
     let folder = tempfile::tempdir().expect("folder");
     let [certificate, key, authority] = own_certificate(folder.path(), &["localhost"]);
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
@@ -283,7 +283,7 @@ fn http_may_have_a_certificate_that_browsers_take() {
 }
 
 #[test]
-fn nodes_may_have_certificates_of_their_own() {
+fn nodes_link_with_custom_certificates() {
     let folder = tempfile::tempdir().expect("folder");
     let [certificate, key, authority] = own_certificate(folder.path(), &["localhost", "m1.example", "w1.example"]);
     let with = |mut command: Command, id: &str| {
@@ -303,7 +303,7 @@ fn nodes_may_have_certificates_of_their_own() {
 fn streams_end_when_their_token_is_revoked() {
     let cluster = Cluster::master();
     let reader = token(&cluster, &["reader", "--role", "read"]);
-    // There is no worker: the job stays.
+    // Without a worker, the job stays pending.
     assert_eq!(cluster.output(&["submit", "eval", "1"]), "1\n");
     let address = cluster.master.address("http");
     let bearer = fs::read_to_string(&reader).expect("token");
@@ -321,7 +321,7 @@ fn streams_end_when_their_token_is_revoked() {
     cluster.output(&["token", "revoke", "1"]);
     for stream in &mut streams {
         let mut rest = Vec::new();
-        // Results are broken off; what announces itself as endless is ended. The connection may stay for a next request.
+        // The result stream is aborted. An event stream ends cleanly, and its connection may stay open.
         let mut piece = [0; 4096];
         while !rest.ends_with(b"0\r\n\r\n") {
             match stream.read(&mut piece) {
@@ -337,7 +337,7 @@ fn streams_end_when_their_token_is_revoked() {
 }
 
 #[test]
-fn names_turn_no_terminal() {
+fn job_names_cannot_control_terminal() {
     const HOSTILE: &str = "a\u{202e}b\u{9b}2Jc\u{2066}";
     let cluster = Cluster::master();
     cluster.output(&["submit", "eval", "1", "--label", "note=x", "--name", HOSTILE]);

@@ -1,4 +1,4 @@
-//! A collector of traces: takes what nodes and commands export over OTLP, and keeps it for tests to look at.
+//! An OTLP collector that keeps the spans of nodes and commands for tests to inspect.
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
@@ -10,14 +10,14 @@ use std::sync::{Arc, Mutex};
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-/// A span, with the facts of the process that it came from.
+/// A span, with the resource attributes of the process that exported it.
 #[derive(Clone, Debug)]
 pub struct Collected {
     pub trace_id: String,
     pub id: String,
     pub parent: String,
     pub name: String,
-    /// As the protocol has it: 1 internal, 2 server, 3 client.
+    /// The OTLP span kind: 1 internal, 2 server, 3 client.
     pub kind: i32,
     pub begun_ns: u64,
     pub ended_ns: u64,
@@ -32,7 +32,7 @@ impl Collected {
     }
 }
 
-/// A running collector; it ends with its runtime.
+/// A running collector, which stops on drop.
 pub struct Collector {
     pub url: String,
     spans: Arc<Mutex<Vec<Collected>>>,

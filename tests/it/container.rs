@@ -1,4 +1,4 @@
-//! A node as the first process of a container, here of a pid namespace; where none can be made, the test says so.
+//! Runs a node as PID 1 of a container, simulated by a pid namespace. Skipped if namespaces are unavailable.
 
 use crate::support::environment::{copy_environment, quipu};
 use crate::support::{Cluster, START_PATIENCE, wait_for};
@@ -9,7 +9,7 @@ use std::process::Command;
 
 const CONTAINER: [&str; 4] = ["--pid", "--fork", "--mount-proc", "--kill-child"];
 
-/// Its children, those included that have ended and that nobody has waited for.
+/// Returns the children of `parent`, including zombies.
 fn children_of(parent: Pid) -> Vec<Pid> {
     let processes = fs::read_dir("/proc").expect("processes").flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -23,7 +23,7 @@ fn children_of(parent: Pid) -> Vec<Pid> {
 }
 
 #[test]
-fn first_process_of_a_container_waits_for_orphans_and_obeys_signals() {
+fn master_works_as_container_init() {
     let tried = Command::new("unshare").args(CONTAINER).arg("true").status();
     if !tried.is_ok_and(|status| status.success()) {
         eprintln!("skipped: pid namespaces can't be made here");
@@ -31,7 +31,7 @@ fn first_process_of_a_container_waits_for_orphans_and_obeys_signals() {
     }
     let mut cluster = Cluster::master_on("127.0.0.1:0", |command| {
         let mut contained = Command::new("unshare");
-        // An orphan that ends when the master has taken the shell's place.
+        // Leave an orphan that exits after the master has replaced the shell.
         contained.args(CONTAINER).args(["sh", "-c", "(sleep 1 &); exec \"$0\" \"$@\""]);
         contained.arg(command.get_program()).args(command.get_args());
         copy_environment(&command, &mut contained);

@@ -1,6 +1,6 @@
 //! Random formulas: every tier of the engine gives evalexpr's values, types and failures.
 //!
-//! `QUIPU_FUZZ_ROWS` says about how many rows to compare (on all cores), `QUIPU_FUZZ_SEED` which ones.
+//! `QUIPU_FUZZ_ROWS` sets the approximate number of rows to compare, on all cores. `QUIPU_FUZZ_SEED` sets the seed.
 
 use crate::formulas::{Choices, block, compare, compare_formula};
 use quipu_calc::formula::{Arguments, Definitions, FUNCTIONS};
@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The default number of rows.
 const ROWS: u64 = 500_000;
 const SEED: u64 = 1;
-/// Formulas that are tried on one block: blocks cost more to make than to use.
+/// Number of formulas run on each block, because generating a block costs more than evaluating it.
 const FORMULAS_PER_BLOCK: u64 = 16;
-/// Rows that a block gives at least, on average: the number of blocks is fixed beforehand, so that a seed has one verdict.
+/// Lower bound on the mean number of rows compared per block. It fixes the number of blocks in advance, so that a seed
+/// always gives the same verdict.
 const ROWS_PER_BLOCK: u64 = 26_000;
 
 fn number(name: &str) -> Option<u64> {
@@ -19,7 +20,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn every_tier_gives_evalexprs_answers() {
+fn every_tier_matches_evalexpr() {
     let rows_wanted = number("QUIPU_FUZZ_ROWS").unwrap_or(ROWS);
     let seed = number("QUIPU_FUZZ_SEED").unwrap_or(SEED);
     eprintln!("seed {seed}: QUIPU_FUZZ_SEED={seed} repeats this run");
@@ -52,17 +53,18 @@ fn every_tier_gives_evalexprs_answers() {
 }
 
 #[test]
-fn calls_with_up_to_two_arguments_agree_on_every_tier() {
+fn tiers_agree_on_calls_up_to_two_arguments() {
     compare_calls(2);
 }
 
 #[test]
 #[ignore = "long: scripts/nightly runs it"]
-fn calls_with_up_to_three_arguments_agree_on_every_tier() {
+fn tiers_agree_on_calls_up_to_three_arguments() {
     compare_calls(3);
 }
 
-/// Random formulas are mostly well typed, and so seldom have a call that only one tier refuses.
+/// Compares every function with every combination of up to `arguments_max` arguments. Random formulas are mostly well
+/// typed, so they seldom have a call that only one tier refuses.
 fn compare_calls(arguments_max: usize) {
     // A column and a constant of each type, a number whose type depends on the row, null and a tuple.
     const ARGUMENTS: [&str; 15] =

@@ -1,4 +1,4 @@
-//! Keeps documents true: shown commands print what is shown, and every dependency has its row.
+//! Checks the documentation: examples print what they show, and docs/DEPENDENCIES.md lists every dependency.
 
 use crate::support::command::{Ran, finish};
 use crate::support::environment::{copy_environment, quipu};
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// How a command of the README begins.
+/// Prefix of a command in a `console` block.
 const PROMPT: &str = "$ ";
 
 fn root() -> &'static Path {
@@ -25,7 +25,7 @@ struct Shown {
     output: String,
 }
 
-/// Commands in the blocks that are fenced as `console`, with the lines up to the next command or the block's end.
+/// Returns the commands in `console` blocks, each with its output up to the next command or the block's end.
 fn shown(document: &str) -> Vec<Shown> {
     let mut found: Vec<Shown> = Vec::new();
     let (mut within, mut fenced) = (false, false);
@@ -46,7 +46,7 @@ fn shown(document: &str) -> Vec<Shown> {
 
 /// Runs a line in a shell in which `quipu` is the binary under test.
 fn run(line: &str) -> Ran {
-    // Only for its environment, which has none of the caller's settings.
+    // This command only supplies the binary's path and an environment without the caller's settings.
     let clean = quipu();
     let mut shell = Command::new("sh");
     copy_environment(&clean, &mut shell);
@@ -75,7 +75,7 @@ fn documents_show_what_commands_print() {
 }
 
 #[test]
-fn shown_commands_are_those_of_console_blocks() {
+fn only_console_blocks_are_extracted() {
     let document =
         "```console\n$ quipu a\n1\n2\n$ quipu b\n```\n$ no\n```sh\n$ no\n```\n```console\n$ quipu c\n3\n```\n";
     let shown: Vec<_> = shown(document).into_iter().map(|shown| (shown.line, shown.command, shown.output)).collect();
@@ -95,7 +95,7 @@ fn dependencies() -> Vec<String> {
 }
 
 #[test]
-fn every_dependency_has_its_row_and_every_row_its_dependency() {
+fn dependency_table_matches_manifest() {
     let document = text("docs/DEPENDENCIES.md");
     let mut rows: Vec<String> =
         document.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0.to_owned())).collect();
@@ -106,7 +106,7 @@ fn every_dependency_has_its_row_and_every_row_its_dependency() {
     assert_eq!(rows, names, "rows of docs/DEPENDENCIES.md (left) and keys of [workspace.dependencies] (right)");
 }
 
-/// Crates that are part of the product or build it, with the folders of their sources, as they are on Linux.
+/// Returns the external crates that the product or its build uses on Linux, with their source directories.
 fn crates() -> BTreeMap<String, PathBuf> {
     let args = ["metadata", "--offline", "--format-version", "1", "--filter-platform", "x86_64-unknown-linux-gnu"];
     let output = Command::new(env!("CARGO")).current_dir(root()).args(args).output().expect("cargo runs");
@@ -138,27 +138,28 @@ fn crates() -> BTreeMap<String, PathBuf> {
         .collect()
 }
 
-/// Whether there is unsafe code in a folder, or a build script.
+/// Returns whether a directory contains unsafe code or a build script.
 fn needs_trust(folder: &Path) -> bool {
     std::fs::read_dir(folder).expect("sources").any(|entry| {
         let path = entry.expect("an entry").path();
         let name = path.file_name().expect("a name").to_string_lossy();
-        match path.is_dir() {
-            true => !["tests", "benches", "examples", "fuzz"].contains(&&*name) && needs_trust(&path),
-            false if name == "build.rs" => true,
-            false if name.ends_with(".rs") => {
-                let text = String::from_utf8_lossy(&std::fs::read(&path).expect("source")).into_owned();
-                let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
-                code.map(|line| line.split_once("unsafe ").map_or("", |(_, rest)| rest.trim_start()))
-                    .any(|rest| ["{", "fn", "impl", "extern", "trait"].iter().any(|word| rest.starts_with(word)))
-            }
-            false => false,
+        if path.is_dir() {
+            !["tests", "benches", "examples", "fuzz"].contains(&&*name) && needs_trust(&path)
+        } else if name == "build.rs" {
+            true
+        } else if name.ends_with(".rs") {
+            let text = String::from_utf8_lossy(&std::fs::read(&path).expect("source")).into_owned();
+            let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+            code.map(|line| line.split_once("unsafe ").map_or("", |(_, rest)| rest.trim_start()))
+                .any(|rest| ["{", "fn", "impl", "extern", "trait"].iter().any(|word| rest.starts_with(word)))
+        } else {
+            false
         }
     })
 }
 
 #[test]
-fn crates_with_unsafe_code_or_build_scripts_are_trusted_by_name() {
+fn crates_that_need_trust_are_listed() {
     let document = text("docs/DEPENDENCIES.md");
     let (_, section) = document.split_once("## Unsafe code and build scripts").expect("their section");
     let (section, _) = section.split_once("\n## ").expect("another section");
@@ -173,16 +174,16 @@ fn crates_with_unsafe_code_or_build_scripts_are_trusted_by_name() {
     assert!(new.is_empty(), "look at them, and say in docs/DEPENDENCIES.md why they are trusted: {new:?}");
 }
 
-/// The quick part of `scripts/doc-test`; `scripts/check documents` also runs the commands.
+/// Runs the quick part of `scripts/doc-test`. `scripts/check documents` also runs the commands.
 #[test]
-fn documents_are_listed_their_links_lead_somewhere_and_their_commands_parse() {
+fn documents_pass_syntax_checks() {
     let mut script = Command::new(root().join("scripts/doc-test"));
     let output = script.arg("--syntax").env("QUIPU_BIN", quipu().get_program()).output().expect("python3 runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
-fn command_reference_and_alert_table_are_current() {
+fn generated_reference_is_current() {
     let mut script = Command::new(root().join("scripts/reference"));
     let output = script.arg("--check").env("QUIPU_BIN", quipu().get_program()).output().expect("python3 runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,4 @@
-//! gRPC against a real master: a job from its submission to its results, and formulas over a stream that nobody reads.
+//! gRPC against a real master: a job from submission to results, and backpressure on an unread evaluation stream.
 
 use crate::support::{Cluster, START_PATIENCE};
 use futures_util::{StreamExt, stream};
@@ -15,7 +15,7 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
-/// What a master with nothing to do and its buffers stays under.
+/// Peak memory, in bytes, that an idle master must stay under, including its buffers.
 const MEMORY_MAX: u64 = 256 * 1024 * 1024;
 
 fn with<T>(token: &str, message: T) -> Request<T> {
@@ -24,7 +24,7 @@ fn with<T>(token: &str, message: T) -> Request<T> {
     request
 }
 
-/// Runs a client of a cluster, with the cluster's own token.
+/// Calls `client` with a gRPC connection to the master and the cluster's token.
 fn within<F: Future<Output = ()>>(cluster: &Cluster, client: impl FnOnce(QuipuClient<Channel>, String) -> F) {
     let token = cluster.output(&["secret", "token"]).trim().to_owned();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -36,7 +36,7 @@ fn within<F: Future<Output = ()>>(cluster: &Cluster, client: impl FnOnce(QuipuCl
 }
 
 #[test]
-fn a_job_is_submitted_watched_and_read() {
+fn submitted_job_streams_its_results() {
     let cluster = Cluster::start(1);
     within(&cluster, |client, token| async move { follow_a_job(client, &token).await });
 }
@@ -59,7 +59,7 @@ async fn follow_a_job(mut client: QuipuClient<Channel>, token: &str) {
 }
 
 #[test]
-fn a_reader_that_does_not_read_costs_a_master_no_memory() {
+fn unread_stream_applies_backpressure() {
     let cluster = Cluster::master();
     within(&cluster, |client, token| async move { ask_without_reading(client, &token).await });
     assert!(cluster.master.peak_memory() < MEMORY_MAX, "{} bytes", cluster.master.peak_memory());
@@ -71,7 +71,7 @@ async fn ask_without_reading(mut client: QuipuClient<Channel>, token: &str) {
     let requests = stream::unfold(taken, |mut taken| async { taken.recv().await.map(|request| (request, taken)) });
     let answers = client.evaluate(with(token, requests)).await.expect("is opened");
     let mut answers = answers.into_inner();
-    // A thousand bytes each: half a gigabyte, were it all taken.
+    // Each request has 1,000 bytes, so accepting them all would take 500 MB.
     let text = Value { kind: Some(value::Kind::Text("x".repeat(1000))) };
     let request = |id| EvaluateRequest {
         id,
@@ -80,7 +80,9 @@ async fn ask_without_reading(mut client: QuipuClient<Channel>, token: &str) {
         ..EvaluateRequest::default()
     };
     let mut given = 0;
-    while given < COUNT && timeout(Duration::from_secs(2), give.send(request(given))).await.is_ok() {
+    // Buffers hold the first 100 requests, so a pause before that is no backpressure.
+    let pause_max = |given: u64| if given < 100 { START_PATIENCE } else { Duration::from_secs(2) };
+    while given < COUNT && timeout(pause_max(given), give.send(request(given))).await.is_ok() {
         given += 1;
     }
     assert!((100..100_000).contains(&given), "{given} were taken of a client that reads nothing");
@@ -94,7 +96,7 @@ async fn ask_without_reading(mut client: QuipuClient<Channel>, token: &str) {
 }
 
 #[test]
-fn a_workbook_is_checked_and_run() {
+fn workbook_runs_over_grpc() {
     let cluster = Cluster::start(1);
     let book = "input.paths = 'a.csv'\nset.share = 'x / total'\nreduce.total = 'sum(x)'";
     let request = serde_json::json!({ "workbook": book, "files": { "a.csv": "x\n1.0\n3.0\n" }, "format": "csv" });

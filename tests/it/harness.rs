@@ -1,4 +1,4 @@
-//! The harness itself: what a caller has set reaches no process under test.
+//! Tests that the harness keeps the caller's settings away from the processes under test.
 
 use crate::support::environment::{clear_environment, copy_environment, quipu};
 use std::ffi::{OsStr, OsString};
@@ -21,13 +21,13 @@ const SETTINGS: [&str; 14] = [
     "CREDENTIALS_DIRECTORY",
 ];
 
-/// What a command does with a variable of the caller: `Some(None)` takes it away.
+/// Returns how `command` overrides the variable `name`: `Some(None)` if it removes it, and `None` if it inherits it.
 fn of<'a>(command: &'a Command, name: &str) -> Option<Option<&'a OsStr>> {
     command.get_envs().find_map(|(known, value)| (known == name).then_some(value))
 }
 
 #[test]
-fn settings_of_the_caller_are_taken_away() {
+fn caller_settings_are_removed() {
     let mut command = Command::new("quipu");
     clear_environment(&mut command, SETTINGS.iter().chain(&["PATH", "HOME"]).map(OsString::from));
     for name in SETTINGS {
@@ -42,7 +42,7 @@ fn settings_of_the_caller_are_taken_away() {
 }
 
 #[test]
-fn a_process_under_test_has_nothing_of_the_caller_but_where_things_are() {
+fn child_inherits_only_allowed_variables() {
     let mut shell = Command::new("env");
     copy_environment(&quipu(), &mut shell);
     let output = shell.output().expect("env runs");

@@ -1,4 +1,4 @@
-//! What helps at the command line: help, manual pages, completions, names in place of numbers, the local secret.
+//! Conveniences of the command line: help, manual pages, completions, names in place of ids, and the local secret.
 
 use crate::support::Cluster;
 use crate::support::command::{Ran, finish, quipu, run};
@@ -11,7 +11,7 @@ fn ran(command: &mut Command) -> Ran {
 }
 
 #[test]
-fn a_narrow_terminal_wraps_prose_and_no_example() {
+fn narrow_terminal_wraps_only_prose() {
     let help = ran(quipu(&["up", "--help"]).env("COLUMNS", "60")).ok();
     let example = help.lines().find(|line| line.starts_with("  quipu up --hosts")).expect("an example");
     assert!(example.ends_with("--remote-quipu /opt/quipu/bin/quipu"), "{help}");
@@ -30,12 +30,12 @@ fn commands_are_listed_by_task() {
 }
 
 #[test]
-fn long_help_describes_the_command() {
+fn long_help_describes_command() {
     assert!(run(&["sweep", "--help"]).ok().contains("Cartesian product"));
 }
 
 #[test]
-fn short_help_has_the_examples_of_its_command_and_no_global_options() {
+fn short_help_covers_only_its_command() {
     let short = run(&["token", "revoke", "-h"]).ok();
     assert!(short.contains("  quipu token revoke 3\n") && !short.contains("token list"), "{short}");
     assert!(!short.contains("--otlp-endpoint"), "{short}");
@@ -43,21 +43,21 @@ fn short_help_has_the_examples_of_its_command_and_no_global_options() {
 }
 
 #[test]
-fn nested_commands_have_manual_pages_with_examples() {
+fn nested_commands_have_manual_pages() {
     let folder = tempfile::tempdir().unwrap();
     ran(quipu(&["man"]).arg(folder.path().join("man1"))).ok();
     let page = fs::read_to_string(folder.path().join("man1/quipu-token-revoke.1")).unwrap();
     assert!(page.contains(".SH EXAMPLES\n.nf\n  quipu token revoke 3\n"), "{page}");
 }
 
-/// What fish is offered for the last word.
+/// Returns fish's completions for the last of `words`.
 fn offered(options: &[&OsStr], words: &[&str]) -> Vec<String> {
     let lines = ran(quipu(&["--", "quipu"]).args(options).args(words).env("_QUIPU_COMPLETE", "fish")).ok();
     lines.lines().filter_map(|line| line.split('\t').next()).map(str::to_owned).collect()
 }
 
 #[test]
-fn completions_know_commands_options_and_values() {
+fn completions_offer_expected_candidates() {
     for shell in ["bash", "zsh", "fish"] {
         assert!(run(&["completions", shell]).ok().contains("_QUIPU_COMPLETE"), "{shell}");
     }
@@ -74,7 +74,7 @@ fn completions_know_commands_options_and_values() {
 }
 
 #[test]
-fn names_select_jobs_and_schedules_and_are_completed() {
+fn names_work_in_place_of_ids() {
     let cluster = Cluster::start(1);
     for (formula, name) in [("1", "nightly"), ("22", "nightly"), ("3", "n;reboot")] {
         cluster.output(&["submit", "eval", formula, "--name", name, "--label", "team=a"]);
@@ -96,10 +96,10 @@ fn names_select_jobs_and_schedules_and_are_completed() {
 }
 
 #[test]
-fn clients_take_the_local_secret_for_loopback_alone() {
+fn local_secret_is_used_only_for_loopback() {
     let state = tempfile::tempdir().unwrap();
     fs::create_dir(state.path().join("quipu")).unwrap();
-    // A client that reads this file says so before it connects.
+    // The secret is invalid, so a client that reads it reports its path before connecting.
     fs::write(state.path().join("quipu/secret"), "no secret").unwrap();
     let reads = |args: &[&str]| {
         let mut command = quipu(args);

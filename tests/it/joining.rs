@@ -1,4 +1,4 @@
-//! Workers that hold no secret, as operators meet them: real processes, the command line.
+//! Workers that join with a token instead of the cluster's secret, tested through the command line.
 
 use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
 use std::fs;
@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// Exit code: not allowed.
+/// Exit code for a denied permission.
 const NOT_ALLOWED: Option<i32> = Some(77);
 
 fn write_secret(path: &Path, text: &str) {
@@ -14,7 +14,7 @@ fn write_secret(path: &Path, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("permissions");
 }
 
-/// A join token in a file.
+/// Creates a join token, and returns the path of a file that holds it.
 fn join_token(cluster: &Cluster, args: &[&str]) -> PathBuf {
     let text = cluster.output(&[&["token", "join", "--role", "worker"], args].concat());
     assert!(text.starts_with("qpj."), "{text:?}");
@@ -23,7 +23,7 @@ fn join_token(cluster: &Cluster, args: &[&str]) -> PathBuf {
     path
 }
 
-/// A worker that knows the master's address and its token, and nothing else of the cluster.
+/// Returns the command of a worker that knows only the master's address and a join token.
 fn guest(cluster: &Cluster, id: &str, token: &Path) -> Command {
     let mut command = quipu();
     command.args(["worker", "--master", &cluster.master.address("rpc"), "--slots", "1", "--node-id", id]);
@@ -40,7 +40,7 @@ fn start(cluster: &Cluster, command: Command, log: &str) -> Node {
 }
 
 #[test]
-fn worker_with_a_token_survives_the_restart_of_its_pod() {
+fn joined_worker_survives_pod_restart() {
     let cluster = Cluster::master();
     let (token, folder) = (join_token(&cluster, &["--uses", "2"]), cluster.folder.path().join("guest"));
     let restart = |node: Node, change: &dyn Fn(), log: &str| {
@@ -61,7 +61,7 @@ fn worker_with_a_token_survives_the_restart_of_its_pod() {
 }
 
 #[test]
-fn worker_joins_with_a_token_works_and_is_expelled() {
+fn joined_worker_works_until_revoked() {
     let mut cluster = Cluster::master();
     let token = join_token(&cluster, &["--zone", "rack-2"]);
     let mut node = start(&cluster, guest(&cluster, "guest", &token), "guest.log");
@@ -74,12 +74,12 @@ fn worker_joins_with_a_token_works_and_is_expelled() {
     };
     count(&cluster);
 
-    // Once is once; and another cluster's secret is none.
+    // By default, a token can be used only once.
     let replayed = guest(&cluster, "other", &token).output().expect("ends");
     assert_eq!(replayed.status.code(), NOT_ALLOWED, "{replayed:?}");
     assert!(stderr(&replayed).contains("quipu token join"), "{replayed:?}");
 
-    // It comes back with what it has, whatever became of the token.
+    // The worker rejoins with its stored certificate, and no longer needs the token.
     node.kill();
     fs::remove_file(&token).expect("the token");
     let kept = cluster.folder.path().join("guest/worker.pem");
@@ -88,7 +88,7 @@ fn worker_joins_with_a_token_works_and_is_expelled() {
     let mut node = start(&cluster, guest(&cluster, "guest", &token), "guest-again.log");
     cluster.wait_for_workers(1);
 
-    // Its shards run elsewhere when it is expelled.
+    // When the worker is revoked, its shards run elsewhere.
     cluster.add_worker();
     cluster.wait_for_workers(2);
     let endless = ["submit", "sweep", "math::sin(x)", "--over", "x=0:1000000000000:1", "--reduce", "count"];
@@ -105,14 +105,14 @@ fn worker_joins_with_a_token_works_and_is_expelled() {
     cluster.output(&["job", "cancel", job.trim()]);
     count(&cluster);
 
-    // For good: over a restart of the master, with its old certificate.
+    // The revocation survives a restart of the master, even if the worker restores its old certificate.
     cluster.restart_master();
     write_secret(&kept, &certificate);
     write_secret(&token, "qpj.1.");
     let mut node = Node::launch(guest(&cluster, "guest", &token), cluster.folder.path().join("guest-revoked.log"));
     assert_eq!(node.wait(START_PATIENCE).code(), NOT_ALLOWED, "{}", node.logged());
 
-    // Who holds the secret is not expelled by a certificate.
+    // A worker that holds the cluster's secret cannot be revoked.
     let own = cluster.workers[0].id();
     let refused = cluster.run(&["node", "revoke", &own]);
     assert_eq!(refused.status.code(), Some(66), "{refused:?}");
@@ -132,7 +132,7 @@ fn join_token_is_listed_until_it_is_revoked() {
 }
 
 #[test]
-fn worker_with_the_secret_may_dial_its_master_without_gossip() {
+fn worker_dials_master_without_gossip() {
     let cluster = Cluster::master();
     let mut command = quipu();
     command.args(["worker", "--master", &cluster.master.address("rpc"), "--slots", "1", "--cluster-id", "test"]);
@@ -143,7 +143,7 @@ fn worker_with_the_secret_may_dial_its_master_without_gossip() {
 }
 
 #[test]
-fn two_workers_of_one_node_id_throw_nobody_out() {
+fn duplicate_node_id_does_not_evict_worker() {
     let mut cluster = Cluster::master();
     let twin = |cluster: &Cluster, log: &str| {
         let mut command = cluster.worker_command(&cluster.master.address("gossip"));
@@ -159,7 +159,7 @@ fn two_workers_of_one_node_id_throw_nobody_out() {
     assert!(count("count").contains("1000000"));
     assert!(cluster.master.logged().contains("a second worker with this id waits"));
     assert!(!cluster.master.logged().contains("worker lost"), "{}", cluster.master.logged());
-    // Its turn comes.
+    // The second worker takes over once the first is gone.
     first.kill();
     assert!(count("max").contains("999999"));
     cluster.workers.push(second);

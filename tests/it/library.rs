@@ -1,4 +1,4 @@
-//! Functions that a namespace has for all its formulas: who may add them, who may call them, and which version a job has.
+//! Namespace functions: the roles that may add and call them, and the version that a job uses.
 
 use crate::support::{Cluster, quipu, wait_for};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use std::fs;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-/// Makes a token; gives a client with it.
+/// Creates a token, and returns a function that runs client commands with it.
 fn client(cluster: &Cluster, name: &str, args: &[&str]) -> impl Fn(&[&str]) -> Output + use<> {
     let path = cluster.folder.path().join(name);
     fs::write(&path, cluster.output(&[&["token", "new", name], args].concat())).expect("a token file");
@@ -24,7 +24,7 @@ fn text(output: &Output) -> (Option<i32>, String) {
 }
 
 #[test]
-fn a_namespace_has_functions_that_its_operator_adds_and_jobs_keep_their_version() {
+fn namespace_functions_are_versioned() {
     let mut cluster = Cluster::start(1);
     let lead = client(&cluster, "lead", &["--role", "operate", "--in", "a"]);
     let user = client(&cluster, "user", &["--role", "submit", "--in", "a"]);
@@ -51,7 +51,7 @@ fn a_namespace_has_functions_that_its_operator_adds_and_jobs_keep_their_version(
     assert!(ran(user(&["explain", "twice(x)", "--types", "x=int"])).contains("type     int"));
     assert_eq!(ran(other(&["function", "list", "-O", "ndjson"])), "");
 
-    // A job that waits has what it was submitted with; the next one has the new version.
+    // A queued job keeps the version that it was submitted with. The next job gets the new version.
     cluster.output(&["queue", "pause"]);
     let submit = ["submit", "eval", "twice(33)", "--idempotency-key", "k"];
     let job = ran(user(&submit)).trim().to_owned();
@@ -86,11 +86,11 @@ fn a_namespace_has_functions_that_its_operator_adds_and_jobs_keep_their_version(
     });
 }
 
-/// `f(int) -> int` with a loop that has no end.
+/// A module whose `f(int) -> int` loops forever.
 const ENDLESS: &str = "f(int) -> int = wasm AGFzbQEAAAABBgFgAX4BfgMCAQAHBQEBZgAACgsBCQADQAwAC0IACw==";
 
 #[test]
-fn a_hostile_module_delays_neither_a_cancellation_nor_its_worker() {
+fn endless_module_does_not_delay_cancel() {
     let cluster = Cluster::start(1);
     let job = cluster.output(&[
         "submit",
@@ -113,7 +113,7 @@ fn a_hostile_module_delays_neither_a_cancellation_nor_its_worker() {
     let begun = Instant::now();
     cluster.output(&["job", "cancel", job]);
     assert_eq!(cluster.output(&["eval", "6 * 7", "--name", "next"]), "42\n", "its only slot is free again");
-    // A block of such rows takes a minute.
+    // Finishing the current block would take a minute.
     assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
     assert_eq!(cluster.node_state(&cluster.workers[0].id()).as_deref(), Some("up"));
     let refused = cluster.run(&["eval", "f(1)", "--define", ENDLESS]);
@@ -121,7 +121,7 @@ fn a_hostile_module_delays_neither_a_cancellation_nor_its_worker() {
 }
 
 #[test]
-fn a_namespace_has_functions_of_modules() {
+fn namespace_functions_can_be_wasm() {
     let cluster = Cluster::start(1);
     let module = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/modules/steps.wasm");
     cluster.output(&["function", "add", module, "--signature", "steps(int) -> int"]);

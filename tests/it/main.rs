@@ -1,5 +1,5 @@
-//! What runs the real binary, and what keeps the tree and its documents honest: one binary, since each one links
-//! everything. What kills and partitions nodes is in `tests/chaos`.
+//! Tests that run the real binary, and checks of the source tree and the documentation. They share one test binary,
+//! because each would link the whole product. Tests that kill and partition nodes are in `tests/chaos`.
 
 #![allow(clippy::print_stderr, reason = "tests say what they measured or skipped")]
 
@@ -29,10 +29,10 @@ mod rogue;
 mod search;
 #[path = "../support/mod.rs"]
 mod support;
-mod telling;
 mod tenants;
 mod tidy;
 mod top;
 mod tracing;
 mod up;
 mod verifying;
+mod webhooks;

@@ -1,9 +1,9 @@
-//! Two masters with a store each in one cluster, which nobody wants.
+//! A misconfiguration: two masters with separate stores in one cluster.
 
 use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
 use std::process::Command;
 
-/// A master with the cluster's secret and a store of its own.
+/// Returns the command of a master with the cluster's secret and a separate store.
 fn second_master(cluster: &Cluster) -> Command {
     let mut command = quipu();
     command.args(["master", "--http", "127.0.0.1:0", "--rpc", "127.0.0.1:0", "--gossip", "127.0.0.1:0"]);
@@ -12,7 +12,7 @@ fn second_master(cluster: &Cluster) -> Command {
 }
 
 #[test]
-fn second_master_does_not_start_beside_the_first() {
+fn second_master_refuses_to_start() {
     let cluster = Cluster::master();
     let mut command = second_master(&cluster);
     let output = command.args(["--seed", &cluster.master.address("gossip")]).output().expect("runs");
@@ -22,10 +22,10 @@ fn second_master_does_not_start_beside_the_first() {
 }
 
 #[test]
-fn masters_that_meet_later_say_so_and_keep_their_workers() {
+fn masters_that_meet_later_warn() {
     let mut cluster = Cluster::start(1);
     let second = Node::start(second_master(&cluster), cluster.folder.path().join("second.log"));
-    // It joins both parts, as the end of a network's cut does.
+    // This worker connects the two gossip groups, as the end of a network partition would.
     let mut bridge = cluster.worker_command(&cluster.master.address("gossip"));
     bridge.args(["--seed", &second.address("gossip")]);
     let bridge = Node::start(bridge, cluster.folder.path().join("bridge.log"));

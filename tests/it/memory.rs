@@ -1,7 +1,7 @@
-//! Files of a few kB that become gigabytes when they are decoded or written out, and tenants who send much and read
-//! nothing. Workers and masters must stay within their memory.
+//! Workers and masters must stay within their memory, given files of a few kB that expand to gigabytes, or tenants that
+//! send large requests and never read the responses.
 //!
-//! The sizes are those of an attack that took 2.7 GB of an embedded cluster with one slot, and 3.6 GB of a worker.
+//! The sizes come from an attack that made a single-slot embedded cluster use 2.7 GB, and a worker 3.6 GB.
 
 use crate::support::command::{self, DEADLINE, Ran};
 use crate::support::{Cluster, wait_for};
@@ -24,16 +24,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The limit that docs/SIZING.md promises for a worker with one slot.
 const WORKER_BYTES_MAX: u64 = 512_000_000;
-/// A master and a worker with their client in one process; results that wait for the client are in memory, too.
+/// The limit for a master, a worker and a client in one process, where unread results also stay in memory.
 const EMBEDDED_BYTES_MAX: u64 = 700_000_000;
 /// The limit that docs/SIZING.md promises for a master, above its index of jobs.
 const MASTER_BYTES_MAX: u64 = 1_000_000_000;
-/// Connections of one tenant: about as many as one address may have requests in flight.
+/// Number of connections of one tenant, near the limit of requests in flight from one address.
 const CONNECTIONS: usize = 80;
-/// Tables with a dictionary of 120 MB each.
+/// Number of submitted tables, each with a dictionary of 120 MB.
 const DICTIONARIES: usize = 8;
 
-/// Writes a Parquet file of one row group; it has to be small.
+/// Writes a Parquet file with one row group, and asserts that it is under 100 kB.
 fn write(
     folder: &Path,
     name: &str,
@@ -55,7 +55,7 @@ fn write(
     path
 }
 
-/// Rows of one text of 30 kB each.
+/// Writes a table in which every row has the same text of 30 kB.
 fn dictionary(folder: &Path, rows: usize) -> PathBuf {
     write(folder, "dict.parquet", "message m { required binary a (UTF8); }", WriterProperties::builder(), |group| {
         let mut column = group.next_column().expect("a column").expect("one column");
@@ -69,7 +69,7 @@ fn dictionary(folder: &Path, rows: usize) -> PathBuf {
     })
 }
 
-/// Rows of one list of zeros each.
+/// Writes a table in which every row is a list of `len` zeros.
 fn lists(folder: &Path, rows: usize, len: usize) -> PathBuf {
     let schema = "message m { required group l (LIST) { repeated group list { required int64 element; } } }";
     write(folder, "list.parquet", schema, WriterProperties::builder(), |group| {
@@ -85,7 +85,7 @@ fn lists(folder: &Path, rows: usize, len: usize) -> PathBuf {
     })
 }
 
-/// Columns `a`, `b` and so on of zeros, each in one page.
+/// Writes a table with the columns `a`, `b` and so on, each a single page of zeros.
 fn pages(folder: &Path, columns: u8, rows: usize) -> PathBuf {
     let names = (b'a'..b'a' + columns).map(char::from);
     let fields: String = names.map(|name| format!("required int64 {name}; ")).collect();
@@ -102,7 +102,7 @@ fn pages(folder: &Path, columns: u8, rows: usize) -> PathBuf {
     })
 }
 
-/// Waits for the end of a command. Returns its peak memory, its first output and the number of bytes of all its output.
+/// Waits for a command. Returns its peak memory, its result with the start of stdout, and the size of stdout in bytes.
 fn measured(mut child: Child) -> (u64, Ran, u64) {
     let (mut stdout, mut stderr) = (child.stdout.take().expect("piped"), child.stderr.take().expect("piped"));
     let counted = Arc::new(AtomicU64::new(0));
@@ -141,7 +141,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn long_text_that_many_rows_share_is_written_out_within_memory() {
+fn dictionary_text_is_written_within_memory() {
     let folder = tempfile::tempdir().expect("a folder");
     let rows = 50_000;
     let path = dictionary(folder.path(), rows);
@@ -154,7 +154,7 @@ fn long_text_that_many_rows_share_is_written_out_within_memory() {
 }
 
 #[test]
-fn text_that_many_rows_share_is_evaluated_once() {
+fn dictionary_text_is_evaluated_once() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = dictionary(folder.path(), 50_000);
     let (peak, ran, _) = embedded("1", &["map", "len(a)", text(&path), "--reduce", "sum"]);
@@ -173,7 +173,7 @@ fn long_lists_are_written_out_within_memory() {
 }
 
 #[test]
-fn pages_that_do_not_fit_fail_their_job_by_name_and_one_that_fits_is_decompressed_once() {
+fn huge_pages_respect_memory_limit() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = pages(folder.path(), 8, 14_000_000);
     let (peak, ran, _) = embedded("1", &["map", "a+b+c+d+e+f+g+h", text(&path), "--reduce", "count"]);
@@ -187,7 +187,7 @@ fn pages_that_do_not_fit_fail_their_job_by_name_and_one_that_fits_is_decompresse
 
 #[test]
 #[ignore = "long: scripts/nightly runs it"]
-fn worker_of_one_slot_stays_under_512_mb_and_alive() {
+fn single_slot_worker_stays_under_512_mb() {
     let cluster = Cluster::start(1);
     let folder = cluster.folder.path();
     let run = |args: &[&str]| {
@@ -212,7 +212,7 @@ fn worker_of_one_slot_stays_under_512_mb_and_alive() {
     assert!(ran.ok().contains(r#"{"count":1000}"#), "the worker goes on");
 }
 
-/// A tenant who sends much, asks for more, and reads nothing.
+/// A tenant that sends large requests and never reads the responses.
 struct Hostile<'a> {
     cluster: &'a Cluster,
     address: String,
@@ -234,15 +234,15 @@ impl<'a> Hostile<'a> {
         format!("{line} {}Content-Length: {}\r\n\r\n{body}", self.head, body.len()).into_bytes()
     }
 
-    /// Sends a request, or as much of it as the master takes, over each connection. Waits until each has an answer, or is
-    /// one that gets none; reads the first bytes of it only.
+    /// Sends `request`, or as much as the master accepts, on many connections, and checks the master's memory. With
+    /// `has_answer`, first reads the start of each response.
     fn flood(&self, attack: &str, request: &[u8], has_answer: bool) {
         let address = &self.address;
         let connections: Vec<TcpStream> = std::thread::scope(|scope| {
             let one = || {
                 let mut connection = TcpStream::connect(address).expect("connects");
                 connection.set_read_timeout(Some(DEADLINE)).expect("a deadline");
-                // The master may have answered and closed before all of it was sent.
+                // The master may respond and close the connection before the whole request is sent.
                 let is_sent = connection.write_all(request).is_ok();
                 if has_answer && is_sent {
                     let _ = connection.read(&mut [0; 64]);
@@ -256,7 +256,7 @@ impl<'a> Hostile<'a> {
         self.look(attack);
     }
 
-    /// The master is within its memory, and goes on.
+    /// Asserts that the master is running and has stayed within its memory limit.
     fn look(&self, attack: &str) {
         let peak = self.cluster.master.peak_memory();
         eprintln!("{attack}: the master had {} MB", peak / 1_000_000);
@@ -264,7 +264,7 @@ impl<'a> Hostile<'a> {
     }
 }
 
-/// Writes an Arrow file whose one row has a text of a large dictionary.
+/// Writes an Arrow file with a large dictionary and a single row.
 fn large_dictionary(folder: &Path) -> PathBuf {
     let texts = StringArray::from_iter_values((0..4_000).map(|text| format!("{text:030000}")));
     let column = DictionaryArray::<Int32Type>::new(Int32Array::from(vec![0]), Arc::new(texts));
@@ -277,7 +277,7 @@ fn large_dictionary(folder: &Path) -> PathBuf {
 }
 
 #[test]
-fn master_stays_under_1_gb_whatever_a_tenant_sends_and_does_not_read() {
+fn flooded_master_stays_under_1_gb() {
     let cluster = Cluster::start(1);
     let hostile = Hostile::new(&cluster);
     let short = format!(r#"{{"kind":{{"eval":{{"formulas":["1"{}]}}}}}}"#, r#","1""#.repeat(4_000_000));
@@ -307,7 +307,7 @@ fn master_stays_under_1_gb_whatever_a_tenant_sends_and_does_not_read() {
     let job = cluster.jobs().last().expect("a job")["id"].clone();
     hostile.flood("results that nobody reads", &hostile.request(&format!("GET /v1/jobs/{job}/results"), ""), true);
     let path = large_dictionary(cluster.folder.path());
-    // The jobs stay, with all that the master keeps of them.
+    // Stop the worker, so that the jobs stay pending and the master keeps their state.
     cluster.workers[0].signal(Signal::SIGSTOP);
     for _ in 0..DICTIONARIES {
         cluster.output(&["submit", "map", "1", text(&path), "--namespace", "hostile", "--quiet"]);

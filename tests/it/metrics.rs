@@ -1,5 +1,5 @@
-//! What a running master tells Prometheus: the figures are right, the files in `deploy` name only what is there, and
-//! docs/MONITORING.md all of it.
+//! The Prometheus metrics of a running master: their values are right, the files in `deploy` use only existing metrics,
+//! and docs/MONITORING.md lists them all.
 
 use crate::support::{Cluster, START_PATIENCE, wait_for};
 use nix::sys::signal::Signal;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Ten times what a scrape and its check take.
+/// Timeout for a scrape: ten times what one takes with its check.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn root() -> PathBuf {
@@ -46,7 +46,7 @@ pub fn scrape(cluster: &Cluster, accept: &str) -> String {
     String::from_utf8(body).expect("text")
 }
 
-/// The sum of all series of a name that have all of these labels.
+/// Returns the sum of the series of `name` that have all of `labels`.
 pub fn sum(text: &str, name: &str, labels: &[&str]) -> f64 {
     let lines = text.lines().filter(|line| {
         let rest = line.strip_prefix(name).unwrap_or("x");
@@ -55,13 +55,13 @@ pub fn sum(text: &str, name: &str, labels: &[&str]) -> f64 {
     lines.map(|line| line.rsplit(' ').next().and_then(|value| value.parse::<f64>().ok()).expect("a number")).sum()
 }
 
-/// Names of metrics in the Prometheus text format, each with its kind.
+/// Returns the name and type of each metric family in a scrape.
 fn families(text: &str) -> BTreeSet<(String, String)> {
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     types.map(|line| line.split_once(' ').expect("a name and a kind")).map(|(n, k)| (n.into(), k.into())).collect()
 }
 
-/// Words of a text that may be names of our metrics.
+/// Returns the words in `text` that look like names of Quipu's metrics.
 fn named(text: &str) -> BTreeSet<String> {
     let is_part =
         |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_' || letter == ':';
@@ -69,7 +69,7 @@ fn named(text: &str) -> BTreeSet<String> {
     words.filter(|word| word.starts_with("quipu_") || word.starts_with("process_")).map(str::to_owned).collect()
 }
 
-/// Every series name that the families stand for.
+/// Returns the names of all series that the families export.
 fn series(families: &BTreeSet<(String, String)>) -> BTreeSet<String> {
     let of = |(name, kind): &(String, String)| match kind.as_str() {
         "histogram" => ["_bucket", "_sum", "_count"].map(|suffix| format!("{name}{suffix}")).to_vec(),
@@ -87,9 +87,9 @@ fn used() -> Cluster {
 }
 
 #[test]
-fn figures_are_what_was_done() {
+fn metrics_match_work_done() {
     let cluster = used();
-    // They are counted now and then.
+    // The gossip gauge is only updated periodically.
     let text = wait_for("the members of gossip to be counted", START_PATIENCE, || {
         let text = scrape(&cluster, "text/plain");
         (sum(&text, "quipu_gossip_members", &["state=\"alive\""]) == 1.0).then_some(text)
@@ -107,7 +107,7 @@ fn figures_are_what_was_done() {
     assert_eq!(sum(&text, "quipu_attempts_ended_total", &["outcome=\"completed\""]), shards);
     assert!(total("quipu_attempts_granted_total") >= shards);
     assert_eq!(total("quipu_link_round_trip_seconds_count"), total("quipu_attempts_granted_total"));
-    // The formulas of an eval are evalexpr's, and so is a block of ten rows or less; a long sweep ends as machine code.
+    // evalexpr runs `eval` jobs and blocks of up to ten rows. A long sweep switches to the JIT.
     assert!(sum(&text, "quipu_evaluated_rows_total", &["tier=\"jit\""]) >= 400_000.0, "{text}");
     assert!(sum(&text, "quipu_evaluated_rows_total", &["tier=\"evalexpr\""]) >= 1.0, "{text}");
     assert!(sum(&text, "quipu_shard_execution_seconds_sum", &["tier=\"jit\""]) > 0.0);
@@ -136,7 +136,7 @@ fn figures_are_what_was_done() {
 }
 
 #[test]
-fn a_restarted_master_counts_anew_and_knows_its_jobs() {
+fn restart_resets_counters_but_not_job_gauge() {
     let mut cluster = used();
     cluster.restart_master();
     let text = scrape(&cluster, "text/plain");
@@ -146,7 +146,7 @@ fn a_restarted_master_counts_anew_and_knows_its_jobs() {
 }
 
 #[test]
-fn dashboard_alerts_and_documentation_name_what_is_there() {
+fn referenced_metrics_exist() {
     let cluster = used();
     let families = families(&scrape(&cluster, "text/plain"));
     let series = series(&families);
@@ -214,7 +214,7 @@ fn promtool_finds_nothing_wrong() {
 }
 
 #[test]
-fn openmetrics_text_is_whole() {
+fn openmetrics_output_is_well_formed() {
     let cluster = used();
     let text = scrape(&cluster, "application/openmetrics-text; version=1.0.0");
     assert!(text.ends_with("# EOF\n"));
@@ -226,7 +226,7 @@ fn openmetrics_text_is_whole() {
     }
     let counters = text.lines().filter(|line| line.starts_with("# TYPE") && line.ends_with(" counter"));
     for name in counters.filter_map(|line| line.split(' ').nth(2)) {
-        // There are no schedules here.
+        // This cluster has no schedules, so their counter has no sample.
         let has_sample = seen.iter().any(|seen| seen.starts_with(&format!("{name}_total")));
         assert!(!name.ends_with("_total") && (has_sample || name == "quipu_schedule_runs"), "{name}");
     }

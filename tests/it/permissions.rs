@@ -1,4 +1,4 @@
-//! What a cluster keeps is its owner's alone, whatever the umask was: every node runs here with umask 000.
+//! A cluster's files must be private to their owner whatever the umask, so these tests use umask 000.
 
 use crate::support::environment::copy_environment;
 use crate::support::{Cluster, Node, quipu};
@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The same command, started by a shell that takes nothing away from the modes of new files.
+/// Wraps `command` in a shell that sets umask 000.
 fn without_umask(command: Command) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", "umask 000; exec \"$0\" \"$@\""]).arg(command.get_program()).args(command.get_args());
@@ -23,7 +23,7 @@ fn mode(path: &Path) -> u32 {
     fs::symlink_metadata(path).expect("it is there").permissions().mode() & 0o777
 }
 
-/// A folder with everything below it.
+/// Returns `folder` and all paths below it.
 fn all_of(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).expect("folder").flatten().map(|entry| entry.path());
     let below = entries.flat_map(|path| if path.is_dir() { all_of(&path) } else { vec![path] });
@@ -38,7 +38,7 @@ fn assert_private(folder: &Path) {
 }
 
 #[test]
-fn data_of_a_master_is_its_owners_alone() {
+fn master_data_is_private() {
     let mut cluster = Cluster::master_on("127.0.0.1:0", without_umask);
     cluster.add_worker();
     cluster.wait_for_workers(1);
@@ -52,7 +52,7 @@ fn data_of_a_master_is_its_owners_alone() {
     }
     assert_private(&data);
 
-    // As an earlier version left it.
+    // Loosen the permissions to those that an earlier version used.
     for path in all_of(&data) {
         let open = if path.is_dir() { 0o755 } else { 0o644 };
         fs::set_permissions(&path, Permissions::from_mode(open)).expect("its owner's");
@@ -79,7 +79,7 @@ fn data_of_a_master_is_its_owners_alone() {
 }
 
 #[test]
-fn what_up_writes_is_its_owners_alone() {
+fn files_written_by_up_are_private() {
     let folder = tempfile::tempdir().expect("folder");
     let mut up = quipu();
     up.args(["up", "--http", "127.0.0.1:0", "--workers", "1", "--slots-per-worker", "1"]);

@@ -1,4 +1,4 @@
-//! The configuration of a running master, its certificate and its secret: read again on SIGHUP and when a file changes.
+//! A running master reloads its configuration, certificate and secret on SIGHUP, and when their files change.
 
 use crate::access::own_certificate;
 use crate::support::{Cluster, quipu, wait_for};
@@ -7,11 +7,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-/// Ten times what it takes.
+/// Timeout for a reload: ten times what it takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
-fn changed_file_is_applied_and_what_is_wrong_is_refused() {
+fn only_valid_config_changes_are_applied() {
     let folder = tempfile::tempdir().expect("folder");
     let file = folder.path().join("quipu.toml");
     let write = |text: &str| fs::write(&file, text).expect("written");
@@ -29,7 +29,7 @@ fn changed_file_is_applied_and_what_is_wrong_is_refused() {
     };
     assert!(submit(1_000) && !submit(1_001), "rows_max is in force");
 
-    // A change of the file, with a key that needs a restart beside it.
+    // Change reloadable keys together with one that needs a restart.
     write("[limits]\nrows_max = 5000\ntokens_max = 77\n[scheduler]\nplacement = 'round-robin'\n");
     let line = logged("\"limits.rows_max\"");
     assert!(line.contains("\"1000\"") && line.contains("\"5000\""), "{line}");
@@ -37,12 +37,12 @@ fn changed_file_is_applied_and_what_is_wrong_is_refused() {
     logged("\"scheduler.placement\"");
     wait_for("the new limit", PATIENCE, || submit(5_000).then_some(()));
 
-    // What is wrong changes nothing.
+    // An invalid file leaves the previous configuration in force.
     write("[limits]\nrows_max = 0\n");
     assert!(logged("keeping the previous one").contains("limits.rows_max"));
     assert!(submit(5_000), "as it was");
 
-    // SIGHUP reads it in any case, and does not end the node.
+    // SIGHUP always triggers a reload, and does not stop the node.
     write("[limits]\nrows_max = 5000\n[log]\nlevel = 'debug'\n");
     cluster.master.signal(Signal::SIGHUP);
     logged("\"log.level\"");
@@ -51,7 +51,7 @@ fn changed_file_is_applied_and_what_is_wrong_is_refused() {
 }
 
 #[test]
-fn new_certificate_and_new_tokens_count_without_a_restart() {
+fn new_credentials_apply_without_restart() {
     let [folder, next] = [(), ()].map(|()| tempfile::tempdir().expect("folder"));
     let [certificate, key, authority] = own_certificate(folder.path(), &["localhost"]);
     let [next_certificate, next_key, next_authority] = own_certificate(next.path(), &["localhost"]);
@@ -75,10 +75,10 @@ fn new_certificate_and_new_tokens_count_without_a_restart() {
     let first = token("first.token");
     assert_eq!(asked(&authority, &first), Some(0));
     let logged = |what: &str| wait_for(what, PATIENCE, || cluster.master.logged().contains(what).then_some(()));
-    // It is good for two days.
+    // The certificate is valid for only two days.
     logged("certificate expires soon");
 
-    // The pair does not fit until both are written.
+    // The key and the certificate do not match until both are written.
     fs::copy(next_key, &key).expect("copied");
     fs::copy(next_certificate, &certificate).expect("copied");
     wait_for("the new certificate", PATIENCE, || (asked(&next_authority, &first) == Some(0)).then_some(()));
@@ -91,7 +91,7 @@ fn new_certificate_and_new_tokens_count_without_a_restart() {
 }
 
 #[test]
-fn log_file_that_was_moved_is_begun_anew_on_sighup() {
+fn sighup_reopens_rotated_log_file() {
     let folder = tempfile::tempdir().expect("folder");
     let (file, moved) = (folder.path().join("master.log"), folder.path().join("master.log-yesterday"));
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {

@@ -1,5 +1,5 @@
-//! A worker without the secret that was taken over: it has joined with a token, speaks the protocol, and does what no honest
-//! one does. (What it may forge is what it is leased, which is for `--verify` to find.)
+//! A compromised worker that has joined with a token and abuses the protocol. It can still forge the results of its own
+//! leases, which only `--verify` detects.
 
 use crate::support::http::Client;
 use crate::support::{Cluster, START_PATIENCE, wait_for};
@@ -17,16 +17,16 @@ use std::time::Duration;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-/// The longest pause between two dials, many times over.
+/// Timeout for a link event: many times the longest pause between two dials.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Messages of a flood: a worker says one or two a second for each slot.
+/// Number of messages in a flood. An honest worker sends one or two per second and slot.
 const FLOOD: usize = 100_000;
 
 struct Rogue {
     id: NodeId,
     boot_id: Uuid,
     link: WorkerLink,
-    /// Keeps the address known.
+    /// Keeps the channel with the master's address open.
     _masters: watch::Sender<BTreeSet<SocketAddr>>,
 }
 
@@ -47,7 +47,7 @@ impl Rogue {
         event.expect("an event in time").expect("a link")
     }
 
-    /// Waits for the next connection, says hello over it and claims shards; gives the epoch of its welcome.
+    /// Waits for the next connection, and sends a `Hello` that claims `held`. Returns the peer and the master's epoch.
     async fn connect(&self, held: Vec<HeldShard>) -> (PeerId, Epoch) {
         let peer = loop {
             if let LinkEvent::Connected { peer, .. } = self.event().await {
@@ -76,7 +76,7 @@ impl Rogue {
         }
     }
 
-    /// Waits until the master has closed the connection, over which it must have told nothing.
+    /// Waits until the master closes the connection, and asserts that it delivered no input before.
     async fn is_put_out(&self) {
         loop {
             match self.event().await {
@@ -90,7 +90,7 @@ impl Rogue {
     }
 }
 
-/// The attempt that runs on another node.
+/// Returns the attempt of `job` that is running on `node`.
 fn running(client: &mut Client, job: u64, node: &str) -> Option<(ShardId, AttemptId)> {
     let attempts = client.get(&format!("/v1/jobs/{job}/attempts")).expect("an answer").json();
     let is_there = |attempt: &&Value| attempt["node"] == node && attempt["outcome"] == "running";
@@ -99,12 +99,12 @@ fn running(client: &mut Client, job: u64, node: &str) -> Option<(ShardId, Attemp
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rogue_worker_gets_nothing_of_others_and_stops_nobody() {
+async fn rogue_worker_cannot_touch_foreign_leases() {
     let mut cluster = Cluster::start(1);
     let honest = cluster.workers[0].id();
     let table = cluster.folder.path().join("salaries.csv");
     std::fs::write(&table, format!("x\n{}", "7\n".repeat(4_000))).expect("a table");
-    // A row takes some milliseconds, so that its attempt runs for as long as the test does.
+    // Each row takes milliseconds, so the attempt outlasts the test.
     let long = "s = \"Σ\"; ".to_owned() + &"s = s + s; ".repeat(14) + &"str::to_lowercase(s); ".repeat(50) + "x";
     let job = cluster.output(&["submit", "map", &long, table.to_str().expect("a path")]);
     let job: u64 = job.trim().parse().expect("a job");
@@ -133,13 +133,13 @@ async fn rogue_worker_gets_nothing_of_others_and_stops_nobody() {
     ] {
         rogue.link.send(peer, forged).expect("sent");
         rogue.is_put_out().await;
-        // What it claims to hold from before is not believed either.
+        // A claim to hold the shard from an earlier epoch must be rejected too.
         let earlier = Lease { epoch: Epoch(epoch.0.saturating_sub(1)), ..lease };
         (peer, _) = rogue.connect(vec![HeldShard { lease: earlier, first_row: 0, rows: 4_000 }]).await;
     }
     for number in 0..FLOOD {
         let unknown = Lease { attempt: AttemptId(1_000_000 + number as u64), ..lease };
-        // What its own queue does not take is not sent.
+        // Ignore errors, because the link's own send queue may be full.
         let _ = rogue.link.send(peer, WorkerEvent::ShardProgressed { lease: unknown, rows_done: 1 });
     }
     assert_eq!(running(&mut client, job, &honest), Some((shard, attempt)), "the honest worker's attempt goes on");

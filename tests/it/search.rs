@@ -1,4 +1,4 @@
-//! Workers and clients that ask in the wrong place, or as somebody else: they are told so.
+//! Workers and clients with a wrong address or cluster id get an error that explains it.
 
 use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
 use std::process::Command;
@@ -10,7 +10,7 @@ fn worker(cluster: &Cluster, args: &[&str]) -> Command {
 }
 
 #[test]
-fn what_can_find_no_master_is_refused_at_once() {
+fn unusable_seeds_are_refused_at_start() {
     let cluster = Cluster::master();
     let link = cluster.master.address("rpc");
     // 0.0.0.0 is not a loopback address, but a packet to it stays on this machine.
@@ -28,7 +28,7 @@ fn what_can_find_no_master_is_refused_at_once() {
 }
 
 #[test]
-fn another_cluster_id_is_told_from_another_secret() {
+fn wrong_cluster_id_is_diagnosed() {
     let cluster = Cluster::master();
     let mut gossip = worker(&cluster, &["--seed", &cluster.master.address("gossip")]);
     gossip.args(["--cluster-id", "other"]);

@@ -1,5 +1,5 @@
-//! Tenants of one cluster: what one of them sees does not depend on what the other does, times apart; quotas hold for
-//! whatever a namespace submits; namespaces that have a name always have a place.
+//! Isolation of tenants. Apart from timing, one tenant's responses do not depend on another's requests. Quotas apply to
+//! every kind of submission, and named namespaces are exempt from the limit on the number of namespaces.
 
 use crate::support::http::{Answer, Client};
 use crate::support::{Cluster, wait_for};
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Members that tell the time, or a trace that begins with the request.
+/// JSON members that differ between runs: times, and the trace that a request starts.
 const TIMES: [&str; 8] = [
     "submitted_at_ms",
     "elapsed_ms",
@@ -18,9 +18,9 @@ const TIMES: [&str; 8] = [
     "created_at_ms",
     "retry_after_s",
 ];
-/// Members that are the number of a job, as is the `id` of one.
+/// JSON members other than `id` that hold a job id.
 const JOB_IDS: [&str; 4] = ["job", "next", "last_job", "retry_of"];
-/// No test makes so many jobs.
+/// A job id that no test reaches.
 const NOBODYS: u64 = 999_999_999;
 
 fn client(cluster: &Cluster, token: &str) -> Client {
@@ -32,10 +32,10 @@ fn token(cluster: &Cluster, name: &str) -> String {
     cluster.output(&["token", "new", name, "--role", "submit", "--in", name]).trim_end().to_owned()
 }
 
-/// What changes while a job runs. The rows of a table are counted after its job is accepted.
+/// JSON members that change while a job runs. A table's rows are counted after its job is accepted.
 const PROGRESS: [&str; 6] = ["state", "shards", "rows_total", "rows_done", "rows_failed", "row_errors"];
 
-/// Numbers that look random and are the same in each run.
+/// A deterministic pseudo-random generator.
 struct Dice(u64);
 
 impl Dice {
@@ -46,7 +46,8 @@ impl Dice {
     }
 }
 
-/// What a tenant does. Numbers choose among what it has, and among a few texts that both tenants use.
+/// A tenant's request. The numbers select among its own jobs, and among a few formulas, keys and tables that all
+/// tenants use.
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Submit { text: u64, key: u64 },
@@ -81,7 +82,7 @@ impl Action {
     }
 }
 
-/// One of them has no value, and one is none.
+/// Formulas to submit, including one that fails and one that does not parse.
 const FORMULAS: [&str; 5] = ["1 + 1", "math::sqrt(2.0)", "1 / 0", "2 +", "str::to_uppercase(\"a\")"];
 const OF_JOB: [(&str, &str); 9] = [
     ("GET", ""),
@@ -95,7 +96,7 @@ const OF_JOB: [(&str, &str); 9] = [
     ("DELETE", ""),
 ];
 
-/// A namespace, and what it has been told.
+/// A namespace's client, with the responses that it has received.
 struct Tenant {
     name: String,
     client: Client,
@@ -120,7 +121,7 @@ impl Tenant {
         self.client.ask(method, path, &headers, body.as_bytes()).expect("an answer")
     }
 
-    /// Waits for a new job's end, so that what is seen of it later does not depend on when that is.
+    /// Waits until a new job has settled, so that later responses about it do not depend on timing.
     fn follow(&mut self, job: u64) {
         if !self.jobs.contains(&job) {
             self.jobs.push(job);
@@ -135,8 +136,8 @@ impl Tenant {
         });
     }
 
-    /// Does something, and notes what it is told. `tables` are those that it may upload, with their digests, and `others`
-    /// is a job that is not its own.
+    /// Performs `action`, and records the masked response. `tables` has the uploadable tables with their digests, and
+    /// `others` is the id of another tenant's job.
     fn act(&mut self, action: Action, tables: &[(String, String)], others: u64) {
         let job = |text: u64| json!({ "kind": { "eval": { "formulas": [FORMULAS[text as usize]] } } });
         let answer = match action {
@@ -167,7 +168,7 @@ impl Tenant {
                 let Some(job) = self.jobs.get(job as usize % self.jobs.len().max(1)).copied() else { return };
                 let (method, rest) = OF_JOB[what as usize];
                 if matches!(rest, "/events" | "/results" | ":cancel") {
-                    // Those of a job that waits for its time do not end, and a cancelled one takes a moment to.
+                    // Cancel first and wait for the end, because the streams of a scheduled job would never end.
                     self.ask("POST", &format!("/v1/jobs/{job}:cancel"), 0, "");
                     self.until(job, |state| matches!(state, "succeeded" | "failed" | "cancelled" | "forgotten"));
                 }
@@ -188,7 +189,7 @@ impl Tenant {
         };
         self.remember(action, &answer);
         let mut text = String::from_utf8(answer.body).expect("UTF-8");
-        // A job that has just been accepted may have begun, or even ended, by the time of the answer.
+        // A job may already have started, or even finished, when its acknowledgement is sent.
         if answer.status == 202
             && let Ok(Value::Object(mut members)) = serde_json::from_str(&text)
         {
@@ -199,7 +200,7 @@ impl Tenant {
         self.told.push(format!("{action:?}: {} {} {}", answer.status, answer.media_type, told.join("\n")));
     }
 
-    /// Takes in the numbers of what was made.
+    /// Records the ids of the jobs and schedules that a response created.
     fn remember(&mut self, action: Action, answer: &Answer) {
         let made = answer.json();
         match action {
@@ -216,7 +217,7 @@ impl Tenant {
         }
     }
 
-    /// A line without times, and with the tenant's own names for its jobs.
+    /// Returns `line` without times, and with ids replaced by names that are relative to this tenant.
     fn masked(&self, line: &str, others: u64) -> String {
         match serde_json::from_str::<Value>(line) {
             Ok(mut value) => {
@@ -234,7 +235,7 @@ impl Tenant {
                 for (name, member) in members {
                     match (name.as_str(), member.as_u64()) {
                         (name, _) if TIMES.contains(&name) => *member = Value::Null,
-                        // The tenants that are compared have tokens of their own.
+                        // The compared tenants have different tokens.
                         ("owner", Some(_)) => *member = "its token".into(),
                         ("id", Some(id)) if is_schedule => *member = self.schedule_name(id).into(),
                         ("schedule", Some(id)) => *member = self.schedule_name(id).into(),
@@ -250,7 +251,7 @@ impl Tenant {
         }
     }
 
-    /// Which of its own jobs this is. One counter numbers the jobs of all namespaces.
+    /// Names a job by its position among this tenant's jobs, because one counter numbers the jobs of all namespaces.
     fn job_name(&self, id: u64, others: u64) -> String {
         match self.jobs.iter().position(|own| *own == id) {
             Some(own) => format!("own {own}"),
@@ -289,19 +290,19 @@ impl Tenant {
 }
 
 #[test]
-fn what_a_tenant_sees_does_not_depend_on_another() {
+fn tenant_responses_ignore_other_tenants() {
     let cluster = Cluster::start(1);
     let mut operator = client(&cluster, cluster.output(&["secret", "token"]).trim_end());
     for seed in 1..=6 {
         let mut dice = Dice(seed);
         let actions: Vec<Action> = (0..60).map(|_| Action::random(&mut dice)).collect();
-        // Both tenants use the same tables, which are there already, and nobody's but the operator's.
+        // All tenants use the same tables, which already exist as uploads of the operator.
         let tables = [0, 1, 2, 3].map(|number| {
             let table = format!("x\n{seed}\n{number}\n");
             let taken = operator.ask("PUT", "/v1/uploads", &[], table.as_bytes()).expect("an answer").json();
             (table, taken["digest"].as_str().expect("a digest").to_owned())
         });
-        // Names that no text has by chance.
+        // These names occur in no response by chance, so they are safe to mask.
         let mut alone = Tenant::new(&cluster, &format!("tenant-x{seed}"));
         actions.iter().for_each(|action| alone.act(*action, &tables, NOBODYS));
         let mut beside = Tenant::new(&cluster, &format!("tenant-y{seed}"));
@@ -320,7 +321,7 @@ fn what_a_tenant_sees_does_not_depend_on_another() {
 }
 
 #[test]
-fn runs_of_a_schedule_keep_to_the_quota_of_their_namespace() {
+fn scheduled_runs_obey_namespace_quota() {
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.env("QUIPU_NAMESPACES__B__JOBS_PENDING_MAX", "1").env("QUIPU_NAMESPACES__B__FUNCTIONS", "none");
         command
@@ -335,7 +336,7 @@ fn runs_of_a_schedule_keep_to_the_quota_of_their_namespace() {
     let refused = add("math::sqrt(16.0)").expect("an answer");
     assert_eq!((refused.status, refused.code().as_str()), (422, "function_not_allowed"));
     assert_eq!(add("x + 1").expect("an answer").status, 201);
-    // There is no worker: the first run stays, and each further one is refused.
+    // Without a worker, the first run stays pending, and each later run is refused.
     let mut schedule = || client.get("/v1/schedules/1").expect("an answer").json();
     let view = wait_for("a refused run", PATIENCE, || Some(schedule()).filter(|view| view["refused"].is_object()));
     assert_eq!((view["runs"].as_u64(), view["refused"]["error"]["code"].as_str()), (Some(1), Some("namespace_jobs")));
@@ -347,7 +348,7 @@ fn runs_of_a_schedule_keep_to_the_quota_of_their_namespace() {
 }
 
 #[test]
-fn a_token_of_all_namespaces_takes_no_place_from_those_that_have_a_name() {
+fn namespace_limit_exempts_named_ones() {
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.env("QUIPU_LIMITS__NAMESPACES_PER_TOKEN_MAX", "3").env("QUIPU_LIMITS__NAMESPACES_MAX", "5");
         command.env("QUIPU_NAMESPACES__CONFIGURED__JOBS_PENDING_MAX", "9");
@@ -375,7 +376,7 @@ fn a_token_of_all_namespaces_takes_no_place_from_those_that_have_a_name() {
     let opened = [0, 1, 2, 3].map(|number| submit(&mut first, &format!("n-{number}")));
     assert_eq!(opened.map(|(status, _)| status), [202, 202, 202, 429], "none is held by what was refused");
     assert_eq!(submit(&mut first, "n-0").0, 202, "one that is there takes more");
-    // Others have room until there are five, and who has a name always has.
+    // Other tokens can open namespaces up to the total of five. Named namespaces are always admitted.
     assert_eq!(
         [submit(&mut second, "m-0").0, submit(&mut second, "m-1").0, submit(&mut third, "m-2").0],
         [202, 202, 429]
@@ -383,7 +384,7 @@ fn a_token_of_all_namespaces_takes_no_place_from_those_that_have_a_name() {
     let mut tenant = client(&cluster, &token(&cluster, "named"));
     assert_eq!([submit(&mut tenant, "named").0, submit(&mut third, "named").0], [202, 202]);
     assert_eq!([submit(&mut third, "configured").0, submit(&mut third, "default").0], [202, 202]);
-    // One whose jobs have ended is gone.
+    // A namespace stops counting once its jobs have ended.
     cluster.output(&["job", "cancel", &opened[1].1.expect("a job").to_string()]);
     wait_for("its place", PATIENCE, || (submit(&mut first, "n-3").0 == 202).then_some(()));
 }

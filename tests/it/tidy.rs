@@ -1,4 +1,4 @@
-//! Keeps the tree honest: no dead file, one meaning a type's name, dependencies that run one way, pure cores.
+//! Checks the source tree: no dead files, unique type names, one-way dependencies and pure cores.
 
 mod cycles;
 
@@ -20,7 +20,7 @@ fn cargo(args: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-/// Packages of a workspace, as `cargo metadata` has them.
+/// Returns the packages of a workspace from `cargo metadata`.
 fn packages(manifest: &str) -> Vec<serde_json::Value> {
     let args = ["metadata", "--no-deps", "--offline", "--format-version", "1", "--manifest-path", manifest];
     let mut metadata: serde_json::Value = serde_json::from_str(&cargo(&args)).expect("JSON");
@@ -42,11 +42,11 @@ fn rust_files(folder: &Path, found: &mut BTreeSet<PathBuf>) {
     }
 }
 
-/// A file that some target is built of.
+/// A source file of some target.
 struct Source {
     path: PathBuf,
     text: String,
-    /// Whether only tests and benches are built of it.
+    /// Whether the file belongs only to tests and benchmarks.
     is_test: bool,
 }
 
@@ -55,7 +55,7 @@ impl Source {
         self.path.strip_prefix(root()).expect("in the tree").display().to_string()
     }
 
-    /// Its lines with their numbers, without comments and, in a product's file, without what is for tests.
+    /// Returns the numbered lines without comments. In a product file, also skips the items that are only for tests.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let mut within_test = false;
         let mut is_for_test = false;
@@ -64,7 +64,7 @@ impl Source {
                 return (self.is_test && !line.trim_start().starts_with("//")).then_some((number, line));
             }
             if within_test {
-                // The end of an item that stands at the file's left edge.
+                // A top-level item ends with an unindented brace.
                 within_test = !matches!(line, "}" | "};");
                 return None;
             }
@@ -84,14 +84,14 @@ fn is_test_attribute(line: &str) -> bool {
     is_condition && ["(test)", "(test,"].iter().any(|word| line.contains(word))
 }
 
-/// Name of the module that a line declares in a file of its own.
+/// Returns the module's name if `line` is a `mod name;` declaration.
 fn declared(line: &str) -> Option<&str> {
     let line = line.strip_suffix(';')?;
     let (before, name) = line.split_once("mod ")?;
     (before.is_empty() || before.starts_with("pub")).then_some(name)
 }
 
-/// Follows `mod` lines from a file on.
+/// Adds `path` to `found`, and recursively the files of its `mod` declarations.
 fn follow(path: &Path, is_root: bool, is_test: bool, found: &mut BTreeMap<PathBuf, Source>) {
     if found.get(path).is_some_and(|known| !known.is_test || is_test) {
         return;
@@ -139,7 +139,7 @@ fn sources() -> BTreeMap<PathBuf, Source> {
     found
 }
 
-/// Lines of code that offend, of files that are chosen by name.
+/// Returns the lines of code that satisfy `is_offence`, in the files that satisfy `is_chosen`.
 fn offences(is_chosen: impl Fn(&Source) -> bool, is_offence: impl Fn(&str) -> bool) -> Vec<String> {
     let sources = sources();
     let chosen: Vec<&Source> = sources.values().filter(|source| is_chosen(source)).collect();
@@ -157,7 +157,7 @@ fn assert_none(what: &str, found: &[String]) {
 }
 
 #[test]
-fn every_file_is_part_of_a_target() {
+fn every_file_belongs_to_some_target() {
     let mut files = BTreeSet::new();
     rust_files(root(), &mut files);
     let sources = sources();
@@ -168,7 +168,7 @@ fn every_file_is_part_of_a_target() {
 }
 
 #[test]
-fn unit_tests_stand_in_the_folder_of_their_module() {
+fn unit_tests_follow_module_layout() {
     let sources = sources();
     let is_product = |source: &&Source| !source.name().starts_with("tests/") && !source.name().starts_with("fuzz/");
     let mut wrong = Vec::new();
@@ -184,19 +184,19 @@ fn unit_tests_stand_in_the_folder_of_their_module() {
     assert_none("tests in a place of their own", &wrong);
 }
 
-/// Names of types that are visible beyond their file, and how many types have them. The list only gets shorter: a name
-/// that is no longer shared, or by fewer, must leave it.
+/// Names that several non-private types share, with the number of those types. The list may only shrink: an entry must
+/// be updated or removed when fewer types share its name.
 const SHARED_NAMES: [(&str, usize); 4] = [
-    // Arguments of subcommands: each is read in the file of its subcommand.
+    // Arguments of subcommands, each used only in its subcommand's file.
     ("ListArgs", 4),
     ("ShowArgs", 4),
-    // Of the library, whose users never see the other one.
+    // One is in the public library, whose users never see the other.
     ("Job", 2),
-    // The next change of one of them gives it a name of its own.
+    // To be renamed when either type next changes.
     ("ValueType", 2),
 ];
 
-/// The name of a type that a line of code defines for more than its own file.
+/// Returns the name of the non-private type that `line` defines.
 fn defined(line: &str) -> Option<&str> {
     let rest = line.strip_prefix("pub")?;
     let rest = if rest.starts_with('(') { rest.split_once(") ")?.1 } else { rest.strip_prefix(' ')? };
@@ -206,7 +206,7 @@ fn defined(line: &str) -> Option<&str> {
 }
 
 #[test]
-fn a_name_of_a_type_has_one_meaning() {
+fn public_type_names_are_unique() {
     let sources = sources();
     let mut places: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for source in sources.values().filter(|source| !source.is_test) {
@@ -231,7 +231,7 @@ fn a_name_of_a_type_has_one_meaning() {
     assert_none("names in the list that fewer types share by now", &stale);
 }
 
-/// The crates that each crate may depend on, without the prefix `quipu-`. It may also depend on what those may.
+/// The crates that each crate may depend on, without the prefix `quipu-`. The relation is transitive.
 const LAYERS: &[(&str, &[&str])] = &[
     ("spec", &[]),
     ("kernel", &["spec"]),
@@ -269,8 +269,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("benches", &["cli"]),
 ];
 
-/// What the tests of a crate may use besides: the simulator commits to a real store, the client talks to a real server, and
-/// callers of the job service get a real master. No layer has `test-master` below it, so it is only a dev-dependency.
+/// Extra crates that a crate's tests may use: the simulator commits to a real store, the client talks to a real server,
+/// and callers of the job service get a real master. No layer has `test-master` below it, so it is only a
+/// dev-dependency.
 const TEST_LAYERS: [(&str, &str); 6] = [
     ("scheduler", "master-store"),
     ("sdk", "master-server"),
@@ -319,7 +320,7 @@ fn no_crate_has_more_than_16000_lines() {
 }
 
 #[test]
-fn tests_and_binary_share_one_build() {
+fn dev_dependencies_change_no_features() {
     let built = |edges| -> BTreeSet<String> {
         let args = ["tree", "--locked", "--offline", "--prefix", "none", "--format", "{p} {f}", "--edges", edges];
         cargo(&args).lines().map(|line| line.trim_end_matches("(*)").trim_end().to_owned()).collect()
@@ -348,7 +349,7 @@ fn python_needs_no_command_line() {
     }
 }
 
-/// Everything that is built into a package, features included.
+/// Returns the dependency tree of `package`, including features.
 fn built_into(package: &str) -> String {
     let shown =
         ["tree", "--locked", "--offline", "--prefix", "none", "--edges", "normal,features", "--package", package];
@@ -356,7 +357,7 @@ fn built_into(package: &str) -> String {
 }
 
 #[test]
-fn what_calculates_needs_no_runtime_and_no_network() {
+fn calc_needs_no_runtime_or_network() {
     for package in ["quipu-spec", "quipu-calc"] {
         let tree = built_into(package);
         let names: BTreeSet<&str> = tree.lines().filter_map(|line| line.split_whitespace().next()).collect();
@@ -368,7 +369,7 @@ fn what_calculates_needs_no_runtime_and_no_network() {
 }
 
 #[test]
-fn what_a_job_is_takes_next_to_nothing() {
+fn spec_crate_has_minimal_dependencies() {
     let packages = packages("Cargo.toml");
     let spec = packages.iter().find(|package| package["name"] == "quipu-spec").expect("the crate");
     let dependencies = spec["dependencies"].as_array().expect("dependencies").iter();
@@ -378,9 +379,9 @@ fn what_a_job_is_takes_next_to_nothing() {
 }
 
 #[test]
-fn pure_modules_name_no_clock_and_no_unordered_map() {
+fn pure_modules_use_no_impure_apis() {
     let impure = ["async ", "tokio", "SystemTime", "rand::", "HashMap", "HashSet", "std::fs", "std::net", "ractor::"];
-    // What Cargo can't say, since these are parts of crates that do more.
+    // Cargo cannot enforce purity here, because these modules are in crates that also have impure code.
     let pure = [
         "master/scheduler/src/",
         "master/stages/src/figures.rs",
@@ -403,8 +404,8 @@ fn pure_modules_name_no_clock_and_no_unordered_map() {
 }
 
 #[test]
-fn nothing_is_left_half_done() {
-    // Written apart, so that this file does not find itself.
+fn code_has_no_placeholder_markers() {
+    // The words are split, so that this file does not match.
     let words = [concat!("to", "do!("), concat!("unimple", "mented!("), concat!("FIX", "ME"), concat!("XX", "X")];
     assert_none("leftovers", &offences(|_| true, |line| words.iter().any(|word| line.contains(word))));
 }
@@ -422,7 +423,7 @@ fn formulas_are_parsed_in_one_place() {
     assert_eq!(found.len(), 1, "one call of the parser, behind its guards: {found:#?}");
 }
 
-/// Keys of limits that a line names, in messages or in a document's text.
+/// Returns the configuration keys under `limits` and `scheduler` that `line` mentions.
 fn named_limits(line: &str) -> impl Iterator<Item = &str> {
     let starts = ["limits.", "scheduler."].into_iter().flat_map(move |section| line.match_indices(section));
     let is_word = |c: char| c.is_ascii_lowercase() || c == '_' || c == '.';
@@ -435,8 +436,8 @@ fn named_limits(line: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn messages_and_documents_name_keys_that_there_are() {
-    // Another test holds this page against the code.
+fn mentioned_config_keys_exist() {
+    // Another test checks this page against the code.
     let page = fs::read_to_string(root().join("docs/CONFIG.md")).expect("docs/CONFIG.md");
     let keys: BTreeSet<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     let is_known = |named: &str| keys.iter().any(|key| *key == named || key.starts_with(&format!("{named}.")));

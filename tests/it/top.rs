@@ -1,4 +1,4 @@
-//! `quipu top` on a terminal of its own: what it shows, what keys do, and what it leaves behind.
+//! Runs `quipu top` on a pseudo-terminal, and checks its display, its keys, and that it restores the terminal.
 
 use crate::support::environment::copy_environment;
 use crate::support::{Cluster, START_PATIENCE, quipu, wait_for};
@@ -15,15 +15,15 @@ use std::time::Duration;
 
 const ROWS: usize = 24;
 const COLUMNS: usize = 80;
-/// Ten times what a change takes to show.
+/// Timeout for the screen to show a change: ten times what that takes.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// As much of a terminal as the view uses: places, text, and clearing.
+/// A terminal emulator with only what the view uses: cursor positioning, text and clearing.
 struct Screen {
     cells: Vec<Vec<char>>,
     row: usize,
     column: usize,
-    /// Of an escape sequence that is not whole yet.
+    /// The bytes of an incomplete character or escape sequence.
     rest: Vec<u8>,
     /// Whether the alternate screen is shown.
     alternate: bool,
@@ -47,7 +47,7 @@ impl Screen {
         self.rest = bytes;
     }
 
-    /// Takes a character or an escape sequence; none if it is not whole.
+    /// Applies the first character or escape sequence, and returns its length. Returns `None` if it is incomplete.
     fn write_first(&mut self, bytes: &[u8]) -> Option<usize> {
         if bytes[0] != 0x1b {
             let len = match bytes[0] {
@@ -100,11 +100,11 @@ impl Screen {
     }
 }
 
-/// `quipu top` and the user in front of it.
+/// A running `quipu top`, with its keyboard and screen.
 struct Top {
     child: Child,
     keyboard: File,
-    /// Kept open, so that its settings can be looked at.
+    /// The terminal's slave side, kept open so that the test can read its settings.
     terminal: OwnedFd,
     output: Receiver<Vec<u8>>,
     screen: Screen,
@@ -115,7 +115,7 @@ impl Top {
         let size = Winsize { ws_row: ROWS as u16, ws_col: COLUMNS as u16, ws_xpixel: 0, ws_ypixel: 0 };
         let pty = openpty(Some(&size), None).expect("a terminal");
         let end = || Stdio::from(pty.slave.try_clone().expect("a descriptor"));
-        // The size of a terminal is asked of the one that controls the process.
+        // `top` reads the size of its controlling terminal, so the pseudo-terminal must be that.
         let mut session = Command::new("setsid");
         session.arg("--ctty").arg(command.get_program()).args(command.get_args());
         copy_environment(&command, &mut session);
@@ -164,7 +164,7 @@ impl Top {
 
     fn ended(&mut self) -> ExitStatus {
         let status = wait_for("the end of top", PATIENCE, || self.child.try_wait().expect("waitable"));
-        // What it wrote last may be on its way still.
+        // The process's last output may still be in transit.
         wait_for("the screen to be given back", PATIENCE, || {
             self.look();
             (!self.screen.alternate && self.screen.cursor_shown).then_some(())
@@ -182,7 +182,7 @@ impl Drop for Top {
 }
 
 #[test]
-fn a_job_is_seen_and_cancelled_and_the_terminal_is_given_back() {
+fn interactive_session_controls_cluster() {
     let mut cluster = Cluster::start(1);
     let mut top = Top::start(cluster.client(&["top"]));
     top.sees(&["quipu top", "workers 1 up"]);
@@ -233,7 +233,7 @@ fn a_job_is_seen_and_cancelled_and_the_terminal_is_given_back() {
 }
 
 #[test]
-fn a_signal_gives_the_terminal_back() {
+fn signal_restores_terminal() {
     let cluster = Cluster::master();
     for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
         let mut top = Top::start(cluster.client(&["top"]));
@@ -244,14 +244,14 @@ fn a_signal_gives_the_terminal_back() {
 }
 
 #[test]
-fn without_a_terminal_or_a_cluster_it_says_what_to_do() {
+fn missing_terminal_or_cluster_is_explained() {
     let cluster = Cluster::master();
     let output = cluster.run(&["top"]);
     let told = String::from_utf8_lossy(&output.stderr);
     assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0), "{told}");
     assert!(told.contains("needs a terminal") && told.contains("quipu status"), "{told}");
 
-    // No other test's `quipu up` is found in this home.
+    // Use an empty home, so that no other test's `quipu up` context is found.
     let home = tempfile::tempdir().expect("folder");
     let output = quipu().arg("top").env("HOME", home.path()).output().expect("runs");
     let told = String::from_utf8_lossy(&output.stderr);

@@ -1,4 +1,4 @@
-//! One job is one trace, from the command to the executor, and a collector that does not answer costs nobody anything.
+//! A job is one trace from the command to the executor, and an unresponsive collector blocks no process.
 
 use crate::collector::{Collected, Collector};
 use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
@@ -29,7 +29,7 @@ fn traced_cluster(url: &str) -> Cluster {
     cluster
 }
 
-/// The spans of this name below `parent`.
+/// Returns the children of `parent` that have `name`.
 fn below<'a>(spans: &'a [Collected], parent: &Collected, name: &str) -> Vec<&'a Collected> {
     spans.iter().filter(|span| span.parent == parent.id && span.name == name).collect()
 }
@@ -108,7 +108,7 @@ fn one_job_is_one_trace_of_three_processes() {
 }
 
 #[test]
-fn standard_variables_name_the_service_and_stop_its_spans() {
+fn otel_variables_control_export() {
     let collector = Collector::start();
     for (service, variable, value) in [
         ("disabled", "OTEL_SDK_DISABLED", "true"),
@@ -128,7 +128,7 @@ fn standard_variables_name_the_service_and_stop_its_spans() {
 }
 
 #[test]
-fn who_begins_a_trace_decides_whether_it_is_sampled() {
+fn trace_root_decides_sampling() {
     let collector = Collector::start();
     let cluster = traced_cluster(&collector.url);
     let unsampled = CALLER.replace("-01", "-00");
@@ -139,25 +139,25 @@ fn who_begins_a_trace_decides_whether_it_is_sampled() {
         let output = client.output().expect("client runs");
         assert!(output.status.success(), "{output:?}");
     }
-    // The last one is sampled, and is sent after all others would be.
+    // Only the last job is sampled, and its span is exported after any span of the others would be.
     wait_for("the sampled job", START_PATIENCE, || {
         collector.spans().iter().any(|span| span.name == "job sweep").then_some(())
     });
     let jobs: Vec<Collected> = collector.spans().into_iter().filter(|span| span.name == "job sweep").collect();
     assert_eq!(jobs.len(), 1, "{jobs:#?}");
     assert_eq!(jobs[0].trace_id, TRACE);
-    // A client that exports nothing is in the trace all the same.
+    // A client propagates its trace context even if it exports nothing.
     let traces: BTreeSet<String> =
         cluster.jobs().iter().map(|job| job["traceparent"].as_str().expect("a trace")[3..35].to_owned()).collect();
     assert_eq!(traces.len(), 2, "two of the caller's and one of its own: {traces:?}");
 }
 
 #[test]
-fn a_collector_that_never_answers_costs_nothing() {
+fn unresponsive_collector_blocks_nothing() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     std::thread::spawn(move || {
-        // Takes what comes, until the peer gives up, and says nothing.
+        // Read each connection until the peer closes it, and never respond.
         while let Ok((mut stream, _)) = listener.accept() {
             std::thread::spawn(move || std::io::copy(&mut stream.by_ref(), &mut std::io::sink()));
         }
@@ -171,10 +171,10 @@ fn a_collector_that_never_answers_costs_nothing() {
         assert!(output.status.success(), "{output:?}");
         begun.elapsed()
     };
-    // Neither the master nor the worker waits for it.
+    // Neither the master nor the worker waits for the collector.
     let slowest = (0..20).map(|_| timed(&|_| {})).max().expect("some");
     assert!(slowest < Duration::from_secs(10), "{slowest:?}");
-    // A command waits a moment at its end, and not for long.
+    // A command waits only briefly for the collector when it exits.
     let exporting = timed(&|client| {
         client.args(["--otlp-endpoint", &url]);
     });

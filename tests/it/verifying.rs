@@ -1,11 +1,11 @@
-//! A job that is verified after it has ended, and the statement that the cluster signs.
+//! Verification of a finished job, and the statement that the cluster signs about it.
 
 use crate::support::Cluster;
 use serde_json::Value;
 use std::fs;
 
 #[test]
-fn verified_job_has_a_statement_that_is_checked_without_the_cluster() {
+fn verification_statement_is_checked_offline() {
     let mut cluster = Cluster::start(2);
     let result = cluster.folder.path().join("result.csv");
     let sweep = ["sweep", "x * 1.5", "--over", "x=0:300000:1", "-O", "csv", "--quiet", "-o"];
@@ -18,7 +18,7 @@ fn verified_job_has_a_statement_that_is_checked_without_the_cluster() {
     let digest = blake3::hash(&fs::read(&result).expect("the result")).to_hex().to_string();
     assert_eq!(statement["result"], digest);
 
-    // The counts outlive the master.
+    // The number of verified shards survives a restart of the master.
     cluster.restart_master();
     let job: Value = serde_json::from_str(&cluster.output(&["job", "show", "1", "-O", "json"])).expect("JSON");
     assert_eq!(job["shards"]["verified"], verified["shards"]);

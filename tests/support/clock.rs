@@ -1,5 +1,5 @@
-//! A clock of a test's own, which it may set: libfaketime (Debian's package `libfaketime`) shows it to the processes that
-//! are given it. What measures time spans goes on by the true one.
+//! A fake wall clock that a test can set. Child processes read it through libfaketime (Debian's package `libfaketime`).
+//! The monotonic clock is not affected.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
-/// Where processes leave files of libfaketime's when they are killed, with their id at the end of the name.
+/// Directory in which killed processes leave libfaketime's files, whose names end with the process id.
 const SHARED_MEMORY: &str = "/dev/shm";
-/// Where libfaketime looks in the home folder. In processes of several threads it fails to find the file that it is given
-/// once in a thousand times, and would show the true time then.
+/// File that libfaketime reads in the home directory. In a multithreaded process, it misses the configured file about
+/// once in a thousand reads, and without this fallback would return the real time.
 const HOME_FILE: &str = ".faketimerc";
-/// Folders in which systems have their libraries.
+/// System library directories that are searched for libfaketime.
 const LIBRARIES: [&str; 2] = ["/usr/lib", "/usr/lib64"];
 
 fn library() -> Option<PathBuf> {
@@ -25,9 +25,9 @@ fn library() -> Option<PathBuf> {
 
 #[derive(Clone)]
 pub struct Clock {
-    /// Without it the clock is the true one.
+    /// Path of libfaketime. If it is not installed, the clock shows the real time.
     library: Option<PathBuf>,
-    /// Where processes read how far it is ahead.
+    /// File from which processes read the clock's offset.
     file: PathBuf,
     ahead_s: Arc<Ahead>,
 }
@@ -48,14 +48,14 @@ impl Drop for Ahead {
 }
 
 impl Clock {
-    /// A clock that shows this time now.
+    /// Returns a clock that currently shows `unix_s`.
     pub fn at(unix_s: i64, folder: &Path) -> Self {
         let clock = Self::true_one(folder);
         clock.jump(unix_s - clock.unix_s());
         clock
     }
 
-    /// A clock that shows the true time until it is set.
+    /// Returns a clock that shows the real time until it jumps.
     pub fn true_one(folder: &Path) -> Self {
         let clock = Self { library: library(), file: folder.join("clock"), ahead_s: Arc::default() };
         symlink(&clock.file, folder.join(HOME_FILE)).expect("a second name of the clock's file");
@@ -67,13 +67,13 @@ impl Clock {
         self.library.is_some()
     }
 
-    /// Sets it forward, or back.
+    /// Moves the clock forward, or back if `seconds` is negative.
     pub fn jump(&self, seconds: i64) {
         if !self.can_jump() {
             return;
         }
         let ahead_s = self.ahead_s.0.fetch_add(seconds, Ordering::Relaxed) + seconds;
-        // Nobody reads a half of it.
+        // Replace the file atomically, so that no process reads a partial offset.
         let next = self.file.with_extension("next");
         fs::write(&next, format!("{ahead_s:+}")).expect("the clock's file");
         fs::rename(next, &self.file).expect("the clock's file");
@@ -90,7 +90,7 @@ impl Clock {
         since.as_secs().cast_signed()
     }
 
-    /// Lets a process go by it.
+    /// Makes the process of `command` use this clock.
     pub fn show_to(&self, command: &mut Command) {
         if let Some(library) = &self.library {
             command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", &self.file);

@@ -1,4 +1,4 @@
-//! Runs the real binary and waits for its end with a deadline.
+//! Runs the real binary and waits, with a deadline, for it to exit.
 
 use super::{POLL, environment, wait_for};
 use std::io::{Read, Write};
@@ -23,7 +23,7 @@ impl Ran {
         self.out
     }
 
-    /// The output of a command that succeeded with a warning that contains `part`.
+    /// Asserts that the command succeeded with a warning that contains `part`, and returns its stdout.
     #[track_caller]
     pub fn warns(self, part: &str) -> String {
         assert!(self.code == Some(0) && self.err.starts_with("warning: ") && self.err.contains(part), "{self:?}");
@@ -36,7 +36,7 @@ impl Ran {
         self.err
     }
 
-    /// Both outputs of a command that ended with `code`.
+    /// Asserts that the command exited with `code`, and returns its stdout and stderr.
     #[track_caller]
     pub fn ends(self, code: i32) -> (String, String) {
         assert_eq!(self.code, Some(code), "{self:?}");
@@ -44,7 +44,7 @@ impl Ran {
     }
 }
 
-/// How the line begins that an unoptimised build prints during a long job.
+/// Prefix of the line that an unoptimised build prints during a long job.
 pub const PROFILE_HINT: &str = "note: this is an unoptimised build";
 
 pub fn quipu(args: &[&str]) -> Command {
@@ -68,7 +68,7 @@ pub fn run_with(args: &[&str], input: impl Into<Vec<u8>>) -> Ran {
 pub fn finish(mut child: Child, input: Vec<u8>) -> Ran {
     let writer = child.stdin.take().map(|mut stdin| {
         thread::spawn(move || {
-            // A command may end before it has read everything.
+            // The command may exit before it has read all its input.
             let _ = stdin.write_all(&input);
         })
     });

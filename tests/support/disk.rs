@@ -1,17 +1,17 @@
-//! Disks of a test's own, which can be filled: file systems in memory, which need root.
+//! Small in-memory file systems that a test can fill. Mounting them needs root.
 
 use super::{START_PATIENCE, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// A file system in memory, unmounted in the end.
+/// A tmpfs that is unmounted on drop.
 pub struct SmallDisk {
     pub path: PathBuf,
 }
 
 impl SmallDisk {
-    /// None where this user may not mount.
+    /// Mounts a tmpfs at `disk` in `folder`. Returns `None` if this user may not mount.
     pub fn mount(folder: &Path, size: &str) -> Option<Self> {
         let path = folder.join("disk");
         fs::create_dir(&path).expect("folder");
@@ -33,9 +33,9 @@ impl SmallDisk {
         Command::new("mount").args(["-o", &format!("remount,{option}")]).arg(&self.path).output().expect("mount")
     }
 
-    /// Lets so many bytes be free, whatever is there.
+    /// Resizes the file system so that `bytes` are free.
     pub fn leave(&self, bytes: u64) {
-        // A size below what is used is refused, and a master may write between the look and the change.
+        // Retry, because a size below the used space is refused, and a master may write before the remount.
         wait_for("a smaller disk", START_PATIENCE, || {
             let disk = nix::sys::statvfs::statvfs(&self.path).expect("a disk");
             let used = (disk.blocks() - disk.blocks_free()) * disk.fragment_size();

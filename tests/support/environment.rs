@@ -1,14 +1,14 @@
-//! The binary under test, without the settings of whoever runs the tests. It is the one of this build, or the one that
-//! `QUIPU_BIN` names.
+//! Starts the binary under test without the caller's settings. The binary is `QUIPU_BIN` if that is set, and otherwise
+//! the one that Cargo built.
 
 use std::ffi::{OsStr, OsString};
 use std::process::{Command, Stdio};
 
-/// What a child keeps of the caller's environment. Everything else could change what the binary does: its own settings
-/// (`QUIPU_*`), tracing (`OTEL_*`, `TRACEPARENT`), colours (`NO_COLOR`, `CLICOLOR`, `TERM`), proxies, configuration folders.
+/// Environment variables that a child inherits. Others could change the binary's behaviour: settings (`QUIPU_*`),
+/// tracing (`OTEL_*`, `TRACEPARENT`), colours (`NO_COLOR`, `CLICOLOR`, `TERM`), proxies, configuration directories.
 const KEPT: [&str; 7] = ["PATH", "USER", "LOGNAME", "SHELL", "TMPDIR", "LD_LIBRARY_PATH", "LLVM_PROFILE_FILE"];
 
-/// A home in which there is no configuration; each test process has its own, as `quipu up` notes its cluster there.
+/// Returns a home directory without configuration, one per test process because `quipu up` records its cluster there.
 fn home() -> String {
     format!("{}/home-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id())
 }
@@ -23,7 +23,7 @@ pub fn binary() -> OsString {
     std::env::var_os("QUIPU_BIN").or_else(built).expect("QUIPU_BIN names the binary; scripts/bench sets it")
 }
 
-/// The same of another build.
+/// Returns a command that runs `binary` without the caller's settings.
 pub fn of_build(binary: &OsStr) -> Command {
     let mut command = Command::new(binary);
     clear_environment(&mut command, std::env::vars_os().map(|(name, _)| name));
@@ -31,8 +31,7 @@ pub fn of_build(binary: &OsStr) -> Command {
     command
 }
 
-/// Removes all of the caller's variables but [`KEPT`]. One by one rather than with `env_clear`, which
-/// [`copy_environment`] would not see.
+/// Removes the variables in `names`, except [`KEPT`]. Avoids `env_clear`, which [`copy_environment`] cannot see.
 pub fn clear_environment(command: &mut Command, names: impl Iterator<Item = OsString>) {
     for name in names.filter(|name| !KEPT.iter().any(|kept| name == OsStr::new(kept))) {
         command.env_remove(name);

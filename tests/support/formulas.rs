@@ -1,6 +1,6 @@
-//! Random formulas over columns full of edges: the engine's tiers against evalexpr's evaluator.
+//! Compares the engine's tiers with evalexpr's evaluator, on random formulas over columns of edge cases.
 //!
-//! Everything comes from a [`Choices`], which draws from a seed or from a fuzzer's bytes, so that a case can be made again.
+//! All randomness comes from [`Choices`], which draws from a seed or from a fuzzer's bytes, so cases are reproducible.
 
 use quipu_calc::engine::{Engine, Plan};
 use quipu_calc::formula::{Definitions, Evaluator, Formula, FormulaLimits, FormulaType, hostile};
@@ -12,10 +12,10 @@ use quipu_spec::job::{ColumnType, OnError, Scalar};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// Where decisions come from.
+/// A source of random decisions.
 pub struct Choices<'a> {
     state: u64,
-    /// Bytes of a fuzzer; when they are used up, the seed goes on.
+    /// The fuzzer's remaining input. Once it is used up, decisions come from `state`.
     bytes: &'a [u8],
 }
 
@@ -91,14 +91,14 @@ const COLUMNS: [(&str, ColumnType); 17] = [
     ("r", ColumnType::String),
 ];
 
-/// Texts of the column, some of which formulas name.
+/// Values of the text columns, which formulas also use as literals.
 const TEXTS: [&str; 12] =
     ["", "a", "ab", "b", "\u{e4}", "abc", " A b ", "a,b,,ab", "12", "\u{130}\u{df}\u{3a3}", "abab_%", "2024-02-29"];
 const LIKE_PATTERNS: [&str; 10] = ["", "%", "a%", "%b", "%a%b%", "_", "a_%", "%ab", "ab", "%_\u{df}%"];
 
 const DATE_UNITS: [&str; 5] = ["day", "weeks", "month", "quarter", "years"];
 const TIME_UNITS: [&str; 8] = ["microsecond", "millisecond", "seconds", "minute", "hour", "day", "week", "month"];
-/// What follows a timestamp: none, or a time zone, some with odd rules.
+/// Optional time zone arguments, including zones with unusual rules.
 const ZONES: [&str; 8] = [
     "",
     "",
@@ -151,16 +151,16 @@ const FLOAT_FUNCTIONS: [&str; 36] = [
     "median",
 ];
 
-/// Functions of one's own for each type.
+/// User-defined functions that generated formulas may call.
 const DEFINITIONS: [&str; 4] = [
-    // Divides, which may trap, after it has written to its memory; adds what it has found there.
+    // Writes to its memory, then divides, which may trap. Adds the value that it found in memory to the quotient.
     "module(int, int) -> int = wasm AGFzbQEAAAABBwFgAn5+AX4DAgEABQMBAAEHCgEGbW9kdWxlAAAKFgEUAEEAKQMAQQAgADcDACAAIAF/fAs=",
     "own_float(a, b) = t = a * b; if(own_test(t, b), t - 0.5, coalesce(a, b))",
     "own_int(a, b) = if(a == 0, b, (a = b / a; a + 1))",
     "own_test(a, b) = is_null(a) || a > b",
 ];
 
-/// A formula's text: most are well typed, some are not, a few are hostile or torn.
+/// Generates a formula. Most are well typed, some are not, and a few are hostile or corrupted.
 fn formula(choices: &mut Choices<'_>) -> String {
     match choices.below(40) {
         0 => {
@@ -184,7 +184,7 @@ fn formula(choices: &mut Choices<'_>) -> String {
     }
 }
 
-/// A formula with a piece of it lost or doubled.
+/// Generates a formula with a random substring removed or duplicated.
 fn torn(choices: &mut Choices<'_>) -> String {
     let text: Vec<char> = expression(choices, Type::Float, 4).chars().collect();
     let from = choices.below(text.len() + 1);
@@ -194,7 +194,7 @@ fn torn(choices: &mut Choices<'_>) -> String {
 }
 
 fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
-    // Now and then something of another type, which is an error or another operation.
+    // Occasionally switch the type, which causes an error or selects another overload.
     let ty = if choices.one_in(60) { choices.pick(&TYPES) } else { ty };
     if depth == 0 || choices.one_in(8) {
         return leaf(choices, ty);
@@ -209,7 +209,9 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
         Type::Boolean => Some(("own_test", Type::Float)),
         Type::Date | Type::Timestamp | Type::Decimal | Type::Text => None,
     };
-    if let Some((function, of)) = own.filter(|_| choices.one_in(30)) {
+    if let Some((function, of)) = own
+        && choices.one_in(30)
+    {
         return format!("{function}({}, {})", expression(choices, of, below), expression(choices, of, below));
     }
     match ty {
@@ -335,7 +337,7 @@ fn expression(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     }
 }
 
-/// What the engine computes by cases, by calls, or with the help of evalexpr.
+/// Generates an expression that the engine computes by cases, by calls, or through evalexpr.
 fn of_any_type(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     let (a, b, int) =
         (expression(choices, ty, depth), expression(choices, ty, depth), expression(choices, Type::Int, depth));
@@ -365,7 +367,7 @@ fn of_any_type(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     }
 }
 
-/// A part of a date, or what lies between two.
+/// Generates a part of a date, or the difference between two dates.
 fn int_of_dates(choices: &mut Choices<'_>, depth: usize) -> String {
     let ty = choices.pick(&[Type::Date, Type::Timestamp]);
     let (a, b) = (expression(choices, ty, depth), expression(choices, ty, depth));
@@ -379,7 +381,7 @@ fn int_of_dates(choices: &mut Choices<'_>, depth: usize) -> String {
     }
 }
 
-/// A date or timestamp.
+/// Generates a date or timestamp expression.
 fn moment(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     let (a, b) = (expression(choices, ty, depth), expression(choices, ty, depth));
     let count = if choices.one_in(3) { expression(choices, Type::Int, depth) } else { "mod(i, 5000)".into() };
@@ -399,7 +401,7 @@ fn moment(choices: &mut Choices<'_>, ty: Type, depth: usize) -> String {
     }
 }
 
-/// A condition on texts.
+/// Generates a condition on texts.
 fn text_test(choices: &mut Choices<'_>, depth: usize) -> String {
     let (a, b, literal) =
         (expression(choices, Type::Text, depth), expression(choices, Type::Text, depth), choices.pick(&TEXTS));
@@ -439,7 +441,7 @@ fn text(choices: &mut Choices<'_>, depth: usize) -> String {
     }
 }
 
-/// A decimal, of decimals and what may stand beside them.
+/// Generates a decimal expression, whose operands may also be integers or floats.
 fn decimal(choices: &mut Choices<'_>, depth: usize) -> String {
     let a = expression(choices, Type::Decimal, depth);
     let other = if choices.one_in(4) { choices.pick(&[Type::Int, Type::Float]) } else { Type::Decimal };
@@ -524,7 +526,7 @@ const INTS: [i64; 18] = [
     -4_294_967_296,
 ];
 
-/// Dates or timestamps of a range: its ends and their neighbours, those around 1970, or all.
+/// Generates dates or timestamps in `range`: near its ends (`kind` 0), around 1970 (1), or anywhere.
 fn moments(rows: usize, kind: usize, range: &RangeInclusive<i64>, mut next: impl FnMut() -> u64) -> Vec<i64> {
     let span = range.end().abs_diff(*range.start());
     let one = |_| match (kind, next()) {
@@ -536,7 +538,7 @@ fn moments(rows: usize, kind: usize, range: &RangeInclusive<i64>, mut next: impl
     (0..rows).map(one).collect()
 }
 
-/// Decimals of any number of digits, some with the greatest. Those that fit in 64 bits are stored so.
+/// Generates decimals of up to the maximum number of digits. Columns that fit in 64 bits are stored that way.
 fn decimals(rows: usize, kind: usize, places: Option<u8>, mut next: impl FnMut() -> u64) -> Decimals {
     let is_narrow = places.is_some() && next().is_multiple_of(2);
     let one = |_| {
@@ -559,7 +561,7 @@ fn decimals(rows: usize, kind: usize, places: Option<u8>, mut next: impl FnMut()
     column
 }
 
-/// Texts, one for each row or as codes of a dictionary.
+/// Generates a text column, which is plain if `kind` is 0 and dictionary-encoded otherwise.
 fn texts(rows: usize, kind: usize, mut next: impl FnMut() -> u64) -> Texts {
     let codes: Vec<u32> = (0..rows).map(|_| (next() % TEXTS.len() as u64) as u32).collect();
     if kind == 0 {
@@ -570,7 +572,7 @@ fn texts(rows: usize, kind: usize, mut next: impl FnMut() -> u64) -> Texts {
     column
 }
 
-/// Columns of one block: edges, ordinary numbers, or both, with nulls in some.
+/// Generates a block whose columns hold edge cases, ordinary values or both. Some columns have nulls.
 pub fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
     let mut columns = Vec::new();
     let mut nulls = Vec::new();
@@ -609,17 +611,18 @@ pub fn block(choices: &mut Choices<'_>, rows: usize) -> Block {
     Block { first_row: 0, len: rows, columns, nulls, bad_rows: Vec::new() }
 }
 
-/// Runs one formula over a block on every tier; gives the rows compared, 0 where there is no typed form.
+/// Runs a random formula over `block` on every tier. Returns the number of rows compared, which is 0 if the formula has
+/// no intermediate representation.
 ///
 /// # Panics
-/// Where a tier differs from evalexpr: in a value's bits, its type, or which rows fail.
+/// If a tier differs from evalexpr in a value's bits, in its type, or in which rows fail.
 pub fn compare(choices: &mut Choices<'_>, block: &Block) -> usize {
     let text = formula(choices);
     let definitions = Definitions::parse(&DEFINITIONS.map(String::from), &FormulaLimits::default(), &[]);
     compare_formula(&text, &definitions.expect("definitions"), choices, block)
 }
 
-/// As [`compare`], for a given formula.
+/// Runs the comparison of [`compare`] on the formula `text`.
 pub fn compare_formula(text: &str, definitions: &Arc<Definitions>, choices: &mut Choices<'_>, block: &Block) -> usize {
     let limits = FormulaLimits::default();
     let Ok(formula) = Formula::parse_with(text, &limits, definitions) else { return 0 };
@@ -656,17 +659,17 @@ pub fn compare_formula(text: &str, definitions: &Arc<Definitions>, choices: &mut
     block.len
 }
 
-/// Enough rows to take each branch, and few enough to cost little.
+/// Selects enough rows to take each branch, but few enough to be cheap.
 fn first_rows(block: &Block) -> Vec<bool> {
     (0..block.len).map(|row| row < 128).collect()
 }
 
-/// The type of a column of the output is fixed before any row is seen.
+/// Asserts that every value has the `promised` type, which is inferred before any row is evaluated.
 fn check_types(values: &Values, promised: FormulaType, text: &str) {
     for row in (0..values.states.len()).filter(|row| values.states[*row] == RowState::Valid) {
         let value = values.column.get(row);
         let fits = match promised {
-            // The places of a formula are the most that a row has.
+            // A formula's scale is an upper bound on the scales of its rows.
             FormulaType::One(ColumnType::Decimal(Some(most))) => {
                 matches!(&value, Scalar::Decimal(decimal) if decimal.scale() <= most)
             }

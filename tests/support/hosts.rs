@@ -1,10 +1,10 @@
-//! Hosts of a test's own: network namespaces, which need root and iproute2.
+//! Simulates hosts with network namespaces, which need root and iproute2.
 
 use super::environment::copy_environment;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// How many sets of hosts this process has made.
+/// Number of sets of hosts that this process has created.
 static MADE: AtomicUsize = AtomicUsize::new(0);
 
 fn ip(args: &[&str]) -> Result<(), String> {
@@ -15,7 +15,7 @@ fn ip(args: &[&str]) -> Result<(), String> {
     Err(format!("ip {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
 }
 
-/// One namespace for the master, one for each worker, each worker on a cable of its own to the master.
+/// Network namespaces for a master and for each worker. A veth pair connects each worker to the master.
 pub struct Hosts {
     prefix: String,
     pub workers: usize,
@@ -23,7 +23,7 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Makes them; they go with this value.
+    /// Creates the namespaces, which are deleted on drop.
     pub fn new(workers: usize) -> Result<Self, String> {
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         let hosts = Self { prefix: format!("qp{}x{number}", std::process::id()), workers, owned: true };
@@ -41,7 +41,7 @@ impl Hosts {
             ip(&["-n", &name, "addr", "add", &subnet(2), "dev", &end])?;
             ip(&["-n", &master, "link", "set", &cable, "up"])?;
             ip(&["-n", &name, "link", "set", &end, "up"])?;
-            // Everything else of the cluster is reached through the master's host.
+            // The master's host routes the traffic between workers.
             ip(&["-n", &name, "route", "add", "default", "via", &hosts.address(worker, 1)])?;
         }
         let forward = ["netns", "exec", &master, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"];
@@ -49,10 +49,10 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// An address of the master's host that stays whatever becomes of cables.
+    /// An address of the master's host that stays assigned when a veth pair goes down.
     pub const HOME: &str = "10.77.255.1";
 
-    /// Hosts that another process has made, by the name of the master's.
+    /// Refers to the hosts that another process created, given the name of the master's namespace.
     pub fn of(master: &str, workers: usize) -> Self {
         let prefix = master.strip_suffix('m').expect("the name of a master's host").to_owned();
         Self { prefix, workers, owned: false }
@@ -66,7 +66,7 @@ impl Hosts {
         format!("{}w{worker}", self.prefix)
     }
 
-    /// Address of the master's (1) or the worker's (2) end of a worker's cable.
+    /// Returns the address of the master's (1) or the worker's (2) end of a worker's veth pair.
     pub fn address(&self, worker: usize, host: u8) -> String {
         format!("10.77.{worker}.{host}")
     }
@@ -79,11 +79,11 @@ impl Hosts {
         there
     }
 
-    /// A firewall for a worker's host: nothing comes in but answers of this port.
+    /// Firewalls a worker's host: drops all incoming UDP, and all incoming TCP whose source port is not `port`.
     pub fn let_in_only_answers_of(&self, worker: usize, port: &str) {
         let (name, end) = (self.worker(worker), format!("w{worker}"));
         let rule = |args: &[&str]| ip(&[&["-n", &name, "rule"], args].concat()).expect("a rule of routing");
-        // What is not delivered by the table of local addresses does not arrive.
+        // A packet is delivered only if it reaches the `local` routing table, so the blackhole rules go first.
         rule(&["add", "pref", "10", "lookup", "local"]);
         rule(&["add", "pref", "1", "iif", &end, "ipproto", "tcp", "sport", port, "lookup", "local"]);
         rule(&["add", "pref", "2", "iif", &end, "ipproto", "tcp", "blackhole"]);
@@ -91,14 +91,14 @@ impl Hosts {
         rule(&["del", "pref", "0"]);
     }
 
-    /// Lets the master's host drop what it is to pass on from one worker's host to another (`add`), or no more (`del`).
+    /// Adds (`add`) or removes (`del`) a rule that drops the packets from one worker's host to another.
     pub fn black_hole(&self, change: &str, from: usize, to: usize) {
         let (from, to) = (self.address(from, 2), self.address(to, 2));
         ip(&["-n", &self.master(), "rule", change, "pref", "100", "from", &from, "to", &to, "blackhole"])
             .expect("a rule of routing");
     }
 
-    /// Cuts a worker's cable (`down`) or mends it (`up`).
+    /// Sets a worker's veth pair `down` or `up`.
     pub fn cable(&self, worker: usize, state: &str) {
         ip(&["-n", &self.master(), "link", "set", &format!("m{worker}"), state]).expect("the cable is there");
     }

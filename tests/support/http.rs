@@ -1,6 +1,7 @@
-//! The smallest client of the API that tells a whole answer from a part of one. The product's own client is not used:
-//! what it does about broken connections is its business, and here every try is to be seen.
+//! A minimal HTTP client that distinguishes complete from truncated responses. The product's client is not used because
+//! it retries broken connections, and these tests must observe every attempt.
 
+use super::START_PATIENCE;
 use quipu_net::trust::identity::http_client_config;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -8,14 +9,14 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// For a connection on this machine.
+/// Timeout for a connection within this machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than a master is stopped, so that its late answers are seen as well.
+/// Longer than any test stops a master, so that its late responses are observed too.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
-/// A larger body is none of this harness.
+/// Largest response body that the client accepts.
 const BODY_BYTES_MAX: u64 = 64 << 20;
 
-/// A whole answer.
+/// A complete response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -37,7 +38,7 @@ impl Answer {
     }
 }
 
-/// What clients show, unless it is empty. Who renews it does so for all of them.
+/// A bearer token that clients share, so that one renewal applies to all. An empty token is not sent.
 #[derive(Clone)]
 pub struct Token(Arc<Mutex<String>>);
 
@@ -59,26 +60,33 @@ trait Socket: Read + Write + Send + Sync {}
 
 impl<S: Read + Write + Send + Sync> Socket for S {}
 
-/// A connection that is opened again when it breaks.
+/// An HTTP client that reconnects after its connection breaks.
 pub struct Client {
-    /// The first one is asked.
+    /// Addresses of the masters. Requests go to the first.
     addresses: Vec<SocketAddr>,
     token: Token,
     tls: Option<Arc<ClientConfig>>,
+    /// Timeout for each read and write.
+    timeout: Duration,
     stream: Option<BufReader<Box<dyn Socket>>>,
 }
 
 impl Client {
     pub fn new(address: SocketAddr, token: &str) -> Self {
-        Self::with(address, Token::new(token))
+        Self::with(address, Token::new(token)).with_timeout(START_PATIENCE)
     }
 
-    /// A client whose token may be renewed.
+    /// Sets the timeout of later connections, for a test that needs a response and will not retry.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Returns a client whose token can be renewed.
     pub fn with(address: SocketAddr, token: Token) -> Self {
         Self::of_several(vec![address], token, None)
     }
 
-    /// A client that goes to the next master after a failure; over TLS where it has an authority (PEM).
+    /// Returns a client that tries the next master after a failure. It uses TLS if given a CA certificate in PEM.
     pub fn of_several(addresses: Vec<SocketAddr>, token: Token, authority: Option<&str>) -> Self {
         let tls = authority.map(|pem| {
             quipu_net::trust::install_crypto_provider();
@@ -86,20 +94,20 @@ impl Client {
             config.alpn_protocols = vec![b"http/1.1".to_vec()];
             Arc::new(config)
         });
-        Self { addresses, token, tls, stream: None }
+        Self { addresses, token, tls, timeout: READ_TIMEOUT, stream: None }
     }
 
-    /// One like this with a connection of its own, to any of the masters.
+    /// Returns a copy of this client with its own connection, which starts at a random master.
     pub fn another(&self) -> Self {
         let mut addresses = self.addresses.clone();
         addresses.rotate_left(rand::random_range(0..self.addresses.len()));
-        Self { addresses, token: self.token.clone(), tls: self.tls.clone(), stream: None }
+        Self { addresses, token: self.token.clone(), tls: self.tls.clone(), timeout: self.timeout, stream: None }
     }
 
     fn connect(&self) -> io::Result<Box<dyn Socket>> {
         let stream = TcpStream::connect_timeout(&self.addresses[0], CONNECT_TIMEOUT)?;
-        stream.set_read_timeout(Some(READ_TIMEOUT))?;
-        stream.set_write_timeout(Some(READ_TIMEOUT))?;
+        stream.set_read_timeout(Some(self.timeout))?;
+        stream.set_write_timeout(Some(self.timeout))?;
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
         let connection =
@@ -107,7 +115,7 @@ impl Client {
         Ok(Box::new(StreamOwned::new(connection, stream)))
     }
 
-    /// Asks once. After an error nobody knows whether the master has heard.
+    /// Sends a request once. After an error, the master may or may not have received it.
     pub fn ask(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> io::Result<Answer> {
         let answer = self.exchange(method, path, headers, body);
         if self.addresses.len() > 1 && !answer.as_ref().is_ok_and(|answer| answer.status != 503) {
@@ -163,7 +171,7 @@ fn read_line(stream: &mut impl BufRead) -> io::Result<String> {
     }
 }
 
-/// An answer, and whether its connection can be used again.
+/// Reads a response, and returns it with whether the connection can be reused.
 fn read_answer(stream: &mut impl BufRead) -> io::Result<(Answer, bool)> {
     let status_line = read_line(stream)?;
     let status = status_line.split(' ').nth(1).and_then(|status| status.parse().ok());

@@ -1,4 +1,4 @@
-//! Masters that share a job log and their workers, each started and ended by itself.
+//! A cluster of replicated masters and their workers, in which each process is started and stopped individually.
 
 use super::clock::Clock;
 use super::environment::{of_build, quipu};
@@ -16,32 +16,32 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// Masters of a cluster. Hosts are numbered masters first, then workers.
+/// Number of masters in a cluster. Hosts are numbered masters first, then workers.
 pub const MASTERS: usize = 3;
 
 /// Where the nodes listen.
 pub enum Site {
     Loopback,
-    /// Clients come over loopback all the same.
+    /// Masters serve HTTP on all interfaces, and so use TLS. Clients still connect over loopback.
     Tls,
-    /// Each on a host of its own, over TLS; this process is at the router between them.
+    /// Each node has its own host, and clients use TLS. The test process runs on the router between the hosts.
     Hosts(Hosts),
 }
 
 pub struct Ensemble {
     pub workers: BTreeMap<usize, Node>,
     pub masters: BTreeMap<usize, Node>,
-    /// The node ids of the workers, each of which is used once.
+    /// Node ids of the workers. A restarted worker gets a new id.
     names: BTreeMap<usize, String>,
     pub site: Site,
     /// Whether masters start with `--expect`. Otherwise the first founds the log, and the others join it.
     pub expects: bool,
-    /// What nodes are started with from now on.
+    /// Environment variables for nodes that start from now on.
     pub settings: Vec<(&'static str, &'static str)>,
-    /// By host, where it is not the build under test, and not the true time.
+    /// Binaries by host, for hosts that do not run the build under test.
     pub builds: BTreeMap<usize, OsString>,
     pub clocks: BTreeMap<usize, Clock>,
-    /// Four for each master, and for one more.
+    /// Four ports for each master, and four for a spare master.
     ports: [u16; 4 * (MASTERS + 1)],
     starts: usize,
     token: Token,
@@ -54,7 +54,7 @@ pub fn name(master: usize) -> String {
 }
 
 impl Ensemble {
-    /// Nothing runs yet.
+    /// Prepares the secret and the ports, but starts no node.
     pub fn new(site: Site) -> Self {
         let folder = tempfile::tempdir().expect("folder");
         let secret = folder.path().join("secret");
@@ -82,7 +82,7 @@ impl Ensemble {
         }
     }
 
-    /// Starts all masters and so many workers, and waits for them.
+    /// Starts all masters and `workers` workers, and waits until they are ready.
     pub fn start_all(&mut self, workers: usize) {
         (0..MASTERS).for_each(|master| self.start(master));
         (0..workers).for_each(|worker| self.start_worker(worker));
@@ -97,19 +97,19 @@ impl Ensemble {
         }
     }
 
-    /// For HTTP, links, gossip and the other masters.
+    /// Returns a master's addresses for HTTP, links, gossip and its peers.
     pub fn addresses(&self, master: usize) -> [String; 4] {
         std::array::from_fn(|port| format!("{}:{}", self.ip(master), self.ports[4 * master + port]))
     }
 
-    /// The folder of a master's machine.
+    /// Returns the directory that holds all files of a master.
     pub fn home(&self, master: usize) -> PathBuf {
         let home = self.folder.path().join(name(master));
         fs::create_dir_all(&home).expect("folder");
         home
     }
 
-    /// Where [`SmallDisk`](super::disk::SmallDisk) mounts, if a test wants one.
+    /// Returns a master's data directory, which lies under the mount point of a [`SmallDisk`](super::disk::SmallDisk).
     pub fn data(&self, master: usize) -> PathBuf {
         self.home(master).join("disk/data")
     }
@@ -131,7 +131,7 @@ impl Ensemble {
         Node::launch(command, self.folder.path().join(format!("{:04}-{name}.log", self.starts)))
     }
 
-    /// Starts a master that has its log for itself, unless `more` says otherwise.
+    /// Starts a master with the extra arguments `more`. Its log is not replicated unless they say so.
     pub fn start_alone(&mut self, master: usize, more: &[&str]) {
         let ([mut http, rpc, gossip, _], data) = (self.addresses(master), self.data(master));
         if matches!(self.site, Site::Tls) {
@@ -148,7 +148,7 @@ impl Ensemble {
         self.start_alone(master, &[&["--peers", &peers], more].concat());
     }
 
-    /// Starts a master, unless it runs.
+    /// Starts a master, unless it is running.
     pub fn start(&mut self, master: usize) {
         if !self.masters.contains_key(&master) {
             let more: &[&str] = match (self.expects, master) {
@@ -160,7 +160,7 @@ impl Ensemble {
         }
     }
 
-    /// Gives each master the ports for workers and masters that the next one had. No master may run.
+    /// Gives each master the link and peer ports of the next one. No master may be running.
     pub fn swap_addresses(&mut self) {
         for port in [1, 3] {
             self.ports.swap(port, 4 + port);
@@ -175,7 +175,7 @@ impl Ensemble {
         assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs").success());
     }
 
-    /// Blocks every sync of a master until the result is dropped. `None` without strace, or the right to trace.
+    /// Blocks every sync of a master until the result is dropped. Returns `None` if strace is missing or not permitted.
     pub fn hang_disk(&self, master: usize) -> Option<Node> {
         let pid = self.masters[&master].pid().to_string();
         let mut strace = Command::new("strace");
@@ -198,19 +198,19 @@ impl Ensemble {
         }
     }
 
-    /// kill -9.
+    /// Kills a master with SIGKILL.
     pub fn kill(&mut self, master: usize) {
         self.masters.remove(&master);
     }
 
-    /// Ends a master as a service manager does.
+    /// Stops a master with SIGTERM, as a service manager does.
     pub fn stop(&mut self, master: usize) {
         let mut node = self.masters.remove(&master).expect("it runs");
         node.signal(Signal::SIGTERM);
         assert!(node.wait(START_PATIENCE).success(), "{}", node.logged());
     }
 
-    /// A client that asks these masters, and the next one after a failure.
+    /// Returns a client of `masters`, which tries the next one after a failure.
     pub fn client_of(&self, masters: impl IntoIterator<Item = usize>) -> Client {
         let address = |master| self.addresses(master)[0].parse::<SocketAddr>().expect("an address");
         Client::of_several(masters.into_iter().map(address).collect(), self.token.clone(), self.authority.as_deref())
@@ -220,7 +220,7 @@ impl Ensemble {
         self.client_of(self.masters.keys().copied())
     }
 
-    /// A client's command for the masters that run.
+    /// Returns a client command that addresses all running masters.
     pub fn command(&self, args: &[&str]) -> Command {
         let scheme = if self.authority.is_some() { "https" } else { "http" };
         let urls: Vec<String> =
@@ -242,7 +242,7 @@ impl Ensemble {
         succeeded(self.run(args))
     }
 
-    /// Waits until the masters, as the leader lists them, give something.
+    /// Polls the leader's list of masters until `found` returns a value.
     #[track_caller]
     pub fn wait_for_masters<T>(&self, what: &str, found: impl Fn(&[MasterView]) -> Option<T>) -> T {
         let mut client = self.client();
@@ -256,7 +256,7 @@ impl Ensemble {
         self.wait_for_masters("a leader", |masters| masters.iter().find(|master| master.leader)?.id[1..].parse().ok())
     }
 
-    /// Waits until each master that runs is ready, votes, and has everything.
+    /// Waits until each running master is ready, votes, and has caught up.
     #[track_caller]
     pub fn wait_until_well(&self) {
         for &master in self.masters.keys() {
@@ -276,7 +276,7 @@ impl Ensemble {
         }
     }
 
-    /// Waits until the leader has the workers that run, and no others.
+    /// Waits until the leader lists exactly the running workers.
     #[track_caller]
     pub fn wait_for_workers(&self) {
         let running: BTreeSet<&str> = self.workers.keys().map(|worker| self.names[worker].as_str()).collect();
@@ -288,12 +288,12 @@ impl Ensemble {
         });
     }
 
-    /// How often a master has begun to lead.
+    /// Returns how many times any master has become the leader.
     pub fn leads(&self) -> usize {
         self.logged(|line| line.contains("\"this master leads\"")).len()
     }
 
-    /// The lines of all logs that `is_wanted`, each after the name of its file.
+    /// Returns the log lines that satisfy `is_wanted`, each prefixed with its file's path.
     pub fn logged(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
         super::logged_in(self.folder.path(), is_wanted)
     }

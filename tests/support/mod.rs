@@ -1,6 +1,6 @@
-//! The harness of tests and benches that run the real binary. [`environment`] starts it, [`command`] runs it to its end;
-//! here a cluster of processes is started, watched through first lines and logs, and ended by id. Every wait has a
-//! condition and a deadline.
+//! The harness for tests and benchmarks that run the real binary. [`environment`] builds its command, and [`command`]
+//! runs it to completion. This module starts clusters of processes, observes their `ready` lines and logs, and kills
+//! them by process id. Every wait has a condition and a deadline.
 
 #![allow(dead_code, reason = "each test binary uses its part")]
 #![allow(clippy::print_stderr, reason = "tests say what they measured or skipped")]
@@ -27,12 +27,12 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-/// Ten times what a start takes on a busy machine.
-pub const START_PATIENCE: Duration = Duration::from_secs(30);
-/// How often a condition is looked at.
+/// Timeout for the start of a node, and for similar waits. It only ends a test that hangs, so it allows for heavy load.
+pub const START_PATIENCE: Duration = Duration::from_secs(90);
+/// Polling interval for conditions.
 const POLL: Duration = Duration::from_millis(5);
 
-/// Waits until `condition` gives something.
+/// Polls `condition` until it returns a value. Panics after `patience`.
 #[track_caller]
 pub fn wait_for<T>(what: &str, patience: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + patience;
@@ -62,7 +62,7 @@ impl Node {
         node
     }
 
-    /// Starts a worker that may find no master for now. It has no `ready` line to look at.
+    /// Starts a node without waiting for its `ready` line, for example a worker whose master may be down.
     pub fn launch(command: Command, log: PathBuf) -> Self {
         Self::spawn(command, log).0
     }
@@ -77,7 +77,7 @@ impl Node {
             let mut stdout = BufReader::new(stdout);
             let _ = stdout.read_line(&mut line);
             let _ = sender.send(line);
-            // Keep the pipe open, so that the node does not meet a broken one.
+            // Keep reading, so that the node never writes to a closed pipe.
             let _ = std::io::copy(&mut stdout, &mut std::io::sink());
         });
         (Self { child, ready: Value::Null, log, ended: None }, receiver)
@@ -99,7 +99,7 @@ impl Node {
         kill(self.pid(), signal).expect("the process is there");
     }
 
-    /// kill -9, and waits for the end.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&mut self) {
         if self.ended.is_none() {
             let _ = self.child.kill();
@@ -113,7 +113,7 @@ impl Node {
         status
     }
 
-    /// What it logged last, if it has ended by itself.
+    /// Returns the exit status and the last log lines, if the process has exited.
     pub fn last_words(&mut self) -> Option<String> {
         let status = self.child.try_wait().expect("waitable")?;
         let log = self.logged();
@@ -138,16 +138,16 @@ impl Drop for Node {
     }
 }
 
-/// Makes a client's command of its arguments.
+/// Builds a client command from its arguments.
 type MakeClient = Box<dyn Fn(&[&str]) -> Command + Send>;
 
 pub struct Cluster {
     /// Workers, in the order of their start. Dropped before the master.
     pub workers: Vec<Node>,
     pub master: Node,
-    /// Where secrets, logs and data are.
+    /// Directory of the secret, the logs and the master's data.
     pub folder: tempfile::TempDir,
-    /// How clients reach the master, where it is not by its ready line.
+    /// Overrides the default client command, which uses the address in the master's `ready` line.
     client: Option<MakeClient>,
 }
 
@@ -156,20 +156,25 @@ impl Cluster {
         Self::master_on("127.0.0.1:0", |command| command)
     }
 
-    /// A master that binds everything to `bind`, its command changed by `adapt`.
+    /// Starts a master that binds all its sockets to `bind`. `adapt` may change its command.
     pub fn master_on(bind: &str, adapt: impl FnOnce(Command) -> Command) -> Self {
+        // Replace port 0 with reserved ports, so that they are still free when the master restarts.
+        let addresses = match bind.strip_suffix(":0") {
+            Some(host) => free_ports::<3>().map(|port| format!("{host}:{port}")),
+            None => [bind; 3].map(str::to_owned),
+        };
         let folder = tempfile::tempdir().expect("folder");
         let secret = quipu().args(["secret", "new"]).output().expect("secret");
         assert!(secret.status.success(), "{secret:?}");
         let path = folder.path().join("secret");
         fs::write(&path, &secret.stdout).expect("secret file");
         fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("permissions");
-        let command = Self::master_command(folder.path(), [bind; 3]);
+        let command = Self::master_command(folder.path(), addresses.each_ref().map(String::as_str));
         let master = Node::start(adapt(command), folder.path().join("master.log"));
         Self { workers: Vec::new(), master, folder, client: None }
     }
 
-    /// The command of a master on the data in a folder, with its addresses for HTTP, links and gossip.
+    /// Returns the command of a master that keeps its data in `folder`, given its HTTP, link and gossip addresses.
     fn master_command(folder: &Path, [http, rpc, gossip]: [&str; 3]) -> Command {
         let mut command = quipu();
         command.args(["master", "--http", http, "--rpc", rpc, "--gossip", gossip]);
@@ -178,12 +183,12 @@ impl Cluster {
         command
     }
 
-    /// Starts the master again on its addresses and data, once it has ended.
+    /// Restarts the master on the same addresses and data, killing it first if it is running.
     pub fn restart_master(&mut self) {
         self.restart_master_with(|command| command);
     }
 
-    /// The same with its command changed by `adapt`.
+    /// Restarts the master with its command changed by `adapt`.
     pub fn restart_master_with(&mut self, adapt: impl FnOnce(Command) -> Command) {
         let addresses = ["http", "rpc", "gossip"].map(|field| self.master.address(field));
         let [http, rpc, gossip] = addresses.each_ref().map(|address| address.rsplit('/').next().unwrap_or(address));
@@ -192,17 +197,17 @@ impl Cluster {
         self.master = Node::start(adapt(Self::master_command(self.folder.path(), [http, rpc, gossip])), log);
     }
 
-    /// A cluster that `up` keeps: `up` stands for the master.
+    /// Wraps a cluster that `quipu up` manages. The `up` process stands in for the master.
     pub fn around(up: Node, folder: tempfile::TempDir, client: impl Fn(&[&str]) -> Command + Send + 'static) -> Self {
         Self { workers: Vec::new(), master: up, folder, client: Some(Box::new(client)) }
     }
 
-    /// Lets clients reach the master by another command.
+    /// Replaces the command through which clients reach the master.
     pub fn through(&mut self, client: impl Fn(&[&str]) -> Command + Send + 'static) {
         self.client = Some(Box::new(client));
     }
 
-    /// A master and so many workers of one slot each, all of them up.
+    /// Starts a master and `workers` single-slot workers, and waits until all are up.
     pub fn start(workers: usize) -> Self {
         let mut cluster = Self::master();
         for _ in 0..workers {
@@ -216,7 +221,7 @@ impl Cluster {
         self.folder.path().join("secret")
     }
 
-    /// The command of a worker whose seed is the master.
+    /// Returns the command of a single-slot worker that joins through `seed`.
     pub fn worker_command(&self, seed: &str) -> Command {
         let mut command = quipu();
         command.args(["worker", "--seed", seed, "--rpc", "127.0.0.1:0", "--gossip", "127.0.0.1:0", "--slots", "1"]);
@@ -245,7 +250,7 @@ impl Cluster {
         self.client(args).output().expect("client runs")
     }
 
-    /// Runs a client's command that must succeed, and gives its output.
+    /// Runs a client command that must succeed, and returns its stdout.
     pub fn output(&self, args: &[&str]) -> String {
         let output = self.run(args);
         assert!(output.status.success(), "{args:?}: {output:?}");
@@ -274,28 +279,41 @@ impl Cluster {
         jobs.as_array().or_else(|| jobs["jobs"].as_array()).expect("an array of jobs").clone()
     }
 
-    /// Rows done of the newest job, once there is one.
+    /// Returns the number of finished rows of the newest job, or 0 if there is no job.
     pub fn rows_done(&self) -> u64 {
         self.jobs().last().and_then(|job| job["rows_done"].as_u64()).unwrap_or_default()
     }
 }
 
-/// Bytes that two runs must agree on, in a form that a failed assertion can show.
+/// Reads a file as text, which a failed assertion shows more legibly than bytes.
 pub fn text(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("read {}: {error}", path.display()))
 }
 
-/// Ports below those that systems give to outgoing connections: such a one could take the port of a dead master.
+/// Reserves `N` unused ports until this process exits.
+///
+/// They lie below the ephemeral range, so neither an outgoing connection nor a bind to port 0 takes the port of a
+/// stopped master. Concurrent tests get different blocks, because each holds a socket on its block's first port.
 pub fn free_ports<const N: usize>() -> [u16; N] {
-    const PORTS: std::ops::Range<u16> = 18_000..30_000;
-    let first = PORTS.start + (std::process::id() % 700) as u16 * 16;
+    const FIRST_PORT: u16 = 18_000;
+    const BLOCKS: u32 = 600;
+    const BLOCK_PORTS: u16 = 20;
+    assert!(N < usize::from(BLOCK_PORTS), "{N} ports do not fit in a block");
     let is_free =
-        |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok() && UdpSocket::bind(("127.0.0.1", *port)).is_ok();
-    let mut found = (first..PORTS.end).chain(PORTS.start..first).filter(is_free);
-    [(); N].map(|()| found.next().expect("a free port"))
+        |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok();
+    for block in (0..BLOCKS).map(|offset| (std::process::id() + offset) % BLOCKS) {
+        let first = FIRST_PORT + block as u16 * BLOCK_PORTS;
+        let Ok(reservation) = UdpSocket::bind(("127.0.0.1", first)) else { continue };
+        let ports: [u16; N] = std::array::from_fn(|index| first + 1 + index as u16);
+        if ports.into_iter().all(is_free) {
+            std::mem::forget(reservation);
+            return ports;
+        }
+    }
+    panic!("no block of ports is free");
 }
 
-/// Some lines of the logs in a folder, each after the name of its file.
+/// Returns the lines of the logs in `folder` that satisfy `is_wanted`, each prefixed with its file's path.
 pub fn logged_in(folder: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).expect("the folder") {

@@ -1,4 +1,4 @@
-//! Any bytes as the files of a dataset: for a fuzzer, and for a test that damages its seeds.
+//! Reads arbitrary bytes as the files of a dataset, for a fuzzer and for a test that mutates the fuzzer's seeds.
 
 use quipu_calc::budget::ByteBudget;
 use quipu_calc::memory::RunMemory;
@@ -9,9 +9,9 @@ use quipu_spec::dataset::{ByteRanges, PartPlace, TablePart};
 use quipu_spec::job::TableFormat;
 use std::sync::Arc;
 
-/// Stands between two files.
+/// Separator between the two files in the input.
 const BETWEEN: &[u8] = b"<next>";
-/// The name of no member in any file.
+/// A column name that occurs in no input file.
 const FOREIGN_NAME: &str = "only_in_paths_5f0c9d27e81b";
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub fn read_dataset(bytes: &[u8]) -> Result<(), TableError> {
     read_with_path_column(bytes, "k").and(foreign)
 }
 
-/// The same, where paths give a column of this name, and no value.
+/// Reads the dataset with an additional path column `name`, for which no path has a value.
 fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     let cut = bytes.windows(BETWEEN.len()).position(|window| window == BETWEEN);
     let files = cut.map_or([0..bytes.len(), 0..bytes.len()], |cut| [0..cut, cut + BETWEEN.len()..bytes.len()]);
@@ -75,7 +75,7 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     pieces.places(&schema, &Vec::from_iter(rows.clone()))?;
     let summary = TableSummary::of(pieces, &schema, rows.clone(), &memory)?;
     if let Some(Some(of_path)) = summary.columns.last() {
-        // An object keeps a member of its own where its path has no value.
+        // A JSON object keeps its own member of that name if the path supplies no value.
         let may_keep = name != FOREIGN_NAME && schema.format == TableFormat::Ndjson;
         let counted = of_path.nulls + summary.failed;
         assert!(counted == rows.end || (may_keep && counted < rows.end), "{counted}: {}", bytes.escape_ascii());
@@ -83,7 +83,7 @@ fn read_with_path_column(bytes: &[u8], name: &str) -> Result<(), TableError> {
     Ok(())
 }
 
-/// The digests of a dataset's files, in the order of its manifest. Their names differ between runs.
+/// Returns the digests of a dataset's files in manifest order. The files' names differ between runs.
 pub fn dataset_digests(root: &std::path::Path) -> Vec<String> {
     let read = |path: &str| std::fs::read(root.join(path)).expect("a file of the dataset");
     let manifest: serde_json::Value = serde_json::from_slice(&read("_quipu/manifest.json")).expect("a manifest");

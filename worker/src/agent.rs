@@ -27,9 +27,9 @@ pub struct AgentArgs {
     pub retirement: Retirement,
     pub exchange: Arc<RunExchange>,
     pub storage: ProbedStorage,
-    /// Outlives a restart of the agent, with the marks that are still to be removed.
+    /// The storage prober. It outlives a restart of the agent, so that pending marks are still removed.
     pub prober: Prober,
-    /// Room for the files of lookups.
+    /// The maximum total bytes of lookup files.
     pub lookup_bytes_max: u64,
     /// Set to true when the worker has drained and left.
     pub left: watch::Sender<bool>,
@@ -46,7 +46,7 @@ pub struct AgentState {
     master: Option<SendToMaster>,
     left: watch::Sender<bool>,
     embedded: bool,
-    /// Periods since the last other event.
+    /// The number of progress periods since the last event of another kind.
     idle_periods: u64,
     effects: Vec<CoreEffect>,
 }
@@ -62,7 +62,7 @@ impl AgentState {
                 }
                 CoreEffect::Execute { slot, task } => {
                     if let Some(executor) = &self.executors[slot] {
-                        // An executor that is gone is restarted, and its new start reports this attempt as failed.
+                        // If the executor has stopped, it is restarted, and its restart reports this attempt as failed.
                         let _ = executor.cast(ExecutorMessage::Execute(Box::new(task)));
                     }
                 }

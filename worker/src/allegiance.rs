@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
     Serve(PeerId),
-    /// Only masters of other stores are there, and the own one may come back until then.
+    /// Only masters of other stores are linked. Wait until this time for a master of the served store to return.
     WaitUntil(Instant),
     Nobody,
 }
 
 #[derive(Debug)]
 pub struct Allegiance {
-    /// How long the master that was served may be away.
+    /// How long to wait for a master of the served store before switching to another store.
     patience: Duration,
     served: Option<LinkedMaster>,
     left_at: Option<Instant>,
@@ -32,7 +32,7 @@ impl Allegiance {
         Self { patience, served: None, left_at: None }
     }
 
-    /// The master that is served, or was served last.
+    /// Returns the master that is served, or was served last.
     pub fn served(&self) -> Option<LinkedMaster> {
         self.served
     }
@@ -45,21 +45,21 @@ impl Allegiance {
         self.left_at = Some(now);
     }
 
-    /// Whether the master that is served leads no more: another one of its store does, in a later term.
+    /// Returns whether the served master is deposed: another master of its store leads in a later term.
     pub fn is_deposed(&self, linked: &BTreeMap<PeerId, LinkedMaster>) -> bool {
         self.served.is_some_and(|served| {
             linked.values().any(|master| master.store == served.store && master.leads > served.leads)
         })
     }
 
-    /// Whom to serve of those that are linked, while nobody is served.
+    /// Chooses a linked master while there is no current one.
     pub fn choose(&self, now: Instant, linked: &BTreeMap<PeerId, LinkedMaster>) -> Choice {
         let leading = |wanted: &dyn Fn(&LinkedMaster) -> bool| {
             let leaders = linked.iter().filter(|(_, master)| master.leads.is_some() && wanted(master));
             leaders.max_by_key(|(peer, master)| (master.leads, Reverse(**peer))).map(|(peer, _)| *peer)
         };
         let Some(served) = self.served else { return leading(&|_| true).map_or(Choice::Nobody, Choice::Serve) };
-        // The only master of a store has no other to be behind, also where there were several before.
+        // An unreplicated master reports term 0 and cannot be stale, even if its store was replicated before.
         let is_current = |master: &LinkedMaster| master.leads >= served.leads || master.leads == Some(0);
         let own = leading(&|master| master.store == served.store && is_current(master))
             .or_else(|| leading(&|master| master.store != served.store && master.address == served.address));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn worker_waits_for_its_store_beside_a_master_of_another_one() {
+    fn own_store_is_awaited_until_timeout() {
         let begun = Instant::now();
         let mut allegiance = Allegiance::new(PATIENCE);
         let stranger = (PeerId(1), master(2, 9));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn new_store_in_the_place_of_the_old_one_is_served_at_once() {
+    fn new_store_at_same_address_is_served() {
         let begun = Instant::now();
         let mut allegiance = Allegiance::new(PATIENCE);
         allegiance.serves(master(1, 1));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leads_in_the_highest_term_is_served_and_nobody_else_of_its_store() {
+    fn only_leader_of_highest_term_is_served() {
         let begun = Instant::now();
         let mut allegiance = Allegiance::new(PATIENCE);
         let [follower, deposed, leader] = [(1, None), (2, Some(5)), (3, Some(6))]
@@ -128,7 +128,7 @@ mod tests {
         assert!(!allegiance.is_deposed(&[follower, deposed].into()));
         assert!(allegiance.is_deposed(&[follower, deposed, leader].into()));
 
-        // However long the new one is away, the old one is not gone back to.
+        // The worker never returns to a deposed leader, however long the new one is unreachable.
         allegiance.serves(leader.1);
         allegiance.lost(begun);
         assert_eq!(allegiance.choose(begun + 2 * PATIENCE, &[follower, deposed].into()), Choice::Nobody);
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_left_alone_with_a_store_is_served_though_it_has_no_term() {
+    fn sole_master_is_served_without_term() {
         let begun = Instant::now();
         let mut allegiance = Allegiance::new(PATIENCE);
         allegiance.serves(of_several(1, 1, Some(6)));

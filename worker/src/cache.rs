@@ -15,23 +15,23 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-/// The ending of entries. Other files of the folder are left alone.
+/// The file extension of entries. Other files in the directory are left alone.
 const ENDING: &str = ".quipu-shard";
-/// What the smallest file takes on a disk.
+/// The disk space in bytes that the smallest file takes.
 const FILE_BYTES_MIN: u64 = 4096;
-/// A sweep frees at least this part of the cache, so that few writes need one.
+/// A sweep frees at least one part in this many of the cache, so that few writes need a sweep.
 const SWEPT_PART: u64 = 8;
 
 #[derive(Debug)]
 pub struct ShardCache {
     folder: PathBuf,
     bytes_max: u64,
-    /// Bytes that this process may write before it looks at the folder again.
+    /// The bytes that this process may write before it scans the directory again.
     room: Mutex<u64>,
 }
 
 impl ShardCache {
-    /// The cache of a worker, if it has one. Its folder is made with the first entry.
+    /// Returns a worker's cache, if one is configured. Its directory is created with the first entry.
     pub fn of(config: &WorkerConfig) -> Option<Arc<Self>> {
         Some(Arc::new(Self {
             folder: config.cache_dir.clone()?,
@@ -53,7 +53,7 @@ impl ShardCache {
         let (checksum, body) = entry.split_first_chunk::<OUT_LEN>()?;
         (blake3::keyed_hash(key.as_bytes(), body) == *checksum).then_some(())?;
         let ((tier, rows, failed, errors, rows_left), bytes) = postcard::take_from_bytes(body).ok()?;
-        // Only the order of eviction depends on it.
+        // Ignore errors: only the order of eviction depends on the modification time.
         let _ = file.set_modified(SystemTime::now());
         Some(ProgramOutput {
             tier,
@@ -80,7 +80,7 @@ impl ShardCache {
         Ok(())
     }
 
-    /// Removes the entries that were not used for longest. False for an entry that is larger than the cache.
+    /// Evicts the least recently used entries until `bytes` fit. Returns false if the entry is larger than the cache.
     fn make_room(&self, bytes: u64) -> io::Result<bool> {
         let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
         if bytes > self.bytes_max {
@@ -102,10 +102,13 @@ impl ShardCache {
         Ok(true)
     }
 
-    /// Last use, bytes and path of each entry, the oldest first.
+    /// Returns the last use, size and path of each entry, oldest first.
     fn entries(&self) -> io::Result<Vec<(SystemTime, u64, PathBuf)>> {
         let facts = |file: fs::DirEntry| {
-            let facts = file.metadata().ok().filter(|_| file.file_name().to_string_lossy().ends_with(ENDING))?;
+            if !file.file_name().to_string_lossy().ends_with(ENDING) {
+                return None;
+            }
+            let facts = file.metadata().ok()?;
             Some((facts.modified().ok()?, facts.len().max(FILE_BYTES_MIN), file.path()))
         };
         let mut entries: Vec<_> = fs::read_dir(&self.folder)?.flatten().filter_map(facts).collect();

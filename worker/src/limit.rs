@@ -1,4 +1,4 @@
-//! A shard's part in the limit of a job's rows.
+//! Applies a job's row limit within a shard.
 
 use crate::exchange::RunReader;
 use crate::stages::with_sorter;
@@ -11,7 +11,8 @@ pub(crate) fn top_rows(reader: RunReader<'_>, mut output: ProgramOutput) -> Resu
     if reader.task.job.spec.limit.is_none_or(|limit| count_arrow_rows(&output.bytes) <= limit) {
         return Ok(output);
     }
-    // The step charges the output anew, so that shards which wait for each other hold no charges.
+    // Release the charge, so that shards which wait for each other's memory hold none. The step charges the output
+    // again.
     output.charge = None;
     let advice = "raise worker.memory_bytes_max";
     if let Some(bytes) = with_sorter(reader, advice, |sorter, reserve| sorter.top_rows(&output.bytes, reserve))? {
@@ -22,7 +23,7 @@ pub(crate) fn top_rows(reader: RunReader<'_>, mut output: ProgramOutput) -> Resu
     Ok(output)
 }
 
-/// Keeps a failed row from counting if it is past the limit of a job without an order. `run` runs the shard again.
+/// Discards a failure past the limit of an unordered job. `run` runs the shard again.
 ///
 /// If the rows before the failed one reach the limit, the output has only those and no failure. Otherwise, a shard that
 /// fails the job still yields them, because they may reach it together with those of earlier shards.

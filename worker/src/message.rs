@@ -23,7 +23,7 @@ impl ractor::Message for AgentMessage {}
 
 pub enum ExecutorMessage {
     Execute(Box<ShardTask>),
-    /// The agent was restarted: report to this one from now on.
+    /// The agent was restarted: report to the given one from now on.
     ServeAgent(ActorRef<AgentMessage>),
 }
 

@@ -32,7 +32,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// How often names of masters are resolved again.
+/// The interval at which the host names of masters are resolved again.
 const RESOLVE_PERIOD: Duration = Duration::from_secs(15);
 /// How long a leaving worker waits until its last messages are written.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
@@ -40,24 +40,24 @@ const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
 pub struct WorkerNodeConfig {
     pub identity: Identity,
     pub masters: MasterSearch,
-    /// Its certificate and the file where it is kept, where it holds no secret.
+    /// The certificate of a worker that joined with a token, and the file that stores it.
     pub joined: Option<(WorkerCredentials, PathBuf)>,
     pub link: LinkConfig,
-    /// How long its master may be away before it serves one of another store.
+    /// How long to wait for the served store's master before serving a master of another store.
     pub master_patience: Duration,
-    /// After this time a draining worker leaves in any case.
+    /// The drain timeout, after which the worker leaves in any case.
     pub drain_patience: Duration,
-    /// When it drains by itself.
+    /// When the worker drains by itself.
     pub retirement: Retirement,
     pub tier: TierChoice,
-    /// Its share, for the weighted placement.
+    /// The worker's weight in the weighted placement.
     pub weight: u32,
-    /// Bytes that its slots may take together.
+    /// The memory limit in bytes for all slots together.
     pub memory_bytes_max: u64,
-    /// Where tables may be opened by their paths.
+    /// The shared storage in which tables may be opened by path.
     pub storage: SharedStorage,
     pub runs: RunStore,
-    /// `worker.exchange`.
+    /// The address on which to serve runs to other workers (`worker.exchange`).
     pub exchange: Option<SocketAddr>,
     /// The address by which other nodes reach this host, if it is not the one that a socket is bound to.
     pub advertise: Option<IpAddr>,
@@ -67,9 +67,9 @@ pub struct WorkerNodeConfig {
 
 /// How a worker finds its masters.
 pub enum MasterSearch {
-    /// By gossip, in which it takes part.
+    /// Join the cluster's gossip.
     Gossip(Box<GossipConfig>),
-    /// These, as `HOST:PORT` of their links. The worker is known to nobody but them, and needs no open port.
+    /// Dial these `HOST:PORT` link addresses. Only those masters know the worker, and it needs no open port.
     Dial(Vec<String>),
 }
 
@@ -85,28 +85,28 @@ pub enum WorkerNodeError {
     Spawn(#[from] ractor::SpawnErr),
     #[error("the worker's supervisor gave up; the log says why")]
     GaveUp,
-    /// It does not belong to the cluster any more.
+    /// The worker no longer belongs to the cluster.
     #[error("{0}")]
     Expelled(JoinRefusal),
 }
 
 pub struct WorkerNode {
     gossip: Option<GossipHandle>,
-    /// Keeps the certificate of a worker without the secret; ends if that is expelled.
+    /// The task that renews the certificate of a worker without the secret. It ends if the worker is expelled.
     certificate: Option<JoinHandle<JoinRefusal>>,
     link: Arc<WorkerLink>,
     tree: WorkerTree,
     node_id: NodeId,
-    /// Whether a master has taken this worker into its schedule.
+    /// Whether a master has welcomed this worker.
     linked: Arc<watch::Sender<bool>>,
-    /// Set if it dials fixed addresses.
+    /// Set if the worker dials fixed addresses.
     referral: Option<Referral>,
     drain_patience: Duration,
     master_patience: Duration,
 }
 
 impl WorkerNode {
-    /// Binds the sockets and starts the actors. Must be called within a tokio runtime. Fails where an address can't be
+    /// Binds the sockets and starts the actors. Must be called within a tokio runtime. Fails if an address can't be
     /// bound or a thread can't be started.
     pub async fn start(config: WorkerNodeConfig) -> Result<Self, WorkerNodeError> {
         let facts = config.identity;
@@ -164,19 +164,19 @@ impl WorkerNode {
         Ok(Self { gossip, certificate, link, tree, node_id, linked, referral, drain_patience, master_patience })
     }
 
-    /// Address of its gossip, if it takes part in any.
+    /// Returns the worker's gossip address, if it takes part in gossip.
     pub fn gossip_addr(&self) -> Option<SocketAddr> {
         self.gossip.as_ref().map(GossipHandle::local_addr)
     }
 
-    /// Whether a master has taken this worker into its schedule.
+    /// Returns a watch on whether a master has welcomed this worker.
     pub fn linked(&self) -> watch::Receiver<bool> {
         self.linked.subscribe()
     }
 
-    /// Works until `shutdown` resolves, then drains: finishes what runs, hands back the rest, says goodbye. Ends
-    /// likewise when the master has asked it to drain, or it retires. Fails where the supervisor gives up, or the worker is
-    /// expelled.
+    /// Works until `shutdown` resolves, then drains: finishes the running shards, returns the queued ones, and leaves
+    /// the cluster. Also drains when the master asks, or the worker retires. Fails if the supervisor gives up, or the
+    /// worker is expelled.
     pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), WorkerNodeError> {
         let mut left = self.tree.left();
         let (master_sender, master) = watch::channel(None);
@@ -214,7 +214,7 @@ impl WorkerNode {
 
     async fn drain(&self, mut left: watch::Receiver<bool>) {
         if let Some(agent) = &*self.tree.agent().borrow() {
-            // An agent that is gone has no attempts.
+            // A stopped agent has no attempts to drain.
             let _ = agent.cast(AgentMessage::Core(CoreEvent::DrainRequested));
         }
         if tokio::time::timeout(self.drain_patience, left.wait_for(|left| *left)).await.is_err() {
@@ -233,11 +233,12 @@ async fn exchange_port(
     let Some(bind) = configured.or(gossip) else { return Ok(None) };
     let bound = TcpListener::bind(bind).await.and_then(|listener| {
         let is_specific = configured.is_some() && !bind.ip().is_unspecified();
-        let address =
-            SocketAddr::new(advertise.filter(|_| !is_specific).unwrap_or(bind.ip()), listener.local_addr()?.port());
-        match address.ip().is_unspecified() {
-            true => Err(std::io::Error::other("this address needs gossip.advertise (--advertise)")),
-            false => Ok((listener, address)),
+        let ip = if is_specific { bind.ip() } else { advertise.unwrap_or(bind.ip()) };
+        let address = SocketAddr::new(ip, listener.local_addr()?.port());
+        if address.ip().is_unspecified() {
+            Err(std::io::Error::other("this address needs gossip.advertise (--advertise)"))
+        } else {
+            Ok((listener, address))
         }
     });
     bound.map(Some).map_err(|error| WorkerNodeError::Exchange(bind, error))
@@ -246,7 +247,7 @@ async fn exchange_port(
 /// Resolves when a worker without the secret does not belong to the cluster any more.
 async fn expelled(certificate: &mut Option<JoinHandle<JoinRefusal>>) -> JoinRefusal {
     match certificate {
-        // A task that panicked has said so; the certificate is good for a while.
+        // A panic is already logged, and the certificate stays valid for a while.
         Some(task) => match task.await {
             Ok(refusal) => refusal,
             Err(_) => std::future::pending().await,
@@ -263,7 +264,7 @@ async fn report_link(gossip: GossipHandle, mut linked: watch::Receiver<bool>) {
     }
 }
 
-/// Addresses of the masters that gossip knows, kept up to date.
+/// Returns a watch on the addresses of the masters that gossip knows.
 fn masters_of(gossip: &GossipHandle) -> watch::Receiver<BTreeSet<SocketAddr>> {
     let (sender, receiver) = watch::channel(BTreeSet::new());
     let gossip = gossip.clone();
@@ -284,7 +285,7 @@ fn masters_of(gossip: &GossipHandle) -> watch::Receiver<BTreeSet<SocketAddr>> {
                     }
                 }
                 Some(MemberEvent::Down(member, reason)) => {
-                    // Gossip has logged that it left.
+                    // Gossip already logs a master that leaves on purpose.
                     if masters.remove(member.id()).is_some() && reason == DownReason::Failed {
                         tracing::warn!(node_id = %member.id(), "gossip reports a master down");
                     }
@@ -317,7 +318,7 @@ async fn pump(
     questions.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut linked: BTreeMap<PeerId, LinkedMaster> = BTreeMap::new();
     let mut waits_until: Option<Instant> = None;
-    // The first agent is there already.
+    // Mark the first agent as seen, so that only restarts count as changes.
     agents.borrow_and_update();
     loop {
         let patience = async {
@@ -333,7 +334,7 @@ async fn pump(
                 for (peer, _) in linked.iter().filter(|(_, master)| master.leads.is_none()) {
                     match action {
                         Some(FollowerAction::Close) => link.close(*peer),
-                        // A question that is not sent is repeated.
+                        // If the send fails, the next tick repeats the request.
                         _ => drop(link.send(*peer, WorkerEvent::LeaderWanted)),
                     }
                 }
@@ -425,7 +426,7 @@ async fn pump(
     }
 }
 
-/// Running and finished shards stay, for the next master.
+/// Stops serving the current master. Running and finished shards are kept for the next one.
 fn leave(
     current: &watch::Sender<Option<PeerId>>,
     is_linked: &watch::Sender<bool>,
@@ -440,7 +441,7 @@ fn leave(
 
 fn tell(agents: &watch::Receiver<Option<ActorRef<AgentMessage>>>, message: AgentMessage) {
     if let Some(agent) = &*agents.borrow() {
-        // An agent that is gone is restarted, and then told its master.
+        // If the agent has stopped, its successor is told its master.
         let _ = agent.cast(message);
     }
 }

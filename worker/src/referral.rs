@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 /// The interval at which followers are asked for the leader.
 pub(crate) const ASK_PERIOD: Duration = Duration::from_millis(500);
-/// Questions after the first answer until the links to followers are closed.
+/// The number of further requests after a leader is named, before the links to followers are closed.
 const QUESTIONS_MAX: u32 = 2;
 
 /// What to do with the links to followers.
@@ -21,12 +21,13 @@ pub(crate) enum FollowerAction {
 
 pub(crate) struct Referral {
     leader: watch::Sender<Option<SocketAddr>>,
-    /// Questions since a leader was named, while none is served.
+    /// The number of requests since a leader was named, while no master is served.
     questions: Option<u32>,
 }
 
 impl Referral {
-    /// Also returns the addresses to dial: the `configured` ones, and that of the leader that was named last.
+    /// Creates a referral, and a watch on the addresses to dial: the `configured` ones, and that of the leader named
+    /// last.
     pub(crate) fn new(
         mut configured: watch::Receiver<BTreeSet<SocketAddr>>,
     ) -> (Self, watch::Receiver<BTreeSet<SocketAddr>>) {
@@ -57,7 +58,7 @@ impl Referral {
         self.questions = None;
     }
 
-    /// Called each [`ASK_PERIOD`] while no master is served.
+    /// Returns the next action. Call it every [`ASK_PERIOD`] while no master is served.
     pub(crate) fn tick(&mut self) -> FollowerAction {
         self.questions = self.questions.map(|questions| questions + 1);
         match self.questions.take_if(|questions| *questions > QUESTIONS_MAX) {
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn followers_are_left_only_if_a_named_leader_is_not_reached() {
+    async fn unreachable_leader_closes_follower_links() {
         let (balancer, leader) = (SocketAddr::from(([10, 0, 0, 9], 1)), SocketAddr::from(([10, 0, 0, 1], 1)));
         let (mut referral, mut dialed) = Referral::new(watch::channel(BTreeSet::from([balancer])).1);
         assert!((0..10).all(|_| referral.tick() == FollowerAction::Ask));

@@ -17,7 +17,7 @@ pub(crate) enum SearchPlace {
     Links(Vec<String>),
 }
 
-/// Warns while the worker has no master, after pauses that double. Ends with the worker.
+/// Warns with exponential backoff while the worker has no master. Ends with the worker.
 pub(crate) async fn warn_while_alone(place: SearchPlace, mut linked: watch::Receiver<bool>) {
     loop {
         let begun = Instant::now();
@@ -27,7 +27,8 @@ pub(crate) async fn warn_while_alone(place: SearchPlace, mut linked: watch::Rece
             tracing::warn!(waited_s = begun.elapsed().as_secs(), why, "this worker has no master");
             warnings = warnings.saturating_add(1);
         }
-        // Once the worker has ended without a master, both waits would return at once, again and again.
+        // Check for a closed channel first: after the worker ends without a master, both waits return at once and the
+        // loop would spin.
         if linked.has_changed().is_err() || linked.wait_for(|linked| !*linked).await.is_err() {
             return;
         }
@@ -35,7 +36,7 @@ pub(crate) async fn warn_while_alone(place: SearchPlace, mut linked: watch::Rece
 }
 
 impl SearchPlace {
-    /// The likely reason why no master is found.
+    /// Returns the likely reason why no master is found.
     async fn why_not(&self) -> String {
         let (gossip, seeds) = match self {
             Self::Links(masters) => {
@@ -58,7 +59,7 @@ impl SearchPlace {
     }
 }
 
-/// What the members of the cluster say about it; `None` if there are none.
+/// Returns the reason that follows from the known members, or `None` if there are none.
 fn of_members(members: &[Member]) -> Option<String> {
     let masters: Vec<String> = members
         .iter()
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn warnings_end_with_a_worker_that_never_found_a_master() {
+    async fn warnings_stop_when_worker_ends() {
         let (worker, linked) = watch::channel(false);
         let warnings = tokio::spawn(warn_while_alone(SearchPlace::Links(Vec::new()), linked));
         drop(worker);
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn reason_depends_on_who_has_answered() {
+    fn reason_depends_on_known_members() {
         assert_eq!(of_members(&[]), None);
         let mut members = vec![member("w1", Role::Worker), member("w2", Role::Worker)];
         assert!(of_members(&members).unwrap().starts_with("2 nodes have answered, and none"));

@@ -1,5 +1,5 @@
-//! The merge stage of a job with a limit or with sorted groups, in which one shard reads all runs. Its memory grows with
-//! the rows that it writes, and not with those that it reads.
+//! The merge stage of a job with a limit or with sorted groups, in which one shard reads all runs. Its memory grows
+//! with the rows that it writes, and not with those that it reads.
 
 use crate::exchange::RunReader;
 use crate::stages::{MergedGroups, RangeParts, read_groups, too_large, with_sorter};
@@ -12,9 +12,9 @@ use quipu_spec::job::ResultEstimates;
 use quipu_spec::stage::KeyRange;
 
 const ADVICE: &str = "give a smaller --limit, raise worker.memory_bytes_max, or leave out --direct";
-/// The memory that it takes to order an entry, beside its bytes.
+/// The overhead in bytes of sorting one entry.
 const ENTRY_BYTES: usize = 56;
-/// The groups that wait to be sorted may take this part of a worker's memory, which is not charged.
+/// The groups that wait to be sorted may take a worker's memory divided by this. That memory is not charged.
 const SORTED_PART: u64 = 4;
 
 fn output_too_large(over: OverBudget) -> AttemptFailure {
@@ -62,7 +62,7 @@ pub(crate) fn ordered_groups(
         let (mut estimates, mut count) = (ResultEstimates::default(), 0_u64);
         for range in ranges {
             let read = read_groups(reader, &mut parts.take(range.runs.len()));
-            // The error only ends the writing: the attempt's failure replaces it.
+            // This error only stops the writer; the attempt's failure replaces it.
             let (groups, _charge) = read.map_err(|cause| {
                 failure = Some(cause);
                 ReduceError::ResultTooLarge(bytes_max)

@@ -1,9 +1,11 @@
-//! Writes the rows of a shard as files of a dataset, in a shared directory or an object store. The master receives only the list of files.
+//! Writes the rows of a shard as files of a dataset, in a shared directory or an object store. The master receives only
+//! the list of files.
 //!
-//! Files are cut at fixed row numbers, and rows are bit-identical on any worker, so every attempt writes the same files.
-//! File names include part of the content digest, so an attempt with a different result overwrites nothing.
+//! Files are cut at fixed row numbers, and rows are bit-identical on any worker, so every attempt writes the same
+//! files. File names include part of the content digest, so an attempt with a different result overwrites nothing.
 //!
-//! The list has the final paths of the files. If a worker commits the job, they are staged under hidden names until then.
+//! The list has the final paths of the files. If a worker commits the job, they are staged under hidden names until
+//! then.
 
 use crate::task::{AttemptFailure, JobSink, ShardTask, output_without_rows};
 use bytes::{Buf, Bytes};
@@ -27,16 +29,17 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// Copies of a shard's rows in memory at once: the buffered rows, the encoded file, and the request body.
+/// The number of copies of a shard's rows in memory at once: the buffered rows, the encoded file, and the request body.
 const ROW_COPIES: u64 = 3;
-/// Hexadecimal digits of a file's digest in its name.
+/// The number of hexadecimal digits of a file's digest in its name.
 const DIGEST_DIGITS: usize = 12;
-/// The rows in the files of a serial merge: by default, and at least.
+/// The default and the minimum number of rows per file of a serial merge.
 const SERIAL_FILE_ROWS: u64 = 1 << 19;
 const SERIAL_FILE_ROWS_MIN: u64 = 1024;
-/// A file's name has four digits for its number. Further files take the next position.
+/// The number of files per position, since a file's name has four digits for its number. Further files take the next
+/// position.
 const POSITION_FILES: u64 = 10_000;
-/// Files of an attempt that wait for their sync. Each holds a file descriptor.
+/// The maximum number of an attempt's files that wait for their sync. Each holds a file descriptor.
 const STAGED_FILES_MAX: usize = 4;
 const OUTPUT_URLS: &str = "cluster.output_urls of a worker";
 
@@ -96,9 +99,10 @@ pub(crate) fn write_rows(
         missing_files: None,
     })?;
     // In any other job, the shard or the key range has the size of a file.
-    let file_rows = match spec.merges_serially() {
-        true => sink.file_rows.unwrap_or(SERIAL_FILE_ROWS).max(SERIAL_FILE_ROWS_MIN),
-        false => u64::MAX,
+    let file_rows = if spec.merges_serially() {
+        sink.file_rows.unwrap_or(SERIAL_FILE_ROWS).max(SERIAL_FILE_ROWS_MIN)
+    } else {
+        u64::MAX
     };
     let splitter = Splitter {
         format: spec.format,
@@ -158,7 +162,7 @@ impl<'a> ShardWriter<'a> {
         Self { task, sink, storage, staged: Vec::new(), has_written: false }
     }
 
-    /// Writes a file by its path in the dataset. It may not appear before [`Self::sync`].
+    /// Writes a file by its path in the dataset. The file may be invisible until [`Self::sync`].
     pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) -> Result<(), AttemptFailure> {
         let Self { sink, storage, .. } = *self;
         self.check_cancelled()?;
@@ -209,7 +213,7 @@ fn write_failure(sink: &JobSink, error: SharedFileError) -> AttemptFailure {
             format!("{} is not below a directory in cluster.output_paths of a worker", sink.dataset.folder),
         ),
         SharedFileError::Io { error, path } => {
-            // Another attempt may find space, but no other permissions.
+            // Another attempt may find free space, but will have the same permissions.
             let code = match error.kind() {
                 io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Some(Code::UrlNotAllowed),
                 io::ErrorKind::InvalidFilename | io::ErrorKind::NotADirectory => Some(Code::BadField),

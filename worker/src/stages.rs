@@ -42,8 +42,8 @@ fn index_output(task: &ShardTask, indexes: Option<&[RangeIndex]>) -> Result<Prog
     Ok(output_without_rows(postcard::to_stdvec(&indexes).map_err(|error| RunError::Input(error.to_string()))?.into()))
 }
 
-/// Runs a step that charges memory. If other shards hold that memory, it runs again alone. The error names the `subject`,
-/// and `advice` says what to do if the memory is too small even then.
+/// Runs a step that charges memory. If other shards hold that memory, the step runs again alone. If the memory is too
+/// small even then, the error names the `subject` and gives `advice`.
 pub(crate) fn within_memory<T>(
     RunReader { task, memory, .. }: RunReader<'_>,
     [subject, advice]: [&str; 2],
@@ -107,15 +107,15 @@ pub(crate) fn write_run(
 ) -> Result<ProgramOutput, AttemptFailure> {
     let RunReader { task, exchange, storage, .. } = reader;
     let damaged = |error: ReduceError| AttemptFailure::new(error.to_string(), Some(error.code()));
-    let run = match task.job.spec.selects_rows() {
-        true => {
-            // The sort charges the output anew, so that shards which wait for each other hold no charges.
-            output.charge = None;
-            with_sorter(reader, "raise worker.memory_bytes_max", |sorter, reserve| {
-                sorter.sort(&output.bytes, task.first_row, reserve)
-            })?
-        }
-        false => group_file(&output.bytes, task.first_row).map_err(damaged)?,
+    let run = if task.job.spec.selects_rows() {
+        // Release the charge, so that shards which wait for each other's memory hold none. The sort charges the
+        // output again.
+        output.charge = None;
+        with_sorter(reader, "raise worker.memory_bytes_max", |sorter, reserve| {
+            sorter.sort(&output.bytes, task.first_row, reserve)
+        })?
+    } else {
+        group_file(&output.bytes, task.first_row).map_err(damaged)?
     };
     let Some((bytes, summary)) = run.map(|(bytes, summary)| (Bytes::from(bytes), summary)) else {
         return Ok(ProgramOutput { bytes: Bytes::new(), charge: None, ..output });
@@ -127,7 +127,7 @@ pub(crate) fn write_run(
         run.finish(summary.file);
         io::Result::Ok(())
     };
-    // The output's storage outlives this worker, so a job ends even if no worker lives as long as it runs.
+    // The output's storage outlives this worker, so a job ends even if it outlasts every worker.
     let was_lost = Stage::of(task.lease.job) == Some(Stage::Rows);
     if was_lost || !exchange.is_reachable() || hold().is_err() {
         let mut files = ShardWriter::new(task, sink, storage);

@@ -1,8 +1,8 @@
 //! Guards each attempt against storage that has changed since the master probed it, and tells a fault of this worker's
 //! storage from a fault of the job.
 //!
-//! A directory is recognized by its mount, and a bucket by the worker's mark in it. Looking for the mark takes a request,
-//! so ordinary shards do not: the commit finds out if their files went to another store.
+//! A directory is recognized by its mount, and a bucket by the worker's mark in it. Checking the mark takes a request,
+//! so ordinary shards skip it: the commit detects if their files went to another store.
 
 use crate::commit;
 use crate::task::{AttemptFailure, ShardTask, TaskInput};
@@ -47,7 +47,8 @@ pub(crate) fn guarded(
         (Some(folder), Some((probe, number))) => own.has_bucket_mark(folder, probe, number),
         _ => Ok(true),
     };
-    // A commit and an abort decide the job's state, and lost shards are repeated only a few times.
+    // Check the mark for a commit and an abort, which decide the job's state, and for lost shards, which are repeated
+    // only a few times.
     let needs_mark = matches!(stage, Some(Stage::Rows | Stage::Commit | Stage::Abort));
     let check_mark = || match needs_mark.then(has_mark) {
         None | Some(Ok(true)) => Ok(()),

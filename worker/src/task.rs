@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 #[derive(Debug)]
 pub struct JobSink {
     pub dataset: DatasetSink,
-    /// Set where a job is verified afterwards: its dataset may have been replaced since.
+    /// Set if the job verifies an earlier one, and so must not write: the dataset may have been replaced since.
     pub only_compares: bool,
     pub watch: quipu_dataset::RunWatch,
 }
@@ -34,9 +34,9 @@ pub struct OpenJob {
     pub fingerprints: Fingerprints,
     pub limits: FormulaLimits,
     tier: TierChoice,
-    /// What shards begin with in a further pass.
+    /// The initial state of shards in a pass after the first.
     start: OnceLock<Bytes>,
-    /// Where its rows are written, if they do not go to the master; set before its first shard.
+    /// The destination of the job's rows, if they do not go to the master. Set before its first shard.
     pub sink: OnceLock<JobSink>,
     /// Whether the dataset in the sink was found to allow the job's commit.
     pub sink_checked: Mutex<bool>,
@@ -68,12 +68,12 @@ impl OpenJob {
         }
     }
 
-    /// Makes this a further pass over the job's rows; before its first shard.
+    /// Makes this a further pass over the job's rows. Call it before the first shard.
     pub fn begin_pass(&self, start: &Bytes) {
         self.start.get_or_init(|| start.clone());
     }
 
-    /// The schema of its table.
+    /// Returns the schema of the job's table.
     pub fn schema(&self) -> Result<&TableSchema, RunError> {
         match &self.spec.kind {
             JobKind::Map { schema, .. } => Ok(schema),
@@ -85,8 +85,8 @@ impl OpenJob {
         trace_id_of(self.traceparent.as_deref())
     }
 
-    /// The compiled job; the first executor that needs it compiles it. The master has checked the spec, so an error
-    /// means different versions or limits.
+    /// Returns the compiled job; the first executor that needs it compiles it. The master has checked the spec, so an
+    /// error means different versions or limits.
     pub fn program(&self) -> Result<&JobProgram, CompileError> {
         self.program
             .get_or_init(|| {
@@ -107,7 +107,7 @@ impl OpenJob {
 #[derive(Clone, Debug)]
 pub enum TaskInput {
     Here(ProgramInput),
-    /// The executor opens it: that may take its time.
+    /// A range of a file, which the executor opens because that may block.
     File(FileRange),
     /// A shard of the index stage.
     Unindexed(FileRange),
@@ -123,11 +123,11 @@ pub struct ShardTask {
     pub rows: u64,
     pub input: TaskInput,
     pub runs: RunSources,
-    /// The tables of its job's lookups, as far as they are here; it waits for the others.
+    /// The job's lookup tables that have arrived. The task waits for the rest.
     pub lookups: Vec<Arc<LoadedLookup>>,
-    /// The span of the lease, where it is exported.
+    /// The span of the lease, if the attempt is traced.
     pub trace: Option<TraceParent>,
-    /// The storage on which it may write its job's output.
+    /// The storage on which the attempt may write its job's output.
     pub proof: Option<Box<OutputProof>>,
     pub control: Arc<RunControl>,
     pub run_bytes: Arc<RunByteCounter>,
@@ -148,13 +148,13 @@ impl RunByteCounter {
 }
 
 impl ShardTask {
-    /// Whether it has the tables of all lookups that it needs.
+    /// Returns whether the task has all the lookup tables that it needs.
     pub fn has_lookups(&self) -> bool {
         !Stage::of(self.lease.job).is_none_or(Stage::reads_rows) || self.lookups.len() == self.job.spec.lookups.len()
     }
 }
 
-/// The output of a shard that evaluates no row.
+/// Returns the output of a shard that evaluates no row.
 pub(crate) fn output_without_rows(bytes: Bytes) -> ProgramOutput {
     let tier = EvalTier::default();
     ProgramOutput { tier, rows: 0, failed: 0, errors: Vec::new(), bytes, charge: None, rows_left: 0 }
@@ -163,7 +163,7 @@ pub(crate) fn output_without_rows(bytes: Bytes) -> ProgramOutput {
 /// Why an attempt has no output.
 #[derive(Debug)]
 pub struct AttemptFailure {
-    /// For people and logs.
+    /// A message for users and logs.
     pub reason: String,
     /// Set if every attempt would fail in the same way.
     pub code: Option<Code>,

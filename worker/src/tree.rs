@@ -28,19 +28,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long children may take to stop: they finish a block of the slowest formula.
+/// How long children may take to stop: long enough to finish a block of the slowest formula.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
-/// The files of lookups take this part of the memory of runs, and come on top of it. An embedded worker has no tenants, and
-/// takes what a job may have.
+/// Lookup files may take `worker.memory_bytes_max` divided by this, in addition to that limit. An embedded worker has
+/// no tenants, and allows the most that a job may have.
 const LOOKUPS_PART: u64 = 4;
 
 pub struct WorkerTreeArgs {
     pub identity: WorkerIdentity,
     pub embedded: bool,
     pub retirement: Retirement,
-    /// Bytes that the executors may take together (`worker.memory_bytes_max`).
+    /// The memory limit in bytes for all executors together (`worker.memory_bytes_max`).
     pub memory_bytes_max: u64,
-    /// Where tables may be opened by their paths.
+    /// The shared storage in which tables may be opened by path.
     pub storage: SharedStorage,
     pub exchange: Arc<RunExchange>,
     /// The cache of shard outputs, if `worker.cache_dir` is set.
@@ -60,7 +60,7 @@ type Executors = Arc<Mutex<Vec<Option<ActorRef<ExecutorMessage>>>>>;
 type MakeExecutorArgs = Arc<dyn Fn(usize, ActorRef<AgentMessage>) -> ExecutorArgs + Send + Sync>;
 
 impl WorkerTree {
-    /// Starts supervisor, agent and executors. Fails where a thread or an actor can't be started.
+    /// Starts the supervisor, the agent and the executors. Fails if a thread or an actor can't be started.
     pub async fn start(args: WorkerTreeArgs) -> Result<Self, SpawnErr> {
         let slots = (args.identity.slots + SPARE_SLOTS) as usize;
         let executors: Executors = Arc::new(Mutex::new(vec![None; slots]));
@@ -74,9 +74,10 @@ impl WorkerTree {
             exchange: Arc::clone(&args.exchange),
             storage: crate::storage::probed(&args.storage),
             prober: Default::default(),
-            lookup_bytes_max: match args.embedded {
-                true => FormulaLimits::CEILING.lookup_bytes_max,
-                false => args.memory_bytes_max / LOOKUPS_PART,
+            lookup_bytes_max: if args.embedded {
+                FormulaLimits::CEILING.lookup_bytes_max
+            } else {
+                args.memory_bytes_max / LOOKUPS_PART
             },
             left: left_sender,
         };
@@ -133,7 +134,7 @@ fn agent_child(
             let (agent, _) = Actor::spawn_linked(None, Agent, args, supervisor).await?;
             sender.send_replace(Some(agent.clone()));
             for executor in executors.lock().unwrap_or_else(PoisonError::into_inner).iter().flatten() {
-                // An executor that is gone is being restarted, and finds the new agent by itself.
+                // If the executor has stopped, its successor finds the new agent by itself.
                 let _ = executor.cast(ExecutorMessage::ServeAgent(agent.clone()));
             }
             Ok(agent.get_cell())
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn panicking_executor_is_started_again_and_its_shard_runs() {
+    async fn panicking_executor_is_restarted() {
         let panicked = Arc::new(AtomicBool::new(false));
         let before_task: BeforeTask = {
             let panicked = Arc::clone(&panicked);

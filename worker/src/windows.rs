@@ -51,14 +51,15 @@ pub(crate) fn lookups(reader: RunReader<'_>, rows: &Range<u64>) -> Result<Vec<Ar
         }
     }
     if let Stage::Window(level, _) = stage {
-        // The keys of the other lookups may wait for this pass.
+        // Keep only this pass's lookups, because the keys of the others may depend on its values.
         let needed = &pass_of(task, level)?.arguments.spec().lookups;
         all.retain(|name, _| needed.contains_key(*name));
     }
     Ok(all.into_values().collect())
 }
 
-/// Keeps the `output` of a shard of arguments as a run. Its failed rows count only once the job's own shards repeat them.
+/// Keeps the `output` of a shard of arguments as a run. Its failed rows count only once the job's own shards repeat
+/// them.
 pub(crate) fn keep_arguments(
     reader: RunReader<'_>,
     level: u8,
@@ -123,7 +124,8 @@ fn try_scan(reader: RunReader<'_>, level: u8) -> Result<Result<ProgramOutput, Ov
         Err(ScanStop::Attempt(failure)) => Err(failure),
         Err(ScanStop::Window(error)) => {
             let Some(code) = error.code() else { return Err(error.into()) };
-            // As a failed row, so that the job reports the first partition that fails, whichever fails soonest.
+            // Report the error as a failed row, so that the job reports the lowest failing partition regardless of
+            // timing.
             let errors = vec![RowError::new(unit, code, error.to_string())];
             Ok(Ok(ProgramOutput { failed: 1, errors, ..output_without_rows(Bytes::new()) }))
         }
@@ -155,7 +157,7 @@ impl<'a> ChunkWriter<'a> {
     }
 
     fn flush(&mut self) -> Result<(), AttemptFailure> {
-        // Without a code: another worker may have space.
+        // The failure has no code, so the shard is retried: another worker may have space.
         let appended = self
             .run
             .append(Bytes::copy_from_slice(&self.segment))

@@ -10,7 +10,7 @@ use std::fmt;
 use std::io::{self, Write};
 use unicode_width::UnicodeWidthChar;
 
-/// Exit codes, as docs and `--help` name them. The numbers above 63 are those of sysexits.h where it has one.
+/// Exit codes, as listed in the docs and `--help`. Codes above 63 follow sysexits.h where it has a matching code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
@@ -18,21 +18,21 @@ pub enum Exit {
     Evaluation = 1,
     /// The command line is wrong.
     Usage = 2,
-    /// The only formula does not parse or is refused, or the data does not have the declared form.
+    /// The only formula does not parse or is rejected, or the data does not have the declared format.
     Data = 65,
     /// An input is missing or unreadable.
     NoInput = 66,
     Unavailable = 69,
-    /// A defect, or an error of this machine (disk full).
+    /// A bug, or a system error such as a full disk.
     Internal = 70,
-    /// Over a limit; try again.
+    /// A limit was reached; try again later.
     TryAgain = 75,
     NotAllowed = 77,
     Config = 78,
     /// The job's deadline passed.
     Deadline = 124,
     Interrupted = 130,
-    /// The reader of standard output has gone: the code that a shell shows for a process that SIGPIPE ended.
+    /// The reader of standard output closed the pipe. A shell reports this code for a process killed by SIGPIPE.
     BrokenPipe = 141,
 }
 
@@ -56,9 +56,9 @@ impl From<ErrorKind> for Exit {
 #[derive(Debug)]
 pub struct Failure {
     pub exit: Exit,
-    /// For people; empty if everything has been printed already (failed rows, a broken pipe).
+    /// The message for the user. Empty if nothing remains to be printed (failed rows, a broken pipe).
     pub message: String,
-    /// The code that every front end gives this error. Errors that only a client can have may lack one.
+    /// The error code, which is the same in every front end. Client-only errors may lack one.
     pub code: Option<CodeText>,
     pub place: Option<Place>,
     pub hint: Option<String>,
@@ -69,7 +69,7 @@ impl Failure {
         Self { exit, message: message.into(), code: None, place: None, hint: None }
     }
 
-    /// A failure without a further message.
+    /// Returns a failure that prints no message.
     pub fn silent(exit: Exit) -> Self {
         Self::new(exit, String::new())
     }
@@ -87,7 +87,7 @@ impl Failure {
         Self { code: Some(code.into()), ..self }
     }
 
-    /// An error of writing output; a reader that has gone needs no message.
+    /// Returns the failure for an error in writing the output. A broken pipe gets no message.
     pub fn write(error: &io::Error, to: &dyn fmt::Display) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::silent(Exit::BrokenPipe),
@@ -112,7 +112,7 @@ impl From<ServiceError> for Failure {
             (ErrorKind::Unreachable, None) => {
                 Some("check --cluster and that a master runs there; without --cluster the command needs none".into())
             }
-            // Its message says what to do.
+            // The error's message already says what to do.
             (ErrorKind::Unauthenticated, None) if error.code == "other_cluster_id" => None,
             (ErrorKind::Unauthenticated, None) => Some("give --token-file or --secret-file of that cluster".into()),
             _ => None,
@@ -156,8 +156,8 @@ impl From<DatasetError> for Failure {
 /// Width of the excerpt of a formula around its error; the rest is replaced by an ellipsis.
 const EXCERPT_WIDTH_MAX: usize = 72;
 
-/// Prints `error: ...` with the formula, a caret and the hint. An error of writing it is ignored, because it can't be
-/// reported anywhere.
+/// Prints `error: ...` with the formula, a caret and the hint. A write error is ignored, because it can't be reported
+/// anywhere.
 pub fn print(failure: &Failure, out: &mut dyn Write, colour: bool) {
     if failure.message.is_empty() {
         return;
@@ -185,7 +185,7 @@ struct Excerpt {
 }
 
 impl Excerpt {
-    /// `None` if the position is outside of its formula.
+    /// Returns the excerpt around `place`, or `None` if the position is outside the formula.
     fn of(place: &Place) -> Option<Self> {
         let line = place.formula.split('\n').nth(place.line.checked_sub(1)? as usize)?;
         let characters: Vec<char> =
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn caret_stands_below_the_place() {
+    fn caret_points_at_error_position() {
         let failure = Failure {
             place: Some(place("1 + +", 1, 5)),
             hint: Some("say more".into()),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn caret_of_an_unfinished_formula_stands_behind_it() {
+    fn caret_follows_unfinished_formula() {
         assert_eq!(Excerpt::of(&place("1 +", 1, 4)), Some(Excerpt { line: "1 +".into(), caret: 3 }));
         assert_eq!(Excerpt::of(&place("1 +", 1, 5)), None);
         assert_eq!(Excerpt::of(&place("1 +", 2, 1)), None);
@@ -238,12 +238,12 @@ mod tests {
     }
 
     #[test]
-    fn wide_characters_move_the_caret() {
+    fn wide_characters_shift_caret() {
         assert_eq!(Excerpt::of(&place("\"数\" +", 1, 6)).map(|e| e.caret), Some(6));
     }
 
     #[test]
-    fn long_formulas_are_cut_around_the_place() {
+    fn long_formula_is_truncated_around_error() {
         let formula = format!("{}?{}", "1+".repeat(3000), "+1".repeat(3000));
         let excerpt = Excerpt::of(&place(&formula, 1, 6001)).unwrap();
         assert!(excerpt.line.chars().count() <= EXCERPT_WIDTH_MAX + 2);
@@ -251,21 +251,21 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_are_shown_and_not_obeyed() {
+    fn control_characters_are_escaped() {
         assert_eq!(sanitise("a\x1b[2Jb\n"), "a\\u{1b}[2Jb\n");
         assert_eq!(sanitise("a\u{202e}b\u{9b}\u{2069}"), "a\\u{202e}b\\u{9b}\\u{2069}");
         assert!(matches!(sanitise("plain"), Cow::Borrowed("plain")));
     }
 
     #[test]
-    fn error_of_the_planner_keeps_its_code() {
+    fn planner_error_keeps_its_code() {
         let error = DatasetError::Read { path: "a.csv".into(), error: io::ErrorKind::NotFound.into() };
         let failure = Failure::from(error);
         assert_eq!((failure.exit, failure.code.as_deref()), (Exit::NoInput, Some("unreadable_table")));
     }
 
     #[test]
-    fn nothing_is_said_of_a_broken_pipe() {
+    fn broken_pipe_prints_nothing() {
         let failure = Failure::write(&io::Error::from(io::ErrorKind::BrokenPipe), &"standard output");
         assert_eq!((failure.exit, printed(&failure)), (Exit::BrokenPipe, String::new()));
     }

@@ -1,4 +1,4 @@
-//! What a command shares with a program that runs it in its own process, such as Python.
+//! State that a command shares with its host: a program, such as Python, that runs the command in-process.
 
 use crate::failure::Failure;
 pub use crate::output::progress::ReportedProgress;
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 /// The options that only a host program has.
 #[derive(Default)]
 pub struct HostOptions {
-    /// Without this, the job runs in this process whatever the configuration says.
+    /// Whether the job may run on a remote cluster. If false, it runs in this process regardless of the configuration.
     pub is_remote: bool,
     pub token: Option<String>,
     /// Whether the host has the input in memory, and so wants a [`RowLayout`] instead of copies of its columns.
@@ -38,11 +38,11 @@ pub struct RowLayout {
     pub columns: Vec<Option<usize>>,
     /// The new names of the input columns that are renamed, by their indexes in the input.
     pub new_names: BTreeMap<usize, String>,
-    /// Whether the result's last column has the numbers of its rows, from 1. If not, it has all rows in order.
+    /// Whether the result's last column holds row numbers, counted from 1. If not, the result has all rows in order.
     pub has_row_numbers: bool,
 }
 
-/// Takes the place of the terminal and of signals.
+/// Replaces the terminal and signals for a command that runs inside a host program.
 #[derive(Default)]
 pub struct CommandHost {
     pub(crate) options: HostOptions,
@@ -83,7 +83,7 @@ impl CommandHost {
         self.clusters.lock().unwrap_or_else(PoisonError::into_inner).push(cluster.clone());
     }
 
-    /// Ends the threads of the command's embedded cluster, which a process of its own leaves to its exit.
+    /// Stops the command's embedded clusters and their threads. The command line leaves that to process exit.
     pub(crate) async fn stop_clusters(&self) {
         let clusters = std::mem::take(&mut *self.clusters.lock().unwrap_or_else(PoisonError::into_inner));
         for cluster in clusters {
@@ -121,7 +121,7 @@ fn omit_inputs(spec: &mut JobSpec, has_limit: bool, limits: &FormulaLimits) -> R
     let variable = |input: usize| schema.columns[input].variable.clone();
     let mut select = Vec::from_iter(layout.names().iter().map(|name| spec.old_name(name).to_owned()));
     if spec.unique.as_ref().is_some_and(Vec::is_empty) {
-        // The whole row is that of the output, which the selection no longer describes.
+        // "The whole row" means the output's columns, which `select` will no longer list.
         spec.unique = Some(inputs().map(variable).chain(select.iter().cloned()).collect());
     }
     let sorted = spec.sort.iter().filter_map(|key| columns[sort_column(key, &names).ok()?]);

@@ -1,4 +1,5 @@
-//! `--limit`, and `--sort` of rows. The client selects these rows from the job's results; a job limits and sorts its groups.
+//! `--limit`, and `--sort` of rows. The client applies both to the job's results. Groups are limited and sorted by the
+//! job.
 
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
@@ -22,15 +23,15 @@ pub(crate) async fn run(
     out: &mut Destination,
 ) -> Result<JobView, Failure> {
     warnings::review_sort(session, &spec, &window.sort);
-    // Only this form of the job has the formulas of its sort keys.
+    // Only the sortable spec contains the formulas of the sort keys.
     let mut reviewed = if window.sort.is_empty() { spec.clone() } else { spec.sortable_by(&window.sort) };
     warnings::review(session, &mut reviewed)?;
     spec.warnings = reviewed.warnings;
     let mut attempt = Attempt::run(session, &spec, window, args.key(1), args).await?;
-    // The first failed row may be past the limit, so the rows before it are asked for again.
+    // The first failed row may be past the limit, so rerun the job on the rows before it.
     let has_stopped = attempt.is_full || (attempt.failure.is_some() && spec.on_error == OnError::Fail);
     let may_be_past_limit = has_stopped && window.sort.is_empty();
-    if let Some(error) = attempt.job.row_errors.first().filter(|_| may_be_past_limit) {
+    if may_be_past_limit && let Some(error) = attempt.job.row_errors.first() {
         spec.end_row = Some(error.row);
         let before = Attempt::run(session, &spec, window, args.key(2), args).await?;
         if before.is_full {
@@ -51,7 +52,7 @@ pub(crate) async fn run(
     session.ui.check_strict().map(|()| job)
 }
 
-/// A temporary file that fails after Ctrl-C, which ends a long merge or copy.
+/// A temporary file whose reads and writes fail after Ctrl-C, which interrupts a long merge or copy.
 struct Spool {
     file: File,
     signals: Signals,
@@ -94,7 +95,7 @@ fn replay(mut spool: Spool, encoder: &mut dyn Encoder, out: &mut Destination) ->
     encoder.finish(out)
 }
 
-/// One job, and the rows of the window that it gave.
+/// One run of a job, and the rows of the window that it produced.
 struct Attempt {
     job: JobView,
     failure: Option<Failure>,
@@ -121,7 +122,8 @@ impl Attempt {
         let followed = runner::follow(session, id, &mut spooled, &mut unused, progress, OnInterrupt::Cancel).await;
         let Spooled { is_full, spool, failure, .. } = spooled;
         failure.map_or(Ok(()), Err)?;
-        match followed.err().filter(|_| !is_full) {
+        let failure = if is_full { None } else { followed.err() };
+        match failure {
             Some(failure) if failure.exit != Exit::Evaluation => Err(failure),
             failure => Ok(Self { job: session.service.job(id).await?, failure, is_full, spool }),
         }

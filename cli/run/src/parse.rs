@@ -19,19 +19,19 @@ use std::time::Duration;
 
 const LOOKUP_USAGE: &str = "write it as NAME=FILE:KEY, such as rate=rates.csv:currency";
 
-/// The definitions of a file.
+/// The function definitions in one file.
 pub type Definitions = Arc<[String]>;
 
 /// The list of `--vars-only`.
 pub type VarsOnly = Arc<[(String, Option<ColumnType>)]>;
 
-/// One `--reduce`.
+/// The value of one `--reduce`.
 pub type Reductions = Arc<[(QueryFormula, ResultEntry)]>;
 
-/// One `--by`.
+/// A list of formulas or names, such as the value of one `--by`.
 pub type Formulas = Arc<[String]>;
 
-/// One of `choices`, by its name.
+/// Returns the value in `choices` that is named `text`.
 pub fn choice<T: Copy>(choices: &[(&str, T, &str)], text: &str) -> Result<T, String> {
     let names = || Vec::from_iter(choices.iter().map(|(name, ..)| *name)).join(", ");
     choices
@@ -44,7 +44,7 @@ pub fn choice<T: Copy>(choices: &[(&str, T, &str)], text: &str) -> Result<T, Str
 /// One `--rename`, as one value for clap.
 pub type Renames = Arc<[(String, String)]>;
 
-/// `name=literal`.
+/// Parses `name=literal`.
 pub fn binding(text: &str) -> Result<(String, Scalar), String> {
     let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as x=3")?;
     let name = variable(name)?;
@@ -52,19 +52,19 @@ pub fn binding(text: &str) -> Result<(String, Scalar), String> {
     Ok((name, value))
 }
 
-/// `column=value`, where the column may be a header.
+/// Parses `column=value`. The column may be given by its header.
 pub fn null_value(text: &str) -> Result<(String, Scalar), String> {
     let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as price=0")?;
     null_literal(name, value)
 }
 
-/// The value for the nulls of the column `name`.
+/// Parses the literal that replaces nulls in the column `name`.
 pub fn null_literal(name: &str, value: &str) -> Result<(String, Scalar), String> {
     let value = quipu_calc::formula::parse_literal(value.trim()).map_err(|error| error.to_string())?;
     Ok((quipu_calc::syntax::unquoted(name.trim()).unwrap_or_else(|| name.trim().to_owned()), value))
 }
 
-/// `name=formula`.
+/// Parses `name=formula`.
 pub fn named_formula(text: &str) -> Result<(String, String), String> {
     let (name, formula) = text.split_once('=').ok_or("write it as NAME=FORMULA, such as 'total=price * qty'")?;
     match (name.trim(), formula.trim()) {
@@ -74,7 +74,7 @@ pub fn named_formula(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// The formulas of a file of `-f`.
+/// The formulas in a file given with `-f`.
 #[derive(Clone, Debug, Default)]
 pub struct FormulaFile {
     pub unnamed: Option<String>,
@@ -101,8 +101,8 @@ pub fn formula_file(path: &str) -> Result<FormulaFile, String> {
 /// Formulas by name.
 pub type Named = BTreeMap<String, String>;
 
-/// Returns the formulas of columns and the intermediate ones, with those of `files`. `unnamed` is the column of a formula
-/// without a name.
+/// Returns the formulas of columns and the intermediate formulas, including those in `files`. `unnamed` names the
+/// column of an unnamed formula.
 pub fn named_formulas(
     mut set: Vec<(String, String)>,
     mut lets: Vec<(String, String)>,
@@ -120,32 +120,32 @@ pub fn named_formulas(
     Ok((set.into_iter().collect(), lets.into_iter().collect()))
 }
 
-/// An address to listen on, with the usual port if it has none.
+/// Parses an address to listen on. The port defaults to `PORT`.
 pub fn address<const PORT: u16>(text: &str) -> Result<SocketAddr, String> {
     parse_address(text, PORT)
 }
 
-/// An IP address, in brackets or not.
+/// Parses an IP address, with or without brackets.
 pub fn ip(text: &str) -> Result<IpAddr, String> {
     parse_ip(text).ok_or_else(|| "write it as 10.0.0.7 or ::1".to_owned())
 }
 
-/// `x=0:10:1`.
+/// Parses an axis: `x=0:10:1`.
 pub fn axis(text: &str) -> Result<Axis, String> {
     quipu_calc::source::parse_axis(text).map_err(|error| error.to_string())
 }
 
-/// `u=uniform(0,1)`.
+/// Parses a random variable: `u=uniform(0,1)`.
 pub fn draw(text: &str) -> Result<Draw, String> {
     quipu_calc::source::parse_draw(text).map_err(|error| error.to_string())
 }
 
-/// `x,y=0.7`.
+/// Parses a correlation: `x,y=0.7`.
 pub fn correlation(text: &str) -> Result<Correlation, String> {
     quipu_calc::source::parse_correlation(text).map_err(|error| error.to_string())
 }
 
-/// `sum,mean,quantile(0.5)`.
+/// Parses a list of reductions: `sum,mean,quantile(0.5)`.
 pub fn reductions(text: &str) -> Result<Reductions, String> {
     let entries = parse_results(text).map_err(|error| error.to_string())?;
     let named = |part: &String| {
@@ -155,23 +155,23 @@ pub fn reductions(text: &str) -> Result<Reductions, String> {
     Ok(formulas(text)?.iter().map(named).zip(entries).collect())
 }
 
-/// `region,year(date)`.
+/// Splits a list of formulas: `region,year(date)`.
 pub fn formulas(text: &str) -> Result<Formulas, String> {
     let parts = quipu_calc::reduce::split_list(text).map_err(|error| error.to_string())?;
     Ok(parts.into_iter().map(str::to_owned).collect())
 }
 
-/// `cost,Unit Price`.
+/// Splits a list of column names: `cost,Unit Price`.
 pub fn names(text: &str) -> Result<Formulas, std::convert::Infallible> {
     Ok(quipu_calc::column_list::parse_names(text).into())
 }
 
-/// `qty=quantity`.
+/// Parses a list of renames: `qty=quantity`.
 pub fn renames(text: &str) -> Result<Renames, String> {
     quipu_calc::column_list::parse_renames(text).map(Arc::from).map_err(|error| error.to_string())
 }
 
-/// Returns the new names by the old ones, or fails if a column has two.
+/// Maps old column names to new ones. Fails if a column is renamed twice.
 pub fn unique_renames(pairs: Vec<(String, String)>) -> Result<BTreeMap<String, String>, Failure> {
     let mut renames = BTreeMap::new();
     for (old, new) in pairs {
@@ -191,8 +191,8 @@ pub fn unique_keys(keys: Vec<String>) -> Result<Option<Vec<String>>, Failure> {
     }
 }
 
-/// The definitions of a file. Files of modules are named as from its folder. Fails where one by itself is wrong; what it
-/// calls may be defined elsewhere.
+/// Reads the function definitions in a file. Paths of modules are relative to the file's directory. Each definition is
+/// checked on its own, and may call functions that are defined elsewhere.
 pub fn definitions(path: &str) -> Result<Definitions, String> {
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
     let folder = Path::new(path).parent().unwrap_or(Path::new(""));
@@ -209,12 +209,12 @@ pub fn definitions(path: &str) -> Result<Definitions, String> {
     split_definitions(&text).into_iter().map(read).collect()
 }
 
-/// `bmi(kg, m) = kg / (m * m)`, or `steps(int) -> int = "steps.wasm"`.
+/// Reads a function definition: `bmi(kg, m) = kg / (m * m)`, or `steps(int) -> int = "steps.wasm"`.
 pub fn definition(text: &str) -> Result<String, String> {
     with_module(text.to_owned(), Path::new(""))
 }
 
-/// Puts the module into a definition that names its file.
+/// Embeds the WebAssembly module in a definition that names a module file. The path is relative to `folder`.
 pub fn with_module(definition: String, folder: &Path) -> Result<String, String> {
     let Some(file) = module_file(&definition) else { return Ok(definition) };
     let path = folder.join(file);
@@ -222,7 +222,7 @@ pub fn with_module(definition: String, folder: &Path) -> Result<String, String> 
     Ok(define_module(&definition, &module))
 }
 
-/// `a,b:float`.
+/// Parses variables with optional types: `a,b:float`.
 pub fn vars_only(text: &str) -> Result<VarsOnly, String> {
     let mut list: Vec<(String, Option<ColumnType>)> = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -241,7 +241,7 @@ pub fn vars_only(text: &str) -> Result<VarsOnly, String> {
 /// The list of `--types`.
 pub type Types = Arc<[(String, ColumnType)]>;
 
-/// `a=float,b=int`.
+/// Parses the types of variables: `a=float,b=int`.
 pub fn types(text: &str) -> Result<Types, String> {
     let part = |part: &str| {
         let (name, ty) = part.split_once('=').ok_or("write it as NAME=TYPE, such as x=float")?;
@@ -250,7 +250,7 @@ pub fn types(text: &str) -> Result<Types, String> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(part).collect()
 }
 
-/// The name of a type, such as `float`.
+/// Parses the name of a type, such as `float`.
 pub fn column_type(text: &str) -> Result<ColumnType, String> {
     let name = if text == "bool" { "boolean" } else { text };
     ColumnType::named(name).ok_or_else(|| {
@@ -258,14 +258,14 @@ pub fn column_type(text: &str) -> Result<ColumnType, String> {
     })
 }
 
-/// `rate=rates.csv:currency`.
+/// Parses a lookup: `rate=rates.csv:currency`.
 pub fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), String> {
     let parts = text.split_once('=').and_then(|(name, rest)| Some((name, rest.split_once(':')?)));
     let (name, (file, keys)) = parts.ok_or(LOOKUP_USAGE)?;
     Ok((name.trim().to_owned(), file.into(), lookup_keys(keys)?))
 }
 
-/// `currency,since<=day`.
+/// Parses the keys of a lookup: `currency,since<=day`.
 pub fn lookup_keys(keys: &str) -> Result<LookupJoin, String> {
     let mut join = LookupJoin::default();
     for key in quipu_calc::reduce::split_list(keys).map_err(|_| LOOKUP_USAGE)?.into_iter().map(LookupKey::parse) {
@@ -298,7 +298,7 @@ pub fn column_types(lists: &[String]) -> Result<Vec<(String, ColumnType)>, Table
     lists.iter().flat_map(|list| list.split(',')).map(str::trim).filter(|part| !part.is_empty()).map(parse).collect()
 }
 
-/// `key=value`.
+/// Parses a label: `key=value`.
 pub fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.to_owned())),
@@ -306,7 +306,7 @@ pub fn label(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Labels by their keys; each key has one value.
+/// Collects labels by key. Fails if a key has two different values.
 pub fn labels(pairs: &[(String, String)]) -> Result<BTreeMap<String, String>, Failure> {
     let mut labels = BTreeMap::new();
     for (key, value) in pairs {
@@ -325,7 +325,7 @@ pub enum SubmitLimit {
     Jobs(String, u32),
 }
 
-/// `10` or `license=5`.
+/// Parses a limit on rows (`10`) or on concurrent jobs (`license=5`).
 pub fn limit(text: &str) -> Result<SubmitLimit, String> {
     let usage = || "write a number of rows, or NAME=JOBS such as license=5".to_owned();
     let Some((name, jobs)) = text.split_once('=') else {
@@ -337,7 +337,7 @@ pub fn limit(text: &str) -> Result<SubmitLimit, String> {
     }
 }
 
-/// -100 to 100.
+/// Parses a priority from -100 to 100.
 pub fn priority(text: &str) -> Result<i8, String> {
     match text.parse::<i8>() {
         Ok(priority) if (-100..=100).contains(&priority) => Ok(priority),
@@ -345,7 +345,7 @@ pub fn priority(text: &str) -> Result<i8, String> {
     }
 }
 
-/// A share from 0 to 1, in thousandths: of any share above 0 at least one.
+/// Parses a fraction from 0 to 1 into thousandths. Any fraction above 0 gives at least 1.
 pub fn permille(text: &str) -> Result<u32, String> {
     match text.parse::<f64>() {
         Ok(share) if (0.0..=1.0).contains(&share) => Ok(((share * 1_000.0).round() as u32).max(u32::from(share > 0.0))),
@@ -353,12 +353,12 @@ pub fn permille(text: &str) -> Result<u32, String> {
     }
 }
 
-/// A key that fits a header.
+/// Checks that an idempotency key is valid in an HTTP header.
 pub fn idempotency_key(text: &str) -> Result<String, String> {
     quipu_api::api::check_idempotency_key(text).map(|()| text.to_owned()).map_err(|error| error.message)
 }
 
-/// A name that a formula can use.
+/// Parses a variable name that a formula can use.
 fn variable(text: &str) -> Result<String, String> {
     let name = text.trim();
     let starts = name.starts_with(|c: char| c.is_alphabetic() || c == '_');
@@ -369,19 +369,22 @@ fn variable(text: &str) -> Result<String, String> {
     }
 }
 
-/// Rows: `1000000` or `1_000_000`.
+/// Parses a positive row count: `1000000`, `1_000_000` or `1e6`.
 pub fn count(text: &str) -> Result<u64, String> {
     let digits = text.replace('_', "");
     let scientific = || {
-        let number: f64 = digits.parse().ok().filter(|_| digits.contains(['e', 'E']))?;
-        // Up to here, every whole float is exactly the number that was written.
+        if !digits.contains(['e', 'E']) {
+            return None;
+        }
+        let number: f64 = digits.parse().ok()?;
+        // Up to 1e15, a whole float is exactly the number that was written.
         (number.fract() == 0.0 && number <= 1e15).then_some(number as u64)
     };
     let count = digits.parse().ok().or_else(scientific).filter(|count| *count > 0);
     count.ok_or_else(|| "write a positive integer, such as 1_000_000 or 1e6".into())
 }
 
-/// `500ms`, `90s`, `5m`, `1h30m`, `2d`; a number alone is seconds.
+/// Parses a duration: `500ms`, `90s`, `5m`, `1h30m`, `2d`. A number without a unit is in seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     const FORM: &str = "write it like 90s, 5m, 1h30m or 500ms";
     let mut rest = text.trim();
@@ -446,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn priorities_are_bounded_and_may_be_negative() {
+    fn priority_ranges_from_minus_100_to_100() {
         assert_eq!((priority("-100"), priority("-5"), priority("100")), (Ok(-100), Ok(-5), Ok(100)));
         for text in ["101", "-101", "", "1.5", "high", "999"] {
             assert!(priority(text).is_err(), "{text}");
@@ -454,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_may_be_grouped() {
+    fn counts_allow_separators_or_exponents() {
         assert_eq!(count("1_000_000"), Ok(1_000_000));
         assert_eq!(count("2.5e6"), Ok(2_500_000));
         for text in ["0", "", "-1", "1e-1", "-1e3", "1.5", "99999999999999999999"] {

@@ -40,7 +40,7 @@ pub struct QueueRequest {
     pub retries: u32,
     /// Keep the ended job and its result for this long, such as 7d.
     pub retention: Option<Duration>,
-    /// Recompute this fraction of the shards on another worker, such as 0.01, and fail if a result differs.
+    /// The fraction of the shards to recompute on another worker, in thousandths. The job fails if a result differs.
     pub verify: u32,
     /// Keep only the first N rows or groups; or with license=5, run at most 5 such jobs concurrently.
     pub limit: Vec<SubmitLimit>,
@@ -57,10 +57,13 @@ impl QueueRequest {
         self.not_before(now_ms()).map(drop)
     }
 
-    /// Refuses a schedule whose later runs would compute a file of today, unless that is asked for. `remedy` is how runs
-    /// read it anew, where they can.
+    /// Rejects a schedule whose runs would all use today's copy of `file`, unless `--frozen` is given. `remedy` begins
+    /// the hint, and says how runs can reread the file, if they can.
     pub fn check_file(&self, file: Option<&Path>, remedy: &str) -> Result<(), Failure> {
-        let Some(file) = file.filter(|_| self.cron.is_some() && !self.frozen) else { return Ok(()) };
+        if self.cron.is_none() || self.frozen {
+            return Ok(());
+        }
+        let Some(file) = file else { return Ok(()) };
         let message = format!("every run would use today's copy of {}, even after the file changes", file.display());
         Err(Failure::usage(message).hint(format!("{remedy}to use that copy, add --frozen")))
     }
@@ -132,7 +135,7 @@ impl QueueRequest {
         Ok(())
     }
 
-    /// The schedule, if the job is to recur.
+    /// Returns the schedule for `job`. Without a cron pattern, returns the job as the inner `Err`.
     pub fn schedule(&self, job: JobSpec) -> Result<Result<ScheduleSpec, Box<JobSpec>>, Failure> {
         let Some(cron) = self.cron.clone() else { return Ok(Err(Box::new(job))) };
         let missed = if self.missed_within.is_some() { MissedRuns::Run } else { self.missed };

@@ -21,7 +21,7 @@ use quipu_spec::query::Query;
 /// A `map`, `sweep` or `sample` that this process follows to its end.
 #[derive(Debug, Default)]
 pub struct QueryRun {
-    /// Its `format` and `output` are not used: the options below replace them.
+    /// The query. Its `format` and `output` are ignored in favour of the options below.
     pub query: Query,
     pub job: JobOptions,
     pub output: OutputOptions,
@@ -29,7 +29,7 @@ pub struct QueryRun {
     pub rejects: RejectOptions,
     /// Whether the job starts while a text table is still uploading.
     pub is_pipelined: bool,
-    /// Whether the columns of its table are listed even if standard error is not a terminal.
+    /// Whether to list the table's columns even if standard error is not a terminal.
     pub is_verbose: bool,
 }
 
@@ -42,13 +42,17 @@ impl QueryRun {
         let plan = RowsPlan::of(context, !query.reduce.is_empty(), !query.by.is_empty(), output)?;
         let plan = RowsPlan { limit, ..plan }.staged(context, dataset)?;
         let session = Session::open(context).await?;
-        let start = match session.remote {
-            _ if query.table.is_none() => JobStart::AfterInput,
-            true if is_pipelined => JobStart::DuringUpload,
-            true if !rejects.reads_table() => JobStart::AfterColumns,
-            // These must see the end of the file before anything is written.
-            false if limit.is_none() && !session.ui.is_strict() => JobStart::DuringCopy,
-            _ => JobStart::AfterInput,
+        let start = if query.table.is_none() {
+            JobStart::AfterInput
+        } else if session.remote && is_pipelined {
+            JobStart::DuringUpload
+        } else if session.remote && !rejects.reads_table() {
+            JobStart::AfterColumns
+        } else if !session.remote && limit.is_none() && !session.ui.is_strict() {
+            // `--limit` and `--strict` must see the end of the file before anything is written.
+            JobStart::DuringCopy
+        } else {
+            JobStart::AfterInput
         };
         let options =
             PlanOptions { start, partition_by, is_repeatable: job.idempotency_key.is_some(), ..PlanOptions::default() };
@@ -69,7 +73,7 @@ impl QueryRun {
 pub(crate) struct RowsPlan {
     format: Format,
     output: OutputOptions,
-    /// Whether the output is rows, and not one document.
+    /// Whether the output consists of rows rather than a single document.
     has_rows: bool,
     staged: Option<StagedOutput>,
     limit: Option<u64>,
@@ -101,7 +105,7 @@ impl RowsPlan {
         Ok(Self { format, output, has_rows: !reduced, staged: None, limit: None, namespace })
     }
 
-    /// Lets the output be a folder, or be in an object store.
+    /// Stages the output if it is a directory or in object storage.
     pub(crate) fn staged(self, context: &Context, args: DatasetOptions) -> Result<Self, Failure> {
         let rows = self.has_rows.then_some(self.format);
         Ok(Self { staged: StagedOutput::of(self.output.file(), args, rows, &context.config().limits)?, ..self })
@@ -112,13 +116,13 @@ impl RowsPlan {
         Self { limit, ..self }
     }
 
-    /// Notes the tables that the job reads.
+    /// Records the tables that the job reads.
     pub(crate) fn reading(mut self, tables: &JobTables) -> Self {
         self.staged.iter_mut().for_each(|staged| staged.note_read(tables));
         self
     }
 
-    /// The format in which the job renders its rows.
+    /// Returns the format in which the job renders its rows.
     pub(crate) fn rows(&self) -> RowFormat {
         self.format.rows()
     }
@@ -131,7 +135,9 @@ impl RowsPlan {
         // A spreadsheet and the values of a host program pass through Arrow, but are read without its metadata.
         let is_converted = self.format == Format::Xlsx || self.output.format_of_values(self.has_rows).is_some();
         warnings::of_lost_metadata(session, spec, if is_converted { RowFormat::Csv } else { self.rows() });
-        warnings::of_output_file(session, self.output.file().filter(|_| self.staged.is_none()));
+        if self.staged.is_none() {
+            warnings::of_output_file(session, self.output.file());
+        }
         let results = Results { has_rows: self.has_rows, delimiter: csv_delimiter(spec), spec: Some(spec) };
         self.output.encoder(session, self.format, results)
     }
@@ -148,7 +154,7 @@ impl RowsPlan {
         runner::verdict(session, &self.run_to_end(session, spec, job).await?)
     }
 
-    /// Runs the job. A file of output appears complete or not at all.
+    /// Runs the job. An output file appears complete or not at all.
     pub(crate) async fn run_to_end(
         self,
         session: &Session,
@@ -174,7 +180,7 @@ impl RowsPlan {
                 return Err(Failure::usage("--escape-formulas does not apply to a directory").hint("name a file"));
             }
             encoder = Box::new(Verbatim);
-            // The dataset remembers the key by its namespace.
+            // The dataset records idempotency keys per namespace.
             spec.queue.namespace = namespace;
         }
         let key = job.key(1);
@@ -186,7 +192,7 @@ impl RowsPlan {
             None => (output.open(format)?, None),
         };
         session.signals.leftover(out.temporary());
-        if let Some(window) = window.take_if(|_| is_direct) {
+        if is_direct && let Some(window) = window.take() {
             spec.sort = window.sort;
             limit_rows(&mut spec, self.limit);
         }

@@ -11,7 +11,7 @@ use quipu_spec::job::{JobKind, JobSpec, RowFormat, SortKey};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The most columns that are listed.
+/// The maximum number of columns listed.
 const COLUMNS_SHOWN_MAX: usize = 30;
 
 /// The warnings of one command.
@@ -30,7 +30,7 @@ impl Warnings {
 /// Prints what the planner reports.
 pub(crate) struct PlanReport {
     pub ui: Terminal,
-    /// Whether the columns of a table are listed even if standard error is not a terminal.
+    /// Whether to list a table's columns even if standard error is not a terminal.
     pub is_verbose: bool,
 }
 
@@ -55,7 +55,7 @@ impl PlanObserver for PlanReport {
 }
 
 impl Terminal {
-    /// Warns about a result, once for each text.
+    /// Warns about a result. Each distinct text is reported once.
     pub fn warn(&self, text: &str) {
         if self.warnings.given.insert(text) && !self.warnings.is_strict {
             self.alert(text);
@@ -111,7 +111,7 @@ fn record(session: &Session, spec: &mut JobSpec) -> Result<(), Failure> {
     session.ui.check_strict()
 }
 
-/// Warns about columns whose meaning a job does not know. `keeps_types` says whether its output has Arrow's types.
+/// Reports the column caveats that apply to a job. `keeps_types` says whether the output has Arrow's types.
 pub(crate) fn of_columns(session: &Session, spec: &JobSpec, keeps_types: bool) -> Result<(), Failure> {
     let known = session.ui.host.as_ref().map_or(&[][..], |host| &host.options.caveats);
     let warnings = column_warnings(spec, known, keeps_types, &session.formula_limits)?;
@@ -136,7 +136,7 @@ pub(crate) fn review_sort(session: &Session, spec: &JobSpec, keys: &[SortKey]) {
     }
 }
 
-/// Warns about the logical types and the metadata of the job's table that rows in `format` lose.
+/// Warns about the logical types and metadata of the job's table that are lost when rows are written in `format`.
 pub(crate) fn of_lost_metadata(session: &Session, spec: &JobSpec, format: RowFormat) {
     lost_metadata(spec, format, &session.formula_limits).iter().for_each(|warning| session.ui.warn(warning));
 }

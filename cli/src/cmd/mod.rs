@@ -1,4 +1,4 @@
-//! Commands: one file for each. This file has the options of all commands, and their session.
+//! The commands, one file each. This file parses the command line, and sets up logging and the runtime.
 
 mod command;
 mod completions;
@@ -183,7 +183,7 @@ impl Command {
         }
     }
 
-    /// The name on the command line, without those of subcommands.
+    /// Returns the command's name on the command line, without subcommands.
     fn name(&self) -> &'static str {
         match self {
             Self::Eval(_) => "eval",
@@ -222,7 +222,7 @@ impl Command {
         }
     }
 
-    /// Whether it runs a node, which also logs normal events.
+    /// Returns whether the command runs a node. Nodes also log normal events.
     fn is_node(&self) -> bool {
         match self {
             Self::Master(args) => args.manage.is_none(),
@@ -231,11 +231,11 @@ impl Command {
         }
     }
 
-    /// How it uses contexts.
+    /// Returns how the command uses saved contexts.
     fn contexts(&self) -> ContextUse {
         match self {
             _ if self.is_node() => ContextUse::Never,
-            // Those of contexts must also work where the one in use has gone.
+            // `quipu context` must work even if the selected context no longer exists.
             Self::Store(_) | Self::Secret(_) | Self::Context(_) => ContextUse::Never,
             Self::Submit(_) | Self::Job(_) | Self::Queue(_) | Self::Schedule(_) | Self::Function(_) => {
                 ContextUse::OrLocal
@@ -256,12 +256,12 @@ impl Command {
         }
     }
 
-    /// Whether it writes what a cluster keeps.
+    /// Returns whether the command writes a cluster's persistent data.
     fn keeps_data(&self) -> bool {
         self.is_node() || matches!(self, Self::Store(_))
     }
 
-    /// Whether it uses a cluster; other commands need no threads of a runtime.
+    /// Returns whether the command uses a cluster. Other commands need no multi-threaded runtime.
     fn needs_runtime(&self) -> bool {
         !matches!(
             self,
@@ -280,11 +280,11 @@ impl Command {
     }
 }
 
-/// Threads of the runtime: formulas run on executors of their own, so these only carry messages.
+/// The number of runtime threads. They only carry messages, because formulas run on the executors' threads.
 const RUNTIME_THREADS: usize = 2;
 /// The default log level of client commands: only errors that a person must act on.
 const LOG_LEVEL: &str = "error";
-/// The same where a person watches, who should know why nothing happens.
+/// The default log level on a terminal, where object storage warnings explain why a command stalls.
 const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 
 /// Runs the command line.
@@ -295,7 +295,7 @@ pub(crate) fn main() -> ExitCode {
         Some((globals, CommonCommand::Map(args))) => return start(Cli { globals, command: Command::Map(args) }),
         None => {}
     }
-    // To build and to free all commands takes longer than a formula, so one is done once and the other never.
+    // Building or freeing the command tree takes longer than evaluating a formula, so build it once and leak it.
     let commands = Box::leak(Box::new(Cli::command()));
     let arguments = argv::mark_formulas(std::env::args_os(), commands);
     let matches = commands.try_get_matches_from_mut(&arguments);
@@ -304,7 +304,7 @@ pub(crate) fn main() -> ExitCode {
     {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version are also errors of clap. If the reader has gone, there is nothing to do.
+            // clap also reports help and version as errors. A write error, such as a closed pipe, is ignored.
             let _ = match error.kind() {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help::print(arguments),
                 ErrorKind::UnknownArgument if argv::refuses_submit_output(&arguments, &error) => {
@@ -353,7 +353,7 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
     let has_file = cli.command.is_node() && !matches!(cli.command, Command::Up(_));
     start_log(&loaded, cli.command.is_node(), has_file, ui)?;
     if cli.command.keeps_data() {
-        // Jobs, results and secrets are their owner's alone, in every file that is made from now on.
+        // Jobs, results and secrets are private, so only the owner may access files created from now on.
         umask(Mode::S_IRWXG | Mode::S_IRWXO);
     }
     let logs_failure = loaded.config.log.format == LogFormat::Json && !cli.command.is_node();
@@ -367,7 +367,7 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
     if let Command::Eval(args) = &cli.command
         && let Some(result) = args.run_directly(&context)
     {
-        // The process ends, and the code that would free them is not in memory yet.
+        // Skip the destructors: the process is about to exit, and their code is not paged in yet.
         std::mem::forget((cli, context));
         return result.inspect_err(log);
     }
@@ -391,7 +391,7 @@ fn run_async(cli: Cli, mut context: Context, ui: &Terminal) -> Result<(), Failur
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::Internal, format!("start the runtime: {error}")))?;
-    // Nodes start to export when they know their names.
+    // Nodes start exporting telemetry later, once they know their names.
     let mut span = {
         let _within = runtime.enter();
         command::begin(context.config(), &cli.command)?
@@ -414,7 +414,8 @@ fn start_log(loaded: &Loaded, is_node: bool, has_file: bool, ui: &Terminal) -> R
     let own = if ui.takes_notes() { WATCHED_LOG_LEVEL } else { LOG_LEVEL };
     let level = if chosen || is_node { &loaded.config.log.level } else { own };
     let mut log = loaded.config.log.clone();
-    // What a command says is for who gave it, and `quipu up` shows what its nodes say.
+    // Only masters and workers use the log file. Client commands log for their user, and `quipu up` shows its nodes'
+    // logs.
     log.file = log.file.filter(|path| has_file && path != Path::new(serve::STDIN));
     telemetry::init(&log, level).map_err(|error| Failure::new(Exit::Config, error.to_string()))
 }
@@ -433,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn formulas_are_told_from_options() {
+    fn formulas_are_distinguished_from_options() {
         for (argument, formula) in [
             ("-2^2", true),
             ("-(x)", true),
@@ -458,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_marked_behind_two_hyphens_or_in_other_commands() {
+    fn only_formula_positions_are_marked() {
         assert_eq!(marked(&["quipu", "eval", "--", "-2"]), [false; 4]);
         assert_eq!(marked(&["quipu", "job", "show", "-2"]), [false; 4]);
         assert_eq!(marked(&["quipu", "-2"]), [false; 2]);
@@ -471,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_and_option_has_help() {
+    fn all_commands_are_fully_documented() {
         fn check(command: &clap::Command, path: &str) {
             for option in command.get_arguments().filter(|a| !["help", "version"].contains(&a.get_id().as_str())) {
                 assert!(option.get_help().is_some(), "{path} {} has no help", option.get_id());

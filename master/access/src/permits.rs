@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Namespaces that have a permit at once. Each takes a processor, and memory that no ledger counts.
+/// The maximum number of namespaces that hold a permit at once. Each uses a CPU, and memory that no ledger counts.
 const PERMITS_MAX: usize = 2;
 
 /// The permits for one kind of work.
 #[derive(Debug)]
 pub struct NamespacePermits {
     all: Arc<Semaphore>,
-    /// Callers who see all namespaces have one together.
+    /// One semaphore per namespace. Callers who see all namespaces share the one under `None`.
     own: Mutex<BTreeMap<Option<Namespace>, Arc<Semaphore>>>,
 }
 
-/// Given back when it is dropped.
+/// A permit, which is released when it is dropped.
 #[derive(Debug)]
 pub struct NamespacePermit {
     _held: [Option<OwnedSemaphorePermit>; 2],
@@ -32,20 +32,21 @@ impl Default for NamespacePermits {
 }
 
 impl NamespacePermits {
-    /// Waits for the earlier work of the namespace, and then for at most one piece of each other one.
+    /// Acquires a permit. Waits for the namespace's earlier work, and then for at most one task of each other
+    /// namespace.
     pub async fn take(&self, namespace: Option<&Namespace>) -> NamespacePermit {
         let own = {
             let mut own = self.own.lock().unwrap_or_else(PoisonError::into_inner);
             own.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
             Arc::clone(own.entry(namespace.cloned()).or_insert_with(|| Arc::new(Semaphore::new(1))))
         };
-        // Nobody closes them.
+        // The semaphores are never closed.
         NamespacePermit { _held: [own.acquire_owned().await.ok(), Arc::clone(&self.all).acquire_owned().await.ok()] }
     }
 }
 
 impl NamespacePermit {
-    /// Does the work on a thread that may block. The permit is held to its end, also where nobody waits for it any more.
+    /// Runs `work` on a blocking thread. The permit is held until the work ends, even if the caller stops waiting.
     pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, ServiceError> {
         let done = tasks::spawn_blocking(move || {
             let _permit = self;
@@ -62,7 +63,7 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn namespace_waits_behind_its_own_work_and_others_pass_it() {
+    fn busy_namespace_does_not_starve_others() {
         let permits = NamespacePermits::default();
         let [greedy, second, third] = ["a", "b", "c"].map(|name| name.parse::<Namespace>().expect("a name"));
         let first = permits.take(Some(&greedy)).now_or_never().expect("free");

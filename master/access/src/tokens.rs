@@ -17,11 +17,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The first characters of each token, by which people and scanners for secrets recognise it.
+/// The prefix of every token, by which people and secret scanners recognise it.
 pub const TOKEN_PREFIX: &str = "qp_";
-/// Longest life of a token that expires.
+/// The maximum lifetime in milliseconds of a token that expires.
 const EXPIRES_MAX_MS: u64 = 100 * 365 * 24 * 3_600_000;
-/// Time of a thread for expensive formulas that counts like a request: at the default rate, a token has one such thread.
+/// The thread time of expensive formulas that counts as one request. At the default rate, a token can keep one thread
+/// busy.
 const TIME_OF_REQUEST: Duration = Duration::from_micros(100);
 
 pub struct Token {
@@ -57,27 +58,27 @@ impl Token {
         self.view.id
     }
 
-    /// Counts a request. An error says how long to wait, where the token's rate is used up.
+    /// Counts a request. If the token's rate is used up, returns how long to wait as the error.
     pub fn count_request(&self) -> Result<(), Duration> {
         self.rate.take_one()
     }
 
-    /// Counts the further formulas of a request: each is as good as a request of its own.
+    /// Charges the formulas of a request beyond its first, each as one request.
     pub fn charge_formulas(&self, count: usize) {
         self.rate.charge(count as u64);
     }
 
-    /// Counts what expensive formulas have taken.
+    /// Charges the thread time of expensive formulas.
     pub fn charge_time(&self, time: Duration) {
         self.rate.charge((time.as_nanos() / TIME_OF_REQUEST.as_nanos()) as u64);
     }
 
-    /// Cancelled when it is revoked: what was opened with it ends.
+    /// Returns a signal that is cancelled when the token is revoked, to end whatever was opened with it.
     pub fn revoked(&self) -> &CancellationToken {
         &self.revoked
     }
 
-    /// How long it is still good; none where it has no end.
+    /// Returns the token's remaining lifetime, or `None` if it never expires.
     pub fn expires_in(&self) -> Option<Duration> {
         self.view.expires_at_ms.map(|at_ms| Duration::from_millis(at_ms.saturating_sub(unix_ms())))
     }
@@ -91,7 +92,7 @@ impl Token {
 pub struct TokenTable {
     inner: RwLock<TokenIndexes>,
     tokens_max: usize,
-    /// For tokens without a rate of their own.
+    /// The default rate limit, for tokens without their own.
     requests_per_s: u32,
 }
 
@@ -105,7 +106,7 @@ impl fmt::Debug for TokenTable {
 struct TokenIndexes {
     by_id: BTreeMap<TokenId, Arc<Token>>,
     by_digest: HashMap<[u8; 32], Arc<Token>>,
-    /// How many tokens are kept to a namespace.
+    /// The number of tokens scoped to each namespace.
     namespaces: BTreeMap<Namespace, usize>,
 }
 
@@ -128,7 +129,7 @@ impl TokenTable {
         inner.by_id.insert(id, token);
     }
 
-    /// Ends a token; false if there was none.
+    /// Removes a token and signals its revocation. Returns false if it did not exist.
     fn remove(&self, id: TokenId) -> bool {
         let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
         let Some(token) = inner.by_id.remove(&id) else { return false };
@@ -145,7 +146,7 @@ impl TokenTable {
         true
     }
 
-    /// Follows the store, whoever has made or revoked a token.
+    /// Applies the store's committed changes to tokens, whichever master proposed them.
     pub fn apply(&self, changes: &Changes) {
         for (id, record) in &changes.tokens {
             match record {
@@ -155,8 +156,8 @@ impl TokenTable {
         }
     }
 
-    /// The token of this text, unless it has expired. Tokens are found by digest, so the time of the search reveals
-    /// nothing of their texts.
+    /// Returns the token with this text, unless it has expired. Tokens are found by digest, so the lookup's timing
+    /// reveals nothing about their texts.
     pub fn find(&self, text: &str) -> Option<Arc<Token>> {
         if !text.starts_with(TOKEN_PREFIX) {
             return None;
@@ -166,25 +167,25 @@ impl TokenTable {
         inner.by_digest.get(&digest).filter(|token| !token.has_expired()).cloned()
     }
 
-    /// A token that is neither revoked nor expired.
+    /// Returns the token with this id, unless it is revoked or expired.
     pub fn get(&self, id: TokenId) -> Option<Arc<Token>> {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
         inner.by_id.get(&id).filter(|token| !token.has_expired()).cloned()
     }
 
-    /// Whether a token is kept to this namespace.
+    /// Returns whether any token is scoped to this namespace.
     pub fn names(&self, namespace: &Namespace) -> bool {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
         inner.namespaces.contains_key(namespace)
     }
 
-    /// Every token, by id; expired ones too, until they are revoked.
+    /// Returns all tokens, ordered by id. Expired ones are listed until they are revoked.
     pub fn all(&self) -> Vec<TokenView> {
         let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
         inner.by_id.values().map(|token| token.view.clone()).collect()
     }
 
-    /// Makes a token; it is valid once it is durable.
+    /// Issues a token, which is valid once it is durable.
     pub async fn issue(&self, store: &Store, new: NewToken) -> Result<IssuedToken, ServiceError> {
         if !store.is_durable() {
             return Err(ServiceError::new(Code::NoTokens, "an embedded cluster takes no tokens; give --cluster"));
@@ -230,7 +231,7 @@ impl TokenTable {
         Ok(IssuedToken { token, secret: secret.as_str().to_owned() })
     }
 
-    /// Revokes a token: from the next request on, whether or not that is durable yet.
+    /// Revokes a token. That takes effect from the next request, even before it is durable.
     pub async fn revoke(&self, store: &Store, id: TokenId) -> Result<(), ServiceError> {
         let was_there = self.remove(id);
         let outcome = store.decide(vec![Command::RevokeToken(id)]).await.map_err(store_error)?;
@@ -255,7 +256,7 @@ mod tests {
     use quipu_spec::access::AccessRole;
 
     #[tokio::test]
-    async fn tokens_are_known_and_forgotten_whoever_has_proposed_that() {
+    async fn token_table_follows_store() {
         let table = Arc::new(TokenTable::new(Vec::new(), 10, 1));
         let observer = Arc::clone(&table);
         let store = Opened::in_memory().start(Arc::new(move |changes| observer.apply(changes))).expect("starts");

@@ -9,13 +9,13 @@ use jiff::civil::{DateTime, Time};
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{Timestamp, ToSpan, Zoned};
 
-/// Bytes of a pattern, of a time and of a zone's name at most: real ones are far shorter.
+/// The maximum length in bytes of a pattern, a time or a zone name. Real ones are far shorter.
 const TEXT_BYTES_MAX: usize = 256;
-/// The search for the next moment ends after this many years; a pattern without one then has none.
+/// The search horizon in years. A pattern with no match within it has no next occurrence.
 const YEARS_MAX: i16 = 5;
 /// Within this many years every combination of leap year and day of the week occurs.
 const CYCLE_YEARS: i16 = 40;
-/// Start of the search for a pattern's first moment; any year would do.
+/// The year from which a pattern's first occurrence is searched; any year would do.
 const CYCLE_START_YEAR: i16 = 2000;
 /// The last year that patterns support.
 const YEAR_MAX: i16 = 5000;
@@ -48,12 +48,12 @@ pub enum CalendarError {
 /// When a recurring job is due.
 ///
 /// Five fields (minute, hour, day of the month, month, day of the week), or six with seconds first; or `@hourly`,
-/// `@daily`, `@weekly`, `@monthly`, `@yearly`, `@annually`. Names of months and days, lists, ranges and steps are taken,
-/// and `L`, `W` and `#` for last, nearest workday and n-th.
+/// `@daily`, `@weekly`, `@monthly`, `@yearly`, `@annually`. Names of months and days, lists, ranges and steps are
+/// accepted, as are `L`, `W` and `#` for last, nearest workday and n-th.
 ///
-/// The rest follows Vixie cron. A day must match both day fields if one of them begins with `*`, and either otherwise. A
-/// pattern has fixed times unless its second, minute or hour begins with `*`. A fixed time that the clocks skip runs at
-/// the end of the gap, and one that they repeat runs the first time only. Other patterns follow elapsed time.
+/// The rest follows Vixie cron. A day must match both day fields if one of them begins with `*`, and either otherwise.
+/// A pattern has fixed times unless its second, minute or hour begins with `*`. A fixed time that the clocks skip runs
+/// at the end of the gap, and one that they repeat runs the first time only. Other patterns follow elapsed time.
 #[derive(Clone, Debug)]
 pub struct CronPattern {
     /// Six fields, seconds first.
@@ -62,7 +62,7 @@ pub struct CronPattern {
 }
 
 impl CronPattern {
-    /// Reads a pattern, whose times are in the time zone of this IANA name.
+    /// Parses a pattern whose times are in `time_zone`, an IANA name.
     pub fn parse(pattern: &str, time_zone: &str) -> Result<Self, CalendarError> {
         let zone = zone(time_zone)?;
         if pattern.len() > TEXT_BYTES_MAX {
@@ -81,7 +81,7 @@ impl CronPattern {
         Ok(read)
     }
 
-    /// The first moment after this one at which the pattern is due; none if that is more than [`YEARS_MAX`] years away.
+    /// Returns the first occurrence after `unix_ms`, or `None` if it is more than [`YEARS_MAX`] years away.
     pub fn next_after(&self, unix_ms: u64) -> Option<u64> {
         // Patterns have whole seconds, so a part of a second can be dropped.
         let second = i64::try_from(unix_ms / 1000).ok()?;
@@ -90,7 +90,7 @@ impl CronPattern {
         u64::try_from(next.timestamp().as_millisecond()).ok().filter(|next| *next > unix_ms)
     }
 
-    /// The search goes day by day; `years` limits it.
+    /// Returns the first occurrence after `from`. The search goes day by day, for at most `years` years.
     fn first_after(&self, from: &Zoned, years: i16) -> Option<Zoned> {
         let first = from.year();
         let last = first.saturating_add(years).min(YEAR_MAX);
@@ -124,7 +124,7 @@ fn parser(needs_both_days: bool) -> CronParser {
     CronParser::builder().seconds(Seconds::Required).year(Year::Required).dom_and_dow(needs_both_days).build()
 }
 
-/// The pattern with seconds and without nicknames.
+/// Normalises a pattern to six fields, seconds first, expanding shorthands such as `@daily`.
 fn six_fields(pattern: &str) -> Result<String, CalendarError> {
     let lower = pattern.trim().to_ascii_lowercase();
     if lower.starts_with('@') {
@@ -149,7 +149,7 @@ fn six_fields(pattern: &str) -> Result<String, CalendarError> {
     }
 }
 
-/// The parser's message, as a part of a sentence.
+/// Returns the parser's message in a form that fits inside a sentence.
 fn problem(error: &CronError) -> String {
     let text = match error {
         CronError::InvalidPattern(text) | CronError::IllegalCharacters(text) | CronError::ComponentError(text) => {
@@ -169,9 +169,9 @@ fn zone(name: &str) -> Result<TimeZone, CalendarError> {
     TimeZone::get(name).map_err(|_| CalendarError::UnknownZone { name: name.to_owned() })
 }
 
-/// The time that a text names: with `Z` or an offset as it is, else in the time zone of this IANA name; a time of the
-/// day alone is the next such time after now. A time that clocks skip is moved by the length of the gap; of a time that
-/// occurs twice, the first one counts.
+/// Parses a time. One with `Z` or an offset is absolute; any other is in `time_zone`, an IANA name. A bare time of day
+/// means its next occurrence after now. A time in a daylight saving gap is moved by the length of the gap, and an
+/// ambiguous time resolves to its first occurrence.
 pub fn parse_time(text: &str, now_unix_ms: u64, time_zone: &str) -> Result<u64, CalendarError> {
     let zone = zone(time_zone)?;
     if text.len() > TEXT_BYTES_MAX {
@@ -199,14 +199,14 @@ pub fn parse_time(text: &str, now_unix_ms: u64, time_zone: &str) -> Result<u64, 
     u64::try_from(found.as_millisecond()).map_err(|_| out_of_range())
 }
 
-/// `06:00` or `06:00:30`.
+/// Returns whether `text` looks like `06:00` or `06:00:30`.
 fn is_time_of_day(text: &str) -> bool {
     let parts: Vec<&str> = text.split(':').collect();
     (2..=3).contains(&parts.len())
         && parts.iter().all(|part| part.len() == 2 && part.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// A moment in RFC 3339, in UTC.
+/// Formats a Unix time as RFC 3339, in UTC.
 pub fn rfc3339(unix_ms: u64) -> String {
     let moment = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     moment.map_or_else(|| format!("{unix_ms} ms after 1970"), |moment| moment.to_string())

@@ -21,11 +21,12 @@ use quipu_spec::ids::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The workers without the secret.
+/// The registry of workers that joined with a token instead of the cluster's secret.
 pub struct JoinedWorkers {
     store: Arc<Store>,
     nodes: Arc<NodeTable>,
-    /// The authority by which they know the cluster; `None` with the operator's own authority, which signs elsewhere.
+    /// The fingerprint of the authority by which workers recognise the cluster; `None` if the operator's own authority
+    /// signs the certificates.
     authority: Option<Fingerprint>,
     workers_max: u32,
     tokens_max: usize,
@@ -49,7 +50,7 @@ impl JoinedWorkers {
         }
     }
 
-    /// Makes a join token; it is good once it is durable.
+    /// Issues a join token, which is valid once it is durable.
     pub(crate) async fn issue(&self, new: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
         let Some(authority) = self.authority else {
             let message =
@@ -105,8 +106,8 @@ impl JoinedWorkers {
         Ok(good.map(view).collect())
     }
 
-    /// Expels a worker: its certificate is worth nothing once this is durable, and its links are closed. The token that it
-    /// joined with is gone with it, or it could come back under another name.
+    /// Expels a worker: once this is durable, its certificate is refused and its links are closed. Its join token is
+    /// removed too, or the worker could rejoin under another name.
     pub(crate) async fn revoke(&self, node: &NodeId) -> Result<(), ServiceError> {
         match self.decide(Command::RevokeWorker(node.clone())).await.map_err(store_error)? {
             CommandOutcome::Done => {
@@ -138,13 +139,14 @@ impl WorkerRegistry for JoinedWorkers {
     async fn join(&self, application: JoinApplication<'_>) -> Result<JoinedWorker, JoinRefusal> {
         let trouble = |error: StoreError| JoinRefusal::Trouble(error.to_string());
         let JoinApplication { token, secret, node_id, request } = application;
-        // Read first: who knows no token makes nothing durable.
+        // Check the token with a read first, so that a caller without one causes no write.
         let known = self.store.join_token(token).map_err(trouble)?;
         let is_right = |record: &JoinTokenRecord| blake3::Hash::from(record.digest) == blake3::Hash::from(secret);
         if !known.as_ref().is_some_and(is_right) {
             return Err(JoinRefusal::BadToken);
         }
-        // A worker that has lost its key continues its membership: the store takes that for a repeated request.
+        // A worker that has lost its key keeps its membership: with the former request id, the store sees a repeated
+        // request.
         let is_valid = known.is_some_and(|record| record.uses_left > 0 && record.expires_at_ms > unix_ms());
         let former = self.store.joined_worker(node_id).map_err(trouble)?;
         let former = former.filter(|former| is_valid && former.token == token && !self.nodes.is_connected(node_id));

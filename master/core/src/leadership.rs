@@ -6,28 +6,28 @@ use quipu_spec::ids::NodeId;
 use std::net::SocketAddr;
 use tokio::sync::watch;
 
-/// Another master, which leads.
+/// The identity and addresses of another master that is the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     pub node_id: NodeId,
-    /// Where it serves clients.
+    /// The address on which the leader serves clients.
     pub http: SocketAddr,
-    /// Where it listens for workers.
+    /// The address on which the leader listens for workers.
     pub rpc: Option<SocketAddr>,
 }
 
 /// The state of this master's copy of a replicated job log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// It has no vote yet.
+    /// The master has no vote yet.
     Joining,
-    /// It has not caught up with a leader since its start, so it may lack the revocation of a token.
+    /// The master has not caught up with a leader since its start, so it may lack the revocation of a token.
     CatchingUp,
     Current,
     Removed,
 }
 
-/// Who leads, as far as this master knows.
+/// The current leader, as far as this master knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lead {
     /// This master, in this term.
@@ -40,7 +40,7 @@ pub enum Lead {
 }
 
 impl Lead {
-    /// The term in which this master leads, if it does.
+    /// Returns the term in which this master leads, if it does.
     pub fn term(&self) -> Option<u64> {
         match *self {
             Self::Here { term } => Some(term),
@@ -49,23 +49,23 @@ impl Lead {
     }
 }
 
-/// Follows who leads.
+/// A watch on the current leader.
 #[derive(Clone, Debug)]
 pub struct Leadership(watch::Receiver<Lead>);
 
 impl Leadership {
-    /// Of a master that has its store for itself.
+    /// Returns the leadership of a single master, which always leads.
     pub fn alone() -> Self {
         let (_, lead) = watch::channel(Lead::Here { term: 0 });
         Self(lead)
     }
 
-    /// Of a master that hears of it from the log.
+    /// Tracks leadership as the Raft log reports it.
     pub fn following(lead: watch::Receiver<Lead>) -> Self {
         Self(lead)
     }
 
-    /// Whether another master may lead, now or later.
+    /// Returns whether another master may lead, now or later.
     pub fn is_shared(&self) -> bool {
         self.0.has_changed().is_ok()
     }
@@ -74,7 +74,7 @@ impl Leadership {
         self.0.borrow().clone()
     }
 
-    /// The address at which workers reach the leader, if that is another master.
+    /// Returns the address at which workers reach the leader, if that is another master.
     pub fn leader_rpc(&self) -> Option<SocketAddr> {
         if let Lead::Elsewhere(leader) = &*self.0.borrow() { leader.rpc } else { None }
     }
@@ -83,12 +83,12 @@ impl Leadership {
         self.term().is_some()
     }
 
-    /// The term in which this master leads, if it does.
+    /// Returns the term in which this master leads, if it does.
     pub fn term(&self) -> Option<u64> {
         self.0.borrow().term()
     }
 
-    /// Waits until this master leads; gives the term.
+    /// Waits until this master leads, and returns the term.
     pub async fn won(&self) -> u64 {
         let mut following = self.clone();
         loop {
@@ -99,7 +99,7 @@ impl Leadership {
         }
     }
 
-    /// Waits until it is somebody else who leads, or another term.
+    /// Waits until the leader or the term differs from `lead`.
     pub async fn over(&self, lead: &Lead) {
         let mut following = self.clone();
         while following.now() == *lead {
@@ -107,7 +107,7 @@ impl Leadership {
         }
     }
 
-    /// Waits until another one leads than the last time, and says who; for ever, where that can't change.
+    /// Waits for the next change of leadership, and returns the new leader. Never resolves on a single master.
     pub async fn changed(&mut self) -> Lead {
         match self.0.changed().await {
             Ok(()) => self.0.borrow_and_update().clone(),

@@ -25,7 +25,7 @@ pub struct LocalMasterArgs {
     pub store: Opened,
     pub admission: Admission,
     pub results: ResultStorage,
-    /// Without a place for uploads, the master refuses them.
+    /// The storage for uploads. Without it, the master refuses them.
     pub uploads: Option<Arc<Uploads>>,
     pub eval: Arc<EvalEngine>,
     pub tunables: Tunables,
@@ -134,9 +134,10 @@ impl LocalMaster {
         self.tree.stop().await;
     }
 
-    /// Stops the dispatcher and fails every unfinished job with `error`. While it is polled, it also fails each new job.
+    /// Stops the dispatcher and fails every unfinished job with `error`. While it is polled, it also fails each new
+    /// job.
     pub async fn fail_jobs(&self, error: ServiceError) -> Infallible {
-        // A dispatcher that stops cancels the jobs that it serves, so these get their error first.
+        // A stopping dispatcher cancels the jobs that it serves, so fail them with `error` first.
         self.fail_served(&error);
         self.stop().await;
         loop {

@@ -18,7 +18,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Weight of the newest shard in a worker's measured rate.
 const RATE_WEIGHT: f64 = 0.2;
-/// Nodes that are kept for people to look at; those that went first are removed first.
+/// The maximum number of listed nodes. When the list is full, the node that departed first is removed.
 const NODES_MAX: usize = 10_000;
 const STORAGE_NOTE: &str = "it cannot use some shared storage, and gets only other shards; see `quipu status`";
 
@@ -36,11 +36,11 @@ pub struct GossipNode {
 pub struct NodeTable {
     shard_us: AtomicU64,
     nodes: Mutex<BTreeMap<NodeId, NodeView>>,
-    /// How long a node is kept that has gone.
+    /// How long a departed node stays listed, in milliseconds.
     gone_ms: u64,
     rivals: Mutex<Vec<Rival>>,
     storage_faults: Mutex<Vec<StorageFaultView>>,
-    /// Who this master is, and who leads.
+    /// This master's id, and its view of the leadership.
     led: OnceLock<(NodeId, Leadership)>,
 }
 
@@ -68,13 +68,13 @@ impl NodeTable {
         }
     }
 
-    /// Marks the master that leads from now on.
+    /// Starts tracking `leadership`, so that the leader is marked in the list.
     pub fn follow(&self, me: NodeId, leadership: Leadership) {
-        // A second call would say the same.
+        // A second call would set the same value.
         let _ = self.led.set((me, leadership));
     }
 
-    /// Whether a master leads that this one can reach; the only one always does.
+    /// Returns whether this master can reach a leader. A single master always can.
     pub fn has_leader(&self) -> bool {
         self.led.get().is_none() || self.leader().is_some()
     }
@@ -96,7 +96,7 @@ impl NodeTable {
         self.all_at(unix_ms())
     }
 
-    /// The nodes at this time; those that went too long before it are forgotten.
+    /// Returns the nodes at `now_ms`, after forgetting those that departed more than `gone_ms` ago.
     fn all_at(&self, now_ms: u64) -> Vec<NodeView> {
         let (leader, mut nodes) = (self.leader(), self.lock());
         nodes.retain(|_, node| !node.state.is_gone() || now_ms.saturating_sub(node.since_ms) < self.gone_ms);
@@ -105,14 +105,14 @@ impl NodeTable {
             // Every token may list nodes, so the note does not name the path.
             let has_fault = faults.iter().any(|fault| fault.node_id == node.id);
             let note = node.note.clone().or_else(|| has_fault.then(|| STORAGE_NOTE.to_owned()));
-            // Nobody counts on the speed of a worker that does nothing.
+            // An idle worker is shown with no rate.
             let rows_per_s = if node.leased > 0 { node.rows_per_s } else { 0.0 };
             NodeView { rows_per_s, note, leader: leader.as_ref() == Some(&node.id), ..node.clone() }
         };
         nodes.values().map(shown).collect()
     }
 
-    /// Removes a node that has gone.
+    /// Removes a departed node.
     pub fn forget(&self, id: &NodeId) -> Result<(), ServiceError> {
         let mut nodes = self.lock();
         match nodes.get(id).map(|node| node.state) {
@@ -131,7 +131,7 @@ impl NodeTable {
         }
     }
 
-    /// The masters of this cluster that lead another store.
+    /// Returns the masters of this cluster that lead another store.
     pub fn rivals(&self) -> Vec<Rival> {
         self.rivals.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -157,17 +157,17 @@ impl NodeTable {
         self.lock().get(id).is_some_and(|node| matches!(node.state, NodeState::Up | NodeState::Draining))
     }
 
-    /// The term in which this master leads, if it does.
+    /// Returns the term in which this master leads, if it does.
     pub fn term(&self) -> Option<u64> {
         self.led.get().map_or(Some(0), |(_, leadership)| leadership.term())
     }
 
-    /// The slot time of recent shards, as a moving average.
+    /// Returns the moving average of the slot time of recent shards, in microseconds.
     pub fn shard_us(&self) -> u64 {
         self.shard_us.load(Ordering::Relaxed)
     }
 
-    /// Whether a worker is there that takes work.
+    /// Returns whether any worker is connected and not draining.
     pub fn has_worker(&self) -> bool {
         self.lock().values().any(|node| node.role == Role::Worker && node.state == NodeState::Up)
     }
@@ -203,7 +203,7 @@ impl NodeTable {
         change(node);
     }
 
-    /// Gossip has found a node. Masters are up with that; workers once they are linked.
+    /// Notes that gossip has found a node. That makes a master up; a worker is up only once it is linked.
     pub fn gossiped(&self, seen: &GossipNode) {
         self.change(&seen.id, |node| {
             node.role = seen.role;
@@ -219,7 +219,8 @@ impl NodeTable {
         });
     }
 
-    /// Gossip has lost a node, or it has said goodbye. That is only a hint: a worker whose link is open stays up.
+    /// Notes that gossip has lost a node, or that the node has left. That is only a hint: a worker whose link is open
+    /// stays up.
     pub fn gossiped_down(&self, id: &NodeId, has_left: bool) {
         let gone = if has_left { NodeState::Left } else { NodeState::Lost };
         let mut nodes = self.lock();
@@ -262,7 +263,7 @@ impl NodeTable {
         });
     }
 
-    /// A worker was refused, because it has another version.
+    /// Notes that a worker was refused because it has another version.
     pub fn refused(&self, hello: &Hello, reason: &str) {
         self.change(&hello.node_id, |node| {
             become_state(node, NodeState::Known);
@@ -273,7 +274,7 @@ impl NodeTable {
         });
     }
 
-    /// A second worker calls itself like this one.
+    /// Notes that a second worker has connected with this node id.
     pub fn contested(&self, id: &NodeId) {
         let note = "a second worker has the same --node-id, and waits until this one has gone";
         self.change(id, |node| node.note = Some(note.to_owned()));
@@ -287,8 +288,8 @@ impl NodeTable {
         self.change(id, |node| become_state(node, NodeState::Draining));
     }
 
-    /// The link of a worker is closed. Its next state is [`NodeState::Left`] or [`NodeState::Lost`], or
-    /// [`NodeState::Known`] where its process has a newer link.
+    /// Notes that a worker's link is closed. `next` is [`NodeState::Left`] or [`NodeState::Lost`], or
+    /// [`NodeState::Known`] if its process has a newer link.
     pub fn unlinked(&self, id: &NodeId, next: NodeState) {
         self.change(id, |node| {
             become_state(node, next);
@@ -298,8 +299,8 @@ impl NodeTable {
         });
     }
 
-    /// The links of all workers have ended with their dispatcher. Those that live are welcomed by the next one, which may be
-    /// another master's; the others must not be listed as up when this master leads again.
+    /// Marks all workers as unlinked, because their links ended with the dispatcher. Live workers reconnect to the next
+    /// one, possibly on another master; the rest must not be listed as up when this master leads again.
     pub fn unlink_all(&self) {
         self.set_storage_faults(Vec::new());
         let is_linked =
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn node_that_has_gone_is_listed_for_a_while_with_how_it_went() {
+    fn departed_node_is_listed_until_expiry() {
         let table = NodeTable::new(1_000_000);
         let (left, lost) = (seen(&table, "a", Role::Worker), seen(&table, "b", Role::Master));
         seen(&table, "c", Role::Master);
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn the_master_that_leads_is_marked_and_no_other() {
+    fn only_current_leader_is_marked() {
         let table = NodeTable::default();
         let [one, other] = ["a", "b"].map(|id| seen(&table, id, Role::Master));
         let (lead, leads) = tokio::sync::watch::channel(Lead::Here { term: 1 });
@@ -378,14 +379,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_that_has_gone_is_forgotten() {
+    fn only_departed_node_can_be_forgotten() {
         let table = NodeTable::default();
         let id = seen(&table, "a", Role::Worker);
         assert_eq!(table.forget(&id).expect_err("it is there").code, "node_is_there");
         table.unlinked(&id, NodeState::Lost);
         table.forget(&id).expect("forgotten");
         assert_eq!(table.forget(&id).expect_err("it is not known").code, "unknown_node");
-        // Gossip that comes late makes no new node of it.
+        // Late gossip does not add the node again.
         table.gossiped_down(&id, false);
         assert_eq!(table.all(), []);
     }

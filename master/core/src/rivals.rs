@@ -17,13 +17,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-/// How long a master that has seeds waits for one of them to answer, before it begins alone.
+/// How long a master with seeds waits for one of them to answer, before it starts alone.
 const SEEDS_PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rival {
     pub node_id: NodeId,
-    /// Of its link, or else of its gossip.
+    /// The rival's link address, or else its gossip address.
     pub address: SocketAddr,
 }
 
@@ -34,7 +34,7 @@ impl fmt::Display for Rival {
 }
 
 impl Rival {
-    /// The warning for an operator, with its remedy.
+    /// Returns the warning for an operator, with the remedy.
     pub fn warning(&self) -> String {
         format!(
             "master {self} is also in this cluster, with a separate store: the two share neither jobs nor workers. \
@@ -43,7 +43,7 @@ impl Rival {
     }
 }
 
-/// The rivals of this master among these members. A predecessor at its own address is none.
+/// Returns this master's rivals among `members`. A predecessor at its own address is not a rival.
 fn among(members: &[Member], me: &Member, store: Uuid) -> BTreeSet<Rival> {
     let rivals = members.iter().filter(|member| {
         let facts = &member.identity;
@@ -58,7 +58,7 @@ fn among(members: &[Member], me: &Member, store: Uuid) -> BTreeSet<Rival> {
 pub struct Lookout {
     pub gossip: GossipHandle,
     pub store: Arc<Store>,
-    /// After this time gossip has noticed that a node is dead.
+    /// The time within which gossip detects a dead node.
     pub verdict: Duration,
 }
 
@@ -67,11 +67,11 @@ impl Lookout {
         among(&self.gossip.members(), &self.gossip.me(), self.store.id())
     }
 
-    /// A rival that lives, if the seeds know one.
+    /// Returns a live rival, if the seeds know one.
     pub async fn first(&self) -> Option<Rival> {
         let mut events = self.gossip.events();
         if self.gossip.members().is_empty() {
-            // Nobody may answer: then this is the first node.
+            // If no seed answers, this is the first node.
             let _ = timeout(SEEDS_PATIENCE, events.recv()).await;
         }
         let mut seen = self.rivals();
@@ -83,11 +83,11 @@ impl Lookout {
         seen.pop_first()
     }
 
-    /// Tells of the rivals that come and go later, for as long as the master runs.
+    /// Reports rivals that appear or leave later, for as long as the master runs.
     pub async fn watch(self, nodes: Arc<NodeTable>, leadership: Leadership) {
         let (mut before, mut told) = (BTreeSet::new(), BTreeSet::new());
         loop {
-            // One that does not lead may not have the others' store yet.
+            // A follower may not have adopted the other masters' store id yet.
             let now = if leadership.is_here() { self.rivals() } else { BTreeSet::new() };
             let sure: BTreeSet<Rival> = now.intersection(&before).cloned().collect();
             for rival in sure.difference(&told) {

@@ -9,9 +9,10 @@ use quipu_spec::ids::ScheduleId;
 use quipu_spec::job::{JobSpec, MissedRuns, Overlap, ScheduleSpec};
 use std::collections::BTreeSet;
 
-/// A run that is decided later than this after its time is late: the master was down, or the schedule was paused.
+/// The delay in milliseconds beyond which a run counts as late, because the master was down or the schedule was paused.
 const LATE_MS: u64 = 5_000;
-/// Runs that are checked at once, so that a pattern of seconds and a long absence do not keep the master busy.
+/// The maximum number of due runs examined per decision. It bounds the work for a per-second pattern after long
+/// downtime.
 const LOOK_MAX: u32 = 10_000;
 
 /// The figures of one schedule.
@@ -19,25 +20,25 @@ const LOOK_MAX: u32 = 10_000;
 pub struct ScheduleFigures {
     pub schedule: ScheduleId,
     pub namespace: Namespace,
-    /// Runs left out, for whatever reason.
+    /// The number of skipped runs, for any reason.
     pub left_out: u64,
     pub history: RunHistory,
 }
 
-/// A schedule's rules for runs that are late, or meet an earlier one.
+/// A schedule's rules for runs that are late, or overlap an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunRules {
     pub missed: MissedRuns,
-    /// How late a run may be that is made up for.
+    /// The maximum delay in milliseconds of a missed run that is still caught up.
     pub missed_within_ms: Option<u64>,
-    /// Late runs that are made up for at most, the newest.
+    /// The maximum number of missed runs that are caught up. The newest are kept.
     pub catch_up_max: u32,
     pub overlap: Overlap,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ScheduleDecision {
-    /// No run is due before this time; without one, the pattern has no further run.
+    /// No run is due before this time. `None` means that the pattern has no further run.
     Wait(Option<u64>),
     /// Submit the run that was due at this time.
     Run { due_ms: u64, earlier: EarlierRuns },
@@ -52,11 +53,11 @@ pub enum ScheduleDecision {
 /// The treatment of runs that have not ended when the next one is submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EarlierRuns {
-    /// They go on beside it; or there are none.
+    /// Earlier runs, if any, continue concurrently.
     GoOn,
-    /// It waits for their end.
+    /// The new run waits for the earlier runs to end.
     GoFirst,
-    /// They are cancelled.
+    /// The earlier runs are cancelled.
     End,
 }
 
@@ -69,7 +70,7 @@ pub enum SkipReason {
 }
 
 impl RunRules {
-    /// How late a run may be, to be submitted at all.
+    /// Returns the maximum delay at which a run is still submitted.
     fn window_ms(&self) -> u64 {
         match self.missed {
             MissedRuns::Skip => LATE_MS,
@@ -77,22 +78,22 @@ impl RunRules {
         }
     }
 
-    /// Decides about a run that is due, or was, while an earlier one has not ended.
+    /// Decides about a due run while an earlier one has not ended.
     fn beside_earlier(&self, due_ms: u64, now_ms: u64) -> ScheduleDecision {
         let run = |earlier| ScheduleDecision::Run { due_ms, earlier };
         match self.overlap {
             Overlap::Allow => run(EarlierRuns::GoOn),
             Overlap::Queue => run(EarlierRuns::GoFirst),
             Overlap::Replace => run(EarlierRuns::End),
-            // Runs that are made up for are due together: they come one after the other, or only the first would come.
+            // Catch-up runs are all due at once, so they are queued; skipping overlaps would run only the first.
             Overlap::Skip if is_older(due_ms, LATE_MS, now_ms) => run(EarlierRuns::GoFirst),
             Overlap::Skip => ScheduleDecision::Skip { runs: 1, up_to_ms: due_ms, reason: SkipReason::Overlap },
         }
     }
 }
 
-/// Decides about the next runs of a schedule. Runs up to `decided_ms` are decided; `is_busy` says whether a submitted one
-/// has not ended.
+/// Decides about the next runs of a schedule. Runs up to `decided_ms` are already decided, and `is_busy` says whether a
+/// submitted run is unfinished.
 pub fn decide(
     pattern: &CronPattern,
     decided_ms: u64,
@@ -106,7 +107,8 @@ pub fn decide(
     }
     let due = std::iter::successors(Some(first_ms), |last_ms| pattern.next_after(*last_ms));
     let due: Vec<u64> = due.take_while(|due_ms| *due_ms <= now_ms).take(LOOK_MAX as usize).collect();
-    // They are in order, so those that are too old come first; of the others that are late, the newest are kept.
+    // The due times ascend, so the runs that are too old come first. Among the remaining late runs, the newest are
+    // kept.
     let too_old = due.partition_point(|due_ms| is_older(*due_ms, rules.window_ms(), now_ms));
     let late = due.partition_point(|due_ms| is_older(*due_ms, LATE_MS, now_ms));
     let skipped = too_old.max(late.saturating_sub(rules.catch_up_max as usize));
@@ -121,13 +123,13 @@ fn is_older(due_ms: u64, age_ms: u64, now_ms: u64) -> bool {
     due_ms.saturating_add(age_ms) < now_ms
 }
 
-/// A schedule's accepted spec. Fails where the record is damaged.
+/// Parses a schedule's stored spec. Fails if the record is damaged.
 pub fn spec_of(record: &ScheduleRecord) -> Result<ScheduleSpec, ServiceError> {
     ScheduleSpec::from_json(&record.spec)
         .map_err(|cause| ServiceError::new(Code::BadSpec, format!("read a schedule's spec: {cause}")))
 }
 
-/// The uploads that schedules read, with their namespaces: they are needed whether or not a job is there that reads them.
+/// The uploads that schedules read, with their namespaces. They must be kept even while no job reads them.
 #[derive(Debug, Default)]
 pub struct ScheduledUploads(BTreeSet<(String, Namespace)>);
 
@@ -142,12 +144,12 @@ impl ScheduledUploads {
         Self(specs.into_iter().flat_map(uploads).collect())
     }
 
-    /// By digest and owner.
+    /// Returns the uploads as pairs of digest and owner.
     pub fn into_all(self) -> BTreeSet<(String, Namespace)> {
         self.0
     }
 
-    /// Whether a schedule reads this upload: one of a namespace, or any.
+    /// Returns whether a schedule reads this upload: a schedule of `namespace`, or any if that is `None`.
     pub fn reads(&self, digest: &str, namespace: Option<&Namespace>) -> bool {
         match namespace {
             Some(namespace) => self.0.contains(&(digest.to_owned(), namespace.clone())),
@@ -182,21 +184,21 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_is_due_is_submitted_once_its_time_has_come() {
+    fn run_is_submitted_when_due() {
         assert_eq!(decide_at(0.5, MissedRuns::Skip), ScheduleDecision::Wait(Some(MINUTE)));
         assert_eq!(decide_at(1.0, MissedRuns::Skip), run(1, EarlierRuns::GoOn));
         assert_eq!(decide_at(1.05, MissedRuns::Run), run(1, EarlierRuns::GoOn));
     }
 
     #[test]
-    fn missed_runs_are_left_out_where_that_is_asked_for() {
+    fn skip_policy_drops_missed_runs() {
         let skip = |runs| ScheduleDecision::Skip { runs, up_to_ms: runs * MINUTE, reason: MISSED };
         assert_eq!(decide_at(4.5, MissedRuns::Skip), skip(4));
         assert_eq!(decide_at(4.01, MissedRuns::Skip), skip(3), "the fourth is not late");
     }
 
     #[test]
-    fn missed_runs_are_made_up_for_oldest_first_up_to_the_limit_and_the_window() {
+    fn missed_runs_are_caught_up_within_limits() {
         assert_eq!(decide_at(3.5, MissedRuns::Run), run(1, EarlierRuns::GoOn));
         let skip = |runs| ScheduleDecision::Skip { runs, up_to_ms: runs * MINUTE, reason: MISSED };
         assert_eq!(decide_at(5.5, MissedRuns::Run), skip(2));
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_run_that_goes_on_is_met_as_the_schedule_says() {
+    fn overlap_policy_handles_unfinished_run() {
         let meet = |minutes, missed, overlap| decide_by(minutes, &rules(missed, overlap), true);
         let skipped = ScheduleDecision::Skip { runs: 1, up_to_ms: MINUTE, reason: SkipReason::Overlap };
         assert_eq!(meet(1.0, MissedRuns::Skip, Overlap::Skip), skipped);
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_absence_is_looked_at_in_bounded_pieces() {
+    fn long_downtime_is_scanned_in_batches() {
         let pattern = CronPattern::parse("* * * * * *", "UTC").expect("a pattern");
         let now_ms = 365 * 24 * 60 * MINUTE;
         match decide(&pattern, 0, &rules(MissedRuns::Run, Overlap::Skip), false, now_ms) {
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_is_in_use_from_one_run_of_its_schedule_to_the_next() {
+    fn schedule_keeps_its_upload_in_use() {
         let spec = r#"{"cron":"@monthly","job":{"queue":{"namespace":"a"},"kind":{"map":{"formula":"x","name":"y",
             "schema":{"format":"csv","delimiter":44,"columns":[]},"input":{"uploaded":{"digest":"d"}}}}}}"#;
         let uploads = ScheduledUploads::of(&[serde_json::from_str(spec).expect("a spec")]);
@@ -267,9 +269,9 @@ mod tests {
     }
 
     proptest! {
-        /// A master that is awake in some spans and away in others, and runs that take their time.
+        /// Simulates a master with periods of downtime, and runs of varying duration.
         #[test]
-        fn each_run_is_decided_once_and_by_the_rules(
+        fn each_run_is_decided_exactly_once(
             place in prop::sample::select(&CHANGES[..]),
             pattern in prop::sample::select(&PATTERNS[..]),
             rules in any_rules(),
@@ -279,14 +281,14 @@ mod tests {
             let pattern = CronPattern::parse(pattern, place.0).expect("a pattern");
             let start_ms = moment(place.1);
             let end_ms = start_ms + 6 * 24 * 60 * MINUTE;
-            // Times at which the master is away.
+            // The periods in which the master is down.
             let (mut away, mut at_ms) = (Vec::new(), start_ms);
             for (awake, absent) in absences {
                 away.push(at_ms + awake..at_ms + awake + absent);
                 at_ms += awake + absent;
             }
             let (mut now_ms, mut decided_ms) = (start_ms, start_ms);
-            // Submitted runs: when they begin and end.
+            // The start and end times of the submitted runs.
             let mut runs: Vec<std::ops::Range<u64>> = Vec::new();
             let mut decided = 0;
             while now_ms < end_ms {
@@ -333,7 +335,7 @@ mod tests {
         }
 
         #[test]
-        fn a_time_of_the_day_comes_once_a_day_whatever_clocks_do(
+        fn daily_time_runs_once_per_day_across_dst(
             place in prop::sample::select(&CHANGES[..]),
             (hour, minute) in (0..24, 0..60),
         ) {

@@ -4,7 +4,8 @@
 //! supervisor (one for one, 20 restarts in 10 s)
 //!  `- dispatcher           the scheduler's shell; restarts under a new epoch from the table of jobs
 //! ```
-//! Gossip, worker connections and HTTP are not actors. They are tasks that `quipu-master` starts and stops with the node.
+//! Gossip, worker connections and HTTP are not actors. They are tasks that `quipu-master` starts and stops with the
+//! node.
 
 use crate::dispatcher::{DispatcherArgs, DispatcherHandle};
 use crate::leadership::{Lead, Leadership};
@@ -23,16 +24,17 @@ use tokio_util::sync::CancellationToken;
 /// How long the dispatcher may take to stop.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Pause before a tree is started again that has not come up, or has given up: whoever was just elected waits for word of
-/// the others, and who is deposed may not know yet.
+/// The delay before restarting a tree that failed to start or gave up. A new leader may still wait to hear from the
+/// other masters, and a deposed one may not know yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// So many failures in a row, while the others follow it, are this master's own fault.
+/// The maximum number of consecutive failures with confirmed leadership. Beyond it, the fault is this master's own, and
+/// it gives up.
 const FAILURES_MAX: u32 = 50;
 
 /// Reloads the state that a new leader needs before it begins.
 pub type BeforeLeading = Box<dyn Fn() -> Result<(), StoreError> + Send + Sync>;
 
-/// The tree of one of several masters that share a log: it is there while that master leads.
+/// The supervision tree of a master with a replicated log. It runs only while that master leads.
 pub struct LeadersTree {
     dispatcher: watch::Receiver<Option<DispatcherHandle>>,
     stop: CancellationToken,
@@ -63,17 +65,17 @@ struct TreeKeeper {
     stop: CancellationToken,
 }
 
-/// The tree fails though this master leads.
+/// The tree keeps failing although this master leads.
 struct GaveUp;
 
 impl TreeKeeper {
-    /// Runs a tree until the term is over or the master stops; true where it has failed before.
+    /// Runs a tree until the term ends or the master stops. Returns true if the tree failed first.
     async fn lead(&self, term: u64) -> bool {
         let start = async {
             (self.before)().map_err(|error| SpawnErr::StartupFailed(error.into()))?;
             MasterTree::start_as(self.args.clone(), Arc::clone(&self.sender)).await
         };
-        // Without most of the others, the dispatcher's first entry is never decided.
+        // The start must be cancellable: without a quorum, the dispatcher's first command is never decided.
         let tree = match self.stop.run_until_cancelled(start).await {
             Some(Ok(tree)) => tree,
             Some(Err(error)) => {
@@ -103,7 +105,7 @@ impl TreeKeeper {
             };
             let has_failed = self.lead(term).await;
             self.args.nodes.unlink_all();
-            // The next leader serves them, and this one reads them again if it is that.
+            // The next leader serves these jobs. If that is this master again, it reloads them from the store.
             for job in self.args.jobs.active() {
                 self.args.jobs.stop_serving(job.id, false);
             }
@@ -137,7 +139,7 @@ impl NodeTree {
         }
     }
 
-    /// Resolves when restarts did not help.
+    /// Resolves when restarting the dispatcher has failed too often.
     pub async fn failed(&self) {
         match self {
             Self::Alone(tree) => tree.failed().await,
@@ -167,7 +169,7 @@ impl MasterTree {
         Self::start_as(args, Arc::new(watch::Sender::new(None))).await
     }
 
-    /// The same, with dispatchers that stand in the place of others.
+    /// Like [`Self::start`], but publishes each dispatcher through an existing `sender`.
     async fn start_as(
         args: DispatcherArgs,
         sender: Arc<watch::Sender<Option<DispatcherHandle>>>,

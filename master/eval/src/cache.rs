@@ -10,9 +10,10 @@ use quipu_calc::formula::{Formula, element_types};
 use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
 use std::sync::Arc;
 
-/// Bytes of an entry beside its content: its key twice, and its part of the table.
+/// The overhead of an entry in bytes: two copies of its key, and its share of the table.
 const ENTRY_BYTES: usize = 160;
-/// Expected size of entries, by which the caches lay out their shards; a formula of ten nodes takes about this.
+/// The expected size of an entry in bytes, from which the caches size their shards. A formula of ten nodes takes about
+/// this much.
 const ENTRY_BYTES_GUESS: u64 = 4 << 10;
 
 /// The warnings about a formula. `None` if it has none, which costs nothing to clone.
@@ -24,7 +25,7 @@ pub(super) struct Caches {
 }
 
 impl Caches {
-    /// `bytes_max` applies to each of the two.
+    /// Creates both caches, each limited to `bytes_max`.
     pub(super) fn new(bytes_max: u64) -> Self {
         let items = usize::try_from((bytes_max / ENTRY_BYTES_GUESS).max(1)).unwrap_or(usize::MAX);
         Self {
@@ -34,8 +35,8 @@ impl Caches {
     }
 }
 
-/// Identifies a formula, its variables' names and types, and its allowed symbols: parsing and checking depend on nothing
-/// else.
+/// Identifies a formula, its variables' names and types, and its allowed symbols: parsing and checking depend on
+/// nothing else.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct FormulaKey([u8; 32]);
 
@@ -69,7 +70,7 @@ impl ValueKey {
     }
 }
 
-/// A digest of parts, each with its length, so that two different lists of parts never give the same input.
+/// A hasher that prefixes each part with its length, so that different lists of parts never give the same input.
 struct Digest(blake3::Hasher);
 
 impl Digest {
@@ -111,7 +112,7 @@ impl Digest {
     fn value(&mut self, value: &Scalar) {
         match value {
             Scalar::Int(value) => self.tagged(0, value.to_le_bytes()),
-            // By its bits: 0.0 and -0.0 are two values.
+            // Hash the bits, because 0.0 and -0.0 are different values.
             Scalar::Float(value) => self.tagged(1, value.to_bits().to_le_bytes()),
             Scalar::Boolean(value) => self.tagged(2, u64::from(*value).to_le_bytes()),
             Scalar::String(text) => {
@@ -163,7 +164,7 @@ fn note_bytes(notes: &Notes) -> usize {
     notes.as_deref().unwrap_or_default().iter().map(String::len).sum()
 }
 
-/// Bytes of an outcome beside its own size.
+/// Returns the heap bytes of an outcome.
 pub(super) fn outcome_bytes(outcome: &Outcome) -> usize {
     match outcome {
         Ok(value) => value_bytes(value),

@@ -10,9 +10,9 @@
 //! A job costs a disk write and a round trip to a worker, which take milliseconds; most formulas take a microsecond. A
 //! formula that cannot cost more than a switch of threads runs inline. Any other runs on the pool, so it never blocks
 //! the threads that serve requests. [`cache`] keeps parsed formulas and, on request, values. [`pool`] has the threads,
-//! and a `FairQueue` decides the order in which they serve tokens. Each formula counts against its token's rate limit like
-//! a request, as does the time of expensive ones. Guards and limits are those of jobs and values are bit-identical,
-//! since both use [`quipu_calc::formula`].
+//! and a `FairQueue` decides the order in which they serve tokens. Each formula counts against its token's rate limit
+//! like a request, as does the time of expensive ones. Guards and limits are those of jobs and values are
+//! bit-identical, since both use [`quipu_calc::formula`].
 //!
 //! [`library`] holds the user-defined functions of each namespace. Jobs and HTTP do not belong in this crate.
 
@@ -43,27 +43,27 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
-/// Largest request that may be evaluated on the caller's thread, in evaluations.
+/// The maximum number of evaluations in a request that runs on the caller's thread.
 const INLINE_EVALUATIONS_MAX: usize = 16;
-/// Bytes of formulas that may be parsed on the caller's thread: 40 ns a byte at worst, and a stack of 4 KiB a byte.
+/// The maximum bytes of formulas parsed on the caller's thread. Each byte costs up to 40 ns and 4 KiB of stack.
 const INLINE_PARSED_BYTES_MAX: usize = 256;
-/// Variables there: the search for the name nearest to an unknown one compares it with each.
+/// The maximum number of variables of an inline evaluation. Suggesting a name for an unknown one compares it with each.
 const INLINE_VARIABLES_MAX: usize = 32;
-/// Bytes of definitions there: they are hashed for each evaluation.
+/// The maximum bytes of definitions in an inline request, since they are hashed for each evaluation.
 const INLINE_DEFINED_BYTES_MAX: usize = 64 << 10;
-/// How long a request waits for the compiler of its modules before others have their turn.
+/// How long a request waits for its modules to compile before it yields to other requests.
 const COMPILER_PATIENCE: Duration = Duration::from_millis(1);
-/// How long past its deadline an evaluation is waited for: it can't be interrupted, and at the default limits the
-/// slowest takes 35 ms.
+/// How long to wait for an evaluation past its deadline. It can't be interrupted, and at the default limits the slowest
+/// takes 35 ms.
 const GRACE: Duration = Duration::from_millis(500);
-/// Seconds after which to try again when the queue is full.
+/// The retry delay in seconds that is suggested when the queue is full.
 const BUSY_RETRY_AFTER_S: u64 = 1;
 
 type Parsed = Result<(Formula, Notes), FormulaError>;
 
 #[derive(Clone, Copy)]
 pub struct Payer<'a> {
-    /// The token; without one, as the cluster's own, nothing is counted.
+    /// The token to charge; `None` for the cluster's own token, which is not charged.
     pub token: Option<TokenId>,
     pub tokens: &'a TokenTable,
 }
@@ -77,16 +77,16 @@ impl Payer<'_> {
 /// The decision about a request's next evaluation.
 enum NextStep {
     Evaluate,
-    /// Others have their turn first.
+    /// Yield to other requests first.
     Pause,
-    /// The request's time is over, or nobody waits for it any more.
+    /// Skip the evaluation: the deadline has passed, the caller has gone, or the response is full.
     LeaveOut(EvalFailure),
 }
 
 #[derive(Clone, Debug)]
 pub struct EvalConfig {
     pub limits: LimitsConfig,
-    /// Threads of the pool; 0 is half the cores, as the master has other work.
+    /// The number of threads in the pool. 0 means half the cores, since the master has other work.
     pub threads: usize,
 }
 
@@ -109,9 +109,9 @@ pub struct EvalStats {
     /// Parsed formulas found in the cache.
     pub formula_hits: u64,
     pub formula_misses: u64,
-    /// Values found in the cache, of requests that allow it.
+    /// Values found in the cache, for requests that allow caching.
     pub value_hits: u64,
-    /// Values that had to be computed, of such requests.
+    /// Values that had to be computed, for requests that allow caching.
     pub value_misses: u64,
 }
 
@@ -132,7 +132,7 @@ fn add(counter: &AtomicU64, n: usize) {
     counter.fetch_add(n as u64, Ordering::Relaxed);
 }
 
-/// Evaluates formulas at once. A master has one; HTTP and gRPC share it.
+/// The engine for synchronous evaluation. A master has one, which HTTP and gRPC share.
 pub struct EvalEngine {
     config: EvalConfig,
     caches: Caches,
@@ -150,7 +150,7 @@ impl std::fmt::Debug for EvalEngine {
 }
 
 impl EvalEngine {
-    /// An engine whose threads start when they are needed, and end with it.
+    /// Creates an engine. Its threads start on first use, and end when it is dropped.
     pub fn new(config: EvalConfig) -> Arc<Self> {
         let formula = config.limits.formula.effective();
         let config = EvalConfig { limits: LimitsConfig { formula, ..config.limits }, ..config };
@@ -167,9 +167,9 @@ impl EvalEngine {
         })
     }
 
-    /// Evaluates a request; the outcomes are in its order. A formula without a value has an outcome too. Fails with
-    /// [`ErrorKind::TooLarge`] for more evaluations or variables than allowed, with [`ErrorKind::Busy`] where the queue
-    /// is full or the deadline has passed in it, with [`ErrorKind::Deadline`] where a single formula takes too long.
+    /// Evaluates a request, and returns an outcome for each evaluation in order, including failed ones. Fails with
+    /// [`ErrorKind::TooLarge`] for too many evaluations or variables, with [`ErrorKind::Busy`] if the queue is full or
+    /// the deadline passes in it, and with [`ErrorKind::Deadline`] if a single formula takes too long.
     pub async fn evaluate(
         self: &Arc<Self>,
         payer: Payer<'_>,
@@ -205,12 +205,13 @@ impl EvalEngine {
     /// Checks a formula without evaluating it. Fails like [`Self::evaluate`].
     pub async fn check(self: &Arc<Self>, payer: Payer<'_>, request: CheckRequest) -> Result<CheckAnswer, ServiceError> {
         let deadline = Instant::now() + Duration::from_millis(self.config.limits.eval_deadline_ms);
-        // The typed form's cost is not known before it is made, so this is always done in the pool.
+        // The cost of building the intermediate representation is not known in advance, so always use the pool.
         self.in_pool(payer, deadline, move |engine, _| Some(CheckAnswer::of(&request, &engine.config.limits.formula)))
             .await
     }
 
-    /// Does other work on formulas, within the same deadline. It has no slices, and so would hold up others in the pool.
+    /// Runs other work on formulas, with the same deadline. The work has no time slices and would block the pool, so it
+    /// runs under a namespace permit instead.
     pub async fn once<T: Send + 'static>(
         &self,
         payer: Payer<'_>,
@@ -293,7 +294,7 @@ impl EvalEngine {
         Some(done)
     }
 
-    /// The parsed formulas of a request in their order, if its estimated cost is low.
+    /// Returns the parsed formulas of a request in order, if its estimated cost is low enough to run inline.
     fn cheap_formulas(&self, request: &PreparedRequest) -> Option<Vec<Parsed>> {
         let few = request.evaluations() <= INLINE_EVALUATIONS_MAX;
         if self.config.limits.eval_inline_cost_ns_max == 0 || !few || !all_scalars(&request.variables.0) {
@@ -303,7 +304,7 @@ impl EvalEngine {
             return None;
         }
         let (mut unparsed_bytes, mut cost_ns) = (0, 0.0);
-        // Where functions are written out, a formula is longer than its text.
+        // Inlining user-defined functions makes a formula larger than its text.
         let has_definitions = !request.symbols.definitions.is_empty();
         let mut price = |text: &str, names: Names<'_>, evaluations: usize| {
             if names.len() > INLINE_VARIABLES_MAX {
@@ -348,8 +349,8 @@ impl EvalEngine {
         }
     }
 
-    /// Evaluates what of a request has no outcome yet, to its end or to the next pause. What is left out has a failure of
-    /// its own. `parsed` has its formulas in their order, where they were looked at before.
+    /// Runs a request's remaining evaluations, to the end or to the next pause. Each skipped evaluation gets a failure
+    /// as its outcome. `parsed` has the formulas in order, if they are already parsed.
     fn run(
         &self,
         request: &PreparedRequest,
@@ -360,9 +361,8 @@ impl EvalEngine {
         let shared = &*request.variables.0;
         let mut parsed = parsed.into_iter().flatten();
         let mut answer_bytes: usize = done.outcomes.iter().map(outcome_bytes).sum();
-        let next = |answer_bytes: usize| match answer_bytes > self.config.limits.eval_bytes_max {
-            true => NextStep::LeaveOut(too_long()),
-            false => next(),
+        let next = |answer_bytes: usize| {
+            if answer_bytes > self.config.limits.eval_bytes_max { NextStep::LeaveOut(too_long()) } else { next() }
         };
         // Returns the bytes of the outcome.
         let push = |done: &mut Evaluated, formula: usize, (outcome, notes): (Outcome, Notes)| {
@@ -426,7 +426,7 @@ impl EvalEngine {
         }
     }
 
-    /// Evaluates one formula, or takes its value from the cache. Gives nothing while its modules are being compiled.
+    /// Evaluates one formula, or takes its value from the cache. Returns `None` while its modules are being compiled.
     fn one(
         &self,
         text: &str,
@@ -480,7 +480,7 @@ impl EvalEngine {
         Ok((formula, notes))
     }
 
-    /// Runs work in the pool, slice by slice, until it gives something.
+    /// Runs `work` in the pool, one time slice at a time, until it returns a value.
     async fn in_pool<T: Send + 'static>(
         self: &Arc<Self>,
         payer: Payer<'_>,
@@ -506,7 +506,7 @@ impl EvalEngine {
     }
 }
 
-/// A request, with the functions that its formulas may call once one of them was parsed.
+/// A request, with its function definitions, which are parsed on first use.
 struct PreparedRequest {
     request: EvalRequest,
     definitions: OnceLock<Result<Arc<Definitions>, FormulaError>>,
@@ -520,11 +520,11 @@ impl Deref for PreparedRequest {
     }
 }
 
-/// Work of a request, with who waits for what it gives.
+/// A request's work in the pool, with the channel for its result.
 struct PooledWork<T, W> {
     engine: Arc<EvalEngine>,
     deadline: Instant,
-    /// None once it has answered.
+    /// The channel to the caller; `None` once the reply is sent.
     reply: Option<oneshot::Sender<Result<T, ServiceError>>>,
     has_begun: bool,
     work: W,
@@ -544,11 +544,13 @@ where
             let is_first = Cell::new(true);
             let next = || {
                 let now = Instant::now();
-                match now >= self.deadline || reply.is_closed() {
-                    true => NextStep::LeaveOut(too_late()),
-                    // Each slice comes further by one evaluation at least.
-                    false if is_first.replace(false) || now < until => NextStep::Evaluate,
-                    false => NextStep::Pause,
+                if now >= self.deadline || reply.is_closed() {
+                    NextStep::LeaveOut(too_late())
+                } else if is_first.replace(false) || now < until {
+                    // Each slice makes progress by at least one evaluation.
+                    NextStep::Evaluate
+                } else {
+                    NextStep::Pause
                 }
             };
             match (self.work)(&self.engine, &next) {
@@ -598,7 +600,7 @@ impl<'a> Names<'a> {
     }
 }
 
-/// Whether the check of a formula for one value certainly holds for the other.
+/// Returns whether a formula that was type-checked for `a` is certainly valid for `b`.
 fn is_alike(a: &Scalar, b: &Scalar) -> bool {
     a.column_type() == b.column_type() && !matches!((a, b), (Scalar::Tuple(_), _) | (_, Scalar::Tuple(_)))
 }
@@ -616,7 +618,7 @@ fn deadline_passed() -> ServiceError {
     ServiceError::new(Code::DeadlinePassed, message)
 }
 
-/// The failure of an evaluation that the request's time was not enough for.
+/// Returns the failure of an evaluation that was skipped because the request's deadline had passed.
 fn too_late() -> EvalFailure {
     EvalFailure {
         code: Code::DeadlinePassed.into(),
@@ -627,7 +629,7 @@ fn too_late() -> EvalFailure {
     }
 }
 
-/// The failure of an evaluation for whose value the answer has no room.
+/// Returns the failure of an evaluation that was skipped because the response was full.
 fn too_long() -> EvalFailure {
     EvalFailure {
         code: Code::BatchTooLarge.into(),
@@ -637,7 +639,7 @@ fn too_long() -> EvalFailure {
     }
 }
 
-/// A formula's failure as the error of a request for it alone.
+/// Converts a formula's failure into the error of a single-formula request.
 pub fn failure_error(formula: &str, failure: EvalFailure) -> ServiceError {
     let kind = if failure.is_refusal() { ErrorKind::Invalid } else { ErrorKind::Evaluation };
     let place = failure.line.zip(failure.column);

@@ -19,20 +19,20 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::Mutex;
 
-/// Longest note of a function.
+/// The maximum length in bytes of a function's note.
 const NOTE_BYTES_MAX: usize = 1024;
-/// One namespace gets at most this part of all functions, so that it leaves some to others.
+/// A namespace may use at most one part in this many of the limit on functions, so that it leaves some to others.
 const NAMESPACE_PART: usize = 2;
 
-/// The functions of each namespace, and those that all have.
+/// The functions of each namespace, and the cluster-wide ones.
 #[derive(Debug, Default)]
 pub struct LibraryTable {
-    /// Those of the configuration.
+    /// The cluster-wide functions from the configuration.
     of_all: FunctionLibrary,
     namespaces: RwLock<BTreeMap<Namespace, Own>>,
-    /// Held from the check of a change to its record: what was checked together stays together.
+    /// A lock held from the check of a change until it is recorded, so that no other change invalidates the check.
     changing: Mutex<()>,
-    /// Taken before a change, so that those of one namespace do not pile up before that lock.
+    /// Permits taken before a change, so that one namespace's changes do not queue up at the `changing` lock.
     pub permits: NamespacePermits,
 }
 
@@ -51,7 +51,7 @@ impl LibraryTable {
         table
     }
 
-    /// Follows the store, whoever has changed it.
+    /// Applies the store's committed changes to functions, whichever master proposed them.
     pub fn apply(&self, changes: &Changes) {
         if !changes.functions.is_empty() {
             self.change(changes.functions.clone());
@@ -87,7 +87,8 @@ impl LibraryTable {
         self.read().contains_key(namespace)
     }
 
-    /// Adds the functions that formulas of a namespace call and nobody has defined for them: its own before those of all.
+    /// Adds to `definitions` the library functions that `formulas` call and that are not defined yet. The namespace's
+    /// own take precedence over cluster-wide ones.
     pub fn complete<'f>(
         &self,
         namespace: &Namespace,
@@ -98,15 +99,15 @@ impl LibraryTable {
         add_needed(definitions, &[&own, &self.of_all], formulas);
     }
 
-    /// The functions of a namespace, or of all, by name.
+    /// Returns the functions of a namespace, or of all namespaces, ordered by name.
     pub fn all(&self, namespace: Option<&Namespace>) -> Vec<FunctionView> {
         let namespaces = self.read();
         let seen = namespaces.iter().filter(|(owner, _)| namespace.is_none_or(|wanted| wanted == *owner));
         seen.flat_map(|(_, own)| own.records.values().map(view_of)).collect()
     }
 
-    /// Adds functions, all or none. One that is there with the same definition and note stays as it is, so that the same
-    /// request has the same effect twice.
+    /// Adds functions atomically. A function that exists with the same definition and note is left unchanged, so the
+    /// request is idempotent.
     pub async fn add(
         &self,
         store: &Store,
@@ -166,7 +167,7 @@ impl LibraryTable {
         Ok(names.iter().filter_map(|name| records?.get(name).map(view_of)).collect())
     }
 
-    /// Removes a function that no other one calls; gives it as it was.
+    /// Removes a function that no other function calls, and returns its last version.
     pub async fn remove(
         &self,
         store: &Store,
@@ -190,7 +191,7 @@ impl LibraryTable {
         }
     }
 
-    /// The definitions of a namespace by name.
+    /// Returns the definitions of a namespace, keyed by name.
     fn texts(&self, namespace: &Namespace) -> BTreeMap<String, String> {
         let namespaces = self.read();
         let records = namespaces.get(namespace).into_iter().flat_map(|own| &own.records);
@@ -231,7 +232,8 @@ impl LibraryTable {
         Ok(())
     }
 
-    /// Checks all functions of a namespace together: each calls what is there, as it is.
+    /// Checks all functions of a namespace together, so that every call names an existing function with the right
+    /// arguments.
     async fn check(&self, texts: BTreeMap<String, String>, limits: &FormulaLimits) -> Result<(), ServiceError> {
         let mut definitions: Vec<String> = texts.values().cloned().collect();
         add_needed(&mut definitions, &[&self.of_all], std::iter::empty());
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn functions_are_checked_together_and_numbered() {
+    async fn changes_keep_library_consistent() {
         let limits = LimitsConfig { library_functions_max: 6, ..LimitsConfig::default() };
         let (table, _folder, store) = with_table().await;
         let add = async |definitions: &[&str]| {
@@ -309,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn formulas_get_the_functions_of_their_namespace_before_those_of_all() {
+    async fn namespace_function_shadows_global_one() {
         let limits = LimitsConfig::default();
         let (table, _folder, store) = with_table().await;
         let namespace: Namespace = "a".parse().expect("a name");

@@ -11,24 +11,24 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long a piece of work goes on before others have their turn. One evaluation is never interrupted.
+/// How long a task runs before it yields to others. A single evaluation is never interrupted.
 const SLICE: Duration = Duration::from_millis(5);
 
 pub(super) trait PoolTask: Send {
-    /// Goes on until about this time; says whether it is done.
+    /// Runs until about `until`. Returns true if the task is done.
     fn run(&mut self, until: Instant) -> bool;
 
-    /// Ends it without having done it: there is no room.
+    /// Ends the task without running it, because the queue is full.
     fn refuse(self: Box<Self>);
 }
 
-/// Work with who pays for it: the cluster's own token has no account, and pays nothing.
+/// A task with the token that pays for it; `None` for the cluster's own token, which is not charged.
 struct Charged {
     token: Option<Arc<Token>>,
     task: Box<dyn PoolTask>,
 }
 
-/// The threads; they start with the first task and end when the pool is dropped.
+/// The thread pool. Its threads start with the first task, and end when it is dropped.
 pub(super) struct Pool {
     threads: usize,
     shared: Arc<Shared>,
@@ -37,7 +37,7 @@ pub(super) struct Pool {
 
 struct Shared {
     state: Mutex<State>,
-    /// Told when something waits, and at the end.
+    /// Notified when a task is queued, and when the pool closes.
     changed: Condvar,
 }
 
@@ -53,7 +53,7 @@ impl Pool {
         Self { threads, shared: Arc::new(shared), started: OnceLock::new() }
     }
 
-    /// Queues a task; where the queue is full, one of who has most in it is refused.
+    /// Queues a task. If the queue is full, refuses a task of the token with the most queued tasks.
     pub(super) fn run(&self, token: Option<Arc<Token>>, task: Box<dyn PoolTask>) {
         self.started.get_or_init(|| self.start());
         let payer = token.as_ref().map(|token| token.id());
@@ -69,7 +69,7 @@ impl Pool {
             let shared = Arc::clone(&self.shared);
             let thread = thread::Builder::new().name(format!("eval-{index}")).spawn(move || shared.work());
             if let Err(error) = thread {
-                // With none at all, requests wait for their deadline.
+                // If no thread starts, requests time out at their deadline.
                 tracing::error!(%error, "thread for evaluations not started");
             }
         }
@@ -97,7 +97,7 @@ impl Shared {
             };
             drop(state);
             let begun = Instant::now();
-            // The panic's message is on stderr; whoever waits for the task sees its reply gone.
+            // The panic's message goes to stderr, and the caller sees its reply channel closed.
             let is_done = catch_unwind(AssertUnwindSafe(|| charged.task.run(begun + SLICE))).unwrap_or_else(|_| {
                 tracing::error!("an evaluation hit an internal error");
                 true

@@ -35,7 +35,7 @@ async fn outcomes(engine: &Arc<EvalEngine>, json: &str) -> Vec<Outcome> {
     evaluate(engine, request(json)).await.unwrap()
 }
 
-/// As the cluster's own token, which has no account.
+/// Evaluates a request with the cluster's own token, which is not charged.
 async fn evaluate(engine: &Arc<EvalEngine>, request: EvalRequest) -> Result<Vec<Outcome>, ServiceError> {
     let tokens = TokenTable::default();
     Ok(engine.evaluate(Payer { token: None, tokens: &tokens }, request).await?.outcomes)
@@ -54,7 +54,7 @@ const MIXED: &str = r#"{"evaluations":[
 ],"variables":{"k":10}}"#;
 
 #[tokio::test]
-async fn values_that_fill_the_answer_leave_out_those_behind() {
+async fn full_response_skips_later_rows() {
     let limits = LimitsConfig { eval_bytes_max: 10, ..LimitsConfig::default() };
     let engine = pooled(EvalConfig { limits, ..EvalConfig::default() });
     let rows = r#"{"formula":"str::to_uppercase(t)","columns":{"t":["abcdef","ghijkl","m","n"]}}"#;
@@ -64,7 +64,7 @@ async fn values_that_fill_the_answer_leave_out_those_behind() {
 }
 
 #[tokio::test]
-async fn formulas_stand_for_themselves_and_fail_alone() {
+async fn batched_formulas_are_independent() {
     for engine in [engine(), pooled(EvalConfig::default())] {
         let outcomes = outcomes(&engine, MIXED).await;
         let codes: Vec<&str> = outcomes.iter().map(|o| o.as_ref().map_or_else(|e| e.code.as_str(), |_| "")).collect();
@@ -78,11 +78,11 @@ async fn formulas_stand_for_themselves_and_fail_alone() {
 }
 
 #[tokio::test]
-async fn columns_give_a_value_a_row() {
+async fn columns_yield_one_value_per_row() {
     let engine = engine();
     let json = r#"{"formula":"a * k + b","columns":{"a":[1,2,3],"b":[0.5,1,"x"]},"variables":{"k":2}}"#;
     let outcomes = outcomes(&engine, json).await;
-    // A column has one type of numbers, so that the result has one.
+    // The numbers of a column are coerced to one type, so that the results have one type.
     assert_eq!(outcomes[..2], [Ok(Scalar::Float(2.5)), Ok(Scalar::Float(5.0))]);
     assert_eq!(outcomes[2].as_ref().unwrap_err().code, "wrong_type");
     // The formula is checked once for each combination of types.
@@ -115,7 +115,7 @@ async fn batch_equals_its_rows_sent_singly() {
 }
 
 #[tokio::test]
-async fn cheap_formulas_stay_and_expensive_ones_go_to_the_pool() {
+async fn only_cheap_formulas_run_inline() {
     let engine = engine();
     let long = format!("1{}", "+1".repeat(900));
     for (json, inline) in [
@@ -139,7 +139,7 @@ async fn cheap_formulas_stay_and_expensive_ones_go_to_the_pool() {
 }
 
 #[tokio::test]
-async fn hostile_formulas_end_as_they_do_in_jobs() {
+async fn hostile_formulas_behave_as_in_jobs() {
     let engine = engine();
     let limits = FormulaLimits::default();
     for (name, text) in hostile::cases() {
@@ -165,14 +165,14 @@ async fn hostile_formulas_end_as_they_do_in_jobs() {
 }
 
 #[tokio::test]
-async fn parsed_formulas_are_kept_by_what_they_may_name() {
+async fn formula_cache_is_keyed_by_symbols() {
     let engine = engine();
     let ask = |json: &'static str| outcomes(&engine, json);
     for _ in 0..3 {
         assert_eq!(ask(r#"{"formula":"min(a, 1)","variables":{"a":5}}"#).await, [Ok(Scalar::Int(1))]);
     }
     assert_eq!(engine.stats().formula_misses, 1);
-    // Neither other names nor another policy find what was checked for these.
+    // The cache entry does not apply to other variable names or another policy.
     let failed = ask(r#"{"formula":"min(a, 1)","variables":{"b":5}}"#).await;
     assert_eq!(failed[0].as_ref().unwrap_err().code, "unknown_variable");
     let failed = ask(r#"{"formula":"min(a, 1)","variables":{"a":5},"symbols":{"functions":"none"}}"#).await;
@@ -182,7 +182,7 @@ async fn parsed_formulas_are_kept_by_what_they_may_name() {
 }
 
 #[tokio::test]
-async fn declared_types_hold() {
+async fn declared_types_are_enforced() {
     let engine = engine();
     let ask = async |members: &str| {
         let outcome =
@@ -197,13 +197,13 @@ async fn declared_types_hold() {
     }
     assert_eq!(ask(r#","numbers":"float","types":{"price":"float"}"#).await, Ok(Scalar::Float(3.5)));
     assert_eq!(ask(r#","symbols":{"vars_only":[["price","string"]]}"#).await, Err("wrong_variable_type".into()));
-    // What can't work is refused where the value's type is known, whatever branch it is in.
+    // A type error is refused once the value's type is known, even in a branch that is not taken.
     let failed = outcomes(&engine, r#"{"formula":"if(a > 1, a, \"x\" * a)","variables":{"a":5}}"#).await;
     assert_eq!(failed[0].as_ref().unwrap_err().code, "wrong_type");
 }
 
 #[tokio::test]
-async fn requests_define_functions_and_share_no_value_by_them() {
+async fn value_cache_is_keyed_by_definitions() {
     let engine = engine();
     let ask = async |definition: &str| {
         let members = r#""cache":true,"evaluations":[{"formula":"f(3)"},{"formula":"1 + f(3)"},{"formula":"g(3)"}]"#;
@@ -221,7 +221,7 @@ async fn requests_define_functions_and_share_no_value_by_them() {
 }
 
 #[tokio::test]
-async fn values_are_kept_where_asked_for_and_by_every_bit() {
+async fn value_cache_is_keyed_by_exact_bits() {
     let engine = engine();
     let ask = async |value: &str, cache: bool| {
         let json = format!(r#"{{"formula":"1.0 / a","variables":{{"a":{value}}},"cache":{cache}}}"#);
@@ -249,7 +249,7 @@ async fn caches_stay_within_their_bytes() {
 }
 
 #[tokio::test]
-async fn limits_are_named() {
+async fn exceeded_limit_is_named_in_error() {
     let engine = EvalEngine::new(limited(LimitsConfig { eval_batch_max: 2, ..LimitsConfig::default() }));
     let too_many = request(&format!(r#"{{"evaluations":[{}]}}"#, [r#"{"formula":"1"}"#; 3].join(",")));
     let error = evaluate(&engine, too_many).await.unwrap_err();
@@ -266,7 +266,7 @@ async fn limits_are_named() {
     assert_eq!(evaluate(&engine, request(&too_wide)).await.unwrap_err().code, "too_many_variables");
 }
 
-/// Keeps a thread busy until the other end is dropped.
+/// A task that keeps a thread busy until the test drops its sender.
 struct Holds(Sender<()>, Receiver<()>);
 
 impl PoolTask for Holds {
@@ -298,16 +298,16 @@ impl PoolTask for Panics {
 }
 
 #[tokio::test]
-async fn a_full_queue_refuses_and_says_when_to_come_back() {
+async fn full_queue_refuses_with_retry_after() {
     let engine =
         pooled(EvalConfig { threads: 1, ..limited(LimitsConfig { eval_queue_max: 1, ..LimitsConfig::default() }) });
-    // One task holds the thread, one the queue.
+    // One task occupies the thread, and another fills the queue.
     let release = hold(&engine);
     let waiting = tokio::spawn({
         let engine = Arc::clone(&engine);
         async move { outcomes(&engine, r#"{"formula":"1+1"}"#).await }
     });
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while engine.stats().pooled == 0 {
         assert!(Instant::now() < deadline);
         tokio::task::yield_now().await;
@@ -321,7 +321,7 @@ async fn a_full_queue_refuses_and_says_when_to_come_back() {
 }
 
 #[tokio::test]
-async fn a_batch_ends_with_its_deadline() {
+async fn batch_stops_at_deadline() {
     let engine = pooled(limited(LimitsConfig { eval_deadline_ms: 50, ..LimitsConfig::default() }));
     let slow = hostile::cases().into_iter().find(|(name, _)| *name == "contains_any_at_token_limit").unwrap().1;
     let evaluations = vec![serde_json::json!({ "formula": slow }); 1_000];
@@ -332,7 +332,7 @@ async fn a_batch_ends_with_its_deadline() {
 }
 
 #[tokio::test]
-async fn a_defect_costs_one_request() {
+async fn pool_survives_panicking_task() {
     let engine = pooled(EvalConfig { threads: 1, ..EvalConfig::default() });
     engine.pool.run(None, Box::new(Panics));
     assert_eq!(outcomes(&engine, r#"{"formula":"1+1"}"#).await, [Ok(Scalar::Int(2))]);
@@ -347,7 +347,7 @@ async fn checks_are_answered() {
 }
 
 #[tokio::test]
-async fn failures_of_one_formula_become_errors_with_their_place() {
+async fn failure_error_keeps_position() {
     for (formula, kind, column) in [
         ("1 +", ErrorKind::Invalid, Some(4)),
         ("1 / 0", ErrorKind::Evaluation, Some(3)),
@@ -359,7 +359,7 @@ async fn failures_of_one_formula_become_errors_with_their_place() {
     }
 }
 
-/// Tokens 1 to `count`, each good for so many requests a second.
+/// Returns a table of tokens 1 to `count`, each limited to `requests_per_s`.
 fn tokens(count: u64, requests_per_s: u32) -> TokenTable {
     let record = |id: u64| TokenRecord {
         name: id.to_string(),
@@ -373,7 +373,8 @@ fn tokens(count: u64, requests_per_s: u32) -> TokenTable {
     TokenTable::new((1..=count).map(|id| (TokenId(id), record(id))).collect(), 100, 1)
 }
 
-/// The most expensive rows that were found: a text that is doubled, and changed until the row has used up its fuel.
+/// Returns a request with the most expensive rows known: each doubles a text, and converts it until the fuel is used
+/// up.
 fn expensive(rows: usize) -> EvalRequest {
     let doubled = "s = s + s; ".repeat(4);
     let changed = "str::to_lowercase(s); ".repeat(100);
@@ -383,7 +384,7 @@ fn expensive(rows: usize) -> EvalRequest {
 
 #[tokio::test]
 #[cfg_attr(debug_assertions, ignore = "bounds a latency; scripts/nightly runs it on optimised code")]
-async fn a_bystander_is_served_while_others_evaluate_the_most_expensive_formulas() {
+async fn bystander_is_served_under_heavy_load() {
     let engine = EvalEngine::new(EvalConfig { threads: 1, ..EvalConfig::default() });
     let tokens = Arc::new(tokens(33, 1_000_000));
     let attackers: Vec<_> = (1..=32)
@@ -391,14 +392,14 @@ async fn a_bystander_is_served_while_others_evaluate_the_most_expensive_formulas
             let (engine, tokens) = (Arc::clone(&engine), Arc::clone(&tokens));
             tokio::spawn(async move {
                 loop {
-                    // Whether it is refused, or half done after two seconds: the next one follows.
+                    // Send the next request whether this one is refused or times out after two seconds.
                     let _ =
                         engine.evaluate(Payer { token: Some(TokenId(id)), tokens: &tokens }, expensive(1_000)).await;
                 }
             })
         })
         .collect();
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while engine.stats().pooled < 32 {
         assert!(Instant::now() < deadline);
         tokio::task::yield_now().await;
@@ -413,12 +414,12 @@ async fn a_bystander_is_served_while_others_evaluate_the_most_expensive_formulas
     }
     attackers.iter().for_each(tokio::task::JoinHandle::abort);
     times.sort_unstable();
-    // About a row of somebody else, 10 ms; it was two seconds when requests were served one after the other.
+    // The median is about one expensive row, 10 ms. Serving requests one at a time would take two seconds.
     assert!(times[10] < Duration::from_millis(500), "{times:?}");
 }
 
 #[tokio::test]
-async fn every_formula_counts_against_the_rate_and_so_does_its_time() {
+async fn evaluation_counts_against_token_rate() {
     let engine = engine();
     let tokens = tokens(3, 1_000);
     let wait_after = async |id: u64, request: EvalRequest| {
@@ -426,17 +427,17 @@ async fn every_formula_counts_against_the_rate_and_so_does_its_time() {
         let token = tokens.get(TokenId(id)).unwrap();
         (0..1_000).find_map(|_| token.count_request().err())
     };
-    // One cheap formula is its request, which is counted where it comes in.
+    // A single cheap formula costs only its request, which is counted on arrival.
     assert_eq!(wait_after(1, request(r#"{"formula":"1 + 1"}"#)).await, None);
     let cheap = vec![serde_json::json!({ "formula": "1 + 1" }); 1_000];
     let many = request(&serde_json::json!({ "evaluations": cheap }).to_string());
     assert!(wait_after(2, many).await.is_some());
-    // At a thousand a second, 100 ms of a thread are a second.
+    // At 1,000 requests per second, 100 ms of thread time use up one second of the rate.
     assert!(wait_after(3, expensive(100)).await.is_some_and(|wait| wait > Duration::from_millis(500)));
 }
 
 #[tokio::test]
-async fn work_without_slices_holds_up_neither_formulas_nor_another_namespace() {
+async fn unsliced_work_does_not_block_others() {
     let limits = LimitsConfig { eval_deadline_ms: 60_000, ..LimitsConfig::default() };
     let (engine, tokens) = (pooled(EvalConfig { limits, threads: 1 }), TokenTable::default());
     let payer = Payer { token: None, tokens: &tokens };

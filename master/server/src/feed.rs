@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Time between two snapshots.
+/// Minimum interval between two snapshots.
 const PERIOD: Duration = Duration::from_millis(500);
-/// Added for each watcher, so that a thousand watchers get a thousand writes a second in all.
+/// With many watchers, the interval is this times their number, which caps all writes at a thousand a second.
 const PERIOD_PER_WATCHER: Duration = Duration::from_millis(1);
-/// The memory of hosts is rounded to this.
+/// Memory and disk figures are rounded down to a multiple of this.
 const MEMORY_STEP_BYTES: u64 = 512 << 20;
 /// Rates are measured over about this many seconds.
 const RATE_SECONDS: f64 = 3.0;
@@ -36,7 +36,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// The snapshot as an event of `GET /v1/events`; serialised once for all watchers.
+    /// Returns the snapshot as an event of `GET /v1/events`; serialised once for all watchers.
     pub(crate) fn json(&self) -> Bytes {
         self.json
             .get_or_init(|| match serde_json::to_string(&self.view) {
@@ -49,13 +49,13 @@ impl Snapshot {
             .clone()
     }
 
-    /// The snapshot as an event of the dashboard; rendered once for all watchers.
+    /// Returns the snapshot as an event of the dashboard; rendered once for all watchers.
     pub(crate) fn page(&self, write: impl FnOnce(&ClusterView) -> String) -> Bytes {
         self.page.get_or_init(|| event(self.number, &write(&self.view))).clone()
     }
 }
 
-/// A server-sent event. The data has no line ends, as JSON has none.
+/// Formats a server-sent event. `data` must have no line breaks, as compact JSON has none.
 pub(crate) fn event(id: impl fmt::Display, data: &str) -> Bytes {
     Bytes::from(format!("id: {id}\ndata: {data}\n\n"))
 }
@@ -74,7 +74,7 @@ pub(crate) struct ClusterFeed {
 #[derive(Default)]
 struct Watched {
     scopes: BTreeMap<Scope, SnapshotSender>,
-    /// Whether the task runs.
+    /// Whether the snapshot task is running.
     is_running: bool,
 }
 
@@ -87,7 +87,7 @@ impl ClusterFeed {
         self.watched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The cluster now and at each change, as far as this scope may see it.
+    /// Subscribes to snapshots of the cluster, now and at each change, filtered for `scope`.
     pub fn watch(self: &Arc<Self>, scope: Scope) -> watch::Receiver<Option<Arc<Snapshot>>> {
         let mut watched = self.lock();
         let snapshots = watched.scopes.entry(scope).or_insert_with(|| watch::channel(None).0);
@@ -155,10 +155,10 @@ impl ClusterFeed {
     }
 }
 
-/// Notices a panic of the task, so that the next watcher starts it again.
+/// A guard that detects a panic of the snapshot task, so that the next watcher restarts it.
 struct FeedTask<'a> {
     feed: &'a ClusterFeed,
-    /// Whether the task ended normally; another one may run by now.
+    /// Whether the task ended normally, in which case another one may already be running.
     has_ended: bool,
 }
 
@@ -170,7 +170,7 @@ impl Drop for FeedTask<'_> {
     }
 }
 
-/// The part of the cluster that a scope may see: all nodes, and the jobs of its namespace.
+/// Returns the part of the cluster that a scope may see: all nodes, and the jobs of its namespace.
 pub(crate) async fn seen(
     service: &dyn JobService,
     view: &ClusterView,
@@ -182,12 +182,12 @@ pub(crate) async fn seen(
     // The number of other namespaces' jobs is hidden too.
     let JobTally { total, paused, .. } = service.count_jobs(Some(namespace)).await?;
     let (jobs_running, jobs_pending) = (total.running, total.pending());
-    // So are the paths that they use.
+    // The paths that other namespaces use are hidden as well.
     let (storage, storage_faults) = (StorageView::default(), Vec::new());
     Ok(ClusterView { jobs_running, jobs_pending, jobs, paused, storage, storage_faults, ..view.clone() })
 }
 
-/// Memory of hosts and room on the disk in large steps: it changes all the time, and an idle cluster should be still.
+/// Rounds memory and disk figures, which change constantly, so that an idle cluster sends no events.
 fn coarsen(view: &mut ClusterView) {
     for node in &mut view.nodes {
         node.memory_available_bytes = node.memory_available_bytes.map(|bytes| bytes - bytes % MEMORY_STEP_BYTES);
@@ -197,11 +197,11 @@ fn coarsen(view: &mut ClusterView) {
     storage.result_bytes -= storage.result_bytes % MEMORY_STEP_BYTES;
 }
 
-/// How fast jobs are, measured between snapshots.
+/// The rates of jobs, measured between snapshots.
 #[derive(Default)]
 struct Rates(BTreeMap<JobId, JobRate>);
 
-/// How fast a job was at its last measurement.
+/// The rate of a job at its last measurement.
 pub(crate) struct JobRate {
     pub(crate) at: Instant,
     pub(crate) rows: u64,
@@ -209,7 +209,7 @@ pub(crate) struct JobRate {
 }
 
 impl Rates {
-    /// Replaces the rates since acceptance by those of the last seconds, once there are two measurements.
+    /// Replaces each job's average rate since acceptance with its recent rate, once it has two measurements.
     fn fill(&mut self, view: &mut ClusterView, now: Instant) {
         let mut next = BTreeMap::new();
         for job in &mut view.jobs {
@@ -226,7 +226,7 @@ impl Rates {
 }
 
 impl JobRate {
-    /// The rate after another measurement, which is weighted by its part of [`RATE_SECONDS`].
+    /// Returns the moving average after another measurement, whose weight depends on its share of [`RATE_SECONDS`].
     pub(crate) fn next(&self, rows: u64, now: Instant) -> f64 {
         let seconds = now.duration_since(self.at).as_secs_f64();
         let weight = 1.0 - (-seconds / RATE_SECONDS).exp();
@@ -244,7 +244,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_looks_when_nobody_watches() {
+    async fn feed_stops_without_watchers() {
         let master = TestMaster::start().await;
         let looks = || master.spy.calls().cluster_reads;
         let feed = ClusterFeed::new(master.spy.clone(), CancellationToken::new());
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn rate_follows_what_is_measured() {
+    fn rate_converges_to_measurements() {
         let begun = Instant::now();
         let mut rate = JobRate { at: begun, rows: 0, rows_per_s: 0.0 };
         for look in 1..=40 {

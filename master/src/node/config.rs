@@ -15,14 +15,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub struct MasterNodeConfig {
-    /// The RPC and HTTP addresses in the gossip identity are filled in once they are bound.
+    /// The gossip settings. The RPC and HTTP addresses in the identity are filled in once they are bound.
     pub gossip: GossipConfig,
     pub link: LinkConfig,
     /// The address for workers' links; port 0 picks a free one.
     pub rpc: SocketAddr,
-    /// The master fills in the store, the token table, the audit log and its other live objects.
+    /// The HTTP settings. The master fills in the store, the token table, the audit log and its other live objects.
     pub http: HttpConfig,
-    /// These replace the limits in `http`.
+    /// The master's limits, which replace those in `http`.
     pub limits: LimitsConfig,
     pub scheduler: SchedulerSettings,
     pub scale: ScaleConfig,
@@ -38,7 +38,7 @@ pub struct MasterNodeConfig {
     pub peers: Option<PeersConfig>,
     /// Directories whose tables jobs may open by path.
     pub shared_paths: Vec<PathBuf>,
-    /// Directories in which jobs may have workers write.
+    /// Directories in which jobs may write their output.
     pub output_paths: Vec<PathBuf>,
     /// Entries of `cluster.data_zones`.
     pub data_zones: Vec<String>,

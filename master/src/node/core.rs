@@ -46,7 +46,7 @@ pub(super) struct CoreStage {
     /// How a follower relays requests to the leader. Set if the job log is replicated.
     pub(super) relay: Option<MasterPeers>,
     pub(super) joined: Arc<JoinedWorkers>,
-    /// Set if webhooks are allowed. The next stage runs it.
+    /// The sender of webhooks, if any host is allowed. The next stage runs it.
     pub(super) notifier: Option<Notifier>,
     pub(super) audit: AuditLog,
     pub(super) expulsions: mpsc::UnboundedReceiver<NodeId>,

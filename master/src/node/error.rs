@@ -22,7 +22,8 @@ pub enum MasterNodeError {
     /// Two masters with separate stores would compete for the same workers.
     #[error("master {0} already runs in this cluster, with a separate store")]
     Rival(Rival),
-    /// A conflict with another store, and what this master's store holds; `None` if it was unused and has been removed.
+    /// A conflict with another store. `contents` describes this master's store, or is `None` if that was unused and has
+    /// been removed.
     #[error("{cause}. {}", advice(.contents.as_deref()))]
     OtherStore { cause: Box<Self>, contents: Option<String> },
     #[error(transparent)]

@@ -65,7 +65,8 @@ impl DataDirectory {
 impl MasterNode {
     /// Opens the data directory, starts the actors and binds the sockets. Must be called within a tokio runtime.
     ///
-    /// Fails if the data directory is unusable, an address cannot be bound, or the cluster has a master with another store.
+    /// Fails if the data directory is unusable, an address cannot be bound, or the cluster has a master with another
+    /// store.
     pub async fn start(mut config: MasterNodeConfig) -> Result<Self, MasterNodeError> {
         // This path is redacted from errors. A relative one could match any word in them.
         if let Ok(absolute) = std::path::absolute(&config.data_dir) {
@@ -105,8 +106,8 @@ impl MasterNode {
         self.running.gossip.local_addr()
     }
 
-    /// Waits until this master is a Raft member and knows the leader. A single master returns immediately. Returns false
-    /// if it cannot take part in the log; [`Self::run`] then fails with the reason.
+    /// Waits until this master is a Raft member and knows the leader. A single master returns immediately. Returns
+    /// false if it cannot take part in the log; [`Self::run`] then fails with the reason.
     pub async fn joined(&self) -> bool {
         let Some(log) = &self.running.log else { return true };
         tokio::select! {

@@ -128,8 +128,8 @@ fn link_config(core: &CoreStage, mut config: LinkConfig) -> LinkConfig {
     config
 }
 
-/// Starts gossip. Also returns a live master with a different store, if this one must not start beside it. A member of a
-/// log of several always starts, because it may be part of the majority.
+/// Starts gossip. Also returns a live master with a different store, if this one must not start beside it. A member of
+/// a replicated log with peers always starts, because the quorum may need it.
 async fn start_gossip(
     mut config: GossipConfig,
     store: Arc<Store>,

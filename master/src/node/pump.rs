@@ -103,7 +103,7 @@ pub(super) async fn pump(
                 match (certified.admit(message), dispatcher) {
                     (Ok(WorkerEvent::LeaderWanted), _) => {
                         if let Some(address) = leadership.leader_rpc() {
-                            // The worker asks again.
+                            // If the send fails, the worker asks again.
                             let _ = link.send(peer, WorkerCommand::DialLeader { address });
                         }
                     }

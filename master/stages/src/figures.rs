@@ -1,6 +1,7 @@
 //! Measures the stages of one job, and derives its progress and its remaining work.
 //!
-//! The figures serve clients and the autoscaler. No result depends on them, and they are not recorded. Time is an argument.
+//! The figures serve clients and the autoscaler. No result depends on them, and they are not recorded. Time is an
+//! argument.
 
 use quipu_api::stages::{ShardTimes, SlowWorker, StageState, StageView, StagedProgress};
 use quipu_net::wire::RunBytes;
@@ -14,10 +15,11 @@ const PERMILLE: u64 = 1000;
 const TOTALS_PERMILLE: u64 = 333;
 /// When this many shard times are kept, every second one is dropped.
 const SAMPLES_MAX: usize = 256;
-/// A partition is skewed if it reads this many times the mean, and at least this many bytes.
+/// A partition is skewed if it reads at least `SKEW_FACTOR` times the mean, and at least `SKEW_BYTES_MIN`.
 const SKEW_FACTOR: u64 = 4;
 const SKEW_BYTES_MIN: u64 = 512 << 10;
-/// A worker is slow if it takes this percentage of the others' time, over at least this many shards and this time.
+/// A worker is slow if its time per unit is at least `SLOW_PERCENT` of the other workers'. It is judged only after
+/// `SLOW_SHARDS_MIN` shards and `SLOW_BUSY_US_MIN` of work.
 const SLOW_PERCENT: u32 = 200;
 const SLOW_SHARDS_MIN: u64 = 3;
 const SLOW_BUSY_US_MIN: u64 = 500_000;
@@ -25,7 +27,7 @@ const SLOW_BUSY_US_MIN: u64 = 500_000;
 /// A stage as clients see it, in the order of execution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StageKey {
-    /// All stages of the jobs that compute its totals.
+    /// All stages of the jobs that compute this job's totals.
     Totals,
     /// [`Stage::Rows`] also stands for the job's own shards.
     Own(Stage),
@@ -55,12 +57,13 @@ impl StageKey {
         matches!(self, Self::Own(stage) if stage.reads_rows())
     }
 
-    /// Whether it handles all rows of the job. Such stages have equal weights, and serve as estimates for each other.
+    /// Returns whether the stage handles all rows of the job. Such stages have equal weights, and serve as estimates
+    /// for each other.
     fn is_full_pass(self) -> bool {
         matches!(self, Self::Own(Stage::Window(..) | Stage::Rows | Stage::Merge))
     }
 
-    /// Whether its units are about equal, so that the speeds of workers can be compared.
+    /// Returns whether the stage's units cost about the same, so that the speeds of workers can be compared.
     fn has_equal_units(self) -> bool {
         self.reads_rows() || matches!(self, Self::Own(Stage::Index | Stage::Merge))
     }
@@ -110,11 +113,11 @@ impl MeasuredWork {
 #[derive(Debug, Default)]
 struct StageFigures {
     state: StageState,
-    /// Unix times of its first lease, and of its last lease or completion.
+    /// Unix times of the stage's first lease, and of its last lease or completion.
     span_ms: Option<(u64, u64)>,
     units_total: Option<u64>,
     units_done: u64,
-    /// Set if its units are not rows.
+    /// The row count of a stage whose units are not rows.
     rows: Option<u64>,
     measured: MeasuredWork,
     bytes: RunBytes,
@@ -175,9 +178,13 @@ impl StageFigures {
         })
     }
 
-    /// The largest partition tends to end last, so only a finished stage is judged.
+    /// Returns the largest partition's share of the bytes read, if it is skewed. That partition tends to end last, so
+    /// only a finished stage is judged.
     fn skew_percent(&self) -> Option<u32> {
-        let mean = self.bytes.read.checked_div(self.measured.shards).filter(|_| self.is_finished())?;
+        if !self.is_finished() {
+            return None;
+        }
+        let mean = self.bytes.read.checked_div(self.measured.shards)?;
         let is_skewed = self.read_bytes_max >= mean.saturating_mul(SKEW_FACTOR).max(SKEW_BYTES_MIN);
         is_skewed.then(|| (permille_of(self.read_bytes_max, self.bytes.read) / 10) as u32)
     }
@@ -198,7 +205,7 @@ impl StageFigures {
     }
 }
 
-/// Rounds down, and is at most 1000.
+/// Returns `part / whole` in thousandths, rounded down and capped at 1000.
 fn permille_of(part: u64, whole: u64) -> u64 {
     (u128::from(part.min(whole)) * u128::from(PERMILLE) / u128::from(whole.max(1))) as u64
 }
@@ -213,13 +220,13 @@ pub struct JobFigures {
 
 /// Events.
 impl JobFigures {
-    /// The job waits for a pass of its totals.
+    /// Notes that the job waits for a pass of its totals.
     pub fn plan_totals(&mut self) {
         self.begin(StageKey::Totals, Some(PERMILLE));
         self.stages.entry(ROWS).or_default();
     }
 
-    /// The job is scheduled, for the first time or again.
+    /// Notes that the job is scheduled, for the first time or again.
     pub fn plan(&mut self, window_levels: u8, merges: bool, commits: bool) {
         self.finish(StageKey::Totals);
         let windows = (0..window_levels)
@@ -230,7 +237,7 @@ impl JobFigures {
         self.begin(ROWS, None);
     }
 
-    /// A stage starts from its first unit. One that reads rows gets its size from [`Self::set_rows`].
+    /// Starts a stage from its first unit. A stage that reads rows gets its size from [`Self::set_rows`].
     pub fn begin(&mut self, key: StageKey, units: Option<u64>) {
         let stage = self.stages.entry(key).or_default();
         (stage.state, stage.units_done) = (StageState::Pending, 0);
@@ -247,7 +254,7 @@ impl JobFigures {
     }
 
     pub fn completed(&mut self, key: StageKey, shard: &MeasuredShard<'_>, now_ms: u64) {
-        // An adopted attempt had no lease here.
+        // An adopted attempt was not leased by this leader.
         self.leased(key, now_ms);
         let Some(stage) = self.stages.get_mut(&key) else { return };
         stage.sample(shard.busy_us);
@@ -260,7 +267,9 @@ impl JobFigures {
         if key != ROWS && key != StageKey::Totals {
             stage.units_done += shard.units;
         }
-        if let Some(node) = shard.node.filter(|_| key.has_equal_units()) {
+        if key.has_equal_units()
+            && let Some(node) = shard.node
+        {
             stage.by_worker.entry(node.clone()).or_default().add(shard);
         }
     }
@@ -293,7 +302,7 @@ impl JobFigures {
         }
     }
 
-    /// The job is no longer served.
+    /// Marks the running stages as stopped, when the job is no longer served.
     pub fn stop(&mut self, now_ms: u64) {
         for stage in self.stages.values_mut().filter(|stage| stage.state == StageState::Running) {
             stage.span_ms = stage.span_ms.map(|(first, _)| (first, now_ms));
@@ -304,12 +313,12 @@ impl JobFigures {
 
 /// Queries.
 impl JobFigures {
-    /// The stages that the scheduler may know under ids of their own.
+    /// Returns the stages that the scheduler may know under ids of their own.
     pub fn own_stages(&self) -> Vec<Stage> {
         self.stages.keys().filter_map(|key| if let StageKey::Own(stage) = key { Some(*stage) } else { None }).collect()
     }
 
-    /// Returns `None` if the job's rows alone tell its progress.
+    /// Returns the progress over all stages, or `None` if the job's rows alone measure it.
     pub fn progress(&mut self) -> Option<StagedProgress> {
         let passes = self.stages.iter().filter(|(key, _)| key.is_full_pass());
         let (count, sum) = passes.fold((0_u64, 0_u64), |(count, sum), (_, stage)| (count + 1, sum + stage.permille()));
@@ -332,7 +341,8 @@ impl JobFigures {
         })
     }
 
-    /// Estimates a stage from its own shards, or else as the mean of the full passes that are measured.
+    /// Estimates the remaining work: for each stage from its own shards, or else as the mean of the measured full
+    /// passes.
     pub fn backlog(&self) -> StageBacklog {
         let passes = self.stages.iter().filter(|(key, _)| key.is_full_pass());
         let measured = passes.filter_map(|(_, stage)| Some(stage.measured.unit_us()? * stage.units_total? as f64));
@@ -386,7 +396,7 @@ impl JobFigures {
                 written_bytes: stage.bytes.written,
                 spilled_bytes: stage.bytes.spilled,
                 exchanged_bytes: stage.bytes.fetched,
-                skew_percent: stage.skew_percent().filter(|_| is_scan),
+                skew_percent: if is_scan { stage.skew_percent() } else { None },
                 slow_worker: stage.find_slow_worker(),
             }
         };
@@ -435,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn single_pass_has_no_staged_progress_and_no_runs() {
+    fn single_pass_is_not_staged() {
         let mut figures = planned(0, false);
         figures.leased(ROWS, 0);
         assert_eq!(figures.progress(), None);
@@ -443,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn second_pass_of_totals_does_not_lower_progress() {
+    fn second_totals_pass_keeps_progress() {
         let mut figures = JobFigures::default();
         figures.plan_totals();
         figures.set_totals((1, 2), 10);
@@ -455,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn backlog_estimates_later_stages_from_measured_ones() {
+    fn backlog_extrapolates_measured_stages() {
         let mut figures = planned(1, true);
         assert_eq!(figures.backlog().work_us, None);
         figures.completed(ARGUMENTS, &shard(JOB_ROWS / 2, 1_024), 0);
@@ -470,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_held_from_the_first_lease_to_the_last_reader() {
+    fn runs_are_held_until_last_reader_ends() {
         let mut figures = planned(0, true);
         assert!(!figures.backlog().holds_runs);
         figures.leased(ROWS, 0);
@@ -482,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_shard_counts_its_bytes_but_not_its_rows() {
+    fn repeated_shard_counts_bytes_not_rows() {
         let mut figures = planned(1, false);
         let bytes = RunBytes { written: 10, spilled: 4, ..RunBytes::default() };
         let all_rows = MeasuredShard { bytes, ..shard(JOB_ROWS, 1) };

@@ -4,11 +4,12 @@
 //!  index --rows, as found--> arguments --> scan --> the job's shards --all recorded--> merge --files--> commit
 //!  (large shared text)      (for each level of windows)                       (groups, sorted rows)
 //! ```
-//! The job's shards are durable. A stage is not: its outputs depend only on the input or on those shards, so a new leader
-//! runs it again and gets the same ones. The commit is idempotent; [`crate::outputs`] says when it may begin.
+//! The job's shards are durable. A stage is not: its outputs depend only on the input or on those shards, so a new
+//! leader runs it again and gets the same ones. The commit is idempotent; [`crate::outputs`] says when it may begin.
 //!
-//! A loss is found when a shard reads the run. The stage that made it then repeats the lost shards, and all later stages
-//! wait. Those shards may find further losses. Files that the commit does not find are written again in the same way.
+//! A loss is found when a shard reads the run. The stage that made it then repeats the lost shards, and all later
+//! stages wait. Those shards may find further losses. Files that the commit does not find are written again in the same
+//! way.
 
 use crate::merge::{MergeStage, PlannedMerge};
 use crate::runs::{HeldRun, HeldRuns};
@@ -33,11 +34,11 @@ pub use crate::runs::RUNS_MAX;
 const UNIT_BYTES: u64 = 1 << 20;
 /// The first shards of the index stage are short, so that the job's own can begin.
 const INITIAL_UNITS: u64 = 32;
-/// It bounds a shard's output to 2 MB, for records of two bytes.
+/// The maximum units in an index shard. Bounds the shard's output to 2 MB, for records of two bytes.
 const UNITS_MAX: u64 = 256;
-/// How often one run is computed again before its job fails.
+/// The maximum number of times that one run is recomputed before its job fails.
 pub(crate) const LOSSES_MAX: u32 = 8;
-/// How often files are written again before their job fails.
+/// The maximum number of times that files are rewritten before their job fails.
 pub(crate) const REWRITES_MAX: u32 = 3;
 
 /// Returns the bytes that a shard of the index stage covers.
@@ -55,7 +56,7 @@ pub struct WindowPlan {
 /// The stage that follows a job's shards.
 pub enum FinalStage {
     Merge(Box<PlannedMerge>),
-    /// With the list of files, and the job's shards in row order if they have written the files.
+    /// The commit, with the list of files and, if the job's shards wrote those files, the shards in row order.
     Commit(Bytes, Vec<RowRange>),
 }
 
@@ -78,13 +79,13 @@ pub struct StageOutput {
 #[derive(Clone, Copy, PartialEq)]
 enum StageProgress {
     Running,
-    /// It had finished, and repeats the shards whose runs or files are lost.
+    /// The stage had finished, and repeats the shards whose runs or files are lost.
     Recovering,
     Finished,
 }
 
 pub struct StageGraph {
-    /// That of the job, with the rows that are known by now.
+    /// The job's own plan, with the rows that are known so far.
     plan: JobPlan,
     windows: Vec<WindowPlan>,
     worker_commits: bool,
@@ -93,16 +94,17 @@ pub struct StageGraph {
     runs: BTreeMap<Stage, HeldRuns>,
     pub index: Option<IndexAssembly>,
     merge: Option<MergeStage>,
-    /// The files to commit, and afterwards the same as the manifest lists them.
+    /// The files to commit; after the commit, the files as the manifest lists them.
     file_list: Bytes,
-    /// The shards that have written those files. Empty if the merge stage has.
+    /// The shards that wrote the files in `file_list`. Empty if the merge stage wrote them.
     writers: Vec<RowRange>,
     rewrites: u32,
-    /// The error of each stage's lowest unit that has one.
+    /// For each stage, the error of its lowest failing unit.
     errors: BTreeMap<Stage, RowError>,
 }
 
-/// Transitions. After each, the caller starts [`Self::take_starts`], and pauses what [`Self::is_waiting`].
+/// Transitions. After each, the caller starts the stages from [`Self::take_starts`], and pauses those for which
+/// [`Self::is_waiting`] holds.
 impl StageGraph {
     pub fn new(plan: JobPlan, windows: Vec<WindowPlan>, worker_commits: bool) -> Self {
         let (progress, starts, runs, index, merge, file_list, writers, rewrites, errors) = Default::default();
@@ -172,17 +174,18 @@ impl StageGraph {
             }
             FinalStage::Commit(file_list, writers) => {
                 self.writers = writers;
-                // The input that a worker pulls is never empty.
+                // The newline keeps the input non-empty, which an input that a worker pulls must be.
                 self.file_list = [&file_list[..], b"\n"].concat().into();
                 self.start(Stage::Commit, self.units(1, 1));
             }
         }
     }
 
-    /// Takes an output that the scheduler has accepted, of any stage but the index. An error ends the job.
+    /// Adds an output that the scheduler has accepted, for any stage but the index. An error ends the job.
     pub fn add_output(&mut self, stage: Stage, units: RowRange, output: StageOutput) -> Result<(), ServiceError> {
         let StageOutput { bytes, made_by, has_failed_rows, first_error } = output;
-        if let Some(error) = first_error.filter(|_| self.plan.fail_fast || !stage.reads_rows())
+        if (self.plan.fail_fast || !stage.reads_rows())
+            && let Some(error) = first_error
             && self.errors.get(&stage).is_none_or(|lowest| error.row < lowest.row)
         {
             self.errors.insert(stage, error);
@@ -191,11 +194,12 @@ impl StageGraph {
         match (stage, self.progress.get(&stage)) {
             _ if self.errors.contains_key(&stage) => {}
             (_, None | Some(StageProgress::Finished)) => {}
-            // Files that are written again have the names that the list has.
+            // Rewritten files keep their names, so the file list stays valid.
             (Stage::Rows, _) if !self.writers.is_empty() => {}
             // A sorted run that was lost once is in the output's storage.
             (_, Some(StageProgress::Recovering)) => {
-                runs.replace(units, &bytes, made_by.filter(|_| stage != Stage::Rows))?;
+                let holder = if stage == Stage::Rows { None } else { made_by };
+                runs.replace(units, &bytes, holder)?;
             }
             (Stage::Merge, _) => self.merge.as_mut().map_or(Ok(()), |merge| merge.add(units, bytes))?,
             (Stage::Commit, _) => self.file_list = bytes,
@@ -204,7 +208,7 @@ impl StageGraph {
         Ok(())
     }
 
-    /// Takes the scheduler's outcome of any stage but the index. Returns the job's list of files if that was its last
+    /// Handles the scheduler's outcome of any stage but the index. Returns the job's list of files if that was its last
     /// stage. `reason` is why the last attempt failed.
     pub fn end(&mut self, stage: Stage, outcome: JobOutcome, reason: &str) -> Result<Option<Bytes>, ServiceError> {
         self.progress.insert(stage, StageProgress::Finished);
@@ -250,14 +254,14 @@ impl StageGraph {
         true
     }
 
-    /// Repeats the shards of a run that a worker could not read, of its holder's other runs, and of the runs of workers that
-    /// are gone. Returns their number, which is 0 for a late report. An error ends the job.
+    /// Repeats the shards of a run that a worker could not read, of its holder's other runs, and of the runs of workers
+    /// that are gone. Returns their number, which is 0 for a late report. An error ends the job.
     pub fn lose(&mut self, source: &RunSource, is_gone: impl Fn(&NodeId) -> bool) -> Result<usize, ServiceError> {
         let stage = source.stage;
-        let Some(HeldRuns(runs)) = self.runs.get(&stage).filter(|_| self.has_runs(stage) && !self.is_active(stage))
-        else {
+        if !self.has_runs(stage) || self.is_active(stage) {
             return Ok(0);
-        };
+        }
+        let Some(HeldRuns(runs)) = self.runs.get(&stage) else { return Ok(0) };
         let Some(named) = runs.get(&source.run.first_row).filter(|held| held.losses == source.losses) else {
             return Ok(0);
         };
@@ -272,7 +276,9 @@ impl StageGraph {
                 || held.holder.as_ref().is_some_and(|node| held.holder == named.holder || is_gone(node))
         };
         let mut lost = Vec::from_iter(runs.values().filter(is_lost).map(|held| held.units));
-        if let Some(merge) = self.merge.as_ref().filter(|_| stage == Stage::Rows) {
+        if stage == Stage::Rows
+            && let Some(merge) = self.merge.as_ref()
+        {
             let unneeded = merge.unneeded(lost.iter().map(|units| units.first_row).collect());
             lost.retain(|units| !unneeded.contains(&units.first_row));
         }
@@ -281,8 +287,8 @@ impl StageGraph {
         Ok(lost.len())
     }
 
-    /// Repeats the shards that have written the files at these positions, and then the commit, which must have been stopped.
-    /// If the merge stage has written them, the caller must begin that again. An error ends the job.
+    /// Repeats the shards that wrote the files at `positions`, and then the commit, which must have been stopped. If
+    /// the merge stage wrote the files, the caller must restart that stage. An error ends the job.
     pub fn lose_files(&mut self, positions: &[u64], reason: String) -> Result<(), ServiceError> {
         let writer = |row: &u64| self.writers.partition_point(|shard| shard.first_row <= *row).checked_sub(1);
         let numbers = BTreeSet::from_iter(positions.iter().filter_map(writer));
@@ -307,7 +313,7 @@ impl StageGraph {
         }
         self.progress.insert(stage, StageProgress::Recovering);
         self.starts.push(StageStart { stage, plan: JobPlan { fail_fast: false, ..self.units(end, u64::MAX) }, done });
-        // A new leader has not run them if it found the job's shards done.
+        // A new leader that found the job's shards done has not run the window stages.
         self.begin_windows();
     }
 
@@ -324,7 +330,7 @@ impl StageGraph {
         self.starts.push(StageStart { stage, plan, done: Done::default() });
     }
 
-    /// The plan of a stage with `count` units. It keeps the job's placement and share.
+    /// Returns the plan of a stage with `count` units. It keeps the job's placement and share.
     fn units(&self, count: u64, shard_units: u64) -> JobPlan {
         let (initial_rows, shard_rows_max) = (shard_units, shard_units);
         JobPlan {
@@ -341,7 +347,7 @@ impl StageGraph {
 
 /// Queries. [`Stage::Rows`] also stands for the job's own shards.
 impl StageGraph {
-    /// The stages that the scheduler has.
+    /// Returns the stages that are in the scheduler.
     pub fn active(&self) -> Vec<Stage> {
         self.progress.keys().copied().filter(|stage| self.is_active(*stage)).collect()
     }
@@ -354,12 +360,12 @@ impl StageGraph {
         self.progress.get(&stage).is_some_and(|progress| *progress != StageProgress::Running)
     }
 
-    /// Whether a stage must not be leased, because an earlier one is active. None waits for the index.
+    /// Returns whether a stage must not be leased, because an earlier one is active. No stage waits for the index.
     pub fn is_waiting(&self, stage: Stage) -> bool {
         self.progress.range(..stage).any(|(earlier, _)| *earlier != Stage::Index && self.is_active(*earlier))
     }
 
-    /// The rows that the merge stage has written, while it is active.
+    /// Returns the rows that the merge stage has written, while it is active.
     pub fn merged_rows(&self) -> Option<u64> {
         self.merge.as_ref().map(|merge| merge.groups)
     }
@@ -404,7 +410,7 @@ impl StageGraph {
         Some(sources)
     }
 
-    /// Says what an active stage does.
+    /// Describes what an active stage is doing.
     pub fn explain(&self, stage: Stage) -> String {
         let detail = match &self.merge {
             Some(merge) if stage == Stage::Merge => {
@@ -429,12 +435,13 @@ fn activity(stage: Stage) -> &'static str {
     }
 }
 
-/// The message of a job that a row has failed.
+/// Returns the error message of a job that failed on a row.
 pub fn failed_row_message(error: &RowError) -> String {
     format!("{error}; use --on-error null or skip to continue past such rows")
 }
 
-/// Fails a job with a strict commit for what would otherwise be warnings: its failed rows, and results that are estimates.
+/// Fails a job with a strict commit for what would otherwise be warnings: its failed rows, and results that are
+/// estimates.
 pub fn check_strict(progress: &Progress, estimates: &ResultEstimates) -> Result<(), ServiceError> {
     let mut warnings = estimate_warnings(estimates);
     if let Some(first) = progress.errors.first() {

@@ -23,7 +23,7 @@ struct LinkedHolder {
 
 struct PendingChunk {
     reader: WorkerId,
-    /// The reader's number for it.
+    /// The reader's id for this request.
     request: u64,
     len: u64,
 }
@@ -32,7 +32,7 @@ struct PendingChunk {
 pub struct RunHolders {
     workers: BTreeMap<WorkerId, LinkedHolder>,
     by_node: BTreeMap<NodeId, WorkerId>,
-    /// By holder and serial.
+    /// The relayed requests, keyed by holder and serial number.
     pending: BTreeMap<(WorkerId, u64), PendingChunk>,
     serial: u64,
 }
@@ -73,7 +73,8 @@ impl RunHolders {
         sources.holders.iter_mut().for_each(|holder| holder.access = access(&holder.node));
     }
 
-    /// Forwards a request for a chunk, or returns its answer. The caller has checked that `reader` has a lease of this job.
+    /// Forwards a request for a chunk, or returns its answer. The caller has checked that `reader` has a lease of this
+    /// job.
     pub fn relay(
         &mut self,
         (reader, request): (WorkerId, u64),
@@ -81,9 +82,12 @@ impl RunHolders {
         (namespace, job): (Namespace, JobId),
         part: RunPart,
     ) -> Result<Addressed, RunAnswer> {
-        let own = self.workers.get(&reader).filter(|_| part.len <= CHUNK_BYTES as u64).ok_or(RunAnswer::Refused)?;
+        if part.len > CHUNK_BYTES as u64 {
+            return Err(RunAnswer::Refused);
+        }
+        let own = self.workers.get(&reader).ok_or(RunAnswer::Refused)?;
         let holder = *self.by_node.get(holder).ok_or(RunAnswer::Missing)?;
-        // Counted by holder, so that one which does not answer delays no reads from others.
+        // Requests are counted per holder, so that an unresponsive holder does not delay reads from the others.
         if self.owed_by(holder).filter(|(_, chunk)| chunk.reader == reader).count() >= own.relays_max {
             return Err(RunAnswer::Unreachable);
         }
@@ -129,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_holder_answers_and_only_once() {
+    fn only_first_answer_of_holder_is_relayed() {
         let mut holders = two_workers();
         let Ok((HOLDER, ExchangeCommand::ReadRun { request, .. })) = ask(&mut holders, 3) else {
             panic!("not relayed")
@@ -140,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_holder_answers_that_its_runs_are_missing() {
+    fn runs_of_lost_holder_are_missing() {
         let mut holders = two_workers();
         ask(&mut holders, 3).unwrap();
         assert_eq!(
@@ -151,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_bounded_in_size_and_number() {
+    fn relay_requests_are_bounded() {
         let mut holders = two_workers();
         assert_eq!(ask(&mut holders, CHUNK_BYTES as u64 + 1), Err(RunAnswer::Refused));
         assert_eq!((0..100).flat_map(|_| ask(&mut holders, 3)).count(), FETCHES_PER_SLOT * (1 + SPARE_SLOTS as usize));

@@ -1,5 +1,5 @@
-//! What becomes of the outputs of a job's shards: the [`graph`] of its stages, which workers hold their runs ([`holders`]),
-//! how they are merged, by workers ([`merge`]) or by the master ([`partials`]), and whether their files are committed or
+//! Tracks the outputs of a job's shards: the [`graph`] of its stages, which workers hold their runs ([`holders`]), how
+//! the runs are merged, by workers ([`merge`]) or by the master ([`partials`]), and whether the files are committed or
 //! removed ([`outputs`]). [`figures`] measures the stages.
 //!
 //! These are state machines. Clocks, sockets, files and threads belong to the dispatcher in `quipu-master-core`.

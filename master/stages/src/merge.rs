@@ -11,13 +11,13 @@ use quipu_spec::ids::NodeId;
 use quipu_spec::stage::KeyRange;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The key ranges in one shard, and the runs that they may list together.
+/// The maximum key ranges in one shard, and the maximum runs that those ranges may list together.
 const SHARD_RANGES_MAX: u64 = 16;
 const LEASE_RUNS_MAX: u64 = 2048;
 /// The list of a job's files is one record of the job log.
 const FILE_LIST_BYTES_MAX: usize = 32 << 20;
-/// The groups in a range whose file is an object, if all runs together are small enough for any worker's memory. The requests
-/// for smaller objects take longer than their merge.
+/// The groups per range when the output is an object store and all runs together fit into any worker's memory. With
+/// smaller objects, the requests take longer than the merge.
 const OBJECT_RANGE_GROUPS: u64 = 1 << 18;
 const SMALL_RUNS_BYTES_MAX: u64 = 32 << 20;
 
@@ -47,12 +47,12 @@ impl MergeInput {
         }
     }
 
-    /// With `is_serial`, the stage has one unit, which stands for all ranges and lists their files in one line.
+    /// Sets whether the stage has only one unit, which stands for all ranges and lists their files in one line.
     pub fn serial(self, is_serial: bool) -> Self {
         Self { is_serial, ..self }
     }
 
-    /// With `prefers_few_files`, small runs are cut into larger ranges by default. That suits groups in an object store.
+    /// Sets whether small runs are cut into larger ranges by default. That suits groups in an object store.
     pub fn few_files(self, prefers_few_files: bool) -> Self {
         Self { prefers_few_files, ..self }
     }
@@ -85,14 +85,14 @@ pub struct PlannedMerge(pub(crate) MergeStage, pub(crate) HeldRuns);
 
 pub(crate) struct MergeStage {
     pub ranges: KeyRanges,
-    /// The ranges that no unit stands for yet, by the worker that holds most of each.
+    /// The ranges not yet assigned to a unit, keyed by the worker that holds most of each.
     unassigned: BTreeMap<Option<NodeId>, VecDeque<u64>>,
     /// The range of each unit that has been leased.
     assigned: BTreeMap<u64, u64>,
     /// The line that lists the files of each finished range.
     lines: BTreeMap<u64, Bytes>,
     line_bytes: usize,
-    /// The rows of the files so far.
+    /// The total rows in the files written so far.
     pub groups: u64,
     groups_max: u64,
     /// See [`MergeInput::serial`].
@@ -108,7 +108,8 @@ impl MergeStage {
         (LEASE_RUNS_MAX / self.ranges.file_count().max(1)).clamp(1, SHARD_RANGES_MAX)
     }
 
-    /// Returns the ranges of a shard. Its first lease chooses them: those that `worker` holds, then those of the busiest.
+    /// Returns the ranges of a shard. Its first lease chooses them: those that `worker` holds, then those of the worker
+    /// with the most unassigned ranges.
     pub fn assign(&mut self, units: RowRange, worker: &NodeId) -> Option<Vec<KeyRange>> {
         if self.is_serial {
             self.assigned.insert(0, 0);
@@ -124,7 +125,8 @@ impl MergeStage {
         (units.first_row..units.first_row + units.rows).map(range_of).collect()
     }
 
-    /// Adds a shard's output, which has a line for each range. Fails if it is invalid, or the job has too many groups or files.
+    /// Adds a shard's output, which has a line for each range. Fails if it is invalid, or the job has too many groups
+    /// or files.
     pub fn add(&mut self, units: RowRange, mut output: Bytes) -> Result<(), ServiceError> {
         for unit in units.first_row..units.first_row + units.rows {
             let line = output.split_to(output.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1));
@@ -142,7 +144,7 @@ impl MergeStage {
         check_file_list(self.line_bytes)
     }
 
-    /// Returns those of the runs, by their first rows, that no unfinished range reads.
+    /// Returns the subset of `runs`, identified by first row, that no unfinished range reads.
     pub fn unneeded(&self, mut runs: BTreeSet<u64>) -> BTreeSet<u64> {
         let mut unfinished = (0..self.ranges.count()).filter(|number| !self.lines.contains_key(number));
         while !runs.is_empty()
@@ -170,7 +172,7 @@ mod tests {
     use super::*;
     use quipu_calc::reduce::{row_file, write_entry};
 
-    /// Returns the number of ranges for a run of 150,000 keys that is said to have `bytes`.
+    /// Returns the number of ranges for a run of 150,000 keys whose reported size is `bytes`.
     fn ranges(prefers_few_files: bool, bytes: u64, range_groups: Option<u64>) -> u64 {
         let mut entries = Vec::new();
         (0..150_000_u64).for_each(|key| write_entry(&mut entries, &key.to_be_bytes(), &[]));

@@ -1,13 +1,15 @@
-//! The uncommitted files of jobs that workers commit: when a commit may begin, and when a job that has not succeeded may end.
+//! The uncommitted files of jobs that workers commit: when a commit may begin, and when a job that has not succeeded
+//! may end.
 //!
 //! ```text
 //!  (none) --first lease--> Staged --begin_commit--> CommitRecording --> CommitAllowed --lease--> CommitLeased --> (none)
 //!                            |                            |                   |                       |
 //!                            +----------------------------+-------abort-------+-----------------------+--> Aborting --> (none)
 //! ```
-//! A job is reported as failed or cancelled only if it has not committed and never will. Before the first lease of its
-//! commit that is certain, so its end waits just briefly for the abort, which continues afterwards. From then on only the
-//! storage knows, and the end waits until a worker has either fenced the run or found it committed.
+//! A job is reported as failed or cancelled only if it has not committed and never will. That is certain before the
+//! first lease of its commit, so the job's end waits only briefly for the abort, which continues afterwards. After that
+//! lease only the storage has the answer, and the end waits until a worker has either fenced the run or found it
+//! committed.
 //!
 //! The job log has an [`OutputState`] before a commit or an abort is leased, so a new leader continues from there.
 
@@ -28,7 +30,7 @@ use std::time::Duration;
 pub const ABORT_WAIT_MS: Millis = 2_000;
 const ABORT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// What the caller must do, in this order.
+/// An action that the caller must execute. Effects are executed in order.
 #[derive(Debug, PartialEq)]
 pub enum OutputEffect {
     /// Write the state to the job log, then call [`DirectOutputs::recorded`].
@@ -41,7 +43,7 @@ pub enum OutputEffect {
     End(JobId, HeldEnd),
 }
 
-/// What became of a job's end while it was held back.
+/// The outcome of a job whose end was held back.
 #[derive(Debug, PartialEq)]
 pub enum HeldEnd {
     Unchanged,
@@ -54,11 +56,11 @@ pub enum HeldEnd {
 /// How an abort stage has ended.
 #[derive(Debug)]
 pub enum AbortOutcome {
-    /// The output of its shard: the run's files if it is committed, and otherwise empty.
+    /// The output of the abort's shard: the run's files if the run is committed, and otherwise empty.
     Answered(Bytes),
-    /// It may succeed later.
+    /// The abort failed, and a retry may succeed.
     Failed,
-    /// It cannot succeed, for this reason.
+    /// The abort cannot succeed, for this reason.
     Refused(String),
 }
 
@@ -107,8 +109,8 @@ impl DirectOutputs {
         matches!(self.jobs.get(&job), Some(OutputPhase::CommitAllowed | OutputPhase::CommitLeased))
     }
 
-    /// Takes the state that an earlier leader has recorded. Returns the error of a job whose end is held back. Its abort
-    /// starts with the next [`Self::tick`].
+    /// Restores the state that an earlier leader has recorded. Returns the error of a job whose end is held back. That
+    /// job's abort starts with the next [`Self::tick`].
     pub fn recover(&mut self, job: JobId, state: OutputState, has_ended: bool) -> Option<ErrorRecord> {
         let aborting = |hold| OutputPhase::Aborting(PendingAbort { step: AbortStep::Due(0), hold, failures: 0 });
         let (phase, error) = match state {
@@ -124,7 +126,8 @@ impl DirectOutputs {
         error
     }
 
-    /// Takes a job that has recorded shards. If it has no state, an older master has served it and may have leased its commit.
+    /// Resumes a job that has recorded shards. If it has no state, an older master has served it and may have leased
+    /// its commit.
     pub fn resume(&mut self, job: JobId) {
         if !self.jobs.contains_key(&job) {
             self.enter(job, OutputPhase::CommitLeased, OutputState::Committing);
@@ -153,8 +156,8 @@ impl DirectOutputs {
         self.jobs.remove(&job);
     }
 
-    /// Begins the abort of a job that ends with `error`, and holds back that end until [`OutputEffect::End`]. If its
-    /// commit was not leased, that comes at `ends_at` at the latest. Returns false, and does nothing, if the job has no files.
+    /// Begins the abort of a job that ends with `error`, and holds back that end until [`OutputEffect::End`]. If the
+    /// commit was not leased, that effect comes by `ends_at`. Returns false, and does nothing, if the job has no files.
     pub fn abort(&mut self, job: JobId, error: ErrorRecord, ends_at: Millis) -> bool {
         let hold = match self.jobs.get(&job) {
             None | Some(OutputPhase::Aborting(_)) => return false,
@@ -203,12 +206,12 @@ impl DirectOutputs {
             AbortOutcome::Answered(_) | AbortOutcome::Refused(_) => HeldEnd::Unchanged,
         };
         self.effects.extend(abort.hold.map(|_| OutputEffect::End(job, end)));
-        // After the end: a leader that finds the job unfinished must also find its abort.
+        // Clear the state only after the end: a leader that finds the job unfinished must also find its abort.
         self.effects.push_back(OutputEffect::Record(job, None));
         self.jobs.remove(&job);
     }
 
-    /// Says why a job's end is held back, if it is.
+    /// Returns the reason why a job's end is held back, if it is.
     pub fn explain(&self, job: JobId) -> Option<&'static str> {
         let OutputPhase::Aborting(abort) = self.jobs.get(&job)? else { return None };
         Some(match abort.hold? {
@@ -241,12 +244,12 @@ impl PendingAbort {
 /// A running [`Stage::Abort`]. It needs nothing of its job's input, which may be gone.
 #[derive(Clone)]
 pub struct AbortStage {
-    /// What a worker needs of the job.
+    /// The subset of the job's spec that a worker needs for the abort.
     pub spec: Arc<JobSpec>,
     pub sink: DatasetSink,
-    /// The output of its shard, once the scheduler has accepted one.
+    /// The output of the stage's shard, once the scheduler has accepted one.
     pub output: Bytes,
-    /// Why its last attempt failed.
+    /// The reason why the last attempt failed.
     pub last_failure: Option<String>,
 }
 
@@ -263,7 +266,7 @@ impl AbortStage {
         Some(Self { sink: job.sink.clone()?, spec: Arc::new(spec), output: Bytes::new(), last_failure: None })
     }
 
-    /// It precedes the jobs of its namespace, which may need the space.
+    /// Returns the stage's plan. The abort has priority over its namespace's jobs, which may need the storage space.
     pub fn plan(&self) -> JobPlan {
         JobPlan {
             granule: 1,
@@ -294,7 +297,7 @@ mod tests {
 
     const JOB: JobId = JobId(1);
 
-    /// Executes the effects with a job log that answers at once. Returns the others.
+    /// Executes the `Record` effects as if the job log answered immediately. Returns the other effects.
     fn effects(outputs: &mut DirectOutputs) -> Vec<OutputEffect> {
         let mut others = Vec::new();
         while let Some(effect) = outputs.next_effect() {
@@ -312,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn job_ends_without_workers_if_its_commit_was_not_leased() {
+    fn unleased_commit_does_not_delay_end() {
         let mut outputs = DirectOutputs::default();
         outputs.begin_commit(JOB);
         effects(&mut outputs);
@@ -323,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn job_waits_only_briefly_for_the_removal_of_its_files() {
+    fn wait_for_file_removal_times_out() {
         let mut outputs = DirectOutputs::default();
         outputs.leased(JOB);
         assert_eq!(cancel(&mut outputs, ABORT_WAIT_MS), [OutputEffect::StartAbort(JOB)]);
@@ -332,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn job_of_an_older_master_may_have_committed() {
+    fn job_without_state_may_have_committed() {
         let mut outputs = DirectOutputs::default();
         outputs.resume(JOB);
         assert_eq!(cancel(&mut outputs, 0), [OutputEffect::StartAbort(JOB)]);

@@ -10,7 +10,7 @@ use quipu_master_store::command::Completion;
 use quipu_master_store::progress::Progress;
 use quipu_scheduler::merging::{MergeGoal, RunStatus};
 
-/// Where large runs are spilled; an embedded master has no such place.
+/// The storage for spilling large runs; `None` on an embedded master.
 pub type SpillSpace<'a> = Option<&'a dyn RunStorage>;
 
 /// The part of a job's recorded progress that the master keeps in memory.
@@ -19,7 +19,7 @@ pub struct Recorded {
     pub progress: Progress,
     /// The merged partials, where the job has reductions.
     pub reducers: Option<JobReducers>,
-    /// In a further pass: the partial that each shard begins with.
+    /// In a pass after the first, the partial that each shard begins with.
     pub start: Option<Bytes>,
     /// Bytes of the partials that the store keeps without merging them.
     pub run_bytes: u64,
@@ -47,20 +47,20 @@ impl Recorded {
         self.reducers.as_mut()?.groups()
     }
 
-    /// Describes its runs, but not the limits of memory and disk, which only the caller knows.
+    /// Returns the status of the runs, without the memory and disk limits, which only the caller knows.
     pub fn run_status(&mut self, space: SpillSpace<'_>) -> RunStatus {
         self.groups().map_or_else(RunStatus::default, |groups| RunStatus {
             can_compact: groups.can_compact(),
             is_compaction_due: groups.is_compaction_due(),
             can_spill: space.is_some() && groups.unspilled_bytes() > 0,
-            // The next partials may not fit beside these.
+            // The next partials may not fit into memory beside the unspilled runs.
             is_spill_due: space.is_some_and(|space| groups.unspilled_bytes() / 2 > space.memory_bytes_max()),
             has_files: groups.files() > 0,
             ..RunStatus::default()
         })
     }
 
-    /// Takes the result of [`merge_runs`]. Fails if that shows too many groups.
+    /// Applies the result of [`merge_runs`]. Fails if the job turns out to have too many groups.
     pub fn adopt(&mut self, compacted: CompactedRuns) -> Result<(), ReduceError> {
         if let Some(groups) = self.groups() {
             groups.adopt(compacted);
@@ -80,7 +80,7 @@ impl Recorded {
         self.reducers.as_ref().map_or(Ok(()), JobReducers::check_size)
     }
 
-    /// How many passes over the rows came before this one.
+    /// Returns the number of passes over the rows that preceded the current one.
     pub fn pass(&self) -> u8 {
         self.reducers.as_ref().map_or(0, JobReducers::pass)
     }
@@ -104,7 +104,7 @@ pub fn merge_runs(
     }
 }
 
-/// The error of a job whose partials give no result.
+/// Converts an error from merging a job's partials into the job's error.
 pub fn job_error(error: ReduceError) -> ServiceError {
     let failure = ServiceError::new(error.code(), error.to_string());
     match error.code() {

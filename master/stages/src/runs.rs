@@ -11,14 +11,14 @@ pub const RUNS_MAX: usize = 200_000;
 
 pub(crate) struct HeldRun {
     pub run: StageRun,
-    /// Those of its shard.
+    /// The units of the shard that made the run.
     pub units: RowRange,
     pub holder: Option<NodeId>,
     pub has_failed_rows: bool,
     pub losses: u32,
 }
 
-/// By the first units of their shards.
+/// The runs of a stage, keyed by the first unit of their shard.
 #[derive(Default)]
 pub(crate) struct HeldRuns(pub BTreeMap<u64, HeldRun>);
 
@@ -46,7 +46,8 @@ impl HeldRuns {
         Ok(())
     }
 
-    /// Takes a run that was computed again. Later stages have planned with its rows, so it must have exactly those.
+    /// Replaces a run with its recomputed copy. Later stages were planned with the run's rows, so the copy must cover
+    /// exactly those.
     pub fn replace(&mut self, units: RowRange, output: &[u8], holder: Option<NodeId>) -> Result<(), ServiceError> {
         let Some(held) = self.0.get_mut(&units.first_row).filter(|held| held.units == units) else {
             let message = format!("the lost shard at row {} ended early when it was computed again", units.first_row);

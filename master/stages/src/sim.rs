@@ -88,11 +88,11 @@ struct SimLeader {
     scheduler: Scheduler,
     graph: StageGraph,
     outputs: DirectOutputs,
-    /// Proposed to the job log, and lost with this leader.
+    /// The records proposed to the job log, which are lost with this leader.
     proposals: VecDeque<SimRecord>,
     /// Whether the job's end is held back or being recorded.
     is_ending: bool,
-    /// The error with which it ends.
+    /// The error with which the job ends.
     error: Option<ServiceError>,
     abort_output: Bytes,
     events: VecDeque<SchedulerEvent>,
@@ -123,7 +123,7 @@ struct SimCluster {
     keeps_runs: bool,
     recovered: BTreeSet<Stage>,
     run: SimRun,
-    /// What the job log has of the job.
+    /// The job's output state in the job log.
     output_state: Option<OutputState>,
     end: Option<Result<Bytes, ServiceError>>,
     /// The commits of paused workers, which happen when these wake up.
@@ -159,12 +159,15 @@ impl SimCluster {
         }
     }
 
-    /// Runs until the job has ended and its files are committed or removed. Checks that its end tells the truth.
+    /// Runs until the job has ended and its files are committed or removed. Checks that the reported end matches the
+    /// storage.
     fn run(&mut self, mut faults: u32) -> Result<Bytes, ServiceError> {
         self.elect();
         for _ in 0..100_000 {
             self.settle();
-            if let Some(end) = self.end.clone().filter(|_| self.output_state.is_none()) {
+            if self.output_state.is_none()
+                && let Some(end) = self.end.clone()
+            {
                 while !self.late_commits.is_empty() {
                     self.wake();
                 }
@@ -489,7 +492,7 @@ impl SimCluster {
 }
 
 #[test]
-fn result_is_the_same_after_any_faults() {
+fn faults_do_not_change_result() {
     let expected = SimCluster::new(0).run(0).unwrap();
     let lines = serde_json::Deserializer::from_slice(&expected).into_iter::<ShardFiles>();
     let files = Vec::from_iter(lines.flat_map(|line| line.unwrap().files));
@@ -527,7 +530,7 @@ fn cancelled_job_is_aborted_after_any_faults() {
 }
 
 #[test]
-fn cancellation_that_races_the_commit_reports_the_winner() {
+fn cancel_racing_commit_reports_winner() {
     let ends = (0..300).map(|seed| SimCluster { cancelled_in: Some(Stage::Commit), ..SimCluster::new(seed) }.run(4));
     let (succeeded, stopped): (Vec<_>, Vec<_>) = ends.partition(Result::is_ok);
     assert!(stopped.iter().all(|end| *end == Err(cancelled())));
@@ -543,7 +546,7 @@ fn committing() -> StageGraph {
     graph
 }
 
-/// Has the commit miss files, and returns the first rows of the shards that write them again.
+/// Reports files as missing at the commit, and returns the first rows of the shards that rewrite them.
 fn rewrite(graph: &mut StageGraph, positions: &[u64]) -> Result<Vec<u64>, ServiceError> {
     assert!(graph.stop(Stage::Commit));
     graph.lose_files(positions, "a file is not there".into())?;
@@ -558,7 +561,7 @@ fn rewrite(graph: &mut StageGraph, positions: &[u64]) -> Result<Vec<u64>, Servic
 }
 
 #[test]
-fn only_the_shards_of_lost_files_are_repeated() {
+fn only_shards_of_lost_files_are_repeated() {
     assert_eq!(rewrite(&mut committing(), &[16, 4, 20]), Ok(vec![0, 16]));
 }
 

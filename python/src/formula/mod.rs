@@ -1,5 +1,5 @@
-//! The base class of `quipu.Formula`. Calls with scalars and plain NumPy arrays end here; for other columns, the subclass
-//! converts them to Arrow and calls back.
+//! The base class of `quipu.Formula`. It evaluates scalars and plain NumPy arrays itself. The subclass converts other
+//! columns to Arrow and calls back.
 
 mod totals;
 mod variant;
@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use variant::FormulaVariant;
 
-/// Compiled variants that a formula keeps.
+/// The maximum number of compiled variants that a formula caches.
 const VARIANTS_MAX: usize = 16;
 
 struct Variable {
@@ -35,8 +35,8 @@ struct Variable {
     declared: Option<ColumnType>,
 }
 
-/// A word of the text that the formula does not read. A variable of that name may deserve a warning, as `b` does in
-/// `a // b`, and `inf` in `inf * 2`.
+/// A word in the formula's text that is not read as a variable. Passing a variable of that name may deserve a warning,
+/// as for `b` in `a // b` and `inf` in `inf * 2`.
 struct UnreadWord {
     word: String,
     key: Py<PyString>,
@@ -45,19 +45,20 @@ struct UnreadWord {
 
 /// The value of a variable in one call.
 enum Argument {
-    /// None is given, and the name is a constant such as `pi`.
+    /// No value is given, and the name is a constant such as `pi`.
     BuiltIn,
     Single(Scalar),
     Array(PlainArray),
     OtherColumn,
 }
 
-/// How a variant is compiled for a variable. Those of the variables are followed by one for each unread word that is given.
+/// How a variant binds a variable. A variant has one binding per variable, followed by one per unread word that the
+/// call gives.
 enum Binding {
     BuiltIn,
     Column(ColumnType),
     Constant(Scalar),
-    /// The index of the word.
+    /// An index into `NativeFormula::unread`.
     Unread(usize),
 }
 
@@ -67,7 +68,7 @@ impl PartialEq for Binding {
             (Self::BuiltIn, Self::BuiltIn) => true,
             (Self::Column(own), Self::Column(other)) => own == other,
             (Self::Unread(own), Self::Unread(other)) => own == other,
-            // Their texts also tell 0.0 from -0.0.
+            // Unlike `==`, the debug text distinguishes 0.0 from -0.0.
             (Self::Constant(own), Self::Constant(other)) => format!("{own:?}") == format!("{other:?}"),
             _ => false,
         }
@@ -87,7 +88,9 @@ impl Variable {
             return Ok(Argument::Array(array));
         }
         let Some(mut value) = scalar::from_python(name, &value)? else { return Ok(Argument::OtherColumn) };
-        if let Some(ty) = self.declared.filter(|_| value != Scalar::Empty) {
+        if let Some(ty) = self.declared
+            && value != Scalar::Empty
+        {
             become_type(&mut value, ty);
             if !value.column_type().is_some_and(|given| ty.takes(given)) {
                 let given = value.column_type().map_or("a tuple", ColumnType::name);
@@ -97,7 +100,7 @@ impl Variable {
         Ok(Argument::Single(value))
     }
 
-    /// A column of Arrow's null type is read as `untyped`.
+    /// Returns the type as which a column stored as `stored` is read. Arrow's null type is read as `untyped`.
     fn column_type(&self, stored: &DataType, untyped: ColumnType) -> PyResult<ColumnType> {
         let own = match stored {
             DataType::Dictionary(_, values) => default_type(values),
@@ -120,9 +123,9 @@ pub(crate) struct NativeFormula {
     tolerates_errors: bool,
     variables: Vec<Variable>,
     unread: Vec<UnreadWord>,
-    /// Whether it has a total when all its variables are columns.
+    /// Whether the formula contains a total when all its variables are columns.
     may_have_total: bool,
-    /// The newest first.
+    /// The cached variants with their bindings, newest first.
     variants: Mutex<Vec<(Vec<Binding>, Arc<FormulaVariant>)>>,
 }
 
@@ -227,7 +230,7 @@ impl NativeFormula {
         this.call_method1("_convert_and_evaluate", (values, columns, out))
     }
 
-    /// `table` has those of the `values` that are columns.
+    /// Evaluates the formula over `table`, which holds the entries of `values` that are columns.
     fn _evaluate_table(&self, values: &Bound<'_, PyDict>, table: &Bound<'_, PyAny>) -> PyResult<ArrowStream> {
         let (py, table) = (table.py(), ArrowStream::read(table)?);
         let arguments = self.arguments(values)?;
@@ -248,7 +251,7 @@ impl NativeFormula {
     }
 }
 
-/// Returns the variables of a mapping and of keywords, of which the keywords win.
+/// Merges the variables of a mapping with keyword arguments. Keywords take precedence.
 fn merged<'py>(
     py: Python<'py>,
     values: Option<Bound<'py, PyAny>>,
@@ -265,7 +268,7 @@ fn merged<'py>(
     Ok(all)
 }
 
-/// Returns the words of a formula's text, comments included, that are none of its variables.
+/// Returns the words in a formula's text, comments included, that are not its variables.
 fn unread_words(formula: &Formula) -> BTreeSet<&str> {
     let dotted = formula.text().split(|own: char| !own.is_alphanumeric() && !matches!(own, '_' | '.'));
     let mut words: BTreeSet<&str> = dotted.flat_map(|word| word.split('.').chain([word])).collect();
@@ -276,28 +279,28 @@ fn unread_words(formula: &Formula) -> BTreeSet<&str> {
 }
 
 impl NativeFormula {
-    /// Whether the keyword `division` is the option of that name. It is a variable if the formula reads it, and is ignored
-    /// like any unread variable if it has another value.
+    /// Returns whether the keyword `division` sets the option of that name. The keyword is a variable instead if the
+    /// formula reads it, or if its value is neither "int" nor "float".
     fn sets_division(&self, named: &Bound<'_, PyDict>) -> bool {
         let Ok(Some(value)) = named.get_item(intern!(named.py(), "division")) else { return false };
         let is_option = value.cast::<PyString>().is_ok_and(|text| matches!(text.to_str(), Ok("int" | "float")));
         is_option && self.variables.iter().all(|variable| variable.name != "division")
     }
 
-    /// The indexes of the unread words that name a variable of this call.
+    /// Returns the indexes of the unread words that name a variable of this call.
     fn given_unread(&self, values: &Bound<'_, PyDict>) -> impl Iterator<Item = usize> {
         let is_given = |own: &UnreadWord| own.is_declared || values.contains(&own.key).unwrap_or(false);
         self.unread.iter().enumerate().filter(move |(_, own)| is_given(own)).map(|(index, _)| index)
     }
 
-    /// The names of the variables that are columns in this call.
+    /// Returns the names of the variables that are columns in this call.
     fn columns<'a>(&'a self, arguments: &'a [Argument]) -> impl Iterator<Item = &'a str> {
         let is_column = |argument: &Argument| matches!(argument, Argument::Array(_) | Argument::OtherColumn);
         let columns = self.variables.iter().zip(arguments).filter(move |(_, argument)| is_column(argument));
         columns.map(|(variable, _)| variable.name.as_str())
     }
 
-    /// The columns of a call may be one batch of many, as in a function of DuckDB, so their totals are not computed.
+    /// Rejects a total over this call's columns, which may be one batch of many, as in a DuckDB function.
     fn refuse_total(&self, arguments: &[Argument]) -> PyResult<()> {
         if !self.may_have_total || self.columns(arguments).next().is_none() {
             return Ok(());
@@ -329,8 +332,8 @@ impl NativeFormula {
             .map_err(|mut refused| of_formula(&self.text, refused.errors.swap_remove(0), Exit::Data))
     }
 
-    /// Evaluates built-in scalars of types that a variant is compiled for. Returns `None` for other calls, for warnings and for
-    /// errors.
+    /// Evaluates a call with built-in scalars by a cached variant for their types. Returns `None` for any other call,
+    /// and if there is a warning or an error.
     fn repeat_row(&self, values: &Bound<'_, PyDict>) -> Option<Scalar> {
         let mut given: SmallVec<[_; 8]> = SmallVec::new();
         for variable in &self.variables {
@@ -380,7 +383,7 @@ impl NativeFormula {
             .map_err(|errors| of_formula(&self.text, errors.errors()[0].clone(), Exit::Data))?;
         let mut notes = expression.notes();
         if bindings.len() > self.variables.len() {
-            // Unread variables have an effect on the warnings only.
+            // Unread variables affect only the warnings.
             let with_unread = self
                 .given_unread(values)
                 .fold(compiler, |compiler, index| compiler.constant(&self.unread[index].word, Scalar::Empty));
@@ -393,7 +396,8 @@ impl NativeFormula {
         Ok(variant)
     }
 
-    /// Returns `None` if the arguments have to go through Arrow. So do arrays with a failed row, to find that row.
+    /// Evaluates scalars or plain arrays. Returns `None` if the arguments must go through Arrow, which is also how the
+    /// failed row of an array is found.
     fn evaluate_directly<'py>(
         &self,
         py: Python<'py>,
@@ -431,7 +435,7 @@ impl NativeFormula {
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
         let (mut bindings, mut columns, mut arrays) = (Vec::new(), Vec::new(), Vec::new());
         for argument in arguments {
-            // Numbers are columns too, so that another value needs no compilation.
+            // Numbers are bound as columns too, so that a different value needs no recompilation.
             let (binding, column) = match argument {
                 Argument::OtherColumn => return Ok(None),
                 Argument::BuiltIn => (Binding::BuiltIn, None),
@@ -459,7 +463,7 @@ impl NativeFormula {
         if !variant.evaluate_slices(py, &columns, shape.iter().product(), bytes)? {
             return Ok(None);
         }
-        // Not earlier, because a call that goes on through Arrow warns there.
+        // Warn only now, because a call that falls back to Arrow warns there.
         variant.warn(py).map(|()| Some(result))
     }
 }

@@ -1,4 +1,5 @@
-//! Finds aggregates of whole columns, such as `mean(x)` in `x - mean(x)`. A formula alone would apply them to each value.
+//! Finds aggregates of whole columns, such as `mean(x)` in `x - mean(x)`. Outside a job, they would apply to each
+//! value.
 
 use quipu_calc::totals::unbound_call;
 use quipu_calc::{ColumnType, FormulaLimits, Scalar, SymbolPolicy};

@@ -1,4 +1,4 @@
-//! A formula that is compiled for the types of one call, and its three ways to evaluate.
+//! A formula compiled for the types of one call. It evaluates a single row, slices or an Arrow table.
 
 use crate::arrow::ArrowStream;
 use crate::error::{invalid, raised, warn};
@@ -13,17 +13,17 @@ use quipu_spec::error::Code;
 use std::sync::Mutex;
 use std::thread::{self, ThreadId};
 
-/// Estimated time to read and write a row, beside that of its formula.
+/// Estimated time to read and write a row, excluding the formula's cost.
 const ROW_MEMORY_NS: f64 = 0.5;
 
 pub(super) struct FormulaVariant {
     pub(super) expression: Expression,
-    /// The warnings that every call gives.
+    /// The warnings that every call emits.
     pub(super) notes: Vec<String>,
     process: u32,
     row_ns: f64,
     rows: Mutex<RowEvaluator>,
-    /// Each with the thread that used it last, whose cache has its buffers.
+    /// Idle engines, each with the thread that used it last. That thread's CPU cache still holds the engine's buffers.
     idle_engines: Mutex<Vec<(ThreadId, Engine)>>,
 }
 
@@ -44,7 +44,7 @@ impl FormulaVariant {
         self.notes.iter().try_for_each(|note| warn(py, note))
     }
 
-    /// Whether it was compiled before a fork. A thread of the parent may then hold its locks for ever.
+    /// Returns whether the variant was compiled before a fork. A thread of the parent may then hold its locks forever.
     pub(super) fn is_inherited(&self) -> bool {
         self.process != std::process::id()
     }
@@ -59,7 +59,7 @@ impl FormulaVariant {
         Some(idle.swap_remove(index).1)
     }
 
-    /// Returns false if a row fails.
+    /// Evaluates `rows` rows into `out`. Returns false if a row fails.
     pub(super) fn evaluate_slices(
         &self,
         py: Python<'_>,

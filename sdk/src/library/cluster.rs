@@ -22,33 +22,33 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Cluster {
     service: Arc<dyn JobService>,
-    /// Lives as long as the last handle.
+    /// The embedded cluster, if any. It lives as long as the last handle.
     embedded: Option<Arc<Embedded>>,
-    /// The limits under which this side reads tables and formulas.
+    /// The limits under which this process reads tables and formulas.
     config: Arc<Config>,
 }
 
 impl Cluster {
-    /// A cluster inside this process with this many executors; 0 means one a core. Nothing listens, and its threads run
-    /// until [`Self::stop`].
+    /// Starts a cluster inside this process with `slots` executors; 0 means one per core. It listens on no socket, and
+    /// its threads run until [`Self::stop`].
     pub async fn embedded(slots: u32) -> Result<Self, Error> {
         let worker = WorkerConfig { slots, ..WorkerConfig::default() };
         Self::embedded_within(&worker, &LimitsConfig::default()).await
     }
 
-    /// The same with other settings than the default ones: slots, tier and memory of the worker, and the limits.
+    /// Like [`Self::embedded`], with the given worker settings (slots, tier and memory) and limits.
     pub async fn embedded_within(worker: &WorkerConfig, limits: &LimitsConfig) -> Result<Self, Error> {
         let embedded = Embedded::start(worker, limits).await?;
         let config = Arc::new(Config { worker: worker.clone(), limits: limits.clone(), ..Config::default() });
         Ok(Self { service: embedded.service(), embedded: Some(Arc::new(embedded)), config })
     }
 
-    /// A cluster behind any implementation of the service.
+    /// Wraps any implementation of [`JobService`].
     pub fn over(service: Arc<dyn JobService>) -> Self {
         Self { service, embedded: None, config: Arc::default() }
     }
 
-    /// A remote cluster, over its HTTP API; nothing is sent yet.
+    /// Creates a handle to a remote cluster's HTTP API. No request is sent yet.
     pub fn connect(config: ClientConfig) -> Result<Self, Error> {
         Ok(Self::over(Arc::new(HttpClient::new(config)?)))
     }
@@ -60,7 +60,7 @@ impl Cluster {
         }
     }
 
-    /// The service itself, with all its calls.
+    /// Returns the underlying service, which offers every operation.
     pub fn service(&self) -> &Arc<dyn JobService> {
         &self.service
     }
@@ -73,8 +73,8 @@ impl Cluster {
         Arc::clone(&self.config)
     }
 
-    /// Evaluates formulas one by one; outcomes are in input order, and a failure is a value too. A few formulas are
-    /// answered at once, without a job; many, and slow ones, are a job.
+    /// Evaluates independent formulas, and returns their values or failures in input order. A few formulas are
+    /// evaluated synchronously; many or slow formulas run as a job.
     pub async fn eval<F: Into<String>>(
         &self,
         formulas: impl IntoIterator<Item = F>,
@@ -90,7 +90,7 @@ impl Cluster {
         Ok(self.service.evaluate_with_notes(&Caller::cluster(), request).await?)
     }
 
-    /// Submits a job and returns at once.
+    /// Submits a job without waiting for it.
     pub async fn submit(&self, spec: JobSpec) -> Result<Running, Error> {
         let request = SubmitRequest {
             spec,
@@ -102,7 +102,7 @@ impl Cluster {
         Ok(Running { id, warnings, service: Arc::clone(&self.service), _tables: None })
     }
 
-    /// Runs a job to its end and keeps its whole output in memory.
+    /// Runs a job to completion, and keeps its whole output in memory.
     pub async fn run(&self, spec: JobSpec) -> Result<Output, Error> {
         self.submit(spec).await?.output().await
     }
@@ -129,10 +129,10 @@ impl EvalRunner for InMemory<'_> {
 /// A submitted job.
 pub struct Running {
     id: JobId,
-    /// Only the answer to its submission has them.
+    /// The job's warnings, which only the response to the submission carries.
     warnings: Vec<String>,
     service: Arc<dyn JobService>,
-    /// Keeps the temporary copies of its tables.
+    /// Keeps the temporary copies of the job's tables alive.
     _tables: Option<Box<JobTables>>,
 }
 
@@ -141,12 +141,12 @@ impl Running {
         Self { _tables: Some(Box::new(tables)), ..self }
     }
 
-    /// The job's number.
+    /// Returns the job's id.
     pub fn id(&self) -> JobId {
         self.id
     }
 
-    /// The job as it is now, with the warnings of its submission and those about its estimates.
+    /// Returns the job's current state, with the warnings from its submission and about its estimates.
     pub async fn view(&self) -> Result<JobView, Error> {
         let view = self.service.job(self.id).await?;
         let warnings = self.warnings.iter().cloned().chain(estimate_warnings(&view.estimates)).collect();
@@ -158,13 +158,13 @@ impl Running {
         Ok(self.service.cancel(self.id).await?)
     }
 
-    /// The output in chunks, in row order, as they come. From the first poll until the stream is dropped, an embedded
-    /// job runs only a bounded number of rows ahead of it.
+    /// Streams the output in chunks, in row order. From the first poll until the stream is dropped, an embedded job
+    /// runs only a bounded number of rows ahead of the reader.
     pub async fn stream(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, Error> {
         Ok(self.service.results(self.id).await?)
     }
 
-    /// The whole output, once the job has ended.
+    /// Waits for the job to end, and returns its whole output.
     pub async fn output(&self) -> Result<Output, Error> {
         let bytes = driver::collect_results::<Error>(&*self.service, self.id, |_| Ok(())).await?;
         Output::new(bytes, self.view().await?)

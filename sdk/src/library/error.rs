@@ -7,14 +7,14 @@ use quipu_calc::result_list::parse_results;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// An argument of a builder can't be read; nothing was submitted.
+    /// An argument of a builder could not be parsed. Nothing was submitted.
     #[error("{what} {text:?}: {problem}")]
     Argument {
-        /// Which argument.
+        /// The kind of argument, such as `axis`.
         what: &'static str,
         /// The given text.
         text: String,
-        /// The problem.
+        /// Why the text is invalid.
         problem: String,
     },
     /// The cluster refused the job, or the job failed.
@@ -23,13 +23,13 @@ pub enum Error {
     /// The embedded cluster did not start.
     #[error(transparent)]
     Start(#[from] crate::embedded::StartError),
-    /// The cluster's answer is invalid: a defect.
+    /// The cluster's response is invalid, which indicates a bug.
     #[error("read results: {0}")]
     Results(String),
 }
 
 impl Error {
-    /// Returns the code that HTTP has for this error, or `None` if it is not an error of a job.
+    /// Returns the code that the HTTP API uses for this error, or `None` if the error does not concern a job.
     pub fn code(&self) -> Option<CodeText> {
         let code = match self {
             Self::Service(error) => return Some(error.code.clone()),

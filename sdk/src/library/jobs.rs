@@ -25,7 +25,7 @@ pub type Sample = Job<Draws>;
 #[must_use = "a job does nothing before it is run"]
 pub struct Job<Rows> {
     query: Query,
-    /// The first argument that could not be read.
+    /// The first argument that could not be parsed: its kind, its text and the error.
     error: Option<(&'static str, String, String)>,
     rows: PhantomData<Rows>,
 }
@@ -43,12 +43,12 @@ pub struct Grid;
 pub struct Draws;
 
 impl Map {
-    /// The table in a file or directory, or at a glob pattern or URL. Its format and types are detected.
+    /// Reads the table in a file or directory, or at a glob pattern or URL. Its format and types are detected.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self::from_source(TableSource::new(path))
     }
 
-    /// A table with its dialect and column types.
+    /// Reads a table with the given dialect and column types.
     pub fn from_source(table: TableSource) -> Self {
         Self::with(String::new(), Query { table: Some(table), ..Query::default() })
     }
@@ -71,12 +71,12 @@ impl Map {
         self
     }
 
-    /// Adds a random variable to each row, in the form of `--draw`: `u=uniform(0,1)`.
+    /// Adds a random variable to each row, in the syntax of `--draw`: `u=uniform(0,1)`.
     pub fn draw(self, draw: impl AsRef<str>) -> Self {
         self.with_draw(draw.as_ref())
     }
 
-    /// The seed of the draws; 0 if not given.
+    /// Sets the seed of the draws. The default is 0.
     pub fn seed(mut self, seed: u64) -> Self {
         self.query.seed = seed;
         self
@@ -84,17 +84,17 @@ impl Map {
 }
 
 impl Sweep {
-    /// A grid without a formula: [`Job::set`] gives it columns.
+    /// Creates a sweep without a formula. Add columns with [`Job::set`].
     pub fn of_columns() -> Self {
         Self::new("")
     }
 
-    /// A formula without axes; give at least one.
+    /// Creates a sweep of `formula`. Add at least one axis with [`Self::over`].
     pub fn new(formula: impl Into<String>) -> Self {
         Self::with(formula.into(), Query::default())
     }
 
-    /// Adds an axis, in the form of `--over`: `x=0:10:1`, `x=0.0:1.0/5`, `x=1,2,3`. The last one is the fastest.
+    /// Adds an axis, in the syntax of `--over`: `x=0:10:1`, `x=0.0:1.0/5`, `x=1,2,3`. The last axis varies fastest.
     pub fn over(mut self, axis: impl AsRef<str>) -> Self {
         if let Some(axis) = self.read("axis", axis.as_ref(), quipu_calc::source::parse_axis) {
             self.query.over.push(axis);
@@ -104,22 +104,22 @@ impl Sweep {
 }
 
 impl Sample {
-    /// So many draws without a formula: [`Job::set`] gives them columns.
+    /// Creates a sample of `rows` draws without a formula. Add columns with [`Job::set`].
     pub fn of_columns(rows: u64) -> Self {
         Self::new("", rows)
     }
 
-    /// A formula for `rows` draws; give at least one random variable.
+    /// Creates a sample of `formula` over `rows` draws. Add at least one random variable.
     pub fn new(formula: impl Into<String>, rows: u64) -> Self {
         Self::with(formula.into(), Query { rows: Some(rows), ..Query::default() })
     }
 
-    /// Adds a random variable, in the form of `--draw`: `u=uniform(0,1)`.
+    /// Adds a random variable, in the syntax of `--draw`: `u=uniform(0,1)`.
     pub fn draw(self, draw: impl AsRef<str>) -> Self {
         self.with_draw(draw.as_ref())
     }
 
-    /// Lets two random variables depend on each other, in the form of `--correlate`: `x,y=0.7`.
+    /// Correlates two random variables, in the syntax of `--correlate`: `x,y=0.7`.
     pub fn correlate(mut self, correlation: impl AsRef<str>) -> Self {
         let parse = quipu_calc::source::parse_correlation;
         if let Some(correlation) = self.read("correlation", correlation.as_ref(), parse) {
@@ -128,13 +128,13 @@ impl Sample {
         self
     }
 
-    /// How draws are spread; at random if not given.
+    /// Sets the sampling method. The default is random sampling.
     pub fn method(mut self, method: SampleMethod) -> Self {
         self.query.method = method;
         self
     }
 
-    /// The seed; 0 if not given.
+    /// Sets the seed of the draws. The default is 0.
     pub fn seed(mut self, seed: u64) -> Self {
         self.query.seed = seed;
         self
@@ -153,7 +153,7 @@ impl<R> Job<R> {
         self
     }
 
-    /// Parses an argument, or keeps its error.
+    /// Parses an argument. On failure, records the error if it is the first.
     fn read<T, E: Display>(
         &mut self,
         what: &'static str,
@@ -169,20 +169,20 @@ impl<R> Job<R> {
         }
     }
 
-    /// Adds a column, computed by a formula that may read the inputs and other formulas by their names. All formulas are one
-    /// program, whatever their order.
+    /// Adds a computed column. Its formula may refer to the inputs and to other formulas by name, in any order: all
+    /// formulas are compiled as one program.
     pub fn set(mut self, name: impl Into<String>, formula: impl Into<String>) -> Self {
         self.query.set.insert(name.into(), formula.into());
         self
     }
 
-    /// Adds a formula that others may read by its name, and that is no column.
+    /// Adds an intermediate formula, which other formulas may refer to by name. It is not written as a column.
     pub fn define_value(mut self, name: impl Into<String>, formula: impl Into<String>) -> Self {
         self.query.lets.insert(name.into(), formula.into());
         self
     }
 
-    /// Adds a column to those of the output, which are then no others, in this order.
+    /// Selects a column for the output, which then has only the selected columns, in the order of the calls.
     pub fn select(mut self, name: impl Into<String>) -> Self {
         self.query.select.push(name.into());
         self
@@ -200,13 +200,13 @@ impl<R> Job<R> {
         self
     }
 
-    /// Keeps only the first row for each value of these columns or formulas; without any, of the whole row.
+    /// Keeps only the first row for each value of these columns or formulas. Without keys, whole rows are compared.
     pub fn unique(mut self, keys: &[&str]) -> Self {
         self.query.unique = Some(keys.iter().map(|key| (*key).to_owned()).collect());
         self
     }
 
-    /// Adds reductions, in the form of `--reduce`: `sum,mean,quantile(0.5)`, `sum(price * qty) / count`.
+    /// Adds reductions, in the syntax of `--reduce`: `sum,mean,quantile(0.5)`, `sum(price * qty) / count`.
     pub fn reduce(mut self, reductions: impl AsRef<str>) -> Self {
         if self.read("reductions", reductions.as_ref(), parse_results).is_some() {
             self.query.reduce.push(QueryFormula::from(reductions.as_ref().to_owned()));
@@ -214,7 +214,7 @@ impl<R> Job<R> {
         self
     }
 
-    /// Reduces by group: rows with equal values of this formula, such as a name, make a row of the result.
+    /// Groups by a column or formula. The result has one row for each value of the key.
     pub fn by(mut self, key: impl Into<String>) -> Self {
         self.query.by.push(QueryFormula::from(key.into()));
         self
@@ -226,14 +226,14 @@ impl<R> Job<R> {
         self
     }
 
-    /// Orders the rows for window functions and [`Self::unique`], in the form of `--order-by`. Without [`Self::sort`], it also
-    /// sorts the output.
+    /// Orders the rows for window functions and [`Self::unique`], in the syntax of `--order-by`. Without
+    /// [`Self::sort`], it also sorts the output.
     pub fn order_by(mut self, key: impl AsRef<str>) -> Self {
         self.query.order_by.push(SortKey::parse(key.as_ref()));
         self
     }
 
-    /// Sorts rows or groups by a column or formula, in the form of `--sort`: `total:desc`. Later calls break ties.
+    /// Sorts rows or groups by a column or formula, in the syntax of `--sort`: `total:desc`. Later calls break ties.
     pub fn sort(mut self, key: impl AsRef<str>) -> Self {
         self.query.sort.push(SortKey::parse(key.as_ref()));
         self
@@ -245,8 +245,7 @@ impl<R> Job<R> {
         self
     }
 
-    /// Makes `sum`, `mean`, `variance` and `stddev` the floats next to the true values, rounded once, and quantiles
-    /// exact.
+    /// Makes `sum`, `mean`, `variance` and `stddev` correctly rounded, and quantiles exact.
     pub fn exact(mut self) -> Self {
         self.query.exact = true;
         self
@@ -264,31 +263,31 @@ impl<R> Job<R> {
         self
     }
 
-    /// Sets the effect of a failed row; by default the job fails with it.
+    /// Sets what happens when a row fails. By default the job fails.
     pub fn on_error(mut self, on_error: OnError) -> Self {
         self.query.on_error = on_error;
         self
     }
 
-    /// Narrows the functions that the formula may call.
+    /// Restricts the functions that the formula may call.
     pub fn functions(mut self, functions: FunctionSet) -> Self {
         self.query.functions = functions;
         self
     }
 
-    /// Adds a function that the formula may call, as `bmi(kg, m) = kg / (m * m)`.
+    /// Defines a function that the formula may call, such as `bmi(kg, m) = kg / (m * m)`.
     pub fn define(mut self, definition: impl Into<String>) -> Self {
         self.query.define.push(definition.into());
         self
     }
 
-    /// How long the job may take, counted from its submission.
+    /// Sets how long the job may take, counted from its submission.
     pub fn deadline(mut self, time: Duration) -> Self {
         self.query.deadline_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         self
     }
 
-    /// A name for people.
+    /// Sets the job's display name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.query.name = Some(name.into());
         self
@@ -312,7 +311,7 @@ impl<R> Job<R> {
         self
     }
 
-    /// The query as plain data; rows are rendered as one JSON object a line.
+    /// Returns the query as plain data. Its row format is JSON lines.
     pub fn query(self) -> Result<Query, Error> {
         match self.error {
             Some((what, text, problem)) => Err(Error::Argument { what, text, problem }),
@@ -320,7 +319,7 @@ impl<R> Job<R> {
         }
     }
 
-    /// The job of the query. Its tables are not resolved, and its totals are not bound.
+    /// Lowers the query to a job spec, without resolving its tables or binding its totals.
     pub fn spec(self) -> Result<JobSpec, Error> {
         Ok(quipu_plan::lower(&self.query()?)?)
     }
@@ -330,7 +329,7 @@ impl<R> Job<R> {
         cluster.submit_query(&self.query()?).await
     }
 
-    /// Runs the job to its end.
+    /// Runs the job to completion.
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Error> {
         cluster.query(&self.query()?).await
     }
@@ -343,7 +342,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn builders_make_the_spec_that_they_were_told() {
+    fn builder_options_reach_spec() {
         let spec = Sweep::new("a * x")
             .over("x=0:3:1")
             .over("y=1.5,2.5")
@@ -366,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_need_no_formula_of_the_job() {
+    fn named_columns_need_no_main_formula() {
         let spec = Sweep::of_columns().over("x=1,2").set("b", "a + 1").define_value("a", "x * 2").select("b").spec();
         let spec = spec.unwrap();
         assert_eq!(
@@ -377,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_argument_has_the_code_of_http() {
+    fn invalid_argument_has_api_error_code() {
         let code = |sweep: Sweep| sweep.spec().unwrap_err().code().unwrap();
         assert_eq!(code(Sweep::new("x").over("x=3:1")), "bad_axis");
         assert_eq!(code(Sweep::new("x").reduce("n=mode(x)")), "unknown_reduction");
@@ -385,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn first_argument_that_cannot_be_read_is_named() {
+    fn first_invalid_argument_is_reported() {
         let error = Sweep::new("x").over("x").reduce("mode").spec().unwrap_err();
         assert!(matches!(&error, Error::Argument { what: "axis", text, .. } if text == "x"), "{error}");
         assert!(Sample::new("u", 5).draw("u=zipf(1)").spec().is_err());

@@ -18,10 +18,10 @@ use std::io;
 use std::sync::Arc;
 
 impl Cluster {
-    /// Runs a query to its end, and keeps its output in memory. Its warnings are those of [`Output::job`].
+    /// Runs a query to completion, and keeps its output in memory. [`Output::job`] has the warnings.
     ///
-    /// Paths are those of this process. A remote cluster gets the files as uploads, unless their table is `shared`. Without
-    /// an `output`, the format must be text.
+    /// Paths are resolved in this process. A remote cluster gets the files as uploads, unless their table is `shared`.
+    /// Without an `output`, the format must be text.
     pub async fn query(&self, query: &Query) -> Result<Output, Error> {
         if query.output.is_none() && query.format.is_columnar() {
             let message = "an Output is text; for Parquet or Arrow, give the query an output, or submit and stream it";
@@ -38,8 +38,9 @@ impl Cluster {
 
     /// Submits a query, and returns once its tables are uploaded.
     ///
-    /// A remote cluster computes its totals, and resolves its `shared` tables after the jobs that it waits for. With an
-    /// embedded cluster, keep the handle until the job has ended: it owns the temporary copies of tables.
+    /// A remote cluster computes the query's totals, and resolves `shared` tables once the job's dependencies have
+    /// ended. With an embedded cluster, keep the returned handle until the job has ended: it owns the temporary copies
+    /// of tables.
     pub async fn submit_query(&self, query: &Query) -> Result<Running, Error> {
         let waits = !query.queue.after.is_empty();
         let resolution = if waits { Resolution::AfterDependencies } else { Resolution::FirstRun };
@@ -50,7 +51,7 @@ impl Cluster {
         Ok(self.submit(spec).await?.keeping(tables))
     }
 
-    /// Returns a planner with the rights of this process, and the warnings that it collects.
+    /// Returns a planner with the permissions of this process, and the collector of its warnings.
     pub(super) fn planner(&self) -> (Planner, Arc<CollectedWarnings>) {
         let (config, warnings) = (self.config(), Arc::new(CollectedWarnings::default()));
         let opener = TableOpener::for_user(&config.limits, Cancel::default(), warnings.clone());
@@ -69,7 +70,7 @@ impl Cluster {
         Ok(job)
     }
 
-    /// Runs a job until `window` is full. Unless the rows are sorted, one after the limit cannot fail it.
+    /// Runs a job until `window` is full. Unless the rows are sorted, a row past the limit cannot fail the job.
     pub(super) async fn run_window(&self, mut spec: JobSpec, window: &RowWindow) -> Result<Output, Error> {
         let mut attempt = self.fill_window(spec.clone(), window).await?;
         let has_stopped = attempt.is_full || (attempt.failure.is_some() && spec.on_error == OnError::Fail);
@@ -109,7 +110,7 @@ impl Cluster {
     }
 }
 
-/// One job, and the rows of the window that it gave.
+/// One run of a job, and the rows of the window that it produced.
 struct WindowAttempt {
     job: JobView,
     failure: Option<ServiceError>,
@@ -122,7 +123,7 @@ mod tests {
     use crate::{Cluster, Error, Map, Output, Sweep};
     use serde_json::{Value, json};
 
-    /// Its prices are 2.5, 8, 16, 9 and 25.
+    /// Returns a map over the example table, whose prices are 2.5, 8, 16, 9 and 25.
     fn sales() -> Map {
         Map::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/workbook/sales.csv"))
     }
@@ -132,28 +133,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rows_with_a_total_are_sorted_and_limited() {
+    async fn sorted_limit_works_with_totals() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let map = sales().set("rest", "max(price) - price").sort("rest").limit(2);
         assert_eq!(column(&map.run(&cluster).await.unwrap(), "rest"), json!([0.0, 9.0]));
     }
 
     #[tokio::test]
-    async fn submitted_query_has_its_totals() {
+    async fn submitted_query_binds_totals() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let running = sales().filter("price == max(price)").submit(&cluster).await.unwrap();
         assert_eq!(column(&running.output().await.unwrap(), "price"), json!([25.0]));
     }
 
     #[tokio::test]
-    async fn row_after_the_limit_cannot_fail_a_job() {
+    async fn row_past_limit_cannot_fail_job() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let output = Sweep::new("6 % x").over("x=4,5,0").limit(2).run(&cluster).await.unwrap();
         assert_eq!(column(&output, "result"), json!([2, 1]));
     }
 
     #[tokio::test]
-    async fn unknown_column_has_its_code() {
+    async fn unknown_column_is_unknown_variable() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let outcome = sales().formula("prise").run(&cluster).await;
         assert!(matches!(outcome, Err(Error::Service(error)) if error.code == "unknown_variable"));

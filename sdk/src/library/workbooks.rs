@@ -18,16 +18,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 impl Cluster {
-    /// Runs the passes of a workbook, and keeps its results in memory by their names. No path in it is opened.
+    /// Runs the passes of a workbook, and returns its results by name, in memory. No path in the workbook is opened.
     pub async fn run_workbook(&self, request: WorkbookRequest) -> Result<BTreeMap<String, Output>, Error> {
         let namespace = request.namespace.clone();
         let library = self.function_library(&namespace).await?;
-        // The cluster holds each pass to its own limits.
+        // The cluster applies its own limits to each pass.
         let (plan, tables) = request.plan(&FormulaLimits::CEILING, |book| add_functions(book, &library));
         self.run_passes(namespace, &plan, tables).await
     }
 
-    /// The same, but reads the tables and included files that the request does not hold from `directory`, as `quipu run` does.
+    /// Like [`Self::run_workbook`], but reads tables and included files from `directory` unless the request contains
+    /// them, as `quipu run` does.
     ///
     /// Paths cannot leave the directory, but the input may be a URL. A remote cluster gets the tables as uploads, unless the
     /// input is `shared`. No file is written.
@@ -133,19 +134,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn directory_has_includes_tables_and_lookups() {
+    async fn workbook_files_are_read_from_directory() {
         assert_eq!(revenues(request("include = 'sales.toml'")).await, json!([12.5, 62.5, 50.0, 125.0]));
     }
 
     #[tokio::test]
-    async fn files_of_the_request_hide_those_of_the_directory() {
+    async fn request_files_shadow_directory_files() {
         let files = [("rates.csv".into(), "currency,rate\nEUR,2.0\nGBP,2.5\n".into())].into();
         let doubled = WorkbookRequest { files, ..request("include = 'sales.toml'") };
         assert_eq!(revenues(doubled).await, json!([25.0, 125.0, 100.0, 250.0]));
     }
 
     #[tokio::test]
-    async fn paths_cannot_leave_the_directory() {
+    async fn paths_cannot_leave_directory() {
         let cluster = Cluster::embedded(1).await.unwrap();
         for path in ["../README.md".to_owned(), format!("{EXAMPLE}/../README.md")] {
             let outcome = cluster.run_workbook_in(EXAMPLE, request(&format!("input.paths = '{path}'"))).await;
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_directory_no_path_is_opened() {
+    async fn no_path_is_opened_without_directory() {
         let cluster = Cluster::embedded(1).await.unwrap();
         let outcome = cluster.run_workbook(request(&format!("input.paths = '{EXAMPLE}/sales.csv'"))).await;
         let error = outcome.err().unwrap().to_string();

@@ -10,23 +10,24 @@ use utoipa::ToSchema;
 
 /// Jobs: `POST` submits, `GET` lists.
 pub const JOBS_PATH: &str = "/v1/jobs";
-/// Many jobs: `POST` takes a [`SubmitRequest`](crate::service::SubmitRequest) a line, and answers a [`BatchLine`] each.
+/// Batches of jobs: `POST` takes one [`SubmitRequest`](crate::service::SubmitRequest) per line, and returns a
+/// [`BatchLine`] for each.
 pub const BATCH_PATH: &str = "/v1/jobs:batch";
-/// How many jobs there are: `GET`.
+/// Job counts: `GET`.
 pub const COUNT_PATH: &str = "/v1/jobs:count";
 /// The queue: `POST` to its actions `:pause` and `:resume`.
 pub const QUEUE_PATH: &str = "/v1/queue";
-/// Formulas that are evaluated at once: `POST` takes an [`EvalRequest`](crate::eval::EvalRequest).
+/// Synchronous evaluation: `POST` takes an [`EvalRequest`](crate::eval::EvalRequest).
 pub const EVAL_PATH: &str = "/v1/eval";
-/// Facts about a formula before it is evaluated: `POST` takes a [`CheckRequest`](crate::eval::CheckRequest).
+/// Static analysis of a formula: `POST` takes a [`CheckRequest`](crate::eval::CheckRequest).
 pub const CHECK_PATH: &str = "/v1/check";
-/// The functions of formulas.
+/// The list of built-in functions.
 pub const FUNCTIONS_PATH: &str = "/v1/functions";
 /// Path at which queries are submitted.
 pub const QUERIES_PATH: &str = "/v1/queries";
 /// Path of the directories and URLs that a namespace may use.
 pub const STORAGE_PATH: &str = "/v1/storage";
-/// Functions that namespaces have for all their formulas: `GET` lists, `POST` adds.
+/// Namespace functions: `GET` lists, `POST` adds.
 pub const LIBRARY_PATH: &str = "/v1/library";
 /// Recurring jobs: `GET` lists, `POST` adds.
 pub const SCHEDULES_PATH: &str = "/v1/schedules";
@@ -41,73 +42,73 @@ pub const SCALE_PATH: &str = "/v1/scale";
 pub const BACKUP_PATH: &str = "/v1/backup";
 /// A snapshot of the cluster: its nodes and running jobs.
 pub const CLUSTER_PATH: &str = "/v1/cluster";
-/// The same now and at each change, at most twice a second, as server-sent events.
+/// Cluster snapshots as server-sent events: one now and one at each change, at most twice a second.
 pub const EVENTS_PATH: &str = "/v1/events";
-/// Tokens: `GET` lists, `POST` makes one, `DELETE` of one revokes it.
+/// Tokens: `GET` lists, `POST` creates, and `DELETE` on a token revokes it.
 pub const TOKENS_PATH: &str = "/v1/tokens";
 /// Tokens with which workers join.
 pub const JOIN_TOKENS_PATH: &str = "/v1/join-tokens";
-/// Browsers: `GET` gives the form, `POST` opens a session.
+/// Browser login: `GET` returns the form, `POST` opens a session.
 pub const LOGIN_PATH: &str = "/login";
-/// Browsers: `POST` ends the session.
+/// Browser logout: `POST` ends the session.
 pub const LOGOUT_PATH: &str = "/logout";
 /// Versions of the product, its protocol and its numerics.
 pub const VERSION_PATH: &str = "/v1/version";
 /// The API as an OpenAPI document.
 pub const DOCUMENT_PATH: &str = "/openapi.json";
-/// The same to browse.
+/// The interactive API reference.
 pub const DOCS_PATH: &str = "/docs";
 /// Metrics of the master for Prometheus.
 pub const METRICS_PATH: &str = "/metrics";
-/// The use of the master's processors, as a profile in pprof's form.
+/// The master's CPU profile, in pprof format.
 pub const CPU_PROFILE_PATH: &str = "/debug/pprof/profile";
-/// The use of the master's memory.
+/// The master's memory usage.
 pub const HEAP_PATH: &str = "/debug/pprof/heap";
 /// The master's threads.
 pub const THREADS_PATH: &str = "/debug/threads";
-/// Answers while the process runs; needs no token.
+/// Liveness probe: answers while the process runs; needs no token.
 pub const HEALTH_PATH: &str = "/healthz";
-/// Answers 200 while jobs are accepted; needs no token.
+/// Readiness probe: answers 200 while jobs are accepted; needs no token.
 pub const READY_PATH: &str = "/readyz";
 
-/// The header with the key of a submission; the same key never makes two jobs.
+/// The header with a submission's idempotency key. The same key never creates two jobs.
 pub const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
-/// The header with the URL of the leading master, in answers of that one which another master hands back.
+/// The header with the leader's URL, in responses that a follower relays from the leader.
 pub const LEADER_HEADER: &str = "quipu-leader";
-/// The header with the number of the last command that an answer knows of, where the client takes a stale one.
+/// The header with the number of the last applied command, in responses to clients that accept stale reads.
 pub const APPLIED_HEADER: &str = "quipu-applied";
 /// The header of the W3C trace context.
 pub const TRACEPARENT_HEADER: &str = "traceparent";
-/// Media type of batches and their answers: one JSON document a line.
+/// Media type of batches and their responses: one JSON document per line.
 pub const NDJSON_MEDIA_TYPE: &str = "application/x-ndjson";
 /// Media type of errors (RFC 9457).
 pub const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
-/// Jobs of a page if the request does not say.
+/// Default number of jobs in a page.
 pub const PAGE_JOBS_DEFAULT: usize = 100;
-/// Jobs in a page at most: a page is built in memory.
+/// Maximum number of jobs in a page, which is built in memory.
 pub const PAGE_JOBS_MAX: usize = 1000;
-/// Bytes of an idempotency key at most; it is kept as long as its job.
+/// Maximum length of an idempotency key, which is kept as long as its job.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 
 /// Every token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct TokenList {
-    /// By id.
+    /// The tokens, sorted by id.
     pub tokens: Vec<quipu_spec::access::TokenView>,
 }
 
 /// The join tokens that are still valid.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JoinTokenList {
-    /// By id.
+    /// The join tokens, sorted by id.
     pub tokens: Vec<quipu_spec::access::JoinTokenView>,
 }
 
 /// A page of jobs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JobPage {
-    /// Oldest first, or newest first where that was asked for.
+    /// The jobs, oldest first unless newest first was requested.
     pub jobs: Vec<JobView>,
     /// Value of `after` for the next page; null on the last.
     pub next: Option<quipu_spec::ids::JobId>,
@@ -122,7 +123,7 @@ pub struct BatchLine {
     /// Why the job was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
-    /// Seconds after which to try this line again, where that helps.
+    /// Seconds to wait before retrying this line, if a retry can help.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
 }
@@ -141,7 +142,7 @@ impl From<Result<quipu_spec::ids::JobId, ServiceError>> for BatchLine {
 }
 
 impl BatchLine {
-    /// The submission's outcome; `None` if the line has neither a job nor an error.
+    /// Returns the submission's outcome; `None` if the line has neither a job nor an error.
     pub fn into_result(self) -> Option<Result<quipu_spec::ids::JobId, ServiceError>> {
         match (self.job, self.error) {
             (Some(job), None) => Some(Ok(job)),
@@ -161,21 +162,21 @@ pub struct Explanation {
 /// Every recurring job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ScheduleList {
-    /// By id.
+    /// The schedules, sorted by id.
     pub schedules: Vec<ScheduleView>,
 }
 
 /// The nodes of the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct NodeList {
-    /// By id.
+    /// The nodes, sorted by id.
     pub nodes: Vec<NodeView>,
 }
 
 /// The masters that share the job log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct MasterList {
-    /// Empty if the job log is not replicated.
+    /// The masters; empty if the job log is not replicated.
     pub masters: Vec<MasterView>,
 }
 
@@ -184,13 +185,13 @@ pub struct MasterList {
 pub struct VersionView {
     /// Version of the product.
     pub version: String,
-    /// `quipu_net::PROTOCOL_VERSION`.
+    /// Version of the protocol between nodes.
     pub protocol: u32,
-    /// [`quipu_calc::NUMERICS_VERSION`].
+    /// The numerics version, which identifies the definitions of functions, draws and reductions.
     pub numerics: u32,
 }
 
-/// The media type of a results stream.
+/// Returns the media type of a results stream.
 pub fn result_media_type(format: ResultFormat) -> &'static str {
     match format {
         ResultFormat::Csv => "text/csv; charset=utf-8",
@@ -208,24 +209,24 @@ pub struct Problem {
     /// A URI that names the problem: `urn:quipu:problem:` and the code.
     #[serde(rename = "type")]
     pub type_uri: String,
-    /// Kind of problem, the same for every one of its kind.
+    /// A short summary, which is the same for all problems of one kind.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// This occurrence: the input, the position and the fix.
+    /// A description of this occurrence: the input, the position and the fix.
     pub detail: String,
     /// Stable code, such as `unknown_variable`.
     #[schema(value_type = String)]
     pub code: CodeText,
     /// Machine-readable kind; some kinds share a status.
     pub kind: ErrorKind,
-    /// Formula, line and column, where there is one.
+    /// The formula, line and column of the error, if it has a position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
 }
 
 impl Problem {
-    /// The problem for `error` with `status`. Its `retry_after_s` is sent as the header `Retry-After`.
+    /// Returns the problem for `error` with `status`. Its `retry_after_s` is sent as the header `Retry-After`.
     pub fn new(error: &ServiceError, status: u16) -> Self {
         Self {
             type_uri: format!("urn:quipu:problem:{}", error.code),
@@ -238,14 +239,14 @@ impl Problem {
         }
     }
 
-    /// The error that this problem describes.
+    /// Returns the error that this problem describes.
     pub fn into_error(self, retry_after_s: Option<u64>) -> ServiceError {
         ServiceError { kind: self.kind, code: self.code, message: self.detail, place: self.place, retry_after_s }
     }
 }
 
-/// The kind of error for a bare status, from an answer that is no [`Problem`]: that of a proxy, or of a server that is
-/// no master.
+/// Returns the kind of error for the status of a response that is not a [`Problem`], such as one from a proxy or from a
+/// server that is not a master.
 pub fn kind_of(status: u16) -> ErrorKind {
     match status {
         401 => ErrorKind::Unauthenticated,
@@ -288,8 +289,8 @@ pub fn check_idempotency_key(key: &str) -> Result<(), ServiceError> {
     Err(ServiceError::new(Code::BadIdempotencyKey, message))
 }
 
-/// Whether this is a trace context of W3C's version 00 with a trace and a span. Others are ignored, as the standard
-/// requires.
+/// Returns whether `text` is a W3C trace context of version 00 with a trace and a span. The standard requires that any
+/// other text is ignored.
 pub fn is_traceparent(text: &str) -> bool {
     text.parse::<TraceParent>().is_ok()
 }
@@ -301,7 +302,7 @@ mod tests {
     use quipu_spec::ids::JobId;
 
     #[test]
-    fn problem_keeps_an_error_whole() {
+    fn error_round_trips_through_problem() {
         let place = Place { formula: "a*b".into(), line: 1, column: 2 };
         let error = ServiceError::new(Code::IntOverflow, "row 3 overflows").at(Some(place)).retry_after(7);
         let problem = Problem::new(&error, error.kind.status());
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_lines_tell_of_a_job_or_of_an_error() {
+    fn batch_lines_round_trip() {
         let error = ServiceError::new(Code::TooManyJobs, "too many").retry_after(2);
         for result in [Ok(JobId(17)), Err(error)] {
             let json = serde_json::to_string(&BatchLine::from(result.clone())).unwrap();
@@ -327,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn bare_status_means_the_kind_that_answers_with_it() {
+    fn bare_status_maps_to_error_kind() {
         for kind in [
             ErrorKind::Usage,
             ErrorKind::Invalid,
@@ -348,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn idempotency_keys_fit_a_header() {
+    fn idempotency_key_must_be_visible_ascii() {
         assert!(check_idempotency_key("3f9c-a").is_ok());
         for bad in ["", "a b", "a\nb", "clé", &"x".repeat(129)] {
             assert_eq!(check_idempotency_key(bad).unwrap_err().code, "bad_idempotency_key", "{bad:?}");

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// Cells of a [`ShardMap`] at most: as many as a person can distinguish on one screen.
+/// Maximum number of cells in a [`ShardMap`]: as many as a person can distinguish on one screen.
 pub const CELLS_MAX: u64 = 320;
 
-/// Formulas of an `eval` in a [`JobDetail`]; the job may have a hundred thousand.
+/// Maximum number of an `eval` job's formulas in a [`JobDetail`]. The job may have a hundred thousand.
 pub const FORMULAS_TOLD_MAX: usize = 100;
 
 /// The job as it was submitted, and how it is evaluated.
@@ -20,12 +20,12 @@ pub const FORMULAS_TOLD_MAX: usize = 100;
 pub struct JobDetail {
     /// The submitted spec; for an `eval`, only the first [`FORMULAS_TOLD_MAX`] formulas.
     pub spec: JobSpec,
-    /// Formulas of an `eval` in all; 1 for every other job.
+    /// The total number of formulas in an `eval`; 1 for every other job.
     pub formulas: u64,
     /// How the formula is evaluated; absent if the job has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub form: Option<FormulaForm>,
-    /// Reasons why its result may not be what was meant: those of the client, of its formulas, and estimates.
+    /// Warnings that the result may not be what was intended: from the client, about the formulas, and about estimates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -33,12 +33,12 @@ pub struct JobDetail {
 /// How a formula is evaluated, as `quipu explain` shows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct FormulaForm {
-    /// Type of its value; none where that depends on the row.
+    /// The type of the formula's value; absent if it depends on the row.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
     pub value_type: Option<String>,
     /// Estimated nanoseconds per row on one core.
     pub cost_ns: f64,
-    /// The columns that it reads, with their types, numbered as in the intermediate representation.
+    /// The columns that the formula reads, with their types, numbered as in the intermediate representation.
     pub columns: Vec<String>,
     /// The intermediate representation, one instruction per line; empty if there is none.
     pub lines: Vec<String>,
@@ -50,11 +50,11 @@ pub struct FormulaForm {
 /// A job's rows in equal parts, with the progress of each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ShardMap {
-    /// Rows in all, or those that are known so far.
+    /// The total number of rows, or the number known so far.
     pub rows: u64,
     /// Rows of every cell but the last.
     pub rows_per_cell: u64,
-    /// In row order; none where it is not known any more which rows were done.
+    /// The parts in row order; empty if it is no longer known which rows were done.
     pub cells: Vec<ShardCell>,
 }
 
@@ -84,21 +84,21 @@ fn is_zero(count: &u64) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AttemptOutcome {
-    /// It runs, or waits in its worker's queue.
+    /// The attempt is running, or waiting in its worker's queue.
     Running,
-    /// Its output is the shard's.
+    /// The attempt produced the shard's output.
     Completed,
-    /// Another attempt of its shard completed first.
+    /// Another attempt of the shard completed first.
     Superseded,
-    /// Its executor died, or its input became unavailable.
+    /// The executor died, or the input became unavailable.
     Failed,
-    /// Its worker was lost.
+    /// The worker was lost.
     Lost,
-    /// Its lease expired, or the job's deadline passed.
+    /// The lease expired, or the job's deadline passed.
     Expired,
-    /// Its worker rejected it.
+    /// The worker rejected the attempt.
     Rejected,
-    /// Its worker is draining and had not started it.
+    /// The worker is draining and had not started the attempt.
     Returned,
     /// The job had already ended.
     Stopped,
@@ -117,7 +117,7 @@ quipu_spec::named!(AttemptOutcome {
 });
 
 impl AttemptOutcome {
-    /// Whether people may want to know the reason.
+    /// Returns whether the outcome is a failure whose reason is worth showing.
     pub fn went_wrong(self) -> bool {
         matches!(self, Self::Failed | Self::Lost | Self::Expired | Self::Rejected)
     }
@@ -126,7 +126,7 @@ impl AttemptOutcome {
 /// One execution of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AttemptView {
-    /// Its number, which never repeats in one run of a master.
+    /// The attempt's number, which never repeats within one run of a master.
     pub attempt: AttemptId,
     /// The shard.
     pub shard: ShardId,
@@ -140,33 +140,33 @@ pub struct AttemptView {
     pub rows_done: u64,
     /// Whether another attempt of the shard ran when this one began.
     pub speculative: bool,
-    /// Unix time of its lease.
+    /// Unix time at which the attempt was leased.
     pub started_at_ms: u64,
-    /// Unix time of its end.
+    /// Unix time at which the attempt ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
-    /// Its outcome.
+    /// The attempt's outcome.
     pub outcome: AttemptOutcome,
     /// The worker's message about the outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// The name of its stage, unless it is one of the job's own shards. Its rows are then units of that stage, such as
-    /// partitions or key ranges.
+    /// The name of the attempt's stage; absent for the job's own shards. If present, the rows are units of that stage,
+    /// such as partitions or key ranges.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<String>,
 }
 
-/// The attempts of a job: all that run, and the last of those that have ended.
+/// The attempts of a job: all running ones, and the most recent finished ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AttemptList {
-    /// Attempts in all since the master was started, kept or not.
+    /// The total number of attempts since the master started, including those that are no longer listed.
     pub total: u64,
-    /// By start.
+    /// The attempts, sorted by start time.
     pub attempts: Vec<AttemptView>,
-    /// The same as `total`, for the stages before and after the job's own shards.
+    /// The total number of attempts in the stages before and after the job's own shards.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub stage_total: u64,
-    /// The attempts of those stages, by start.
+    /// The attempts of those stages, sorted by start time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stage_attempts: Vec<AttemptView>,
     /// The measurements of all stages, in order.
@@ -186,23 +186,23 @@ pub struct NodeAttempt {
 /// The last attempts on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeAttemptList {
-    /// Latest start first.
+    /// The attempts, most recently started first.
     pub attempts: Vec<NodeAttempt>,
 }
 
-/// Running jobs in a [`ClusterView`].
+/// Maximum number of running jobs in a [`ClusterView`].
 pub const RUNNING_TOLD_MAX: usize = 100;
-/// Nodes in a [`ClusterView`]; nodes that are down are left out first.
+/// Maximum number of nodes in a [`ClusterView`]. Nodes that are down are left out first.
 pub const NODES_TOLD_MAX: usize = 500;
 
 /// The cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterView {
-    /// By id; at most [`NODES_TOLD_MAX`].
+    /// The nodes, sorted by id; at most [`NODES_TOLD_MAX`].
     pub nodes: Vec<NodeView>,
     /// The total number of nodes.
     pub nodes_total: u64,
-    /// Jobs that run, oldest first; at most [`RUNNING_TOLD_MAX`].
+    /// Running jobs, oldest first; at most [`RUNNING_TOLD_MAX`].
     pub jobs: Vec<RunningJob>,
     /// The total number of running jobs.
     pub jobs_running: u64,
@@ -229,7 +229,7 @@ pub struct StorageFaultView {
     pub node_id: NodeId,
     /// The path or URL.
     pub path: String,
-    /// What is wrong, for people.
+    /// A human-readable description of the problem.
     pub problem: String,
 }
 
@@ -239,15 +239,15 @@ impl std::fmt::Display for StorageFaultView {
     }
 }
 
-/// Namespaces in a [`JobTally`].
+/// Maximum number of namespaces in a [`JobTally`].
 pub const NAMESPACES_TOLD_MAX: usize = 100;
 
 /// Job counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobTally {
-    /// Of all namespaces that the caller may see.
+    /// The counts over all namespaces that the caller may see.
     pub total: StateCounts,
-    /// By namespace; at most [`NAMESPACES_TOLD_MAX`], those with the most jobs that have not ended.
+    /// The counts by namespace, for at most [`NAMESPACES_TOLD_MAX`] namespaces with the most unfinished jobs.
     pub namespaces: BTreeMap<Namespace, StateCounts>,
     /// What is paused.
     #[serde(default)]
@@ -265,7 +265,7 @@ pub struct PausedView {
     pub jobs: u64,
 }
 
-/// Jobs by state; ended ones for as long as they are kept.
+/// Job counts by state. Finished jobs count for as long as they are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StateCounts {
     /// Waiting for their start time.
@@ -297,14 +297,14 @@ impl StateCounts {
         }
     }
 
-    /// Jobs that have not ended.
+    /// Returns the number of unfinished jobs.
     pub fn pending(&self) -> u64 {
         self.scheduled + self.waiting + self.queued + self.running
     }
 }
 
 impl JobTally {
-    /// The sum of the counts of namespaces, and of these as many as are told.
+    /// Sums the counts of all namespaces, and keeps the [`NAMESPACES_TOLD_MAX`] with the most unfinished jobs.
     pub fn new(mut counts: Vec<(Namespace, StateCounts)>) -> Self {
         let mut total = StateCounts::default();
         for (_, counts) in &mut counts {
@@ -321,7 +321,7 @@ impl JobTally {
 pub struct StorageView {
     /// Bytes that are free on the disk; unknown for an embedded cluster.
     pub disk_free_bytes: Option<u64>,
-    /// Bytes that results and uploads leave free there.
+    /// Bytes that results and uploads must leave free on the disk.
     pub disk_free_min_bytes: Option<u64>,
     /// Bytes of results.
     pub result_bytes: u64,
@@ -331,7 +331,7 @@ pub struct StorageView {
     pub jobs_held: u64,
 }
 
-/// A job that runs.
+/// A running job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RunningJob {
     /// The job.
@@ -342,7 +342,7 @@ pub struct RunningJob {
 }
 
 impl ShardMap {
-    /// An empty map of so many rows, whose cells begin where shards of this granule may begin.
+    /// Creates an empty map of `rows` rows. Cell boundaries are multiples of `granule`, as shard boundaries are.
     pub fn new(rows: u64, granule: u64) -> Self {
         let granule = granule.max(1);
         let rows_per_cell = rows.div_ceil(CELLS_MAX).div_ceil(granule).max(1).saturating_mul(granule);
@@ -356,7 +356,7 @@ impl ShardMap {
         self.rows_per_cell.min(self.rows.saturating_sub(first))
     }
 
-    /// Counts the rows from `first_row` up to `end_row` in the cells that they are in.
+    /// Adds the rows `first_row..end_row` to the counter that `count` selects in each of their cells.
     pub fn count(&mut self, first_row: u64, end_row: u64, count: impl Fn(&mut ShardCell) -> &mut u64) {
         let (mut row, end_row) = (first_row, end_row.min(self.rows));
         while row < end_row {
@@ -375,7 +375,7 @@ mod tests {
     use super::{CELLS_MAX, JobTally, NAMESPACES_TOLD_MAX, ShardCell, ShardMap, StateCounts};
 
     #[test]
-    fn jobs_of_all_namespaces_are_summed_and_the_busiest_are_named() {
+    fn tally_lists_only_busiest_namespaces() {
         let counts = |number: u64| {
             let name = format!("ns-{number}").parse().unwrap();
             (name, StateCounts { queued: number, failed: 1, ..StateCounts::default() })
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_are_few_and_cover_every_row() {
+    fn bounded_cells_cover_every_row() {
         for (rows, granule, cells, rows_per_cell) in [
             (0, 4096, 0, 4096),
             (1, 4096, 1, 4096),
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_counted_in_the_cells_that_they_are_in() {
+    fn row_ranges_are_split_across_cells() {
         let mut map = ShardMap::new(1000, 1);
         assert_eq!(map.rows_per_cell, 4);
         map.count(2, 9, |cell| &mut cell.done);

@@ -8,12 +8,12 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewFunctions {
-    /// Their definitions, as `bmi(kg, m) = kg / (m * m)`. They may call each other and existing functions.
+    /// The definitions, such as `bmi(kg, m) = kg / (m * m)`. They may call each other and existing functions.
     pub definitions: Vec<String>,
-    /// A free-text note, such as their origin or reviewer.
+    /// A free-text note, such as the functions' origin or reviewer.
     #[serde(default)]
     pub note: String,
-    /// The namespace whose formulas may call them; by default the one that the token is scoped to.
+    /// The namespace whose formulas may call the functions; by default the one that the token is scoped to.
     #[serde(default)]
     pub namespace: Namespace,
 }
@@ -21,25 +21,25 @@ pub struct NewFunctions {
 /// A user-defined function of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FunctionView {
-    /// Its name in formulas.
+    /// The function's name in formulas.
     pub name: String,
-    /// The namespace whose formulas may call it.
+    /// The namespace whose formulas may call the function.
     pub namespace: Namespace,
     /// Starts at 1 and increases with each new definition. Jobs keep the version that they started with.
     pub version: u64,
-    /// Its definition.
+    /// The function's definition.
     pub definition: String,
     /// A free-text note.
     pub note: String,
     /// The name of the token that added this version.
     pub added_by: String,
-    /// Unix time at which it was added.
+    /// Unix time at which this version was added.
     pub added_at_ms: u64,
 }
 
 /// Functions of namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LibraryList {
-    /// By namespace and name.
+    /// The functions, sorted by namespace and name.
     pub functions: Vec<FunctionView>,
 }

@@ -7,9 +7,9 @@ use utoipa::ToSchema;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScaleBounds {
-    /// The fewest workers.
+    /// The minimum number of workers.
     pub min: Option<u32>,
-    /// The most workers.
+    /// The maximum number of workers.
     pub max: Option<u32>,
 }
 
@@ -19,7 +19,7 @@ pub struct ScaleBounds {
 pub enum ScaleReason {
     /// No job can run.
     Idle,
-    /// The remaining work is to end within `scale.finish_within_ms` of its submission.
+    /// The remaining work should finish within `scale.finish_within_ms` of its submission.
     Backlog,
     /// A job has an earlier deadline.
     Deadline,
@@ -36,15 +36,15 @@ pub enum ScaleReason {
 pub struct ScaleView {
     /// The number of workers to run.
     pub wanted: u32,
-    /// What decides it.
+    /// The reason for `wanted`.
     pub reason: ScaleReason,
-    /// Workers that run now, without those that drain.
+    /// Workers that are running now, excluding draining ones.
     pub workers: u32,
     /// Jobs that could run. Paused, delayed and dependent jobs do not count.
     pub jobs: u64,
-    /// Their estimated remaining work, in seconds of one slot.
+    /// The estimated remaining work of the runnable jobs, in slot-seconds.
     pub backlog_slot_s: f64,
-    /// Those of the jobs whose runs are on workers. `wanted` does not fall while there are any.
+    /// Runnable jobs whose runs are held by workers. `wanted` does not fall while there are any.
     #[serde(default)]
     pub jobs_with_runs: u64,
 }

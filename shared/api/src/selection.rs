@@ -11,9 +11,9 @@ use utoipa::ToSchema;
 /// The syntax of selectors, for error messages.
 const FORM: &str = "write a job's number, a range such as 3-9, last, last:5 or all, or a list of these such as 3,7-9";
 
-/// Bytes of a [`JobSelection`] as JSON at most: the audit log has it whole.
+/// Maximum size of a [`JobSelection`] as JSON, because the audit log records it in full.
 pub const SELECTION_BYTES_MAX: usize = 256 << 10;
-/// Refusals in a [`ChangedJobs`].
+/// Maximum number of refusals listed in a [`ChangedJobs`].
 pub const REFUSED_TOLD_MAX: usize = 1_000;
 
 /// One part of a selection.
@@ -21,22 +21,22 @@ pub const REFUSED_TOLD_MAX: usize = 1_000;
 pub enum JobSelector {
     /// `17`.
     One(u64),
-    /// `3-9`, without ids that do not exist.
+    /// `3-9`. Ids that do not exist are skipped.
     Range(u64, u64),
-    /// `last` or `last:5`: the newest.
+    /// `last` or `last:5`: the newest jobs.
     Last(u32),
     /// `all`.
     All,
 }
 
 impl JobSelector {
-    /// Reads a list such as `17,3-9,last:5`.
+    /// Parses a list such as `17,3-9,last:5`.
     pub fn list(text: &str) -> Result<Vec<Self>, String> {
         let parts = text.split(',').map(str::trim);
         parts.map(|part| Self::read(part).ok_or_else(|| format!("{part:?} is not a job; {FORM}"))).collect()
     }
 
-    /// The job that is named by its number.
+    /// Returns the job's id if the selector is a single number.
     pub fn named(&self) -> Option<JobId> {
         if let Self::One(job) = self { Some(JobId(*job)) } else { None }
     }
@@ -83,8 +83,8 @@ pub struct JobSelection {
     #[serde(with = "selector_text")]
     #[schema(value_type = String)]
     pub jobs: Vec<JobSelector>,
-    /// Only jobs in one of these states. Without any, ranges, `last` and `all` mean the jobs that the change makes sense
-    /// for, and a job that is named by its number is always tried.
+    /// Only jobs in one of these states. If empty, ranges, `last` and `all` select the jobs whose state allows the
+    /// change, and a job that is named by its number is always attempted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub states: Vec<JobState>,
     /// Only jobs with these labels.
@@ -117,20 +117,20 @@ mod selector_text {
 /// A change to selected jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobChange {
-    /// They end; one that has ended stays as it is.
+    /// Cancels the jobs. Finished ones are unchanged.
     Cancel,
-    /// Ended ones are removed, with their results.
+    /// Removes finished jobs with their results.
     Forget,
-    /// Nothing more of them is leased until they are resumed; what runs goes on.
+    /// Stops leasing the jobs' shards until they are resumed. Running shards continue.
     Pause,
-    /// They go on.
+    /// Resumes paused jobs.
     Resume,
-    /// They have this priority from now on.
+    /// Sets the jobs' priority.
     Prioritise(i8),
 }
 
 impl JobChange {
-    /// The name of its action in the HTTP API.
+    /// Returns the name of the change's action in the HTTP API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Cancel => "cancel",
@@ -141,7 +141,7 @@ impl JobChange {
         }
     }
 
-    /// Whether it makes sense for a job in this state.
+    /// Returns whether the change applies to a job in this state.
     pub fn suits(self, state: JobState) -> bool {
         match self {
             Self::Cancel | Self::Pause | Self::Resume | Self::Prioritise(_) => !state.is_final(),
@@ -153,13 +153,13 @@ impl JobChange {
 /// The outcome of a change to a selection. All of it is durable.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ChangedJobs {
-    /// How many jobs were selected.
+    /// The number of selected jobs.
     pub selected: u64,
-    /// How many of them were changed.
+    /// The number of changed jobs.
     pub changed: u64,
-    /// How many were named by their numbers, and could not be changed.
+    /// The number of jobs that were named by number and could not be changed.
     pub refused_total: u64,
-    /// The first of these; at most [`REFUSED_TOLD_MAX`].
+    /// The first of the refused jobs; at most [`REFUSED_TOLD_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedChange>,
 }
@@ -188,7 +188,7 @@ mod tests {
     use proptest::prelude::{prop_assert_eq, proptest};
 
     #[test]
-    fn selectors_are_read() {
+    fn selectors_parse() {
         for (text, expected) in [
             ("17", &[JobSelector::One(17)][..]),
             ("3-9", &[JobSelector::Range(3, 9)]),
@@ -222,7 +222,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_panics_and_what_is_read_is_written_the_same(text in "[0-9a-z:,-]{0,12}") {
+        fn parsed_selectors_round_trip(text in "[0-9a-z:,-]{0,12}") {
             if let Ok(jobs) = JobSelector::list(&text) {
                 let selection = JobSelection { jobs, ..JobSelection::default() };
                 let json = serde_json::to_string(&selection).unwrap();

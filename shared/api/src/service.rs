@@ -30,29 +30,28 @@ use utoipa::ToSchema;
 
 #[async_trait]
 pub trait JobService: Send + Sync + 'static {
-    /// Why jobs are not accepted now, if they are not.
+    /// Returns the reason if jobs are not currently accepted.
     fn ready(&self) -> Result<(), ServiceError> {
         Ok(())
     }
-    /// Warnings for an operator, in sentences without a final stop.
+    /// Returns warnings for an operator, as sentences without a final stop.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
-    /// Evaluates formulas at once: no job, nothing durable. Outcomes are in their order; a formula without a value has
-    /// an outcome, too. A request over a limit fails with [`ErrorKind::TooLarge`], [`ErrorKind::Busy`] or
+    /// Evaluates formulas synchronously, without a job or anything durable. Returns one outcome per formula, in order,
+    /// including those that fail. A request over a limit fails with [`ErrorKind::TooLarge`], [`ErrorKind::Busy`] or
     /// [`ErrorKind::Deadline`], and can be submitted as a job.
     ///
-    /// `caller` pays for it. The client of another process is its token there, whatever stands here.
+    /// The work is charged to `caller`. A remote client ignores `caller`, because its token identifies it.
     async fn evaluate_with_notes(&self, caller: &Caller, request: EvalRequest) -> Result<Evaluated, ServiceError>;
-    /// The same as [`Self::evaluate_with_notes`], without the warnings.
+    /// Evaluates like [`Self::evaluate_with_notes`], but drops the warnings.
     async fn evaluate(&self, caller: &Caller, request: EvalRequest) -> Result<Vec<Outcome>, ServiceError> {
         Ok(self.evaluate_with_notes(caller, request).await?.outcomes)
     }
-    /// Says what is known of a formula without evaluating it. The same rules and the same payer as in
-    /// [`Self::evaluate`].
+    /// Analyses a formula without evaluating it. The rules and the charging are those of [`Self::evaluate`].
     async fn check(&self, caller: &Caller, request: CheckRequest) -> Result<CheckAnswer, ServiceError>;
-    /// Checks a workbook and plans its passes. A master does that under its own limits and with the functions of the
-    /// namespace; the same payer as in [`Self::evaluate`].
+    /// Checks a workbook and plans its passes. A master applies its own limits and the namespace's functions, and
+    /// charges the work as in [`Self::evaluate`].
     async fn plan_workbook(
         &self,
         _caller: &Caller,
@@ -61,8 +60,8 @@ pub trait JobService: Send + Sync + 'static {
         Ok(request.plan(&Default::default(), |_| {}))
     }
 
-    /// Accepts a job and gives it as it is, or says why not: an error means that there is no new job. Formulas of
-    /// one-formula jobs are checked here; those of `eval` fail one by one.
+    /// Accepts a job and returns its current view. An error means that no job was created. The formula of a one-formula
+    /// job is checked here, while those of an `eval` fail individually.
     async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError>;
     /// Accepts many jobs with one commit; the answers are in the order of the requests. Accepted jobs are durable when
     /// this returns.
@@ -70,12 +69,13 @@ pub trait JobService: Send + Sync + 'static {
         &self,
         requests: Vec<SubmitRequest>,
     ) -> Result<Vec<Result<JobId, ServiceError>>, ServiceError>;
-    /// Submits the spec of an ended job as a new job, which waits for the last tries of what the job waited for.
-    /// [`ErrorKind::Conflict`] if the job has not ended, or if one of those did not succeed.
+    /// Submits the spec of a finished job as a new job, which waits for the latest retries of the old job's
+    /// dependencies. Fails with [`ErrorKind::Conflict`] if the job has not finished, or if one of those retries did not
+    /// succeed.
     async fn retry(&self, job: JobId, idempotency_key: Option<String>) -> Result<JobView, ServiceError>;
-    /// Executes shards of a job that has succeeded again, as a new job whose result is a
-    /// [`SignedStatement`](crate::statement::SignedStatement). `permille` says how many of a thousand; without it all of a
-    /// small job, and some of a large one.
+    /// Re-executes shards of a successful job, as a new job whose result is a
+    /// [`SignedStatement`](crate::statement::SignedStatement). `permille` is the number of shards per thousand. By
+    /// default, a small job is verified in full and a large one in part.
     async fn verify(
         &self,
         _job: JobId,
@@ -84,35 +84,35 @@ pub trait JobService: Send + Sync + 'static {
     ) -> Result<JobView, ServiceError> {
         Err(ServiceError::new(Code::NotVerifiable, "this cluster keeps no results to compare with"))
     }
-    /// Removes an ended job with its results; [`ErrorKind::Conflict`] if it has not ended.
+    /// Removes a finished job with its results. Fails with [`ErrorKind::Conflict`] if the job has not finished.
     async fn forget(&self, job: JobId) -> Result<(), ServiceError>;
-    /// Explains the state of a job, in lines for people.
+    /// Explains the state of a job in human-readable lines.
     async fn explain(&self, job: JobId) -> Result<Vec<String>, ServiceError>;
     async fn job_detail(&self, job: JobId) -> Result<JobDetail, ServiceError>;
-    /// The progress of each part of a job's rows.
+    /// Returns the progress of each part of a job's rows.
     async fn job_shards(&self, job: JobId) -> Result<ShardMap, ServiceError>;
-    /// A job's attempts: all running ones, and the last ended ones since the master's start.
+    /// Returns all running attempts of a job, and the most recent finished ones since the master started.
     async fn job_attempts(&self, job: JobId) -> Result<AttemptList, ServiceError>;
-    /// The last attempts on a node, latest start first.
+    /// Returns the last attempts on a node, latest start first.
     async fn node_attempts(&self, node: NodeId) -> Result<Vec<NodeAttempt>, ServiceError>;
-    /// Cancels a job, and returns once its end is durable; no error if it has ended.
+    /// Cancels a job, and returns once its end is durable. A job that has already finished is not an error.
     async fn cancel(&self, job: JobId) -> Result<(), ServiceError>;
     /// Changes all selected jobs.
     async fn change_jobs(&self, selection: JobSelection, change: JobChange) -> Result<ChangedJobs, ServiceError>;
-    /// Pauses or resumes all jobs of a namespace, or the whole queue: what runs finishes its shards, and nothing more is
-    /// leased. Jobs can be submitted meanwhile, and schedules go on to do so.
+    /// Pauses or resumes all jobs of a namespace, or the whole queue. During a pause, running shards finish and no more
+    /// are leased; clients and schedules can still submit jobs.
     async fn pause_queue(&self, namespace: Option<&Namespace>, paused: bool) -> Result<(), ServiceError>;
     async fn job(&self, job: JobId) -> Result<JobView, ServiceError>;
     async fn jobs(&self, query: JobQuery) -> Result<Vec<JobView>, ServiceError>;
-    /// How many jobs there are by state, in one namespace or in all. Its cost does not depend on their number.
+    /// Counts jobs by state, in one namespace or in all. The cost does not depend on the number of jobs.
     async fn count_jobs(&self, namespace: Option<&Namespace>) -> Result<JobTally, ServiceError>;
-    /// The job now and at each change (at most ten a second); ends after the final state.
+    /// Streams the job's view now and at each change, at most ten times a second. Ends after the final state.
     async fn watch(&self, job: JobId) -> Result<BoxStream<'static, JobView>, ServiceError>;
-    /// The job's results in row order, as they come: rendered rows in the spec's format (CSV with its header), or one
-    /// JSON document of the reductions. Ends with an error where the job fails or is cancelled.
+    /// Streams the job's results in row order as they are produced: rendered rows in the spec's format (CSV with its
+    /// header), or one JSON document of the reductions. Ends with an error if the job fails or is cancelled.
     async fn results(&self, job: JobId) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError>;
-    /// The results without their first bytes, for a caller that has these: they are the same bytes each time. An offset
-    /// after their end gives nothing, or an error.
+    /// Streams the results from byte `offset`, to resume a download; the bytes are the same each time. An offset past
+    /// the end yields an empty stream or an error.
     async fn results_from(
         &self,
         job: JobId,
@@ -122,12 +122,12 @@ pub trait JobService: Send + Sync + 'static {
         let rest = self.results(job).await?.map_ok(move |mut piece| {
             let skipped = left.min(piece.len() as u64);
             left -= skipped;
-            // At most its length.
+            // `skipped` is at most the chunk's length.
             piece.split_off(skipped as usize)
         });
         Ok(rest.try_filter(|piece| std::future::ready(!piece.is_empty())).boxed())
     }
-    /// Takes a table's bytes for a later `map` of this namespace.
+    /// Stores a table's bytes for a later `map` in this namespace.
     async fn upload(
         &self,
         namespace: &Namespace,
@@ -135,8 +135,9 @@ pub trait JobService: Send + Sync + 'static {
     ) -> Result<Upload, ServiceError> {
         self.upload_announced(namespace, None, bytes).await
     }
-    /// The same for bytes that must have this digest. A single master then accepts one `map` of text without retries while they
-    /// come, which fails if the upload does; where it can't, it says [`Code::UnknownUpload`] until the upload has ended.
+    /// Stores an upload that must have `digest`, if given. While its bytes arrive, an unreplicated master accepts one
+    /// `map` over it, if the table is text and the job has no retries; that job fails if the upload does. Other
+    /// submissions fail with [`Code::UnknownUpload`] until the upload has finished.
     async fn upload_announced(
         &self,
         namespace: &Namespace,
@@ -144,24 +145,24 @@ pub trait JobService: Send + Sync + 'static {
         bytes: BoxStream<'static, std::io::Result<Bytes>>,
     ) -> Result<Upload, ServiceError>;
     async fn nodes(&self) -> Result<Vec<NodeView>, ServiceError>;
-    /// A snapshot of the cluster. Rates of jobs are those since their acceptance.
+    /// Returns a snapshot of the cluster. The rates of jobs are averages since their acceptance.
     async fn cluster(&self) -> Result<ClusterView, ServiceError>;
-    /// Asks a worker to finish what it has and leave.
+    /// Asks a worker to finish its running shards and leave.
     async fn drain(&self, node: NodeId) -> Result<(), ServiceError>;
-    /// Removes a node from the list that has left or was lost.
+    /// Removes a node that has left or was lost from the list of nodes.
     async fn forget_node(&self, node: NodeId) -> Result<(), ServiceError>;
     async fn add_schedule(
         &self,
         spec: ScheduleSpec,
         idempotency_key: Option<String>,
     ) -> Result<ScheduleView, ServiceError>;
-    /// The schedules of a namespace, or all, by id.
+    /// Returns the schedules of one namespace or of all, sorted by id.
     async fn schedules(&self, namespace: Option<&Namespace>) -> Result<Vec<ScheduleView>, ServiceError>;
-    /// One recurring job.
+    /// Returns one schedule.
     async fn schedule(&self, schedule: ScheduleId) -> Result<ScheduleView, ServiceError>;
-    /// Replaces what a schedule says, within its namespace; jobs that it has submitted stay as they are.
+    /// Replaces a schedule's spec, within its namespace. Jobs that it has submitted are unchanged.
     async fn edit_schedule(&self, schedule: ScheduleId, spec: ScheduleSpec) -> Result<ScheduleView, ServiceError>;
-    /// Submits the job of a schedule now, whatever else of it runs. Its pattern goes on as before.
+    /// Submits a schedule's job now, even if earlier runs are unfinished. The cron pattern is unaffected.
     async fn run_schedule(
         &self,
         schedule: ScheduleId,
@@ -170,7 +171,7 @@ pub trait JobService: Send + Sync + 'static {
     /// Pauses, resumes or removes a schedule; jobs that it has submitted stay. Returns its present (or last) state.
     async fn change_schedule(&self, schedule: ScheduleId, change: ScheduleChange)
     -> Result<ScheduleView, ServiceError>;
-    /// Adds functions to a namespace's library, or new versions of them: all, or none. `caller` is named as who did.
+    /// Atomically adds functions, or new versions of them, to a namespace. `caller` is recorded as their author.
     async fn add_functions(
         &self,
         _caller: &Caller,
@@ -178,56 +179,57 @@ pub trait JobService: Send + Sync + 'static {
     ) -> Result<Vec<FunctionView>, ServiceError> {
         Err(ServiceError::new(Code::NoLibrary, "this cluster keeps no functions"))
     }
-    /// The functions of a namespace, or of all, by name.
+    /// Returns the functions of one namespace or of all, sorted by name.
     async fn functions(&self, _namespace: Option<&Namespace>) -> Result<Vec<FunctionView>, ServiceError> {
         Ok(Vec::new())
     }
-    /// The directories and URLs that the jobs of a namespace may read in place and write; by default the caller's.
+    /// Returns the directories and URLs that the jobs of a namespace may read in place and write; by default the
+    /// caller's.
     async fn storage(&self, _namespace: Option<&Namespace>) -> Result<NamespaceStorage, ServiceError> {
         Ok(NamespaceStorage::default())
     }
-    /// Removes a function that no other one calls; gives it as it was. Jobs that have begun keep it.
+    /// Removes and returns a function that no other function calls. Jobs that have started keep it.
     async fn remove_function(&self, _namespace: &Namespace, _name: &str) -> Result<FunctionView, ServiceError> {
         Err(ServiceError::new(Code::NoLibrary, "this cluster keeps no functions"))
     }
-    /// Makes a token, of which only a digest is kept.
+    /// Creates a token. Only its digest is stored.
     async fn add_token(&self, token: NewToken) -> Result<IssuedToken, ServiceError>;
     async fn tokens(&self) -> Result<Vec<TokenView>, ServiceError>;
-    /// Revokes a token at once.
+    /// Revokes a token immediately.
     async fn revoke_token(&self, token: TokenId) -> Result<(), ServiceError>;
-    /// Makes a token with which workers join that do not hold the cluster's secret; a digest of it is kept.
+    /// Creates a token with which workers join without the cluster's secret. Only its digest is stored.
     async fn add_join_token(&self, _token: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
         Err(ServiceError::new(Code::NoJoining, "this cluster takes no further workers"))
     }
-    /// The join tokens that are neither used up nor expired.
+    /// Returns the join tokens that are neither used up nor expired.
     async fn join_tokens(&self) -> Result<Vec<JoinTokenView>, ServiceError> {
         Ok(Vec::new())
     }
-    /// The built-in functions that formulas of a namespace may call.
+    /// Returns the built-in functions that formulas of a namespace may call.
     fn function_set(&self, _namespace: &Namespace) -> FunctionSet {
         FunctionSet::All
     }
-    /// The number of workers that the cluster wants.
+    /// Returns the number of workers that the cluster wants.
     async fn scale(&self, _bounds: ScaleBounds) -> Result<ScaleView, ServiceError> {
         Err(ServiceError::new(Code::NoSuchRoute, "this service does not estimate the number of workers"))
     }
-    /// The masters that share the job log; none where one has it for itself.
+    /// Returns the masters that share the job log; empty if the log is not replicated.
     async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {
         Ok(Vec::new())
     }
-    /// The same as the master at hand sees them, which answers also while none leads.
+    /// Returns the masters as the contacted master sees them. Works even while there is no leader.
     async fn masters_at_hand(&self) -> Result<Vec<MasterView>, ServiceError> {
         self.masters().await
     }
-    /// Everything that the cluster keeps, as of one moment, in the form that `quipu store import` takes.
+    /// Streams a consistent snapshot of everything that the cluster stores, in the format of `quipu store import`.
     async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
         Err(no_backup())
     }
-    /// Gives a master a vote, takes it out of them, or lets it lead.
+    /// Promotes a master to a voter, removes it from the cluster, or transfers leadership to it.
     async fn change_master(&self, _master: String, _change: MasterChange) -> Result<(), ServiceError> {
         Err(ServiceError::new(Code::MastersStay, "this cluster has a single master, whose job log is not replicated"))
     }
-    /// Expels a worker that has joined so, at once.
+    /// Immediately expels a worker that joined with a token.
     async fn revoke_node(&self, _node: NodeId) -> Result<(), ServiceError> {
         Err(ServiceError::new(Code::NoJoining, "this cluster takes no further workers"))
     }
@@ -238,7 +240,7 @@ pub trait JobService: Send + Sync + 'static {
 pub struct JobQuery {
     /// Only jobs that come after this one in the order of the answer.
     pub after: Option<JobId>,
-    /// At most so many.
+    /// The maximum number of jobs to return.
     pub limit: usize,
     /// Newest first instead of oldest first.
     pub newest_first: bool,
@@ -249,12 +251,12 @@ pub struct JobQuery {
     pub namespace: Option<Namespace>,
     /// Only jobs that this schedule has submitted.
     pub schedule: Option<ScheduleId>,
-    /// Only jobs that wait or waited for this one, directly or not; of those that were tried again, the last tries.
+    /// Only jobs that depend on this one, directly or transitively. A retried job is represented by its latest retry.
     pub dependents_of: Option<JobId>,
 }
 
 impl JobQuery {
-    /// Whether a job is in the selection, apart from its namespace and its position.
+    /// Returns whether a job matches the query, ignoring its namespace and its position.
     pub fn fits(&self, job: &JobView) -> bool {
         (self.states.is_empty() || self.states.contains(&job.state))
             && self.name.as_ref().is_none_or(|name| job.name.as_ref() == Some(name))
@@ -266,9 +268,9 @@ impl JobQuery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ScheduleChange {
-    /// Nothing is submitted until it is resumed.
+    /// Submits nothing until the schedule is resumed.
     Pause,
-    /// Continues; runs in between count as missed.
+    /// Resumes the schedule. Runs that were due during the pause count as missed.
     Resume,
     Remove,
 }
@@ -276,17 +278,17 @@ pub enum ScheduleChange {
 /// A recurring job as clients see it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ScheduleView {
-    /// Its id.
+    /// The schedule's id.
     pub id: ScheduleId,
     /// The accepted schedule.
     pub spec: ScheduleSpec,
-    /// Whether it is paused.
+    /// Whether the schedule is paused.
     pub paused: bool,
-    /// Unix time of the next run; none where the pattern has no further one, or while it is paused.
+    /// Unix time of the next run; null if the pattern has no further run, or while the schedule is paused.
     pub next_at_ms: Option<u64>,
     /// Unix time at which the last run was due.
     pub last_at_ms: Option<u64>,
-    /// The job of that run.
+    /// The job of the last run.
     pub last_job: Option<JobId>,
     /// Jobs submitted so far.
     pub runs: u64,
@@ -303,16 +305,16 @@ pub struct ScheduleView {
     pub failures_in_a_row: u64,
 }
 
-/// A run of a schedule that has ended; its job may be forgotten.
+/// A finished run of a schedule. Its job may have been deleted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EndedRun {
-    /// Its job.
+    /// The run's job.
     pub job: JobId,
-    /// How it ended.
+    /// The job's final state.
     pub state: JobState,
-    /// Unix time of its end.
+    /// Unix time at which the run finished.
     pub at_ms: u64,
-    /// Why it failed.
+    /// Why the run failed.
     #[serde(default)]
     pub error: Option<ServiceError>,
 }
@@ -320,9 +322,9 @@ pub struct EndedRun {
 /// A run of a schedule that was not submitted. The schedule continues with the next one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RefusedRun {
-    /// Unix time at which it was due.
+    /// Unix time at which the run was due.
     pub at_ms: u64,
-    /// Why: a quota, for example, or a formula that is no longer allowed.
+    /// Why the run was refused: a quota, for example, or a formula that is no longer allowed.
     pub error: ServiceError,
 }
 
@@ -338,7 +340,7 @@ pub struct SubmitRequest {
     /// Chosen by the client and reused for retries; the same key with a different spec is rejected.
     #[serde(default)]
     pub idempotency_key: Option<String>,
-    /// The token that submitted it. Set by the server, never by a request.
+    /// The token that submitted the job. Set by the server, never by a request.
     #[serde(skip)]
     pub token: Option<TokenId>,
 }
@@ -348,7 +350,7 @@ pub struct SubmitRequest {
 pub struct Upload {
     /// BLAKE3 of the bytes, in hexadecimal.
     pub digest: String,
-    /// Its size in bytes.
+    /// The upload's size in bytes.
     pub bytes: u64,
 }
 
@@ -383,13 +385,13 @@ quipu_spec::named!(JobState {
 });
 
 impl JobState {
-    /// Whether it never changes again.
+    /// Returns whether the state never changes again.
     pub fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed | Self::Cancelled)
     }
 
-    /// The allowed changes. A job that is tried again after a failure returns to [`Self::Scheduled`], and one whose
-    /// master was restarted to [`Self::Queued`]; a final state never changes.
+    /// Returns whether the transition to `next` is allowed. A job that is retried after a failure returns to
+    /// [`Self::Scheduled`], and one whose master restarted returns to [`Self::Queued`]. A final state never changes.
     pub fn may_become(self, next: Self) -> bool {
         use JobState::{Cancelled, Failed, Queued, Running, Scheduled, Succeeded, Waiting};
         match self {
@@ -405,38 +407,38 @@ impl JobState {
 /// A job as clients see it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JobView {
-    /// Its id.
+    /// The job's id.
     pub id: JobId,
     /// `eval`, `map`, `sweep` or `sample`.
     pub kind: String,
-    /// The name given with it.
+    /// The name that the job was submitted with.
     pub name: Option<String>,
-    /// The namespace that it belongs to.
+    /// The job's namespace.
     #[serde(default)]
     pub namespace: Namespace,
-    /// The format of its results: [`JobSpec::result_format`].
+    /// The format of the job's results.
     pub format: ResultFormat,
-    /// Its state.
+    /// The job's state.
     pub state: JobState,
-    /// Unix time of its acceptance.
+    /// Unix time at which the job was accepted.
     pub submitted_at_ms: u64,
-    /// Time from its acceptance to its end or to now.
+    /// Time from the job's acceptance to its end, or to now.
     pub elapsed_ms: u64,
-    /// Rows in all, once known.
+    /// The total number of rows, once known.
     pub rows_total: Option<u64>,
     /// Rows done.
     pub rows_done: u64,
     /// Rows that failed.
     pub rows_failed: u64,
-    /// The first of them.
+    /// The errors of the first failed rows.
     pub row_errors: Vec<RowError>,
-    /// Its shards.
+    /// The job's shards, counted by state.
     pub shards: ShardCounts,
-    /// Why it failed or was cancelled.
+    /// Why the job failed or was cancelled.
     pub error: Option<ServiceError>,
-    /// W3C trace context that it runs under.
+    /// The W3C trace context that the job runs under.
     pub traceparent: Option<String>,
-    /// Its key-value labels.
+    /// The job's key-value labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// Jobs of a higher priority are served first.
@@ -445,36 +447,36 @@ pub struct JobView {
     /// Whether the job, its namespace or the queue is paused, so that no more shards are leased.
     #[serde(default)]
     pub paused: bool,
-    /// Jobs that it waits for, or has waited for.
+    /// The jobs that this one waits for, or has waited for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<Dependency>,
-    /// Unix time before which it does not run.
+    /// Unix time before which the job does not run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before_ms: Option<u64>,
-    /// Unix time of its end.
+    /// Unix time at which the job finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
-    /// Times that it was retried after an infrastructure failure.
+    /// The number of retries after infrastructure failures.
     #[serde(default)]
     pub retries: u32,
-    /// The job whose spec it repeats.
+    /// The job whose spec this one repeats.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_of: Option<JobId>,
-    /// The schedule that submitted it.
+    /// The schedule that submitted the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleId>,
-    /// The token that it was submitted with; none for the cluster's own.
+    /// The token that submitted the job; absent for the cluster token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<TokenId>,
-    /// Warnings that its result may not be what it seems to mean. Only the answer to its submission has them; later, they are
-    /// in its detail.
+    /// Warnings that the result may not be what was intended. Only the response to the submission has them; afterwards
+    /// they are in the job's detail.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Its results that are estimates, once it has succeeded.
+    /// The results that are estimates, once the job has succeeded.
     #[serde(default, skip_serializing_if = "ResultEstimates::is_empty")]
     pub estimates: ResultEstimates,
-    /// Its progress over all stages, if it has totals, window functions or a merge, and has not succeeded. `rows_done` counts
-    /// only the stage `rows`.
+    /// The progress over all stages, if the job has totals, window functions or a merge, and has not succeeded.
+    /// `rows_done` counts only the stage `rows`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<StagedProgress>,
 }
@@ -488,14 +490,15 @@ impl JobView {
         }
     }
 
-    /// Whether the job has ended with results: it succeeded, or formulas failed, of which each has an outcome.
+    /// Returns whether the job has finished with results: it succeeded, or it is an `eval` in which some formulas
+    /// failed.
     pub fn has_results(&self) -> bool {
         let formulas_failed = |error: &ServiceError| error.known_code() == Some(Code::FormulasFailed);
         self.state == JobState::Succeeded
             || self.state == JobState::Failed && self.error.as_ref().is_some_and(formulas_failed)
     }
 
-    /// A queued job of which nothing is known but what was submitted, and when.
+    /// Creates the view of a newly queued job from its spec and its submission time.
     pub fn queued(id: JobId, spec: &JobSpec, submitted_at_ms: u64) -> Self {
         Self {
             id,
@@ -555,7 +558,7 @@ quipu_spec::named!(NodeState {
 });
 
 impl NodeState {
-    /// Whether the node is not there any more; it is listed for a while.
+    /// Returns whether the node has left or was lost. Such a node stays listed for a while.
     pub fn is_gone(self) -> bool {
         matches!(self, Self::Left | Self::Lost)
     }
@@ -564,31 +567,31 @@ impl NodeState {
 /// One of the masters that share a job log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MasterView {
-    /// Its node's id.
+    /// The master's node id.
     pub id: String,
-    /// Its address for the others.
+    /// The address at which other masters reach this one.
     pub address: Option<String>,
-    /// Whether it leads.
+    /// Whether this master is the leader.
     pub leader: bool,
-    /// Whether it has a vote; one that joins gets it once it has caught up.
+    /// Whether this master votes. A joining master becomes a voter once it has caught up.
     pub votes: bool,
-    /// Whether it is reachable. An unreachable master remains a member until it is removed.
+    /// Whether this master is reachable. An unreachable master remains a member until it is removed.
     pub up: bool,
-    /// Entries of the log that it still lacks, as far as the leader knows.
+    /// The number of log entries that this master still lacks, as far as the leader knows.
     pub behind: Option<u64>,
-    /// Outputs and uploads that it still lacks.
+    /// The number of outputs and uploads that this master still lacks.
     #[serde(default)]
     pub missing: Option<u64>,
-    /// The version that it runs.
+    /// The version that this master runs.
     #[serde(default)]
     pub version: Option<String>,
-    /// Why it should not lead.
+    /// Why this master should not lead.
     #[serde(default)]
     pub trouble: Option<String>,
 }
 
 impl MasterView {
-    /// Warnings for an operator.
+    /// Returns a warning for an operator if this master is unreachable or should not lead.
     pub fn warning(&self) -> Option<String> {
         let id = &self.id;
         match &self.trouble {
@@ -604,7 +607,7 @@ pub fn no_backup() -> ServiceError {
     ServiceError::new(Code::NoBackup, "this cluster has no data directory to make a backup of")
 }
 
-/// A change to one of several masters.
+/// A change to a member of a replicated cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MasterChange {
     Add,
@@ -627,44 +630,44 @@ impl MasterChange {
 /// A node as clients see it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct NodeView {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its role.
+    /// The node's role.
     pub role: Role,
-    /// Its state.
+    /// The node's state.
     pub state: NodeState,
-    /// Unix time since which it is in this state.
+    /// Unix time at which the node entered its state.
     #[serde(default)]
     pub since_ms: u64,
-    /// Executors.
+    /// The number of shards that the node can run concurrently.
     pub slots: u32,
-    /// Attempts it runs or has queued.
+    /// The number of attempts that the node is running or has queued.
     pub leased: u32,
-    /// Zone.
+    /// The node's zone.
     pub zone: String,
     /// Version of the product.
     pub version: String,
-    /// Address of its gossip.
+    /// The node's gossip address.
     pub gossip: Option<String>,
-    /// Rows per second, measured over its recent shards; 0 before its first shard.
+    /// Rows per second, measured over the node's recent shards; 0 before its first shard.
     pub rows_per_s: f64,
-    /// Shards that it has completed.
+    /// The number of shards that the node has completed.
     pub shards_done: u64,
-    /// Why it is not given shards.
+    /// Why the node is not given shards.
     pub note: Option<String>,
-    /// Whether it is the master that leads.
+    /// Whether the node is the leading master.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leader: bool,
-    /// Whether it is in quarantine because its attempts keep failing.
+    /// The state of the node's circuit breaker, which quarantines a worker whose attempts keep failing.
     #[serde(default)]
     pub breaker: BreakerState,
-    /// Percent of time in which tasks on its host waited for CPU.
+    /// Percent of time in which tasks on the node's host waited for CPU.
     #[serde(default)]
     pub cpu_pressure: Option<u8>,
-    /// Percent of time in which tasks on its host waited for memory.
+    /// Percent of time in which tasks on the node's host waited for memory.
     #[serde(default)]
     pub memory_pressure: Option<u8>,
-    /// Bytes of memory available on its host.
+    /// Bytes of memory available on the node's host.
     #[serde(default)]
     pub memory_available_bytes: Option<u64>,
 }
@@ -674,7 +677,7 @@ mod tests {
     use super::JobState;
 
     #[test]
-    fn no_arrow_leaves_a_final_state_and_every_state_can_end() {
+    fn only_final_states_lack_transitions() {
         for state in JobState::ALL {
             let next: Vec<JobState> = JobState::ALL.into_iter().filter(|next| state.may_become(*next)).collect();
             assert_eq!(next.is_empty(), state.is_final(), "{state:?} may become {next:?}");

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 pub struct StagedProgress {
     /// The name of the current stage.
     pub stage: String,
-    /// Its position, from 1.
+    /// The position of the current stage, from 1.
     pub number: u32,
     /// The number of stages that are known so far.
     pub stages: u32,
@@ -27,14 +27,14 @@ impl std::fmt::Display for StagedProgress {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum StageState {
-    /// None of its shards has been leased.
+    /// None of the stage's shards has been leased.
     #[default]
     Pending,
-    /// It has begun.
+    /// The stage has started.
     Running,
-    /// All its shards are done.
+    /// All of the stage's shards are done.
     Finished,
-    /// Its job ended first.
+    /// The job ended before the stage finished.
     Stopped,
 }
 
@@ -46,30 +46,31 @@ pub struct StageView {
     /// `totals`, `index`, `window arguments`, `window scan`, `rows`, `merge` or `commit`. The stages of nested window functions
     /// end with their level, from 2.
     pub name: String,
-    /// Its state.
+    /// The stage's state.
     pub state: StageState,
-    /// Its finished part, in thousandths.
+    /// The finished part of the stage, in thousandths.
     pub permille: u32,
-    /// Unix time of its first lease.
+    /// Unix time of the stage's first lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at_ms: Option<u64>,
-    /// Time from its first lease to its end or to now.
+    /// Time from the stage's first lease to its end, or to now.
     pub elapsed_ms: u64,
-    /// The rows that it has read; for a merge, those that it has written. Absent if it does not count them.
+    /// The rows that the stage has read; for a merge, those that it has written. Absent if the stage does not count
+    /// rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows: Option<u64>,
     /// Completed shards.
     pub shards: u64,
-    /// The spread of their execution times.
+    /// The distribution of the shards' execution times.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard_times: Option<ShardTimes>,
-    /// Bytes of the runs that it has left for later stages.
+    /// Bytes of the runs that the stage has left for later stages.
     pub written_bytes: u64,
-    /// The part of them that went to a disk or to the output's storage.
+    /// The part of `written_bytes` that went to a disk or to the output's storage.
     pub spilled_bytes: u64,
-    /// Bytes of runs that it has fetched from other workers or from the output's storage.
+    /// Bytes of runs that the stage has fetched from other workers or from the output's storage.
     pub exchanged_bytes: u64,
-    /// The share of its largest partition in its input, in percent. Present only if that is far above the mean.
+    /// The largest partition's share of the stage's input, in percent. Present only if it is far above the mean.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skew_percent: Option<u32>,
     /// The slowest worker. Present only if it is far slower than the others.
@@ -78,7 +79,7 @@ pub struct StageView {
 }
 
 impl StageView {
-    /// Describes its skew and its slow worker, in sentences without a final stop.
+    /// Describes the stage's skew and its slow worker, in sentences without a final stop.
     pub fn warnings(&self) -> Vec<String> {
         let name = &self.name;
         let skew = self.skew_percent.map(|percent| {
@@ -108,8 +109,8 @@ pub struct ShardTimes {
 /// A worker that is slower than the others in one stage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SlowWorker {
-    /// Its node.
+    /// The worker's node id.
     pub node: NodeId,
-    /// Its time for the same amount of work, in percent of theirs.
+    /// The worker's time for the same amount of work, as a percentage of the other workers' time.
     pub time_percent: u32,
 }

@@ -5,9 +5,9 @@ use quipu_spec::ids::{JobId, NodeId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Before the bytes that are signed: no certificate begins so, and the same key signs those.
+/// Prefix of the signed bytes. The same key signs certificates, none of which begins with this prefix.
 const SIGNED_PREFIX: &[u8] = b"quipu statement 1\n";
-/// Ranges of rows with other results that a statement names; it counts all of them.
+/// Maximum number of differing row ranges that a statement lists. It counts all of them.
 pub const DIFFERING_TOLD_MAX: usize = 100;
 
 /// What was computed, what came out, and how much of it was verified. Digests are BLAKE3, in hexadecimal digits.
@@ -16,15 +16,15 @@ pub const DIFFERING_TOLD_MAX: usize = 100;
 pub struct Statement {
     /// The job.
     pub job: JobId,
-    /// Unix time of its submission.
+    /// Unix time at which the job was submitted.
     pub submitted_at_ms: u64,
-    /// Unix time of its end.
+    /// Unix time at which the job finished.
     pub ended_at_ms: u64,
-    /// Digest of its spec as JSON, with its name and queue options left at their defaults.
+    /// Digest of the job's spec as JSON, with its name and queue options left at their defaults.
     pub program: String,
-    /// Digests of the uploaded tables that it read.
+    /// Digests of the uploaded tables that the job read.
     pub inputs: Vec<String>,
-    /// Digest of its whole result, as `quipu job result` gives it in the job's own format.
+    /// Digest of the whole result, as `quipu job result` returns it in the job's own format.
     pub result: String,
     /// Size of the result in bytes.
     pub result_bytes: u64,
@@ -38,7 +38,7 @@ pub struct Statement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VerifiedShards {
-    /// Unix time at which this was known.
+    /// Unix time at which the verification finished.
     pub at_ms: u64,
     /// Shards that were executed again.
     pub shards: u64,
@@ -50,7 +50,7 @@ pub struct VerifiedShards {
     pub alone: u64,
     /// Shards whose results differ.
     pub differ: u64,
-    /// The first of these.
+    /// The rows of the first shards whose results differ.
     pub differing: Vec<DifferingRows>,
 }
 
@@ -58,13 +58,13 @@ pub struct VerifiedShards {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DifferingRows {
-    /// The first of them.
+    /// The first row of the range.
     pub first_row: u64,
     /// The number of rows.
     pub rows: u64,
-    /// The worker whose result the job has, where that is known.
+    /// The worker that computed the job's result, if known.
     pub made_by: Option<NodeId>,
-    /// The worker that made another one, where that is known.
+    /// The worker that computed the differing result, if known.
     pub again_by: Option<NodeId>,
 }
 
@@ -74,19 +74,20 @@ pub struct DifferingRows {
 pub struct SignedStatement {
     /// The statement that is signed.
     pub statement: Statement,
-    /// The authority's signature (Ed25519, in hexadecimal digits); none from a cluster with certificates of its operator.
+    /// The authority's Ed25519 signature, in hexadecimal; null if the cluster uses certificates that its operator
+    /// provides.
     pub signature: Option<String>,
 }
 
 impl SignedStatement {
-    /// The signature's bytes, if there are any.
+    /// Returns the signature's bytes, if there are any.
     pub fn signature_bytes(&self) -> Option<Vec<u8>> {
         hex::decode(self.signature.as_deref()?).ok()
     }
 }
 
 impl Statement {
-    /// The bytes that are signed. They do not depend on how the statement is laid out in a file.
+    /// Returns the bytes that are signed. They do not depend on how the statement is laid out in a file.
     pub fn signed_bytes(&self) -> Vec<u8> {
         let mut bytes = SIGNED_PREFIX.to_vec();
         // Writing plain data into memory can't fail.

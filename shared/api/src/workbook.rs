@@ -16,42 +16,43 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WorkbookRequest {
-    /// Its TOML.
+    /// The workbook's TOML text.
     pub workbook: String,
-    /// Texts by the paths that it names: files that it includes, and small tables as CSV or JSON lines.
+    /// File contents, by the paths that the workbook names: included files, and small tables as CSV or JSON lines.
     #[serde(default)]
     pub files: BTreeMap<String, String>,
-    /// Its table, where that is not among `files`.
+    /// The input table, if it is not among `files`.
     #[serde(default)]
     pub input: Option<WorkbookInput>,
     /// The tables of lookups that are not among `files`, by the names of the lookups.
     #[serde(default)]
     pub lookups: BTreeMap<String, LookupTable>,
-    /// Values in place of the defaults of its variables.
+    /// Values that override the defaults of the workbook's variables.
     #[serde(default)]
     pub variables: Variables,
-    /// The results to make: `rows`, `reduce`, names of groups. Without them, those that have a file, or else the main one.
+    /// The results to compute: `rows`, `reduce`, or names of groups. By default, those that have a file, or else the
+    /// main result.
     #[serde(default)]
     pub results: Vec<String>,
     /// The format of the result `rows`; JSON lines by default. Groups are always JSON lines.
     #[serde(default)]
     pub format: Option<RowFormat>,
-    /// The namespace of its jobs.
+    /// The namespace of the workbook's jobs.
     #[serde(default)]
     pub namespace: Namespace,
 }
 
-/// The table of a workbook, as a `map` job has it.
+/// The input table of a workbook, described as in a `map` job.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WorkbookInput {
-    /// Its types and format.
+    /// The table's types and format.
     pub schema: TableSchema,
-    /// Where its bytes are.
+    /// The location of the table's bytes.
     pub input: TableInput,
 }
 
-/// What is told of a workbook that runs. The last event is `done` or `error`.
+/// A progress event of a running workbook. The last event is `done` or `error`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum WorkbookEvent {
@@ -61,25 +62,25 @@ pub enum WorkbookEvent {
         number: usize,
         job: Box<JobView>,
     },
-    /// The job that has each result.
+    /// The job that holds each result, by the result's name.
     Done(BTreeMap<String, quipu_spec::ids::JobId>),
     Error(ServiceError),
 }
 
-/// The tables of a workbook: those that the cluster can read, and texts that it has yet to get.
+/// The tables of a workbook: those that the cluster can already read, and inline texts that are still to be stored.
 #[derive(Debug, Default)]
 pub struct WorkbookTables {
     pub schemas: BookSchemas,
     pub input: Option<TableInput>,
     pub lookups: BTreeMap<String, LookupTable>,
-    /// By the name of the lookup; the input has none.
+    /// Inline tables, each with its lookup's name (`None` for the input) and its schema.
     pub texts: Vec<(Option<String>, TableSchema, String)>,
-    /// About the tables that were opened by their paths.
+    /// Warnings about the tables that were opened by path.
     pub warnings: Vec<String>,
 }
 
 impl WorkbookTables {
-    /// Takes the text of a lookup, or of the input, with those types of `table` for which it has a column.
+    /// Adds the inline text of a lookup, or of the input. Applies the types that `table` declares for its columns.
     pub fn add_text(&mut self, lookup: Option<&str>, table: &BookTable, text: String) -> Result<(), String> {
         let format = if text.trim_start().starts_with('{') { TableFormat::Ndjson } else { TableFormat::Csv };
         let options = InferOptions { format, delimiter: delimiter_of(text.as_bytes(), true, None) };
@@ -105,8 +106,8 @@ impl WorkbookRequest {
         self.plan_with(limits, None, complete, |_, _| {})
     }
 
-    /// The same, where `open` adds the tables that the request does not hold, or records why it cannot. A workbook that lies
-    /// in a directory has `include`, which reads its other files, and no absolute paths.
+    /// Plans like [`Self::plan`]. `open` adds the tables that the request does not hold, or records why it cannot. A
+    /// workbook that lies in a directory has `include`, which reads its other files, and no absolute paths.
     pub fn plan_with(
         self,
         limits: &FormulaLimits,
@@ -133,18 +134,23 @@ impl WorkbookRequest {
         let lookups = self.lookups.iter().map(|(name, table)| (name.clone(), table.schema.clone())).collect();
         let schemas = BookSchemas { input: schema, lookups };
         let mut tables = WorkbookTables { schemas, input, lookups: self.lookups, ..WorkbookTables::default() };
-        // A text that many lookups name is kept once for each.
+        // A text is copied for each lookup that names it, so the total size is bounded.
         let mut room = 2 * self.files.values().map(String::len).sum::<usize>() + limits.workbook_bytes_max;
         for (name, table) in book.tables() {
             let is_given = name.as_ref().map_or(tables.input.is_some(), |name| tables.lookups.contains_key(name));
-            let Some(text) = table.paths.first().and_then(|path| self.files.get(path)).filter(|_| !is_given) else {
+            if is_given {
+                continue;
+            }
+            let Some(text) = table.paths.first().and_then(|path| self.files.get(path)) else {
                 continue;
             };
             room = room.saturating_sub(text.len());
-            let added = match table.paths.len() == 1 && !table.has_dialect() {
-                true if room == 0 => Err("too many lookups name the same text; upload it".into()),
-                true => tables.add_text(name.as_deref(), &table, text.clone()),
-                false => Err("a table among the files is one text, with no options but types".into()),
+            let added = if table.paths.len() != 1 || table.has_dialect() {
+                Err("a table among the files is one text, with no options but types".into())
+            } else if room == 0 {
+                Err("too many lookups name the same text; upload it".into())
+            } else {
+                tables.add_text(name.as_deref(), &table, text.clone())
             };
             if let Err(message) = added {
                 book.refuse(&table.at, Code::UnreadableTable, message);
@@ -163,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_of_all_passes_have_a_limit_of_bytes() {
+    fn total_size_of_pass_jobs_is_bounded() {
         let errors = |columns: usize| {
             let names: Vec<String> = (0..columns).map(|number| format!("c{number}")).collect();
             let files = [("a.csv".into(), format!("{}\n{}\n", names.join(","), vec!["1"; columns].join(",")))].into();

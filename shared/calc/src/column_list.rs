@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_single_equals_sign_names_a_key() {
+    fn only_single_equals_sign_names_key() {
         for (text, name, formula) in [
             ("y=year(d)", Some("y"), "year(d)"),
             ("big=x == 1", Some("big"), "x == 1"),

@@ -7,10 +7,10 @@ use quipu_reduce::ReduceError;
 use quipu_spec::error::{Code, ErrorKind, Place, ServiceError};
 use quipu_table::TableError;
 
-/// Why a spec is no job.
+/// The reason why a job spec does not compile.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CompileError {
-    /// A formula of it is refused.
+    /// One of the job's formulas is invalid.
     #[error("{error}")]
     Formula {
         /// The formula.
@@ -18,12 +18,12 @@ pub enum CompileError {
         /// The formula's error.
         error: FormulaError,
     },
-    /// Anything else of it.
+    /// Another part of the spec is invalid.
     #[error("{message}")]
     Spec {
-        /// For programs.
+        /// The machine-readable error code.
         code: Code,
-        /// For people.
+        /// The human-readable message.
         message: String,
     },
 }
@@ -40,7 +40,7 @@ impl From<CompileError> for ServiceError {
 }
 
 impl CompileError {
-    /// For programs.
+    /// Returns the machine-readable error code.
     pub fn code(&self) -> Code {
         match self {
             Self::Formula { error, .. } => error.code,
@@ -52,16 +52,16 @@ impl CompileError {
 /// Why an attempt has no output.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// It was asked to stop.
+    /// The attempt was cancelled.
     #[error("cancelled")]
     Cancelled,
-    /// The job's time is over.
+    /// The job's deadline has passed.
     #[error("the deadline has passed")]
     DeadlinePassed,
-    /// The job can't be run here.
+    /// The job does not compile on this node.
     #[error(transparent)]
     Compile(#[from] CompileError),
-    /// It needs more memory than there is.
+    /// The shard exceeds the memory budget.
     #[error("rows {first} and later need more memory than a worker has: {over}")]
     Memory {
         /// First row of the shard, from 1.
@@ -75,10 +75,10 @@ pub enum RunError {
     /// The table was written to after the job was submitted.
     #[error("{0}")]
     Changed(String),
-    /// It has more groups than a job may have.
+    /// The shard exceeds the job's limit on groups.
     #[error("{0}")]
     Groups(ReduceError),
-    /// The table of a lookup is not one.
+    /// The table of a lookup is invalid.
     #[error("{0}")]
     Lookup(CompileError),
     /// A value does not fit its column of the output.
@@ -90,7 +90,7 @@ pub enum RunError {
 }
 
 impl RunError {
-    /// The error of a file that this node has opened by its path.
+    /// Converts an error from reading the local file at `path`.
     pub fn of_file(path: &str, error: TableError) -> Self {
         let message = format!("{path}: {error}");
         if matches!(error, TableError::Changed) { Self::Changed(message) } else { Self::Input(message) }
@@ -105,7 +105,7 @@ impl RunError {
         }
     }
 
-    /// The code of an error that every run of the shard would end with, so that the job fails at once.
+    /// Returns the code of an error that every attempt would repeat, so that the job fails without retries.
     pub fn code(&self) -> Option<Code> {
         match self {
             Self::Memory { .. } => Some(Code::WorkerMemory),
@@ -152,7 +152,7 @@ impl From<RunError> for StepError {
     }
 }
 
-/// For errors of a dataset, which name their parts.
+/// Converts the errors of a dataset, which already name the affected part.
 impl From<TableError> for StepError {
     fn from(error: TableError) -> Self {
         if let TableError::Memory(over) = error {

@@ -6,16 +6,20 @@ use quipu_reduce::{DISTINCT_EXACT_MAX, VALUES_KEPT_MAX};
 use quipu_spec::dataset::ShardFiles;
 use quipu_spec::job::{JobKind, JobSpec, Reduction, ResultEstimates};
 
-/// Returns the exact form of a quantile that asks neither for the exact value nor for an estimate.
+/// Returns the exact variant of a quantile that asks neither for the exact value nor for an estimate.
 fn exact_form(reduction: &Reduction) -> Option<Reduction> {
     let is_explicit =
         matches!(reduction, Reduction::QuantileBy { exact: true, .. } | Reduction::QuantileEstimate { .. });
-    reduction.as_quantile().filter(|_| !is_explicit).map(|(p, method)| Reduction::QuantileBy { p, method, exact: true })
+    if is_explicit {
+        return None;
+    }
+    reduction.as_quantile().map(|(p, method)| Reduction::QuantileBy { p, method, exact: true })
 }
 
 /// Returns a reduction as the job computes it.
 pub(crate) fn as_computed(spec: &JobSpec, reduction: &Reduction) -> Reduction {
-    exact_form(reduction).filter(|_| spec.exact_quantiles).unwrap_or_else(|| reduction.clone())
+    let exact = if spec.exact_quantiles { exact_form(reduction) } else { None };
+    exact.unwrap_or_else(|| reduction.clone())
 }
 
 /// Whether [`JobSpec::exact_quantiles`] would change how a job is computed.
@@ -101,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn new_sweep_needs_passes_only_above_the_kept_values() {
+    fn new_sweep_needs_passes_only_if_large() {
         for (axis, expected) in [("x=0:65536", false), ("x=0:65537", true)] {
             let mut spec = sweep(axis);
             apply_quantile_default(&mut spec);

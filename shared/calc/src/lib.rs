@@ -45,7 +45,7 @@ pub use quipu_spec::job::{ColumnType, Division, FunctionSet, Scalar, SymbolPolic
 pub use quipu_table as table;
 pub use reduce::ReduceError;
 
-/// The examples of the page are run.
+/// Runs the examples of docs/LIBRARY.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/LIBRARY.md")]
 struct LibraryPage;

@@ -58,7 +58,7 @@ pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
         having: query.having.clone(),
         order_by: query.order_by.clone(),
         sort: query.sort.clone(),
-        limit: query.limit.filter(|_| !query.by.is_empty()),
+        limit: if query.by.is_empty() { None } else { query.limit },
         sources: sources(query),
         ..JobSpec::new(kind(query))
     };
@@ -136,7 +136,7 @@ pub fn no_input() -> TableInput {
     TableInput::Shared { path: String::new(), version: None }
 }
 
-/// The table of an unresolved lookup. It has a path, so that it does not count as an upload.
+/// Returns the table of an unresolved lookup. It has a path, so that it does not count as an upload.
 pub fn no_lookup_table() -> LookupTable {
     LookupTable { schema: no_schema(), digest: "0".repeat(64), bytes: 0, path: Some(String::new()) }
 }
@@ -165,8 +165,8 @@ fn set_output(spec: &mut JobSpec, output: &QueryOutput) {
     spec.commit = Some(DatasetCommit { mode, unsafe_commit, ..DatasetCommit::default() });
 }
 
-/// Gives `order_by` the meaning that it has as an option, where it also sorts the output unless `sort` does. The job must
-/// have its formulas, keys and results.
+/// Applies the rule that `order_by` also sorts the output unless `sort` is set. The job must already have its formulas,
+/// keys and results.
 fn apply_order_by(spec: &mut JobSpec) {
     if spec.order_by.is_empty() {
         return;

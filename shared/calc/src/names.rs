@@ -58,7 +58,7 @@ pub(crate) fn named_formulas(spec: &JobSpec) -> impl Iterator<Item = (&str, &str
     let own = match &spec.kind {
         JobKind::Map { formula, name, .. }
         | JobKind::Sweep { formula, name, .. }
-        | JobKind::Sample { formula, name, .. } => Some((name, formula)).filter(|_| !formula.is_empty()),
+        | JobKind::Sample { formula, name, .. } => (!formula.is_empty()).then_some((name, formula)),
         JobKind::Eval { .. } => None,
     };
     own.into_iter().chain(&spec.set).chain(&spec.lets).map(|(name, text)| (name.as_str(), text.as_str()))

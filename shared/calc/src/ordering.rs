@@ -13,12 +13,13 @@ fn folded(name: &str) -> String {
     name.to_lowercase().replace([' ', '_', '`'], "")
 }
 
-/// Returns the index of a name: of the same one, or else of the only one that differs just in letter case and blanks.
+/// Returns the index of `wanted`, or else of the only name that differs from it just in letter case and blanks.
 pub(crate) fn position_of(names: &[&str], wanted: &str) -> Option<usize> {
     names.iter().position(|name| *name == wanted).or_else(|| {
         let wanted = folded(wanted);
         let mut similar = (0..names.len()).filter(|index| folded(names[*index]) == wanted);
-        similar.next().filter(|_| similar.next().is_none())
+        let first = similar.next()?;
+        similar.next().is_none().then_some(first)
     })
 }
 
@@ -46,7 +47,7 @@ pub(crate) fn variable_named<'a>(spec: &'a JobSpec, wanted: &str) -> Option<&'a 
     })
 }
 
-/// The names of the axes and draws that are the input columns of a sweep or a sample.
+/// Returns the names of the axes and draws that are the input columns of a sweep or a sample.
 pub(crate) fn generated(spec: &JobSpec) -> impl Iterator<Item = &str> {
     let (axes, draws) = match &spec.kind {
         JobKind::Sweep { axes, .. } => (&axes[..], &[][..]),

@@ -13,9 +13,9 @@ use std::borrow::Cow;
 /// One entry of the list.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResultEntry {
-    /// The result that it gives.
+    /// The result that the entry produces.
     pub result: ResultFormula,
-    /// The aggregate that it is, or those that its formula reads.
+    /// The entry's own aggregate, or the aggregates that its formula reads.
     pub aggregates: Vec<Aggregate>,
 }
 
@@ -32,7 +32,7 @@ pub fn parse_results(text: &str) -> Result<Vec<ResultEntry>, ReduceError> {
 /// Reads the results of a query.
 ///
 /// # Errors
-/// Those of [`parse_results`].
+/// As [`parse_results`].
 pub fn query_results(results: &[QueryFormula]) -> Result<Vec<ResultEntry>, ReduceError> {
     let mut entries = Vec::new();
     for QueryFormula { name, formula } in results {
@@ -44,7 +44,7 @@ pub fn query_results(results: &[QueryFormula]) -> Result<Vec<ResultEntry>, Reduc
     Ok(entries)
 }
 
-/// Adds the entry `part`. A `name` replaces the one that it has or gets.
+/// Adds the entry `part`. If `name` is set, it replaces the entry's written or default name.
 fn push_entry(entries: &mut Vec<ResultEntry>, name: Option<&String>, part: &str) -> Result<(), ReduceError> {
     if entries.len() > REDUCTIONS_MAX {
         return Err(ReduceError::TooMany(entries.len() + 1));
@@ -67,7 +67,7 @@ fn push_entry(entries: &mut Vec<ResultEntry>, name: Option<&String>, part: &str)
     Ok(())
 }
 
-/// Returns the aggregate that `call` is, named by that text.
+/// Parses `call` as an aggregate whose name is that text.
 pub(crate) fn aggregate_of(call: &str) -> Option<Aggregate> {
     Some(Aggregate { name: Some(call.to_owned()), ..parse_aggregates(call).ok()?.pop()? })
 }
@@ -100,7 +100,7 @@ fn formula_entry(part: &str, earlier: &[ResultEntry]) -> Option<ResultEntry> {
         .then_some(ResultEntry { result, aggregates })
 }
 
-/// Gives a job these results. Its keys must be set before.
+/// Sets the results of a job. Its group keys must already be set.
 pub fn set_results(spec: &mut JobSpec, entries: &[ResultEntry]) {
     let (shown, formulas): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.result.formula.is_none());
     let mut aggregates: Vec<Aggregate> = shown.iter().flat_map(|entry| entry.aggregates.clone()).collect();
@@ -146,8 +146,8 @@ pub(crate) fn result_names(spec: &JobSpec) -> Vec<String> {
     }
 }
 
-/// Returns the job with all that its groups need: among its aggregates are those that only `having` and `sort` read. A key
-/// `NAME=FORMULA` that is a header of the table becomes that column.
+/// Returns the job with the aggregates added that only `having` and `sort` read. A key `NAME=FORMULA` that is a header
+/// of the table becomes that column.
 pub fn with_complete_groups(spec: &JobSpec) -> Cow<'_, JobSpec> {
     let mut complete = Cow::Borrowed(spec);
     if let JobKind::Map { schema, .. } = &spec.kind {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn formula_without_aggregates_is_an_unknown_reduction() {
+    fn formula_without_aggregates_is_rejected() {
         assert!(matches!(parse_results("round(a, 2)"), Err(ReduceError::Unknown { .. })));
     }
 }

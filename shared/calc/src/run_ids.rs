@@ -1,12 +1,13 @@
-//! The identity in the id of a run, by which a dataset adds the rows of repeated jobs once.
+//! The identity part of a run id, which lets a dataset add the rows of a repeated job only once.
 //!
-//! An id has 32 hexadecimal digits: 12 of the time, 4 random ones, and 16 of the identity. That is derived from an
-//! idempotency key, inherited by the retry of a failed job, or random. Runs with one identity have separate files, and a
-//! dataset commits at most one of them. Every release keeps the ids in a manifest, so none drops a key.
+//! An id has 32 hexadecimal digits: 12 for the time, 4 random ones, and 16 for the identity. The identity is derived
+//! from an idempotency key, inherited by the retry of a failed job, or random. Runs with the same identity have
+//! separate files, and a dataset commits at most one of them. Every release preserves the ids in a manifest, so no
+//! release loses a key.
 
 use quipu_spec::access::Namespace;
 
-/// The digits that precede the identity.
+/// The number of digits that precede the identity.
 const UNIQUE_DIGITS: usize = 16;
 const IDENTITY_DIGITS: usize = 16;
 
@@ -17,7 +18,7 @@ pub fn identity_of(run: &str) -> &str {
 
 /// Returns the identity of the runs that have this idempotency key.
 pub fn identity_of_key(namespace: &Namespace, key: &str) -> String {
-    // A namespace has no space in its name.
+    // The separator is unambiguous, because a namespace cannot contain a space.
     blake3::hash(format!("{namespace} {key}").as_bytes()).to_hex()[..IDENTITY_DIGITS].to_owned()
 }
 
@@ -32,7 +33,7 @@ mod tests {
     use quipu_spec::dataset::run_id;
 
     #[test]
-    fn runs_of_one_key_differ_and_share_their_identity() {
+    fn runs_with_same_key_share_only_identity() {
         let identity = identity_of_key(&Namespace::default(), "k");
         let [one, other] = [1, 2].map(|random| with_identity(&run_id(7, random << 112), &identity));
         assert_ne!(one, other);

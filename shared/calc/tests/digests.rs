@@ -1,4 +1,4 @@
-//! Results have the same bits on every tier and processor. `scripts/platforms` runs this for aarch64.
+//! Checks that results are bit-identical on every tier and processor. `scripts/platforms` runs this for aarch64.
 //!
 //! `QUIPU_WRITE_DOCS=1` records the digests. A digest may change only together with `NUMERICS_VERSION`.
 
@@ -19,7 +19,7 @@ const AGGREGATES: &str = "sum(x),mean(x),variance(x),min(x),median(x),geomean(ab
 const DRAWS: &str = "uniform(0,1) normal(0,1) lognormal(0,1) exponential(2) gamma(2,3) beta(2,3) weibull(2,3) student(5) \
                      pert(0,1,3) poisson(7) binomial(20,0.3) geometric(0.1)";
 
-/// Jobs over all pairs of some floats, and of some ints.
+/// Returns two sweeps: one over all pairs of sample floats, and one over all pairs of sample ints.
 fn sweeps(formula: &str) -> [JobSpec; 2] {
     let floats = (-6..8).map(|step| f64::from(step * step * step) * 0.0371 + 0.013).chain(EDGES).map(Scalar::Float);
     let ints = [0, 1, -1, 2, -7, 63, 1 << 33, i64::MAX, i64::MIN].map(Scalar::Int);

@@ -30,22 +30,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Enough for a million files.
+/// The maximum size of a manifest, which is enough for a million files.
 const MANIFEST_BYTES_MAX: u64 = 256 << 20;
-/// A worker reads the manifests of its tenants, and has less memory for them.
+/// The maximum size of a manifest on a worker, which reads its tenants' manifests and has less memory for them.
 const WORKER_MANIFEST_BYTES_MAX: u64 = 16 << 20;
 /// The most attempts to replace the manifest against concurrent runs. With their pauses they take about 45 s.
 pub(crate) const COMMIT_TRIES_MAX: u32 = 100;
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Reads of a manifest that another machine may replace meanwhile, which NFS reports as a stale handle.
+/// The maximum number of attempts to read a manifest that another machine may replace meanwhile, which NFS reports as a
+/// stale handle.
 const READ_TRIES_MAX: usize = 5;
 
-/// A manifest as it was read. It is the default one if there is none.
+/// A manifest as it was read, or the default manifest if none exists.
 #[derive(Default)]
 pub(crate) struct SeenManifest {
     pub(crate) manifest: Manifest,
-    /// Set if it exists in an object store.
+    /// The object's version, if the manifest exists in an object store.
     version: Option<ObjectVersion>,
 }
 
@@ -71,7 +72,7 @@ pub struct DatasetFolder {
     pub(crate) folders: SharedFolders,
     /// Whether the manifest in an object store is written without a condition.
     pub(crate) is_unconditional: bool,
-    /// Whether it is an input, whose path may have links that stay within `folders`.
+    /// Whether the dataset is an input, whose path may have symbolic links that stay within `folders`.
     pub(crate) is_input: bool,
 }
 
@@ -321,9 +322,12 @@ impl DatasetFolder {
             let real = path.ancestors().find_map(|up| Some(up.canonicalize().ok()?.join(path.strip_prefix(up).ok()?)));
             root = real.map_or(root.clone(), |real| absolute(&format!("{}/", real.display())));
         }
-        let is_allowed = |above: &&str| match is_url(&root) {
-            true => self.stores.outputs.check(above, "").is_ok(),
-            false => self.folders.folder_of(Path::new(above)).is_ok(),
+        let is_allowed = |above: &&str| {
+            if is_url(&root) {
+                self.stores.outputs.check(above, "").is_ok()
+            } else {
+                self.folders.folder_of(Path::new(above)).is_ok()
+            }
         };
         let above = root.trim_end_matches('/').rmatch_indices('/').map(|(slash, _)| &root[..=slash]);
         let folder = |above: &str| (Self { root: above.to_owned(), ..self.clone() }, root[above.len()..].to_owned());

@@ -132,7 +132,7 @@ impl Syncing {
             let (file, (sender, requests)) = (file.try_clone()?, sync_channel(1));
             let sync = move |()| {
                 file.sync_data()?;
-                // It is only advice.
+                // The advice is optional, so its error is ignored.
                 #[cfg(target_os = "linux")]
                 let _ = posix_fadvise(&file, CACHED_BYTES_MAX, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
                 Ok(())
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_left_of_output_that_is_not_committed() {
+    fn uncommitted_output_leaves_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("out.csv");
         fs::write(&path, "old").unwrap();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn crash_before_the_commit_leaves_the_old_file_whole() {
+    fn crash_before_commit_keeps_old_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("out.csv");
         fs::write(&path, "old").unwrap();
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn committed_output_replaces_and_keeps_the_mode() {
+    fn replaced_file_keeps_its_mode() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("out.csv");
         fs::write(&path, "old").unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn large_output_is_whole_whatever_was_synced_before() {
+    fn background_sync_keeps_output_complete() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("out.csv");
         let mut out = OutputFile::create(&path).unwrap();
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn link_is_kept_and_its_file_replaced() {
+    fn commit_replaces_symlink_target() {
         let folder = tempfile::tempdir().unwrap();
         let (target, link) = (folder.path().join("real.csv"), folder.path().join("link.csv"));
         fs::write(&target, "old").unwrap();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_written_and_not_replaced() {
+    fn devices_are_written_in_place() {
         let mut out = OutputFile::create(Path::new("/dev/null")).unwrap();
         out.write_all(b"x").unwrap();
         assert_eq!(out.temporary(), None);

@@ -1,6 +1,6 @@
 //! Errors of object stores.
 
-/// Why a store did not do what was asked.
+/// The reason why a request to an object store failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ObjectError {
     #[error("the URL {0}")]
@@ -11,13 +11,13 @@ pub enum ObjectError {
     PrivateHost(String),
     #[error("there is no such object or bucket")]
     NotFound,
-    /// With the store's reason, and a remedy.
+    /// Access was denied. Holds the store's reason and a remedy.
     #[error("access is denied: {0}")]
     Denied(String),
-    /// With the cause, and a remedy.
+    /// No credentials are available. Holds the cause and a remedy.
     #[error("no credentials: {0}")]
     NoCredentials(String),
-    /// The bucket is not in the configured region. With its own, if the store names it.
+    /// The bucket is not in the configured region. Holds the bucket's region, if the store names it.
     #[error("the bucket is in another region; set AWS_REGION={}", .0.as_deref().unwrap_or("REGION"))]
     WrongRegion(Option<String>),
     /// A listing selects a key that cannot be requested.

@@ -20,16 +20,17 @@ pub fn is_url(text: &str) -> bool {
 /// A store, and a key or a prefix in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectUrl {
-    /// `s3://bucket`, `https://host:port`. Aliases such as `s3a` are replaced by the main scheme.
+    /// The scheme and authority, such as `s3://bucket` or `https://host:port`. Aliases such as `s3a` are replaced by
+    /// the main scheme.
     pub(crate) root: String,
-    /// Empty for a web URL whose path is not a valid key.
+    /// The key or prefix. Empty for a web URL whose path is not a valid key.
     pub(crate) key: Path,
     /// For a web server, the URL to request. A key cannot express every path.
     pub(crate) web: Option<Url>,
 }
 
 impl ObjectUrl {
-    /// Keys of buckets are taken as they are written; those of web servers are percent-encoded.
+    /// Parses a URL. Bucket keys are taken verbatim, and the paths of web URLs are percent-decoded.
     ///
     /// Errors do not repeat the text, which may contain a secret.
     pub fn parse(text: &str) -> Result<Self, ObjectError> {
@@ -71,17 +72,17 @@ impl ObjectUrl {
         Ok(Self { root: url.origin().ascii_serialization(), key: web_key(&url).unwrap_or_default(), web: Some(url) })
     }
 
-    /// Returns whether it is on a web server, which can be neither listed nor written to.
+    /// Returns whether the URL is on a web server, which can be neither listed nor written to.
     pub fn is_web(&self) -> bool {
         self.web.is_some()
     }
 
-    /// Returns whether its path has a single reading as a list of parts, so that it can be compared with a prefix.
+    /// Returns whether the path splits into segments unambiguously, so that it can be compared with a prefix.
     pub(crate) fn has_key(&self) -> bool {
         self.web.as_ref().is_none_or(|url| web_key(url).is_some())
     }
 
-    /// Returns whether it is the prefix itself or below it, part by part: `s3://a/b` is not below `s3://a/bc`.
+    /// Returns whether the URL equals `prefix` or is below it, segment by segment: `s3://a/b` is not below `s3://a/bc`.
     pub fn is_below(&self, prefix: &str) -> bool {
         let contains =
             |prefix: Self| prefix.has_key() && prefix.root == self.root && self.key.prefix_matches(&prefix.key);
@@ -92,7 +93,7 @@ impl ObjectUrl {
 /// Returns `None` for a path with an empty part or an encoded slash, which servers interpret in different ways.
 fn web_key(url: &Url) -> Option<Path> {
     let is_ambiguous = url.path().contains("//") || url.path().to_ascii_lowercase().contains("%2f");
-    Path::from_url_path(url.path()).ok().filter(|_| !is_ambiguous)
+    if is_ambiguous { None } else { Path::from_url_path(url.path()).ok() }
 }
 
 impl fmt::Display for ObjectUrl {
@@ -107,14 +108,14 @@ impl fmt::Display for ObjectUrl {
 /// The URLs that nodes may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SharedUrls {
-    /// All that this process reaches: a command acts with the rights of its user.
+    /// Any URL that this process can reach: a command acts with the rights of its user.
     Any,
-    /// Those below these prefixes.
+    /// Only URLs below these prefixes.
     Below(Vec<String>),
 }
 
 impl SharedUrls {
-    /// Refuses a URL that is not among them; `key` is where an operator lists them.
+    /// Rejects a URL that is not allowed. `key` is the configuration key in which an operator lists the prefixes.
     pub fn check(&self, url: &str, key: &'static str) -> Result<(), ObjectError> {
         let url = ObjectUrl::parse(url)?;
         match self {
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn aliases_name_the_same_store() {
+    fn scheme_aliases_name_same_store() {
         assert!(is_below("s3a://lake/a/b", "s3://lake/a"));
         assert!(is_below("S3://lake/a/b", "s3a://lake"));
         assert!(is_below("abfs://box/a", "az://box"));
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_scheme_is_a_url_and_is_refused() {
+    fn url_with_unknown_scheme_is_refused() {
         for text in ["hdfs://a/b", "file:///tmp/a", "git+ssh://a", "s3n://a/b", "abfss://box@a.example/b"] {
             assert!(is_url(text), "{text}");
             assert!(matches!(ObjectUrl::parse(text), Err(ObjectError::BadUrl(_))), "{text}");
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_and_formulas_are_not_urls() {
+    fn text_without_leading_scheme_is_not_url() {
         for text in ["./s3://a", "a:b", "://a", "link == \"http://a\""] {
             assert!(!is_url(text), "{text}");
         }

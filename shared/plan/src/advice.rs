@@ -21,7 +21,10 @@ impl Planner {
         let bytes: u64 = paths.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum();
         let holds_all = |directory: &Path| paths.iter().all(|path| path.starts_with(directory));
         let directory = paths.first().and_then(|first| first.ancestors().skip(1).find(|own| holds_all(own)));
-        let Some(directory) = directory.filter(|_| bytes >= ADVISED_BYTES_MIN) else { return };
+        if bytes < ADVISED_BYTES_MIN {
+            return;
+        }
+        let Some(directory) = directory else { return };
         let Ok(storage) = self.service.storage(self.config.client.namespace.as_ref()).await else { return };
         let missing = if storage.shared_paths.iter().any(|shared| holds_all(shared.as_ref())) {
             if was_probed {

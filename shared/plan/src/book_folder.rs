@@ -42,7 +42,7 @@ impl BookFolder {
     /// Returns the text of a file that a workbook includes.
     ///
     /// # Errors
-    /// Those of [`Self::resolve`] and [`read_workbook_text`].
+    /// [`Self::resolve`] or [`read_workbook_text`] fails.
     pub fn read_included(&self, path: &str, limits: &FormulaLimits) -> Result<String, String> {
         read_workbook_text(&self.resolve(path)?, limits).map_err(|error| error.to_string())
     }
@@ -50,7 +50,7 @@ impl BookFolder {
     /// Opens a table of a workbook, and reports its warnings.
     ///
     /// # Errors
-    /// Those of [`TableOpener::open`], or one of its files is outside the directory.
+    /// [`TableOpener::open`] fails, or one of the table's files is outside the directory.
     pub fn open_table(&self, opener: &TableOpener, table: &BookTable, usage: TableUse) -> Result<OpenTable, PlanError> {
         let resolve = |path: &str| self.resolve(path).map_err(|message| PlanError::new(Code::BadField, message));
         let paths = table.paths.iter().map(|path| resolve(path)).collect::<Result<_, _>>()?;
@@ -63,7 +63,8 @@ impl BookFolder {
         Ok(opened)
     }
 
-    /// Opens the tables that `schemas` lacks, and adds theirs. One that cannot be opened becomes an error of the workbook.
+    /// Opens the tables that `schemas` lacks, and adds their schemas. A table that cannot be opened becomes an error of
+    /// the workbook.
     pub fn open_missing(&self, opener: &TableOpener, book: &mut Workbook, schemas: &mut BookSchemas) -> JobTables {
         let (mut tables, usage) = (JobTables::default(), workbook_table_use(book, &[], &opener.limits.formula));
         for (name, table) in book.tables() {
@@ -91,7 +92,7 @@ impl BookFolder {
 /// Returns the text of a file of a workbook, or enough of it to show that it is too long. Blocks.
 ///
 /// # Errors
-/// It is not a readable file of UTF-8.
+/// `path` is not a readable UTF-8 file.
 pub fn read_workbook_text(path: &Path, limits: &FormulaLimits) -> io::Result<String> {
     if !path.metadata()?.is_file() {
         return Err(io::Error::other("it is not a file"));

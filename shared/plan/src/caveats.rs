@@ -17,16 +17,16 @@ pub struct ColumnCaveat {
     pub lookup: Option<String>,
     /// The column's header.
     pub column: String,
-    /// What is wrong with it, and what to do.
+    /// The problem with the column, and its remedy.
     pub message: String,
     /// Whether the job is refused. Otherwise the message is a warning.
     pub is_error: bool,
-    /// Whether it also applies if the column is copied to an output without Arrow's types, such as CSV.
+    /// Whether the caveat also applies if the column is copied to an output without Arrow's types, such as CSV.
     pub applies_to_text: bool,
 }
 
-/// Returns the warnings among `known` and those of the job's schemas that apply to it. `keeps_types` says whether its output
-/// has Arrow's types.
+/// Returns the warnings that apply to a job, from the `known` caveats and from its schemas. `keeps_types` says whether
+/// its output has Arrow's types.
 ///
 /// # Errors
 /// A caveat applies that refuses the job.
@@ -100,7 +100,8 @@ impl UsedColumns {
         let names: Vec<&str> = inputs.iter().filter_map(|input| input.as_deref().or_else(|| computed.next())).collect();
         read.extend(spec.sort.iter().filter_map(|key| inputs[sort_column(key, &names).ok()?].clone()));
         let has_only_results = spec.format == RowFormat::Plain && spec.select.is_empty();
-        Some(Self { read, copied: inputs.into_iter().flatten().filter(|_| !has_only_results).collect() })
+        let copied = if has_only_results { BTreeSet::new() } else { inputs.into_iter().flatten().collect() };
+        Some(Self { read, copied })
     }
 }
 

@@ -26,8 +26,8 @@ const REPEATS_BEFORE_OTHERS: usize = TYPES.len().pow(2);
 /// A column's lookup (`None` for the job's own table), and its index in the schema.
 type EmptyColumn = (Option<String>, usize);
 
-/// If the job does not compile, gives its empty string columns types with which it does. `empty` are those of its own
-/// table, and `lookups` are the open tables of its lookups.
+/// If the job does not compile, searches for types of its empty string columns with which it does. `empty` lists the
+/// empty columns of its own table, and `lookups` holds the open tables of its lookups.
 pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &OpenLookups, limits: &FormulaLimits) {
     let compile = |spec: &JobSpec| JobProgram::compile(&spec.of_shards(), limits, TierChoice::Auto).map(drop);
     let mut columns: Vec<EmptyColumn> = empty.iter().map(|place| (None, *place)).collect();

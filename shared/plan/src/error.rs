@@ -20,7 +20,7 @@ pub enum PlanError {
         /// What to do about it.
         hint: Option<&'static str>,
     },
-    /// The cluster, or the compiler of jobs, has refused.
+    /// The cluster or the job compiler rejected the query.
     #[error(transparent)]
     Service(#[from] ServiceError),
 }

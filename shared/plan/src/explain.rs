@@ -16,18 +16,18 @@ use serde::Serialize;
 /// One pass over the rows of a query. It waits for the stages before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlanStage {
-    /// `window`, `totals` or `result`.
+    /// The kind of stage: `window`, `totals` or `result`.
     pub kind: &'static str,
-    /// What it does, in order.
+    /// The stage's operations, in order.
     pub steps: Vec<PlanOperation>,
 }
 
 /// One operation of a stage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlanOperation {
-    /// Such as `read`, `filter` or `group`.
+    /// The name of the operation, such as `read`, `filter` or `group`.
     pub operation: &'static str,
-    /// Its table, formula or keys.
+    /// The operation's table, formula or keys.
     pub detail: String,
 }
 

@@ -18,7 +18,7 @@ const PROBED_BYTES_MIN: u64 = 1 << 20;
 const PROBE_DEADLINE_MS: u64 = 3_000;
 
 impl Planner {
-    /// Returns whether the master and a worker see the same files as this process. After any error, they do not.
+    /// Returns whether the master and a worker see the same files as this process. Returns false after any error.
     pub(crate) async fn proves_in_place(&self, table: &OpenTable, spec: &JobSpec) -> bool {
         let mut input = table.input();
         if !self.is_remote
@@ -71,7 +71,7 @@ impl Planner {
         let job = self.service.submit(request).await?.id;
         let ended = collect_results(&*self.service, job, |_| Ok::<_, ServiceError>(())).await;
         let detail = self.service.job_detail(job).await;
-        // A probe that stays expires soon.
+        // If deleting the probe fails, it expires soon anyway.
         let _ = self.service.forget(job).await;
         ended.and(detail).map(|detail| detail.spec.kind)
     }

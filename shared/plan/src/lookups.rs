@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// Larger lookups are not tried on the first rows, because that indexes them a second time.
 const PROBED_BYTES_MAX: u64 = 4 << 20;
-/// Bytes that are sampled to tell whether a lookup is UTF-8.
+/// The number of bytes that are sampled to detect whether a lookup is UTF-8.
 const SAMPLED_BYTES_MAX: u64 = 1 << 20;
 
 /// Open tables by the names of their lookups.
@@ -132,7 +132,10 @@ impl TableOpener {
         tables: &JobTables,
         config: &Config,
     ) -> Result<(), PlanError> {
-        let Some(table) = tables.table.as_ref().filter(|_| !spec.lookups.is_empty()) else { return Ok(()) };
+        if spec.lookups.is_empty() {
+            return Ok(());
+        }
+        let Some(table) = &tables.table else { return Ok(()) };
         let is_small = spec.lookups.values().map(|lookup| lookup.table.bytes).sum::<u64>() <= PROBED_BYTES_MAX;
         let is_local = table.parts().iter().all(|part| matches!(part.place, PartPlace::Shared { .. }));
         if !is_small || !is_local || tables.lookups.len() < spec.lookups.len() {
@@ -140,7 +143,7 @@ impl TableOpener {
         }
         let limits = &self.limits.formula;
         if has_call_in_lookup_key(spec, limits) {
-            // The first rows alone do not give such a key.
+            // Such a key cannot be computed from the first rows alone.
             return Ok(());
         }
         let Ok((spec, _)) = with_placeholders(spec, limits) else { return Ok(()) };
@@ -172,7 +175,7 @@ impl TableOpener {
     /// Reads a lookup for use in this process.
     ///
     /// # Errors
-    /// It is not one local file, or is too large or unreadable.
+    /// The table is not a single local file, or is too large or unreadable.
     pub fn load_lookup(&self, table: &OpenTable, join: &LookupJoin) -> Result<Arc<LoadedLookup>, PlanError> {
         let LookupBytes { path, file, bytes } = self.lookup_file(table)?;
         let unreadable = |error| PlanError::read(&path.display(), error);
@@ -185,7 +188,7 @@ impl TableOpener {
     /// Reads the lookups of a job for use in this process, in the order of their names.
     ///
     /// # Errors
-    /// Those of [`Self::load_lookup`].
+    /// As [`Self::load_lookup`].
     pub fn load_lookups(&self, spec: &JobSpec, tables: &JobTables) -> Result<Vec<Arc<LoadedLookup>>, PlanError> {
         let opened = spec.lookups.iter().filter_map(|(name, lookup)| Some((tables.lookups.get(name)?, &lookup.join)));
         opened.map(|(table, join)| self.load_lookup(table, join)).collect()
@@ -202,7 +205,7 @@ pub(crate) struct LookupBytes<'t> {
 /// Lets the keys of a job stay text where those of its lookups are stored as text too.
 pub(crate) fn keep_text_keys(usage: &mut TableUse, spec: &JobSpec, opened: &OpenLookups) {
     for (name, lookup) in &spec.lookups {
-        // Of an upload, only the schema is known.
+        // Only the schema of an uploaded lookup is known.
         let is_string = |key: &str| {
             let schema = &lookup.table.schema;
             quipu_calc::table::column_of(schema, key)

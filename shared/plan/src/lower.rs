@@ -20,12 +20,14 @@ pub fn lower(query: &Query) -> Result<JobSpec, ServiceError> {
 /// Lets the cluster apply a limit to a job that has its order and its sink.
 pub fn limit_rows(spec: &mut JobSpec, limit: Option<u64>) {
     let is_prefix = !spec.reduces() && spec.keeps_all_rows() && spec.sort.is_empty();
-    spec.end_row = limit.filter(|_| is_prefix);
-    // Shards write the files of a prefix themselves. Without a sink, it is the limit that stops the job early.
-    spec.limit = limit.filter(|_| !is_prefix || spec.sink.is_none());
+    spec.end_row = if is_prefix { limit } else { None };
+    // With a sink, `end_row` suffices, because shards write the files of a prefix themselves. Without one, `limit`
+    // stops the job early.
+    spec.limit = if !is_prefix || spec.sink.is_none() { limit } else { None };
 }
 
-/// Takes the order out of a job whose rows a client sorts and limits as they arrive. Returns `None` if it has nothing to do.
+/// Moves the sort order out of a job whose rows a client sorts and limits as they arrive. Returns `None` if the client
+/// has nothing to sort or limit.
 pub fn take_row_window(spec: &mut JobSpec, limit: Option<u64>) -> Option<RowWindow> {
     let is_needed = !spec.reduces() && (limit.is_some() || !spec.sort.is_empty());
     is_needed.then(|| RowWindow { limit: limit.unwrap_or(u64::MAX), sort: std::mem::take(&mut spec.sort) })
@@ -48,30 +50,30 @@ mod tests {
     }
 
     #[test]
-    fn name_of_a_result_is_data() {
+    fn result_name_is_not_parsed() {
         let spec = lowered(r#"{"table": "/a.csv", "reduce": [{"name": "a=b, (c", "formula": "sum(x)"}]}"#).unwrap();
         assert_eq!(spec.aggregates[0].name.as_deref(), Some("a=b, (c"));
     }
 
     #[test]
-    fn limit_ends_the_input_unless_rows_are_dropped() {
+    fn limit_ends_only_unfiltered_input() {
         assert_eq!(lowered(r#"{"table": "/a.csv", "limit": 2}"#).unwrap().end_row, Some(2));
         assert_eq!(lowered(r#"{"table": "/a.csv", "limit": 2, "where": "x > 1"}"#).unwrap().end_row, None);
     }
 
     #[test]
-    fn unique_keeps_a_limit_from_ending_the_input() {
+    fn limit_does_not_end_input_of_unique() {
         assert_eq!(lowered(r#"{"table": "/a.csv", "limit": 2, "unique": []}"#).unwrap().end_row, None);
     }
 
     #[test]
-    fn order_without_windows_is_only_a_sort() {
+    fn order_without_windows_is_plain_sort() {
         let sorted = lowered(r#"{"table": "/a.csv", "sort": ["x:desc"]}"#).unwrap();
         assert_eq!(lowered(r#"{"table": "/a.csv", "order_by": ["x:desc"]}"#).unwrap(), sorted);
     }
 
     #[test]
-    fn deep_nesting_is_refused_before_the_table_is_resolved() {
+    fn deep_nesting_is_refused_when_lowering() {
         let formula = format!("{}x{}", "cumsum(".repeat(60), ")".repeat(60));
         let error = lowered(&format!(r#"{{"table": "/a.csv", "formula": "{formula}"}}"#)).unwrap_err();
         assert_eq!(error.known_code(), Some(Code::BadReduction));

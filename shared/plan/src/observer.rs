@@ -3,19 +3,19 @@
 use quipu_dataset::OpenDataset;
 use std::sync::{Mutex, PoisonError};
 
-/// Receives what the planner has to say. It is called from any thread.
+/// Receives the planner's warnings and progress. It may be called from any thread.
 pub trait PlanObserver: Send + Sync {
-    /// A reason why the result may not be what the user means. The same text may come again.
+    /// Reports a reason why the result may not be what the user means. The same text may be reported again.
     fn warn(&self, text: &str);
 
-    /// Progress, such as the start of an upload.
+    /// Reports progress, such as the start of an upload.
     fn note(&self, _text: &str) {}
 
-    /// The job's own table is open. Its warnings follow.
+    /// Reports that the job's own table is open. The table's warnings follow.
     fn opened(&self, _table: &OpenDataset) {}
 }
 
-/// Keeps each warning once, and ignores the rest.
+/// An observer that keeps each distinct warning, and ignores notes.
 #[derive(Debug, Default)]
 pub struct CollectedWarnings(Mutex<Vec<String>>);
 

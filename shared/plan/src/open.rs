@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Opens tables within some storage. Its methods block.
 #[derive(Clone)]
 pub struct TableOpener {
-    /// What may be read.
+    /// The storage that may be read.
     pub storage: SharedStorage,
     /// Limits on files, copies and formulas.
     pub limits: Arc<LimitsConfig>,
@@ -24,7 +24,7 @@ pub struct TableOpener {
 /// An open dataset, and how it reaches the cluster. It may be a temporary copy, so it must outlive its job.
 pub struct OpenTable {
     dataset: OpenDataset,
-    /// Whether the nodes open its files by path, so that nothing is uploaded.
+    /// Whether the nodes open the table's files by path, so that nothing is uploaded.
     pub(crate) shared: bool,
 }
 
@@ -61,7 +61,7 @@ impl TableOpener {
     /// Opens a table other than the input of a `map`, and reports its warnings with its name.
     ///
     /// # Errors
-    /// Those of [`Self::open`].
+    /// As [`Self::open`].
     pub fn open_and_warn(&self, source: &TableSource, usage: TableUse) -> Result<OpenTable, PlanError> {
         let table = self.open(source, usage)?;
         for warning in table.warnings.iter().chain(&table.untyped_columns(&table.schema)) {

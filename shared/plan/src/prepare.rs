@@ -31,7 +31,7 @@ use std::sync::Arc;
 pub struct Planner {
     /// The cluster.
     pub service: Arc<dyn JobService>,
-    /// Whether it is in another process, and so needs uploads.
+    /// Whether the cluster is in another process, and so needs uploads.
     pub is_remote: bool,
     /// The client's configuration.
     pub config: Arc<Config>,
@@ -63,22 +63,22 @@ pub enum Resolution {
     Frozen,
     /// Now for the first run, and again for each retry.
     FirstRun,
-    /// When the job starts, because the jobs that it waits for may write them.
+    /// When the job starts, because the jobs that it waits for may write the tables.
     AfterDependencies,
-    /// At the start of each run of a schedule. If they exist now, the job is checked against them.
+    /// At the start of each run of a schedule. If the tables exist now, the job is checked against them.
     EachRun,
 }
 
 /// How a query is to be run.
 #[derive(Clone, Debug, Default)]
 pub struct PlanOptions {
-    /// When its job may start.
+    /// When the job may start.
     pub start: JobStart,
-    /// When its shared tables are resolved.
+    /// When the job's shared tables are resolved.
     pub resolution: Resolution,
     /// The columns by which the client partitions the output.
     pub partition_by: Vec<String>,
-    /// Whether it has an idempotency key, and so must give the same spec every time.
+    /// Whether the query has an idempotency key, and so must give the same spec every time.
     pub is_repeatable: bool,
 }
 
@@ -86,9 +86,9 @@ pub struct PlanOptions {
 pub struct PreparedJob {
     /// The job.
     pub spec: JobSpec,
-    /// The tables that this process has opened for it.
+    /// The tables that this process has opened for the job.
     pub tables: JobTables,
-    /// Set if the upload of its table is still under way.
+    /// Set if the upload of the job's table is still under way.
     pub upload: Option<UploadEnd>,
 }
 
@@ -121,7 +121,8 @@ impl Planner {
             shared => {
                 let mut job = self.resolve_now(spec, sources, options).await?;
                 // A copy that the client has made of an object is a snapshot.
-                let shared = shared.filter(|_| !job.tables.table.as_ref().is_some_and(|table| table.has_copies()));
+                let has_copies = job.tables.table.as_ref().is_some_and(|table| table.has_copies());
+                let shared = if has_copies { None } else { shared };
                 job.spec.sources = shared.map(|shared| Box::new(JobSources { is_resolved: true, ..shared }));
                 job
             }
@@ -132,10 +133,10 @@ impl Planner {
         Ok(job)
     }
 
-    /// Runs work on files on a thread that may block.
+    /// Runs `work` on a thread that may block on file I/O.
     ///
     /// # Errors
-    /// Those of `work`.
+    /// `work` fails or panics.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&TableOpener) -> Result<T, PlanError> + Send + 'static,
@@ -224,7 +225,7 @@ impl Planner {
         Ok(())
     }
 
-    /// Marks the table as shared if it is in an object store, where the cluster reads it in place without being told to.
+    /// Marks the table as shared if it is in an object store, which the cluster reads in place even without `--shared`.
     async fn share_objects(&self, sources: &JobSources, resolution: Resolution) -> Result<JobSources, PlanError> {
         let mut marked = sources.clone();
         let has_only_urls = |table: &TableSource| table.paths.iter().all(|path| is_url(&path.to_string_lossy()));

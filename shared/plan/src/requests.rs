@@ -22,7 +22,7 @@ impl BatchJob {
     /// Returns the request, with its query lowered.
     ///
     /// # Errors
-    /// It has neither a spec nor a query, or both; or those of [`lower`].
+    /// The line does not have exactly one of `spec` and `query`, or [`lower`] fails.
     pub fn lowered(self) -> Result<SubmitRequest, ServiceError> {
         let Self { spec, query, traceparent, idempotency_key } = self;
         Ok(SubmitRequest { spec: job_of("spec", spec, query)?, traceparent, idempotency_key, token: None })
@@ -55,7 +55,7 @@ impl ScheduleRequest {
     /// Returns the schedule, with its query lowered.
     ///
     /// # Errors
-    /// It has neither a job nor a query, or both; or those of [`lower`].
+    /// The request does not have exactly one of `job` and `query`, or [`lower`] fails.
     pub fn lowered(self) -> Result<ScheduleSpec, ServiceError> {
         let Self { cron, time_zone, missed, missed_within_ms, overlap, after, job, query } = self;
         Ok(ScheduleSpec { cron, time_zone, missed, missed_within_ms, overlap, after, job: job_of("job", job, query)? })

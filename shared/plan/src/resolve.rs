@@ -17,12 +17,12 @@ use std::collections::BTreeMap;
 pub struct JobTables {
     /// The table of a `map`, or the points of a sweep.
     pub table: Option<OpenTable>,
-    /// The tables of its lookups, by name.
+    /// The tables of the job's lookups, by name.
     pub lookups: BTreeMap<String, OpenTable>,
 }
 
 impl JobTables {
-    /// Returns the versions of the datasets that they belong to.
+    /// Returns the versions of the datasets that the tables belong to.
     pub fn versions(&self) -> impl Iterator<Item = &DatasetVersion> {
         self.table.iter().chain(self.lookups.values()).flat_map(|table| table.versions())
     }
@@ -45,8 +45,8 @@ impl TableOpener {
         sources: &JobSources,
         hints: &ResolveHints,
     ) -> Result<JobTables, PlanError> {
-        let input = sources.table.as_ref().filter(|_| !sources.is_points);
-        let points = sources.table.as_ref().filter(|_| sources.is_points);
+        let input = if sources.is_points { None } else { sources.table.as_ref() };
+        let points = if sources.is_points { sources.table.as_ref() } else { None };
         let typed = TableUse { types_all: true, ..TableUse::default() };
         let mut table = points.map(|points| self.open_and_warn(points, typed)).transpose()?;
         let mut lookups = self.open_lookups(spec, &sources.lookups, input)?;
@@ -89,7 +89,7 @@ impl TableOpener {
         usage
     }
 
-    /// Tells the workers that write a job's output what they need to know of its input.
+    /// Adds to `spec` the facts about its input that workers need in order to write its output.
     pub(crate) fn fit_sink(&self, spec: &mut JobSpec, tables: &JobTables) {
         let (Some(sink), folders) = (&spec.sink, &self.storage.folders) else { return };
         if spec.commit.is_some_and(|commit| commit.mode.replaces_rows()) {
@@ -107,9 +107,10 @@ fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(),
         // A formula that reads its own name can only mean a column, so letter case does not matter there.
         let reads_itself = quipu_calc::table::words(&formula).any(|word| word == header);
         let column = exact.or_else(|| {
-            quipu_calc::table::similar_column(schema, &header)
-                .filter(|_| reads_itself)
-                .map(|index| &schema.columns[index])
+            if !reads_itself {
+                return None;
+            }
+            quipu_calc::table::similar_column(schema, &header).map(|index| &schema.columns[index])
         });
         let name = column.map_or(header, |column| column.variable.clone());
         if spec.set.insert(name.clone(), formula).is_some() {
@@ -119,7 +120,7 @@ fn name_replaced_columns(spec: &mut JobSpec, schema: &TableSchema) -> Result<(),
     Ok(())
 }
 
-/// Binds the values of `null_as`. A value that is bound to a column stands for its nulls.
+/// Binds the values of `null_as`. A binding with the name of a column replaces that column's nulls.
 fn bind_nulls(spec: &mut JobSpec, schema: &TableSchema, null_as: &[(String, Scalar)]) -> Result<(), PlanError> {
     let columns = || schema.columns.iter();
     if let Some((name, _)) = spec.bindings.iter().find(|(name, _)| columns().any(|own| own.variable == *name)) {

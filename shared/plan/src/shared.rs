@@ -18,17 +18,17 @@ use quipu_spec::job::{JobKind, JobSpec};
 use quipu_spec::query::JobSources;
 use std::sync::Arc;
 
-/// The memory in which a master tries a job's lookups on the first block of its table.
+/// The memory budget in bytes for probing a job's lookups against the first block of its table on a master.
 const PROBE_BYTES_MAX: u64 = 128 << 20;
 
 /// What the jobs of a namespace may read in place.
 #[derive(Clone)]
 pub struct TableAccess {
-    /// Its directories.
+    /// The namespace's directories.
     pub folders: SharedFolders,
-    /// Its prefixes in object stores and on web servers.
+    /// The namespace's prefixes in object stores and on web servers.
     pub urls: SharedUrls,
-    /// The master's clients of those.
+    /// The master's clients of object stores and web servers.
     pub stores: Arc<ObjectStores>,
     /// The master's limits.
     pub limits: LimitsConfig,
@@ -47,7 +47,7 @@ impl TableAccess {
 /// Checks a job with `sources` without accessing them.
 ///
 /// # Errors
-/// They do not fit the job, exceed a limit, or name a path or URL outside `access`; or a formula does not parse.
+/// The sources do not fit the job, exceed a limit, or name a path or URL outside `access`; or a formula does not parse.
 pub fn check_sources(spec: &JobSpec, access: &TableAccess) -> Result<(), ServiceError> {
     check_places(spec, access)?;
     Ok(check_syntax(spec, &access.limits.formula)?)
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn link_that_leads_out_is_refused() {
+    fn escaping_symlink_is_refused() {
         let tenant = Tenant::new();
         symlink("..", tenant.path("in/up")).unwrap();
         for table in ["in", "in/up/", "in/up/other.csv", "in/up/*.csv"] {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn dialect_that_needs_a_copy_is_refused() {
+    fn dialect_needing_copy_is_refused() {
         let tenant = Tenant::new();
         let error = tenant.resolve(json!({ "table": { "paths": [tenant.path("in/a.csv")], "no_header": true } }));
         assert_eq!(error.unwrap_err().known_code(), Some(Code::BadField));

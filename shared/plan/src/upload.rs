@@ -27,11 +27,11 @@ use tokio::sync::watch;
 const UPLOAD_BYTES: u64 = 256 * 1024;
 /// A smaller file is uploaded whole.
 const PROJECTED_BYTES_MIN: u64 = 4 << 20;
-/// Tries of an upload whose master becomes unreachable or loses its leadership.
+/// The maximum number of attempts at an upload whose master becomes unreachable or loses its leadership.
 const UPLOAD_TRIES_MAX: u32 = 5;
-/// The pause between tries, unless the cluster names one.
+/// The pause between attempts, unless the cluster specifies one.
 const PAUSE: Duration = Duration::from_millis(100);
-/// A try that has found no leader for this long has not merely met an election.
+/// The longest plausible election. An attempt that finds no leader for longer is not retried.
 const ELECTION_MAX: Duration = Duration::from_secs(20);
 /// More bytes than sockets buffer: once they are sent, the master has begun to receive the upload.
 const UPLOAD_BEGUN_BYTES: usize = 16 << 20;
@@ -59,7 +59,7 @@ impl Planner {
     /// Makes the table of a lookup readable for the master.
     ///
     /// # Errors
-    /// It is not one local file, is too large or unreadable, or the upload fails.
+    /// The table is not a single local file, is too large or unreadable, or the upload fails.
     pub async fn hand_over_lookup(&self, table: &OpenTable) -> Result<LookupTable, PlanError> {
         if !self.is_remote {
             return self.opener.describe_lookup(table);
@@ -80,7 +80,10 @@ impl Planner {
         table: &OpenTable,
         spec: &JobSpec,
     ) -> Result<Option<(TableInput, TableSchema)>, PlanError> {
-        let source = table.local_file().filter(|_| self.uploads(table)).and_then(|path| fs::File::open(path).ok());
+        if !self.uploads(table) {
+            return Ok(None);
+        }
+        let source = table.local_file().and_then(|path| fs::File::open(path).ok());
         let is_large = |file: &fs::File| file.metadata().is_ok_and(|file| file.len() >= PROJECTED_BYTES_MIN);
         let Some(source) = source.filter(is_large) else { return Ok(None) };
         let Some(projection) = projection_for(spec, &self.opener.limits.formula) else { return Ok(None) };
@@ -102,7 +105,8 @@ impl Planner {
         table: &OpenTable,
     ) -> Result<(TableInput, Option<UploadEnd>), PlanError> {
         let is_early = self.uploads(table) && !table.schema.format.is_columnar();
-        let Some(path) = table.local_file().filter(|_| is_early) else {
+        let path = if is_early { table.local_file() } else { None };
+        let Some(path) = path else {
             return Ok((self.hand_over(table).await?, None));
         };
         let (path, name) = (path.to_owned(), table.name.clone());
@@ -152,9 +156,10 @@ impl Planner {
         Ok(Some(upload.digest))
     }
 
-    /// Uploads what `open` reads, and begins again after a change of leader. The same bytes twice are one upload.
+    /// Uploads what `open` reads, and starts again after a change of leader. Uploading the same bytes twice yields one
+    /// upload.
     async fn upload(&self, open: &(dyn Fn() -> Chunks + Sync)) -> Result<Upload, ServiceError> {
-        // The client's own namespace, if it has one.
+        // The default namespace stands for the client's own namespace, if it has one.
         let (namespace, mut tries) = (Namespace::default(), 1);
         loop {
             let begun = Instant::now();
@@ -198,7 +203,7 @@ fn projection_for(spec: &JobSpec, limits: &FormulaLimits) -> Option<TableProject
     let named = (0..schema.columns.len()).filter(|index| words.contains(&schema.columns[*index].variable));
     let mut columns: BTreeSet<usize> = named.chain(whole.source_columns().iter().copied()).collect();
     if columns.is_empty() {
-        // Any column has the rows, and numbers are short.
+        // Any column gives the row count. Prefer one that is not text, because its cells are short.
         columns.insert(schema.columns.iter().position(|column| column.ty != ColumnType::String).unwrap_or(0));
     }
     if 2 * columns.len() > schema.columns.len() {

@@ -18,7 +18,7 @@ pub fn checkable_jobs(spec: &JobSpec, limits: &FormulaLimits) -> Vec<JobSpec> {
 /// Returns the warnings about the formulas and columns of a job whose totals may be unbound. Some may repeat.
 ///
 /// # Errors
-/// Those of [`column_warnings`].
+/// As [`column_warnings`].
 pub fn job_warnings(spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<String>, ServiceError> {
     let mut warnings = Vec::new();
     for job in checkable_jobs(spec, limits) {
@@ -40,11 +40,12 @@ pub fn stored_warnings(warnings: &[String]) -> Vec<String> {
     warnings.iter().take(WARNINGS_MAX).map(shortened).collect()
 }
 
-/// Returns the warnings about the formulas of a job. One that will be refused has none: the cluster's error explains more.
+/// Returns the warnings about the formulas of a job. A job that does not compile has none, because the cluster's error
+/// explains more.
 pub fn formula_warnings(spec: &JobSpec, limits: &FormulaLimits, is_strict: bool) -> Vec<String> {
     let Ok(program) = JobProgram::compile(spec, limits, TierChoice::Auto) else { return Vec::new() };
     match &spec.kind {
-        // Parsing a long batch on this thread would otherwise delay the job.
+        // Only strict mode parses every formula, because parsing a long batch on this thread delays the job.
         JobKind::Eval { formulas } if is_strict => program.notes_of_batch(formulas),
         _ => program.notes(),
     }
@@ -81,13 +82,13 @@ mod tests {
     }
 
     #[test]
-    fn types_of_inputs_count() {
+    fn warnings_depend_on_input_types() {
         assert_eq!(sweep("x / 2", "x=0:10:1").len(), 1);
         assert_eq!(sweep("x / 2", "x=0.0:1.0/5"), Vec::<String>::new());
     }
 
     #[test]
-    fn limits_are_those_of_the_configuration() {
+    fn warnings_use_configured_limits() {
         let long = sweep_spec(&format!("x / 2{}", " + x".repeat(1_000)), "x=0:10:1");
         assert_eq!(formula_warnings(&long, &FormulaLimits::default(), false), Vec::<String>::new());
         assert_eq!(formula_warnings(&long, &FormulaLimits::CEILING, false).len(), 1);

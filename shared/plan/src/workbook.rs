@@ -54,7 +54,7 @@ pub fn open_shared_tables(book: &mut Workbook, tables: &mut WorkbookTables, acce
     tables.warnings = stored_warnings(&warnings.texts());
 }
 
-/// Opens the table of a lookup, or without one the input.
+/// Opens the table of `lookup`, or the input if `lookup` is `None`.
 fn open_table(
     opener: &TableOpener,
     book: &Workbook,

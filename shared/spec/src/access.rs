@@ -1,4 +1,4 @@
-//! Who asks, and what they may: tokens have a role and, unless they are the operators' own, a namespace.
+//! Authorisation: each token has a role and, unless it covers the whole cluster, a namespace.
 
 use crate::ids::TokenId;
 use serde::{Deserialize, Serialize};
@@ -6,11 +6,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Longest name of a namespace: that of a DNS label (RFC 1123).
+/// Maximum length of a namespace's name, which is that of a DNS label (RFC 1123).
 pub const NAMESPACE_BYTES_MAX: usize = 63;
-/// Longest name of a token.
+/// Maximum length of a token's name.
 pub const TOKEN_NAME_BYTES_MAX: usize = 128;
-/// The namespace of who names none.
+/// The namespace used when none is given.
 pub const DEFAULT_NAMESPACE: &str = "default";
 
 /// Rights of a token. Each role includes those before it.
@@ -20,9 +20,9 @@ pub const DEFAULT_NAMESPACE: &str = "default";
 pub enum AccessRole {
     /// View jobs, results and nodes.
     Read,
-    /// Submit, cancel and forget jobs, too; evaluate formulas.
+    /// Also submit, cancel and forget jobs, and evaluate formulas.
     Submit,
-    /// Drain nodes, make and revoke tokens, take profiles, too.
+    /// Also drain nodes, create and revoke tokens, and take profiles.
     Operate,
 }
 
@@ -47,12 +47,12 @@ impl FromStr for AccessRole {
 pub struct Namespace(Arc<str>);
 
 impl Namespace {
-    /// Its name.
+    /// Returns the namespace's name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether it is the one of who names none.
+    /// Returns whether this is [`DEFAULT_NAMESPACE`].
     pub fn is_default(&self) -> bool {
         &*self.0 == DEFAULT_NAMESPACE
     }
@@ -104,26 +104,26 @@ impl FromStr for Namespace {
     }
 }
 
-/// Who asks.
+/// The authenticated identity behind a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The token that they came with; none for the cluster's own, which its secret gives.
+    /// The caller's token; `None` for the cluster token, which is derived from the secret.
     pub token: Option<TokenId>,
-    /// Its name, for the audit log.
+    /// The token's name, for the audit log.
     pub name: Arc<str>,
-    /// Their rights.
+    /// The caller's rights.
     pub role: AccessRole,
-    /// The namespace that they are kept to; none for all of them.
+    /// The namespace that the caller is scoped to; `None` for all namespaces.
     pub namespace: Option<Namespace>,
 }
 
 impl Caller {
-    /// Who holds the cluster's own token, or is this process itself.
+    /// Returns the identity of the cluster token, which in-process calls also use.
     pub fn cluster() -> Self {
         Self { token: None, name: "cluster".into(), role: AccessRole::Operate, namespace: None }
     }
 
-    /// Whether they may see what belongs to a namespace.
+    /// Returns whether the caller may see the contents of `namespace`.
     pub fn sees(&self, namespace: &Namespace) -> bool {
         self.namespace.as_ref().is_none_or(|own| own == namespace)
     }
@@ -136,16 +136,16 @@ impl Caller {
 pub struct NewToken {
     /// A descriptive name, also used in the audit log.
     pub name: String,
-    /// Its rights.
+    /// The token's rights.
     pub role: AccessRole,
-    /// The namespace that it is scoped to; absent for all namespaces.
+    /// The namespace that the token is scoped to; absent for all namespaces.
     #[serde(default)]
     pub namespace: Option<Namespace>,
-    /// Milliseconds until it expires; absent for a token that never expires.
+    /// Milliseconds until the token expires; absent if it never expires.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 3_153_600_000_000_i64))]
     pub expires_in_ms: Option<u64>,
-    /// Its rate limit in requests per second; by default the master's configured limit.
+    /// The token's rate limit in requests per second; by default the master's configured limit.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub requests_per_s: Option<u32>,
@@ -155,19 +155,19 @@ pub struct NewToken {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TokenView {
-    /// Its id.
+    /// The token's id.
     pub id: TokenId,
     /// A descriptive name, also used in the audit log.
     pub name: String,
-    /// Its rights.
+    /// The token's rights.
     pub role: AccessRole,
-    /// The namespace that it is scoped to; absent for all namespaces.
+    /// The namespace that the token is scoped to; absent for all namespaces.
     pub namespace: Option<Namespace>,
-    /// Unix time at which it was made.
+    /// Unix time at which the token was created.
     pub created_at_ms: u64,
-    /// Unix time at which it expires.
+    /// Unix time at which the token expires.
     pub expires_at_ms: Option<u64>,
-    /// Its rate limit in requests per second, if it has its own.
+    /// The token's rate limit in requests per second, if it has its own.
     pub requests_per_s: Option<u32>,
 }
 
@@ -193,9 +193,9 @@ impl Drop for IssuedToken {
     }
 }
 
-/// Most workers that may join with one token.
+/// Maximum number of workers that may join with one token.
 pub const JOIN_TOKEN_USES_MAX: u32 = 1_000;
-/// Longest life of a join token: 30 days.
+/// Maximum lifetime of a join token: 30 days.
 pub const JOIN_TOKEN_EXPIRES_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 /// A join token to create, with which workers join without the cluster's secret.
@@ -203,13 +203,13 @@ pub const JOIN_TOKEN_EXPIRES_MS_MAX: u64 = 30 * 24 * 3_600_000;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NewJoinToken {
-    /// The zone of workers that join with it.
+    /// The zone of workers that join with the token.
     #[serde(default)]
     pub zone: String,
-    /// How many may join with it.
+    /// The number of workers that may join with the token.
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1000))]
     pub uses: u32,
-    /// Milliseconds until it expires.
+    /// Milliseconds until the token expires.
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 2_592_000_000_i64))]
     pub expires_in_ms: u64,
 }
@@ -218,15 +218,15 @@ pub struct NewJoinToken {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct JoinTokenView {
-    /// Its id, by which it can be revoked like any token.
+    /// The token's id, by which it can be revoked like any other token.
     pub id: TokenId,
-    /// The zone of workers that join with it.
+    /// The zone of workers that join with the token.
     pub zone: String,
-    /// How many may still join with it.
+    /// The number of workers that may still join with the token.
     pub uses_left: u32,
-    /// Unix time at which it was made.
+    /// Unix time at which the token was created.
     pub created_at_ms: u64,
-    /// Unix time at which it expires.
+    /// Unix time at which the token expires.
     pub expires_at_ms: u64,
 }
 
@@ -234,15 +234,15 @@ pub struct JoinTokenView {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct IssuedJoinToken {
-    /// Its id, by which it can be revoked like any token.
+    /// The token's id, by which it can be revoked like any other token.
     pub id: TokenId,
-    /// The zone of workers that join with it.
+    /// The zone of workers that join with the token.
     pub zone: String,
-    /// How many may join with it.
+    /// The number of workers that may join with the token.
     pub uses: u32,
-    /// Unix time at which it expires.
+    /// Unix time at which the token expires.
     pub expires_at_ms: u64,
-    /// Text that a worker takes with `--join`.
+    /// The text to pass to a worker's `--join`.
     pub secret: String,
 }
 
@@ -264,7 +264,7 @@ mod tests {
     use crate::ids::TokenId;
 
     #[test]
-    fn roles_include_those_before_them() {
+    fn higher_role_includes_lower_roles() {
         assert!(AccessRole::Read < AccessRole::Submit && AccessRole::Submit < AccessRole::Operate);
         for role in AccessRole::ALL {
             assert_eq!(role.name().parse(), Ok(role));
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_namespace_sees_that_one_alone() {
+    fn scoped_caller_sees_only_own_namespace() {
         let (mine, other): (Namespace, Namespace) = ("mine".parse().unwrap(), "other".parse().unwrap());
         let caller = Caller { namespace: Some(mine.clone()), ..Caller::cluster() };
         assert!(caller.sees(&mine) && !caller.sees(&other));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_a_token_is_not_in_its_debug_form() {
+    fn debug_output_omits_token_secret() {
         let view = TokenView {
             id: TokenId(1),
             name: "ci".into(),

@@ -1,26 +1,26 @@
-//! The calendar that dates and timestamps count in, and the text that they are in JSON and in tables.
+//! Calendar arithmetic, and the text format of dates and timestamps in JSON and in tables.
 //!
-//! A date is the days since 1970-01-01, a timestamp the microseconds since 1970-01-01T00:00:00Z, both of the Gregorian
-//! calendar, which is taken to go back to the year 1.
+//! A date counts days since 1970-01-01, and a timestamp microseconds since 1970-01-01T00:00:00Z. Both use the proleptic
+//! Gregorian calendar.
 
 use std::ops::RangeInclusive;
 
-/// Dates that there are: the years 1 to 9999, which all forms of a table can hold.
+/// The valid dates: the years 1 to 9999, which every table format can hold.
 pub const DATES: RangeInclusive<i64> = -719_162..=2_932_896;
-/// Timestamps that there are: those of [`DATES`], of UTC.
+/// The valid timestamps: those within [`DATES`] in UTC.
 pub const TIMESTAMPS: RangeInclusive<i64> =
     *DATES.start() * MICROSECONDS_A_DAY..=(*DATES.end() + 1) * MICROSECONDS_A_DAY - 1;
-/// Years that have dates.
+/// The years of valid dates.
 pub const YEARS: RangeInclusive<i64> = 1..=9999;
-/// Microseconds of a day.
+/// Microseconds per day.
 pub const MICROSECONDS_A_DAY: i64 = 86_400_000_000;
 
 /// Days from 0000-03-01 to 1970-01-01: years are counted from March, so that a leap day ends its year.
 const EPOCH_DAYS: i64 = 719_468;
-/// Days of 400 years, after which the calendar repeats.
+/// Days in 400 years, after which the calendar repeats.
 pub const ERA_DAYS: i64 = 146_097;
 
-/// Year, month and day of a day since 1970-01-01.
+/// Converts days since 1970-01-01 to year, month and day.
 #[inline]
 pub fn civil(days: i64) -> [i64; 3] {
     let days = days + EPOCH_DAYS;
@@ -34,7 +34,7 @@ pub fn civil(days: i64) -> [i64; 3] {
     [era * 400 + year_of_era + i64::from(month <= 2), month, day]
 }
 
-/// The inverse of [`civil`], for a month of 1 to 12.
+/// Returns the days since 1970-01-01; the inverse of [`civil`]. `month` must be 1 to 12.
 #[inline]
 pub fn days_of(year: i64, month: i64, day: i64) -> i64 {
     let year = year - i64::from(month <= 2);
@@ -44,7 +44,7 @@ pub fn days_of(year: i64, month: i64, day: i64) -> i64 {
     era * ERA_DAYS + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - EPOCH_DAYS
 }
 
-/// The days of a month.
+/// Returns the number of days in a month.
 #[inline]
 pub fn month_length(year: i64, month: i64) -> i64 {
     let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
@@ -55,7 +55,7 @@ pub fn month_length(year: i64, month: i64) -> i64 {
     }
 }
 
-/// The date of a year, month and day, if there is one.
+/// Returns the date with this year, month and day, if it is valid.
 pub fn date_of(year: i64, month: i64, day: i64) -> Option<i64> {
     let exists = YEARS.contains(&year) && (1..=12).contains(&month) && (1..=month_length(year, month)).contains(&day);
     exists.then(|| days_of(year, month, day))
@@ -76,12 +76,12 @@ pub fn write_date(out: &mut Vec<u8>, days: i64) {
     write_two(out, day);
 }
 
-/// Appends a number of 0 to 99 with two digits.
+/// Appends a number from 0 to 99 as two digits.
 fn write_two(out: &mut Vec<u8>, number: i64) {
     out.extend_from_slice(&[b'0' + (number / 10) as u8, b'0' + (number % 10) as u8]);
 }
 
-/// Appends `13:05:00`, with as many digits of the fraction as `per_second` has zeros, where it is not 0.
+/// Appends `13:05:00`. A non-zero fraction follows, with as many digits as `per_second` has zeros.
 pub fn write_time(out: &mut Vec<u8>, units: i64, per_second: i64) {
     let (seconds, fraction) = (units / per_second, (units % per_second).abs());
     let (hours, seconds) = ((seconds / 3600).abs(), (seconds % 3600).abs());
@@ -101,7 +101,7 @@ pub fn write_time(out: &mut Vec<u8>, units: i64, per_second: i64) {
     }
 }
 
-/// Appends `2024-02-29T13:05:00`, with `Z` behind it where the moment is one of UTC.
+/// Appends `2024-02-29T13:05:00`, followed by `Z` if `utc` is set.
 pub fn write_timestamp(out: &mut Vec<u8>, units: i64, per_second: i64, utc: bool) {
     let per_day = 86_400 * per_second;
     write_date(out, units.div_euclid(per_day));
@@ -118,28 +118,28 @@ fn written(write: impl FnOnce(&mut Vec<u8>)) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// A date as text: `2024-02-29`.
+/// Formats a date: `2024-02-29`.
 pub fn date_text(days: i64) -> String {
     written(|out| write_date(out, days))
 }
 
-/// A timestamp as text: `2024-02-29T13:05:00.25Z`.
+/// Formats a timestamp: `2024-02-29T13:05:00.25Z`.
 pub fn timestamp_text(microseconds: i64) -> String {
     written(|out| write_timestamp(out, microseconds, 1_000_000, true))
 }
 
-/// A number of so many digits and nothing else.
+/// Parses a number that consists only of ASCII digits.
 fn digits(text: &[u8]) -> Option<i64> {
     text.iter().try_fold(0, |sum, byte| byte.is_ascii_digit().then(|| 10 * sum + i64::from(byte - b'0')))
 }
 
-/// Reads `2024-02-29`, and nothing else.
+/// Parses a date in exactly the format `2024-02-29`.
 pub fn parse_date(text: &[u8]) -> Option<i64> {
     let [y0, y1, y2, y3, b'-', m0, m1, b'-', d0, d1] = text else { return None };
     date_of(digits(&[*y0, *y1, *y2, *y3])?, digits(&[*m0, *m1])?, digits(&[*d0, *d1])?)
 }
 
-/// Reads what [`timestamp_text`] writes, and nothing else.
+/// Parses a timestamp in exactly the format of [`timestamp_text`].
 fn parse_timestamp(text: &[u8]) -> Option<i64> {
     let (date, time) = text.split_at_checked(10)?;
     let [b'T', h0, h1, b':', m0, m1, b':', s0, s1, fraction @ .., b'Z'] = time else { return None };
@@ -156,7 +156,7 @@ fn parse_timestamp(text: &[u8]) -> Option<i64> {
     Some(parse_date(date)? * MICROSECONDS_A_DAY + 1_000_000 * seconds + microseconds)
 }
 
-/// Makes a module for serde's `with`: text where people read it (JSON), the number where they don't.
+/// Defines a module for serde's `with`: text in human-readable formats (JSON), and a number in binary ones.
 macro_rules! readable {
     ($module:ident, $text:ident, $parse:ident, $range:ident, $expected:literal) => {
         pub(crate) mod $module {
@@ -194,7 +194,7 @@ mod tests {
     use crate::job::Scalar;
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn dates_follow_gregorian_calendar() {
         for (days, date) in [
             (0, "1970-01-01"),
             (-1, "1969-12-31"),
@@ -206,7 +206,7 @@ mod tests {
             (-719_528, "0000-01-01"),
             (-719_529, "-0001-12-31"),
             (2_932_897, "+10000-01-01"),
-            // The ends of what a file may hold.
+            // The extremes that a file may hold.
             (i64::from(i32::MAX), "+5881580-07-11"),
             (i64::from(i32::MIN), "-5877641-06-23"),
         ] {
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_before_1970_count_from_their_day() {
+    fn timestamps_format_on_both_sides_of_1970() {
         assert_eq!(written(|out| write_timestamp(out, -1, 1_000, false)), "1969-12-31T23:59:59.999");
         assert_eq!(timestamp_text(0), "1970-01-01T00:00:00Z");
         let last = written(|out| write_timestamp(out, i64::MAX, 1_000_000_000, true));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn scalars_are_texts_in_json_and_numbers_elsewhere() {
+    fn dates_round_trip_through_serde() {
         let (first, last) = (*TIMESTAMPS.start(), *TIMESTAMPS.end());
         for (scalar, json) in [
             (Scalar::Date(19_782), r#"{"date":"2024-02-29"}"#),

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
-/// The value of a partition in its folder's name where it is null, as Hive writes it.
+/// The value of a null partition in its directory's name, as Hive writes it.
 pub const NO_VALUE: &str = "__HIVE_DEFAULT_PARTITION__";
-/// Rows after which the files of a dataset end unless something else is said; those that workers write have no more.
+/// The default number of rows in a file of a dataset, and the maximum for files that workers write.
 pub const FILE_ROWS: u64 = 1 << 20;
 
 /// Files of one format whose rows are concatenated. Columns are matched by name; one that a part lacks is null.
@@ -15,7 +15,7 @@ pub const FILE_ROWS: u64 = 1 << 20;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Dataset {
-    /// In the order of their rows; at most `limits.table_files_max`.
+    /// The files in row order; at most `limits.table_files_max`.
     pub parts: Vec<TablePart>,
     /// Digest of the upload that holds the uploaded parts, concatenated.
     #[serde(default)]
@@ -27,19 +27,19 @@ pub struct Dataset {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TablePart {
-    /// As messages name it.
+    /// The file's name in messages.
     pub name: String,
-    /// Where its bytes are.
+    /// The location of the file's bytes.
     pub place: PartPlace,
-    /// What the last columns of the schema hold in all its rows, as text: the values of partitions, the file's name.
+    /// Constant values of the schema's last columns, as text: the partition values and the file's name.
     #[serde(default)]
     pub values: Vec<Option<String>>,
-    /// Whether it is a copy with other lines than the named file has; messages then name its rows.
+    /// Whether the part is a rewritten copy whose lines differ from the named file's. Messages then give row numbers.
     #[serde(default)]
     pub rewritten: bool,
 }
 
-/// Where the bytes of a part are.
+/// The location of a part's bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
@@ -70,9 +70,9 @@ pub enum PartPlace {
 pub struct PinnedObject {
     /// `s3://`, `gs://`, `az://`, `http://` or `https://`, without credentials.
     pub url: String,
-    /// Its length.
+    /// The object's size in bytes.
     pub bytes: u64,
-    /// Its entity tag.
+    /// The object's entity tag.
     pub etag: String,
 }
 
@@ -84,21 +84,21 @@ pub struct PinnedObject {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct DatasetSink {
-    /// Its absolute path or URL, with a trailing slash; an operator must allow it.
+    /// The directory's absolute path or URL, with a trailing slash. An operator must allow it.
     pub folder: String,
-    /// 32 hexadecimal digits that the names of the files have, and those of no other job. If a worker commits, omit it: the
-    /// master chooses one.
+    /// The run id: 32 hexadecimal digits that are part of each file's name and unique to the job. If a worker commits,
+    /// omit it: the master chooses one.
     #[serde(default)]
     pub run: String,
     /// Output columns that partition the rows into directories `NAME=VALUE`.
     #[serde(default)]
     pub partition_by: Vec<String>,
-    /// Rows of the input in each shard, rounded up to whole blocks or row groups; at most 1,048,576. Without it, rows that are
-    /// expected to take 16 MiB. For groups and sorted rows it is the approximate number in each file.
+    /// Input rows per shard, rounded up to whole blocks or row groups; at most 1,048,576. By default, as many as are
+    /// expected to take 16 MiB. For groups and sorted rows, the approximate number in each file.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1_048_576))]
     pub file_rows: Option<u64>,
-    /// The codec of Parquet, by its name; Snappy without it.
+    /// The name of the Parquet codec; Snappy by default.
     #[serde(default)]
     pub compression: Option<String>,
 }
@@ -130,9 +130,9 @@ pub enum CommitMode {
     /// The job fails.
     #[default]
     Create,
-    /// The files are added to it.
+    /// The files are added to the dataset.
     Append,
-    /// It is replaced.
+    /// The dataset is replaced.
     Overwrite,
     /// The partitions to which the job writes rows are replaced, and the others stay.
     #[serde(rename = "overwrite_partitions")]
@@ -203,12 +203,12 @@ pub fn run_id(unix_ms: u64, random: u128) -> String {
 /// The files that a worker has written of one shard: a line of the results of a job with a [`DatasetSink`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardFiles {
-    /// In the order of their rows within each partition.
+    /// The files, in row order within each partition.
     pub files: Vec<DatasetFile>,
-    /// The types of their columns as Arrow names them, where they are Parquet.
+    /// The Arrow type of each column, for Parquet files.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub types: BTreeMap<String, String>,
-    /// The aggregates in them that are estimates.
+    /// The aggregates in the files that are estimates.
     #[serde(default, skip_serializing_if = "crate::job::ResultEstimates::is_empty")]
     pub estimates: crate::job::ResultEstimates,
 }
@@ -216,33 +216,33 @@ pub struct ShardFiles {
 /// A file that was written into a dataset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatasetFile {
-    /// Below the folder.
+    /// The path relative to the dataset's directory.
     pub path: String,
-    /// How many rows it has.
+    /// The number of rows.
     pub rows: u64,
-    /// Its length.
+    /// The file's size in bytes.
     pub bytes: u64,
-    /// Its digest, in hex.
+    /// The file's digest, in hexadecimal.
     pub blake3: String,
 }
 
-/// Bytes that are no file of this machine. Readers of tables take them so, and need to know no store.
+/// Random access to bytes that are not a local file. It keeps table readers independent of object stores.
 pub trait ByteRanges: fmt::Debug + Send + Sync {
-    /// How many there are.
+    /// Returns the total size in bytes.
     fn bytes(&self) -> u64;
 
-    /// Exactly these bytes; blocks.
+    /// Reads exactly `len` bytes at `offset`, blocking the thread.
     ///
     /// # Errors
-    /// They can't be read.
+    /// Fails if the bytes cannot be read.
     fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>>;
 
-    /// Whether a read has found another version in their place.
+    /// Returns whether a read has found that the source was replaced by another version.
     fn has_changed(&self) -> bool {
         false
     }
 
-    /// Why a read has failed, if one has: a decoder takes that for damage of its file.
+    /// Returns the error of a failed read, if any. Decoders report such a failure as a damaged file.
     fn failure(&self) -> Option<io::Error> {
         None
     }

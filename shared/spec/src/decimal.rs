@@ -1,10 +1,10 @@
-//! Decimals: numbers of up to 38 digits whose decimal places are kept, as money wants it, and the text that they are.
+//! Decimal numbers of up to 38 digits that keep their decimal places, as amounts of money need, and their text format.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 
-/// Most digits of a decimal, before and behind its point: what Arrow and Parquet hold in 128 bits.
+/// Maximum number of digits in a decimal, on both sides of the point. Arrow and Parquet hold as many in 128 bits.
 pub const DIGITS_MAX: u8 = 38;
 
 /// Powers of ten that fit a decimal's units, and the next one.
@@ -18,15 +18,15 @@ pub const POWERS_OF_TEN: [i128; DIGITS_MAX as usize + 1] = {
     powers
 };
 
-/// Digits that are read and written at once, as a word of 64 bits has them.
+/// Digits that are parsed and formatted together, because they fit in a 64-bit word.
 const WORD_DIGITS: usize = 19;
 const WORD: u64 = 10_u64.pow(WORD_DIGITS as u32);
-/// Largest exponent that is read: with a larger one no text says a decimal but 0.
+/// The largest exponent that is parsed. With a larger one, only 0 would be representable.
 const EXPONENT_MAX: i64 = 9_999;
 
-/// A decimal number: so many units of a power of ten. `0.10` and `0.1` are one number, but not one decimal: `==` compares
-/// their digits too, as results are compared by their bits.
-// In halves, so that a value with one is no larger than others need.
+/// A decimal number: `units / 10^scale`. `0.10` and `0.1` are numerically equal, but `==` also compares the scale,
+/// because results must be bit-identical.
+// The units are split in halves, so that a decimal does not enlarge the enums that hold one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Decimal {
     high: i64,
@@ -40,7 +40,7 @@ impl Decimal {
     /// 1 without decimal places.
     pub const ONE: Self = Self { high: 0, low: 1, scale: 0 };
 
-    /// `units / 10^scale`; none where that needs more than [`DIGITS_MAX`] digits.
+    /// Returns `units / 10^scale`, or `None` if that needs more than [`DIGITS_MAX`] digits.
     #[inline]
     pub fn new(units: i128, scale: u8) -> Option<Self> {
         const LIMIT: i128 = POWERS_OF_TEN[DIGITS_MAX as usize];
@@ -48,25 +48,26 @@ impl Decimal {
         fits.then_some(Self { high: (units >> 64) as i64, low: units as u64, scale })
     }
 
-    /// `units / 10^scale`, for a scale of at most [`DIGITS_MAX`].
+    /// Returns `units / 10^scale`. The scale must be at most [`DIGITS_MAX`].
     #[inline]
     pub(crate) fn of_short(units: i64, scale: u8) -> Self {
         Self { high: units >> 63, low: units.cast_unsigned(), scale }
     }
 
-    /// The number without its point.
+    /// Returns the value times `10^scale`.
     #[inline]
     pub fn units(self) -> i128 {
         (i128::from(self.high) << 64) | i128::from(self.low)
     }
 
-    /// Its decimal places.
+    /// Returns the number of decimal places.
     #[inline]
     pub fn scale(self) -> u8 {
         self.scale
     }
 
-    /// Reads `-12.50`, also with an exponent; none for anything else, and for what needs more than [`DIGITS_MAX`] digits.
+    /// Parses `-12.50`, with an optional exponent. Returns `None` for other text, or for more than [`DIGITS_MAX`]
+    /// digits.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let (is_negative, text) = match text {
             [b'-', text @ ..] => (true, text),
@@ -118,7 +119,8 @@ impl Decimal {
         let mut begin = text.len();
         let mut rest = self.units().unsigned_abs();
         while rest > 0 {
-            // Whole words but the last: their zeros are there already.
+            // Each word but the most significant takes `WORD_DIGITS` digits; the buffer already holds its leading
+            // zeros.
             let end = begin;
             let mut word = rest as u64;
             if rest >= u128::from(WORD) {
@@ -169,7 +171,8 @@ impl fmt::Debug for Decimal {
     }
 }
 
-/// Text where people read it (JSON, whose numbers lose digits in most programs), units and scale where they don't.
+/// Serialises as a string in human-readable formats, since most JSON parsers round numbers; otherwise as units and
+/// scale.
 impl Serialize for Decimal {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
         if s.is_human_readable() { s.collect_str(self) } else { (self.units(), self.scale).serialize(s) }
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_keep_their_digits() {
+    fn parsing_keeps_decimal_places() {
         let most = "9".repeat(38);
         let least = format!("-0.{}1", "0".repeat(37));
         for text in ["0", "0.00", "-0.05", "12.50", "100", &most, &least, "-12345678901234567890.123456789012345678"] {
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_or_needs_more_digits_is_refused() {
+    fn invalid_or_oversized_text_is_refused() {
         let long = format!("1{}", "0".repeat(38));
         let deep = format!("0.{}1", "0".repeat(38));
         let huge = "9".repeat(10_000);
@@ -236,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn decimals_are_texts_in_json_and_small_elsewhere() {
+    fn decimals_round_trip_through_serde() {
         let decimal = Scalar::Decimal(Decimal::new(-1050, 2).unwrap());
         let json = r#"{"decimal":"-10.50"}"#;
         assert_eq!(serde_json::to_string(&decimal).unwrap(), json);
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn types_have_one_name_everywhere() {
+    fn column_types_round_trip_through_serde() {
         for ty in ColumnType::ALL.into_iter().chain([ColumnType::Decimal(Some(0)), ColumnType::Decimal(Some(38))]) {
             let json = serde_json::to_string(&ty).unwrap();
             assert_eq!(json, format!("{:?}", ty.name()));
@@ -270,7 +273,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_reads_back(units in any::<i128>(), scale in 0_u8..39) {
+        fn formatted_decimal_parses_back(units in any::<i128>(), scale in 0_u8..39) {
             let decimal = Decimal::new(units % super::POWERS_OF_TEN[38], scale);
             prop_assert_eq!(decimal.map(|decimal| Decimal::parse(decimal.to_string().as_bytes())), Some(decimal));
         }

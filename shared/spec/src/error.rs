@@ -1,7 +1,7 @@
-//! Why something was not done: sorts of errors, the code of each error, and how one is told.
+//! Errors: their kinds, their codes, and their serialised form.
 //!
-//! [`Code`] is the one list of codes. A code has its kind, and the kind its HTTP status and its exit code; docs/ERRORS.md is
-//! made from it.
+//! [`Code`] lists every code. A code has a kind, which determines the HTTP status and the exit code. docs/ERRORS.md is
+//! generated from this list.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -10,41 +10,41 @@ use std::fmt;
 use std::ops::Deref;
 use std::str::FromStr;
 
-/// Sorts of errors.
+/// The kind of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorKind {
     /// The request is malformed (HTTP 400, exit 2).
     Usage,
-    /// A formula does not parse or is refused, or data is not what it says (422, exit 65).
+    /// A formula does not parse or is refused, or data does not match its declared format (422, exit 65).
     Invalid,
     /// No such job, upload or node (404, exit 66).
     NotFound,
-    /// The same idempotency key with another body, or an illegal state (409, exit 65).
+    /// An idempotency key was reused with another body, or the current state forbids the request (409, exit 65).
     Conflict,
-    /// A row failed, and so the job (exit 1).
+    /// A row failed, which failed the job (exit 1).
     Evaluation,
     /// The job was cancelled (exit 130).
     Cancelled,
-    /// Its deadline passed (exit 124).
+    /// The deadline passed (exit 124).
     Deadline,
     /// Over a limit; try again (429, exit 75).
     Busy,
     /// Larger than a limit allows (413, exit 65).
     TooLarge,
-    /// No token, or a wrong one (401, exit 77).
+    /// The token is missing or invalid (401, exit 77).
     Unauthenticated,
     /// Not allowed (403, exit 77).
     Forbidden,
     /// The cluster can't be reached (exit 69).
     Unreachable,
-    /// A defect or trouble of the service (500, exit 70).
+    /// A bug or an internal failure of the service (500, exit 70).
     Internal,
 }
 
 impl ErrorKind {
-    /// Its HTTP status.
+    /// Returns the HTTP status.
     pub fn status(self) -> u16 {
         match self {
             Self::Usage => 400,
@@ -62,7 +62,7 @@ impl ErrorKind {
         }
     }
 
-    /// The exit code of a command that ends with it.
+    /// Returns the exit code of a command that fails with this kind of error.
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Evaluation => 1,
@@ -81,41 +81,41 @@ impl ErrorKind {
 
 macro_rules! codes {
     ($($section:literal { $($variant:ident, $text:literal, $kind:ident, $meaning:literal, $advice:literal;)+ })+) => {
-        /// Kind of fault, for programs. On wires, disks and in answers a code is its text; those of newer versions are
-        /// kept as text where they pass through ([`CodeText`]).
+        /// A machine-readable error code. It is serialised as its text. Codes of newer versions pass through as
+        /// [`CodeText`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Code {
             $($(#[doc = $meaning] $variant,)+)+
         }
 
         impl Code {
-            /// Every code, by what it is about.
+            /// Every code, grouped by subject.
             pub const SECTIONS: &'static [(&'static str, &'static [Self])] = &[
                 $(($section, &[$(Self::$variant,)+]),)+
             ];
 
-            /// Its text, which never changes.
+            /// Returns the code's text, which never changes.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $($(Self::$variant => $text,)+)+
                 }
             }
 
-            /// The sort of error that it is unless it is told as another one ([`ServiceError::of_kind`]).
+            /// Returns the code's default kind, which [`ServiceError::of_kind`] can override.
             pub fn kind(self) -> ErrorKind {
                 match self {
                     $($(Self::$variant => ErrorKind::$kind,)+)+
                 }
             }
 
-            /// Its meaning.
+            /// Returns the code's meaning.
             pub fn meaning(self) -> &'static str {
                 match self {
                     $($(Self::$variant => $meaning,)+)+
                 }
             }
 
-            /// The remedy.
+            /// Returns the remedy.
             pub fn advice(self) -> &'static str {
                 match self {
                     $($(Self::$variant => $advice,)+)+
@@ -394,7 +394,7 @@ codes! {
 }
 
 impl Code {
-    /// Its HTTP status, where that of its kind says less.
+    /// Returns the HTTP status, which for some codes is more specific than that of their kind.
     pub fn status(self) -> u16 {
         match self {
             Self::MethodNotAllowed => 405,
@@ -407,7 +407,8 @@ impl Code {
         }
     }
 
-    /// Whether a job that failed with it may be tried again: the trouble is not its own, and may pass.
+    /// Returns whether a job that failed with this code may be retried: the cause is outside the job, and may be
+    /// transient.
     pub fn is_passing(self) -> bool {
         matches!(
             self,
@@ -422,7 +423,7 @@ impl fmt::Display for Code {
     }
 }
 
-/// As its text, whatever the format.
+/// Serialises the code as its text in every format.
 impl Serialize for Code {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.as_str())
@@ -435,19 +436,19 @@ impl<'de> Deserialize<'de> for Code {
     }
 }
 
-/// The text of a [`Code`] in an error that travels, or of one that only newer versions know. What this process finds
-/// wrong has a `Code`, and becomes its text by `into`. Empty where an error is only counted.
+/// The text of a [`Code`] in a serialised error, which may be a code that only newer versions know. Local errors
+/// convert their `Code` with `into`. The text is empty for an error that is only counted.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct CodeText(Cow<'static, str>);
 
 impl CodeText {
-    /// A code as another process has written it.
+    /// Wraps a code received from another process.
     pub fn received(text: impl Into<String>) -> Self {
         Self(Cow::Owned(text.into()))
     }
 
-    /// The text.
+    /// Returns the text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -496,59 +497,59 @@ impl fmt::Debug for CodeText {
 #[error("no code of this version")]
 pub struct UnknownCode;
 
-/// Why a request was not done.
+/// The error of a failed request.
 #[derive(Clone, Debug, PartialEq, thiserror::Error, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[error("{message}")]
 pub struct ServiceError {
-    /// Its kind, which decides HTTP status and exit code.
+    /// The error's kind, which determines the HTTP status and the exit code.
     pub kind: ErrorKind,
     /// Stable code, such as `unknown_variable`.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub code: CodeText,
-    /// For people: names the input, the place and the fix.
+    /// Human-readable message that names the input, the position and the fix.
     pub message: String,
-    /// Formula, line and column, where there is one.
+    /// The formula, line and column of the error, if it has a position.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
-    /// Seconds after which to try again, where that helps.
+    /// Seconds to wait before retrying, if a retry can help.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
 }
 
 impl ServiceError {
-    /// An error of the code's kind.
+    /// Creates an error of the code's kind.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { kind: code.kind(), code: code.into(), message: message.into(), place: None, retry_after_s: None }
     }
 
-    /// The same as another sort of error: the code of a formula's evaluation, for example, in a formula that is refused.
+    /// Overrides the kind, for example when an evaluation error causes a formula to be refused.
     pub fn of_kind(self, kind: ErrorKind) -> Self {
         Self { kind, ..self }
     }
 
-    /// The same with a time after which to try again.
+    /// Sets the delay after which to retry.
     pub fn retry_after(self, seconds: u64) -> Self {
         Self { retry_after_s: Some(seconds), ..self }
     }
 
-    /// The same with a place in a formula.
+    /// Sets the position in a formula.
     pub fn at(self, place: Option<Place>) -> Self {
         Self { place, ..self }
     }
 
-    /// Its HTTP status: that of its kind, or where the code has one that says more, that.
+    /// Returns the HTTP status: that of the code, unless the code is unknown or its kind was overridden.
     pub fn status(&self) -> u16 {
         self.known_code().filter(|code| code.kind() == self.kind).map_or_else(|| self.kind.status(), Code::status)
     }
 
-    /// Its code, where this version knows it.
+    /// Returns the code, if this version knows it.
     pub fn known_code(&self) -> Option<Code> {
         self.code.parse().ok()
     }
 }
 
-/// Where in a formula.
+/// A position in a formula.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Place {
@@ -571,7 +572,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_read_back_and_none_stands_twice() {
+    fn code_texts_identify_codes_uniquely() {
         let mut seen = BTreeSet::new();
         for code in all() {
             assert_eq!(code.as_str().parse(), Ok(code));
@@ -633,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_of_errors_is_made_from_the_codes() {
+    fn errors_page_matches_codes() {
         let page = page();
         if std::env::var_os("QUIPU_WRITE_DOCS").is_some() {
             std::fs::write(PATH, &page).unwrap();

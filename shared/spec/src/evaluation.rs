@@ -1,4 +1,4 @@
-//! How formulas are evaluated: what each may cost, and in which tier.
+//! Settings of evaluation: the cost limits of a formula, and the execution tier.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,16 +9,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FormulaLimits {
-    /// Bytes of a formula's text. Everything before the parser is linear in it.
+    /// Bytes of a formula's text. All work before parsing is linear in this size.
     pub formula_bytes_max: usize,
-    /// Tokens of a formula. Bounds the depth of the trees that the parser builds and drops on its way.
+    /// Tokens of a formula. Bounds the depth of the intermediate trees that the parser builds and drops.
     pub tokens_max: usize,
     /// Parentheses that are open at once. The parser's own stack grows with them.
     pub nesting_max: usize,
-    /// Unary operators and juxtaposed functions in a row, and assignments in one expression. The parser's time is
-    /// quadratic in such a run.
+    /// Consecutive unary operators and juxtaposed functions, and assignments in one expression. Parsing time is
+    /// quadratic in the length of such a run.
     pub run_max: usize,
-    /// Nodes of the parsed tree. Evaluation visits each once a row.
+    /// Nodes of the parsed tree. Evaluation visits each once per row.
     pub nodes_max: usize,
     /// Levels of the parsed tree. Evaluation needs stack for each.
     pub tree_depth_max: usize,
@@ -26,13 +26,14 @@ pub struct FormulaLimits {
     pub value_bytes_max: usize,
     /// Levels of tuples in tuples. Renderers and decoders of results recurse over them.
     pub value_depth_max: usize,
-    /// Work units a row: about a byte copied or two scalars compared. Bounds what strings and tuples cost.
+    /// Work units per row. A unit is about one byte copied or two scalars compared. Bounds the cost of strings and
+    /// tuples.
     pub fuel_max: u64,
-    /// Bytes of all lookups of a job: those of their files, and once more those of their rows in a worker's memory.
+    /// Total bytes of a job's lookups. Applies to their files, and separately to their rows in a worker's memory.
     pub lookup_bytes_max: u64,
     /// Bytes of the text of a workbook, with the files that it includes.
     pub workbook_bytes_max: usize,
-    /// Nodes of the parsed trees of all formulas of a job together, where it has several.
+    /// Total nodes in the parsed trees of a job with several formulas.
     pub job_nodes_max: usize,
     /// Groups of a job that reduces by group.
     pub groups_max: usize,
@@ -76,7 +77,7 @@ impl FormulaLimits {
         groups_max: 100_000_000,
     };
 
-    /// These limits with everything above the ceiling lowered to it.
+    /// Returns these limits, each clamped to its ceiling.
     pub fn effective(&self) -> Self {
         let ceiling = &Self::CEILING;
         Self {
@@ -97,22 +98,22 @@ impl FormulaLimits {
     }
 }
 
-/// Who evaluates formulas: the values are the same, the speed is not.
+/// The configured choice of execution tier. It affects the speed, never the values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TierChoice {
-    /// By expected cost.
+    /// Chooses the tier by expected cost.
     #[default]
     Auto,
     /// evalexpr alone, row by row.
     Evalexpr,
-    /// The vectorised interpreter; no machine code is made.
+    /// The vectorised interpreter, without the JIT.
     Interpreter,
-    /// Machine code from the first block on.
+    /// The JIT, from the first block on.
     Jit,
 }
 
-/// Who evaluates formulas: the values are the same, the speed is not.
+/// An execution tier. All tiers compute the same values, at different speeds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum EvalTier {
     /// evalexpr, row by row.
@@ -120,7 +121,7 @@ pub enum EvalTier {
     Evalexpr,
     /// The vectorised interpreter.
     Interpreter,
-    /// Machine code.
+    /// JIT-compiled code.
     Jit,
 }
 
@@ -128,7 +129,7 @@ impl EvalTier {
     /// Every tier, the slowest first.
     pub const ALL: [Self; 3] = [Self::Evalexpr, Self::Interpreter, Self::Jit];
 
-    /// As users and metrics know it.
+    /// Returns the tier's name in output and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Evalexpr => "evalexpr",

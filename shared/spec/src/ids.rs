@@ -1,4 +1,4 @@
-//! Identifiers, each a type of its own so that they cannot be mixed up.
+//! Identifiers, as newtypes so that they cannot be mixed up.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -51,13 +51,13 @@ pub struct NodeId(String);
 pub struct NodeIdError(String);
 
 impl NodeId {
-    /// A fresh id: the role and eight random hexadecimal digits.
+    /// Generates an id from the role and eight random hexadecimal digits.
     pub fn random(role: Role) -> Self {
         let id = uuid::Uuid::new_v4().simple().to_string();
         Self(format!("{role}-{}", &id[..8]))
     }
 
-    /// The id as text.
+    /// Returns the id as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -24,9 +24,9 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// Warnings that a spec can carry.
+/// Maximum number of warnings in a spec.
 pub const WARNINGS_MAX: usize = 50;
-/// Bytes of each of them.
+/// Maximum length of each warning.
 pub const WARNING_BYTES_MAX: usize = 2_000;
 
 /// A job, as the client describes it.
@@ -34,7 +34,7 @@ pub const WARNING_BYTES_MAX: usize = 2_000;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct JobSpec {
-    /// Which of the four jobs, with its inputs.
+    /// The kind of job, with its inputs.
     pub kind: JobKind,
     /// Variables with one value for all rows (`-v name=value`).
     #[serde(default)]
@@ -83,7 +83,7 @@ pub struct JobSpec {
     /// For a `map`: random variables of its rows.
     #[serde(default)]
     pub draws: Option<RowDraws>,
-    /// The columns of the output, in this order; empty for all, the computed ones last and by name.
+    /// The columns of the output, in this order. If empty, all columns, with the computed ones last and sorted by name.
     #[serde(default)]
     pub select: Vec<String>,
     /// Reductions of named formulas, which follow those of `reductions`.
@@ -126,7 +126,7 @@ pub struct JobSpec {
     /// The results of a job with `aggregates`, in order; empty for one result per aggregate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub results: Vec<ResultFormula>,
-    /// The order of its rows or groups. Ties keep the order of their keys or rows.
+    /// The order of the output's rows or groups. Ties keep the order of their keys or rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sort: Vec<SortKey>,
     /// Only this many rows or groups are written.
@@ -165,7 +165,7 @@ pub struct JobSpec {
 pub struct KeyedText {
     /// The format of the text: `csv`, `ndjson` or `plain`.
     pub format: RowFormat,
-    /// What the rows are sorted by.
+    /// The sort keys.
     pub keys: Vec<SortKey>,
 }
 
@@ -174,7 +174,7 @@ pub struct KeyedText {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ResultFormula {
-    /// Its name. Without a formula, the result is the aggregate of this name.
+    /// The result's name. Without a formula, the result is the aggregate of this name.
     pub name: String,
     /// A formula over the aggregates, the keys and earlier results, each by its name: `sum(a) / sum(b)`.
     #[serde(default)]
@@ -194,7 +194,7 @@ pub struct SortKey {
 }
 
 impl SortKey {
-    /// Reads `COLUMN`, `COLUMN:asc` or `COLUMN:desc`.
+    /// Parses `COLUMN`, `COLUMN:asc` or `COLUMN:desc`.
     pub fn parse(text: &str) -> Self {
         let (column, descending) = match text.rsplit_once(':') {
             Some((column, order)) if order.trim().eq_ignore_ascii_case("desc") => (column, true),
@@ -212,8 +212,8 @@ impl SortKey {
 pub struct Aggregate {
     /// How values are reduced.
     pub reduction: Reduction,
-    /// What is reduced: a formula that may name columns and other formulas. Without it, the job's one computed column; with
-    /// several, `count` counts rows. So does `count` of `*`.
+    /// The formula to reduce, which may name columns and other formulas. By default, the job's only computed column.
+    /// `count` counts rows if this is `*`, or if this is absent and the job has several computed columns.
     #[serde(default)]
     pub of: Option<String>,
     /// The second formula of a reduction that has two, such as the weights of a mean.
@@ -225,14 +225,15 @@ pub struct Aggregate {
 }
 
 impl Aggregate {
-    /// Whether it is `count(*)`.
+    /// Returns whether this is `count(*)`.
     pub fn counts_rows(&self) -> bool {
         self.reduction == Reduction::Count && self.of.as_deref() == Some("*")
     }
 
-    /// The formulas that it reduces.
+    /// Returns the formulas that are reduced.
     pub fn formulas(&self) -> impl Iterator<Item = &String> {
-        self.of.iter().filter(|_| !self.counts_rows()).chain(&self.with)
+        let of = if self.counts_rows() { None } else { self.of.as_ref() };
+        of.into_iter().chain(&self.with)
     }
 }
 
@@ -245,12 +246,12 @@ pub struct QueueOptions {
     pub namespace: Namespace,
     /// Key-value pairs for describing and selecting jobs; at most `limits.labels_max` (16), of at most 128 bytes each.
     pub labels: std::collections::BTreeMap<String, String>,
-    /// Jobs of a higher priority are served first, jobs of one priority get equal shares; -100 to 100.
+    /// The priority, from -100 to 100. Higher priorities are served first, and jobs of equal priority get equal shares.
     #[cfg_attr(feature = "openapi", schema(minimum = -100, maximum = 100))]
     pub priority: i8,
-    /// Jobs that must have ended before; at most `limits.dependencies_max` (1,000).
+    /// Jobs that must finish before this one starts; at most `limits.dependencies_max` (1,000).
     pub after: Vec<Dependency>,
-    /// Unix time before which it does not run.
+    /// Unix time before which the job does not run.
     pub not_before_ms: Option<u64>,
     /// How often the job is retried after an infrastructure failure, such as a shard that crashed too often or a full
     /// disk.
@@ -261,13 +262,13 @@ pub struct QueueOptions {
     /// Shards per thousand that are executed a second time on another worker, to compare their results.
     #[cfg_attr(feature = "openapi", schema(maximum = 1000))]
     pub verify_permille: u32,
-    /// Whether workers that have a cache keep the outputs of its shards there, and take those that they find. Not while it is
-    /// verified.
+    /// Whether workers with a cache store the outputs of the job's shards there, and reuse cached ones. Ignored while
+    /// the job is verified.
     pub cache: bool,
     /// Named concurrency limits, such as `license`: how many of the namespace's jobs with that limit may run
     /// concurrently; 0 holds them all. At most `limits.labels_max` names.
     pub limits: std::collections::BTreeMap<String, u32>,
-    /// URL that is called when the job has ended; an operator allows its host.
+    /// The webhook URL that is called when the job has finished. An operator must allow its host.
     pub notify: Option<String>,
 }
 
@@ -276,7 +277,7 @@ pub struct QueueOptions {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Dependency {
-    /// The job; it was submitted before, so that there are no cycles.
+    /// The job to wait for. It must have been submitted earlier, which rules out cycles.
     pub job: JobId,
     /// Which outcome of that job is required.
     #[serde(default)]
@@ -300,7 +301,7 @@ pub enum DependencyEnd {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ScheduleSpec {
-    /// When: a cron pattern of five fields, or of six with seconds first.
+    /// A cron pattern of five fields, or of six with seconds first.
     pub cron: String,
     /// IANA name of the time zone in which the pattern is read.
     #[serde(default = "utc")]
@@ -330,10 +331,10 @@ fn utc() -> String {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum MissedRuns {
-    /// They are skipped, and the schedule continues with the next run that is due.
+    /// The missed runs are skipped, and the schedule continues with the next run that is due.
     #[default]
     Skip,
-    /// Each of them is submitted, oldest first, up to a limit of the master.
+    /// Each missed run is submitted, oldest first, up to the master's limit.
     Run,
 }
 
@@ -342,29 +343,29 @@ pub enum MissedRuns {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Overlap {
-    /// It is skipped.
+    /// The new run is skipped.
     #[default]
     Skip,
-    /// It waits for the earlier ones.
+    /// The new run waits for the earlier ones.
     Queue,
-    /// It is submitted, and the earlier ones are cancelled.
+    /// The new run is submitted, and the earlier ones are cancelled.
     Replace,
-    /// It runs concurrently with them.
+    /// The new run executes concurrently with the earlier ones.
     Allow,
 }
 
 impl JobSpec {
-    /// Whether nodes may open its table by a path, while others may write to it.
+    /// Returns whether nodes may open the job's table by path, in which case other programs can modify it meanwhile.
     pub fn reads_shared_file(&self) -> bool {
         matches!(self.kind, JobKind::Map { input: TableInput::Shared { .. } | TableInput::Dataset(_), .. })
     }
 
-    /// Whether its `sources` must be resolved before it can be compiled.
+    /// Returns whether `sources` must be resolved before the job can be compiled.
     pub fn is_unresolved(&self) -> bool {
         self.sources.as_ref().is_some_and(|sources| !sources.is_resolved)
     }
 
-    /// A job of this kind, with the default for everything else.
+    /// Creates a job of this kind, with defaults for all other fields.
     pub fn new(kind: JobKind) -> Self {
         Self {
             kind,
@@ -409,7 +410,7 @@ impl JobSpec {
         }
     }
 
-    /// Digests of the uploads that it reads.
+    /// Returns the digests of the uploads that the job reads.
     pub fn uploads(&self) -> impl Iterator<Item = &str> {
         let table = match &self.kind {
             JobKind::Map { input, .. } => input.upload(),
@@ -419,7 +420,7 @@ impl JobSpec {
         table.into_iter().chain(lookups.map(|table| &table.digest)).map(String::as_str)
     }
 
-    /// Whether a worker commits the files that workers have written.
+    /// Returns whether a worker commits the files that workers have written.
     pub fn worker_commits(&self) -> bool {
         self.commit.is_some_and(|commit| !commit.by_client)
     }
@@ -430,42 +431,43 @@ impl JobSpec {
         self.output_read.clone().or_else(|| DatasetRead::of_job(self, &self.sink.as_ref()?.folder))
     }
 
-    /// Whether its rows are reduced.
+    /// Returns whether the job reduces its rows.
     pub fn reduces(&self) -> bool {
         !(self.reductions.is_empty() && self.aggregates.is_empty() && self.by.is_empty())
     }
 
-    /// Whether it sorts rows, and not groups.
+    /// Returns whether the job sorts rows, as opposed to groups.
     pub fn sorts_rows(&self) -> bool {
         !self.sort.is_empty() && !self.reduces()
     }
 
-    /// Whether it sorts or limits rows, which takes a step after its shards.
+    /// Returns whether the job sorts or limits rows, which takes a step after its shards.
     pub fn selects_rows(&self) -> bool {
         (!self.sort.is_empty() || self.limit.is_some()) && !self.reduces()
     }
 
-    /// Whether, with a `sink`, one shard must see all of its rows or groups to tell which are written, or in which order.
+    /// Returns whether, with a `sink`, one shard must see all rows or groups to apply the limit or to sort the groups.
     pub fn merges_serially(&self) -> bool {
         self.limit.is_some() || (self.reduces() && !self.sort.is_empty())
     }
 
-    /// The job that its shards run. If it sorts or limits rows, they yield Arrow in row order.
+    /// Returns the spec that the shards run. If the job sorts or limits rows, the shards yield Arrow in row order.
     pub fn of_shards(&self) -> Cow<'_, Self> {
-        match self.selects_rows() {
-            true => Cow::Owned(Self { sort: Vec::new(), limit: None, ..self.sortable_by(&self.sort) }),
-            false => Cow::Borrowed(self),
+        if self.selects_rows() {
+            Cow::Owned(Self { sort: Vec::new(), limit: None, ..self.sortable_by(&self.sort) })
+        } else {
+            Cow::Borrowed(self)
         }
     }
 
-    /// The same job with its rows in Arrow, where they can be sorted by `keys`. Rows of text keep their bytes.
+    /// Returns this job with Arrow output that can be sorted by `keys`. Rows of text keep their bytes.
     pub fn sortable_by(&self, keys: &[SortKey]) -> Self {
         let keyed_text = (!self.format.is_columnar()).then(|| KeyedText { format: self.format, keys: keys.to_vec() });
         let sort_columns = if keyed_text.is_none() { keys.to_vec() } else { Vec::new() };
         Self { format: RowFormat::Arrow, keyed_text, sort_columns, ..self.clone() }
     }
 
-    /// The keys that its rows are sorted by, whether by workers or by a client.
+    /// Returns the keys that the rows are sorted by, whether by workers or by a client.
     pub fn row_sort_keys(&self) -> &[SortKey] {
         match &self.keyed_text {
             Some(keyed) => &keyed.keys,
@@ -479,7 +481,7 @@ impl JobSpec {
         self.rename.iter().find(|(_, new)| *new == name).map_or(name, |(old, _)| old)
     }
 
-    /// Whether its output has a row for every row of its input, unless it reduces them.
+    /// Returns whether every input row reaches the output or the reductions.
     pub fn keeps_all_rows(&self) -> bool {
         !matches!(self.kind, JobKind::Map { condition: Some(_), .. })
             && self.unique.is_none()
@@ -487,18 +489,18 @@ impl JobSpec {
             && self.end_row.is_none()
     }
 
-    /// The format in which the cells of its rows are rendered.
+    /// Returns the format in which cells are rendered.
     pub fn cell_format(&self) -> RowFormat {
         self.keyed_text.as_ref().map_or(self.format, |keyed| keyed.format)
     }
 
-    /// The random variables of a sample or of a table's rows.
+    /// Returns the random variables of a sample or of a table's rows.
     pub fn all_draws(&self) -> impl Iterator<Item = &Draw> {
         let sampled = if let JobKind::Sample { draws, .. } = &self.kind { &draws[..] } else { &[] };
         sampled.iter().chain(self.draws.iter().flat_map(|draws| &draws.variables))
     }
 
-    /// The text of each of its formulas, including conditions and keys.
+    /// Returns the text of each formula in the job, including conditions and keys.
     pub fn formulas(&self) -> impl Iterator<Item = &str> {
         let keys = self.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| &key.on);
         let drawn = self.all_draws().flat_map(Draw::formulas);
@@ -513,13 +515,13 @@ impl JobSpec {
         self.kind.formulas().chain(named.chain(reduced).chain(filters).chain(ordered).map(String::as_str))
     }
 
-    /// Whether the job fails where so many of its rows did. This decides on the job's state, and the state on all else: exit
-    /// codes, jobs that wait, retries, metrics, schedules.
+    /// Returns whether the job fails if `rows_failed` of its rows did. This determines the job's state, on which exit
+    /// codes, dependent jobs, retries, metrics and schedules all rely.
     pub fn fails_with(&self, rows_failed: u64) -> bool {
         rows_failed > 0 && self.on_error == OnError::Fail
     }
 
-    /// What separates the cells of its rows as CSV.
+    /// Returns the field delimiter of CSV output.
     pub fn output_delimiter(&self) -> u8 {
         match &self.kind {
             JobKind::Map { schema, .. } if schema.format == TableFormat::Csv && !self.reduces() => schema.delimiter,
@@ -527,7 +529,7 @@ impl JobSpec {
         }
     }
 
-    /// The form of what the job's results stream carries.
+    /// Returns the format of the job's result stream.
     pub fn result_format(&self) -> ResultFormat {
         match (!self.reduces() || !self.by.is_empty(), &self.kind, self.format) {
             _ if self.sink.is_some() => ResultFormat::Ndjson,
@@ -541,34 +543,34 @@ impl JobSpec {
     }
 }
 
-/// The four jobs.
+/// The four kinds of job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum JobKind {
-    /// Each formula once; row i is formula i.
+    /// Evaluates each formula once; row i is formula i.
     Eval {
         /// The formulas in input order.
         formulas: Vec<String>,
     },
     /// A formula over each row of a table.
     Map {
-        /// Computed for each row; empty where the job has several formulas (`set`).
+        /// The formula computed for each row; empty if the job has several formulas (`set`).
         #[serde(default)]
         formula: String,
-        /// Rows for which it is not true are left out (`--where`).
+        /// A filter: rows for which this formula is not true are left out (`--where`).
         condition: Option<String>,
         /// Name of the computed column.
         #[serde(default = "result")]
         name: String,
         /// Types and format of the input.
         schema: TableSchema,
-        /// Where the bytes are.
+        /// The location of the table's bytes.
         input: TableInput,
     },
     /// A formula over the cartesian product of axes; the last axis is the fastest.
     Sweep {
-        /// Computed for each point; empty where the job has several formulas (`set`).
+        /// The formula computed for each point; empty if the job has several formulas (`set`).
         #[serde(default)]
         formula: String,
         /// Name of the computed column.
@@ -579,7 +581,7 @@ pub enum JobKind {
     },
     /// A formula over random draws; draw i of a variable is a pure function of (seed, name, i).
     Sample {
-        /// Computed for each draw; empty where the job has several formulas (`set`).
+        /// The formula computed for each draw; empty if the job has several formulas (`set`).
         #[serde(default)]
         formula: String,
         /// Name of the computed column.
@@ -588,11 +590,11 @@ pub enum JobKind {
         /// Number of rows.
         #[cfg_attr(feature = "openapi", schema(maximum = 1_000_000_000_000_000_i64))]
         rows: u64,
-        /// Seed of every stream.
+        /// The seed of all draws.
         seed: u64,
         /// The random variables.
         draws: Vec<Draw>,
-        /// Correlations between them; pairs that are not listed have none.
+        /// Correlations between the variables. Pairs that are not listed are uncorrelated.
         #[serde(default)]
         correlations: Vec<Correlation>,
         /// How the draws of a variable are spread.
@@ -606,7 +608,7 @@ fn result() -> String {
 }
 
 impl JobKind {
-    /// Its formulas, with that of a condition.
+    /// Returns the formulas, including the filter.
     pub fn formulas(&self) -> impl Iterator<Item = &str> {
         let (several, one, condition) = match self {
             Self::Eval { formulas } => (formulas.as_slice(), None, None),
@@ -616,7 +618,7 @@ impl JobKind {
         several.iter().chain(one).chain(condition).map(String::as_str)
     }
 
-    /// The job's name as users type it.
+    /// Returns the name of this kind of job, as users type it.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Eval { .. } => "eval",
@@ -627,13 +629,13 @@ impl JobKind {
     }
 }
 
-/// One value of a formula, as it travels. Tuples may nest.
+/// A serialisable value of a formula. Tuples may nest.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scalar {
     /// evalexpr's `int`.
     Int(i64),
-    /// evalexpr's `float`. JSON has it as a number or as `"NaN"`, `"inf"`, `"-inf"`; other encodings as its bits.
+    /// evalexpr's `float`. In JSON it is a number, `"NaN"`, `"inf"` or `"-inf"`; binary formats store its bits.
     Float(#[serde(with = "float_bits")] f64),
     /// evalexpr's `boolean`.
     Boolean(bool),
@@ -645,7 +647,7 @@ pub enum Scalar {
     Empty,
     /// A date: days since 1970-01-01, within [`calendar::DATES`]; in JSON `"2024-02-29"`.
     Date(#[serde(with = "calendar::date_form")] i64),
-    /// A moment: microseconds since 1970-01-01T00:00:00Z, within [`calendar::TIMESTAMPS`]; in JSON
+    /// A timestamp: microseconds since 1970-01-01T00:00:00Z, within [`calendar::TIMESTAMPS`]; in JSON
     /// `"2024-02-29T13:05:00Z"`.
     Timestamp(#[serde(with = "calendar::timestamp_form")] i64),
     /// A decimal; in JSON `"12.50"`.
@@ -653,7 +655,7 @@ pub enum Scalar {
 }
 
 impl Scalar {
-    /// The type of a column that may hold it; `None` for tuples and empty.
+    /// Returns the type of a column that can hold this value; `None` for tuples and empty.
     pub fn column_type(&self) -> Option<ColumnType> {
         match self {
             Self::Int(_) => Some(ColumnType::Int),
@@ -680,7 +682,7 @@ macro_rules! scalar_from {
 
 scalar_from!(i64 => Int, f64 => Float, bool => Boolean, String => String, &str => String, Decimal => Decimal);
 
-/// The name of a float that JSON has no number for.
+/// Returns the name of a non-finite float, which JSON has no number for.
 pub fn float_name(x: f64) -> Option<&'static str> {
     match x {
         _ if x.is_nan() => Some("NaN"),
@@ -690,12 +692,12 @@ pub fn float_name(x: f64) -> Option<&'static str> {
     }
 }
 
-/// The float of such a name.
+/// Parses a name that [`float_name`] returns.
 pub fn named_float(name: &str) -> Option<f64> {
     [f64::NAN, f64::INFINITY, f64::NEG_INFINITY].into_iter().find(|x| float_name(*x) == Some(name))
 }
 
-/// A float: a number, `"NaN"`, `"inf"` or `"-inf"` where people read it (JSON), and its 64 bits where they don't.
+/// Serialises a float as a number, `"NaN"`, `"inf"` or `"-inf"` in human-readable formats, and as its bits otherwise.
 mod float_bits {
     use serde::de::{Error, Unexpected, Visitor};
     use serde::{Deserialize, Deserializer, Serializer};
@@ -725,7 +727,7 @@ mod float_bits {
         fn visit_f64<E: Error>(self, x: f64) -> Result<f64, E> {
             Ok(x)
         }
-        // An integer of JSON is a fine float; it is rounded to nearest, as the same digits with a point would be.
+        // A JSON integer is accepted as a float. It is rounded to nearest, as the same digits with a point would be.
         fn visit_i64<E: Error>(self, x: i64) -> Result<f64, E> {
             Ok(x as f64)
         }
@@ -753,7 +755,7 @@ pub struct SymbolPolicy {
     /// allowed too.
     #[serde(default)]
     pub definitions: Vec<String>,
-    /// What `/` gives for two ints (`--division`). If not given, an int, with a warning.
+    /// The result type of `/` for two ints (`--division`). By default an int, with a warning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub division: Option<Division>,
 }
@@ -788,7 +790,8 @@ pub enum FunctionSet {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum OnError {
-    /// The job fails with the lowest failing row; an `eval` once all of its formulas are evaluated.
+    /// The job fails with the error of the lowest failing row. An `eval` fails only after all its formulas are
+    /// evaluated.
     #[default]
     Fail,
     /// The row's value is null, and the job succeeds; the count and the first rows are reported.
@@ -797,13 +800,13 @@ pub enum OnError {
     Skip,
 }
 
-/// The stamp that tells one state of a file from the next, on every node that sees it.
+/// Identifies one version of a file, consistently across all nodes that see the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FileVersion {
-    /// Its length.
+    /// The file's size in bytes.
     pub bytes: u64,
-    /// When it was last written to: microseconds of Unix time, which stay exact in a double.
+    /// The modification time in microseconds since the Unix epoch, a unit that a double holds exactly.
     pub modified_us: i64,
 }
 
@@ -814,7 +817,7 @@ impl FileVersion {
     }
 }
 
-/// Where a table's bytes are.
+/// The location of a table's bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
@@ -837,7 +840,7 @@ pub enum TableInput {
 }
 
 impl TableInput {
-    /// The digest of the upload that it needs.
+    /// Returns the digest of the upload that holds the table, if any.
     pub fn upload(&self) -> Option<&String> {
         match self {
             Self::Shared { .. } => None,
@@ -846,7 +849,7 @@ impl TableInput {
         }
     }
 
-    /// Path and version of each file that nodes open themselves.
+    /// Returns the path and version of each file that nodes open directly.
     pub fn shared_files_mut(&mut self) -> Vec<(&str, &mut Option<FileVersion>)> {
         match self {
             Self::Shared { path, version } => vec![(path, version)],
@@ -868,7 +871,7 @@ impl TableInput {
 pub struct Axis {
     /// The variable.
     pub name: String,
-    /// Its values.
+    /// The variable's values.
     pub values: AxisValues,
 }
 
@@ -881,7 +884,7 @@ pub enum AxisValues {
     IntRange {
         /// First value.
         start: i64,
-        /// Bound that is not reached.
+        /// Exclusive end.
         stop: i64,
         /// Step, not 0.
         step: i64,
@@ -890,18 +893,18 @@ pub enum AxisValues {
     FloatRange {
         /// First value.
         start: Scalar,
-        /// Bound that is not reached.
+        /// Exclusive end.
         stop: Scalar,
         /// Step, not 0.
         step: Scalar,
     },
-    /// COUNT evenly spaced floats with both ends.
+    /// COUNT evenly spaced floats, including both ends.
     Linspace {
         /// First value.
         start: Scalar,
         /// Last value.
         stop: Scalar,
-        /// How many, at least 1.
+        /// The number of values, at least 1.
         #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1_000_000_000_000_000_i64))]
         count: u64,
     },
@@ -915,12 +918,12 @@ pub enum AxisValues {
 pub struct Draw {
     /// The variable.
     pub name: String,
-    /// Its distribution.
+    /// The variable's distribution.
     pub distribution: Distribution,
-    /// Where the distribution is truncated: the least value.
+    /// The lower bound, if the distribution is truncated below.
     #[serde(default)]
     pub lo: Option<f64>,
-    /// Where the distribution is truncated: the greatest value.
+    /// The upper bound, if the distribution is truncated above.
     #[serde(default)]
     pub hi: Option<f64>,
     /// A formula that transforms the draw. In it, the variable's own name is the value drawn from the distribution; it
@@ -930,7 +933,7 @@ pub struct Draw {
 }
 
 impl Draw {
-    /// The formulas of its parameters and bounds, and the one that transforms it.
+    /// Returns the formulas of the parameters and bounds, and the one that transforms the draw.
     pub fn formulas(&self) -> impl Iterator<Item = &String> {
         let dependent =
             if let Distribution::Dependent(dependent) = &self.distribution { Some(dependent) } else { None };
@@ -943,14 +946,14 @@ impl Draw {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RowDraws {
-    /// Seed of every stream.
+    /// The seed of all draws.
     #[serde(default)]
     pub seed: u64,
     /// The variables; their formulas may read columns.
     pub variables: Vec<Draw>,
 }
 
-/// How much two random variables depend on each other.
+/// The correlation between two random variables.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -968,12 +971,12 @@ pub struct Correlation {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum SampleMethod {
-    /// Independent of each other.
+    /// Independent draws.
     #[default]
     Random,
-    /// A Latin hypercube: one in each of as many equally likely parts as there are rows.
+    /// A Latin hypercube: one draw in each of n equally likely strata, where n is the number of rows.
     Latin,
-    /// Sobol's sequence, scrambled: even in all variables together.
+    /// A scrambled Sobol sequence, which covers the joint space of all variables evenly.
     Sobol,
 }
 
@@ -992,7 +995,7 @@ pub enum Distribution {
     Bernoulli(f64),
     /// Uniform integers, both ends included.
     Integer(i64, i64),
-    /// One of these, each as likely; all of one type.
+    /// One of these values, each equally likely. All have the same type.
     Choice(Vec<Scalar>),
     /// A float whose logarithm is normal with this mean and standard deviation.
     LogNormal(f64, f64),
@@ -1010,7 +1013,7 @@ pub enum Distribution {
     Student(f64),
     /// Poisson with a mean.
     Poisson(f64),
-    /// How many of independent trials succeed.
+    /// The number of successes in independent trials.
     Binomial {
         /// Number of trials.
         #[cfg_attr(feature = "openapi", schema(maximum = 1_000_000_000_000_i64))]
@@ -1018,7 +1021,7 @@ pub enum Distribution {
         /// Probability of success.
         p: f64,
     },
-    /// The number of the first trial that succeeds, from 1, by the probability of success.
+    /// The number of the first successful trial, counted from 1, given the probability of success.
     Geometric(f64),
     /// An integer from 0, with probability proportional to the weight at that index.
     Discrete(Vec<f64>),
@@ -1031,7 +1034,7 @@ pub enum Distribution {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Reduction {
-    /// Rows with a value.
+    /// The number of rows with a value.
     Count,
     /// Sum.
     Sum,
@@ -1041,9 +1044,9 @@ pub enum Reduction {
     Min,
     /// Greatest value; NaN if any is NaN.
     Max,
-    /// Lowest row of the least value, with its inputs.
+    /// The first row with the least value, with its inputs.
     Argmin,
-    /// Lowest row of the greatest value, with its inputs.
+    /// The first row with the greatest value, with its inputs.
     Argmax,
     /// Sample variance (n - 1).
     Variance,
@@ -1066,23 +1069,23 @@ pub enum Reduction {
     /// Quantile with linear interpolation. Above 65,536 values it is an estimate within 0.1 %, unless the job has `exact` or
     /// `exact_quantiles`.
     Quantile(f64),
-    /// Quantile by a chosen definition, or exact of any number of values.
+    /// Quantile with a choice of interpolation, optionally exact for any number of values.
     #[serde(rename = "quantile_by")]
     QuantileBy {
-        /// From 0 to 1.
+        /// The probability, from 0 to 1.
         p: f64,
-        /// What is taken between two values.
+        /// The interpolation between two values.
         #[serde(default)]
         method: QuantileMethod,
-        /// Whether rows are read up to four times where that makes it exact.
+        /// Whether to read the rows up to four times, if that is needed for an exact result.
         #[serde(default)]
         exact: bool,
     },
     /// The quantile 0.5.
     Median,
-    /// The value of the lowest row that has one.
+    /// The value of the first row that has one.
     First,
-    /// The value of the highest row that has one.
+    /// The value of the last row that has one.
     Last,
     /// The number of different values: exact up to 65,536, and an estimate beyond.
     Distinct,
@@ -1099,17 +1102,17 @@ pub enum Reduction {
     Corr,
     /// Slope of the least-squares line of the first formula over the second.
     Slope,
-    /// The value of that line at 0.
+    /// Intercept of the least-squares line of the first formula over the second.
     Intercept,
     /// The greatest values, with their rows.
     Top {
-        /// How many.
+        /// The number of values to keep.
         #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1_000))]
         rows: u32,
     },
-    /// The same of the least values.
+    /// The least values, with their rows.
     Bottom {
-        /// How many.
+        /// The number of values to keep.
         #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 1_000))]
         rows: u32,
     },
@@ -1123,16 +1126,16 @@ pub enum Reduction {
     /// Quantile in one pass, even with `exact_quantiles`: above 65,536 values, an estimate within 0.1 %.
     #[serde(rename = "quantile_estimate")]
     QuantileEstimate {
-        /// From 0 to 1.
+        /// The probability, from 0 to 1.
         p: f64,
-        /// What is taken between two values.
+        /// The interpolation between two values.
         #[serde(default)]
         method: QuantileMethod,
     },
 }
 
 impl Reduction {
-    /// The probability and interpolation of a quantile; `None` for other reductions.
+    /// Returns the probability and interpolation of a quantile; `None` for other reductions.
     pub fn as_quantile(&self) -> Option<(f64, QuantileMethod)> {
         match *self {
             Self::Median => Some((0.5, QuantileMethod::Linear)),
@@ -1142,7 +1145,7 @@ impl Reduction {
         }
     }
 
-    /// Whether it reduces two formulas.
+    /// Returns whether the reduction takes two formulas.
     pub fn takes_two(&self) -> bool {
         matches!(self, Self::WeightedMean | Self::Cov | Self::Corr | Self::Slope | Self::Intercept)
     }
@@ -1157,11 +1160,11 @@ pub enum QuantileMethod {
     /// Linear interpolation.
     #[default]
     Linear,
-    /// The lower one.
+    /// The lower value.
     Lower,
-    /// The higher one.
+    /// The higher value.
     Higher,
-    /// The nearer one; in the middle the one of even rank.
+    /// The nearer value; on a tie, the one of even rank.
     Nearest,
 }
 
@@ -1184,7 +1187,7 @@ pub enum RowFormat {
 }
 
 impl RowFormat {
-    /// Whether rows are written in columns, each of one type, and not as text.
+    /// Returns whether the format stores typed columns, as opposed to text.
     pub fn is_columnar(self) -> bool {
         match self {
             Self::Csv | Self::Ndjson | Self::Plain => false,
@@ -1206,7 +1209,7 @@ pub enum ResultFormat {
     Plain,
     /// Small Parquet files, each prefixed with its length: one without rows, then one per row group.
     Parquet,
-    /// A stream of Arrow IPC messages, without its end mark.
+    /// A stream of Arrow IPC messages, without the end-of-stream marker.
     Arrow,
     /// One JSON document of the reductions.
     Json,
@@ -1228,7 +1231,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn floats_keep_their_bits_in_json_and_postcard(x in any::<f64>()) {
+        fn floats_round_trip_bit_identically(x in any::<f64>()) {
             let scalar = Scalar::Float(x);
             let json = serde_json::to_string(&scalar).unwrap();
             // JSON has one NaN; every other float keeps all its bits.

@@ -1,24 +1,23 @@
 //! Jobs as plain data that clients, master and workers share.
 //!
-//! Reading order: [`ids`], [`access`] (who may ask), [`query`] and [`job`] (what is asked), [`evaluation`] (limits and tiers),
-//! [`block`] (how rows travel through the engine), [`calendar`] (what dates are), [`decimal`] (what
-//! money is), [`error`] (why something was not done), [`trace`].
+//! Reading order: [`ids`], [`access`] (roles and tokens), [`query`] and [`job`] (descriptions of jobs), [`evaluation`]
+//! (limits and tiers), [`block`] (rows in the engine), [`calendar`] (dates), [`decimal`], [`error`], [`trace`].
 //!
-//! Belongs here: types that serde writes and reads, and what can be said of them without computing. Does not belong here:
-//! parsing or evaluating formulas (`quipu-calc`), messages between nodes (`quipu-net`), requests of clients (`quipu-api`),
-//! settings of a process (`quipu-node`); nothing that opens a file, a socket or a clock.
+//! Belongs here: serialisable types, and their simple accessors. Does not belong here: parsing or evaluating formulas
+//! (`quipu-calc`), messages between nodes (`quipu-net`), requests of clients (`quipu-api`), settings of a process
+//! (`quipu-node`), or anything that uses a file, a socket or a clock.
 
 #![warn(missing_docs)]
 
-/// Gives the variants of a plain enum their names: makes `ALL`, `name` and `Display`.
+/// Names the variants of a fieldless enum: defines `ALL`, `name` and `Display`.
 #[macro_export]
 macro_rules! named {
     ($type:ident { $($variant:ident = $name:literal),+ $(,)? }) => {
         impl $type {
-            /// Every variant, in the order of its declaration.
+            /// Every variant, in declaration order.
             pub const ALL: [Self; [$($name),+].len()] = [$(Self::$variant),+];
 
-            /// Its name, as people and programs write it.
+            /// Returns the variant's name.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$variant => $name),+

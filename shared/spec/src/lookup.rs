@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct JobLookup {
     /// The table.
     pub table: LookupTable,
-    /// How a row of it is found.
+    /// How a matching row is found.
     pub join: LookupJoin,
 }
 
@@ -21,7 +21,7 @@ pub struct JobLookup {
 pub struct LookupTable {
     /// Types and format of the table.
     pub schema: TableSchema,
-    /// BLAKE3 of the bytes, in hexadecimal, as an upload answers it.
+    /// BLAKE3 of the bytes, in hexadecimal, as an upload returns it.
     pub digest: String,
     /// Size in bytes.
     pub bytes: u64,
@@ -37,11 +37,13 @@ pub struct LookupTable {
 pub struct LookupJoin {
     /// Columns that must be equal to a value of the row.
     pub keys: Vec<LookupKey>,
-    /// Of the rows with these keys, the one is taken whose column is greatest and not above the row's value.
+    /// Among the rows with matching keys, selects the one whose column is greatest without exceeding the job row's
+    /// value.
     pub as_of: Option<LookupKey>,
-    /// With `as_of`: a column that must be above that value, or empty. Rows are then ranges, which must not overlap.
+    /// With `as_of`: a column that must exceed the job row's value, or be empty. Rows are then ranges, which must not
+    /// overlap.
     pub to: Option<String>,
-    /// The columns that formulas may read; empty for all but those above.
+    /// The columns that formulas may read. If empty, all except those in `keys`, `as_of` and `to`.
     pub columns: Vec<String>,
     /// What happens to a row that has no match.
     pub missing: OnMissing,
@@ -71,14 +73,14 @@ pub enum OnMissing {
 }
 
 impl LookupJoin {
-    /// Everything that is compared: the keys, then `as_of`.
+    /// Returns the compared columns: the keys, then `as_of`.
     pub fn compared(&self) -> impl Iterator<Item = &LookupKey> {
         self.keys.iter().chain(&self.as_of)
     }
 }
 
 impl LookupKey {
-    /// Reads `COLUMN=FORMULA`, or `COLUMN` where the row has a value of the same name.
+    /// Parses `COLUMN=FORMULA`, or `COLUMN`, which is short for `COLUMN=COLUMN`.
     pub fn parse(text: &str) -> Self {
         let (column, on) = text.split_once('=').unwrap_or((text, text));
         Self { column: column.trim().to_owned(), on: on.trim().to_owned() }

@@ -54,7 +54,7 @@ pub struct Query {
 
     /// The formula of the one computed column, in place of `set`.
     pub formula: Option<String>,
-    /// The name of that column; `result` by default.
+    /// The name of the column that `formula` computes; `result` by default.
     #[serde(rename = "as")]
     pub column: Option<String>,
     /// The formulas of computed columns, by name.
@@ -65,7 +65,8 @@ pub struct Query {
     /// Keeps the rows of `table` for which this formula is true.
     #[serde(rename = "where")]
     pub filter: Option<String>,
-    /// Then keeps only the first row for each value of these columns or formulas; if empty, of all columns of the output.
+    /// After `where`, keeps only the first row for each value of these columns or formulas; if empty, of all output
+    /// columns.
     pub unique: Option<Vec<String>>,
     /// The order in which window functions and `unique` read the rows. Without `sort`, it also sorts the output.
     #[serde(deserialize_with = "shorthand::list")]
@@ -101,7 +102,7 @@ pub struct Query {
     pub functions: FunctionSet,
     /// If given, formulas may read only these variables, with these types; a missing type means any.
     pub vars_only: Option<Vec<(String, Option<ColumnType>)>>,
-    /// What `/` gives for two ints. By default an int, with a warning.
+    /// The result type of `/` for two ints. By default an int, with a warning.
     pub division: Option<Division>,
     /// Whether sums, means, variances and quantiles are exact.
     pub exact: bool,
@@ -127,10 +128,10 @@ pub struct Query {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct QueryFormula {
-    /// Its column in the output; by default, the formula as it is written.
+    /// The name of the output column; by default, the formula as it is written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Its formula, such as the name of a column.
+    /// The formula, such as the name of a column.
     pub formula: String,
 }
 
@@ -145,7 +146,7 @@ impl From<String> for QueryFormula {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct QueryLookup {
-    /// Its file.
+    /// The lookup's file.
     #[serde(deserialize_with = "shorthand::one")]
     #[cfg_attr(feature = "openapi", schema(value_type = shorthand::TableOrPath))]
     pub table: TableSource,
@@ -153,11 +154,12 @@ pub struct QueryLookup {
     #[serde(default, deserialize_with = "shorthand::list")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<shorthand::LookupKeyOrColumn>))]
     pub keys: Vec<LookupKey>,
-    /// Of the rows with these keys, takes the one whose column is greatest and not above the row's value.
+    /// Among the rows with matching keys, selects the one whose column is greatest without exceeding the query row's
+    /// value.
     #[serde(default, deserialize_with = "shorthand::optional")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<shorthand::LookupKeyOrColumn>))]
     pub as_of: Option<LookupKey>,
-    /// With `as_of`: a column that must be above that value, or empty.
+    /// With `as_of`: a column that must exceed the query row's value, or be empty.
     #[serde(default)]
     pub to: Option<String>,
     /// What happens to a row without a match.
@@ -170,7 +172,7 @@ pub struct QueryLookup {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct QueryOutput {
-    /// Its absolute path or URL, which an operator must allow.
+    /// The dataset's absolute path or URL, which an operator must allow.
     pub directory: String,
     /// What happens to an existing dataset.
     #[serde(default)]
@@ -222,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_option_of_a_table_is_named() {
+    fn error_names_unknown_table_option() {
         let error = serde_json::from_str::<Query>(r#"{"table": {"paths": [], "separator": ";"}}"#).unwrap_err();
         assert!(error.to_string().contains("unknown field `separator`"), "{error}");
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The right of one worker to one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Lease {
-    /// The epoch of the master that granted it.
+    /// The epoch of the master that granted the lease.
     pub epoch: Epoch,
     /// The job.
     pub job: JobId,
@@ -19,30 +19,30 @@ pub struct Lease {
 /// An attempt that a worker has, and may offer to a restarted master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldShard {
-    /// The lease under which the worker ran it.
+    /// The lease under which the worker ran the shard.
     pub lease: Lease,
-    /// Its first row, counted from 0.
+    /// The shard's first row, counted from 0.
     pub first_row: u64,
-    /// Its number of rows.
+    /// The shard's number of rows.
     pub rows: u64,
 }
 
 /// Leases that a worker may hold for each of its slots: one runs and one waits. More would only wait in its queue.
 pub const CREDITS_PER_SLOT: u32 = 2;
 
-/// Leases that a worker takes beyond its credits, and executors that it has for them beside its slots: each for a namespace
-/// that has nothing else running and would wait for a long shard of another one.
+/// Extra leases that a worker accepts beyond its credits, each with an extra executor. They serve namespaces that have
+/// nothing running and would otherwise wait behind another namespace's long shard.
 pub const SPARE_SLOTS: u32 = 2;
 
-/// The load of a worker's host. Without any figure, as before the first report, there is no pressure.
+/// The load of a worker's host. The default, which applies before the first report, means no pressure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostLoad {
-    /// Percent of the last ten seconds in which something that could run waited for a processor.
+    /// Percent of the last ten seconds in which a runnable task waited for a CPU.
     pub cpu_pressure: u8,
-    /// Percent of the last ten seconds in which something waited for memory.
+    /// Percent of the last ten seconds in which a task waited for memory.
     pub memory_pressure: u8,
-    /// Bytes available without swapping, to the host and to the control groups of the process; `None` if the system gives
-    /// no figure.
+    /// Bytes available without swapping, to the host and to the control groups of the process; `None` if the system
+    /// does not report it.
     pub memory_available_bytes: Option<u64>,
 }
 
@@ -54,9 +54,9 @@ pub enum BreakerState {
     /// The worker is scheduled normally.
     #[default]
     Closed,
-    /// Its attempts kept failing: it is quarantined for a while.
+    /// The worker's attempts kept failing, so it is temporarily quarantined.
     Open,
-    /// The quarantine has elapsed: it gets one shard at a time, until one succeeds or fails.
+    /// The quarantine has elapsed. The worker gets one shard at a time, until one succeeds or fails.
     HalfOpen,
 }
 
@@ -64,11 +64,11 @@ pub enum BreakerState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ShardCounts {
-    /// Cut, and waiting for a worker again.
+    /// Shards that were cut and are waiting for a worker again.
     pub queued: u64,
-    /// Leased.
+    /// Shards that are leased to a worker.
     pub leased: u64,
-    /// Done.
+    /// Completed shards.
     pub done: u64,
     /// Attempts beyond each shard's first, speculative ones included.
     pub retried: u64,
@@ -77,15 +77,15 @@ pub struct ShardCounts {
     /// Shards that were executed twice with the same result, to verify them.
     #[serde(default)]
     pub verified: u64,
-    /// Of these, shards of which one worker made both results, as there was no other.
+    /// Verified shards that one worker executed both times, because there was no other worker.
     #[serde(default)]
     pub verified_alone: u64,
 }
 
-/// The line of an explanation that says that a job waits because nobody can run it. Clients that follow a job look for it.
+/// The line in a job's explanation when no worker can run it. Clients that follow a job look for this text.
 pub const NO_WORKER: &str = "no worker is connected";
 
-/// How work is cut and watched.
+/// Settings for cutting, placing and monitoring shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SchedulerSettings {
@@ -128,20 +128,20 @@ impl Default for SchedulerSettings {
     }
 }
 
-/// Which of the workers with room gets a shard.
+/// The policy for choosing among the workers with free capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PlacementPolicy {
-    /// The one with the fewest leases for its slots, and of these the fastest.
+    /// The worker with the fewest leases per slot; on a tie, the fastest.
     #[default]
     LeastLoaded,
-    /// The one that has waited longest.
+    /// The worker that has waited longest.
     RoundRobin,
-    /// In proportion to `worker.weight`.
+    /// Workers get shards in proportion to `worker.weight`.
     Weighted,
-    /// The same formula to the same workers, as far as they have room.
+    /// The same formula goes to the same workers, while they have capacity.
     ConsistentHash,
-    /// Each job evenly over the zones.
+    /// Each job is spread evenly over the zones.
     ZoneSpread,
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// An object for which a string is short.
+/// An object that may be abbreviated as a string.
 pub(super) trait FromShort {
     fn from_short(text: &str) -> Self;
 }
@@ -44,7 +44,7 @@ impl FromShort for LookupKey {
     }
 }
 
-/// Unlike an untagged enum, this keeps the errors of the object's fields.
+/// A `T` given as a string or as an object. Unlike an untagged enum, it keeps the errors of the object's fields.
 struct Short<T>(T);
 
 impl<'de, T: FromShort + Deserialize<'de>> Deserialize<'de> for Short<T> {
@@ -82,7 +82,7 @@ pub(super) fn list<'de, T: FromShort + Deserialize<'de>, D: Deserializer<'de>>(d
     Ok(Vec::<Short<T>>::deserialize(d)?.into_iter().map(|short| short.0).collect())
 }
 
-/// Named values as an object. Their order and repeated names are kept, so that the planner can report them.
+/// Serialises named values as an object. Order and repeated names are kept, so that the planner can report them.
 pub(super) mod pairs {
     use super::{Deserialize, Deserializer, MapAccess, PhantomData, Serialize, Serializer, Visitor, fmt};
 
@@ -166,7 +166,7 @@ impl<'de> Visitor<'de> for LiteralVisitor {
     }
 }
 
-/// Declares the schema of an object for which a string is short.
+/// Declares the schema of an object that may be abbreviated as a string.
 macro_rules! short_schema {
     ($($(#[$doc:meta])* $name:ident = $long:ident;)+) => {
         $($(#[$doc])*

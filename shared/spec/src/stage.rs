@@ -3,20 +3,21 @@
 use crate::ids::JobId;
 use serde::{Deserialize, Serialize};
 
-/// Job ids never reach this bit, so the bits from here on can name a stage.
+/// Job ids never reach this bit, so the bits from here up can encode a stage.
 const STAGE_SHIFT: u32 = 56;
-/// How deep window functions may be nested.
+/// Maximum nesting depth of window functions.
 pub const WINDOW_LEVELS_MAX: u8 = 16;
 
-/// An auxiliary stage of a job. The scheduler and the workers treat it as a job of its own, whose id derives from its
-/// owner's. Its progress is not recorded: a new leader runs it again. A stage reads only the outputs of lesser ones.
+/// An auxiliary stage of a job. The scheduler and the workers treat it as a separate job, whose id derives from its
+/// owner's. Its progress is not recorded: a new leader runs it again. A stage reads only the outputs of stages that
+/// sort before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Stage {
     /// Finds the records of text files. Its units are byte ranges.
     Index,
     /// Computes the window functions of one level of nesting.
     Window(u8, WindowStep),
-    /// Repeats those of the job's own shards whose runs are lost. Its units are rows.
+    /// Repeats the job's own shards whose runs were lost. Its units are rows.
     Rows,
     /// Merges the runs of the job's shards. Its units are key ranges.
     Merge,
@@ -29,14 +30,14 @@ pub enum Stage {
 /// The two stages of window functions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum WindowStep {
-    /// Evaluates their arguments, and partitions these by group. Its units are rows.
+    /// Evaluates the functions' arguments, and partitions them by group. Its units are rows.
     Arguments,
-    /// Computes their values in row order. Its units are partitions.
+    /// Computes the functions' values in row order. Its units are partitions.
     Scan,
 }
 
 impl Stage {
-    /// The id under which this stage of a job is scheduled.
+    /// Returns the id under which this stage of a job is scheduled.
     pub fn id(self, job: JobId) -> JobId {
         let number = match self {
             Self::Index => 1,
@@ -49,7 +50,7 @@ impl Stage {
         JobId(job.0 | number << STAGE_SHIFT)
     }
 
-    /// The stage that an id names; `None` for the id of a job.
+    /// Returns the stage that `id` encodes; `None` for the id of a job.
     pub fn of(id: JobId) -> Option<Self> {
         Some(match (id.0 >> STAGE_SHIFT) as u8 {
             0 => return None,
@@ -63,42 +64,43 @@ impl Stage {
         })
     }
 
-    /// Whether its shards evaluate formulas over the job's input.
+    /// Returns whether the stage's shards evaluate formulas over the job's input.
     pub fn reads_rows(self) -> bool {
         matches!(self, Self::Rows | Self::Window(_, WindowStep::Arguments))
     }
 }
 
 impl JobId {
-    /// The job that a [`Stage`] belongs to. The id of a job stays as it is.
+    /// Returns the job that a [`Stage`] belongs to. The id of a job is returned unchanged.
     pub fn owner(self) -> Self {
         Self(self.0 & ((1 << STAGE_SHIFT) - 1))
     }
 }
 
-/// Identifies a run: the data that a shard leaves for a later stage. The shard's output begins with this, or is empty.
+/// Identifies a run: the data that a shard leaves for a later stage. The shard's output begins with this header, or is
+/// empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StageRun {
-    /// The first unit of its shard.
+    /// The first unit of the shard that wrote the run.
     pub first_row: u64,
-    /// The offset of its index, which follows the data and ends the run.
+    /// The offset of the run's index, which follows the data and ends the run.
     pub index_offset: u64,
-    /// Its length.
+    /// The run's size in bytes.
     pub bytes: u64,
-    /// The checksum of its index, which has the checksums of the data.
+    /// The checksum of the index, which holds the checksums of the data.
     pub checksum: u64,
 }
 
 /// One unit of [`Stage::Merge`]. Keys are compared in their encoded form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
-    /// Its position in key order.
+    /// The range's position in key order.
     pub number: u64,
     /// The inclusive lower bound.
     pub start: Vec<u8>,
     /// The exclusive upper bound; `None` for the last range.
     pub end: Option<Vec<u8>>,
-    /// The first rows of the runs that may have such keys.
+    /// The first rows of the runs that may have keys in the range.
     pub runs: Vec<u64>,
 }
 
@@ -107,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stage_ids_name_their_job_and_stage() {
+    fn stage_ids_round_trip() {
         let job = JobId((1 << 53) + 7);
         assert_eq!((Stage::of(job), job.owner()), (None, job));
         let windows = [Stage::Window(0, WindowStep::Arguments), Stage::Window(WINDOW_LEVELS_MAX, WindowStep::Scan)];

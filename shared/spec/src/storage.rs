@@ -6,9 +6,9 @@ use crate::job::{FileVersion, JobKind, JobSpec, TableInput};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The files of a dataset that each worker opens before its first shard. A shard checks the others as it reads them.
+/// Maximum number of a dataset's files that a worker opens before its first shard. Shards check the others on reading.
 const FILES_SAMPLED_MAX: usize = 16;
-/// The same for objects, each of which takes a request.
+/// Maximum number of objects that a worker checks before its first shard. Each takes a request.
 const OBJECTS_SAMPLED_MAX: usize = 1;
 
 /// The file, relative to a dataset, with which an operator confirms that its storage is the right one.
@@ -17,9 +17,9 @@ pub const ACCEPT_FILE: &str = "_quipu/accept-storage";
 /// The shared storage that workers must reach to run a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StorageNeeds {
-    /// A sample of the files and objects that it reads in place.
+    /// A sample of the files and objects that the job reads in place.
     pub inputs: Vec<PinnedInput>,
-    /// The directory or URL of the dataset that it writes, with a trailing slash.
+    /// The directory or URL of the dataset that the job writes, with a trailing slash.
     pub output: Option<String>,
 }
 
@@ -34,7 +34,7 @@ impl StorageNeeds {
                 let places = || dataset.parts.iter().map(|part| &part.place);
                 let files = Vec::from_iter(places().filter(|place| matches!(place, PartPlace::Shared { .. })));
                 let objects = places().filter(|place| matches!(place, PartPlace::Object(_)));
-                // From the last file, because a stale copy usually lacks the newest ones.
+                // Sample backwards from the last file, because a stale copy usually lacks the newest ones.
                 let files = files.iter().rev().step_by(files.len().div_ceil(FILES_SAMPLED_MAX).max(1)).copied();
                 files.chain(objects.rev().take(OBJECTS_SAMPLED_MAX)).filter_map(PinnedInput::from_place).collect()
             }
@@ -58,7 +58,7 @@ pub fn normalized_folder(folder: &str) -> String {
 pub enum PinnedInput {
     /// A file in a shared directory.
     File {
-        /// Its absolute path.
+        /// The file's absolute path.
         path: String,
         /// The version that the master saw at submission.
         version: Option<FileVersion>,
@@ -68,7 +68,7 @@ pub enum PinnedInput {
 }
 
 impl PinnedInput {
-    /// Returns `None` for an uploaded part.
+    /// Returns the input at this location, or `None` for an uploaded part.
     pub fn from_place(place: &PartPlace) -> Option<Self> {
         match place {
             PartPlace::Shared { path, version } => Some(Self::File { path: path.clone(), version: *version }),
@@ -77,7 +77,7 @@ impl PinnedInput {
         }
     }
 
-    /// Its path or URL.
+    /// Returns the path or URL.
     pub fn path(&self) -> &str {
         match self {
             Self::File { path, .. } => path,
@@ -89,12 +89,12 @@ impl PinnedInput {
 /// The file system or object store that a node reaches under a path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// The prefix of the path at which it is mounted, or the URL of the bucket, with a trailing slash.
+    /// The mount point, which is a prefix of the path, or the URL of the bucket, with a trailing slash.
     pub point: String,
     /// Identifies what is mounted: the server and export, the file system and its directory, or the endpoint. It does not
     /// depend on any file, so a copy has another source and an emptied directory the same one.
     pub source: String,
-    /// Whether it is of a kind that several machines share.
+    /// Whether the storage is of a kind that several machines share.
     pub is_network: bool,
 }
 
@@ -114,7 +114,8 @@ pub struct ProbeId(pub u64);
 /// An empty file that one worker creates for one round, so that other nodes can look for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProbeMark {
-    /// How many levels above the dataset's `_quipu/` it is. A probe creates no directory.
+    /// The number of directory levels above the dataset's `_quipu/` at which the mark lies. A probe creates no
+    /// directory.
     pub levels_up: u32,
     /// The number of the worker's connection.
     pub number: u64,
@@ -127,21 +128,21 @@ pub enum ProbeRequest {
     Read(Vec<PinnedInput>),
     /// Create a [`ProbeMark`].
     Mark {
-        /// The dataset.
+        /// The directory or URL of the dataset.
         folder: String,
         /// The number of the mark.
         number: u64,
     },
     /// Look for marks in this order. Stop at the first that exists, unless it is the node's own.
     Look {
-        /// The dataset.
+        /// The directory or URL of the dataset.
         folder: String,
         /// The marks of the round.
         marks: Vec<ProbeMark>,
         /// The node's own mark.
         own: Option<ProbeMark>,
     },
-    /// The round is over: remove the node's own mark. It has no answer.
+    /// End the round and remove the node's own mark. This request has no answer.
     Clean {
         /// The numbers of lost workers, whose marks may be in the same directory.
         orphans: Vec<u64>,
@@ -153,7 +154,7 @@ pub enum ProbeRequest {
 /// The answer to the [`ProbeRequest`] of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProbeAnswer {
-    /// The first input that cannot be read in its version, if any.
+    /// The first input whose pinned version cannot be read, if any.
     Read(Option<(PinnedInput, StorageProblem)>),
     /// The `levels_up` of the mark, and the mount that it is on.
     Mark(Result<(u32, Mount), StorageProblem>),
@@ -164,11 +165,11 @@ pub enum ProbeAnswer {
 /// What one node finds at the path of a dataset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeFindings {
-    /// The marks that it has found, in the order of the request.
+    /// The marks that the node has found, in the order of the request.
     pub seen: Vec<ProbeMark>,
-    /// The mount that holds the dataset, or will.
+    /// The mount that holds or will hold the dataset.
     pub mount: Mount,
-    /// The datasets that are there.
+    /// The datasets at the path.
     pub content: StorageContent,
     /// Whether the [`ACCEPT_FILE`] exists.
     pub is_accepted: bool,
@@ -177,19 +178,19 @@ pub struct ProbeFindings {
 /// The datasets at a path. A mount point without its mount has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StorageContent {
-    /// None was found.
+    /// No dataset was found.
     #[default]
     Nothing,
-    /// Only the directory above has other datasets.
+    /// Only the parent directory has other datasets.
     Neighbours,
     /// The dataset exists.
     Dataset,
 }
 
-/// The storage that ended an attempt.
+/// The storage failure that ended an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageFault {
-    /// An input cannot be read in its version.
+    /// The pinned version of an input cannot be read.
     Input(PinnedInput, StorageProblem),
     /// The dataset cannot be written, or is on another mount than the lease names.
     Output(StorageProblem),
@@ -198,7 +199,7 @@ pub enum StorageFault {
 /// Why a worker cannot use a path. The text follows "worker W cannot use PATH: ".
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageProblem {
-    /// The node's configuration does not allow the path. With the key that would.
+    /// The node's configuration does not allow the path. Holds the configuration key that would allow it.
     NotConfigured(String),
     /// The file, the object or the configured directory does not exist.
     Missing,
@@ -212,13 +213,13 @@ pub enum StorageProblem {
     BadPath(String),
     /// Any other error of the storage.
     Io(String),
-    /// A probe has not ended.
+    /// A probe has not completed.
     Unresponsive,
     /// The mount has changed since the probe.
     Remounted,
     /// The worker does not share the storage of these nodes.
     Separate(String),
-    /// The mount that earlier jobs wrote to is not there. With its mount point.
+    /// The mount that earlier jobs wrote to is missing. Holds its mount point.
     Unmounted(String),
     /// The mount differs from the one that earlier jobs wrote to, and only one node sees it.
     Replaced,
@@ -252,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_directories_have_one_spelling() {
+    fn directory_paths_are_normalized() {
         assert_eq!(normalized_folder("//srv/./results//a/"), "/srv/results/a/");
         assert_eq!(normalized_folder("s3://lake/a/"), "s3://lake/a/");
     }

@@ -11,7 +11,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The files of a table, and how to read them. What is not given is detected.
+/// The files of a table, and how to read them. Options that are not given are detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
@@ -132,7 +132,7 @@ impl JobSources {
 #[serde(try_from = "String", into = "String")]
 pub struct AsciiChar(pub u8);
 
-/// A text is not an [`AsciiChar`].
+/// The error of parsing an [`AsciiChar`].
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("write one ASCII character, or tab")]
 pub struct NotOneCharacter;

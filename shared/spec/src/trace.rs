@@ -4,18 +4,18 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// A W3C trace context, version 00: which trace something belongs to, and which span caused it.
+/// A W3C trace context, version 00: the trace that an operation belongs to, and the span that caused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TraceParent {
-    /// The trace; not 0.
+    /// The trace's id; not 0.
     pub trace_id: u128,
-    /// The span that causes what the context is handed to; not 0.
+    /// The id of the calling span; not 0.
     pub parent_id: u64,
-    /// [`TraceParent::SAMPLED`] or nothing.
+    /// [`TraceParent::SAMPLED`] or 0.
     pub flags: u8,
 }
 
-/// A text that is not a W3C `traceparent`.
+/// The error of parsing a W3C `traceparent`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "traceparent is not of the form 00-<32 hex digits>-<16 hex digits>-<2 hex digits>, lower case and not all zero"
@@ -25,20 +25,20 @@ pub struct TraceParentError;
 impl TraceParent {
     /// The flag of traces that are exported.
     pub const SAMPLED: u8 = 1;
-    /// Length of its text.
+    /// Length of a `traceparent` header's value.
     const TEXT_BYTES: usize = 55;
 
-    /// Whether its spans are to be exported.
+    /// Returns whether the trace's spans are to be exported.
     pub fn is_sampled(&self) -> bool {
         self.flags & Self::SAMPLED != 0
     }
 
-    /// The trace's id as 32 hexadecimal digits, for the field `trace_id`.
+    /// Returns the trace's id as 32 hexadecimal digits, for the field `trace_id`.
     pub fn trace_id(&self) -> String {
         format!("{:032x}", self.trace_id)
     }
 
-    /// The span's id as 16 hexadecimal digits.
+    /// Returns the span's id as 16 hexadecimal digits.
     pub fn parent_id(&self) -> String {
         format!("{:016x}", self.parent_id)
     }
@@ -75,7 +75,7 @@ impl FromStr for TraceParent {
     }
 }
 
-/// The trace id within a `traceparent`'s text; empty where there is none.
+/// Returns the trace id in a `traceparent`, or an empty string if it is absent or invalid.
 pub fn trace_id_of(traceparent: Option<&str>) -> String {
     let parsed = traceparent.and_then(|text| text.parse::<TraceParent>().ok());
     parsed.map(|trace| trace.trace_id()).unwrap_or_default()

@@ -1,8 +1,9 @@
-//! The alerts of `deploy/prometheus` during a run: each must have its reason, and what needs a person must have its alert.
+//! Checks the alerts of `deploy/prometheus` during a run: every alert needs a cause, and every fault that needs an
+//! operator must raise an alert.
 //!
-//! The master's metrics are read as Prometheus reads them, but one read of [`READ_PERIOD`] stands for [`STEP_S`] seconds,
-//! so that a fault of seconds is one of minutes. Prometheus's own promtool then says what fires when. What a rule counts by
-//! the second (`QuipuGossipRejected`) is so slow here that it can be false, but not missed.
+//! The master's metrics are scraped every [`READ_PERIOD`], which stands for [`STEP_S`] seconds, so a fault of seconds
+//! appears to last minutes. promtool then reports which alerts fire when. Rates per second (`QuipuGossipRejected`) are
+//! scaled down too, so the check can detect a false alert of that kind, but not a missed one.
 
 use super::clients::{Clients, wait_until};
 use quipu_api::api::METRICS_PATH;
@@ -14,21 +15,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 const READ_PERIOD: Duration = Duration::from_millis(300);
-/// What Prometheus waits between two reads.
+/// The simulated scrape interval, in seconds.
 const STEP_S: u32 = 15;
-/// An answer that comes later is none. The machine is no faster than others, so this is not scaled down.
+/// A slower response counts as a failed scrape. This is not scaled down, because the machine runs at normal speed.
 const LATE: Duration = Duration::from_secs(1);
-/// Steps that a condition lasts beyond the time that its alert waits for, before the alert is missed.
+/// Number of steps that a fault may outlast its alert's delay before the alert counts as missed.
 const SLACK: usize = 5;
 
-/// What is wrong with a cluster, as those know who did it.
+/// A fault that the test has injected, and that may explain an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Trouble {
-    /// The master is dead, or stopped.
+    /// The master is killed or stopped.
     MasterAway,
-    /// No worker is there.
+    /// No worker is available.
     WorkersAway,
-    /// A worker was taken away without a drain.
+    /// A worker was killed, stopped or partitioned without a drain.
     WorkerHarmed,
     DiskFilled,
 }
@@ -39,22 +40,22 @@ const fn minutes(minutes: usize) -> usize {
     minutes * 60 / STEP_S as usize
 }
 
-/// An alert, what may raise it, and for how many steps after that; and for how many steps the first of these troubles lasts
-/// before it must.
+/// An alert's name; the faults that may raise it; the number of steps for which it may fire after such a fault; and the
+/// number of steps after which the first of those faults must raise it.
 type Rule = (&'static str, &'static [Trouble], usize, Option<usize>);
 
-/// Every other alert is false.
+/// The alerts that a fault can explain. Any other alert is a false alarm.
 const RULES: [Rule; 8] = [
     ("QuipuMasterDown", &[MasterAway], minutes(3), Some(minutes(1))),
     ("QuipuDiskAlmostFull", &[DiskFilled], minutes(1), Some(minutes(5))),
-    // Workers take their seconds to find a master that was started again, whatever the clock.
+    // Workers need real seconds to find a restarted master, which are simulated minutes.
     ("QuipuNoWorkers", &[WorkersAway, MasterAway], minutes(8), Some(minutes(2))),
     ("QuipuWorkersLost", &[WorkerHarmed], minutes(16), None),
     ("QuipuAttemptsFail", &[WorkerHarmed], minutes(6), None),
-    // Requests and commits wait for room.
+    // Requests and commits wait for disk space.
     ("QuipuHttpErrors", &[DiskFilled], minutes(6), None),
     ("QuipuCommitsSlow", &[DiskFilled, MasterAway], minutes(6), None),
-    // A run is refused while the disk is full, and the next one comes a day later.
+    // A scheduled run is refused while the disk is full, and the next run is a day later.
     ("QuipuScheduleFails", &[DiskFilled], minutes(15), None),
 ];
 
@@ -62,7 +63,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// From the first to the last moment of a trouble.
+/// The interval during which a fault was present.
 #[derive(Clone, Copy)]
 struct Span {
     trouble: Trouble,
@@ -70,12 +71,12 @@ struct Span {
     to: Option<Instant>,
 }
 
-/// What those write down who do harm.
+/// The shared record of injected faults.
 #[derive(Clone, Default)]
 pub struct Troubles(Arc<Mutex<Vec<Span>>>);
 
 impl Troubles {
-    /// Notes whether a trouble is there from now on.
+    /// Records whether `trouble` is present from now on.
     pub fn note(&self, trouble: Trouble, is_there: bool) {
         let mut spans = lock(&self.0);
         let open = spans.iter_mut().rev().find(|span| span.trouble == trouble).filter(|span| span.to.is_none());
@@ -92,23 +93,23 @@ impl Troubles {
     }
 }
 
-/// What was read at each step, by series; nothing where the master gave no answer.
+/// The value of each series in one scrape, or `None` if the scrape failed.
 type Read = Option<Arc<BTreeMap<String, f64>>>;
 
 pub struct Alerts {
     begun: Instant,
     reads: Mutex<Vec<Read>>,
     troubles: Troubles,
-    /// Names of metrics that rules ask for.
+    /// Names of the metrics that the rules use.
     asked: BTreeSet<String>,
 }
 
-/// When alerts fired that had no reason, and which did not that had one.
+/// The outcome of comparing the alerts that fired with the injected faults.
 #[derive(Debug, Default)]
 pub struct Judgement {
-    /// Steps at which each alert fired.
+    /// Number of steps at which each alert fired.
     pub fired: BTreeMap<String, usize>,
-    /// Troubles that had to raise an alert.
+    /// Number of faults that had to raise an alert.
     pub due: usize,
     pub wrong: Vec<String>,
 }
@@ -127,7 +128,7 @@ impl Alerts {
         Self { begun: Instant::now(), reads: Mutex::default(), troubles, asked }
     }
 
-    /// Reads metrics until clients are told to end.
+    /// Scrapes the metrics until the clients stop.
     pub fn watch(&self, clients: &Clients<'_>) {
         let mut client = clients.client();
         while !clients.is_stopped() {
@@ -137,7 +138,7 @@ impl Alerts {
             let answer = client.ask("GET", METRICS_PATH, &[("accept", "text/plain")], b"");
             let answer = answer.ok().filter(|answer| answer.status == 200 && asked.elapsed() < LATE);
             let read = answer.map(|answer| Arc::new(self.parse(&String::from_utf8_lossy(&answer.body))));
-            // One that took long stands for those that it has left no time for.
+            // A slow scrape also fills the steps that passed meanwhile.
             let steps = self.step(Instant::now()).max(step) + 1;
             lock(&self.reads).resize(steps, read);
         }
@@ -158,7 +159,7 @@ impl Alerts {
         text.lines().filter(|text| !text.starts_with('#')).filter_map(line).collect()
     }
 
-    /// What promtool makes of the reads; nothing where it is not there.
+    /// Runs promtool on the scrapes and checks the alerts that fire. Fails if promtool is unavailable.
     pub fn judge(&self, folder: &Path) -> Result<Judgement, String> {
         let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/promtool");
         let path = Command::new(tool).arg("path").output().map_err(|error| error.to_string())?;
@@ -181,7 +182,7 @@ impl Alerts {
 
     fn hold(&self, firing: &BTreeSet<(String, usize)>, reads: &[Read]) -> Judgement {
         let mut judgement = Judgement::default();
-        // Steps of a trouble, the last one included.
+        // The first and the last step of each fault.
         let spans: Vec<(Trouble, usize, usize)> = lock(&self.troubles.0)
             .iter()
             .map(|span| (span.trouble, self.step(span.from), span.to.map_or(reads.len(), |to| self.step(to))))
@@ -208,7 +209,7 @@ impl Alerts {
         for (alert, troubles, _, after) in RULES {
             let Some(after) = after else { continue };
             for &(_, from, to) in spans.iter().filter(|(trouble, ..)| *trouble == troubles[0]) {
-                // Without a master nobody says how many workers there are.
+                // The number of workers is unknown while the master is down.
                 let is_told = |step| troubles[0] == MasterAway || reads.get(step).is_some_and(Option::is_some);
                 let matters = |step| troubles[0] != WorkersAway || pending(step);
                 let is_due = to > from + after + SLACK && (from..to).all(|step| is_told(step) && matters(step));
@@ -222,7 +223,7 @@ impl Alerts {
     }
 }
 
-/// A test of rules that asks at each step which alerts fire, and expects none: its failures name them.
+/// Returns a promtool test that expects no alert at any step, so that its failures list the alerts that fire.
 fn test_file(reads: &[Read]) -> Value {
     let names: BTreeSet<&String> = reads.iter().flatten().flat_map(|read| read.keys()).collect();
     let series = names.into_iter().map(|name| {
@@ -232,7 +233,7 @@ fn test_file(reads: &[Read]) -> Value {
     let up = reads.iter().map(|read| Some(f64::from(u8::from(read.is_some()))));
     let up = json!({"series": r#"up{job="quipu",instance="m"}"#, "values": values_text(up)});
     let steps = (0..reads.len()).map(|step| {
-        // Its value says when it was.
+        // The sample's value encodes the step.
         let expr = format!(r#"sum by (alertname) (ALERTS{{alertstate="firing"}}) * 0 + {step}"#);
         json!({"expr": expr, "eval_time": format!("{}s", step * STEP_S as usize), "exp_samples": []})
     });
@@ -248,7 +249,7 @@ fn test_file(reads: &[Read]) -> Value {
     })
 }
 
-/// Values in promtool's notation. A series that is not there any more ends at once, as with a failed read.
+/// Formats values in promtool's notation. A series that disappears goes stale at once, as after a failed scrape.
 fn values_text(values: impl Iterator<Item = Option<f64>>) -> String {
     let mut words: Vec<(String, usize)> = Vec::new();
     let mut is_there = false;
@@ -267,13 +268,13 @@ fn values_text(values: impl Iterator<Item = Option<f64>>) -> String {
     let text = words.into_iter().map(|(word, times)| match (&*word, times) {
         (_, 1) => word,
         ("_", times) => format!("_x{times}"),
-        // Once, and so often again.
+        // `VxN` means the value followed by N repetitions.
         (_, times) => format!("{word}x{}", times - 1),
     });
     text.collect::<Vec<_>>().join(" ")
 }
 
-/// Alerts and the steps at which they fired, from what a failed test says.
+/// Parses promtool's failures into alerts and the steps at which they fired.
 fn firing(said: &str) -> BTreeSet<(String, usize)> {
     let samples = said.split(r#"{alertname=""#).skip(1);
     let sample = |text: &str| {

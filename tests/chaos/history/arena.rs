@@ -1,4 +1,4 @@
-//! The processes of a run, and the harm that is done to them.
+//! The processes of a run, and the injection of faults into them.
 
 use super::alerts::{Trouble, Troubles};
 use super::events::{Event, Recorder};
@@ -21,85 +21,85 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// When the clock of a run begins, in seconds since 1970: on the 27th of March 2026, two days before clocks change in Europe.
+/// Unix time at which a run's clock starts: 27 March 2026, two days before daylight saving time begins in Europe.
 const BEGINNING_S: i64 = 1_774_569_600;
-/// Size of the master's disk, as long as nobody fills it: more than all results of a run.
+/// Normal size of the master's disk, which holds all results of a run.
 const DISK: &str = "size=16g";
-/// Half of what the master wants to be free, and less than its job log does.
+/// Free space that is half of the master's reserve, but enough for its job log.
 const LITTLE_BYTES: u64 = 100 << 20;
 const NO_ROOM_BYTES: u64 = 8 << 20;
-/// Names another build of the product, which takes turns with the one under test at each upgrade.
+/// Environment variable that names a second binary. Upgrades alternate between it and the binary under test.
 pub const OTHER_BUILD: &str = "QUIPU_CHAOS_OTHER_BIN";
-/// What upgrades change in the configuration, in turn.
+/// Configurations that upgrades cycle through.
 const CONFIGURATIONS: [&[(&str, &str)]; 3] = [
     &[],
     &[("QUIPU_SCHEDULER__PLACEMENT", "round-robin"), ("QUIPU_SCHEDULER__SHARD_TARGET_MS", "40")],
     &[("QUIPU_SCHEDULER__PLACEMENT", "consistent-hash"), ("QUIPU_WORKER__TIER", "interpreter")],
 ];
 
-/// Ten times what a worker takes for the longest job's shard.
+/// Timeout for a drain: ten times the duration of the longest job's shard.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(60);
-/// Exit code of a node that can't work as it was told to.
+/// Exit code of a misconfigured node.
 const MISCONFIGURED: i32 = 78;
 
 /// A process that an operator has started by mistake.
 struct Guest {
     mistake: Mistake,
     child: Child,
-    /// It writes a line there once a master has taken it.
+    /// File with the process's stdout, which gets a line once a master has admitted it.
     said: PathBuf,
 }
 
 impl Drop for Guest {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A master, its workers, and their folder.
+/// A master, its workers, and their directory.
 pub struct Arena {
     workers: Vec<Option<Node>>,
-    /// Their node ids, each of which is used once.
+    /// Node ids of the workers. A restarted worker gets a new id.
     names: [String; WORKERS],
     master: Option<Node>,
     is_master_stopped: bool,
-    /// Whether a worker is stopped, or cut off.
+    /// Whether each worker is stopped or partitioned.
     is_away: [bool; WORKERS],
-    /// As an operator was told last.
+    /// Whether the queue may be paused, judging by the master's responses.
     is_queue_paused: bool,
-    /// Not even the job log has room.
+    /// Whether the disk is too full even for the job log.
     is_disk_full: bool,
     guests: Vec<Guest>,
-    /// Parts of the errors that somebody has to be told of for what was done here.
+    /// Substrings of the logged errors that the injected faults explain.
     reasons: BTreeSet<String>,
-    /// What operators have met that should not be.
+    /// Unexpected outcomes of operator actions.
     wrong: Vec<String>,
     hosts: Option<Hosts>,
     ports: [u16; 3],
     starts: usize,
     upgrades: usize,
-    /// Steps of the replacement of the secret.
+    /// Number of steps of secret rotation so far.
     rotations: usize,
-    /// By how much clocks were set back.
+    /// Minutes by which the clocks are currently set back.
     late_minutes: i64,
-    /// Id of the token that clients have.
+    /// Id of the clients' current token.
     token_id: Option<u64>,
-    /// Where the master's data is, if it can be filled.
+    /// The disk with the master's data, if this user may mount one.
     disk: Option<SmallDisk>,
     pub folder: tempfile::TempDir,
     pub token: Token,
     pub clock: Clock,
     pub troubles: Troubles,
     begun: Instant,
-    /// Round and number of the action that is under way.
+    /// The current action, as `ROUND.ACTION`.
     pub step: String,
     pub done: BTreeMap<&'static str, u64>,
 }
 
 impl Arena {
-    /// Starts everything; workers on hosts of their own if there are any.
+    /// Starts the master and the workers. With `hosts`, each worker runs on its own host.
     pub fn start(hosts: Option<Hosts>, recorder: &Recorder) -> Self {
         let folder = tempfile::tempdir().expect("folder");
         let secret = folder.path().join("secret");
@@ -138,12 +138,12 @@ impl Arena {
             done: BTreeMap::new(),
         };
         arena.heal(recorder);
-        // The secret's own ends with it.
+        // The token derived from the secret would not survive a rotation.
         assert!(arena.renew_token(), "a new master makes tokens");
         arena
     }
 
-    /// The build and the configuration that all nodes have for now.
+    /// Returns a command with the binary and the configuration that all nodes currently use.
     fn build(&self) -> Command {
         let mut command = match env::var_os(OTHER_BUILD) {
             Some(other) if self.upgrades % 2 == 1 => of_build(&other),
@@ -178,16 +178,16 @@ impl Arena {
         command.args(["--gossip", &format!("{here}:{gossip}"), "--cluster-id", "test", "--log-format", "json"]);
         command.arg("--secret-file").arg(self.folder.path().join("secret"));
         command.arg("--data-dir").arg(self.data());
-        // Quick to notice, and no shard is given up because of what is done to its workers.
+        // Detect lost workers quickly, and never fail a shard because of injected faults.
         command.env("QUIPU_SCHEDULER__LEASE_TTL_MS", "3000").env("QUIPU_SCHEDULER__ATTEMPTS_MAX", "1000");
-        // Jobs go when somebody forgets them.
+        // Jobs disappear only when a client forgets them.
         command.env("QUIPU_LIMITS__RETENTION_MS", "100000000000");
         if self.hosts.is_some() {
             command.args(["--advertise", Hosts::HOME]);
         }
         let log = self.log("master");
         self.note_who_is_there();
-        // Where nothing can be written, it waits for room before it is ready.
+        // On a full disk, the master becomes ready only after space is freed.
         self.master = Some(if self.is_disk_full { Node::launch(command, log) } else { Node::start(command, log) });
         self.note_who_is_there();
     }
@@ -211,7 +211,7 @@ impl Arena {
         self.troubles.note(Trouble::WorkersAway, (0..WORKERS).all(is_missing));
     }
 
-    /// On the worker's host, if it has one.
+    /// Wraps `command` to run on the worker's host, if it has one.
     fn at_worker(&self, worker: usize, command: Command) -> Command {
         match &self.hosts {
             Some(hosts) => hosts.on(&hosts.worker(worker), &command),
@@ -228,11 +228,11 @@ impl Arena {
         let mut command = self.worker_command(worker, "test", "secret");
         command.args(["--node-id", &self.names[worker]]);
         let command = self.at_worker(worker, command);
-        // Its master may be away.
+        // Do not wait for the `ready` line, because the master may be down.
         self.workers[worker] = Some(Node::launch(command, log));
     }
 
-    /// Whether the master does what an operator asks for.
+    /// Sends an operator's POST request, and returns whether it succeeded.
     fn ask_master(&self, path: &str) -> bool {
         let may_answer = self.master.is_some() && !self.is_master_stopped;
         may_answer && self.client().ask("POST", path, &[], b"").is_ok_and(|answer| answer.status < 300)
@@ -242,7 +242,7 @@ impl Arena {
         Client::with(self.http(), self.token.clone())
     }
 
-    /// Gives clients a new token, and revokes the old one. False where there is no answer.
+    /// Gives the clients a new token, and revokes the old one. Returns false if the master does not issue one.
     fn renew_token(&mut self) -> bool {
         if self.master.is_none() || self.is_master_stopped {
             return false;
@@ -252,19 +252,19 @@ impl Arena {
         let Some(made) = made.ok().filter(|made| made.status == 201).map(|made| made.json()) else { return false };
         self.token.renew(made["secret"].as_str().expect("the token's text"));
         if let Some(old) = self.token_id {
-            // Without an answer the old one may be good for longer.
+            // If this request is lost, the old token merely stays valid.
             let _ = client.ask("DELETE", &format!("{TOKENS_PATH}/{old}"), &[], b"");
         }
         self.token_id = made["token"]["id"].as_u64();
         true
     }
 
-    /// Ends a node as a service manager does; one that can't be reached, by force.
+    /// Stops a node with SIGTERM, as a service manager does. Kills it if it is unreachable.
     fn end(&mut self, mut node: Node, is_reachable: bool) {
         if is_reachable {
             node.signal(Signal::SIGTERM);
             let status = node.wait(DRAIN_PATIENCE);
-            // One that has said nothing yet can't know of signals either.
+            // A node that has logged nothing may not have installed its signal handlers yet.
             let has_begun = std::fs::metadata(&node.log).is_ok_and(|log| log.len() > 0);
             if !status.success() && has_begun {
                 self.wrong.push(format!("a node that was to stop ended with {status}: {}", node.log.display()));
@@ -274,7 +274,7 @@ impl Arena {
         }
     }
 
-    /// Starts all nodes again, one by one.
+    /// Restarts all nodes, one at a time.
     fn start_again(&mut self, recorder: &Recorder) {
         let has_master = self.master.is_some() && !self.is_master_stopped;
         for worker in 0..WORKERS {
@@ -287,14 +287,14 @@ impl Arena {
             recorder.record(Event::MasterEnded);
             self.note_who_is_there();
             self.end(master, has_master);
-            // It has answered until now.
+            // Record the event again, because the master kept answering during its shutdown.
             recorder.record(Event::MasterEnded);
             self.is_master_stopped = false;
         }
         self.start_master();
     }
 
-    /// The next step: a further secret is accepted, it becomes the one that signs, the old one goes.
+    /// Takes the next step of a rotation: add a new secret, make it the signing secret, or remove the old one.
     fn rotate_secret(&mut self, recorder: &Recorder) {
         let path = self.folder.path().join("secret");
         let secrets = fs::read_to_string(&path).expect("the secrets");
@@ -321,7 +321,7 @@ impl Arena {
         true
     }
 
-    /// What keeps a cluster going over the years; none where it can't be done now.
+    /// Performs a maintenance action. Returns its name, or `None` if it is not possible now.
     fn keep_up(&mut self, action: Action, recorder: &Recorder) -> Option<&'static str> {
         match action {
             Action::Upgrade => {
@@ -353,18 +353,18 @@ impl Arena {
 
     fn pause_queue(&mut self, is_paused: bool) -> bool {
         let is_done = self.ask_master(if is_paused { "/v1/queue:pause" } else { "/v1/queue:resume" });
-        // Where there was no answer, it may be paused all the same.
+        // A request to pause may have taken effect even without a response.
         self.is_queue_paused = is_paused || (self.is_queue_paused && !is_done);
         is_done
     }
 
-    /// Drains a worker, and starts another one. False where nobody can be asked to.
+    /// Drains a worker and starts a replacement. Returns false if the worker or the master is unavailable.
     fn drain(&mut self, worker: usize) -> bool {
         if self.workers[worker].is_none() || self.is_away[worker] {
             return false;
         }
         let id = &self.names[worker];
-        // It may be cut off, or have no link yet after a restart of the master.
+        // The worker may be partitioned, or not linked yet after a restart of the master.
         if !self.ask_master(&format!("/v1/nodes/{id}:drain")) {
             return false;
         }
@@ -378,14 +378,14 @@ impl Arena {
         true
     }
 
-    /// Starts what an operator starts by mistake. False where the mistake can't be made now.
+    /// Starts a misconfigured process. Returns false if the mistake is not possible now.
     fn err(&mut self, mistake: Mistake) -> bool {
         let mut command = match mistake {
             Mistake::SameName(worker) => {
                 if self.workers[worker].is_none() {
                     return false;
                 }
-                // Whichever of the two is second hears it.
+                // The worker that connects second logs this error.
                 self.reasons.insert(format!("another worker is connected as {}", self.names[worker]));
                 let mut command = self.worker_command(worker, "test", "secret");
                 command.args(["--node-id", &self.names[worker]]);
@@ -425,7 +425,7 @@ impl Arena {
         true
     }
 
-    /// Ends what was started by mistake. No stranger was taken by a master.
+    /// Kills the misconfigured processes, and checks that the master admitted none from another cluster.
     fn send_guests_away(&mut self) {
         for guest in self.guests.drain(..) {
             let is_stranger = matches!(guest.mistake, Mistake::OtherSecret | Mistake::OtherCluster);
@@ -439,7 +439,7 @@ impl Arena {
         }
     }
 
-    /// Does harm, or undoes it. What is dead can't be hurt again, and is started only once.
+    /// Injects or heals a fault. Killing a dead node or starting a running one does nothing.
     pub fn act(&mut self, action: Action, recorder: &Recorder) {
         if matches!(action, Action::KillWorker(_) | Action::StopWorker(_) | Action::Cut(_)) {
             self.troubles.note_moment(Trouble::WorkerHarmed);
@@ -554,7 +554,7 @@ impl Arena {
         }
     }
 
-    /// Undoes all harm.
+    /// Heals all faults.
     pub fn heal(&mut self, recorder: &Recorder) {
         self.send_guests_away();
         self.act(Action::FreeDisk, recorder);
@@ -571,13 +571,13 @@ impl Arena {
         }
     }
 
-    /// Whoever has ended by himself, with his last words.
+    /// Returns the last log lines of nodes that exited unexpectedly, and the unexpected outcomes of operator actions.
     pub fn dead(&mut self) -> Vec<String> {
         let nodes = self.workers.iter_mut().chain([&mut self.master]);
         nodes.flatten().filter_map(Node::last_words).chain(self.wrong.drain(..)).collect()
     }
 
-    /// Lines of all logs that tell of a defect: panics, and errors that nothing here is the reason of.
+    /// Returns the log lines that indicate a bug: panics, and errors that no injected fault explains.
     pub fn defects(&self) -> Vec<String> {
         let has_reason = |line: &str| self.reasons.iter().any(|reason| line.contains(reason));
         logged_in(self.folder.path(), |line| {
@@ -585,7 +585,7 @@ impl Arena {
         })
     }
 
-    /// The store's own opinion, where this build has a command for it; the master is stopped for it.
+    /// Kills the master and runs `store verify`, if this build has that command.
     pub fn verify_store(&mut self) {
         self.master = None;
         let has = quipu().args(["help", "store"]).output().expect("runs").status.success();

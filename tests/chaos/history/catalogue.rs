@@ -1,4 +1,4 @@
-//! The jobs of a run, and what each of them must give: each is run once by one executor in this process.
+//! The jobs of a run and their expected results, which an embedded cluster with one executor computes.
 
 use super::check::End;
 use super::events::FailedRows;
@@ -12,26 +12,26 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-/// Rows of the table: some shards, and some results above what the log holds itself.
+/// Number of rows in the table: enough for several shards, and for results too large to inline in the job log.
 const TABLE_ROWS: u64 = 20_000;
-/// A build without optimisation does this part of the rows of the longest jobs.
+/// Divisor for the row counts of the longest jobs, which keeps them short in an unoptimised build.
 const PART: u64 = if cfg!(debug_assertions) { 200 } else { 1 };
-/// Takes a core about 10 ns a row.
+/// A formula that takes about 10 ns per row on one core.
 const HEAVY: &str =
     "math::sin(x) * math::exp(-x * x / 50.0) + if(x > 3.0 && x < 4.0, math::sqrt(x), x / (x * x + 1.0))";
-/// The default of a quantile differs between releases, which a rolling upgrade mixes.
+/// Many reductions. The quantile names its method, because the default differs between the releases of an upgrade.
 const MANY: &str = "count,sum,mean,min,max,argmin,argmax,variance,histogram(-10,10,20),quantile(0.9,exact)";
 
 pub struct Known {
-    /// As it is sent, without name and queue.
+    /// The job's spec, without its name and queue options.
     pub spec: JobSpec,
-    /// What becomes of it.
+    /// The job's expected outcome.
     pub end: End,
     size: Size,
 }
 
 pub struct Catalogue {
-    /// The table that maps read; it is to be uploaded.
+    /// The CSV input of the `map` jobs, which the caller uploads.
     pub table: Vec<u8>,
     jobs: Vec<Known>,
 }
@@ -42,7 +42,7 @@ impl Catalogue {
         fit[(plan.pick % fit.len() as u64) as usize]
     }
 
-    /// Lets maps read what was uploaded.
+    /// Makes the `map` jobs read the upload with `digest`.
     pub fn use_upload(&mut self, digest: &str) {
         for job in &mut self.jobs {
             if let JobKind::Map { input, .. } = &mut job.spec.kind {
@@ -173,7 +173,7 @@ fn generated() -> Vec<(Size, JobSpec)> {
                 spec.exact = true;
             }),
         ),
-        // Every hundred thousandth row fails: the lowest is told, whichever is found first.
+        // One row in 100,000 fails. The lowest must be reported, whichever is found first.
         (Medium, reduced("x / (99999 - x % 100000)", "x=0:5000000:1", "sum")),
         (Medium, with(sweep("x / (6999 - x % 7000)", "x=0:60000:1"), |spec| spec.format = RowFormat::Csv)),
         (Medium, with(reduced("x / (99999 - x % 100000)", &format!("x=0:{}:1", 3_000_000 / PART), "sum,argmax"), skip)),
@@ -194,7 +194,7 @@ fn generated() -> Vec<(Size, JobSpec)> {
     ]
 }
 
-/// Changes a map's spec, and gives its formula and condition.
+/// Changes the spec of a `map` job, and returns its formula and condition.
 type Adapt = fn(&mut JobSpec) -> (&'static str, Option<&'static str>);
 
 fn maps() -> Vec<(Size, Adapt)> {

@@ -1,31 +1,31 @@
-//! The history checker: what clients saw, against what a job log promises. A pure function.
+//! The history checker: a pure function that compares the clients' observations with the job log's guarantees.
 //!
-//! It knows of a job only what answers have said. Two answers have an order only where one was there before the other
-//! was asked for, so nothing is held against the master that a slow client could have caused.
+//! The checker knows a job only from responses. Two responses are ordered only if one arrived before the other was
+//! requested, so a slow client cannot cause a false report.
 
 use super::events::{Event, FailedRows, Moment, Sight};
 use quipu_api::service::JobState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How a job may end.
+/// The outcome of a job.
 #[derive(Clone, Debug, PartialEq)]
 pub enum End {
-    /// With this result, in spite of these rows.
+    /// The job succeeds with `result`, although the rows in `failed` have errors.
     Succeeded { result: Arc<[u8]>, failed: FailedRows },
-    /// With this code; where a row is to blame, with the lowest.
+    /// The job fails with `code`. If a row is the cause, `failed` names the lowest such row.
     Failed { code: String, failed: Option<FailedRows> },
 }
 
 #[derive(Clone, Debug)]
 pub struct Expected {
-    /// How it ends if it may run.
+    /// The job's outcome if it runs.
     pub end: End,
-    /// Whether it was (or may have been) cancelled.
+    /// Whether a client may have cancelled the job.
     pub may_be_cancelled: bool,
-    /// The key of the job that it waits for, and whether only for its success.
+    /// The key of the job's dependency, and whether that dependency must succeed.
     pub after: Option<(String, bool)>,
-    /// Whether it may be tried again.
+    /// Whether the job may be retried.
     pub retried: bool,
 }
 
@@ -38,7 +38,7 @@ struct Look<'a> {
 #[derive(Default)]
 struct Story<'a> {
     acknowledged_at: Option<Moment>,
-    /// Since when it may be gone, and since when it must be.
+    /// When a client first asked to forget the job, after which it may be missing.
     forgetting_at: Option<Moment>,
     forgotten_at: Option<Moment>,
     looks: Vec<Look<'a>>,
@@ -46,7 +46,7 @@ struct Story<'a> {
 }
 
 impl<'a> Story<'a> {
-    /// Whether whoever asks at this moment is to find it.
+    /// Returns whether a request sent at `asked` must find the job.
     fn must_be_there(&self, asked: Moment) -> bool {
         self.acknowledged_at.is_some_and(|then| then < asked) && self.forgetting_at.is_none()
     }
@@ -56,7 +56,7 @@ impl<'a> Story<'a> {
     }
 }
 
-/// Says what is wrong with a history; nothing, if the master kept its promises.
+/// Returns the violations in a history, which is none if the master kept its guarantees.
 pub fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut names = Names::default();
@@ -125,7 +125,7 @@ pub fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<Str
     wrong
 }
 
-/// Which key is which job.
+/// The mapping between idempotency keys and job ids.
 #[derive(Default)]
 struct Names {
     submitted: BTreeSet<String>,
@@ -155,8 +155,8 @@ impl Names {
     }
 }
 
-/// Whether a job that was seen in one state may be seen in the other later: along the legal arrows, of which only a job
-/// that may be tried again has the one back to its beginning.
+/// Returns whether legal transitions lead from `from` to `to`. Only a job that may be retried can return to
+/// `Scheduled`.
 fn may_become(from: JobState, to: JobState, retried: bool) -> bool {
     let mut seen = vec![from];
     let mut next = 0;
@@ -175,7 +175,7 @@ fn may_become(from: JobState, to: JobState, retried: bool) -> bool {
 fn check_states(id: u64, story: &Story<'_>, expected: &Expected, kills: &[Moment], wrong: &mut Vec<String>) {
     let mut ended: Option<&Look<'_>> = None;
     for (number, look) in story.looks.iter().enumerate() {
-        // Sights of the same state follow each other without end; their last one is enough.
+        // A state is observed many times, so compare only with its latest observation.
         let mut before: BTreeMap<&str, &Look<'_>> = BTreeMap::new();
         if !look.sight.state.is_final() || ended.is_none() {
             for earlier in story.looks[..number].iter().filter(|earlier| earlier.at < look.asked) {
@@ -268,7 +268,7 @@ fn check_end(
     }
 }
 
-/// A job that waits for another one runs after that one has ended.
+/// Checks that a job runs only after its dependency has ended.
 fn check_order(
     id: u64,
     key: &str,
@@ -293,7 +293,7 @@ fn check_order(
     }
 }
 
-/// Where two results differ first.
+/// Describes the first difference between two results.
 fn difference(found: &[u8], expected: &[u8]) -> String {
     let at = found.iter().zip(expected).take_while(|(a, b)| a == b).count();
     let around = |bytes: &[u8]| {

@@ -1,5 +1,5 @@
-//! Clients: lanes that submit what was planned, and observers that look at what became of it. Everything that they see
-//! is written down; nothing is judged here.
+//! The clients of a run: lanes submit the planned jobs, and observers poll them. They record everything that they see,
+//! and leave the checks to other modules.
 
 use super::catalogue::Catalogue;
 use super::events::{Event, FailedRows, Moment, Recorder, Sight};
@@ -18,43 +18,43 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Ten times what any fault of a plan lasts.
+/// Timeout for a request and its retries: ten times the longest planned fault.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 /// Pause before a request is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Pause of an observer between two rounds of looks.
+/// Pause between two polling rounds of an observer.
 const LOOK_PAUSE: Duration = Duration::from_millis(if cfg!(debug_assertions) { 600 } else { 40 });
-/// Jobs that an observer looks at before it looks for newer ones.
+/// Number of jobs that an observer polls before it refreshes the list of open jobs.
 const LOOKS: usize = 40;
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-/// The key of the job that repeats the one of this key.
+/// Returns the idempotency key for the retry of the job with `key`.
 pub fn again(key: &str) -> String {
     format!("{key}-again")
 }
 
-/// The key that a job was submitted with.
+/// Returns the idempotency key that a job was submitted with.
 fn key_of(view: &JobView) -> String {
     let name = view.name.clone().unwrap_or_default();
     if view.retry_of.is_some() { again(&name) } else { name }
 }
 
 pub struct Clients<'a> {
-    /// What each client is like.
+    /// The template from which each client is copied.
     model: Client,
     pub clock: Clock,
     pub catalogue: &'a Catalogue,
     pub recorder: &'a Recorder,
-    /// Acknowledged jobs that nobody has seen the end of.
+    /// Acknowledged jobs that no observer has seen finish.
     open: Mutex<BTreeSet<u64>>,
-    /// Those whose end was seen, and their results; of this round, and of earlier ones.
+    /// Jobs whose final state and result were seen in this round. `settled` has those of earlier rounds.
     ended: Mutex<BTreeMap<u64, JobView>>,
     settled: Mutex<BTreeMap<u64, JobView>>,
-    /// Keys of jobs that were tried again.
+    /// Keys of the jobs that were retried.
     retried: Mutex<BTreeSet<String>>,
     forgotten: AtomicUsize,
     ids: Mutex<BTreeMap<String, u64>>,
-    /// Set when observers are to end.
+    /// Whether the observers should stop.
     stop: AtomicBool,
 }
 
@@ -78,7 +78,7 @@ impl<'a> Clients<'a> {
         self.model.another()
     }
 
-    /// From now on what has ended may be forgotten: no request of its round will name it.
+    /// Allows finished jobs to be forgotten, since no request of the new round refers to them.
     pub fn begin_round(&self) {
         let mut ended = std::mem::take(&mut *lock(&self.ended));
         lock(&self.settled).append(&mut ended);
@@ -113,7 +113,7 @@ impl<'a> Clients<'a> {
         self.recorder.record(Event::Odd { what });
     }
 
-    /// Asks again and again until there is an answer that is one; nothing if there is none for a long time.
+    /// Repeats a request until it gets a response other than "busy". Returns `None` after a timeout.
     pub fn insist(
         &self,
         client: &mut Client,
@@ -135,7 +135,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Uploads the table, and gives its digest.
+    /// Uploads the table, and returns its digest.
     pub fn upload(mut client: Client, table: &[u8]) -> String {
         let headers = [("content-type", "application/octet-stream")];
         let answer = wait_for("an upload", PATIENCE, || {
@@ -144,7 +144,7 @@ impl<'a> Clients<'a> {
         answer.json()["digest"].as_str().unwrap_or_else(|| panic!("{answer:?}")).to_owned()
     }
 
-    /// Submits what was planned for one lane of a round, when it was planned.
+    /// Submits one lane's jobs of a round at their planned times.
     pub fn submit_all(&self, begun: Instant, submissions: &[Submission]) {
         let mut client = self.client();
         let mut repeats = Vec::new();
@@ -164,7 +164,7 @@ impl<'a> Clients<'a> {
             }
             repeats.extend(submission.jobs.iter().zip(specs).filter(|(plan, _)| plan.again));
         }
-        // The same keys once more, after whatever has happened since.
+        // Resubmit some keys, to check idempotency across the faults since their first submission.
         for (plan, spec) in repeats {
             self.submit(&mut client, &plan.key, &spec);
         }
@@ -201,7 +201,7 @@ impl<'a> Clients<'a> {
         self.accepted(asked, key, &answer)
     }
 
-    /// Notes the answer to a request for a job.
+    /// Records the response to a submission, and returns the job's id.
     fn accepted(&self, asked: Moment, key: &str, answer: &Answer) -> Option<u64> {
         match (answer.status, serde_json::from_slice::<JobView>(&answer.body)) {
             (202, Ok(view)) => {
@@ -232,7 +232,7 @@ impl<'a> Clients<'a> {
             let line: Value = serde_json::from_str(line).unwrap_or_default();
             match line["job"].as_u64() {
                 Some(id) => self.acknowledged(&plan.key, id),
-                // Whatever the batch did not take is taken alone, or is told of there.
+                // Submit a refused job alone, which either succeeds or records the error.
                 None => {
                     self.submit(client, &plan.key, spec);
                 }
@@ -247,10 +247,10 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// What a lane does about a job beyond submitting it.
+    /// Streams the result of a submitted job, or cancels it, as its plan says.
     fn go_on(&self, client: &mut Client, plan: &JobPlan, id: u64) {
         if plan.stream {
-            // Broken off or refused it is asked for again by an observer.
+            // If the stream breaks or is refused, an observer fetches the result later.
             self.try_result(client, id);
         }
         if let Some(after) = plan.cancel_after {
@@ -281,7 +281,7 @@ impl<'a> Clients<'a> {
         self.recorder.record(Event::Seen { asked, id: view.id.0, sight });
     }
 
-    /// What operators do in a round, when it was planned.
+    /// Performs a round's operator actions on jobs at their planned times.
     pub fn do_chores(&self, begun: Instant, chores: &[(Duration, Chore)]) {
         let mut client = self.client();
         for (at, chore) in chores {
@@ -297,14 +297,14 @@ impl<'a> Clients<'a> {
     fn retry(&self, client: &mut Client, pick: u64) {
         let view = {
             let mut settled = lock(&self.settled);
-            // What waited for others is tried again with them, which is not for here; and once is enough.
+            // Skip jobs with dependencies, which would be retried with them, and jobs that are retries already.
             let fits =
                 |view: &&JobView| view.state != JobState::Succeeded && view.after.is_empty() && view.retry_of.is_none();
             let count = settled.values().filter(fits).count();
             let Some(id) = settled.values().filter(fits).nth(pick as usize % count.max(1)).map(|view| view.id.0) else {
                 return;
             };
-            // It stays: its retry names it.
+            // The job must never be forgotten, because its retry refers to it.
             settled.remove(&id)
         };
         let Some(view) = view else { return };
@@ -333,7 +333,7 @@ impl<'a> Clients<'a> {
         let answer = self.insist(client, "POST", &format!("{JOBS_PATH}:forget"), &[JSON], body.as_bytes());
         let Some(answer) = answer else { return };
         match serde_json::from_slice::<ChangedJobs>(&answer.body) {
-            // Of those that a request without an answer has removed, it says that they are not there.
+            // Jobs are unknown if an earlier attempt removed them but its response was lost.
             Ok(changed) if changed.refused.iter().all(|refused| refused.error.code == "unknown_job") => {
                 self.forgotten.fetch_add(ids.len(), Ordering::Relaxed);
                 self.recorder.record(Event::Forgotten { ids });
@@ -349,7 +349,7 @@ impl<'a> Clients<'a> {
             let answer = self.insist(client, "POST", &format!("{JOBS_PATH}/{id}:{action}"), &[], b"");
             match answer {
                 Some(answer) if answer.status == 200 => {}
-                // It has ended.
+                // The job has already finished.
                 Some(answer) if answer.status == 409 => return,
                 Some(answer) => return self.odd(format!("to {action} job {id} was answered {answer:?}")),
                 None => return,
@@ -358,7 +358,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Looks at a job, if there is an answer.
+    /// Fetches and records a job's state. Returns `None` if the master does not return the job.
     fn look(&self, client: &mut Client, id: u64) -> Option<JobView> {
         let asked = self.recorder.now();
         let answer = client.get(&format!("{JOBS_PATH}/{id}")).ok().filter(|answer| !answer.is_busy())?;
@@ -378,7 +378,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Reads a whole result, if there is one. The answer otherwise.
+    /// Requests a job's result, and records it on success. Returns the response, if there is one.
     fn try_result(&self, client: &mut Client, id: u64) -> Option<Answer> {
         let answer = client.get(&format!("{JOBS_PATH}/{id}/results")).ok()?;
         if answer.status == 200 {
@@ -387,7 +387,7 @@ impl<'a> Clients<'a> {
         Some(answer)
     }
 
-    /// Reads the result of a job that has succeeded; false if that was to be tried again.
+    /// Reads the result of a job that has succeeded. Returns false if the caller should retry.
     pub fn read_result(&self, client: &mut Client, id: u64) -> bool {
         match self.try_result(client, id) {
             None => false,
@@ -400,12 +400,12 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Looks at open jobs until it is told to end; reads the result of each that has succeeded.
+    /// Polls the open jobs until the clients stop, and reads the result of each job that has succeeded.
     pub fn observe(&self, mut client: Client, number: usize) {
         let mut round = number;
         while !self.is_stopped() {
             let open: Vec<u64> = self.open().into_iter().collect();
-            // Observers begin in different places.
+            // Observers start at different offsets.
             let from = if open.is_empty() { 0 } else { round * LOOKS % open.len() };
             round += 1;
             for &id in open.iter().cycle().skip(from).take(LOOKS.min(open.len())) {
@@ -419,7 +419,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Lists all jobs, page by page, and gives those that clients have submitted; nothing if the master did not answer.
+    /// Lists all pages of jobs, and returns those that clients submitted. Returns `None` if the listing fails.
     pub fn list(&self) -> Option<BTreeMap<u64, JobState>> {
         let mut client = self.client();
         let mut states = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What clients saw, in the order in which they saw it.
+//! The clients' observations, in the order in which they were made.
 
 use quipu_api::service::{JobState, JobView};
 use std::collections::BTreeSet;
@@ -7,22 +7,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub type Moment = usize;
 
-/// A job as an answer showed it.
+/// The state of a job in one response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sight {
-    /// Its name, which is the key that it was submitted with.
+    /// The job's name, which equals its idempotency key.
     pub key: String,
     pub state: JobState,
     pub code: Option<String>,
     pub failed: FailedRows,
 }
 
-/// What is told of the rows of a job that failed.
+/// A summary of the failed rows that a job reports.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FailedRows {
     pub count: u64,
     pub first: Option<u64>,
-    /// Of all rows, codes and messages that are told.
+    /// Hash of all reported rows, codes and messages.
     pub digest: u64,
 }
 
@@ -36,8 +36,8 @@ impl FailedRows {
     }
 }
 
-/// One thing that a client did or saw. `asked` is the moment before the request was sent: an answer may be older than
-/// what others have written down meanwhile, but not older than that.
+/// An action or observation of a client. `asked` is the moment just before the request was sent. A response may be
+/// older than events that were recorded meanwhile, but not older than `asked`.
 #[derive(Clone, Debug)]
 pub enum Event {
     Submitted {
@@ -60,19 +60,19 @@ pub enum Event {
         asked: Moment,
         ids: BTreeSet<u64>,
     },
-    /// A request to cancel it is sent.
+    /// A client is about to request the job's cancellation.
     Cancelling {
         id: u64,
     },
-    /// It was answered.
+    /// The master acknowledged the cancellation.
     Cancelled {
         id: u64,
     },
-    /// A request to forget these is sent.
+    /// A client is about to request that the jobs be forgotten.
     Forgetting {
         ids: BTreeSet<u64>,
     },
-    /// It was answered.
+    /// The master acknowledged that the jobs are forgotten.
     Forgotten {
         ids: BTreeSet<u64>,
     },
@@ -81,13 +81,13 @@ pub enum Event {
         bytes: Arc<[u8]>,
     },
     MasterEnded,
-    /// An answer that no fault explains.
+    /// A response that no fault explains.
     Odd {
         what: String,
     },
 }
 
-/// Writes events down, for any number of threads.
+/// A thread-safe log of events.
 #[derive(Default)]
 pub struct Recorder {
     events: Mutex<Recorded>,
@@ -96,7 +96,7 @@ pub struct Recorder {
 #[derive(Default)]
 struct Recorded {
     events: Vec<Event>,
-    /// Every result once, so that ten thousand equal ones cost one.
+    /// The distinct results, so that equal results share their memory.
     results: BTreeSet<Arc<[u8]>>,
 }
 
@@ -105,7 +105,7 @@ impl Recorder {
         self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The moment to ask at.
+    /// Returns the current moment, which is the index of the next event.
     pub fn now(&self) -> Moment {
         self.lock().events.len()
     }

@@ -1,12 +1,12 @@
-//! Whether what clients saw of each job is linearizable: whether each submit, cancel, forget and read can be given one moment
-//! between its request and its answer, so that in this order they are those of a single copy of the job.
+//! Checks that each job's history is linearizable: each submit, cancel, forget and read must fit at one moment between
+//! its request and its response, in an order that a single copy of the job could produce.
 //!
 //! ```text
 //!   absent --submit--> open --cancel, or by itself--> ended, in one state --forget--> gone
 //! ```
-//! A job never goes back, so no search is needed. An order exists exactly if each arrow has a moment that is after the request
-//! that causes it, after every request that was answered with an earlier phase, and before every answer with this phase or a
-//! later one. A request without an answer may take effect at any later time, or never.
+//! A job never returns to an earlier phase, so no search is needed. An order exists if and only if each transition has
+//! a moment after the request that causes it, after every request that read an earlier phase, and before every response
+//! with this or a later phase. A request without a response may take effect at any later time, or never.
 
 use super::events::{Event, Moment};
 use quipu_api::service::JobState;
@@ -21,13 +21,13 @@ enum JobPhase {
 
 #[derive(Default)]
 struct Operations {
-    /// The first requests of their kind.
+    /// When the first request of each kind was sent.
     submit: Option<Moment>,
     cancel: Option<Moment>,
     forget: Option<Moment>,
-    /// The last request that has read a phase.
+    /// When the last request that read each phase was sent.
     last_asked: BTreeMap<JobPhase, Moment>,
-    /// The first answer by which a phase was reached.
+    /// When the first response that showed each phase arrived.
     first_answered: BTreeMap<JobPhase, Moment>,
     ends: BTreeSet<&'static str>,
 }
@@ -63,7 +63,7 @@ impl Operations {
     }
 }
 
-/// Names the jobs whose histories are not linearizable.
+/// Returns a violation for each job whose history is not linearizable.
 pub fn check(events: &[Event]) -> Vec<String> {
     let (mut jobs, mut submits) = (BTreeMap::<u64, Operations>::new(), BTreeMap::new());
     for (at, event) in events.iter().enumerate() {
@@ -99,7 +99,7 @@ pub fn check(events: &[Event]) -> Vec<String> {
 }
 
 #[test]
-fn stale_reads_are_found_and_slow_ones_are_not() {
+fn stale_reads_differ_from_slow_reads() {
     use JobState::{Cancelled, Queued, Succeeded};
     let seen = |asked, state| {
         let sight = super::events::Sight { key: "k".into(), state, code: None, failed: Default::default() };
@@ -107,7 +107,7 @@ fn stale_reads_are_found_and_slow_ones_are_not() {
     };
     let (cancelling, cancelled) = (|| Event::Cancelling { id: 1 }, || Event::Cancelled { id: 1 });
     let (forgetting, missing) = (|| Event::Forgetting { ids: [1].into() }, |asked| Event::Missing { asked, id: 1 });
-    // They begin with event 2.
+    // Each case starts at event 2, after the submission and its acknowledgement.
     for (events, is_linearizable) in [
         (vec![seen(2, Succeeded), seen(2, Queued)], true),
         (vec![seen(2, Succeeded), seen(3, Queued)], false),

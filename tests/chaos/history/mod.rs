@@ -1,16 +1,16 @@
-//! Random faults, and what operators do on purpose and by mistake, over a cluster of real processes while clients submit
-//! jobs of every kind: nothing that was acknowledged is lost, nothing is done twice, every result has the right bits,
-//! whatever the schedule.
+//! Injects random faults, maintenance and operator mistakes into a cluster of real processes while clients submit jobs
+//! of every kind. Under any schedule, no acknowledged job is lost or duplicated, and every result is bit-identical to
+//! the expected one.
 //!
-//! `QUIPU_CHAOS_ROUNDS` says how many rounds to play, `QUIPU_CHAOS_SEED` with which schedule, `QUIPU_CHAOS_FIRST` from which
-//! round on, and `QUIPU_CHAOS_WITHOUT` which actions to leave out (`12.3,12.5`): `scripts/chaos-year` runs a year of it, and
-//! makes what fails smaller. Where network namespaces can be made (root, iproute2) the faults are also partitions: the run
-//! then takes place in the master's namespace. Root is also needed to fill a disk, and libfaketime to change clocks.
+//! `QUIPU_CHAOS_ROUNDS` sets the number of rounds, `QUIPU_CHAOS_SEED` the schedule, `QUIPU_CHAOS_FIRST` the first
+//! round, and `QUIPU_CHAOS_WITHOUT` the actions to skip (`12.3,12.5`). `scripts/chaos-year` simulates a year, and
+//! shrinks failures. If network namespaces are available (root, iproute2), the faults include partitions, and the test
+//! runs in the master's namespace. Filling a disk also needs root, and changing clocks needs libfaketime.
 //!
-//! Reading order: [`plan`] makes rounds of jobs and faults of a seed; [`catalogue`] has the jobs and what each must
-//! give; [`arena`] holds the processes and does them harm; [`clients`] submit and look, and write down what they saw as
-//! [`events`]; [`check`] says what is wrong with that, and [`recurring`] whether a schedule kept to its days; [`alerts`] judges who would
-//! have been called. [`linear`] checks that each job is linearizable, and [`several`] does harm to three masters.
+//! Reading order: [`plan`] derives rounds of jobs and faults from a seed. [`catalogue`] has the jobs and their expected
+//! results. [`arena`] runs the processes and injects the faults. [`clients`] submit and poll jobs, and record
+//! [`events`], which [`check`] and [`linear`] verify. [`recurring`] checks a daily schedule, and [`alerts`] the
+//! alerting rules. [`several`] injects faults into three masters.
 
 mod alerts;
 mod arena;
@@ -30,11 +30,11 @@ use plan::{Action, WORKERS, round};
 use run::{Part, run};
 use std::env;
 
-/// Rounds of a run that nobody has asked more of.
+/// Default number of rounds.
 const ROUNDS: u64 = 6;
-/// Its schedule has every kind of fault.
+/// The default seed, whose schedule has every kind of fault.
 const SEED: u64 = 313;
-/// Name of the master's host, for the run within it.
+/// Environment variable with the name of the master's namespace, set when the test reruns itself there.
 const INSIDE: &str = "CHAOS_HISTORY_HOST";
 
 fn number(name: &str, default: u64) -> u64 {
@@ -42,14 +42,14 @@ fn number(name: &str, default: u64) -> u64 {
 }
 
 #[test]
-fn random_faults_lose_nothing_that_was_acknowledged() {
-    on_hosts("history::random_faults_lose_nothing_that_was_acknowledged", WORKERS, ROUNDS, run);
+fn random_faults_lose_no_acknowledged_job() {
+    on_hosts("history::random_faults_lose_no_acknowledged_job", WORKERS, ROUNDS, run);
 }
 
 #[test]
 #[ignore = "takes minutes: docs/TESTING.md has its command"]
-fn three_masters_lose_nothing_and_are_linearizable() {
-    on_hosts("history::three_masters_lose_nothing_and_are_linearizable", several::HOSTS, 18, several::faults);
+fn three_masters_are_linearizable() {
+    on_hosts("history::three_masters_are_linearizable", several::HOSTS, 18, several::faults);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn lossy_network_between_masters_loses_nothing() {
 
 #[test]
 #[ignore = "needs two builds: scripts/rolling-upgrade"]
-fn rolling_upgrade_and_downgrade_lose_nothing() {
+fn rolling_upgrade_round_trip_loses_nothing() {
     let old = env::var_os(arena::OTHER_BUILD).expect("the old build");
     several::upgrade(number("QUIPU_CHAOS_SEED", SEED), number("QUIPU_CHAOS_ROUNDS", 1), &old);
 }
@@ -95,7 +95,7 @@ fn on_hosts(test: &str, count: usize, rounds: u64, run: fn(&Part, Option<Hosts>)
 }
 
 #[test]
-fn a_seed_is_a_schedule() {
+fn seed_determines_schedule() {
     let rounds: Vec<_> = (0..200).map(|number| round(SEED, number)).collect();
     assert!(rounds.iter().zip(0..).all(|(planned, number)| *planned == round(SEED, number)), "the same each time");
     assert!((0..200).any(|number| round(SEED, number) != round(SEED + 1, number)), "other seeds are other schedules");

@@ -1,4 +1,4 @@
-//! What a seed stands for: rounds of jobs and faults. Pure, so that the same seed is the same schedule.
+//! Derives rounds of jobs and faults from a seed. The code is pure, so a seed always gives the same schedule.
 
 use std::time::Duration;
 
@@ -6,19 +6,20 @@ pub const LANES: usize = 3;
 pub const WORKERS: usize = 3;
 /// Time within which a round's jobs are submitted and its faults begin.
 const ROUND_MS: u64 = 3_500;
-/// Of so many rounds the last are quiet: nodes are only looked after, so that nobody has a reason to be called.
+/// Length of a cycle of rounds. Its last `QUIET` rounds have only operator actions and maintenance, during which alerts
+/// should clear.
 const SEASON: u64 = 20;
 const QUIET: u64 = 7;
-/// Jobs of a round, about.
+/// Approximate number of jobs in a round.
 const JOBS: u64 = 60;
-/// What a round's clocks go forward at most. 500 rounds are a year.
+/// Largest forward jump of the clocks in a round. On average, 500 rounds make a year.
 const ROUND_MINUTES_MAX: u64 = 35 * 60;
-/// How long a trouble lasts that must raise an alert; without workers, half of it.
+/// Duration of a fault that must raise an alert. The loss of all workers lasts half as long.
 const LONG: Duration = Duration::from_secs(9);
-/// Longest key batch.
+/// Largest number of jobs in a batch.
 const BATCH_JOBS_MAX: u64 = 12;
 
-/// SplitMix64: a few lines that stay the same for ever.
+/// A `SplitMix64` generator, implemented here so that no dependency update changes a seed's schedule.
 pub struct Dice(u64);
 
 impl Dice {
@@ -41,7 +42,7 @@ impl Dice {
         self.next() % bound
     }
 
-    /// True so many times of a hundred.
+    /// Returns true with a probability of `percent` in 100.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
@@ -65,101 +66,100 @@ pub enum Size {
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobPlan {
     pub key: String,
-    /// Which sort of job.
     pub size: Size,
-    /// Picks one of the catalogue's jobs of that size.
+    /// A random number that selects one of the catalogue's jobs of this size.
     pub pick: u64,
     pub priority: i8,
-    /// The job that it waits for, and whether for its success only.
+    /// The key of the job's dependency, and whether that dependency must succeed.
     pub after: Option<(String, bool)>,
-    /// Time from its submission until it may run.
+    /// Time from the job's submission until it may run.
     pub delay: Option<Duration>,
     pub retries: u32,
-    /// When it is cancelled, from its acknowledgement on.
+    /// Time from the job's acknowledgement until a client cancels it.
     pub cancel_after: Option<Duration>,
-    /// Whether it is submitted once more, later, with the same key.
+    /// Whether the job is resubmitted later with the same key.
     pub again: bool,
-    /// Whether its result is read while it runs.
+    /// Whether the job's result is read while it runs.
     pub stream: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Submission {
-    /// Since the beginning of the round.
+    /// Time since the start of the round.
     pub at: Duration,
     pub jobs: Vec<JobPlan>,
 }
 
-/// Harm, and its end.
+/// A fault, an operator's action, or the end of either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     KillMaster,
-    /// On the same addresses and folder.
+    /// Restarts the master on the same addresses and data.
     StartMaster,
     KillWorker(usize),
-    /// A new one in its place.
+    /// Starts a replacement for the worker.
     StartWorker(usize),
     StopMaster,
     ContinueMaster,
     StopWorker(usize),
     ContinueWorker(usize),
-    /// The cable between it and the master, and so all others, is cut.
+    /// Partitions the worker from the master, and so from all other nodes.
     Cut(usize),
     Mend(usize),
-    /// It finishes what it has, and a new one takes its place.
+    /// Drains the worker, and starts a replacement.
     Drain(usize),
-    /// The master reads its configuration again.
+    /// Makes the master reload its configuration.
     Reload,
-    /// Nothing is leased until the end of the round, or until the queue is resumed.
+    /// Pauses the queue until it is resumed or the round ends.
     PauseQueue,
     ResumeQueue,
     Mistake(Mistake),
-    /// All nodes are stopped one by one, and started with another configuration, or as another build.
+    /// Restarts all nodes one at a time, with another configuration or binary.
     Upgrade,
-    /// One step in the replacement of the cluster's secret, with which all nodes are started again.
+    /// Takes one step in the rotation of the cluster's secret, and restarts all nodes.
     RotateSecret,
     /// Clients get a new token, and the old one is revoked.
     RenewToken,
-    /// The master's disk has only so much room, until the end of the round or until that is made.
+    /// Limits the free space on the master's disk until `FreeDisk` or the end of the round.
     FillDisk(Room),
     FreeDisk,
-    /// All clocks go forward by so many minutes.
+    /// Moves all clocks forward by this number of minutes.
     Jump(i64),
-    /// They are so many minutes late, until the end of the round or until they are right again.
+    /// Sets all clocks back by this number of minutes, until `SetRight` or the end of the round.
     SetBack(i64),
     SetRight,
 }
 
-/// What is left of a disk.
+/// The free space that remains on a filled disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
-    /// Enough to finish what was taken on.
+    /// Enough to finish the accepted jobs.
     Little,
     /// Not even enough for the job log.
     None,
 }
 
-/// What operators do about jobs, whatever becomes of nodes meanwhile.
+/// An operator's action on jobs, independent of the faults of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Chore {
-    /// One that has failed or was cancelled is tried again.
+    /// Retries a failed or cancelled job, which the number selects.
     Retry(u64),
-    /// Half of the ended jobs of earlier rounds go.
+    /// Forgets half of the finished jobs of earlier rounds.
     Forget,
-    /// An open job is paused, and resumed after so many milliseconds.
+    /// Pauses the open job that the first number selects, for the second number of milliseconds.
     Pause(u64, u64),
 }
 
-/// What an operator starts by mistake, until the end of the round.
+/// A misconfigured process, which runs until the end of the round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
-    /// A second worker under the name of this one.
+    /// A second worker with this worker's node id.
     SameName(usize),
     /// A worker with the secret of another cluster.
     OtherSecret,
-    /// A worker that is told another cluster id.
+    /// A worker with another cluster id.
     OtherCluster,
-    /// A master with a store of its own.
+    /// A second master with a separate store.
     SecondMaster,
 }
 
@@ -208,7 +208,7 @@ fn submissions(seed: u64, round: u64, lane: u64) -> Vec<Submission> {
         let jobs = (0..count)
             .map(|_| {
                 let key = format!("s{seed}-r{round}-l{lane}-{}", keys.len());
-                // Others of the same request have no number yet that it could name.
+                // A job cannot depend on one in the same batch, which has no id yet.
                 let after = if first > 0 && dice.percent(8) {
                     Some((dice.pick(&keys[..first]).clone(), dice.percent(60)))
                 } else {
@@ -244,7 +244,7 @@ fn job(dice: &mut Dice, key: String, after: Option<(String, bool)>, alone: bool)
     }
 }
 
-/// What operators do, beside the faults.
+/// Generates operator actions and mistakes.
 fn operators(dice: &mut Dice) -> Vec<(Duration, Action)> {
     let mut actions = Vec::new();
     for _ in 0..dice.below(3) {
@@ -267,14 +267,14 @@ fn operators(dice: &mut Dice) -> Vec<(Duration, Action)> {
     actions
 }
 
-/// What a year brings: time goes by, and things are renewed before they end.
+/// Generates the passage of time, and maintenance such as upgrades and the renewal of credentials.
 fn upkeep(dice: &mut Dice) -> Vec<(Duration, Action)> {
     let mut at = |from, to| Duration::from_millis(from + dice.below(to - from));
     let (first, second) = (at(0, ROUND_MS), at(0, ROUND_MS));
     let soon = second + at(300, 1_500);
     let mut actions = vec![(first, Action::Jump(dice.below(ROUND_MINUTES_MAX).cast_signed()))];
     match dice.below(20) {
-        // As time servers do.
+        // Step the clock back, as NTP may.
         0..=2 => {
             let minutes = 1 + dice.below(90).cast_signed();
             actions.extend([(second, Action::SetBack(minutes)), (soon, Action::SetRight)]);
@@ -284,7 +284,7 @@ fn upkeep(dice: &mut Dice) -> Vec<(Duration, Action)> {
         7..=8 => actions.push((second, Action::Upgrade)),
         9..=10 => actions.push((second, Action::RotateSecret)),
         11 => actions.push((second, Action::RenewToken)),
-        // Longer than anybody should have to wait for an operator.
+        // These two faults last long enough to require an alert.
         12 => actions.extend([(first, Action::FillDisk(Room::Little)), (first + LONG, Action::FreeDisk)]),
         13 => {
             for worker in 0..WORKERS {
@@ -315,7 +315,7 @@ fn faults(dice: &mut Dice) -> Vec<(Duration, Action)> {
     for _ in 0..=dice.below(3) {
         let at = Duration::from_millis(100 + dice.below(ROUND_MS - 500));
         let down = Duration::from_millis(dice.below(900));
-        // Mostly short, since a round is; at most 6 s.
+        // Most faults are short, like the round. None exceeds 6 s.
         let mut while_ = Duration::from_millis(1_000 + dice.below(2_000));
         if dice.percent(12) {
             while_ *= 2;

@@ -1,4 +1,4 @@
-//! A daily job over a year of a fast clock: whatever happens to clocks and masters, each day has its run, and one.
+//! Checks that a daily schedule runs exactly once per simulated day, despite clock changes and master restarts.
 
 use super::clients::Clients;
 use crate::support::http::Client;
@@ -7,19 +7,19 @@ use quipu_api::service::ScheduleView;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Ten times what a master takes to decide about a day, once it is there.
+/// Ten times what a running master needs to start or skip a day's run.
 const PATIENCE: Duration = Duration::from_secs(30);
 const HOUR_S: i64 = 3_600;
 const DAY_S: i64 = 24 * HOUR_S;
-/// Days since 1970 on which clocks go forward and back in Europe: 2026 and 2027.
+/// First and last days of European daylight saving time in 2026 and 2027, as days since 1970.
 const CHANGES: [(i64, i64); 2] = [(20_541, 20_751), (20_905, 21_122)];
 
-/// When the job of half past two in Paris is due on a day: a table rather than a calendar, since that is what is tested.
+/// Returns the Unix time of 02:30 in Paris on `day`. Uses a table, because the calendar code is under test.
 fn due_s(day: i64) -> i64 {
     let into_day = match CHANGES.iter().find(|(forward, back)| (*forward..=*back).contains(&day)) {
-        // There is no half past two: it is due after the gap.
+        // 02:30 does not exist on this day, so the run is due at the end of the gap.
         Some((forward, _)) if *forward == day => HOUR_S,
-        // Of the two in autumn it is the first.
+        // Summer time. On its last day 02:30 occurs twice, and the first counts.
         Some(_) => HOUR_S / 2,
         None => HOUR_S + HOUR_S / 2,
     };
@@ -29,7 +29,7 @@ fn due_s(day: i64) -> i64 {
 pub struct Recurring {
     path: String,
     since_s: i64,
-    /// Days without a run, for which there was a reason.
+    /// Number of days whose run was skipped because of a full disk.
     left_out: u64,
 }
 
@@ -44,7 +44,7 @@ impl Recurring {
         Self { path: format!("{SCHEDULES_PATH}/{id}"), since_s, left_out: 0 }
     }
 
-    /// Says what is wrong, once the master has had its time; runs may be refused while a disk is full.
+    /// Waits for all due runs, and returns a violation on timeout. Runs may be refused while the disk is full.
     pub fn check(&mut self, clients: &Clients<'_>, was_disk_full: bool) -> Option<String> {
         let deadline = Instant::now() + PATIENCE;
         let mut client = clients.client();
@@ -60,7 +60,7 @@ impl Recurring {
             let is_right = view.runs + view.missed == due.len() as u64
                 && view.failures_in_a_row == 0
                 && (view.missed == self.left_out || was_disk_full);
-            // The last one of all may be one that was left out.
+            // On a full disk, the latest run may be one of those skipped.
             if is_right && (last_s == due.last().copied() || was_disk_full) {
                 self.left_out = view.missed;
                 return None;
@@ -79,8 +79,8 @@ impl Recurring {
 }
 
 #[test]
-fn days_of_the_table_are_those_on_which_clocks_change() {
-    // 2026-03-29, 2026-10-25, 2027-03-28 and 2027-10-31, at one o'clock.
+fn table_lists_daylight_saving_changes() {
+    // 2026-03-29, 2026-10-25, 2027-03-28 and 2027-10-31, at 01:00 UTC.
     let changes = [1_774_746_000, 1_792_890_000, 1_806_195_600, 1_824_944_400];
     assert_eq!(CHANGES.map(|(forward, back)| [forward, back]).concat(), changes.map(|at: i64| at / DAY_S));
 }

@@ -1,4 +1,4 @@
-//! A run: rounds of jobs and faults of a seed, then peace, then the judgement.
+//! A run plays a seed's rounds of jobs and faults, lets the cluster settle, and checks the history.
 
 use super::alerts::Alerts;
 use super::arena::Arena;
@@ -16,16 +16,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Threads that look at jobs.
+/// Number of threads that poll jobs.
 const OBSERVERS: usize = 2;
-/// With more open jobs a round waits before it ends, so that a slow machine does not fall behind for ever.
+/// Number of open jobs at which a round waits before it ends, so that a slow machine does not fall ever further behind.
 pub const OPEN_MAX: usize = 150;
-/// Ten times what the jobs that are open take on a busy machine.
+/// Timeout for all open jobs to finish: ten times what they take on a busy machine.
 pub const END_PATIENCE: Duration = Duration::from_secs(200);
-/// Wrong things that are shown.
+/// Largest number of violations that a failure prints.
 pub const SHOWN_MAX: usize = 40;
 
-/// Ends observers, also where the run fails: threads are joined before a panic goes on.
+/// Stops the observers on drop, because `thread::scope` joins its threads before it propagates a panic.
 pub struct Stop<'a>(pub &'a Clients<'a>);
 
 impl Drop for Stop<'_> {
@@ -138,7 +138,7 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
     );
 }
 
-/// Reads everything once more, and says what is wrong with all that clients have seen.
+/// Reads all jobs and results once more, and returns the violations in the whole history.
 pub fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) -> Vec<String> {
     let mut wrong = Vec::new();
     for key in clients.retried() {
@@ -146,7 +146,7 @@ pub fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) ->
         expected.insert(again(&key), job);
     }
     if let Some(all) = clients.list() {
-        // Results of old jobs too, after all those restarts.
+        // Old results must also have survived the restarts.
         let mut client = clients.client();
         for (&id, _) in all.iter().filter(|(_, state)| **state == JobState::Succeeded) {
             wait_for("a result", END_PATIENCE, || clients.read_result(&mut client, id).then_some(()));
@@ -163,7 +163,7 @@ pub fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) ->
     [wrong, check(&events, &expected), super::linear::check(&events)].concat()
 }
 
-/// Notes what is to become of a round's jobs.
+/// Adds the expected outcomes of a round's jobs to `expected`.
 pub fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<String, Expected>) {
     for plan in round.lanes.iter().flatten().flat_map(|submission| &submission.jobs) {
         let job = Expected {
@@ -176,10 +176,10 @@ pub fn expect(round: &Round, catalogue: &Catalogue, expected: &mut BTreeMap<Stri
     }
 }
 
-/// Its name, when it is due, and what it is.
+/// An action with its name (`ROUND.ACTION`) and its time within the round.
 type Step = (String, Duration, Action);
 
-/// Lets clients do what a round has for them; `meanwhile` is told when that began.
+/// Runs a round's clients, and meanwhile calls `meanwhile` with the round's start time.
 pub fn while_submitting(round: &Round, clients: &Clients<'_>, meanwhile: impl FnOnce(Instant)) {
     clients.begin_round();
     let begun = Instant::now();

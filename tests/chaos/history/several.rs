@@ -1,5 +1,5 @@
-//! The same jobs and the same judgement over three masters and four workers, each on a host of its own. A round has one fault
-//! of the masters, and often a worker that is killed. Clients reach every master, whatever is cut between the nodes.
+//! Runs the jobs and checks of the history test on three masters and four workers, each on its own host. Every round
+//! has one fault of the masters, and often kills a worker. Partitions never separate clients from masters.
 
 use super::catalogue::Catalogue;
 use super::clients::{Clients, wait_until};
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 const WORKERS: usize = 4;
 pub const HOSTS: usize = MASTERS + WORKERS;
-/// More than all results of a run.
+/// Size of each master's disk, which holds all results of a run.
 const DISK: &str = "2g";
 /// Round trips of 15 to 36 ms between the masters, with reordering and loss, as arguments of `delay.py`.
 const LOSSY_NETWORK: [&str; 7] = ["5", "10", "20", "--jitter-ms", "3", "--loss-percent", "1"];
@@ -31,7 +31,7 @@ const REASONS: [&str; 5] = ["No space left", "Read-only", "StorageFull", "earlie
 enum MasterFault {
     LeaderAlone,
     LeaderWithHalfOfTheWorkers,
-    /// Nothing arrives at a master, or nothing of it does.
+    /// Drops all packets to a master, or all packets from it.
     OneWay,
     /// Two masters reach each other only through the third.
     Bridge,
@@ -39,14 +39,14 @@ enum MasterFault {
     KillOne,
     KillTwo,
     KillAll,
-    /// SIGSTOP for longer than its lease.
+    /// Stops the leader with SIGSTOP for longer than its lease.
     StopLeader,
     FullDisk,
     ReadOnlyDisk,
     ClockJump,
-    /// A master is lost with its disk, and a new one takes its place.
+    /// A master is lost with its disk, and a new master replaces it.
     Replace,
-    /// SIGTERM, and a new start.
+    /// A master gets SIGTERM, and restarts.
     Restart,
     /// A master restarts with an empty directory, and the same command.
     LostVolume,
@@ -57,7 +57,7 @@ enum MasterFault {
     HungDisk,
 }
 
-/// The fault of a round: all of them in some order, and then again in another.
+/// Returns the fault of a round. Rounds go through all faults, in a new random order each time.
 fn fault_of(seed: u64, round: u64) -> MasterFault {
     use MasterFault as F;
     let mut all = [
@@ -88,10 +88,10 @@ fn fault_of(seed: u64, round: u64) -> MasterFault {
 
 /// The nodes of a run.
 struct Victims {
-    /// First, so that they are unmounted before their folder goes.
+    /// Declared first, so that the disks are unmounted before the ensemble removes their directory.
     disks: Vec<SmallDisk>,
     ensemble: Ensemble,
-    /// Then a leader may refuse the workers of the other one.
+    /// Whether two builds are running, in which case a leader may refuse the other build's workers.
     has_two_builds: bool,
 }
 
@@ -102,12 +102,12 @@ fn let_pass(milliseconds: u64) {
 impl Victims {
     fn new(hosts: Option<Hosts>) -> Self {
         let mut ensemble = Ensemble::new(hosts.map_or(Site::Loopback, Site::Hosts));
-        // No shard is given up because of what is done to its workers.
+        // Never fail a shard because of injected faults.
         ensemble.settings = vec![("QUIPU_SCHEDULER__LEASE_TTL_MS", "3000"), ("QUIPU_SCHEDULER__ATTEMPTS_MAX", "1000")];
         Self { disks: Vec::new(), ensemble, has_two_builds: false }
     }
 
-    /// Drops the packets from the first of each pair to the second for so long; none without hosts.
+    /// Drops packets from the first host of each pair to the second for `milliseconds`. Returns `None` without hosts.
     fn cut(&self, pairs: &[(usize, usize)], milliseconds: u64) -> Option<()> {
         let Site::Hosts(hosts) = &self.ensemble.site else { return None };
         pairs.iter().for_each(|&(from, to)| hosts.black_hole("add", from, to));
@@ -116,7 +116,7 @@ impl Victims {
         Some(())
     }
 
-    /// Does harm and undoes it, but for the start of what is dead; none where this machine has no means for it.
+    /// Injects a fault and heals it, but does not restart dead nodes. Returns `None` if this machine cannot inject it.
     fn suffer(&mut self, fault: MasterFault, dice: &mut Dice) -> Option<()> {
         let leader = self.ensemble.leader();
         let one = (leader + *dice.pick(&[0, 0, 1, 2])) % MASTERS;
@@ -188,7 +188,7 @@ impl Victims {
         Some(())
     }
 
-    /// `master status` must not report health while the loss of another master would stop the cluster.
+    /// Asserts that `master status` reports a degraded cluster, which the loss of another master would stop.
     fn assert_degraded(&self) {
         wait_for("a degraded status", START_PATIENCE, || {
             (self.ensemble.run(&["master", "status"]).status.code() == Some(75)).then_some(())
@@ -206,13 +206,13 @@ impl Victims {
         self.wait_for_other_leader(master);
         disk.remount(&format!("size={DISK}"));
         if left_bytes == 0 {
-            // A write may have failed, which ends a master.
+            // A failed write may have made the master exit, so restart it in any case.
             self.ensemble.kill(master);
         }
         Some(())
     }
 
-    /// A file system becomes read-only when nothing is open on it, as at the start of a machine with a bad disk.
+    /// Restarts a master on a read-only disk, as after a boot with a bad disk. The remount needs all files closed.
     fn protect_disk(&mut self, master: usize) -> Option<()> {
         let disk = self.disks.get(master)?;
         self.ensemble.kill(master);
@@ -229,7 +229,7 @@ impl Victims {
         Some(())
     }
 
-    /// What nobody should have to read in a log, and who has ended by itself.
+    /// Returns the log lines that indicate a bug, and the last lines of nodes that exited unexpectedly.
     fn defects(&mut self) -> Vec<String> {
         let is_of_two_builds = |line: &str| self.has_two_builds && line.contains("run the same version on both");
         let has_reason = |line: &str| REASONS.iter().any(|reason| line.contains(reason)) || is_of_two_builds(line);
@@ -243,13 +243,13 @@ impl Victims {
         found
     }
 
-    /// Each master by itself has every job, result and upload.
+    /// Asserts that each master's own store has every job, result and upload.
     fn verify_stores(&mut self) {
         self.ensemble.wait_for_masters("the end of the log", |masters| {
             masters.iter().all(|master| master.behind == Some(0)).then_some(())
         });
         for master in 0..MASTERS {
-            // It votes already; the answer comes once it has everything.
+            // The master already votes, so this command only waits until it has caught up.
             self.ensemble.output(&["master", "add", &name(master)]);
         }
         self.ensemble.masters.clear();
@@ -260,7 +260,7 @@ impl Victims {
         }
     }
 
-    /// Plays the rounds, with `meanwhile` in each, and judges them.
+    /// Plays the rounds, calling `meanwhile` in each, and checks the history.
     fn play(mut self, part: &Part, adapt: impl Fn(Round) -> Round, mut meanwhile: impl FnMut(&mut Self, u64)) {
         let (begun, recorder, mut expected) = (Instant::now(), Recorder::default(), BTreeMap::new());
         let mut catalogue = Catalogue::make(self.ensemble.folder.path());
@@ -271,7 +271,7 @@ impl Victims {
         let settled = thread::scope(|scope| {
             let _stop = Stop(clients);
             for master in 0..MASTERS {
-                // Each stays with its master, also when that is cut off.
+                // Each observer keeps polling one master, even while that master is partitioned.
                 let client = self.ensemble.client_of([master]);
                 scope.spawn(move || clients.observe(client, master));
             }
@@ -286,7 +286,7 @@ impl Victims {
             }
             settle(clients)
         });
-        // Clients do not see elections, after which a job that was running is queued for a moment.
+        // An election briefly requeues running jobs. The history has no events for elections, so treat them as retries.
         expected.values_mut().for_each(|job| job.retried = true);
         let mut wrong = Vec::from_iter(settled.err());
         wrong.extend(judge(clients, expected));
@@ -311,8 +311,8 @@ pub fn faults(part: &Part, hosts: Option<Hosts>) {
     inject_faults(part, hosts, |round| round);
 }
 
-/// The same with delay and loss between the masters. TCP then carries less than 1 MB/s, and a replaced master copies
-/// every result, so only one job of a round may have a large one.
+/// Injects faults with delay and loss between the masters. TCP then carries less than 1 MB/s, and a replaced master
+/// copies every result, so only one job of a round may have a large result.
 pub fn faults_on_lossy_network(part: &Part, hosts: Hosts, clients: usize) {
     assert!((1..=LANES).contains(&clients), "there are 1 to {LANES} clients");
     let (directory, seed) = (tempfile::tempdir().expect("a directory"), part.seed.to_string());
@@ -324,7 +324,7 @@ pub fn faults_on_lossy_network(part: &Part, hosts: Hosts, clients: usize) {
     eprintln!("network: {} packets delayed, {} dropped", packets.forwarded, packets.dropped);
 }
 
-/// Returns the number of faults, which is less than that of rounds if this machine cannot inject some.
+/// Returns the number of injected faults, which is below the number of rounds if this machine cannot inject some.
 fn inject_faults(part: &Part, hosts: Option<Hosts>, adapt: impl Fn(Round) -> Round) -> u64 {
     let mut victims = Victims::new(hosts);
     victims.ensemble.expects = true;
@@ -341,7 +341,7 @@ fn inject_faults(part: &Part, hosts: Option<Hosts>, adapt: impl Fn(Round) -> Rou
             Some(()) => *done.entry(fault).or_default() += 1,
             None => eprintln!("skipped: {fault:?} needs root, iproute2, libfaketime and strace"),
         }
-        // In half of the rounds there is such a worker.
+        // Kill a worker in half of the rounds. In the others, the index is out of range.
         victims.ensemble.workers.remove(&(dice.below(2 * WORKERS as u64) as usize));
         victims.ensemble.start_all(WORKERS);
     });
@@ -349,9 +349,10 @@ fn inject_faults(part: &Part, hosts: Option<Hosts>, adapt: impl Fn(Round) -> Rou
     done.values().sum()
 }
 
-/// Begins with `old` everywhere, gives one node after the other the build under test, and then `old` again. Half of the workers
-/// go before the masters, so that whoever leads has some of its own version. Each mixture stays for `rounds`, in which the
-/// masters lead in turn. While their builds differ, each build also sends a snapshot to the other.
+/// Starts all nodes with the binary `old`, upgrades them one by one to the build under test, and downgrades them again.
+/// Half of the workers change before the masters, so that every leader has workers of its own version. Each combination
+/// runs for `rounds`, in which the masters lead in turn. While the masters' builds differ, each build also sends a
+/// snapshot to the other.
 pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
     let up: [&[usize]; 5] = [&[MASTERS, MASTERS + 1], &[0], &[1], &[2], &[MASTERS + 2, MASTERS + 3]];
     let steps: Vec<&[usize]> = up.into_iter().chain(up.into_iter().rev()).collect();
@@ -359,11 +360,13 @@ pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
     victims.ensemble.builds = (0..HOSTS).map(|host| (host, old.clone())).collect();
     let part = Part { seed, first: 0, rounds: rounds * steps.len() as u64, without: Default::default() };
     victims.play(&part, std::convert::identity, |Victims { ensemble, .. }, round| {
-        for &host in steps[(round / rounds) as usize].iter().filter(|_| round.is_multiple_of(rounds)) {
-            if ensemble.builds.remove(&host).is_none() {
-                ensemble.builds.insert(host, old.clone());
+        if round.is_multiple_of(rounds) {
+            for &host in steps[(round / rounds) as usize] {
+                if ensemble.builds.remove(&host).is_none() {
+                    ensemble.builds.insert(host, old.clone());
+                }
+                restart(ensemble, host);
             }
-            restart(ensemble, host);
         }
         eprintln!("hosts with the old build: {:?}", ensemble.builds.keys());
         for master in 0..MASTERS {
@@ -383,7 +386,7 @@ pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
 fn replace(ensemble: &mut Ensemble, master: usize) {
     ensemble.kill(master);
     std::fs::remove_dir_all(ensemble.data(master)).expect("removed");
-    // Until then the old one could be taken for the new one, which has the same name.
+    // The new master has the same name, so wait until the old one is seen as down.
     ensemble.wait_for_masters("its absence", |masters| (!masters.get(master)?.up).then_some(()));
     ensemble.start_with(master, &["--join", "--replace", &name(master)]);
     ensemble.wait_for_masters("its vote", |masters| {

@@ -1,10 +1,10 @@
-//! What needs no cluster: help, version, secrets, and wrong command lines.
+//! Commands that need no cluster: help, version and secrets, and invalid command lines.
 
 use crate::support::command::{run, run_in};
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
-fn help_and_version_are_for_everyone() {
+fn help_lists_commands_with_examples() {
     let help = run(&["--help"]).ok();
     for text in ["eval", "map", "sweep", "sample", "Exit codes", "--cluster"] {
         assert!(help.contains(text), "{text} in\n{help}");
@@ -18,7 +18,7 @@ fn help_and_version_are_for_everyone() {
 }
 
 #[test]
-fn wrong_command_lines_end_with_2() {
+fn invalid_command_lines_exit_with_2() {
     for args in [
         &[][..],
         &["evil"],
@@ -51,7 +51,7 @@ fn wrong_command_lines_end_with_2() {
 }
 
 #[test]
-fn secret_gives_clients_their_token_and_ca() {
+fn secret_derives_client_credentials() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("cluster.secret");
     let secret = run(&["secret", "new"]).ok();

@@ -1,4 +1,4 @@
-//! `--cache`: what is known is not run again, and the bytes are those of a run from scratch.
+//! `--cache`: cached shards are not run again, and the output is byte-identical to an uncached run.
 
 use crate::support::command::quipu;
 use crate::support::{Cluster, Node};
@@ -9,12 +9,12 @@ use std::os::unix::fs::DirEntryExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A shard that is run writes a new file, also under a name that is there.
+/// Returns the cache's files with their inodes, because a shard that runs again writes a new file under the same name.
 fn entries(folder: &Path) -> BTreeSet<(PathBuf, u64)> {
     fs::read_dir(folder.join("cache")).into_iter().flatten().flatten().map(|file| (file.path(), file.ino())).collect()
 }
 
-/// How many shards a command runs with the cache. Checks that it prints what it does without.
+/// Returns how many shards a command runs with `--cache`. Asserts that its output equals that of an uncached run.
 #[track_caller]
 fn shards_run_by(command: impl Fn(&[&str]) -> Command, folder: &Path, line: &str) -> usize {
     let before = entries(folder);
@@ -38,8 +38,8 @@ fn write_part(folder: &Path, name: &str, rows: u32) {
 }
 
 #[test]
-fn of_a_table_that_has_grown_only_the_end_is_run() {
-    // Shards of groups are four times as large.
+fn grown_table_runs_only_new_shards() {
+    // Shards of a grouped job have four times as many rows.
     let jobs = [("x*0.1 t --reduce sum,variance", 1), ("t --reduce mean(x) --by k", 4), ("7/k t --on-error null", 1)];
     for (job, scale) in jobs {
         let (folder, line) = (tempfile::tempdir().unwrap(), format!("map {job}"));
@@ -54,17 +54,17 @@ fn of_a_table_that_has_grown_only_the_end_is_run() {
 }
 
 #[test]
-fn each_pass_of_a_reduction_has_entries_of_its_own() {
+fn each_reduction_pass_is_cached() {
     let folder = tempfile::tempdir().unwrap();
     let line = "sample x -n 300000 --draw x=normal(0,1) --reduce quantile(0.3,exact)";
     assert_eq!([shards_run(folder.path(), line), shards_run(folder.path(), line)], [4, 0]);
 }
 
 #[test]
-fn whatever_changes_a_result_is_noticed() {
+fn changed_inputs_invalidate_cache() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    // As long and as old as before.
+    // Keep the size and modification time constant, so that only the content changes.
     let write = |name: &str, formula: &str| {
         let mut command = quipu(&["sweep", formula, "--over", "k=1,2", "-o", name]);
         assert!(command.current_dir(folder).output().unwrap().status.success());
@@ -86,7 +86,7 @@ fn whatever_changes_a_result_is_noticed() {
 }
 
 #[test]
-fn the_oldest_entries_make_room_and_other_files_stay() {
+fn full_cache_evicts_least_recently_used() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     fs::write(folder.join("small.toml"), "worker.cache_bytes_max = 10000").unwrap();
@@ -96,7 +96,7 @@ fn the_oldest_entries_make_room_and_other_files_stay() {
 }
 
 #[test]
-fn workers_share_a_cache_and_namespaces_do_not() {
+fn shared_cache_is_per_namespace() {
     let mut cluster = Cluster::master();
     let folder = cluster.folder.path().to_owned();
     for log in ["a.log", "b.log"] {

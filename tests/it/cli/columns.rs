@@ -1,4 +1,4 @@
-//! Tables in columns, end to end: written by one command and read by the next.
+//! Parquet and Arrow files, written by one command and read by the next.
 
 use crate::support::command::{names, run_in};
 use std::fmt::Write;
@@ -20,7 +20,7 @@ fn folder(rows: usize) -> TempDir {
 const FORMS: [&str; 2] = ["parquet", "arrow"];
 
 #[test]
-fn what_is_written_in_columns_reads_back_as_it_was() {
+fn columnar_files_round_trip() {
     let folder = folder(10_000);
     let run = |args: &[&str]| run_in(folder.path(), args).ok();
     let expected = run(&["map", "x * 2.0 + id", "in.csv", "-O", "csv"]);
@@ -30,7 +30,7 @@ fn what_is_written_in_columns_reads_back_as_it_was() {
         let file = format!("out.{form}");
         run(&["map", "x * 2.0 + id", "in.csv", "-o", &file]);
         assert!(run(&["map", "true", &file, "--as", "again", "-O", "csv"]) == expected, "{form}");
-        // From columns to columns, of the same form and the other one.
+        // Convert to the same columnar format, and to the other one.
         for other in FORMS {
             let copy = format!("copy.{other}");
             run(&["map", "true", &file, "--as", "again", "-o", &copy]);
@@ -44,7 +44,7 @@ fn what_is_written_in_columns_reads_back_as_it_was() {
 }
 
 #[test]
-fn files_in_columns_do_not_depend_on_executors() {
+fn columnar_output_ignores_slot_count() {
     let folder = folder(300_000);
     let sweep = ["sweep", "math::sin(x) * y", "--over", "y=1,2", "--over", "x=0.0:1.0/200001"];
     let sample = ["sample", "u > 0.5", "-n", "150000", "--seed", "3", "--draw", "u=uniform(0,1)"];
@@ -71,7 +71,7 @@ fn files_in_columns_do_not_depend_on_executors() {
 }
 
 #[test]
-fn computed_columns_have_the_types_of_their_formulas() {
+fn computed_columns_keep_formula_types() {
     let folder = folder(10);
     let run = |args: &[&str]| run_in(folder.path(), args);
     let written_type = || {
@@ -87,7 +87,7 @@ fn computed_columns_have_the_types_of_their_formulas() {
     assert_eq!(types("id / 2.0"), "float");
     assert_eq!(types("id > 3"), "boolean");
     assert_eq!(types("name + \"!\""), "string");
-    // Formulas that are evaluated row by row were written as text.
+    // Formulas that are evaluated row by row must keep their type too.
     assert_eq!(types("len(name)"), "int");
     assert_eq!(types("x * len(name)"), "float");
     assert_eq!(types("step(len(name), 0, (2, 1))"), "int");
@@ -97,7 +97,7 @@ fn computed_columns_have_the_types_of_their_formulas() {
     let values = || run(&["map", "result", "t.parquet", "--as", "r", "-O", "csv", "--select", "r"]).ok();
     assert_eq!(types("if(id > 3, 1, 2.5)"), "float");
     assert!(values().starts_with("r\n2.5\n2.5\n2.5\n2.5\n1.0\n"), "{}", values());
-    // Of no one type: text.
+    // A formula with mixed types is written as text.
     run(&["map", "if(id > 3, true, 2.5)", "in.csv", "-o", "t.parquet"]).warns("result is output as text");
     assert_eq!(written_type(), "string");
     assert!(values().starts_with("r\n2.5\n2.5\n2.5\n2.5\ntrue\n"), "{}", values());
@@ -106,7 +106,7 @@ fn computed_columns_have_the_types_of_their_formulas() {
 }
 
 #[test]
-fn failed_rows_and_empty_results_are_files_too() {
+fn empty_or_partial_results_are_valid_files() {
     let folder = folder(20);
     let run = |args: &[&str]| run_in(folder.path(), args);
     for form in FORMS {
@@ -122,7 +122,7 @@ fn failed_rows_and_empty_results_are_files_too() {
 }
 
 #[test]
-fn what_columns_can_not_be_is_refused_at_once() {
+fn invalid_columnar_jobs_are_refused() {
     let folder = folder(20);
     let run = |args: &[&str]| run_in(folder.path(), args);
     run(&["map", "id", "in.csv", "--reduce", "sum", "-o", "r.parquet"]).fails(2);
@@ -135,19 +135,19 @@ fn what_columns_can_not_be_is_refused_at_once() {
         let bytes = fs::read(folder.path().join(&file)).unwrap();
         fs::write(folder.path().join(&file), &bytes[..bytes.len() - 20]).unwrap();
         assert!(run(&["map", "id", &file, "--as", "r"]).fails(65).contains("cut off"));
-        // Its form tells, whatever its name.
+        // The format is detected from the content, whatever the file's name.
         fs::write(folder.path().join("noname"), &bytes).unwrap();
         assert!(run(&["map", "id", "noname", "--as", "r", "-O", "plain"]).ok().starts_with("0\n1\n2\n"));
     }
 }
 
 #[test]
-fn pages_that_are_broken_end_the_job_with_their_reason() {
+fn corrupt_pages_fail_job() {
     let folder = folder(20);
     let run = |args: &[&str]| run_in(folder.path(), args);
     run(&["map", "id", "in.csv", "-o", "t.parquet"]).ok();
     let mut bytes = fs::read(folder.path().join("t.parquet")).unwrap();
-    // Of the data, not of the footer: the row groups are where they should be, and hold nonsense.
+    // Corrupt the pages, but leave the footer intact.
     bytes[8..200].fill(0xa5);
     fs::write(folder.path().join("t.parquet"), &bytes).unwrap();
     let (out, err) = run(&["map", "id + 1", "t.parquet", "--as", "r"]).ends(65);
@@ -155,7 +155,7 @@ fn pages_that_are_broken_end_the_job_with_their_reason() {
 }
 
 #[test]
-fn every_codec_of_the_output_reads_back() {
+fn every_output_codec_round_trips() {
     let folder = folder(5_000);
     let run = |args: &[&str]| run_in(folder.path(), args);
     let write = |file: &str, more: &[&str]| {
@@ -184,7 +184,7 @@ fn every_codec_of_the_output_reads_back() {
 }
 
 #[test]
-fn values_within_structs_and_lists_have_dotted_names() {
+fn nested_values_have_dotted_names() {
     use arrow_array::types::Int64Type;
     use arrow_array::{ArrayRef, Float64Array, ListArray, RecordBatch, StringArray, StructArray};
     use std::sync::Arc;

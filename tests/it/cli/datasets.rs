@@ -1,4 +1,4 @@
-//! Tables in many files, workbooks and nested JSON; what is told of a table and of its failed rows.
+//! Multi-file tables, spreadsheets and nested JSON, and the diagnostics about tables and their failed rows.
 
 use crate::support::Cluster;
 use crate::support::command::{Ran, finish, quipu};
@@ -27,7 +27,7 @@ impl Files {
         fs::read(self.0.path().join(name)).unwrap()
     }
 
-    /// Runs a line as a shell would, with variables in front of it.
+    /// Runs `line`, split as a shell would. Leading `QUIPU_*=..` words set environment variables.
     pub fn run(&self, line: &str) -> Ran {
         let words = shlex::split(line).unwrap();
         let (variables, args) = words.split_at(words.iter().take_while(|word| word.starts_with("QUIPU_")).count());
@@ -69,9 +69,9 @@ fn gzip(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn many_files_give_the_bits_of_one_here_and_on_a_cluster() {
+fn split_table_matches_single_file() {
     let files = Files::of(&[("all.csv", &rows(0..21_000))]);
-    // Files end within blocks, at their ends, and right behind these.
+    // Files end inside a block, at its boundary, and one row past it.
     for (number, ends) in [0, 1, 4096, 4097, 4097, 17_000, 21_000].windows(2).enumerate() {
         files.write(&format!("csv/{number}.csv"), rows(ends[0]..ends[1]).trim_end());
         for form in ["ndjson", "parquet", "arrow"] {
@@ -102,7 +102,7 @@ fn many_files_give_the_bits_of_one_here_and_on_a_cluster() {
 }
 
 #[test]
-fn partitions_are_columns_and_those_that_are_not_wanted_are_not_opened() {
+fn pruned_partitions_are_not_opened() {
     let files = Files::of(&[
         ("s/month=03/city=New%20York/a.csv", "x\n1\n2\n"),
         ("s/month=11/city=__HIVE_DEFAULT_PARTITION__/a.csv", "month,x\n11,3\n"),
@@ -124,7 +124,7 @@ fn partitions_are_columns_and_those_that_are_not_wanted_are_not_opened() {
 }
 
 #[test]
-fn no_value_is_lost_to_a_partition() {
+fn partition_columns_lose_no_values() {
     let files = Files::of(&[("in.csv", "k,x\n03,1\n3,2\n"), ("a/k=03/a.csv", "x\n1\n"), ("a/k=3/a.csv", "x\n2\n")]);
     assert_eq!(files.run("map k a -O plain").ok(), "03\n3\n");
     files.run("map x in.csv --where 'x == 1' -o out/ -O parquet --partition-by k").ok();
@@ -143,7 +143,7 @@ fn no_value_is_lost_to_a_partition() {
 }
 
 #[test]
-fn guesses_that_change_a_value_are_said_without_a_terminal() {
+fn lossy_inference_warns_without_terminal() {
     let files = Files::of(&[("t.csv", "at,id,x\n2024-02-29T10:00:00,9007199254740993,1\n,0.5,2\n")]);
     files.write("latin.csv", b"name,x\nG\xf6del,1\n");
     says(files.run("map 'hour(at)' t.csv").ends(0).1, &["taken as UTC"]);
@@ -162,7 +162,7 @@ fn guesses_that_change_a_value_are_said_without_a_terminal() {
 }
 
 #[test]
-fn ranges_of_parquet_may_have_no_end_at_all() {
+fn parquet_range_ends_may_all_be_null() {
     let files = Files::of(&[("t.csv", "x\n1\n5\n")]);
     let int = |value| -> ArrayRef { Arc::new(Int64Array::from(vec![value])) };
     files.write_parquet("l.parquet", vec![("lo", int(3)), ("hi", Arc::new(NullArray::new(1))), ("v", int(7))]);
@@ -170,7 +170,7 @@ fn ranges_of_parquet_may_have_no_end_at_all() {
 }
 
 #[test]
-fn a_late_range_end_without_an_offset_is_reported() {
+fn late_range_end_without_offset_is_reported() {
     let files = Files::of(&[("t.csv", "x\n2024-02-01T00:00:00Z\n")]);
     let open: String = (0..10_100).map(|key| format!("{key},2024-01-01T00:00:00+01:00,,7\n")).collect();
     files.write("l.csv", format!("k,lo,hi,v\n{open}-1,2024-01-01T00:00:00+01:00,2025-01-01T00:00:00,8\n"));
@@ -178,7 +178,7 @@ fn a_late_range_end_without_an_offset_is_reported() {
 }
 
 #[test]
-fn words_for_null_hold_for_lookups_too() {
+fn null_markers_apply_to_csv_lookups() {
     let files = Files::of(&[("t.csv", "k,x\n1,NA\n2,5\n"), ("l.csv", "k,v\n1,2001\n2,NA\n")]);
     files.write("l.json", "{\"k\":1,\"v\":\"NA\"}\n");
     assert_eq!(files.run("map 'l + 1' t.csv --null NA --lookup l=l.csv:k").ok(), "k,x,result\n1,,2002\n2,5,\n");
@@ -186,7 +186,7 @@ fn words_for_null_hold_for_lookups_too() {
 }
 
 #[test]
-fn a_quantile_that_is_an_estimate_is_said_to_be_one() {
+fn estimated_quantile_warns() {
     let files = Files::of(&[]);
     let line =
         |rest: &str| format!("sample z --draw 'z=normal(1000,0.01)' --seed 1 --reduce 'median(estimate)' {rest}");
@@ -197,7 +197,7 @@ fn a_quantile_that_is_an_estimate_is_said_to_be_one() {
 }
 
 #[test]
-fn columns_are_united_by_name_and_a_conflict_names_both_files() {
+fn schemas_are_merged_by_column_name() {
     let files =
         Files::of(&[("t/a.csv", "\u{feff}x,y\r\n1,a\r\n"), ("t/c.csv", ""), ("u.csv", "x\nno\n"), ("a.csv", "x\n\"1")]);
     files.write("t/b.csv.gz", gzip("z,x\ntrue,2.5\nfalse\n"));
@@ -223,7 +223,7 @@ fn columns_are_united_by_name_and_a_conflict_names_both_files() {
 }
 
 #[test]
-fn every_row_that_fails_is_written_with_its_place_and_reason() {
+fn rejects_file_lists_every_failed_row() {
     let files = Files::of(&[("a.csv", "x,y\n1,\"two\nlines\"\n\n0,b\n2\n"), ("long.csv", &rows(0..20_000))]);
     let (out, _) = files.run("map '6 / x' a.csv --on-error skip --rejects r.csv --strict-exit -O plain").ends(1);
     assert_eq!(out, "6\n");
@@ -240,7 +240,7 @@ fn every_row_that_fails_is_written_with_its_place_and_reason() {
 }
 
 #[test]
-fn a_description_names_the_options_that_read_a_table_better() {
+fn describe_suggests_reading_options() {
     let files =
         Files::of(&[("a.csv", "n;day;ok\n10;2024-02-29;yes\n9;;0\nNA;2023-01-01;\n"), ("long.csv", &rows(0..40_000))]);
     let describe =
@@ -265,7 +265,7 @@ fn a_description_names_the_options_that_read_a_table_better() {
 }
 
 #[test]
-fn nested_values_of_json_have_dotted_names() {
+fn nested_json_values_have_dotted_names() {
     let first = r#"{"geo":{"lat":1.5},"tags":["a",{"n":2}]"#;
     let files = Files::of(&[("a.json", &format!("\u{feff}[{first}}},\n{{\"geo\":null,\"tags\":[]}}]"))]);
     let out = files.run("map a.json --set 'y=geo.lat * tags.1.n' --select tags.0,y").ok();
@@ -275,7 +275,7 @@ fn nested_values_of_json_have_dotted_names() {
 }
 
 #[test]
-fn workbooks_are_read_by_sheet_and_nothing_unpacks_without_bounds() {
+fn spreadsheets_are_read_within_limits() {
     let files = Files::of(&[("page.csv", "<!DOCTYPE html>\n<p>404")]);
     for name in ["book.xlsx", "book.ods", "repeats.ods"] {
         files.write(name, fs::read(format!("{}/fuzz/seeds/sheet/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap());
@@ -295,7 +295,7 @@ fn workbooks_are_read_by_sheet_and_nothing_unpacks_without_bounds() {
 }
 
 #[test]
-fn a_folder_of_output_holds_the_rows_of_committed_runs_and_no_others() {
+fn dataset_holds_only_committed_rows() {
     let files = Files::of(&[("a.csv", "id,city\n1,a/b\n2,\n3,a/b\n"), ("long.csv", &rows(0..9_000))]);
     for form in ["parquet", "csv", "ndjson"] {
         let write = |more: &str| files.run(&format!("map id a.csv -o {form}/ -O {form} --partition-by city {more}"));
@@ -341,7 +341,7 @@ fn rows_of_other_types_are_not_appended() {
 
 #[test]
 #[ignore = "long: scripts/nightly runs it"]
-fn damaged_parts_give_errors_and_nothing_worse() {
+fn damaged_parts_never_panic() {
     use crate::support::tables::read_dataset;
     for form in ["csv", "json", "parquet", "arrow", "codecs", "stream"] {
         let seed = fs::read(format!("{}/fuzz/seeds/dataset/{form}", env!("CARGO_MANIFEST_DIR"))).unwrap();
@@ -356,7 +356,7 @@ fn damaged_parts_give_errors_and_nothing_worse() {
 }
 
 #[test]
-fn total_of_a_column_named_like_a_constant_reads_every_partition() {
+fn total_of_column_e_reads_every_partition() {
     let folder = tempfile::tempdir().unwrap();
     for (year, rows) in [(1, "e\n0\n0\n"), (2, "e\n4\n8\n")] {
         let partition = folder.path().join(format!("t/year={year}"));
@@ -368,7 +368,7 @@ fn total_of_a_column_named_like_a_constant_reads_every_partition() {
 }
 
 #[test]
-fn files_longer_than_a_read_buffer_keep_their_rows_and_lines() {
+fn rows_survive_read_buffer_boundaries() {
     let files = Files::of(&[]);
     let text = |i: usize| format!("\"{}\r\n,\"\"\n.\"", "x".repeat(if i == 20_000 { 600_000 } else { i % 23 }));
     let rows = |rows: std::ops::Range<usize>, row: &dyn Fn(usize) -> String| Vec::from_iter(rows.map(row)).join("\r\n");

@@ -1,4 +1,4 @@
-//! Dates and timestamps, from every form of a table to every other.
+//! Dates and timestamps in every table format.
 
 use super::datasets::{Files, says};
 use crate::support::command::run_in;
@@ -16,7 +16,7 @@ fn folder() -> TempDir {
 const TYPES: [&str; 2] = ["--types", "day=date,at=timestamp"];
 
 #[test]
-fn dates_are_the_same_in_every_form_of_a_table() {
+fn dates_round_trip_in_every_format() {
     let folder = folder();
     let run = |args: &[&str]| run_in(folder.path(), args).ok();
     let map = |formula: &str, table: &str, more: &[&str]| run(&[&["map", formula, table, "--as", "r"], more].concat());
@@ -40,7 +40,7 @@ fn dates_are_the_same_in_every_form_of_a_table() {
 }
 
 #[test]
-fn columns_are_dates_where_all_their_cells_are_and_keep_their_text() {
+fn date_inference_needs_all_cells_to_match() {
     for (cells, ty, note) in [
         ("2024-02-29\n 0001-01-01 ", "date", ""),
         ("2024-02-29T10:00:00+01:00\n2024-02-29 10:00:00.123456000Z", "timestamp", ""),
@@ -62,7 +62,7 @@ fn columns_are_dates_where_all_their_cells_are_and_keep_their_text() {
 }
 
 #[test]
-fn dates_of_many_files_and_of_their_folders_have_one_type() {
+fn date_types_are_unified_across_files() {
     let files = Files::of(&[
         ("t/on=2024-02-29/a.csv", "d,e,f\n2024-01-01,2024-01-01,2024-01-01T10:00\n"),
         ("t/on=2024-03-01/a.csv", "d,e,f\n2024-01-01T10:00,soon,2024-01-01T10:00+02:00\n"),
@@ -73,7 +73,7 @@ fn dates_of_many_files_and_of_their_folders_have_one_type() {
 }
 
 #[test]
-fn formulas_that_were_written_for_texts_work() {
+fn text_formulas_accept_date_columns() {
     let files = Files::of(&[("a.csv", TABLE)]);
     assert_eq!(files.run("map 'date(day) - date(timestamp(at))' a.csv -O plain").ok().lines().next(), Some("0"));
     assert_eq!(files.run("map 'str::left(day, 4)' a.csv -O plain").ok(), "2024\n\n9999\n");
@@ -82,7 +82,7 @@ fn formulas_that_were_written_for_texts_work() {
 }
 
 #[test]
-fn what_is_no_date_is_told_with_its_place() {
+fn date_errors_suggest_fixes() {
     let folder = folder();
     let run = |args: &[&str]| run_in(folder.path(), args);
     let map = |formula: &str| run(&[&["map", formula, "in.csv"], &TYPES[..]].concat());
@@ -109,7 +109,7 @@ fn variables_can_be_dates() {
 }
 
 #[test]
-fn a_time_without_an_offset_behind_those_with_one_fails_its_row() {
+fn late_timestamp_without_offset_fails_row() {
     let text = format!("at\n{}2024-02-29T10:00:00\n", "2024-02-29T10:00:00+01:00\n".repeat(10_001));
     let files = Files::of(&[("t/a.csv", &text), ("t/b.csv", "at\n2024-02-29T09:00:00Z\n")]);
     for table in ["t/a.csv", "t"] {
@@ -120,7 +120,7 @@ fn a_time_without_an_offset_behind_those_with_one_fails_its_row() {
 }
 
 #[test]
-fn nullif_reads_a_text_beside_a_date_as_one() {
+fn nullif_coerces_text_to_date() {
     let files = Files::of(&[("t.csv", "day,other\n2024-02-29,x\n2024-03-01,2024-03-01\n")]);
     for tier in ["evalexpr", "interpreter", "jit"] {
         let line = format!(r#"QUIPU_WORKER__TIER={tier} map 'nullif(day, "2024-02-29")' t.csv -O plain"#);

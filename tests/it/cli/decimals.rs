@@ -1,4 +1,4 @@
-//! Decimals, from every form of a table to every other.
+//! Decimals in every table format.
 
 use crate::support::command::run_in;
 use std::fs;
@@ -14,7 +14,7 @@ fn folder() -> TempDir {
 }
 
 #[test]
-fn decimals_are_the_same_in_every_form_of_a_table() {
+fn decimals_round_trip_in_every_format() {
     let folder = folder();
     let run = |args: &[&str]| run_in(folder.path(), args).ok();
     let map = |formula: &str, table: &str, more: &[&str]| run(&[&["map", formula, table, "--as", "r"], more].concat());
@@ -22,7 +22,7 @@ fn decimals_are_the_same_in_every_form_of_a_table() {
     assert_eq!(map("price * qty", "in.csv", &[&TYPES[..], &["-O", "plain"]].concat()), total);
     for file in ["t.parquet", "t.arrow", "t.ndjson", "t.csv"] {
         map("price * qty", "in.csv", &[&TYPES[..], &["-o", file]].concat());
-        // Files in columns know what is a decimal, texts have to be told.
+        // Columnar formats store the decimal type, but text formats need `--types`.
         let types =
             if file.starts_with("t.p") || file.starts_with("t.a") { "qty=int" } else { "price=decimal(2),r=decimal" };
         let again = |formula: &str| run(&["map", formula, file, "--types", types, "--as", "again", "-O", "plain"]);
@@ -38,7 +38,7 @@ fn decimals_are_the_same_in_every_form_of_a_table() {
 }
 
 #[test]
-fn sums_are_exact_and_keep_their_places() {
+fn decimal_sums_are_exact() {
     let folder = folder();
     let run = |args: &[&str]| run_in(folder.path(), args);
     let reduce = |formula: &str, reductions: &str| {
@@ -59,7 +59,7 @@ fn sums_are_exact_and_keep_their_places() {
 }
 
 #[test]
-fn ints_among_decimals_are_aggregated_by_group_as_decimals() {
+fn grouped_sum_promotes_ints_to_decimals() {
     let job = ["map", "-", "--types", "p=decimal(2)", "--by", "k", "--reduce", "s=sum(if(p > 1, p, 0))", "-O", "csv"];
     let table = "k,p\n".to_owned() + &"a,0.50\n".repeat(5_000) + &"b,1.25\nb,0.75\nc,\n".repeat(5_000);
     assert_eq!(crate::support::command::run_with(&job, table).ok(), "k,s\na,0.00\nb,6250.00\nc,0.00\n");
@@ -67,7 +67,7 @@ fn ints_among_decimals_are_aggregated_by_group_as_decimals() {
 
 #[test]
 fn sums_of_ints_among_decimals_are_exact() {
-    // Blocks of decimals, of both, of ints, and of both with a value that exceeds 64 bits.
+    // Blocks of only decimals, of decimals and ints, of only ints, and of both with a value beyond 64 bits.
     let rows = ["a,1.25\n", "a,-2.50\nb,0.00\na,0.00\n", "b,0.00\n", "b,0.01\n"].map(|rows| rows.repeat(10_000));
     let table = format!("k,p\n{}b,0.00\nb,100000000000000000000.00\n", rows.concat());
     let job = ["map", "-", "--types", "p=decimal(2)", "--reduce", "s=sum(if(p != 0, p, -3))", "-O", "csv"];
@@ -77,7 +77,7 @@ fn sums_of_ints_among_decimals_are_exact() {
 }
 
 #[test]
-fn what_is_no_decimal_is_told_with_its_place() {
+fn decimal_errors_suggest_fixes() {
     let folder = folder();
     let run = |args: &[&str]| run_in(folder.path(), args);
     let typed = |types: &str, formula: &str| run(&["map", formula, "in.csv", "--types", types]);

@@ -1,4 +1,4 @@
-//! Functions of one's own on the command line and in the configuration.
+//! User-defined functions on the command line and in the configuration.
 
 use crate::support::command::{run, run_in};
 use std::fs;
@@ -6,7 +6,7 @@ use std::fs;
 const BMI: [&str; 2] = ["--define", "bmi(kg, m) = kg / (m * m)"];
 
 #[test]
-fn every_command_with_a_formula_takes_definitions() {
+fn formula_commands_accept_definitions() {
     let with = |args: &[&str]| run(&[args, &BMI, &["--division", "int"]].concat()).ok();
     assert_eq!(with(&["eval", "bmi(81.0, 1.8)", "bmi(9, 3)"]), "25\n1\n");
     assert_eq!(with(&["eval", "bmi(81.0, 1.8)", "--name", "job"]), "25\n");
@@ -19,7 +19,7 @@ fn every_command_with_a_formula_takes_definitions() {
 }
 
 #[test]
-fn the_nearest_definition_of_a_name_counts() {
+fn definitions_follow_source_precedence() {
     let folder = tempfile::tempdir().expect("a folder");
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
     write(
@@ -39,7 +39,7 @@ fn the_nearest_definition_of_a_name_counts() {
 }
 
 #[test]
-fn errors_show_the_call_and_say_where_in_the_function() {
+fn errors_point_into_called_function() {
     let error = run(&["eval", "1 + inverse(0)", "--define", "inverse(x) = 1 / x"]).fails(1);
     assert!(
         error.contains("in the function inverse (at character 16)") && error.contains(" | 1 + inverse(0)\n"),

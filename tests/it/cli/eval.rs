@@ -1,4 +1,4 @@
-//! `quipu eval` end to end, on the cluster inside the process.
+//! `quipu eval` end to end, on the embedded cluster.
 
 use crate::support::command::{run, run_in, run_with};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ fn one_formula_prints_its_value() {
 }
 
 #[test]
-fn one_formula_that_does_not_parse_ends_with_65_and_shows_where() {
+fn syntax_error_shows_its_position() {
     let (out, err) = run(&["eval", "1 +"]).ends(65);
     assert_eq!(out, "");
     assert!(err.starts_with("error: "), "{err}");
@@ -33,7 +33,7 @@ fn one_formula_that_does_not_parse_ends_with_65_and_shows_where() {
 }
 
 #[test]
-fn declared_types_hold_with_and_without_a_job() {
+fn declared_types_apply_with_or_without_job() {
     let price = ["eval", "price / 2", "-v", "price=7", "--vars-only", "price:float"];
     assert_eq!(run(&price).ok(), "3.5\n");
     assert_eq!(run(&[&price[..], &["--name", "job"]].concat()).ok(), "3.5\n");
@@ -41,7 +41,7 @@ fn declared_types_hold_with_and_without_a_job() {
 }
 
 #[test]
-fn one_formula_that_is_refused_ends_with_65() {
+fn rejected_formula_exits_with_65() {
     run(&["eval", "nobody + 1"]).fails(65);
     run(&["eval", "nothing(1)"]).fails(65);
     run(&["eval", "math::sin(1.0)", "--functions", "none"]).fails(65);
@@ -49,7 +49,7 @@ fn one_formula_that_is_refused_ends_with_65() {
 }
 
 #[test]
-fn one_formula_that_fails_ends_with_1() {
+fn failing_formula_exits_with_1() {
     for formula in ["1 / 0", "9223372036854775807 + 1", "\"a\" * 2"] {
         let (out, err) = run(&["eval", formula]).ends(1);
         assert_eq!(out, "", "{formula}");
@@ -66,7 +66,7 @@ fn variables_keep_their_types() {
 }
 
 #[test]
-fn batch_prints_one_object_a_line_in_input_order() {
+fn batch_prints_results_in_input_order() {
     let ran = run_with(&["eval", "-O", "ndjson", "-f", "-"], "10 + 2 * 3\n\n1 +\r\n  \n1 / 0\n2.5\n");
     let (out, err) = ran.ends(1);
     let rows = lines(&out);
@@ -80,13 +80,13 @@ fn batch_prints_one_object_a_line_in_input_order() {
 }
 
 #[test]
-fn formulas_of_a_batch_do_not_see_each_other() {
+fn batch_formulas_share_no_variables() {
     let (out, _) = run_with(&["eval", "-f", "-"], "a = 5; a\na\n").ends(1);
     assert_eq!(out, "5\n\n");
 }
 
 #[test]
-fn every_form_has_every_outcome() {
+fn every_format_includes_failed_formulas() {
     let args = |form| ["eval", "1 + 1", "\"x,\\\"y\\\"\"", "1 +", "-O", form];
     let (json, _) = run(&args("json")).ends(1);
     let rows: Value = serde_json::from_str(&json).unwrap();
@@ -118,26 +118,26 @@ fn unreadable_lines_fail_alone() {
 }
 
 #[test]
-fn batch_of_unreadable_lines_has_an_error_for_each() {
+fn each_unreadable_line_gets_its_error() {
     let (out, err) = run_with(&["eval", "-O", "ndjson", "-f", "-"], b"\xff\n\xfe\n".as_slice()).ends(1);
     assert_eq!(lines(&out).iter().filter(|row| row["error"]["code"] == "invalid_utf8").count(), 2, "{out}");
     assert!(err.contains("2 of 2 formulas failed"), "{err}");
 }
 
 #[test]
-fn missing_files_end_with_66() {
+fn missing_file_exits_with_66() {
     let err = run(&["eval", "-f", "no-such-file"]).fails(66);
     assert!(err.contains("no-such-file"), "{err}");
 }
 
 #[test]
-fn empty_batch_is_no_failure() {
+fn empty_batch_succeeds() {
     assert_eq!(run_with(&["eval", "-f", "-"], "").ok(), "");
     assert_eq!(run_with(&["eval", "-f", "-", "-O", "json"], "\n\n").ok(), "[]\n");
 }
 
 #[test]
-fn output_goes_to_a_file_whole() {
+fn file_output_leaves_no_temporary_file() {
     let folder = tempfile::tempdir().unwrap();
     assert_eq!(run_in(folder.path(), &["eval", "1 + 1", "2.5", "-o", "out.ndjson"]).ok(), "");
     let text = std::fs::read_to_string(folder.path().join("out.ndjson")).unwrap();
@@ -163,11 +163,11 @@ fn hundred_thousand_formulas_keep_their_order() {
 }
 
 #[test]
-fn hostile_formulas_hurt_nobody() {
+fn hostile_formulas_fail_in_isolation() {
     let mut batch = Vec::new();
     let mut cases = 0;
     for (name, formula) in quipu_calc::formula::hostile::cases() {
-        // A formula of a batch is one line; on the command line the kernel limits an argument to 128 KiB.
+        // The kernel limits an argument to 128 KiB, and a batch has one formula per line.
         if formula.len() < 100_000 && !formula.contains('\0') {
             let ran = run(&["eval", "--", &formula]);
             assert!(matches!(ran.code, Some(0 | 1 | 65)), "{name}: {:?} {}", ran.code, ran.err);
@@ -189,7 +189,7 @@ fn hostile_formulas_hurt_nobody() {
 }
 
 #[test]
-fn formulas_warn_without_a_terminal() {
+fn formulas_warn_without_terminal() {
     for (command, word) in [
         (&["eval", "7 * 2", "x = 5"][..], "=="),
         (&["sweep", "max(x, 1,000)", "--over", "x=1,2"][..], "comma"),

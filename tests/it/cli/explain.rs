@@ -9,7 +9,7 @@ fn explained(args: &[&str]) -> Value {
 }
 
 #[test]
-fn typed_formula_shows_its_form_tier_and_cost() {
+fn explain_shows_plan_of_typed_formula() {
     let shown = explained(&["a * x + b", "--types", "a=int,x=float", "-v", "b=2.5"]);
     assert_eq!(shown["type"], "float");
     assert_ne!(shown["tier"], "evalexpr");
@@ -20,7 +20,7 @@ fn typed_formula_shows_its_form_tier_and_cost() {
 }
 
 #[test]
-fn formula_without_a_typed_form_says_why_it_stays_with_evalexpr() {
+fn explain_gives_reason_for_evalexpr_tier() {
     assert_eq!(explained(&["x * len(name)", "--types", "name=string"])["tier"], "interpreter");
     let shown = explained(&["x * len((x, 2))"]);
     assert_eq!(shown["tier"], "evalexpr");
@@ -40,7 +40,7 @@ fn tier_can_be_forced_by_configuration() {
 }
 
 #[test]
-fn formula_that_is_refused_ends_with_65_and_a_wrong_type_with_2() {
+fn explain_rejects_invalid_input() {
     run(&["explain", "x +"]).fails(65);
     run(&["explain", "nothing(x)"]).fails(65);
     run(&["explain", "x", "--types", "x=money"]).fails(2);
@@ -48,7 +48,7 @@ fn formula_that_is_refused_ends_with_65_and_a_wrong_type_with_2() {
 }
 
 #[test]
-fn functions_are_listed_and_shown_with_what_others_call_them() {
+fn functions_are_found_by_common_names() {
     assert!(run(&["functions"]).ok().lines().any(|line| line.starts_with("math::sqrt ")));
     let shown = run(&["functions", "sqrt"]).ok();
     assert!(shown.starts_with("math::sqrt(x: number) -> float\n") && shown.contains("sqrt(9) is 3.0"), "{shown}");
@@ -59,7 +59,7 @@ fn functions_are_listed_and_shown_with_what_others_call_them() {
 }
 
 #[test]
-fn formulas_are_laid_out() {
+fn fmt_normalises_formulas() {
     assert_eq!(run(&["fmt", "-a+b*  2"]).ok(), "-a + b * 2\n");
     assert_eq!(run_with(&["fmt"], *b"min( 1,2 )\n").ok(), "min(1, 2)\n");
     run(&["fmt", "--check", "a + b"]).ok();

@@ -9,7 +9,7 @@ fn map(options: &[&str]) -> Ran {
     map_of(&["sales.csv"], options)
 }
 
-/// With the formula before the table, if there is one.
+/// Runs `map` with the positional arguments `positions`: an optional formula, then the table.
 fn map_of(positions: &[&str], options: &[&str]) -> Ran {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("sales.csv"), SALES).unwrap();
@@ -17,7 +17,7 @@ fn map_of(positions: &[&str], options: &[&str]) -> Ran {
 }
 
 #[test]
-fn reductions_name_what_they_reduce() {
+fn reductions_take_formula_arguments() {
     let out = map(&[
         "--set",
         "revenue=price * float(qty)",
@@ -31,7 +31,7 @@ fn reductions_name_what_they_reduce() {
 }
 
 #[test]
-fn groups_are_rows_in_the_order_of_their_keys() {
+fn groups_are_sorted_by_key() {
     let sums = ["--reduce", "n=count,sum(price * float(qty)),mean(paid)"];
     assert_eq!(
         map(&[&sums[..], &["--by", "region,month"]].concat()).ok(),
@@ -56,7 +56,7 @@ fn groups_are_rows_in_the_order_of_their_keys() {
 }
 
 #[test]
-fn groups_keep_their_types_and_bits() {
+fn grouped_results_are_reproducible() {
     let folder = tempfile::tempdir().unwrap();
     let run_here = |args: &[&str]| run_in(folder.path(), args);
     let sweep = ["sweep", "x / 3.0", "--over", "i=0:40:1", "--over", "x=0.0:1.0/5001", "--reduce", "sum,stddev,max"];
@@ -77,7 +77,7 @@ fn groups_keep_their_types_and_bits() {
 }
 
 #[test]
-fn decimals_are_summed_by_group_and_are_keys() {
+fn decimals_work_as_group_values_or_keys() {
     let sums = ["--types", "price=decimal", "--reduce", "s=sum(price),m=max(price),f=first(region)", "--by"];
     assert_eq!(map(&[&sums[..], &["month"]].concat()).ok(), "month,s,m,f\n1,6.5,3.0,north\n2,8.0,7.0,north\n");
     let keys = map(&["--types", "price=decimal", "--reduce", "count", "--by", "price - 2"]).ok();
@@ -85,7 +85,7 @@ fn decimals_are_summed_by_group_and_are_keys() {
 }
 
 #[test]
-fn rows_on_top_come_with_the_selected_columns() {
+fn top_rows_include_selected_columns() {
     let out = map(&["--reduce", "top(1,price)", "--select", "region", "-O", "table"]).ok();
     assert!(
         out.lines().any(|line| line.starts_with("top(1,price).1.inputs.region") && line.ends_with("north")),
@@ -93,9 +93,9 @@ fn rows_on_top_come_with_the_selected_columns() {
     );
 }
 
-/// `scripts/reductions --record` has written the table and what DuckDB says of it.
+/// `scripts/reductions --record` wrote the table and DuckDB's results for it.
 #[test]
-fn reductions_are_those_of_duckdb() {
+fn reductions_match_duckdb() {
     use serde_json::Value;
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/cli/groups");
     let cases = fs::read_to_string(folder.join("duckdb.ndjson")).unwrap();

@@ -34,7 +34,7 @@ fn values(out: &str) -> String {
 }
 
 #[test]
-fn rows_are_found_by_keys_by_order_and_by_range() {
+fn lookups_match_by_key_order_or_range() {
     for (options, expected) in [
         ("--set v=price*rate --lookup rate=rates.csv:currency", "20.0 398.0 200.0 null null"),
         ("--set v=coalesce(currency.rate,1.0) --lookup currency=rates.csv:currency", "2.0 4.0 2.0 1.0 1.0"),
@@ -57,7 +57,7 @@ fn rows_are_found_by_keys_by_order_and_by_range() {
 }
 
 #[test]
-fn what_is_wrong_with_a_lookup_is_named() {
+fn lookup_errors_name_their_cause() {
     for (lookup, code, part) in [
         ("twice.csv:currency", 65, "lookup r: rows 1 and 3 have the same key (\"EUR\")"),
         ("overlap.csv:from..to=price", 65, "rows 1 and 2 overlap (20)"),
@@ -80,7 +80,7 @@ fn what_is_wrong_with_a_lookup_is_named() {
 }
 
 #[test]
-fn columns_without_values_take_the_type_that_formulas_need() {
+fn empty_columns_take_type_from_formula() {
     let folder = folder();
     fs::write(folder.path().join("none.csv"), "currency,since,rate\n").unwrap();
     fs::write(folder.path().join("blank.csv"), "currency,rate\nEUR,\n").unwrap();
@@ -98,7 +98,7 @@ fn columns_without_values_take_the_type_that_formulas_need() {
 }
 
 #[test]
-fn row_groups_of_any_length_keep_their_rows_in_order() {
+fn unaligned_row_groups_keep_row_order() {
     let folder = folder();
     let run = |line: &str| run_in(folder.path(), &line.split(' ').collect::<Vec<_>>()).ok();
     run("sweep --over id=0:400000 --set s=str::from(id%11) --set b=id%3==0 -o all.parquet");
@@ -121,7 +121,7 @@ fn long_parquet_table_keeps_its_rows_in_order() {
 }
 
 #[test]
-fn the_limit_bounds_the_file_and_its_rows_in_memory() {
+fn lookup_size_limit_is_enforced() {
     let folder = folder();
     for limit in [10, 100] {
         fs::write(folder.path().join("small.toml"), format!("limits.formula.lookup_bytes_max = {limit}")).unwrap();
@@ -132,7 +132,7 @@ fn the_limit_bounds_the_file_and_its_rows_in_memory() {
 }
 
 #[test]
-fn workers_fetch_tables_of_many_chunks() {
+fn workers_fetch_multi_chunk_lookups() {
     let cluster = Cluster::start(2);
     let folder = cluster.folder.path();
     let mut table = String::from("id,next\n");

@@ -1,4 +1,4 @@
-//! `quipu lsp`, as an editor meets it: messages over pipes.
+//! Drives `quipu lsp` over pipes, as an editor does.
 
 use crate::support::quipu;
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ impl Editor {
         answer["result"].take()
     }
 
-    /// Opens a document; gives what is wrong with it.
+    /// Opens a document, and returns its diagnostics.
     fn open(&mut self, uri: &str, text: &str) -> Vec<Value> {
         let document = json!({ "uri": uri, "languageId": "quipu", "version": 1, "text": text });
         self.tell("textDocument/didOpen", json!({ "textDocument": document }));
@@ -77,7 +77,7 @@ impl Editor {
     }
 }
 
-/// Code, line and columns of each finding.
+/// Returns the code, line, start column and end column of each diagnostic.
 fn places(found: &[Value]) -> Vec<(&str, u64, u64, u64)> {
     fn place(one: &Value) -> (&str, u64, u64, u64) {
         let number = |place: &str, name: &str| one["range"][place][name].as_u64().expect("a number");
@@ -88,7 +88,7 @@ fn places(found: &[Value]) -> Vec<(&str, u64, u64, u64)> {
 }
 
 #[test]
-fn an_editor_is_told_what_is_wrong_and_what_words_mean() {
+fn server_supports_editing_rules_file() {
     let mut editor = Editor::start();
     let rules = "file:///rules/order.rules";
     let found = editor.open(rules, "total <= 500.0\n\n\"😀\" == country && average(total) > 1\ntotal > \n\"a\" * 2\n");
@@ -130,14 +130,14 @@ fn definitions_are_checked_together() {
     assert_eq!(places(&found), [("unknown_variable", 0, 14, 15), ("bad_function", 2, 16, 27)], "{found:?}");
     let found = editor.open(&uri, "f(x) = g(x)\ng(x) = f(x)\n");
     assert!(found.len() == 1 && found[0]["message"].to_string().contains("can't call itself"), "{found:?}");
-    // An editor that is gone ends it.
+    // The server exits when its stdin closes.
     let Editor { mut server, to, .. } = editor;
     drop(to);
     server.wait().expect("ends");
 }
 
 #[test]
-fn a_workbook_is_checked_against_its_table() {
+fn workbook_is_checked_against_its_table() {
     let folder = tempfile::tempdir().expect("a folder");
     fs::write(folder.path().join("a.csv"), "region,price\nn,1.5\n").expect("written");
     let uri = format!("file://{}/book.toml", folder.path().display());

@@ -1,4 +1,4 @@
-//! `quipu map` end to end, on the cluster inside the process: tables as people have them.
+//! `quipu map` end to end, on the embedded cluster, with realistic tables.
 
 use crate::support::command::{names, run_in, run_with};
 use std::fmt::Write;
@@ -19,7 +19,7 @@ fn map(table: &str, formula: &str, options: &[&str]) -> String {
 }
 
 #[test]
-fn columns_are_variables_and_stay_in_the_output() {
+fn formula_reads_columns_as_variables() {
     let sales = "item,price,qty\npen,1.5,4\ncup,3.0,2\n";
     assert_eq!(
         map(sales, "price * qty", &["--as", "revenue"]),
@@ -31,21 +31,21 @@ fn columns_are_variables_and_stay_in_the_output() {
 }
 
 #[test]
-fn text_comes_back_as_it_was() {
+fn quoted_text_round_trips() {
     let table = "name,\"a \"\"b\"\"\",n\n\"x,y\",\"line\nbreak\",1\n\"q\"\"q\",\u{e9}\u{6570},2\n";
     let out = map(table, "n * 2", &[]);
     assert_eq!(out, "name,\"a \"\"b\"\"\",n,result\n\"x,y\",\"line\nbreak\",1,2\n\"q\"\"q\",\u{e9}\u{6570},2,4\n");
 }
 
 #[test]
-fn line_ends_and_byte_order_marks_are_understood() {
+fn crlf_with_bom_is_accepted() {
     assert_eq!(map("\u{feff}x\r\n1\r\n2\r\n", "x + 1", &["-O", "plain"]), "2\n3\n");
     assert_eq!(map("x\n1\n2", "x + 1", &["-O", "plain"]), "2\n3\n");
     assert_eq!(map("x\n", "x + 1", &["-O", "plain"]), "");
 }
 
 #[test]
-fn column_without_a_value_is_what_the_formula_takes() {
+fn empty_column_takes_type_from_formula() {
     let table = "x,y\n,1\n";
     assert_eq!(map(table, "coalesce(x, 0.5) + 1.0", &["-O", "plain"]), "1.5\n");
     assert_eq!(map(table, r#"coalesce(x, "none")"#, &["-O", "plain"]), "none\n");
@@ -58,7 +58,7 @@ fn empty_cells_are_null() {
 }
 
 #[test]
-fn nulls_are_found_and_replaced() {
+fn nulls_can_be_tested_or_replaced() {
     let table = "x,y\n1,2\n,3\n4,\n";
     let plain = |formula: &str, options: &[&str]| map(table, formula, &[&["-O", "plain"], options].concat());
     assert_eq!(plain("coalesce(x, 0) + coalesce(y, 0)", &[]), "3\n3\n4\n");
@@ -72,7 +72,7 @@ fn nulls_are_found_and_replaced() {
 }
 
 #[test]
-fn cells_that_do_not_fit_fail_their_row() {
+fn mistyped_cell_fails_its_row() {
     let mut table = String::from("x\n");
     for i in 0..10_000 {
         let _ = writeln!(table, "{i}");
@@ -99,7 +99,7 @@ fn types_can_be_set() {
 }
 
 #[test]
-fn other_separators_and_forms_are_read() {
+fn other_text_formats_are_read() {
     let folder = folder(&[
         ("a.tsv", "x\ty\n1\t2\n"),
         ("b.txt", "x;y\n1;2\n"),
@@ -112,14 +112,14 @@ fn other_separators_and_forms_are_read() {
 }
 
 #[test]
-fn standard_input_is_a_table_too() {
+fn table_is_read_from_stdin() {
     assert_eq!(run_with(&["map", "x * x", "-"], "x\n3\n4\n").ok(), "x,result\n3,9\n4,16\n");
     assert_eq!(run_with(&["map", "x * x", "-", "-O", "plain"], "{\"x\":3}\n").ok(), "9\n");
     run_with(&["map", "x", "-"], "").fails(65);
 }
 
 #[test]
-fn output_may_replace_the_input() {
+fn output_may_replace_input() {
     let folder = folder(&[("t.csv", "x\n1\n2\n")]);
     run_in(folder.path(), &["map", "x + 1", "t.csv", "-o", "t.csv"]).ok();
     assert_eq!(fs::read_to_string(folder.path().join("t.csv")).unwrap(), "x,result\n1,2\n2,3\n");
@@ -142,7 +142,7 @@ fn wrong_inputs_have_their_exit_codes() {
 }
 
 #[test]
-fn types_and_notes_are_shown_when_asked_for() {
+fn verbose_prints_column_types() {
     let folder = folder(&[("in.csv", "x,y z\n1,2.5\n")]);
     let (out, err) = run_in(folder.path(), &["map", "x", "in.csv", "-O", "plain", "--verbose"]).ends(0);
     assert_eq!(out, "1\n");
@@ -150,7 +150,7 @@ fn types_and_notes_are_shown_when_asked_for() {
 }
 
 #[test]
-fn many_rows_keep_their_order_on_any_number_of_executors() {
+fn row_order_ignores_slot_count() {
     let table = (0..200_000).fold(String::from("x\n"), |mut table, i| {
         let _ = writeln!(table, "{i}");
         table
@@ -169,7 +169,7 @@ fn many_rows_keep_their_order_on_any_number_of_executors() {
 }
 
 #[test]
-fn tables_are_taken_as_people_have_them() {
+fn dialect_options_read_messy_tables() {
     use std::io::Write as _;
     let folder = tempfile::tempdir().expect("a folder");
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
@@ -190,7 +190,7 @@ fn tables_are_taken_as_people_have_them() {
 }
 
 #[test]
-fn ids_and_bytes_are_never_changed_silently() {
+fn lossy_cells_fail_instead_of_changing() {
     let ids = *b"id\n3266119658877827603\n11898508762506083287\n";
     let refused = run_with(&["map", "id", "-", "-O", "plain"], ids).fails(1);
     assert!(refused.contains("row 2") && refused.contains("--types id=string keeps it"), "{refused}");

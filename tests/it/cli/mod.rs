@@ -1,4 +1,4 @@
-//! The command line, run to its end on the cluster inside the process; `store` and `submit` meet a real cluster.
+//! End-to-end tests of the command line. Most use the embedded cluster; `store` and `submit` use real processes.
 
 mod basics;
 mod cache;

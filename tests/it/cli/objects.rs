@@ -1,4 +1,4 @@
-//! Tables on a web server of the test's own, which misbehaves as it is told. `scripts/objects` tries real stores.
+//! Reads tables from a local web server that misbehaves on demand. `scripts/objects` tests real object stores.
 
 use super::datasets::{Files, rows, says};
 use crate::support::{Cluster, Node};
@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex};
 #[derive(Clone, Copy, PartialEq)]
 enum Manner {
     Proper,
-    /// Of three requests one is throttled and one is cut off.
+    /// Of every three requests, one is throttled and one is truncated.
     Flaky,
     WithoutRanges,
-    /// It has another version, and ignores conditions.
+    /// Range requests return another version of the object, and preconditions are ignored.
     Changed,
     Redirecting,
 }
 
-/// Serves the files until the process ends; gives its port, and its manner to change.
+/// Serves `files` until the process exits. Returns the port, and a handle to change the server's behaviour.
 fn serve(files: &Arc<Files>) -> (u16, Arc<Mutex<Manner>>) {
     let (listener, manner) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(Manner::Proper)));
     let (port, files, told) = (listener.local_addr().unwrap().port(), Arc::downgrade(files), Arc::clone(&manner));
@@ -56,7 +56,7 @@ fn answer(mut stream: TcpStream, files: &Files, manner: Manner, number: usize) -
 }
 
 #[test]
-fn objects_are_read_in_one_version_whatever_their_server_does() {
+fn object_reads_never_mix_versions() {
     let files = Arc::new(Files::of(&[("a.csv", &rows(0..40_000))]));
     files.run("map id a.csv --as y -o a.parquet").ok();
     let (expected, (port, manner)) = (files.run("map x a.csv --reduce sum").ok(), serve(&files));
@@ -75,7 +75,7 @@ fn objects_are_read_in_one_version_whatever_their_server_does() {
 }
 
 #[test]
-fn nodes_read_only_what_an_operator_lists_and_no_private_address_by_default() {
+fn nodes_read_only_allowed_urls() {
     let files = Arc::new(Files::of(&["a.csv", "b.csv", "c.csv"].map(|name| (name, "x\n1\n2\n"))));
     let (port, manner) = serve(&files);
     let urls = format!("shared_urls = ['http://127.0.0.1:{port}/open', 'http://localhost:{port}/open']");

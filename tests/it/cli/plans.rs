@@ -1,4 +1,4 @@
-//! The result of a job does not depend on how it is run: on the file's encoding, the order of filters, or a kind of index.
+//! A job's result must not depend on its plan: the file's encoding, the order of filters, or the kind of index.
 
 use crate::support::command::run_in;
 use std::fmt::Write;
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 const TYPES: [&str; 2] = ["--types", "price=decimal(2),rate=decimal(3)"];
 
-/// One table with nulls, as `in.parquet`, which is decoded from its pages, and as `in.arrow`, which is not.
+/// Writes one table with nulls as `in.parquet`, which Quipu's page decoder reads, and as `in.arrow`, which bypasses it.
 fn folder(rows: u64) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let mut table = String::from("id,k,price,rate,x,day,mode,note\n");
@@ -30,12 +30,12 @@ fn folder(rows: u64) -> TempDir {
 }
 
 #[test]
-fn filtering_first_changes_no_row_no_sum_and_no_failure() {
+fn filter_pushdown_keeps_results() {
     let folder = folder(20_000);
     let conditions = [
         "day >= date(\"2024-03-01\") && k < 7 && day < date(\"2024-09-01\") && rate > dec(\"0.002\")",
         "like(note, \"%1%7\") && mode != \"AIR\"",
-        // Only rows that the first conjunct leaves may fail in the second.
+        // Only rows that pass the first conjunct may fail in the second.
         "k > 40 && 100 / (id % 500) > 1",
         "100 / (id % 500) > 1 && k > 40",
         "k > 100",
@@ -64,7 +64,7 @@ fn filtering_first_changes_no_row_no_sum_and_no_failure() {
 }
 
 #[test]
-fn keys_of_a_small_range_give_the_groups_and_matches_of_scattered_keys() {
+fn dense_keys_match_sparse_keys() {
     let folder = folder(20_000);
     let run = |args: &[&str]| run_in(folder.path(), args).ok();
     let scattered = "k * 1000000007000";
@@ -75,7 +75,7 @@ fn keys_of_a_small_range_give_the_groups_and_matches_of_scattered_keys() {
     assert_eq!(grouped("k").len(), 52, "a header, 50 keys and null");
     assert_eq!(grouped("k"), grouped(scattered));
     let joined = |factor: i64, key: &str| {
-        // Out of order, and without the multiples of 5.
+        // The keys are shuffled, and omit the multiples of 5.
         let keys = (0..50).map(|row| row * 7 % 50).filter(|k| k % 5 != 0);
         let rows: String = keys.map(|k| format!("{},name {k}\n", k * factor)).collect();
         fs::write(folder.path().join("names.csv"), format!("key,name\n{rows}")).unwrap();
@@ -101,11 +101,11 @@ fn keys_of_a_small_range_give_the_groups_and_matches_of_scattered_keys() {
 }
 
 #[test]
-fn rows_after_a_failed_one_are_never_written() {
+fn rows_after_failure_are_never_written() {
     let folder = tempfile::tempdir().unwrap();
     let rows: String = (0..200_000).map(|row| format!("{row},{}\n", u8::from(row != 3))).collect();
     fs::write(folder.path().join("in.csv"), format!("i,a\n{rows}")).unwrap();
-    // A later shard ends first only in some runs.
+    // Repeat, because a later shard finishes first only in some runs.
     for _ in 0..5 {
         let job = ["map", "in.csv", "--set", "z=i % a", "-O", "csv", "--slots", "4"];
         assert_eq!(run_in(folder.path(), &job).ends(1).0.lines().nth(1), None);
@@ -120,9 +120,9 @@ fn rows_after_a_failed_one_are_never_written() {
 }
 
 #[test]
-fn a_job_that_starts_while_its_file_is_unpacked_sees_all_of_it() {
+fn job_started_while_unpacking_sees_all_rows() {
     let folder = tempfile::tempdir().unwrap();
-    // 60 MB, as members of 1,000 rows.
+    // 60 MB of rows, in gzip members of 1,000 rows each.
     let member = |text: String| {
         let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         std::io::Write::write_all(&mut packed, text.as_bytes()).unwrap();
@@ -141,7 +141,7 @@ fn a_job_that_starts_while_its_file_is_unpacked_sees_all_of_it() {
 }
 
 #[test]
-fn copied_column_chunks_hold_the_rows_of_their_input() {
+fn copied_column_chunks_keep_input_rows() {
     let folder = folder(150_000);
     let run = |args: &[&str]| run_in(folder.path(), args).ok();
     let text = |file: &str| run(&["map", file, "--set", "two=2", "-O", "csv"]);
@@ -157,10 +157,10 @@ fn copied_column_chunks_hold_the_rows_of_their_input() {
 }
 
 #[test]
-fn filtered_rows_keep_texts_that_are_too_long_for_a_formula() {
+fn filter_passes_oversized_texts_through() {
     let (folder, long) = (tempfile::tempdir().unwrap(), "x".repeat(40_000));
     let run = |args: &[&str]| run_in(folder.path(), args).ok();
-    // One entry of a dictionary, which makes the remaining rows of a block too large for one part.
+    // The text is a single dictionary entry. Expanded, a block's selected rows are too large for one part.
     let texts = arrow_array::StringArray::from_iter_values(std::iter::repeat_n(&long, 600));
     let columns: [(_, arrow_array::ArrayRef); 2] =
         [("n", Arc::new(arrow_array::Int64Array::from_iter_values(0..600))), ("text", Arc::new(texts))];

@@ -1,4 +1,4 @@
-//! `quipu sweep` and `quipu sample` end to end, on the cluster inside the process.
+//! `quipu sweep` and `quipu sample` end to end, on the embedded cluster.
 
 use crate::support::command::{PROFILE_HINT, finish, interrupt, names, quipu, run, run_in, until, wait};
 use serde_json::{Value, json};
@@ -10,13 +10,13 @@ fn json_of(text: &str) -> Value {
 }
 
 #[test]
-fn grid_runs_over_its_last_axis_first() {
+fn last_axis_varies_fastest() {
     let args = ["sweep", "a * 10 + b", "--over", "a=1,2", "--over", "b=0:3:1"];
     assert_eq!(run(&args).ok(), "a,b,result\n1,0,10\n1,1,11\n1,2,12\n2,0,20\n2,1,21\n2,2,22\n");
 }
 
 #[test]
-fn rows_have_every_form() {
+fn rows_render_in_every_format() {
     let sweep = |form| run(&["sweep", "x * x", "--over", "x=0.0:1.0/3", "--as", "y", "-O", form]).ok();
     assert_eq!(sweep("ndjson").lines().count(), 3);
     assert_eq!(json_of(&sweep("json")), json!([{"x":0.0,"y":0.0},{"x":0.5,"y":0.25},{"x":1.0,"y":1.0}]));
@@ -27,7 +27,7 @@ fn rows_have_every_form() {
 }
 
 #[test]
-fn reductions_off_a_terminal_are_the_versioned_document() {
+fn piped_reductions_print_versioned_json() {
     let out = run(&["sweep", "x * x", "--over", "x=0:10:1", "--reduce", "sum,count", "--reduce", "argmax"]).ok();
     assert_eq!(
         json_of(&out),
@@ -44,7 +44,7 @@ fn reductions_off_a_terminal_are_the_versioned_document() {
 fn exact_reductions_are_rounded_once() {
     let args = ["sweep", "x", "--over", "x=1e16,0.1,0.2,-1e16", "-O", "csv", "--reduce"];
     let exact = |reductions| run(&[&args[..], &[reductions, "--exact"]].concat());
-    // 0.1 + 0.2 without a rounding before the last.
+    // The exact sum is 0.1 + 0.2, rounded once.
     assert_eq!(exact("sum,count").ok(), "reduction,value\nsum,0.30000000000000004\ncount,4\n");
     assert_ne!(run(&[&args[..], &["sum"]].concat()).ok(), "reduction,value\nsum,0.30000000000000004\n");
     assert_eq!(exact("quantile(0.5,lower)").ok(), "reduction,value\n\"quantile(0.5,lower)\",0.1\n");
@@ -57,7 +57,7 @@ fn exact_reductions_are_rounded_once() {
 }
 
 #[test]
-fn failing_row_fails_the_job_and_leaves_no_file() {
+fn failed_job_leaves_no_file() {
     let folder = tempfile::tempdir().unwrap();
     let args = ["sweep", "10 / (x - 3)", "--over", "x=0:6:1"];
     let ran = run_in(folder.path(), &[&args[..], &["-o", "out.csv"]].concat());
@@ -67,7 +67,7 @@ fn failing_row_fails_the_job_and_leaves_no_file() {
 }
 
 #[test]
-fn failing_rows_can_be_null_or_left_out_and_the_job_succeeds() {
+fn on_error_nulls_or_skips_failed_rows() {
     let args = ["sweep", "10 / (x - 3)", "--over", "x=2:5:1", "--on-error"];
     let (out, err) = run(&[&args[..], &["null"]].concat()).ends(0);
     assert_eq!(out, "x,result\n2,-10\n3,\n4,10\n");
@@ -77,7 +77,7 @@ fn failing_rows_can_be_null_or_left_out_and_the_job_succeeds() {
 }
 
 #[test]
-fn file_is_replaced_only_by_a_whole_one() {
+fn output_file_is_replaced_atomically() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("out.csv");
     std::fs::write(&path, "old").unwrap();
@@ -90,7 +90,7 @@ fn file_is_replaced_only_by_a_whole_one() {
 }
 
 #[test]
-fn wrong_formulas_end_with_65_and_show_where() {
+fn invalid_formulas_exit_with_65() {
     let err = run(&["sweep", "x +", "--over", "x=0:2:1"]).fails(65);
     assert!(err.contains(" | x +\n"), "{err}");
     run(&["sweep", "x + y", "--over", "x=0:2:1"]).fails(65);
@@ -98,7 +98,7 @@ fn wrong_formulas_end_with_65_and_show_where() {
 }
 
 #[test]
-fn samples_depend_on_the_seed_alone() {
+fn samples_depend_only_on_seed() {
     let run = |args: &[&str]| {
         let base = ["sample", "a + b", "-n", "10000", "--on-error", "fail"];
         run(&[&base[..], args].concat()).ok()
@@ -113,7 +113,7 @@ fn samples_depend_on_the_seed_alone() {
     assert_eq!(few, run(&[&reduce[..], &["--slots", "4"]].concat()));
     for method in ["latin", "sobol"] {
         let args = ["--draw", "a=truncated(gamma(2,3),4,)", "--draw", b, "--correlate", "a,b=0.7", "--method", method];
-        // Correlations in a Latin hypercube have a warning.
+        // `-q` hides the warning about correlations in a Latin hypercube.
         let one = run(&[&args[..], &["--slots", "1", "-O", "plain", "-q"]].concat());
         assert_eq!(one, run(&[&args[..], &["--slots", "3", "-O", "plain", "-q"]].concat()));
         assert_eq!(one.lines().count(), 10_000);
@@ -128,7 +128,7 @@ fn draws_may_depend_on_draws() {
     };
     let (m, x) = ("m=normal(5,1)", "x=normal(m, 0.5 * m)");
     let rows = sample("x", &[m, x], &["--slots", "1"]).ok();
-    // The column has the draws, not what they are made of.
+    // The column `x` holds the final draw, so it equals the result.
     assert!(
         rows.lines()
             .all(|line| line.split(',').nth(1).map(|x| x.replace('x', "result")).as_deref() == line.split(',').nth(2))
@@ -141,7 +141,7 @@ fn draws_may_depend_on_draws() {
         let document: serde_json::Value = serde_json::from_str(&out).unwrap();
         document["result"]["mean"].as_f64().unwrap()
     };
-    // Of each the mean, which follows from that of its parameter.
+    // Each distribution's expected mean follows from the mean of its parameter.
     let p = "p=uniform(0.25,0.75)";
     for (draw, mean) in [
         ("x=bernoulli(p)", 0.5),
@@ -164,17 +164,17 @@ fn draws_may_depend_on_draws() {
 }
 
 #[test]
-fn deadline_ends_with_124() {
+fn missed_deadline_exits_with_124() {
     let args = ["sweep", "math::exp(x * y)", "--over", "x=0:1000000:1", "--over", "y=0:1000000:1", "--reduce", "sum"];
     let err = run(&[&args[..], &["--deadline", "300ms"]].concat()).fails(124);
     assert!(err.contains("deadline"), "{err}");
 }
 
-/// More rows than any test waits for.
+/// A sweep that no test waits to finish.
 const ENDLESS: [&str; 6] = ["sweep", "x + y", "--over", "x=0:1000000:1", "--over", "y=0:1000000:1"];
 
 #[test]
-fn only_a_dev_build_hints_at_release_and_only_once() {
+fn dev_build_prints_release_hint_once() {
     let output = quipu(&ENDLESS).args(["--reduce", "sum", "--deadline", "5s"]).output().unwrap();
     let err = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(124), "{err}");
@@ -182,7 +182,7 @@ fn only_a_dev_build_hints_at_release_and_only_once() {
 }
 
 #[test]
-fn reader_that_has_gone_ends_the_command_quietly() {
+fn closed_stdout_exits_quietly() {
     let mut child = quipu(&ENDLESS).spawn().unwrap();
     let mut out = BufReader::new(child.stdout.take().unwrap());
     let mut line = String::new();
@@ -195,7 +195,7 @@ fn reader_that_has_gone_ends_the_command_quietly() {
 }
 
 #[test]
-fn interrupt_cancels_and_leaves_no_file() {
+fn interrupt_leaves_no_partial_file() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("out.csv"), "old").unwrap();
     let child = quipu(&ENDLESS).args(["-o", "out.csv"]).current_dir(folder.path()).spawn().unwrap();
@@ -208,8 +208,8 @@ fn interrupt_cancels_and_leaves_no_file() {
 }
 
 #[test]
-fn second_interrupt_ends_a_command_that_is_stuck() {
-    // Nobody reads standard output: the command hangs in a write.
+fn second_interrupt_ends_blocked_command() {
+    // The test stops reading stdout, so the command blocks in a write.
     let mut child = quipu(&ENDLESS).stderr(Stdio::null()).spawn().unwrap();
     let mut first = [0; 1];
     let mut out = child.stdout.take().unwrap();

@@ -27,7 +27,7 @@ fn columns_read_each_other_in_any_order() {
 }
 
 #[test]
-fn sweeps_and_samples_take_several_formulas() {
+fn generated_rows_take_several_formulas() {
     let args = ["sweep", "--over", "x=1,2", "--over", "y=3,4", "--set", "area=x * y", "--set", "twice=area * 2"];
     assert_eq!(run(&args).ok(), "x,y,area,twice\n1,3,3,6\n1,4,4,8\n2,3,6,12\n2,4,8,16\n");
     let json = run(&[&args[..], &["--select", "twice,x", "-O", "ndjson"]].concat()).ok();
@@ -39,7 +39,7 @@ fn sweeps_and_samples_take_several_formulas() {
 }
 
 #[test]
-fn a_parquet_file_keeps_the_types_of_selected_columns() {
+fn parquet_keeps_types_of_selected_columns() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("sales.csv"), SALES).unwrap();
     let run = |args: &[&str]| run_in(folder.path(), args);
@@ -51,7 +51,7 @@ fn a_parquet_file_keeps_the_types_of_selected_columns() {
 }
 
 #[test]
-fn what_does_not_go_together_is_refused() {
+fn invalid_formula_sets_are_refused() {
     for (options, code, part) in [
         (&["--set", "a=b", "--set", "b=a"][..], 2, "a reads b reads a"),
         (&["--set", "a=1", "--set", "a=2"], 2, "the name a is given to two formulas"),
@@ -66,7 +66,7 @@ fn what_does_not_go_together_is_refused() {
 }
 
 #[test]
-fn formulas_and_points_come_from_files() {
+fn formulas_are_read_from_files() {
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
     write("a.txt", "// Areas.\nlet side = x + 1\narea = side\n  * side\n");
@@ -80,7 +80,7 @@ fn formulas_and_points_come_from_files() {
 }
 
 #[test]
-fn every_point_and_every_table_has_the_draws_of_the_sample() {
+fn draws_match_across_row_sources() {
     let run = |line: &str| run(&line.split(' ').collect::<Vec<_>>()).ok();
     for method in ["random", "sobol", "latin"] {
         let sample = format!("sample x -n 3001 --seed 5 --draw x=normal(m,2) -O plain --method {method}");

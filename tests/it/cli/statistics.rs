@@ -1,4 +1,4 @@
-//! Row groups and pages of Parquet that `--where` rules out by their statistics.
+//! `--where` skips Parquet row groups and pages by their statistics.
 
 use super::datasets::Files;
 use arrow_array::{
@@ -13,11 +13,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 const ROWS: i32 = 20_000;
-/// No multiple of a block.
+/// Rows per row group, deliberately not a multiple of the block size.
 const GROUP_ROWS: usize = 3_000;
 const PAGE_ROWS: usize = 500;
 
-/// A table whose columns grow with its rows. The pages of the row groups in `damaged` are overwritten.
+/// Returns a table with ascending columns, in which the pages of the row groups in `damaged` are overwritten.
 fn table(statistics: EnabledStatistics, damaged: &[usize]) -> Vec<u8> {
     let (mut bytes, footer) = written(WriterProperties::builder().set_statistics_enabled(statistics));
     for (start, len) in damaged.iter().flat_map(|group| footer.row_group(*group).columns()).map(|of| of.byte_range()) {
@@ -26,7 +26,7 @@ fn table(statistics: EnabledStatistics, damaged: &[usize]) -> Vec<u8> {
     bytes
 }
 
-/// The same with pages of [`PAGE_ROWS`]. Those outside of `read` are damaged behind their headers.
+/// Returns the table with pages of [`PAGE_ROWS`] rows. Pages outside `read` are corrupted after their headers.
 fn paged_table(read: &Range<i64>) -> Vec<u8> {
     let properties = WriterProperties::builder()
         .set_dictionary_enabled(false)
@@ -69,7 +69,7 @@ fn written(properties: WriterPropertiesBuilder) -> (Vec<u8>, ParquetMetaData) {
 }
 
 #[test]
-fn pages_that_are_ruled_out_are_not_read_and_no_bit_changes() {
+fn pruned_pages_are_not_read() {
     let files = Files::of(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
     for (condition, read) in [
@@ -91,7 +91,7 @@ fn pages_that_are_ruled_out_are_not_read_and_no_bit_changes() {
 }
 
 #[test]
-fn row_groups_that_are_ruled_out_are_not_read_and_no_bit_changes() {
+fn pruned_row_groups_are_not_read() {
     let files = Files::of(&[]);
     files.write("whole/k=1/t.parquet", table(EnabledStatistics::None, &[]));
     for (condition, unread) in [
@@ -124,7 +124,7 @@ fn row_groups_that_are_ruled_out_are_not_read_and_no_bit_changes() {
 }
 
 #[test]
-fn row_groups_are_read_where_a_row_could_pass_or_fail() {
+fn pruning_keeps_rows_that_may_pass_or_fail() {
     let files = Files::of(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
     files.write("told.parquet", table(EnabledStatistics::Chunk, &[]));
@@ -141,13 +141,13 @@ fn row_groups_are_read_where_a_row_could_pass_or_fail() {
 }
 
 #[test]
-fn a_null_conjunct_drops_its_row_before_a_later_one_fails() {
+fn null_conjunct_short_circuits_filter() {
     let files = Files::of(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
     files.write("told.parquet", table(EnabledStatistics::Chunk, &[]));
     // `x` is null where `id % 1000` is 7. Skipped rows are read as nulls, so `coalesce` makes them fail too.
     let fails_at = |id| format!("0 % (coalesce(id, 7) % 1000 - 7) + 0 % (id - {id}) == 0");
-    // The filter takes the first conjunct; it cannot take it; there is no filter.
+    // Three cases: the first conjunct is pushed down, it cannot be pushed down, and nothing is pushed down.
     for (first, options) in
         [("x > 4999.3", ""), ("x + (id - id) > 4999.3", ""), ("y > 4999.3", "--let 'y=x + (id - id)'")]
     {

@@ -1,4 +1,4 @@
-//! `quipu store` against real data folders: checked, backed up, restored, and refused in words that say what to do.
+//! `quipu store` on real data directories: verification, backup, restore, and errors that say what to do.
 
 use crate::support::{Cluster, Node, START_PATIENCE, quipu};
 use nix::sys::signal::Signal;
@@ -7,9 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-/// Rows that go into a file, rather than into the store.
+/// A sweep whose result is large enough to be kept in a file instead of the job log.
 const LARGE: [&str; 3] = ["math::sqrt(x) * 3.25", "--over", "x=0:20000:1"];
-/// Words that a message is looked through for.
+/// Number of phrases that `refused` looks for in a message.
 const WORDS_MAX: usize = 3;
 
 fn store(args: &[&str], data_dir: &Path) -> Output {
@@ -22,7 +22,7 @@ fn store_ok(args: &[&str], data_dir: &Path) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-/// Asserts how a command ends, and what it says.
+/// Asserts a command's exit code, and that its stderr contains all of `words`.
 #[track_caller]
 fn refused(output: &Output, code: i32, words: [&str; WORDS_MAX]) {
     let said = String::from_utf8_lossy(&output.stderr);
@@ -47,7 +47,7 @@ fn master_on(cluster: &Cluster, data_dir: &Path) -> std::process::Command {
     command
 }
 
-/// Jobs as clients see them, without what time changes.
+/// Returns the list of jobs, without the elapsed time of unfinished ones.
 fn jobs(cluster: &Cluster) -> Vec<Value> {
     let mut jobs = cluster.jobs();
     for job in &mut jobs {
@@ -59,7 +59,7 @@ fn jobs(cluster: &Cluster) -> Vec<Value> {
 }
 
 fn results(cluster: &Cluster, ids: &[String]) -> Vec<Vec<u8>> {
-    // One of them has a formula that fails, which its exit code tells.
+    // Ignore the exit codes, because one job has a failing formula.
     ids.iter().map(|id| cluster.run(&["job", "result", id]).stdout).collect()
 }
 
@@ -68,7 +68,7 @@ fn submit(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 #[test]
-fn a_backup_restores_jobs_results_and_schedules() {
+fn backup_restores_master_state() {
     let mut cluster = Cluster::start(1);
     let table = cluster.folder.path().join("table.csv");
     fs::write(&table, "a,b\n1,2\n3,4\n").expect("table");
@@ -82,12 +82,12 @@ fn a_backup_restores_jobs_results_and_schedules() {
         ),
     ];
     cluster.run(&["job", "wait", "all"]);
+    // Kill the worker first, so that the delayed job cannot start.
+    cluster.workers.clear();
     let waiting = submit(&cluster, &["sweep", "x + 1", "--over", "x=0:100:1", "--after", "2s"]);
     let follower = submit(&cluster, &["eval", "40 + 2", "--after-job", &waiting]);
     let schedule = submit(&cluster, &["eval", "1", "--cron", "0 0 1 1 *", "--name", "yearly"]);
     let schedules = |cluster: &Cluster| cluster.output(&["schedule", "list", "-O", "json"]);
-    // The worker goes first, so that what waits can't have begun.
-    cluster.workers.clear();
     let before = (jobs(&cluster), results(&cluster, &ended), schedules(&cluster));
     assert!(before.1.iter().all(|bytes| !bytes.is_empty()));
     assert!(before.2.contains("yearly"), "{} of {schedule}", before.2);
@@ -133,7 +133,7 @@ fn a_backup_restores_jobs_results_and_schedules() {
     let ended_before = of(before.0);
     assert_eq!(ended_before.len(), ended.len());
     assert_eq!(of(jobs(&cluster)), ended_before);
-    // Its key is remembered too.
+    // Idempotency keys are restored too.
     assert_eq!(submit(&cluster, &["eval", "1 + 1", "2 / 0", "--idempotency-key", "once"]), ended[1]);
     cluster.add_worker();
     cluster.output(&["job", "wait", &waiting, &follower]);
@@ -143,7 +143,7 @@ fn a_backup_restores_jobs_results_and_schedules() {
 }
 
 #[test]
-fn a_stopped_master_goes_on_with_its_jobs() {
+fn restarted_master_resumes_jobs() {
     let mut cluster = Cluster::master();
     let id = submit(&cluster, &[&["sweep"][..], &LARGE].concat());
     stop(&mut cluster.master);
@@ -156,7 +156,7 @@ fn a_stopped_master_goes_on_with_its_jobs() {
 }
 
 #[test]
-fn a_folder_in_use_is_left_alone() {
+fn locked_data_directory_is_refused() {
     let cluster = Cluster::master();
     let data = data_dir(&cluster);
     for command in [&["verify"][..], &["stats"], &["compact"], &["export", "backup.tar"]] {
@@ -169,7 +169,7 @@ fn a_folder_in_use_is_left_alone() {
 }
 
 #[test]
-fn damaged_results_are_named() {
+fn verify_reports_damaged_results() {
     let mut cluster = Cluster::start(1);
     let id = submit(&cluster, &[&["sweep"][..], &LARGE].concat());
     assert!(cluster.run(&["job", "wait", &id]).status.success());
@@ -185,7 +185,7 @@ fn damaged_results_are_named() {
 }
 
 #[test]
-fn a_cut_journal_needs_a_decision() {
+fn truncated_journal_needs_accept_loss() {
     let mut cluster = Cluster::master();
     for formula in ["1", "2", "3", "4"] {
         submit(&cluster, &["eval", formula]);
@@ -214,7 +214,7 @@ fn a_cut_journal_needs_a_decision() {
 }
 
 #[test]
-fn a_store_command_needs_a_store() {
+fn missing_or_newer_store_is_refused() {
     let folder = tempfile::tempdir().expect("folder");
     for command in [&["verify"][..], &["stats"], &["compact"], &["export", "backup.tar"]] {
         refused(&store(command, folder.path()), 66, ["there is no store in", "--data-dir", ""]);

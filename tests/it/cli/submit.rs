@@ -19,14 +19,14 @@ fn submitted_jobs_outlive_their_command() {
     assert_eq!(cluster.output(&["job", "result", id]).as_bytes(), embedded);
     let shown: Value = serde_json::from_str(&cluster.output(&["job", "show", id, "-O", "json"])).expect("JSON");
     assert_eq!((&shown["name"], &shown["state"]), (&"squares".into(), &"succeeded".into()));
-    // A command of its own reads what was kept; none is there of another number.
+    // Every `job` command fails for an unknown id.
     for command in ["wait", "result", "show", "cancel"] {
         assert_eq!(cluster.run(&["job", command, "99"]).status.code(), Some(66), "{command}");
     }
 }
 
 #[test]
-fn many_jobs_are_submitted_at_once_and_once() {
+fn batch_submission_is_idempotent() {
     let cluster = Cluster::start(1);
     let path = cluster.folder.path().join("formulas.txt");
     fs::write(&path, "1 + 1\n\n2 * 3\n7 / 2\n").expect("formulas");
@@ -38,7 +38,7 @@ fn many_jobs_are_submitted_at_once_and_once() {
     assert!(cluster.run(&["job", "wait", "1-3"]).status.success());
     let value: Value = serde_json::from_str(&cluster.output(&["job", "result", "2"])).expect("JSON");
     assert_eq!(value["value"], 6);
-    // The key of the first line, with another job.
+    // Reusing the first line's key for a different job is a conflict.
     assert_eq!(cluster.run(&["submit", "eval", "5", "--idempotency-key", "k"]).status.code(), Some(65));
 
     let path = cluster.folder.path().join("jobs.ndjson");
@@ -51,7 +51,7 @@ fn many_jobs_are_submitted_at_once_and_once() {
 }
 
 #[test]
-fn who_follows_a_job_hears_that_no_worker_is_there_and_reads_json_alone() {
+fn missing_worker_warning_goes_to_stderr() {
     let mut cluster = Cluster::master();
     let mut command = cluster.client(&["submit", "eval", "6 * 7", "--wait", "-O", "json"]);
     let mut waiting = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs");
@@ -66,7 +66,7 @@ fn who_follows_a_job_hears_that_no_worker_is_there_and_reads_json_alone() {
 }
 
 #[test]
-fn submit_needs_a_cluster_and_sound_options() {
+fn submit_rejects_invalid_options() {
     for (args, code) in [
         (&["submit", "eval", "1"][..], 2),
         (&["submit", "eval", "1", "--cluster", "http://127.0.0.1:1", "--cron", "0 0 30 2 *"], 2),

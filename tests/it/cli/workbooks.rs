@@ -1,4 +1,4 @@
-//! Workbooks end to end, and hostile ones.
+//! Workbooks end to end, including hostile ones.
 
 use crate::support::Cluster;
 use crate::support::command::{Ran, names, run_in, until, wait};
@@ -9,7 +9,7 @@ use std::fs;
 
 const TABLE: &str = "k,x,day\na,1.0,2024-01-31\n,4.0,2024-02-01\na,3.0,2024-02-02\nb,,2023-01-01\n,8.0,2024-02-03\n";
 
-/// A folder with `t.csv`, and `b.toml` that reads it.
+/// A directory with the table `t.csv` and a workbook `b.toml` that reads it.
 struct Desk(tempfile::TempDir);
 
 impl Desk {
@@ -40,7 +40,7 @@ impl Desk {
 }
 
 #[test]
-fn totals_and_groups_keep_their_types_and_nulls_from_pass_to_pass() {
+fn aggregates_keep_types_across_passes() {
     let desk = Desk::new(
         "set = { share = 'x / total', off = 'x - k.mean', nothing = 'none + 1.0', is_last = 'day == m.last' }
          input.types.day = 'date'
@@ -64,7 +64,7 @@ fn ints_among_floats_are_floats_in_groups() {
 }
 
 #[test]
-fn a_value_joins_a_pass_that_is_there_anyway() {
+fn aggregate_reuses_existing_pass() {
     let book = "reduce = { all = 'sum(x)', unread = 'max(x)' }\ngroup.k = { n = 'count', part = 'sum(x / all)' }\n";
     assert_eq!(Desk::new(&format!("{book}set.y = 'k.part / k.n'")).passes(), "[all][k.n,k.part][y]");
     assert_eq!(Desk::new(&format!("{book}set.y = 'x'")).passes(), "[y]");
@@ -89,7 +89,7 @@ fn outputs_appear_together_or_not_at_all() {
 }
 
 #[test]
-fn every_error_is_told_at_once_at_its_place() {
+fn check_reports_all_errors_with_positions() {
     let book = "include = 'lib/more.toml'\ncolour = 1\n[set]\na = 'x + dayy'\nb = '''\nx +\n  * 2'''\nx = '1'\nc = 'd'\nd = 'c'\n\
                 fine = 'a + b + c'\n[reduce]\nt = 'sum(x + nope)'\nu = 'summ(x)'\n[lookup.l]\nfile = 't.csv'\nkey = 'k'\n";
     let desk = Desk::new(book).with("lib/more.toml", "let.e = 'k * 2'");
@@ -112,7 +112,7 @@ fn every_error_is_told_at_once_at_its_place() {
 }
 
 #[test]
-fn tests_say_which_cell_differs() {
+fn failed_test_names_differing_cell() {
     let test =
         |name: &str, rest: &str| format!("[test.{name}]\ninput = \"k,x\\na,1.0\"\nlookup.l = \"k,v\\na,3\"\n{rest}\n");
     let tests = [
@@ -131,7 +131,7 @@ fn tests_say_which_cell_differs() {
 }
 
 #[test]
-fn tests_compare_timestamps_as_moments() {
+fn tests_compare_timestamps_as_instants() {
     let test = |name: &str, at: &str| format!("[test.{name}]\ninput = \"x\\n1\"\nexpect.rows = \"t\\n{at}\"\n");
     let tests = [test("a", "2024-02-29T10:00:00+01:00"), test("b", "2024-02-29T10:00:00Z")].concat();
     let desk = Desk::new(&format!("set.t = 'timestamp(\"2024-02-29T09:00:00Z\")'\n{tests}"));
@@ -144,7 +144,7 @@ fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
 }
 
 #[test]
-fn hostile_workbooks_are_refused_by_name() {
+fn hostile_workbooks_are_refused() {
     let long = ["x"; 400].join(" + ");
     for (book, part) in [
         (lines(100_000, |at| format!("let.c{at} = 'x'")), "limits.formula.workbook_bytes_max"),
@@ -178,7 +178,7 @@ fn hostile_workbooks_are_refused_by_name() {
 
 #[test]
 #[ignore = "long: scripts/nightly runs it"]
-fn a_chain_of_ten_thousand_cells_runs_where_there_is_memory() {
+fn long_cell_chain_runs_with_enough_memory() {
     let chain = lines(10_000, |at| format!("let.c{at} = 'c{} + 1.0'", at + 1));
     let desk = Desk::new(&format!("{chain}\nlet.c10000 = 'x'\nreduce.most = 'max(c0)'"));
     // Without a cluster, the memory of a workbook grows with the limit for lookups.
@@ -201,7 +201,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn any_order_of_entries_gives_the_same_bytes(entries in Just(ENTRIES.to_vec()).prop_shuffle(), cut in 0..6_usize) {
+    fn output_ignores_entry_order(entries in Just(ENTRIES.to_vec()).prop_shuffle(), cut in 0..6_usize) {
         let run = |own: &[&str], included: &[&str]| {
             let desk = Desk::new(&format!("include = 'i.toml'\nreduce.all = 'sum(a)'\n[set]\n{}", own.join("\n")));
             desk.with("i.toml", &format!("[set]\n{}", included.join("\n"))).run("run b.toml").ok()
@@ -211,7 +211,7 @@ proptest! {
 }
 
 #[test]
-fn bytes_do_not_depend_on_where_a_workbook_runs() {
+fn output_is_identical_on_every_cluster() {
     let mut table = String::from("k,x\n");
     (0..30_000_u32).for_each(|row| writeln!(table, "{},{:?}", row % 97, f64::from(row).sin()).unwrap());
     let book = "set.z = '(x - k.mean) / sd * band'\nreduce.sd = 'stddev(x - k.mean)'\ngroup.k.mean = 'mean(x)'
@@ -246,7 +246,7 @@ fn bytes_do_not_depend_on_where_a_workbook_runs() {
 }
 
 #[test]
-fn the_schema_has_the_keys_that_are_read() {
+fn schema_lists_accepted_keys() {
     let schema: Value = serde_json::from_str(&Desk::new("").run("check --schema").ok()).unwrap();
     let each = |name: &str| &schema["properties"][name]["additionalProperties"];
     let input = &schema["properties"]["input"];
@@ -268,7 +268,7 @@ fn dialect_options_may_be_lists_or_false() {
 }
 
 #[test]
-fn sum_of_an_empty_column_is_a_number() {
+fn sum_of_empty_column_is_numeric() {
     let desk = Desk::new("set.y = 'x + sum(extra)'").with("t.csv", "x,extra\n1,\n2,\n");
     assert_eq!(desk.run("run b.toml").ok(), "x,extra,y\n1,,1\n2,,2\n");
 }

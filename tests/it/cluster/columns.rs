@@ -1,11 +1,11 @@
-//! Files in columns made by a cluster of real processes are those of an embedded one.
+//! A cluster of processes writes the same columnar files as an embedded cluster.
 
 use crate::support::{Cluster, quipu};
 use std::fmt::Write as _;
 use std::fs;
 
 #[test]
-fn files_in_columns_do_not_depend_on_workers() {
+fn columnar_output_matches_embedded() {
     let cluster = Cluster::start(2);
     let folder = cluster.folder.path();
     let mut table = String::from("id,price,note\n");

@@ -1,4 +1,4 @@
-//! The state of a job that writes a dataset says whether its rows are there, whatever happens to its client and workers.
+//! The state of a job that writes a dataset must agree with the dataset, whatever happens to its client and workers.
 
 use crate::support::command::{interrupt, run, wait};
 use crate::support::disk::SmallDisk;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 const SMALL: &str = "sweep x --over x=0:3";
-/// It runs until it is stopped.
+/// A job that runs until it is cancelled.
 const ENDLESS: &str = "sweep x%7 --over x=0:10000000000 --file-rows 4096";
 
 /// A cluster whose workers may write below a temporary directory.
@@ -71,7 +71,7 @@ impl OutputCluster {
             .expect("the client starts")
     }
 
-    /// Kills a client between the submission of its job and its start.
+    /// Submits `job`, kills its client before the job starts, and waits for the job to succeed.
     fn kill_client_of(&self, job: &str) {
         self.cluster.output(&["queue", "pause"]);
         let mut client = self.spawn(&self.line(job));
@@ -102,7 +102,7 @@ impl OutputCluster {
 }
 
 #[test]
-fn job_of_a_killed_client_is_committed() {
+fn job_of_killed_client_is_committed() {
     let site = OutputCluster::start(1);
     site.kill_client_of(&format!("{SMALL} --direct"));
     assert_eq!(site.rows(), 3);
@@ -110,7 +110,7 @@ fn job_of_a_killed_client_is_committed() {
 }
 
 #[test]
-fn failed_late_and_interrupted_jobs_leave_no_files() {
+fn unsuccessful_jobs_leave_no_files() {
     let site = OutputCluster::start(2);
     for (job, code) in [
         ("submit sweep 1%(x-50000) --over x=0:60000 --file-rows 4096 --wait".to_owned(), 1),
@@ -128,7 +128,7 @@ fn failed_late_and_interrupted_jobs_leave_no_files() {
 }
 
 #[test]
-fn next_leader_removes_the_files_of_a_job_cancelled_without_workers() {
+fn next_leader_cleans_up_cancelled_job() {
     let mut site = OutputCluster::start(1);
     site.append(&format!("submit {ENDLESS} --direct"));
     wait_for("a recorded shard", START_PATIENCE, || {
@@ -145,7 +145,7 @@ fn next_leader_removes_the_files_of_a_job_cancelled_without_workers() {
 }
 
 #[test]
-fn paused_worker_leaves_no_file_of_a_cancelled_job() {
+fn paused_worker_leaves_no_file_after_cancel() {
     let mut site = OutputCluster::start(2);
     site.append(&format!("submit {ENDLESS} --direct"));
     site.wait_for_files(true);
@@ -159,7 +159,7 @@ fn paused_worker_leaves_no_file_of_a_cancelled_job() {
 }
 
 #[test]
-fn job_cancelled_in_its_commit_ends_only_once_that_is_fenced() {
+fn cancel_during_commit_waits_for_fence() {
     let mut site = OutputCluster::start(1);
     site.append(&format!("{SMALL} --direct"));
     let lock = File::open(site.out.join("_quipu/lock")).expect("the dataset's lock");
@@ -188,7 +188,7 @@ fn job_cancelled_in_its_commit_ends_only_once_that_is_fenced() {
 }
 
 #[test]
-fn job_that_fills_the_disk_leaves_room_for_the_next() {
+fn job_that_fills_disk_frees_its_files() {
     let mut site = OutputCluster::start(1);
     let Some(disk) = SmallDisk::mount(site.root.path(), "512k") else { return };
     site.out = disk.path.join("a");
@@ -198,7 +198,7 @@ fn job_that_fills_the_disk_leaves_room_for_the_next() {
 }
 
 #[test]
-fn key_appends_once_on_all_routes_also_after_its_job_is_forgotten() {
+fn idempotent_append_outlives_forgotten_job() {
     let site = OutputCluster::start(1);
     let job = format!("{SMALL} --idempotency-key k");
     site.kill_client_of(&job);
@@ -227,7 +227,7 @@ fn concurrent_runs_with_one_key_append_once() {
 }
 
 #[test]
-fn files_that_the_commit_does_not_find_are_written_again() {
+fn missing_staged_files_are_rewritten() {
     for order in ["", " --sort x"] {
         let mut site = OutputCluster::start(1);
         site.append(&format!("{SMALL} --direct"));
@@ -246,7 +246,7 @@ fn files_that_the_commit_does_not_find_are_written_again() {
 }
 
 #[test]
-fn job_that_is_refused_in_a_partition_creates_no_directory() {
+fn write_into_partition_creates_nothing() {
     let mut site = OutputCluster::start(1);
     assert_eq!(site.append(&format!("{SMALL} --as y --partition-by x")), Some(0));
     site.out.push("x=9");

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-/// A master and two workers that may read below `root/in` and write below `root/out`. Namespace `b` may not write.
+/// Starts a master and two workers that may read `root/in` and write `root/out`. Namespace `b` may not write.
 fn cluster_in(root: &Path) -> Cluster {
     cluster_with(root, "[limits.formula]\ngroups_max = 50000\n[scheduler]\nattempts_max = 2")
 }
@@ -56,13 +56,13 @@ fn refusal(cluster: &Cluster, line: &str, code: i32) -> String {
 }
 
 #[test]
-fn workers_index_a_shared_file() {
+fn workers_index_shared_file() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, path) = (cluster_in(root.path()), root.path().join("in/t.csv"));
     let note = |id: usize| format!("\"{}\n{id},1.5,\"\"x\"\"\"", "a".repeat(id % 500));
     let rows: String = (0..20_000).map(|id| format!("{id},{}.1,{}\r\n", id % 977, note(id))).collect();
     fs::write(&path, format!("id,price,note\r\n{rows}")).expect("written");
-    // The notes look like rows on purpose, which gets a warning.
+    // The notes deliberately look like rows, and `-q` hides the warning about that.
     for job in ["--reduce sum(price),max(id),count(*) -q", "--select id --where id%4096<2 -q"] {
         let (line, before) = (format!("map {} --shared {job}", path.display()), bytes_read(&cluster.master));
         assert_eq!(cluster.output(&words(&line)), run(&words(&line)).ok());
@@ -71,7 +71,7 @@ fn workers_index_a_shared_file() {
 }
 
 #[test]
-fn workers_index_the_files_of_a_dataset() {
+fn workers_index_dataset_files() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, input) = (cluster_in(root.path()), root.path().join("in"));
     let note = format!("\"{}\n1,2\"", "a".repeat(300));
@@ -99,7 +99,7 @@ fn workers_index_the_files_of_a_dataset() {
 }
 
 #[test]
-fn a_sort_by_workers_is_stable_across_shards_and_ranges() {
+fn distributed_sort_is_stable() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, table, out) = (cluster_in(root.path()), root.path().join("in/t.csv"), root.path().join("out/a"));
     let rows: String = (0..150_000).map(|id| format!("{id};{}\n", ["a,a", "", "b"][id % 3])).collect();
@@ -112,7 +112,7 @@ fn a_sort_by_workers_is_stable_across_shards_and_ranges() {
 }
 
 #[test]
-fn shards_take_turns_to_sort_in_the_least_memory() {
+fn sort_fits_in_minimum_worker_memory() {
     let root = tempfile::tempdir().expect("a directory");
     let [config, out] = ["quipu.toml", "out"].map(|name| root.path().join(name).display().to_string());
     fs::write(&config, "[worker]\nmemory_bytes_max = 67108864").expect("written");
@@ -122,7 +122,7 @@ fn shards_take_turns_to_sort_in_the_least_memory() {
 }
 
 #[test]
-fn copied_row_groups_get_a_shard_each() {
+fn each_copied_row_group_gets_one_shard() {
     let root = tempfile::tempdir().expect("a directory");
     let [table, out] = ["t.parquet", "out"].map(|name| root.path().join(name));
     let ids: ArrayRef = Arc::new(Int64Array::from_iter_values(0..100_000));
@@ -141,7 +141,7 @@ fn copied_row_groups_get_a_shard_each() {
 }
 
 #[test]
-fn master_indexes_a_file_that_ranges_cannot_cut() {
+fn master_indexes_unsplittable_file() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, path) = (cluster_in(root.path()), root.path().join("in/t.csv"));
     // The long cell holds lines that look like records, and spans the end of the first range.
@@ -153,7 +153,7 @@ fn master_indexes_a_file_that_ranges_cannot_cut() {
 }
 
 #[test]
-fn workers_write_rows_and_groups_as_the_client_would() {
+fn direct_output_matches_client_output() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, out) = (cluster_in(root.path()), root.path().join("out"));
     let table = root.path().join("t.csv");
@@ -192,7 +192,7 @@ fn workers_write_rows_and_groups_as_the_client_would() {
 }
 
 #[test]
-fn shards_of_several_files_write_those_of_an_embedded_run() {
+fn multi_file_shards_match_embedded_run() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, table) = (cluster_in(root.path()), root.path().join("in/t.parquet"));
     run(&words(&format!("sweep i%7 --over i=0:400000 --as k -o {}", table.display()))).ok();
@@ -206,7 +206,7 @@ fn shards_of_several_files_write_those_of_an_embedded_run() {
 }
 
 #[test]
-fn refused_and_failed_jobs_leave_no_files() {
+fn refused_or_failed_jobs_commit_nothing() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, out) = (cluster_in(root.path()), root.path().join("out"));
     std::os::unix::fs::symlink("../in", out.join("link")).expect("a link");
@@ -236,12 +236,12 @@ fn refused_and_failed_jobs_leave_no_files() {
 }
 
 #[test]
-fn files_are_identical_when_one_worker_has_no_space() {
+fn output_survives_worker_without_space() {
     let root = tempfile::tempdir().expect("a directory");
     // Only a shard's third attempt waits for another worker, so this needs the default number of attempts.
     let mut cluster = cluster_with(root.path(), "");
     let (worker, mut limited) = (cluster.worker_command(&cluster.master.address("gossip")), Command::new("sh"));
-    // Its writes fail after 64 KiB of a file.
+    // This worker's writes fail once a file reaches 64 KiB.
     limited.args(["-c", "trap '' XFSZ; ulimit -f 128; exec \"$0\" \"$@\""]);
     limited.arg(worker.get_program()).args(worker.get_args());
     copy_environment(&worker, &mut limited);
@@ -264,7 +264,7 @@ fn values(dataset: &Path) -> String {
 }
 
 #[test]
-fn a_submitted_rewrite_conflicts_with_an_append() {
+fn submitted_rewrite_conflicts_with_append() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, out) = (cluster_in(root.path()), root.path().join("out/a"));
     let to = format!("-o {}/", out.display());
@@ -284,7 +284,7 @@ fn a_submitted_rewrite_conflicts_with_an_append() {
 }
 
 #[test]
-fn schedules_and_retries_commit_each_run_once() {
+fn each_run_commits_exactly_once() {
     let root = tempfile::tempdir().expect("a directory");
     let (cluster, table, out) = (cluster_in(root.path()), root.path().join("in/t.csv"), root.path().join("out/a"));
     let set = |k: u32| fs::write(&table, format!("k\n{k}\n")).expect("written");

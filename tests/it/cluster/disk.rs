@@ -1,18 +1,18 @@
-//! A master whose disk fills up, is read-only, or is nearly full: as root, on a small file system of its own in
-//! memory; without that these tests say so and end. And one whose results have no place for a while.
+//! Tests a master whose disk is nearly full, full or read-only, or whose results directory is briefly missing. The disk
+//! tests mount a small tmpfs, and are skipped without root.
 
 use crate::support::disk::SmallDisk;
 use crate::support::{Cluster, START_PATIENCE, quipu, wait_for};
 use std::fs;
 use std::process::Command;
 
-/// Puts a cluster's data folder onto this disk, of which so much must stay free.
+/// Returns an adapter that moves a master's data directory to `disk`, and reserves `free_min` bytes there.
 fn on(disk: &SmallDisk, free_min: &'static str) -> impl FnOnce(Command) -> Command + use<> {
     let there = disk.path.join("data");
     move |mut command| {
         fs::create_dir_all(&there).expect("folder");
         let data = command.get_args().skip_while(|argument| *argument != "--data-dir").nth(1).expect("a data folder");
-        // There already where the master is started again.
+        // The link already exists when the master restarts.
         let _ = std::os::unix::fs::symlink(&there, data);
         command.env("QUIPU_LIMITS__DISK_FREE_MIN_BYTES", free_min);
         command
@@ -39,7 +39,7 @@ fn submit(cluster: &Cluster) -> std::process::Output {
 }
 
 #[test]
-fn a_nearly_full_disk_takes_nothing_new_until_there_is_room() {
+fn nearly_full_disk_rejects_new_work() {
     let folder = tempfile::tempdir().expect("folder");
     let Some(disk) = SmallDisk::mount(folder.path(), "400m") else { return };
     let cluster = master_on(&disk, "268435456");
@@ -58,10 +58,10 @@ fn a_nearly_full_disk_takes_nothing_new_until_there_is_room() {
     assert_eq!(readiness(&cluster).0, 200);
 }
 
-/// What must stay free in the tests of jobs that wait for room.
+/// Reserved disk space, in bytes, for the tests of jobs that wait for space.
 const FREE_MIN: &str = "67108864";
 
-/// Runs a client's command in a namespace; it must succeed.
+/// Runs a client command in `namespace`, asserts that it succeeds, and returns its stdout.
 fn in_namespace(cluster: &Cluster, namespace: &str, args: &[&str]) -> String {
     cluster.output(&[args, &["--namespace", namespace]].concat())
 }
@@ -72,7 +72,7 @@ fn state(cluster: &Cluster, job: &str) -> String {
     view["state"].as_str().expect("a state").to_owned()
 }
 
-/// Submits 10^9 rows, which no disk here has room for, and waits until the job is held.
+/// Submits 10^9 rows, which no test disk can hold, and waits until the job is held. Returns the job's id.
 fn fill(cluster: &Cluster) -> String {
     let sweep = ["submit", "sweep", "x + 1", "--over", "x=1:1000000000:1", "--no-wait"];
     let job = in_namespace(cluster, "filler", &sweep).trim().to_owned();
@@ -87,7 +87,7 @@ fn until_held(cluster: &Cluster, job: &str) {
 }
 
 #[test]
-fn who_fills_the_disk_is_held_and_all_others_go_on_after_a_restart_too() {
+fn only_job_that_fills_disk_is_held() {
     let folder = tempfile::tempdir().expect("folder");
     let Some(disk) = SmallDisk::mount(folder.path(), "200m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
@@ -110,7 +110,7 @@ fn who_fills_the_disk_is_held_and_all_others_go_on_after_a_restart_too() {
             in_namespace(&cluster, "other", &["job", "forget", job.trim()]);
         }
         let free = nix::sys::statvfs::statvfs(&disk.path).expect("a disk");
-        // The job log may take of what results leave, and has little to write.
+        // Only the job log may use the reserve, and it has little to write.
         assert!(free.blocks_available() * free.fragment_size() > 48 << 20, "{free:?}");
         assert!(["queued", "running"].contains(&&*state(&cluster, &filler)));
     }
@@ -125,7 +125,7 @@ fn who_fills_the_disk_is_held_and_all_others_go_on_after_a_restart_too() {
 }
 
 #[test]
-fn a_job_that_is_held_goes_on_when_there_is_room_or_fails_by_name() {
+fn held_job_resumes_or_times_out() {
     let folder = tempfile::tempdir().expect("folder");
     let Some(disk) = SmallDisk::mount(folder.path(), "80m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
@@ -156,7 +156,7 @@ fn a_job_that_is_held_goes_on_when_there_is_room_or_fails_by_name() {
 }
 
 #[test]
-fn the_job_log_waits_while_others_fill_the_disk_and_goes_on() {
+fn job_log_waits_for_disk_space() {
     let folder = tempfile::tempdir().expect("folder");
     let Some(disk) = SmallDisk::mount(folder.path(), "200m") else { return };
     let cluster = master_on(&disk, FREE_MIN);
@@ -178,7 +178,7 @@ fn the_job_log_waits_while_others_fill_the_disk_and_goes_on() {
 }
 
 #[test]
-fn results_over_the_quota_of_a_namespace_fail_their_job_alone() {
+fn result_quota_fails_only_its_own_job() {
     let folder = tempfile::tempdir().expect("folder");
     let config = folder.path().join("quipu.toml");
     fs::write(&config, "[namespaces.small]\nresult_bytes_max = 1000000\n").expect("written");
@@ -199,12 +199,12 @@ fn results_over_the_quota_of_a_namespace_fail_their_job_alone() {
 }
 
 #[test]
-fn a_full_disk_stops_the_master_and_loses_nothing() {
+fn full_disk_loses_no_acknowledged_job() {
     let folder = tempfile::tempdir().expect("folder");
     let Some(disk) = SmallDisk::mount(folder.path(), "40m") else { return };
     let mut cluster = master_on(&disk, "0");
     let formulas = folder.path().join("formulas.txt");
-    // Long ones, to fill the disk soon.
+    // Long formulas fill the disk quickly.
     let text: String = (0..60_000).map(|n| format!("{n} + {}\n", "1 + ".repeat(200) + "1")).collect();
     fs::write(&formulas, text).expect("file");
     let formulas = formulas.to_str().expect("UTF-8");
@@ -226,7 +226,7 @@ fn a_full_disk_stops_the_master_and_loses_nothing() {
 }
 
 #[test]
-fn a_read_only_data_folder_is_refused_in_words() {
+fn read_only_data_directory_is_refused() {
     let folder = tempfile::tempdir().expect("folder");
     let Some(disk) = SmallDisk::mount(folder.path(), "40m") else { return };
     drop(master_on(&disk, "0"));
@@ -244,7 +244,7 @@ fn a_read_only_data_folder_is_refused_in_words() {
 }
 
 #[test]
-fn a_job_with_retries_outlasts_trouble_with_its_results() {
+fn job_retries_outlast_result_write_errors() {
     const SWEEP: [&str; 4] = ["sweep", "x * 2.0", "--over", "x=0.0:1.0/200000"];
     let cluster = Cluster::start(1);
     let results = cluster.folder.path().join("data/results");

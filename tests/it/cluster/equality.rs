@@ -1,4 +1,4 @@
-//! A cluster of real processes gives what an embedded one gives, and keeps out who has not its secret.
+//! A cluster of processes gives the same results as an embedded cluster, and rejects peers without its secret.
 
 use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
@@ -14,7 +14,7 @@ use std::process::{Output, Stdio};
 const FORMULA: &str = "if(x > 0.5, math::sin(x) / (x + 1.0), x * x - 0.25)";
 const REDUCE: &str =
     "count,sum,mean,min,max,argmin,argmax,variance,stddev,histogram(-1,1,7),quantile(0.5),quantile(0.99)";
-/// What every process of a `map` must stay under.
+/// Peak memory, in bytes, that no node may reach during a `map`.
 const MEMORY_MAX: u64 = 256 * 1024 * 1024;
 
 fn embedded(args: &[&str]) -> Output {
@@ -26,7 +26,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn hostile_formulas_fail_alike_everywhere_and_harm_nobody() {
+fn hostile_formulas_fail_alike_on_cluster() {
     let cluster = Cluster::start(2);
     let mut batch = String::new();
     for (_, formula) in hostile::cases() {
@@ -35,7 +35,7 @@ fn hostile_formulas_fail_alike_everywhere_and_harm_nobody() {
     }
     let path = cluster.folder.path().join("hostile.txt");
     fs::write(&path, batch).expect("batch");
-    // With a name it is a job, which workers run.
+    // `--name` makes this a job on the workers instead of a synchronous evaluation.
     let args = ["eval", "--name", "hostile", "-O", "ndjson", "-f", path.to_str().expect("a path")];
     let (there, here) = (cluster.run(&args), embedded(&args));
     assert_eq!(text(&there), text(&here));
@@ -47,7 +47,7 @@ fn hostile_formulas_fail_alike_everywhere_and_harm_nobody() {
 }
 
 #[test]
-fn bits_depend_neither_on_the_tier_nor_on_the_number_of_workers() {
+fn results_match_on_any_tier_or_worker_count() {
     let sweep = ["sweep", FORMULA, "--over", "x=-1.0:1.0/1500001", "--reduce", REDUCE, "-O", "json"];
     let draw = "x=normal(0,1)";
     let sample = ["sample", FORMULA, "-n", "700000", "--draw", draw, "--seed", "5", "--reduce", REDUCE, "-O", "json"];
@@ -79,7 +79,7 @@ fn bits_depend_neither_on_the_tier_nor_on_the_number_of_workers() {
 }
 
 #[test]
-fn map_keeps_row_order_and_little_memory() {
+fn map_keeps_row_order_in_bounded_memory() {
     let cluster = Cluster::start(2);
     let path = cluster.folder.path().join("table.csv");
     let mut table = String::from("id,price,qty,note\r\n");
@@ -107,7 +107,7 @@ fn map_keeps_row_order_and_little_memory() {
 }
 
 #[test]
-fn who_has_another_secret_stays_out() {
+fn peers_with_wrong_secret_are_rejected() {
     let mut cluster = Cluster::start(1);
     let other = cluster.folder.path().join("other");
     fs::write(&other, embedded(&["secret", "new"]).stdout).expect("secret");
@@ -123,7 +123,7 @@ fn who_has_another_secret_stays_out() {
     command.args(["worker", "--seed", &cluster.master.address("gossip"), "--gossip", "127.0.0.1:0", "--slots", "1"]);
     command.args(["--cluster-id", "test", "--node-id", "stranger", "--secret-file"]).arg(&other);
     let _stranger = Node::launch(command, cluster.folder.path().join("stranger.log"));
-    // A worker that belongs here joins within the time in which the stranger might have.
+    // A legitimate worker joins meanwhile, which shows that the other one had enough time.
     cluster.add_worker();
     cluster.wait_for_workers(2);
     assert_eq!(cluster.node_state("stranger"), None);
@@ -144,7 +144,7 @@ fn status_of(cluster: &Cluster, path: &str) -> String {
 }
 
 #[test]
-fn without_a_token_only_health_is_answered() {
+fn only_health_check_needs_no_token() {
     let cluster = Cluster::master();
     assert_eq!(status_of(&cluster, "/healthz"), "HTTP/1.1 200 OK");
     for path in ["/v1/jobs", "/v1/nodes", "/v1/version", "/nothing"] {
@@ -170,7 +170,7 @@ fn interrupted_client_cancels_its_job() {
 }
 
 #[test]
-fn worker_finds_the_master_through_another_worker_and_comes_back_under_its_name() {
+fn worker_rejoins_with_worker_as_seed() {
     let mut cluster = Cluster::start(1);
     let seed = cluster.workers[0].address("gossip");
     let start = |cluster: &Cluster, log: &str| {
@@ -191,13 +191,13 @@ fn worker_finds_the_master_through_another_worker_and_comes_back_under_its_name(
 }
 
 #[test]
-fn uploaded_tables_in_columns_give_what_embedded_ones_give() {
+fn columnar_uploads_match_embedded_run() {
     let cluster = Cluster::start(2);
     let folder = cluster.folder.path();
     let path = |name: &str| folder.join(name).to_str().expect("a path").to_owned();
     for form in ["parquet", "arrow"] {
         let input = path(&format!("in.{form}"));
-        // Several row groups, and a last one that is not whole.
+        // The table has several row groups, and the last is partial.
         let made = embedded(&["sweep", "x * 2.0", "--over", "i=0:400:1", "--over", "x=0.0:1.0/901", "-o", &input]);
         assert!(made.status.success(), "{made:?}");
         let formula = "if(i > 200, result - x, math::sin(x))";

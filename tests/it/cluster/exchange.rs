@@ -1,4 +1,4 @@
-//! Runs of groups, sorted rows and window functions on their way between workers.
+//! Tests how workers exchange the runs of groups, sorted rows and window functions.
 
 use crate::metrics::{scrape, sum};
 use crate::support::command::{run, wait};
@@ -13,7 +13,7 @@ const ROWS: &str = "sweep --over i=0:200000 --set k=i*7919%50021 -O csv --direct
 const GROUPS: &str = "--by k --reduce sum(i*0.1)";
 const SORT: &str = "--sort k";
 const WINDOWS: &str = "--set a=cumsum(i*0.1,k%100) --set b=lead(a,2)";
-/// Its runs take about 20 MB, and a worker with the least memory keeps 8 MB.
+/// A job whose runs take about 20 MB, of which a worker with the minimum memory keeps 8 MB in memory.
 const WIDE: &str = "--sort k --set t=repeat(\"x\",60)";
 const LEAST_MEMORY: (&str, &str) = ("QUIPU_WORKER__MEMORY_BYTES_MAX", "67108864");
 
@@ -50,12 +50,12 @@ impl ExchangeCluster {
         self.cluster.client(&Vec::from_iter(self.line(job, "remote").0.split(' '))).spawn().expect("the client starts")
     }
 
-    /// Waits for a job, whose files must be those of an embedded run.
+    /// Waits for a job, and asserts that its files equal those of an embedded run.
     #[track_caller]
     fn finish(&self, job: &str, mut client: Child) {
         let (line, embedded) = self.line(job, "embedded");
         if !embedded.exists() {
-            // Sorting after a window function has a warning.
+            // `-q` hides the warning about sorting after a window function.
             run(&Vec::from_iter(line.split(' ').chain(["-q"]))).ok();
         }
         assert!(wait(&mut client).success(), "{job}");
@@ -85,7 +85,7 @@ fn has_file_below(node: &Node, directory: &Path) -> bool {
 }
 
 #[test]
-fn files_are_identical_on_1_2_and_4_workers_without_the_master() {
+fn direct_exchange_matches_embedded_run() {
     let mut own = ExchangeCluster::start();
     for more in [1, 1, 2] {
         own.add_workers(more, &[]);
@@ -98,7 +98,7 @@ fn files_are_identical_on_1_2_and_4_workers_without_the_master() {
 #[test]
 fn master_relays_for_unreachable_workers() {
     let mut own = ExchangeCluster::start();
-    // They advertise an IPv6 address, and listen only on IPv4.
+    // The workers advertise an IPv6 address, but listen only on IPv4.
     let masters = own.cluster.master.address("rpc");
     let settings =
         [("QUIPU_WORKER__MASTERS", &*masters), ("QUIPU_WORKER__EXCHANGE", "0.0.0.0:0"), ("QUIPU_ADVERTISE", "::1")];
@@ -112,7 +112,7 @@ fn master_relays_for_unreachable_workers() {
 }
 
 #[test]
-fn workers_without_a_port_need_the_master_only_for_windows() {
+fn portless_workers_relay_only_windows() {
     let mut own = ExchangeCluster::start();
     own.add_workers(2, &[("QUIPU_WORKER__MASTERS", &own.cluster.master.address("rpc"))]);
     own.check(GROUPS);
@@ -122,7 +122,7 @@ fn workers_without_a_port_need_the_master_only_for_windows() {
 }
 
 #[test]
-fn every_stage_runs_again_after_its_only_worker_is_lost() {
+fn losing_only_worker_repeats_every_stage() {
     let (mut own, job) = (ExchangeCluster::start(), format!("{WINDOWS} {SORT}"));
     own.add_workers(1, &[]);
     let client = own.begin(&job);
@@ -138,7 +138,7 @@ fn every_stage_runs_again_after_its_only_worker_is_lost() {
 }
 
 #[test]
-fn spilled_runs_outlive_the_master_but_not_their_job() {
+fn spilled_runs_outlive_master_but_not_job() {
     let (mut own, spill) = (ExchangeCluster::start(), tempfile::tempdir().expect("a directory"));
     own.add_workers(1, &[LEAST_MEMORY, ("QUIPU_WORKER__SPILL_DIR", &spill.path().to_string_lossy())]);
     let client = own.begin(WIDE);
@@ -156,7 +156,7 @@ fn spilled_runs_outlive_the_master_but_not_their_job() {
 }
 
 #[test]
-fn files_are_identical_with_a_full_disk_at_a_worker() {
+fn output_survives_full_spill_disk() {
     let mut own = ExchangeCluster::start();
     let Some(disk) = SmallDisk::mount(own.out.path(), "64k") else { return };
     own.add_workers(1, &[LEAST_MEMORY, ("QUIPU_WORKER__SPILL_DIR", &disk.path.to_string_lossy())]);
@@ -167,7 +167,7 @@ fn files_are_identical_with_a_full_disk_at_a_worker() {
 }
 
 #[test]
-fn windows_over_uploaded_tables_match_their_definition() {
+fn windows_over_uploads_are_correct() {
     let mut own = ExchangeCluster::start();
     own.add_workers(2, &[]);
     for name in ["t.csv", "t.parquet"] {

@@ -5,7 +5,7 @@ use crate::support::Cluster;
 use std::process::Command;
 
 #[test]
-fn search_finds_the_right_section_first() {
+fn search_ranks_expected_section_first() {
     let cluster = Cluster::start(0);
     let mut client = client(&cluster);
     for (query, section) in [

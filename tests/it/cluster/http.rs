@@ -1,4 +1,4 @@
-//! The HTTP API of a real master with a real worker: forms of results, and the examples of its document.
+//! The HTTP API of a real master with a real worker: result formats, and the examples in docs/HTTP.md.
 
 use crate::support::http::Client;
 use crate::support::{Cluster, quipu};
@@ -18,7 +18,7 @@ pub fn client(cluster: &Cluster) -> Client {
     Client::new(address, &token(cluster))
 }
 
-/// Submits a sweep of 10,000 rows whose results are of a format; gives its path.
+/// Submits a sweep of 10,000 rows with results in `format`, and returns the job's path.
 fn sweep(client: &mut Client, format: &str) -> String {
     let spec = format!(
         r#"{{"kind":{{"sweep":{{"formula":"x * 0.5","name":"y","axes":[{{"name":"x","values":
@@ -31,7 +31,7 @@ fn sweep(client: &mut Client, format: &str) -> String {
 }
 
 #[test]
-fn results_come_in_the_form_of_the_job_and_in_no_other() {
+fn results_are_served_only_in_job_format() {
     let cluster = Cluster::start(1);
     let mut client = client(&cluster);
     let stream = "application/vnd.apache.arrow.stream";
@@ -66,9 +66,9 @@ fn results_come_in_the_form_of_the_job_and_in_no_other() {
     }
 }
 
-/// What is evaluated at once has the same bits, types and errors as a job of the command has.
+/// Synchronous evaluation gives the same bits, types and errors as a job.
 #[test]
-fn values_are_those_of_a_job() {
+fn synchronous_evaluation_matches_job() {
     let cluster = Cluster::start(1);
     let mut client = client(&cluster);
     let formulas = [
@@ -100,10 +100,10 @@ fn values_are_those_of_a_job() {
     let answer = client.ask("POST", "/v1/eval", &json, body.as_bytes()).expect("evaluated");
     assert_eq!(answer.status, 200);
     let mut results = answer.json()["results"].take();
-    // A job has its warnings apart from its results.
+    // A job reports its warnings separately from its results.
     assert!(results[1].as_object_mut().expect("an outcome").remove("notes").is_some());
     assert_eq!(results, job);
-    // `quipu eval` asks for the same where it needs no job, and nobody sees a difference.
+    // Without `--name`, `quipu eval` evaluates synchronously, with identical output.
     let jobs = cluster.jobs().len();
     for format in ["plain", "ndjson", "json", "csv", "table"] {
         let args = ["eval", "-O", format, "-f", file];
@@ -119,9 +119,9 @@ fn values_are_those_of_a_job() {
     assert_eq!(cluster.jobs().len(), jobs + named, "what has no name was no job");
 }
 
-/// What is said of a formula is the same wherever one asks.
+/// `quipu explain`, `/v1/check` and a job's detail describe a formula identically.
 #[test]
-fn explain_check_and_the_detail_of_a_job_know_the_same_of_a_formula() {
+fn formula_descriptions_agree_everywhere() {
     let cluster = Cluster::start(1);
     let mut client = client(&cluster);
     let json = [("content-type", "application/json")];
@@ -165,7 +165,7 @@ fn examples(document: &str, language: &str) -> Vec<String> {
 }
 
 #[test]
-fn examples_of_the_document_work() {
+fn shell_examples_work() {
     let cluster = Cluster::start(1);
     let document = include_str!("../../../docs/HTTP.md");
     let blocks = examples(document, "sh");
@@ -215,7 +215,7 @@ fn javascript_example_works() {
 }
 
 #[test]
-fn a_workbook_with_the_same_key_makes_no_further_jobs() {
+fn workbook_run_is_idempotent() {
     let cluster = Cluster::start(1);
     let mut client = client(&cluster);
     let mut run = |formula: &str, key: &str| {
@@ -236,7 +236,7 @@ fn a_workbook_with_the_same_key_makes_no_further_jobs() {
 }
 
 #[test]
-fn a_lookup_is_no_way_to_the_files_of_others() {
+fn lookup_cannot_read_foreign_files() {
     use serde_json::{Value, json};
     let cluster = Cluster::master();
     let mut client = client(&cluster);

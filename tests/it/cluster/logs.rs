@@ -1,8 +1,8 @@
-//! What an operator reads at the default level.
+//! The logs of nodes at the default level.
 
 use crate::support::{Cluster, Node, START_PATIENCE};
 
-/// Lines of one job on the master, and on a worker.
+/// Most lines that one job may log on the master, and on a worker.
 const JOB_LINES_MAX: [usize; 2] = [6, 2];
 
 fn lines(node: &Node) -> usize {
@@ -10,7 +10,7 @@ fn lines(node: &Node) -> usize {
 }
 
 #[test]
-fn job_costs_a_few_lines_whatever_its_shards_and_a_drain_warns_of_nothing() {
+fn normal_operation_logs_few_lines() {
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.env("QUIPU_SCHEDULER__SHARD_TARGET_MS", "1");
         command
@@ -18,7 +18,7 @@ fn job_costs_a_few_lines_whatever_its_shards_and_a_drain_warns_of_nothing() {
     cluster.add_worker();
     cluster.wait_for_workers(1);
     let before = [lines(&cluster.master), lines(&cluster.workers[0])];
-    // Thousands of blocks in many shards, also where a millisecond is enough for a million rows; the worker turns to machine code on the way.
+    // The job has many shards even at a million rows per millisecond, and is long enough to trigger the JIT.
     cluster.output(&["sweep", "x * x + 1", "--over", "x=0:40000000:1", "--reduce", "count"]);
     let shards = cluster.jobs()[0]["shards"]["done"].as_u64().expect("a number");
     assert!(shards > 6, "{shards} shards");

@@ -1,4 +1,4 @@
-//! Clusters of real processes. These tests measure deadlines, so that nextest runs them one at a time.
+//! Clusters of real processes. These tests measure deadlines, so nextest runs them one at a time.
 
 mod columns;
 mod commits;

@@ -1,4 +1,4 @@
-//! Workers that see different storage under one path. Each node runs in a mount namespace of its own.
+//! Workers that see different storage under one path. Each node runs in its own mount namespace.
 
 use super::http::client;
 use crate::support::command::{names, run};
@@ -15,7 +15,7 @@ const NO_OUTPUT: &str = "mount -t tmpfs none out";
 const COPIED_OUTPUT: &str = "cp -a out copy$$ && mount --bind copy$$ out";
 const READ_ONLY_OUTPUT: &str = "mount --bind out out && mount -o remount,bind,ro out";
 
-/// A cluster that may read below `in` and write below `out`. The dataset `out/team/d` has one row, and so has `in/t.csv`.
+/// A cluster that may read below `in` and write below `out`. The dataset `out/team/d` and `in/t.csv` have one row each.
 struct Site {
     cluster: Cluster,
     root: tempfile::TempDir,
@@ -31,7 +31,7 @@ fn in_namespace(root: &std::path::Path, setup: &str, command: &Command) -> Comma
 }
 
 impl Site {
-    /// Starts a master and its workers, each after its shell command. `None` where this user may not mount.
+    /// Starts a master and its workers, each after its shell command. Returns `None` if this user may not mount.
     fn start(master: &str, workers: &[(&str, &str)]) -> Option<Self> {
         let root = tempfile::tempdir().expect("a directory");
         let [input, output] = ["in", "out"].map(|name| root.path().join(name));
@@ -108,7 +108,7 @@ impl Site {
         node["shards_done"].as_u64().expect("a number")
     }
 
-    /// Waits until the status names exactly these workers, and returns it.
+    /// Waits until the cluster's status lists storage faults for exactly `workers`, and returns the status.
     fn wait_for_faults(&self, workers: &[&str]) -> Value {
         wait_for(&format!("faults of {workers:?}"), START_PATIENCE, || {
             let status: Value = serde_json::from_str(&self.output("status -O json")).expect("JSON");
@@ -119,7 +119,7 @@ impl Site {
         })
     }
 
-    /// Checks that all rows arrive, and that the worker `bad` gets no shard of them but gets other work.
+    /// Asserts that appends succeed without the worker `bad`, which still gets shards of other jobs.
     fn assert_bypasses_bad_worker(&self) {
         self.append(4);
         assert_eq!(self.rows(), 5);
@@ -133,7 +133,7 @@ impl Site {
 }
 
 #[test]
-fn a_worker_without_the_mount_is_named_and_returns_with_it() {
+fn worker_is_bypassed_until_mount_returns() {
     let Some(mut site) = Site::start(HEALTHY, &[("bad", NO_OUTPUT), ("good", HEALTHY)]) else { return };
     site.assert_bypasses_bad_worker();
     let warning = format!("worker bad cannot use {}: it sees other storage", site.path("out/team/d/"));
@@ -151,7 +151,7 @@ fn a_worker_without_the_mount_is_named_and_returns_with_it() {
 }
 
 #[test]
-fn broken_outputs_are_bypassed_also_if_the_master_has_no_mount() {
+fn broken_outputs_are_bypassed() {
     let overlay = "mkdir layers && mount -t tmpfs none layers && mkdir layers/up layers/work \
                    && mount -t overlay none -o lowerdir=out,upperdir=layers/up,workdir=layers/work out";
     let unconfigured = "export QUIPU_CONFIG=$PWD/other.toml && grep -v output_paths quipu.toml > other.toml";
@@ -174,12 +174,12 @@ fn broken_inputs_are_bypassed() {
 }
 
 #[test]
-fn one_stale_file_among_many_is_read_by_another_worker() {
+fn stale_file_is_read_by_another_worker() {
     let Some(mut site) = Site::start(HEALTHY, &[]) else { return };
     for number in 0..40 {
         fs::write(site.path(&format!("in/{number:02}.csv")), "x\n1\n").expect("written");
     }
-    // The file is not among those that a worker opens beforehand.
+    // The stale file is not among those that a worker probes before the job.
     site.add("bad", "cp -a in old && echo 100 >> old/00.csv && mount --bind old in");
     let job = site.output(&format!("submit map {} --shared --reduce s=sum(x)", site.path("in")));
     assert!(site.wait_for_faults(&["bad"])["storage_faults"].to_string().contains("in/00.csv"));
@@ -189,7 +189,7 @@ fn one_stale_file_among_many_is_read_by_another_worker() {
 }
 
 #[test]
-fn jobs_without_a_usable_worker_name_the_workers_and_paths() {
+fn storage_error_names_each_unusable_worker() {
     let stale = format!("{COPIED_OUTPUT} && cp -a in old && echo 2 >> old/t.csv && mount --bind old in");
     let Some(site) = Site::start(NO_OUTPUT, &[("one", &stale), ("two", "mount -t tmpfs none in")]) else { return };
     let (table, dataset) = (site.path("in/t.csv"), site.path("out/team/d/"));
@@ -212,7 +212,7 @@ fn jobs_without_a_usable_worker_name_the_workers_and_paths() {
 }
 
 #[test]
-fn a_broken_worker_that_is_alone_after_a_restart_writes_nothing() {
+fn lone_broken_worker_writes_nothing() {
     let Some(mut site) = Site::start(NO_OUTPUT, &[("good", HEALTHY)]) else { return };
     site.append(1);
     site.cluster.workers.clear();
@@ -226,7 +226,7 @@ fn a_broken_worker_that_is_alone_after_a_restart_writes_nothing() {
 }
 
 #[test]
-fn a_mount_that_vanishes_in_mid_job_loses_no_rows() {
+fn mount_lost_mid_job_loses_no_rows() {
     let Some(site) = Site::start(HEALTHY, &[("bad", HEALTHY), ("good", HEALTHY)]) else { return };
     let dataset = site.path("out/large/");
     let job = site.output(&format!("submit sweep x --over x=0:1000000 --file-rows 4096 --direct -o {dataset}"));
@@ -240,7 +240,7 @@ fn a_mount_that_vanishes_in_mid_job_loses_no_rows() {
 }
 
 #[test]
-fn an_emptied_or_recreated_directory_needs_no_setup() {
+fn recreated_directory_needs_no_setup() {
     let Some(site) = Site::start(NO_OUTPUT, &[("only", HEALTHY)]) else { return };
     site.append(1);
     for change in ["rm -r out/*", "mv out before && mkdir out"] {

@@ -1,4 +1,4 @@
-//! Groups and further passes give the same bits on any cluster, whatever is killed.
+//! Grouped and multi-pass reductions are bit-identical on any cluster, even if nodes are killed.
 
 use crate::support::command::run;
 use crate::support::{Cluster, wait_for};
@@ -13,7 +13,7 @@ const LARGE_GROUPS: [&str; 4] = ["--reduce", "median(y,exact),geomean,slope(x,y)
 const MANY_GROUPS: [&str; 4] = ["--reduce", "sum(y),first", "--by", "i * i % 100003"];
 
 #[test]
-fn groups_and_passes_depend_not_on_the_number_of_workers() {
+fn reductions_ignore_worker_count() {
     let jobs = [&PASSES[..], &LARGE_GROUPS, &MANY_GROUPS].map(|reduce| [&ROWS, reduce].concat());
     let expected = jobs.each_ref().map(|job| run(job).ok());
     assert_eq!(expected.each_ref().map(|out| out.lines().count()), [1, 4, 50_003]);
@@ -30,7 +30,7 @@ fn groups_and_passes_depend_not_on_the_number_of_workers() {
 }
 
 #[test]
-fn passes_go_on_when_master_and_worker_are_killed() {
+fn multi_pass_job_survives_killed_nodes() {
     let job = [&ROWS[..], &PASSES].concat();
     let mut cluster = Cluster::start(2);
     let id = cluster.output(&[&["submit"], &job[..]].concat());
@@ -43,7 +43,7 @@ fn passes_go_on_when_master_and_worker_are_killed() {
 }
 
 #[test]
-fn rows_that_are_too_long_to_be_kept_fail_their_job_and_not_the_store() {
+fn oversized_top_rows_fail_only_their_job() {
     let cluster = Cluster::start(1);
     let texts = ["p", "q", "r", "s", "t"].map(|name| format!("--over={name}=\"{}\"", "a".repeat(8_000)));
     let job = ["sweep", "i", "--over=i=0:900:1", "--reduce", "top(900)"];
@@ -53,8 +53,8 @@ fn rows_that_are_too_long_to_be_kept_fail_their_job_and_not_the_store() {
 }
 
 #[test]
-fn large_runs_of_groups_are_merged_in_the_store_and_read_after_a_restart() {
-    // Few groups with long values: 120 MB of partials, of which the store merges more than 64.
+fn large_group_partials_survive_restart() {
+    // Few groups with long values give 120 MB of partials, of which the store merges more than 64 MB.
     let text = format!("t=\"{}\"", "a".repeat(3_000));
     let rows = ["sweep", "--over", &text, "--over", "i=0:40960:1", "--by", "i % 10000"];
     let job = [&rows[..], &["--reduce", "sum(i),last(t)"]].concat();
@@ -67,7 +67,7 @@ fn large_runs_of_groups_are_merged_in_the_store_and_read_after_a_restart() {
 }
 
 #[test]
-fn groups_beyond_the_memory_of_a_master_are_spilled_and_outlive_it() {
+fn spilled_groups_survive_restart() {
     // 25 MB of groups, each in two shards, and a result of 30 MB.
     let job =
         ["sweep", "--over", "i=0:1200000:1", "--by", "i * 7919 % 600000", "--reduce", "sum(i / 3.0),last(i / 7.0)"];

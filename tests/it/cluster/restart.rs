@@ -1,4 +1,4 @@
-//! Commands that follow their job over the death of the master.
+//! Commands that keep following their job while the master is killed and restarted.
 
 use crate::support::{Cluster, START_PATIENCE, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
-/// Rows of a job that takes one slot some seconds.
+/// The axis of a job that takes one slot several seconds.
 const ROWS: &str = "x=0.0:1.0/3000000";
-/// Terms of its formula.
+/// Number of terms in the job's formula.
 const TERMS: usize = 200;
-/// "(the job continues)" follows, unless the request for the number of workers is the first to fail.
+/// Start of the warning. "(the job continues)" follows, unless the request for the number of workers fails first.
 const AWAY: &str = "the master is unreachable; waiting for it";
-/// Ten times what the work takes.
+/// Timeout for the command: ten times what its job takes.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn formula() -> String {
@@ -88,17 +88,17 @@ fn follows_over_a_restart(args: &[&str]) {
 }
 
 #[test]
-fn rows_go_on_where_they_were() {
+fn row_stream_resumes_after_restart() {
     follows_over_a_restart(&["sweep", &formula(), "--over", ROWS]);
 }
 
 #[test]
-fn a_reduction_is_waited_for() {
+fn reduction_is_awaited_across_restart() {
     follows_over_a_restart(&["sweep", &formula(), "--over", ROWS, "--reduce", "mean", "--reduce", "sum"]);
 }
 
 #[test]
-fn an_interrupt_ends_the_wait_for_a_master() {
+fn interrupt_ends_wait_for_master() {
     let mut cluster = Cluster::start(1);
     let out = cluster.folder.path().join("out.csv");
     let mut command =
@@ -116,7 +116,7 @@ fn an_interrupt_ends_the_wait_for_a_master() {
 }
 
 #[test]
-fn a_quiet_command_waits_without_a_word() {
+fn quiet_command_waits_silently() {
     let mut cluster = Cluster::start(1);
     let out = cluster.folder.path().join("out.csv");
     let args = ["sweep", &formula(), "--over", ROWS, "--quiet", "-o", out.to_str().expect("a path")];
@@ -133,7 +133,7 @@ fn a_quiet_command_waits_without_a_word() {
 }
 
 #[test]
-fn a_job_that_is_not_active_shows_its_recorded_progress() {
+fn inactive_job_shows_recorded_progress() {
     let mut cluster = Cluster::start(1);
     cluster.output(&["submit", "sweep", "x % 7", "--over", "x=0:1000000000000", "--reduce", "sum"]);
     let shards_done = |cluster: &Cluster| cluster.jobs()[0]["shards"]["done"].as_u64().expect("a count");

@@ -1,4 +1,4 @@
-//! Tables that nodes open by their paths: master and workers are processes of their own.
+//! Shared tables, which the master and the workers open by path from separate processes.
 
 use crate::support::{Cluster, Node, quipu};
 use std::fmt::Write as _;
@@ -22,7 +22,7 @@ fn told(output: &Output, code: i32) -> String {
 }
 
 #[test]
-fn nodes_read_a_table_in_place_where_that_is_allowed_and_never_two_versions_of_it() {
+fn shared_table_is_read_in_place() {
     let files = tempfile::tempdir().expect("a folder");
     let [shared, config] = ["shared", "quipu.toml"].map(|name| files.path().join(name));
     fs::create_dir(&shared).expect("a folder");

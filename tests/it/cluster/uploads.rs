@@ -1,4 +1,4 @@
-//! Jobs that begin while their tables are being uploaded, and uploads of some columns.
+//! Jobs that start while their tables are still uploading, and uploads of only the needed columns.
 
 use super::http::{client, token};
 use crate::support::command::run;
@@ -14,7 +14,7 @@ fn table(rows: std::ops::Range<u64>) -> String {
     "x\n".to_owned() + &rows.map(|x| format!("{x}\n")).collect::<String>()
 }
 
-/// Sends the first half of a table, and says that it has the digest of `named`.
+/// Uploads the first half of the table `sent`, announced with the digest of `named`.
 fn begin_upload(cluster: &Cluster, sent: &str, named: &str) -> TcpStream {
     let address = cluster.master.address("http").replace("http://", "");
     let mut stream = TcpStream::connect(&address).expect("connected");
@@ -34,7 +34,7 @@ fn sum_of(table: &str, namespace: &str) -> Vec<u8> {
 }
 
 #[test]
-fn shards_run_while_the_upload_comes_and_count_only_if_it_ends_with_its_digest() {
+fn pipelined_job_needs_matching_upload() {
     let cluster = Cluster::start(1);
     let mut client = client(&cluster);
     let (named, other) = (table(100_000..200_000), table(200_000..300_000));
@@ -68,7 +68,7 @@ fn shards_run_while_the_upload_comes_and_count_only_if_it_ends_with_its_digest()
 }
 
 #[test]
-fn shards_of_bytes_that_nobody_has_checked_do_not_outlive_their_master() {
+fn restart_fails_job_with_unverified_upload() {
     let mut cluster = Cluster::start(1);
     let (mut before, named) = (client(&cluster), table(100_000..200_000));
     let _upload = begin_upload(&cluster, &table(200_000..300_000), &named);
@@ -82,7 +82,7 @@ fn shards_of_bytes_that_nobody_has_checked_do_not_outlive_their_master() {
 }
 
 #[test]
-fn a_pipelined_map_has_the_bytes_of_any_other() {
+fn pipelined_map_matches_embedded_run() {
     let cluster = Cluster::start(2);
     for rows in [0, 10, 2_500_000] {
         let path = cluster.folder.path().join("table.csv");
@@ -93,7 +93,7 @@ fn a_pipelined_map_has_the_bytes_of_any_other() {
 }
 
 #[test]
-fn a_reduction_uploads_only_its_columns() {
+fn reduction_uploads_only_its_columns() {
     let cluster = Cluster::start(1);
     let path = |name: &str| cluster.folder.path().join(name).display().to_string();
     let row = |n: u32| {
@@ -134,7 +134,7 @@ fn a_reduction_uploads_only_its_columns() {
 }
 
 #[test]
-fn uploaded_row_groups_are_copied_across_shard_boundaries() {
+fn row_groups_are_copied_across_shards() {
     use arrow_array::{ArrayRef, Int64Array, RecordBatch};
     use parquet::basic::Compression;
     let cluster = Cluster::start(2);

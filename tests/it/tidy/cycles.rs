@@ -45,7 +45,7 @@ fn paths(code: &str) -> Vec<Vec<&str>> {
     found
 }
 
-/// Returns the module with a file of its own that a path leads into.
+/// Returns the innermost module along `path` that has its own file.
 fn resolve(from: &Module, path: &[&str], files: &BTreeMap<Module, &Source>) -> Module {
     let mut module = from.clone();
     for name in path {

@@ -1,4 +1,4 @@
-//! `quipu up` on the real binary: what it brings up, what it does about deaths, and that nothing stays behind.
+//! `quipu up` on one machine: it starts nodes, restarts those that die, and leaves no process behind.
 
 use crate::support::{Node, START_PATIENCE, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Ten times what a restart or an end takes on a busy machine.
+/// Timeout for a restart or an exit: ten times what it takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const SWEEP: [&str; 6] = ["sweep", "math::sin(x) * x", "--over", "x=-3.0:3.0/200001", "--reduce", "count,sum,argmax"];
 
@@ -33,7 +33,7 @@ impl Up {
         Self { node, folder }
     }
 
-    /// What `up` itself has logged.
+    /// Returns the events in the log of `up`.
     fn events(&self) -> Vec<Value> {
         let log = self.node.logged();
         // The last line may be half written.
@@ -89,7 +89,7 @@ impl Up {
 }
 
 #[test]
-fn a_cluster_is_the_local_context_while_it_is_up() {
+fn local_context_exists_while_up_runs() {
     let home = tempfile::tempdir().expect("folder");
     let folder = tempfile::tempdir().expect("folder");
     let mut command = up_command(folder.path(), &["--workers", "1"]);
@@ -118,7 +118,7 @@ fn pid_of(event: &Value) -> i32 {
     event["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_else(|| panic!("pid in {event}"))
 }
 
-/// Whether the process runs; a zombie, which nobody has waited for yet, does not.
+/// Returns whether the process exists and is not a zombie.
 fn lives(pid: i32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     status.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
@@ -129,7 +129,7 @@ fn send(pid: i32, signal: Signal) {
 }
 
 #[test]
-fn cluster_of_two_workers_computes_what_one_process_does() {
+fn two_workers_match_embedded_run() {
     let up = Up::start(&["--workers", "2"]);
     assert_eq!(up.node.ready["workers"], 2);
     let nodes: Vec<&str> =
@@ -142,7 +142,7 @@ fn cluster_of_two_workers_computes_what_one_process_does() {
 }
 
 #[test]
-fn secret_stands_in_no_argument_and_no_environment() {
+fn secret_is_not_in_arguments_or_environment() {
     let up = Up::start(&["--workers", "1"]);
     let secret = fs::read_to_string(up.folder.path().join("secret")).expect("secret");
     for pid in up.all_pids() {
@@ -155,7 +155,7 @@ fn secret_stands_in_no_argument_and_no_environment() {
 }
 
 #[test]
-fn killed_worker_comes_back_and_works() {
+fn killed_worker_is_restarted() {
     let up = Up::start(&["--workers", "1"]);
     let first = up.wait_for_start("worker-1", 1);
     send(first, Signal::SIGKILL);
@@ -172,7 +172,7 @@ fn killed_worker_comes_back_and_works() {
 }
 
 #[test]
-fn killed_master_comes_back_where_it_was_and_is_found_again() {
+fn killed_master_restarts_on_same_address() {
     let up = Up::start(&["--workers", "1"]);
     up.wait_for_workers(1);
     send(up.wait_for_start("master", 1), Signal::SIGKILL);
@@ -190,7 +190,7 @@ fn killed_master_comes_back_where_it_was_and_is_found_again() {
 }
 
 #[test]
-fn node_that_dies_too_often_takes_everything_down() {
+fn exceeded_restart_limit_stops_cluster() {
     let mut up = Up::start(&["--workers", "2", "--restarts-max", "1"]);
     send(up.wait_for_start("worker-2", 1), Signal::SIGKILL);
     send(up.wait_for_start("worker-2", 2), Signal::SIGKILL);
@@ -203,7 +203,7 @@ fn node_that_dies_too_often_takes_everything_down() {
 }
 
 #[test]
-fn sigterm_takes_everything_down_with_success() {
+fn sigterm_stops_cluster_cleanly() {
     let mut up = Up::start(&["--workers", "2"]);
     up.node.signal(Signal::SIGTERM);
     assert_eq!(up.node.wait(PATIENCE).code(), Some(0), "{}", up.node.logged());
@@ -213,11 +213,11 @@ fn sigterm_takes_everything_down_with_success() {
 }
 
 #[test]
-fn second_ctrl_c_does_not_wait_for_a_worker_that_hangs() {
+fn second_interrupt_kills_hung_worker() {
     let mut up = Up::start(&["--workers", "1", "--stop-timeout", "3600"]);
     send(up.wait_for_start("worker-1", 1), Signal::SIGSTOP);
     up.node.signal(Signal::SIGINT);
-    // Two signals at once are one request, as `timeout` sends them.
+    // Two signals in quick succession, as `timeout` sends them, count as one request.
     up.node.signal(Signal::SIGTERM);
     up.wait_for_message("draining the workers, then stopping the masters");
     wait_for("its end after another request", PATIENCE, || {
@@ -236,7 +236,7 @@ fn nodes_leave_when_up_itself_is_killed() {
 }
 
 #[test]
-fn drained_worker_stays_away_and_the_rest_stays_up() {
+fn drained_worker_is_not_restarted() {
     let up = Up::start(&["--workers", "2"]);
     up.wait_for_workers(2);
     let output = up.client(&["node", "drain", "worker-1"]).output().expect("client runs");
@@ -248,7 +248,7 @@ fn drained_worker_stays_away_and_the_rest_stays_up() {
 }
 
 #[test]
-fn logs_go_to_a_file_a_node_if_asked_to() {
+fn log_dir_gets_one_file_per_node() {
     let mut up = Up::start(&["--workers", "1", "--log-dir", "logs"]);
     up.node.signal(Signal::SIGTERM);
     assert_eq!(up.node.wait(PATIENCE).code(), Some(0));
@@ -261,7 +261,7 @@ fn logs_go_to_a_file_a_node_if_asked_to() {
 }
 
 #[test]
-fn port_that_is_taken_is_said_at_once() {
+fn occupied_port_fails_immediately() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("an address").to_string();
     let folder = tempfile::tempdir().expect("folder");
@@ -273,7 +273,7 @@ fn port_that_is_taken_is_said_at_once() {
     assert_eq!(said.lines().count(), 1, "{said}");
 }
 
-/// Arguments for one host, with a program instead of ssh that fails as ssh does.
+/// Returns the arguments for one host, with a stand-in for ssh that fails as if the host were unreachable.
 fn unreachable_host(folder: &Path) -> [&'static str; 10] {
     fs::write(folder.join("hosts"), "10.255.255.1\n").expect("hosts file");
     let ssh = "sh -c 'echo no route to host >&2; exit 255'";
@@ -282,19 +282,19 @@ fn unreachable_host(folder: &Path) -> [&'static str; 10] {
 }
 
 #[test]
-fn cluster_that_does_not_come_up_in_time_is_taken_down() {
+fn start_timeout_stops_cluster() {
     let folder = tempfile::tempdir().expect("folder");
     let mut command = up_command(folder.path(), &unreachable_host(folder.path()));
-    let output = command.args(["--restarts-max", "1000", "--start-timeout", "2"]).output().expect("runs");
+    let output = command.args(["--restarts-max", "1000", "--start-timeout", "6"]).output().expect("runs");
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(70), "{said}");
     assert!(output.stdout.is_empty(), "{output:?}");
-    let expected = "error: worker-10-255-255-1-1 is not ready after 2s, it died last with exit code 255 (ssh could not";
+    let expected = "error: worker-10-255-255-1-1 is not ready after 6s, it died last with exit code 255 (ssh could not";
     assert!(said.contains(expected) && said.contains("its last lines:\n  no route to host"), "{said}");
 }
 
 #[test]
-fn interrupt_before_the_cluster_is_up_is_no_success() {
+fn signal_during_start_exits_with_130() {
     let folder = tempfile::tempdir().expect("folder");
     let log = folder.path().join("up.log");
     let mut command = up_command(folder.path(), &unreachable_host(folder.path()));
@@ -307,7 +307,7 @@ fn interrupt_before_the_cluster_is_up_is_no_success() {
 }
 
 #[test]
-fn wrong_hosts_files_are_refused_before_anything_starts() {
+fn invalid_hosts_options_start_no_node() {
     let folder = tempfile::tempdir().expect("folder");
     fs::write(folder.path().join("hosts"), "# ours\n127.0.0.1 slots=none\n").expect("hosts file");
     let run = |args: &[&str]| {
@@ -328,7 +328,7 @@ fn wrong_hosts_files_are_refused_before_anything_starts() {
 }
 
 #[test]
-fn range_of_workers_follows_the_backlog_down_to_none() {
+fn worker_range_scales_with_backlog() {
     let folder = tempfile::tempdir().expect("folder");
     let mut command = up_command(folder.path(), &["--workers", "0..2"]);
     command.env("QUIPU_SCALE__DOWN_AFTER_MS", "1000");

@@ -1,4 +1,4 @@
-//! `quipu up`, here and over ssh, and the service files for machines that do without it.
+//! `quipu up`, locally and over ssh, and the systemd service files.
 
 mod local;
 mod ssh;

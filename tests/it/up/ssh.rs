@@ -1,20 +1,20 @@
-//! `quipu up --hosts` over a real ssh, to an sshd of this test on loopback. Where there is none it says so and passes.
+//! `quipu up --hosts` with a real ssh and a private sshd on loopback. The tests are skipped if sshd cannot run.
 
-use crate::support::{Node, quipu, wait_for};
+use crate::support::{Node, free_ports, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// Ten times what a login, a restart or an end takes on a busy machine.
+/// Timeout for a login, a restart or an exit: ten times what it takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// An sshd that lets in whoever has the folder's key.
+/// An sshd that accepts the key in `folder`.
 struct Sshd {
     child: Child,
     port: u16,
@@ -29,11 +29,10 @@ impl Drop for Sshd {
 }
 
 impl Sshd {
-    /// `None`, with the reason on standard error, where no sshd can be run.
+    /// Starts an sshd. If it cannot run, prints the reason to stderr and returns `None`.
     fn start() -> Option<Self> {
         let skipped = |why: &str| eprintln!("skipped: {why}");
-        let Some(program) = program("sshd").filter(|_| program("ssh").is_some() && program("ssh-keygen").is_some())
-        else {
+        let (Some(program), Some(_), Some(_)) = (program("sshd"), program("ssh"), program("ssh-keygen")) else {
             skipped("sshd, ssh or ssh-keygen is missing");
             return None;
         };
@@ -44,7 +43,7 @@ impl Sshd {
             assert!(made.expect("ssh-keygen runs").success());
         }
         fs::copy(path("key.pub"), path("authorized_keys")).expect("authorized keys");
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port").port();
+        let [port] = free_ports::<1>();
         let host_key = fs::read_to_string(path("host_key.pub")).expect("host key");
         fs::write(path("known_hosts"), format!("[127.0.0.1]:{port} {host_key}")).expect("known hosts");
         let config = format!(
@@ -55,7 +54,7 @@ impl Sshd {
         );
         fs::write(path("sshd_config"), config).expect("configuration");
         if nix::unistd::geteuid().is_root() {
-            // Where sshd has never been started as a service, the empty folder that it insists on is missing.
+            // sshd requires this empty directory, which is missing if it has never run as a service.
             let _ = fs::create_dir("/run/sshd");
         }
         let check = Command::new(&program).arg("-t").arg("-f").arg(path("sshd_config")).output().expect("sshd runs");
@@ -90,7 +89,7 @@ impl Sshd {
         self.folder.path().join(name)
     }
 
-    /// What `--ssh` is given. The port stands in the hosts file.
+    /// Returns the value for `--ssh`. The port comes from the hosts file.
     fn ssh(&self) -> String {
         format!(
             "ssh -F none -i {0}/key -o IdentitiesOnly=yes -o UserKnownHostsFile={0}/known_hosts -o StrictHostKeyChecking=yes",
@@ -119,7 +118,7 @@ impl Sshd {
 fn program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/usr/local/sbin".into()]);
-    // sshd insists on being called by an absolute path.
+    // sshd must be invoked by an absolute path.
     folders.map(|folder| folder.join(name)).find(|path| path.is_absolute() && path.is_file())
 }
 
@@ -145,7 +144,7 @@ const QUIPU: &str = env!("CARGO_BIN_EXE_quipu");
 const WORKER: &str = "worker-127-0-0-1-1";
 
 #[test]
-fn worker_over_ssh_computes_comes_back_and_leaves() {
+fn worker_over_ssh_is_supervised() {
     let Some(sshd) = Sshd::start() else { return };
     let hosts = format!("# one host\n127.0.0.1 port={} slots=1 zone=far   # this one\n", sshd.port);
     let mut up = Node::start(sshd.up_command(&hosts, QUIPU), sshd.path("up.log"));
@@ -193,7 +192,7 @@ fn worker_over_ssh_leaves_when_up_is_killed() {
 }
 
 #[test]
-fn missing_program_over_there_is_said_at_once() {
+fn missing_remote_binary_is_reported() {
     let Some(sshd) = Sshd::start() else { return };
     let mut command = sshd.up_command(&format!("127.0.0.1 port={}", sshd.port), "/no where/quipu");
     let output = command.output().expect("runs");
@@ -203,13 +202,13 @@ fn missing_program_over_there_is_said_at_once() {
 }
 
 #[test]
-fn host_that_does_not_answer_is_tried_again_and_then_named() {
+fn unreachable_host_is_reported_after_retry() {
     if program("ssh").is_none() {
         eprintln!("skipped: ssh is missing");
         return;
     }
     let folder = tempfile::tempdir().expect("folder");
-    let closed = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port").port();
+    let [closed] = free_ports::<1>();
     fs::write(folder.path().join("hosts"), format!("127.0.0.1 port={closed}\n")).expect("hosts file");
     let mut command = quipu();
     command.args(["up", "--advertise", "127.0.0.1", "--http", "127.0.0.1:0", "--rpc", "127.0.0.1:0"]);

@@ -1,4 +1,4 @@
-//! The service files of `scripts/systemd`, as systemd reads them, and what nodes tell a service manager.
+//! Verifies the service files in `scripts/systemd`, and the notifications that nodes send to a service manager.
 
 use crate::support::{Cluster, START_PATIENCE};
 use nix::sys::signal::Signal;
@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn service_files_are_what_systemd_understands() {
+fn systemd_accepts_service_files() {
     let found = Command::new("systemd-analyze").arg("--version").output();
     if !found.is_ok_and(|output| output.status.success()) {
         eprintln!("skipped: systemd-analyze can't be run here");
@@ -18,20 +18,20 @@ fn service_files_are_what_systemd_understands() {
     for name in ["quipu-master.service", "quipu-worker@.service"] {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/systemd").join(name);
         let text = fs::read_to_string(source).expect("service file");
-        // It insists on the program's file being there.
+        // `systemd-analyze` requires the executable to exist.
         let text = text.replace("/usr/local/bin/quipu", env!("CARGO_BIN_EXE_quipu"));
         let copy = folder.path().join(name.replace('@', "@1"));
         fs::write(&copy, text).expect("copy");
         let output = Command::new("systemd-analyze").arg("verify").arg(&copy).output().expect("systemd-analyze runs");
         let said = String::from_utf8_lossy(&output.stderr);
-        // Other units of the machine are read too, and not ours to judge.
+        // Ignore messages about the machine's other units, which are read too.
         let ours: Vec<&str> = said.lines().filter(|line| line.contains("quipu")).collect();
         assert!(output.status.success() && ours.is_empty(), "{said}");
     }
 }
 
 #[test]
-fn a_service_manager_hears_how_a_master_is() {
+fn master_notifies_service_manager() {
     let folder = tempfile::tempdir().expect("folder");
     let path = folder.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("socket");

@@ -15,10 +15,10 @@ use quipu_spec::lookup::JobLookup;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Tables that are kept at most, however small they are.
+/// The maximum number of cached tables, however small they are.
 const KEPT_MAX: usize = 256;
 
-/// The lengths of files, by namespace and digest.
+/// The lengths of files in bytes, keyed by namespace and digest.
 type Files = BTreeMap<(Namespace, String), u64>;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct LookupCache {
     bytes_max: u64,
     /// Whether jobs come from this process, so that a table may be read from its path.
     is_embedded: bool,
-    /// The one that was used last comes last.
+    /// The cached tables, from least to most recently used.
     kept: VecDeque<(Namespace, Arc<LoadedLookup>)>,
     fetches: Vec<LookupFetch>,
 }
@@ -36,7 +36,7 @@ struct LookupFetch {
     lease: Lease,
     namespace: Namespace,
     lookup: JobLookup,
-    /// Where the table begins among those of its job.
+    /// The table's offset in the concatenation of its job's lookup tables.
     start: u64,
     bytes: BytesMut,
     hasher: blake3::Hasher,
@@ -69,7 +69,7 @@ impl LookupCache {
         Self { bytes_max, is_embedded, kept: VecDeque::new(), fetches: Vec::new() }
     }
 
-    /// Fails with the reason where the files of a job would not even fit alone.
+    /// Fails with the reason if a job's lookup files would not fit even into an empty cache.
     pub(super) fn check(&self, spec: &JobSpec) -> Result<(), String> {
         let (bytes, max) = (total(&files_of(spec)), self.bytes_max);
         if bytes <= max {
@@ -81,7 +81,7 @@ impl LookupCache {
         ))
     }
 
-    /// Supplies the tasks of the queue as far as their files have room. Returns the requests for what is not here.
+    /// Gives queued tasks their tables, in order, while their files fit. Returns the requests for missing tables.
     pub(super) fn supply_all<'t>(&mut self, queue: impl Iterator<Item = &'t mut ShardTask>) -> Vec<WorkerEvent> {
         let mut waiting = queue.filter(|task| !task.has_lookups()).peekable();
         if waiting.peek().is_none() {
@@ -104,12 +104,14 @@ impl LookupCache {
         requests
     }
 
-    /// Forgets the fetches of shards that wait no longer; the next shard that needs the table begins again.
+    /// Drops the fetches of shards that are no longer queued. The next shard that needs the table fetches it from the
+    /// start.
     pub(super) fn retain_fetches(&mut self, is_queued: impl Fn(Lease) -> bool) {
         self.fetches.retain(|fetch| is_queued(fetch.lease));
     }
 
-    /// Gives a task those of its tables that are here. Returns the request for the next one, unless that is on its way.
+    /// Gives a task its cached tables. Returns the request for the first missing one, unless that is already being
+    /// fetched.
     fn supply(&mut self, task: &mut ShardTask) -> Option<WorkerEvent> {
         let spec = Arc::clone(&task.job.spec);
         let namespace = &spec.queue.namespace;
@@ -121,7 +123,8 @@ impl LookupCache {
             if self.fetches.iter().any(|fetch| fetch.namespace == *namespace && fetch.lookup.table == lookup.table) {
                 return None;
             }
-            // A lease has one fetch at a time: the table of an earlier one came for another job meanwhile.
+            // A lease has one fetch at a time. An earlier one is obsolete, because its table has arrived for another
+            // job.
             self.fetches.retain(|fetch| fetch.lease != task.lease);
             self.fetches.push(LookupFetch {
                 lease: task.lease,
@@ -136,7 +139,8 @@ impl LookupCache {
         None
     }
 
-    /// The lookup with its index if another shard has made that, or with bytes that came for another join.
+    /// Returns a cached lookup, with its index if another shard has built it. Otherwise reuses the bytes fetched for
+    /// another join.
     fn find(&mut self, namespace: &Namespace, lookup: &JobLookup) -> Option<Arc<LoadedLookup>> {
         let same = self.kept.iter().position(|(owner, kept)| owner == namespace && kept.lookup() == lookup);
         let loaded = match same {
@@ -157,7 +161,7 @@ impl LookupCache {
         Some(loaded)
     }
 
-    /// Keeps the tables that were used last, as far as they have room beside those that are needed.
+    /// Evicts the least recently used tables that do not fit beside the `needed` ones.
     fn evict(&mut self, needed: &Files) {
         let (mut files, mut bytes) = (needed.clone(), total(needed));
         for (newer, place) in (0..self.kept.len()).rev().enumerate() {
@@ -173,11 +177,11 @@ impl LookupCache {
         }
     }
 
-    /// Takes a chunk. Returns the next request, or the failure of the shard.
+    /// Adds a chunk to a fetch. Returns the next request, or the failure of the shard.
     pub(super) fn take(&mut self, lease: Lease, offset: u64, chunk: &[u8]) -> Option<WorkerEvent> {
         let place = self.fetches.iter().position(|fetch| fetch.lease == lease && fetch.offset() == offset)?;
         let fetch = &mut self.fetches[place];
-        // A buffer that grows would be in memory twice.
+        // Reserve the full size, because growing the buffer would briefly hold it in memory twice.
         fetch.bytes.reserve((fetch.lookup.table.bytes as usize).saturating_sub(fetch.bytes.len()));
         fetch.bytes.extend_from_slice(chunk);
         fetch.hasher.update(chunk);

@@ -33,21 +33,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// Largest input of one shard that a worker takes into memory.
+/// The maximum bytes of a shard's input that a worker loads into memory.
 pub const SHARD_INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Progress reports after which an unacknowledged output is offered again.
+/// The number of progress periods after which an unacknowledged output is offered again.
 const PERIODS_UNANSWERED_MAX: u32 = 5;
-/// Memory that is allocated for a pulled input before its bytes arrive.
+/// The maximum bytes allocated for a pulled input before its data arrives.
 const INPUT_RESERVED_BYTES_MAX: u64 = 64 << 20;
 
-/// How long shards take that others do not wait for.
+/// The running time after which a shard counts as long, so that other namespaces may use the spare slots.
 const LONG_SHARD: Duration = Duration::from_millis(250);
 
-/// How long a worker that has drained waits for the master to say that it knows.
+/// How long a drained worker waits for the master to confirm the drain.
 const FAREWELL_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Number of an executor, from 0. Those from the worker's number of slots on are spare: see [`SPARE_SLOTS`].
+/// The index of an executor. Indexes from the worker's slot count on are spare; see [`SPARE_SLOTS`].
 pub type Slot = usize;
 
 #[derive(Clone, Debug)]
@@ -59,17 +59,17 @@ pub struct WorkerIdentity {
     pub slots: u32,
     pub credits: u32,
     pub zone: String,
-    /// Its share, for the weighted placement.
+    /// The worker's weight in the weighted placement.
     pub weight: u32,
     pub tier: TierChoice,
 }
 
-/// When a worker drains by itself, as batch systems and autoscalers want it. The default is never.
+/// When a worker drains by itself, for batch systems and autoscalers. The default is never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retirement {
-    /// After so long without anything to do.
+    /// Drain after being idle for this long.
     pub idle: Option<Duration>,
-    /// At this time, whatever it does.
+    /// Drain at this time, even if busy.
     pub at: Option<Instant>,
 }
 
@@ -109,7 +109,7 @@ pub enum CoreEffect {
 #[derive(Debug)]
 struct Queued {
     task: ShardTask,
-    /// The remaining bytes of its input, if they are pulled.
+    /// The state of the input's transfer, while it is being pulled.
     transfer: Option<Transfer>,
 }
 
@@ -124,11 +124,11 @@ struct Transfer {
 
 #[derive(Debug)]
 enum SlotState {
-    /// Its executor is being started.
+    /// The slot's executor is being started.
     Down,
     Idle,
     Running(RunningAttempt),
-    /// It runs an attempt that is no longer wanted, and will stop soon.
+    /// The slot runs an attempt that is no longer wanted, and will stop soon.
     Abandoned {
         task_lease: Lease,
     },
@@ -136,7 +136,7 @@ enum SlotState {
 
 #[derive(Debug)]
 struct RunningAttempt {
-    /// The lease's present name, which the master uses.
+    /// The current lease, which the master uses. It changes on adoption.
     lease: Lease,
     /// The lease under which the attempt began, which the executor uses.
     task_lease: Lease,
@@ -151,24 +151,24 @@ struct RunningAttempt {
 #[derive(Debug)]
 pub struct WorkerCore {
     identity: WorkerIdentity,
-    /// Largest payload that is part of a completion.
+    /// The maximum bytes of a payload that is sent inline with its completion.
     inline_bytes_max: usize,
     epoch: Option<Epoch>,
     store: Option<Uuid>,
     connected: bool,
     /// Whether the master of this connection has sent its welcome.
     welcomed: bool,
-    /// Whether the last master that has answered has refused it, and so will take none of its outputs.
+    /// Whether the last master that answered refused this worker, and so will accept none of its outputs.
     is_refused: bool,
     draining: bool,
-    /// Whether the master of this connection knows that. What is sent just before a link is closed may not arrive, and a
-    /// worker that goes without a word counts as lost.
+    /// Whether the connected master has confirmed the drain. A message sent just before a link closes may not arrive,
+    /// and a worker that leaves unannounced counts as lost.
     drain_is_known: bool,
-    /// When it had nothing left to do.
+    /// When the draining worker ran out of work.
     drained_at: Option<Instant>,
     left: bool,
     retirement: Retirement,
-    /// When it last had something to do, or began.
+    /// When the worker was last busy, or started.
     busy_at: Option<Instant>,
     jobs: BTreeMap<JobId, Arc<OpenJob>>,
     queue: VecDeque<Queued>,
@@ -178,10 +178,10 @@ pub struct WorkerCore {
 }
 
 impl WorkerCore {
-    /// A worker that is not connected and whose executors are starting.
+    /// Creates a worker that is not connected and whose executors are starting.
     ///
-    /// `embedded`: outputs stay in the process, so all of them are part of their completions. `lookup_bytes_max` is the
-    /// room for the files of lookups.
+    /// If `embedded`, outputs stay in the process, so all are sent inline. `lookup_bytes_max` limits the total size of
+    /// lookup files.
     pub fn new(identity: WorkerIdentity, retirement: Retirement, embedded: bool, lookup_bytes_max: u64) -> Self {
         let slots = (0..identity.slots + SPARE_SLOTS).map(|_| SlotState::Down).collect();
         let inline_bytes_max = if embedded { usize::MAX } else { INLINE_BYTES_MAX };
@@ -207,7 +207,7 @@ impl WorkerCore {
         }
     }
 
-    /// Sole entry point: state, time and event determine the effects.
+    /// Handles an event. This is the only entry point: state, time and event determine the effects.
     pub fn step(&mut self, now: Instant, event: CoreEvent, effects: &mut Vec<CoreEffect>) {
         match event {
             CoreEvent::Connected => {
@@ -216,7 +216,7 @@ impl WorkerCore {
             }
             CoreEvent::Disconnected => {
                 (self.connected, self.welcomed) = (false, false);
-                // The master has leased these to others by now; running attempts may still win.
+                // The master leases the queued shards to other workers, but running attempts may still complete first.
                 self.queue.clear();
             }
             CoreEvent::Commanded(command) => self.obey(now, command, effects),
@@ -256,7 +256,7 @@ impl WorkerCore {
         }
     }
 
-    /// Whether it has a shard: queued, running or not yet acknowledged.
+    /// Returns whether the worker has a shard: queued, running or not yet acknowledged.
     pub fn is_busy(&self) -> bool {
         self.busy_slots() > 0 || !self.queue.is_empty() || !self.outputs.is_empty()
     }
@@ -273,7 +273,8 @@ impl WorkerCore {
         self.slots.iter().filter(is_busy).count()
     }
 
-    /// Finished attempts come first: the master adopts no more than the credits, and these need no more work.
+    /// Returns the attempts to announce in `Hello`. Finished ones come first, because the master adopts at most one per
+    /// credit and they need no more work.
     fn held(&self) -> Vec<HeldShard> {
         let running = self.running().filter(|running| !running.control.is_cancelled());
         let held = |running: &RunningAttempt| HeldShard {
@@ -329,8 +330,8 @@ impl WorkerCore {
             WorkerCommand::LeaseShard { lease, input: ShardInput::Pulled { len }, .. }
                 if len > SHARD_INPUT_BYTES_MAX =>
             {
-                // Too large for every worker: a failure counts as one of the shard's attempts, while a rejection would
-                // be tried for ever.
+                // The input is too large for every worker. A failure counts as one of the shard's attempts, while a
+                // rejection would be retried forever.
                 let reason = format!(
                     "the shard's input of {len} bytes is over the limit of {SHARD_INPUT_BYTES_MAX}; give the \
                      table by --shared, or write it with smaller row groups"
@@ -397,8 +398,7 @@ impl WorkerCore {
         }
     }
 
-    /// Another store: its jobs, epochs and attempts have nothing to do with those that are here, and may have the same
-    /// ids. All of these are dropped without a message.
+    /// Silently drops all jobs and attempts after a switch to another store, where the same ids may mean other jobs.
     fn abandon_all(&mut self) {
         for slot in &mut self.slots {
             if let SlotState::Running(RunningAttempt { task_lease, control, .. }) = slot {
@@ -411,7 +411,7 @@ impl WorkerCore {
         self.jobs.clear();
     }
 
-    /// An attempt with an older lease continues under this one. (A repeated command is answered again.)
+    /// Continues the attempt `held` under the new `lease`. A repeated command is answered again.
     fn adopt(&mut self, held: Lease, lease: Lease, effects: &mut Vec<CoreEffect>) {
         if self.epoch == Some(lease.epoch) {
             if let Some(mut finished) = self.outputs.remove(&held) {
@@ -476,7 +476,7 @@ impl WorkerCore {
                 (TaskInput::Here(ProgramInput::Records(Bytes::new())), Some(transfer))
             }
         };
-        // The job's shards repeat the errors in the arguments of its window functions.
+        // Keep all errors of window arguments, because the job's own shards report them later.
         let keeps_errors = matches!(Stage::of(lease.job), Some(Stage::Window(..))) && !job.spec.fails_with(1);
         let control = RunControl::new(deadline).of_namespace(job.spec.queue.namespace.clone());
         let (control, runs) = (Arc::new(control.with_all_errors(keeps_errors)), RunSources::default());
@@ -498,7 +498,7 @@ impl WorkerCore {
         ))
     }
 
-    /// Asks for chunks of a queued lease's input, as many as may be in flight.
+    /// Requests chunks of a queued lease's input, up to the limit on chunks in flight.
     fn pull(&mut self, lease: Lease, effects: &mut Vec<CoreEffect>) {
         let connected = self.connected;
         let Some(transfer) = self.transfer_mut(lease) else { return };
@@ -511,7 +511,7 @@ impl WorkerCore {
         }
     }
 
-    /// Gives queued shards the tables of their lookups, and asks for those that are not here.
+    /// Gives queued shards their lookup tables, and requests the missing ones.
     fn fetch_lookups(&mut self, effects: &mut Vec<CoreEffect>) {
         self.lookups.retain_fetches(|lease| self.queue.iter().any(|queued| queued.task.lease == lease));
         let requests = self.lookups.supply_all(self.queue.iter_mut().map(|queued| &mut queued.task));
@@ -561,7 +561,7 @@ impl WorkerCore {
         }
         self.queue.retain(|queued| queued.task.lease != lease);
         match self.outputs.get(&lease) {
-            // Its completion was the answer, and waits for the acknowledgement.
+            // The completion was already sent as the answer, and waits for its acknowledgement.
             Some(_) if self.epoch == Some(lease.epoch) => {}
             Some(finished) => self.send(finished.completed(lease), effects),
             None => self.send(WorkerEvent::ShardRejected { lease, reason: "cancelled".into() }, effects),
@@ -643,8 +643,7 @@ impl WorkerCore {
             self.send(WorkerEvent::ShardProgressed { lease: queued.task.lease, rows_done: 0 }, effects);
         }
         let welcomed = self.welcomed;
-        // Also outputs of an older epoch, after this time: the adopting command was lost, and the master's answer frees
-        // them.
+        // This includes outputs of an older epoch: by now their adoption was lost, and the master's answer frees them.
         for (lease, finished) in self.outputs.iter_mut() {
             finished.periods_unanswered += 1;
             if welcomed && finished.periods_unanswered.is_multiple_of(PERIODS_UNANSWERED_MAX) {
@@ -661,7 +660,7 @@ impl WorkerCore {
         }
     }
 
-    /// Drains once the time for it has come.
+    /// Starts draining if the worker's lifetime or idle timeout has expired.
     fn retire(&mut self, now: Instant, effects: &mut Vec<CoreEffect>) {
         if self.draining {
             return;
@@ -679,7 +678,7 @@ impl WorkerCore {
         self.drain(effects);
     }
 
-    /// Whether all slots but the spare ones have long shards.
+    /// Returns whether all slots but the spare ones run long shards.
     fn is_held_up(&self, now: Instant) -> bool {
         self.slots[..self.identity.slots as usize].iter().all(|slot| match slot {
             SlotState::Down | SlotState::Idle => false,

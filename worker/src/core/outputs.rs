@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Bytes of unacknowledged outputs above which no lease is accepted: a master that leases and never acknowledges
 /// (because of a stuck disk, for example) must not fill this machine's memory. Far more than normal operation needs.
 pub const UNACKNOWLEDGED_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// A generous estimate of an output's bytes beside its payload, so that many empty ones count too.
+/// A generous estimate of an output's overhead in bytes, so that many empty outputs count too.
 const OUTPUT_OVERHEAD_BYTES: u64 = 1024;
 
 #[derive(Debug)]
@@ -20,14 +20,14 @@ pub(super) struct Finished {
     pub output: ShardOutput,
     /// The payload, if it is not part of the completion.
     pub bytes: Bytes,
-    /// Progress reports since it was offered.
+    /// The number of progress periods since the output was offered.
     pub periods_unanswered: u32,
     /// The charge of the payload, if the master still has to fetch it.
     _charge: Option<Charge>,
 }
 
 impl Finished {
-    /// Payloads of up to `inline_bytes_max` are part of the completion.
+    /// Creates a finished attempt. A payload of up to `inline_bytes_max` is sent inline with the completion.
     pub fn new(
         first_row: u64,
         rows: u64,
@@ -102,7 +102,7 @@ impl Outputs {
         self.by_lease.is_empty()
     }
 
-    /// Whether no further leases should be accepted.
+    /// Returns whether the worker should reject further leases.
     pub fn is_over_limit(&self) -> bool {
         self.bytes >= UNACKNOWLEDGED_BYTES_MAX
     }

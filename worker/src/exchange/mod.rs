@@ -31,14 +31,14 @@ pub struct RunExchange {
     pub(crate) store: Arc<RunStore>,
     /// `None` in an embedded cluster, whose only worker holds all runs.
     client: Option<(ExchangeClient, Handle)>,
-    /// With its advertised address.
+    /// The server for other workers, with its advertised address.
     server: Option<(ExchangeServer, SocketAddr)>,
     master: Mutex<MasterSide>,
 }
 
 #[derive(Default)]
 struct MasterSide {
-    /// Set from the welcome to the end of the link.
+    /// The sender to the master; set from the welcome until the link ends.
     send: Option<SendToMaster>,
     store: Option<Uuid>,
     requests: BTreeMap<u64, Sender<RunAnswer>>,
@@ -59,7 +59,7 @@ impl RunExchange {
         Arc::new(Self { store: Arc::new(store), client: None, server: None, master: Mutex::default() })
     }
 
-    /// `port` is a listener with its advertised address. Must be called within a Tokio runtime.
+    /// Starts the exchange. `port` is a listener with its advertised address. Must be called within a Tokio runtime.
     pub(crate) fn start(store: RunStore, channel: PeerChannel, port: Option<(TcpListener, SocketAddr)>) -> Arc<Self> {
         let store = Arc::new(store);
         let server = port.map(|(listener, address)| {
@@ -71,7 +71,7 @@ impl RunExchange {
         Arc::new(Self { store, client, server, master: Mutex::default() })
     }
 
-    /// Whether other workers are expected to get this one's runs without the master.
+    /// Returns whether other workers are expected to fetch this worker's runs without a relay.
     pub(crate) fn is_reachable(&self) -> bool {
         let was_relayed = lock(&self.master).relayed_at.is_some_and(|at| at.elapsed() < UNREACHABLE_FOR);
         self.client.is_none() || (self.server.is_some() && !was_relayed)
@@ -118,7 +118,7 @@ impl RunExchange {
                     send(WorkerEvent::Exchange(ExchangeEvent::RunRead { request, bytes }));
                 });
             }
-            // The attempt may have ended.
+            // The requesting attempt may have ended, so the send may fail.
             ExchangeCommand::DeliverRun { request, answer } => {
                 drop(master.requests.remove(&request).map(|to| to.send(answer)));
             }
@@ -138,7 +138,7 @@ impl RunExchange {
         answer
     }
 
-    /// The channel closes without an answer if the link does.
+    /// Requests a chunk through the master. The returned channel closes without an answer if the link closes.
     fn ask_master(&self, lease: Lease, holder: &NodeId, part: RunPart) -> Receiver<RunAnswer> {
         let ((sender, answer), mut master) = (channel(), lock(&self.master));
         if master.send.is_some() {

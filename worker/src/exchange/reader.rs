@@ -1,5 +1,5 @@
-//! Reads the runs of a shard from the first place that has them: this worker, their holder, the output's storage, or their
-//! holder through the master.
+//! Reads the runs of a shard from the first source that has them: this worker, their holder, the output's storage, or
+//! their holder through the master.
 
 use super::RunExchange;
 use super::store::lock;
@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-/// Memory for the cached indexes of one stage's runs. Further ones are read each time.
+/// The maximum bytes of cached run indexes per stage. Further indexes are read on each use.
 const INDEX_BYTES_MAX: usize = 64 << 20;
 /// How often a waiting attempt checks whether it is cancelled, or asks the master again.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
@@ -40,7 +40,7 @@ pub(crate) struct RunReader<'a> {
 }
 
 impl<'a> RunReader<'a> {
-    /// The shard's runs of a stage, in the order of their first rows.
+    /// Returns the runs of a stage that the shard reads, in the order of their first rows.
     pub(crate) fn runs_of(&self, stage: Stage) -> &'a [RunSource] {
         let all = &self.task.runs.runs;
         &all[all.partition_point(|source| source.stage < stage)..all.partition_point(|source| source.stage <= stage)]
@@ -50,7 +50,8 @@ impl<'a> RunReader<'a> {
         self.exchange.store.has(&self.task.job.spec.queue.namespace, self.task.lease.job.owner(), &source.run)
     }
 
-    /// Passes the selected bytes of each source to `consume`, in order. Other threads fetch the next remote ones meanwhile.
+    /// Passes the selected bytes of each source to `consume`, in order. Other threads fetch the next remote ones
+    /// meanwhile.
     pub(crate) fn read_all<T>(
         &self,
         sources: &[RunSource],
@@ -107,7 +108,7 @@ impl<'a> RunReader<'a> {
 struct OpenRun<'a> {
     reader: RunReader<'a>,
     source: &'a RunSource,
-    /// Its copy in the output's storage, once that has been looked for.
+    /// The run's copy in the output's storage, opened on first use.
     stored: OnceLock<Option<Arc<dyn ByteRanges>>>,
     /// Why a read failed. Any other error means that the run is damaged.
     failure: OnceLock<AttemptFailure>,
@@ -155,7 +156,10 @@ impl OpenRun<'_> {
             }
         }
         let open = || {
-            let sink = task.job.sink.get().filter(|_| self.source.stage == Stage::Rows)?;
+            if self.source.stage != Stage::Rows {
+                return None;
+            }
+            let sink = task.job.sink.get()?;
             sink::open(sink, storage, &sink::run_path(sink, &part.run)).ok()
         };
         if let Some(Ok(bytes)) =

@@ -17,7 +17,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Runs in memory take this part of `worker.memory_bytes_max`, in addition to it.
+/// In-memory runs may take `worker.memory_bytes_max` divided by this, in addition to that limit.
 const MEMORY_PART: u64 = 8;
 /// Spilling leaves this much of a disk free, or a tenth of a smaller one.
 const DISK_RESERVE_BYTES: u64 = 1 << 30;
@@ -26,7 +26,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Spilling to a `tmpfs` would only take more memory.
+/// Returns a temporary directory that is not a `tmpfs`, where spilling would only take more memory.
 fn temporary_directory_on_disk() -> Option<PathBuf> {
     #[cfg(target_os = "linux")]
     {
@@ -51,15 +51,15 @@ pub struct RunStore {
 
 struct JobRuns {
     namespace: Namespace,
-    /// Shared by the jobs of its namespace.
+    /// The disk budget, shared by the jobs of this namespace.
     disk: Arc<ByteBudget>,
-    /// The charge is the file's length.
+    /// The spill file, with a charge that equals its length.
     spill: Mutex<Option<(Arc<File>, Charge)>>,
     runs: Mutex<BTreeMap<StageRun, Arc<[RunSegment]>>>,
 }
 
 struct RunSegment {
-    /// Offsets in the run.
+    /// The segment's start and end offsets in the run.
     start: u64,
     end: u64,
     bytes: SegmentBytes,
@@ -71,7 +71,8 @@ enum SegmentBytes {
 }
 
 impl RunStore {
-    /// `memory_bytes_max` is the memory of all slots. A worker with tenants gives each at most half of its disk.
+    /// Creates an empty store. `memory_bytes_max` is the memory of all slots. A worker with tenants gives each at most
+    /// half of its spill space.
     pub fn new(config: &WorkerConfig, memory_bytes_max: u64, has_tenants: bool) -> Self {
         let (directory, disk) = match config.spill_dir.clone().or_else(temporary_directory_on_disk) {
             Some(directory) => (directory, ByteBudget::new("worker.spill_bytes_max", config.spill_bytes_max)),
@@ -89,7 +90,7 @@ impl RunStore {
         }
     }
 
-    /// Refuses a `worker.spill_dir` that takes no files. A full disk may recover, and so is accepted.
+    /// Refuses a `worker.spill_dir` in which no file can be created. A full disk may recover, and so is accepted.
     pub fn check_directory(config: &WorkerConfig) -> Result<(), String> {
         match config.spill_dir.as_ref().map(|path| (path, tempfile::tempfile_in(path))) {
             Some((path, Err(error))) if error.kind() != io::ErrorKind::StorageFull => {
@@ -218,7 +219,8 @@ mod tests {
 
     const RUN: StageRun = StageRun { first_row: 0, index_offset: 0, bytes: 9, checksum: 0 };
 
-    /// Job 1 of namespace `a` has 3 bytes in memory and 6 on the disk, where a namespace may have 10.
+    /// Returns a store in which job 1 of namespace `a` has 3 bytes in memory and 6 on the disk. A namespace may spill
+    /// 10.
     fn store() -> (RunStore, [Namespace; 2]) {
         let store = RunStore::new(
             &WorkerConfig { spill_dir: Some(std::env::temp_dir()), spill_bytes_max: 20, ..WorkerConfig::default() },
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_span_memory_and_disk() {
+    fn read_spans_spilled_segments() {
         let (store, [own, _]) = store();
         let read = |offset, len| store.read(&own, JobId(1), RunPart { run: RUN, offset, len });
         assert_eq!(read(1, 7).unwrap(), b"1234567");
@@ -242,13 +244,13 @@ mod tests {
     }
 
     #[test]
-    fn run_is_hidden_from_other_jobs_and_namespaces() {
+    fn run_is_visible_only_to_its_job() {
         let ((store, [own, other]), part) = (store(), RunPart { run: RUN, offset: 0, len: 1 });
         assert_eq!([store.read(&other, JobId(1), part), store.read(&own, JobId(2), part)], [None, None]);
     }
 
     #[test]
-    fn namespace_has_half_of_the_disk_until_its_job_ends() {
+    fn namespace_gets_half_of_spill_space() {
         let (store, [own, other]) = store();
         let append = |namespace, job| store.begin_run(namespace, JobId(job)).append("01234".into());
         assert!(append(&own, 2).unwrap_err().to_string().contains("half of the spill space"));

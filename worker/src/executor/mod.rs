@@ -37,9 +37,9 @@ pub type BeforeTask = Arc<dyn Fn(&ShardTask) + Send + Sync>;
 pub struct ExecutorArgs {
     pub slot: Slot,
     pub agent: ActorRef<AgentMessage>,
-    /// Shared by all executors of the process.
+    /// The memory budget that all executors of the process share.
     pub memory: Arc<RunMemory>,
-    /// Where tables may be opened by their paths.
+    /// The shared storage in which tables may be opened by path.
     pub storage: Arc<SharedStorage>,
     pub exchange: Arc<RunExchange>,
     /// The cache of shard outputs, if `worker.cache_dir` is set.
@@ -103,9 +103,9 @@ impl ThreadLocalActor for Executor {
         );
         let busy_us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
         let finished = CoreEvent::AttemptFinished { slot: state.slot, lease: task.lease, busy_us, result };
-        // The agent sees whether the task still holds its lookups.
+        // Drop the task first, so that the agent sees its lookups as released.
         drop(task);
-        // An agent that is gone is being restarted, and will send `ServeAgent`.
+        // If the agent has stopped, its successor sends `ServeAgent`.
         let _ = state.agent.cast(AgentMessage::Core(finished));
         Ok(())
     }
@@ -191,7 +191,7 @@ fn run(
         )),
         input => input,
     };
-    let cache = cache.as_ref().filter(|_| task.job.spec.queue.cache && other.is_none());
+    let cache = if task.job.spec.queue.cache && other.is_none() { cache.as_ref() } else { None };
     let entry =
         cache.and_then(|cache| Some((cache, task.job.fingerprints.of_shard(program, &range, input, &task.control)?)));
     if let Some(output) = entry.and_then(|(cache, key)| cache.get(&key, memory)) {

@@ -118,14 +118,14 @@ impl FormulaArgs {
         Ok(self.vars.clone())
     }
 
-    /// The symbols that these formulas may use.
+    /// Returns the symbol policy for `formulas`, including the configured functions that they need.
     pub(crate) fn symbols<'f>(&self, context: &Context, formulas: impl Iterator<Item = &'f str>) -> SymbolPolicy {
         let mut symbols = self.own_symbols();
         add_needed(&mut symbols.definitions, &[&FunctionLibrary::read(&context.config().functions.define)], formulas);
         symbols
     }
 
-    /// The symbols without the functions of the configuration.
+    /// Returns the symbol policy of these options, without the configured functions.
     fn own_symbols(&self) -> SymbolPolicy {
         let is_given = |name: &str| self.definitions.iter().any(|definition| defined_name(definition) == name);
         let of_files = self.functions_from.iter().flat_map(|definitions| definitions.iter());
@@ -156,7 +156,7 @@ impl JobArgs {
         self.name.clone()
     }
 
-    /// The options for the job's place in the queue.
+    /// Returns the job's queue options: labels, priority and caching.
     pub(crate) fn queue(&self) -> Result<QueueOptions, Failure> {
         Ok(QueueOptions {
             labels: parse::labels(&self.labels)?,
@@ -166,7 +166,7 @@ impl JobArgs {
         })
     }
 
-    /// Whether the formula can be evaluated without a job: no option needs one.
+    /// Returns whether no option requires a job, so that the formula can be evaluated without one.
     pub(crate) fn needs_no_job(&self) -> bool {
         let Self { deadline, name, labels, priority, idempotency_key, cache: _, no_wait: _ } = self;
         (deadline.is_none() && name.is_none() && labels.is_empty() && *priority == 0) && idempotency_key.is_none()
@@ -176,7 +176,7 @@ impl JobArgs {
         JobOptions { idempotency_key: self.idempotency_key.clone(), no_wait: self.no_wait }
     }
 
-    /// The idempotency key of the command's n-th job, counted from 1.
+    /// Returns the idempotency key of the command's n-th job, counted from 1.
     pub(crate) fn key(&self, number: u64) -> String {
         self.options().key(number)
     }
@@ -199,7 +199,7 @@ pub struct RowJobArgs {
 }
 
 impl RowJobArgs {
-    /// Returns the query of these options and this `formula`, without the origin of its rows.
+    /// Returns the query for these options and `formula`, without a source of rows.
     pub(crate) fn query(&self, formula: Option<&String>) -> Result<Query, Failure> {
         let variables = self.formula.bindings()?;
         let (set, lets) = self.columns.named(&self.rows.column)?;
@@ -240,7 +240,7 @@ pub(crate) trait QueryArgs {
 
     fn job(&self) -> &JobArgs;
 
-    /// Whether the columns of its table are listed even if standard error is not a terminal.
+    /// Returns whether to list the table's columns even if standard error is not a terminal.
     fn is_verbose(&self) -> bool {
         false
     }
@@ -301,17 +301,17 @@ pub(crate) struct ColumnArgs {
 }
 
 impl ColumnArgs {
-    /// The formulas of columns, and the others. `unnamed` is the column of a formula without a name.
+    /// Returns the formulas of columns and the intermediate formulas. `unnamed` names the column of an unnamed formula.
     fn named(&self, unnamed: &str) -> Result<(Named, Named), Failure> {
         parse::named_formulas(self.set.clone(), self.lets.clone(), &self.file, unnamed)
     }
 
-    /// Whether a job needs no FORMULA beside these; `has_none` says that no argument could be one.
+    /// Returns whether these options make FORMULA optional. `has_none` means that no argument could be the formula.
     pub(crate) fn may_stand_alone(&self, has_none: bool) -> bool {
         !self.file.is_empty() || (has_none && !self.select.is_empty())
     }
 
-    /// The names of columns.
+    /// Returns the names of the `--set` columns.
     pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         self.set.iter().map(|(name, _)| name)
     }

@@ -1,20 +1,20 @@
 //! Formulas that begin with a minus sign.
 //!
-//! `quipu eval '-2^2' -O json` should work as typed. clap can accept values with a leading hyphen, but then takes
-//! `-Ojson` for one as well. So arguments that can't be options are marked before clap sees them, and the mark is
-//! removed when they are read.
+//! `quipu eval '-2^2' -O json` should work as typed. clap can accept values with a leading hyphen, but then treats
+//! `-Ojson` as a value too. So arguments that can't be options are marked before clap sees them, and the value parsers
+//! remove the mark.
 
 use std::ffi::OsString;
 
-/// Begins a marked argument: a character that nobody types.
+/// The prefix of a marked argument: a control character that users do not type.
 const MARK: char = '\u{1}';
 const COMMANDS: [&str; 6] = ["eval", "map", "sweep", "sample", "explain", "fmt"];
 
-/// Marks arguments that begin with a hyphen and are no option of the command.
+/// Marks the arguments that begin with a hyphen but are not options of the command.
 pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap::Command) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     let Some(at) = arguments.iter().position(|a| COMMANDS.iter().any(|c| a == c)) else { return arguments };
-    // `job list --name eval` contains the word, but not the command.
+    // In `job list --name eval`, `eval` is a value and not the command.
     let outer = arguments[..at].iter().skip(1).find_map(|a| root.find_subcommand(a));
     let parent = match outer {
         None => root,
@@ -33,7 +33,7 @@ pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap:
             None | Some("") => true,
             Some(rest) => match rest.strip_prefix('-') {
                 Some(long) => long.starts_with(|c: char| c.is_ascii_lowercase()),
-                // `-o` is no option of `submit`, but nobody means the formula.
+                // `submit` may lack the option `-o`, but the user hardly means the formula `-o`.
                 None => (rest.starts_with(is_short) && !is_call(rest)) || (rest == "o" && outer.is_some()),
             },
         };
@@ -44,19 +44,19 @@ pub fn mark_formulas(arguments: impl IntoIterator<Item = OsString>, root: &clap:
     arguments
 }
 
-/// `f(3)` is more likely a call than the option `-f` with a file that is named `(3)`.
+/// Returns whether `text` starts like a function call. `-f(3)` is more likely a call than `-f` with a file named `(3)`.
 fn is_call(text: &str) -> bool {
     let name = text.split('(').next().unwrap_or_default();
     name.len() < text.len() && name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | ':'))
 }
 
-/// Whether `error` refuses the output file of a `submit` command that takes none.
+/// Returns whether `error` rejects `-o` for a `submit` command that has no output file.
 pub fn refuses_submit_output(arguments: &[OsString], error: &clap::Error) -> bool {
     let unknown = error.get(clap::error::ContextKind::InvalidArg).map(ToString::to_string);
     matches!(unknown.as_deref(), Some("-o" | "--output")) && arguments.iter().any(|argument| argument == "submit")
 }
 
-/// Returns an argument that was taken for a formula although it stands where none can: an unknown option.
+/// Returns the argument without its mark, if it has one. Where no formula is allowed, it is an unknown option.
 pub fn misplaced(argument: &str) -> Option<&str> {
     argument.strip_prefix(MARK)
 }
@@ -65,12 +65,12 @@ pub fn formula(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(text.strip_prefix(MARK).unwrap_or(text).to_owned())
 }
 
-/// Reads sort keys, of which the first may begin with a minus sign.
+/// Parses sort keys. The first key may begin with a minus sign.
 pub fn sort_keys(text: &str) -> Result<quipu_run::parse::Formulas, String> {
     quipu_run::parse::formulas(misplaced(text).unwrap_or(text))
 }
 
-/// Reads a priority. A negative one has the mark of a formula.
+/// Parses a priority. A negative priority has been marked like a formula.
 pub fn priority(text: &str) -> Result<i8, String> {
     let Ok(text) = formula(text);
     quipu_run::parse::priority(&text)
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mark_is_taken_off() {
+    fn value_parsers_remove_mark() {
         assert_eq!(formula("\u{1}-2").unwrap(), "-2");
         assert_eq!(formula("2").unwrap(), "2");
         assert_eq!(priority("\u{1}-5"), Ok(-5));

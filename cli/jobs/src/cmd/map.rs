@@ -89,7 +89,7 @@ impl MapArgs {
 }
 
 impl MapJob {
-    /// Takes the first argument as an input where the job has no formula of its own.
+    /// Treats the first argument as an input if the job needs no FORMULA.
     pub(crate) fn settle_arguments(&mut self) -> Result<(), Failure> {
         let (has_columns, reduced) = (self.common.columns.names().next().is_some(), self.common.rows.aggregates());
         let words = || self.input.paths.iter().filter_map(|path| path.to_str());
@@ -100,7 +100,7 @@ impl MapJob {
         }
         let is_table = |word: &str| names_files(word) && word.split('.').skip(1).any(is_table_extension);
         let starts_with_table = self.formula.as_deref().is_some_and(is_table);
-        // With its star, a formula behind the table would be taken for a pattern.
+        // A formula after the table would otherwise be mistaken for a glob pattern if it contains `*`.
         let is_formula = |word: &&str| !names_files(word) && (word.contains(' ') || !word.contains(['.', '/']));
         match words().find(is_formula) {
             Some(word) if has_columns && word.contains(' ') => {

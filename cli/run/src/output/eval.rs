@@ -10,7 +10,7 @@ use quipu_calc::render::EvalFailure;
 use quipu_dataset::encode::{FailedFormula, OutcomeEncoder, OutcomeFormat};
 use std::io::{self, Write};
 
-/// Writes outcomes; used for all jobs of a command.
+/// Writes the outcomes of all jobs of one `eval` command.
 pub struct EvalWriter {
     outcomes: OutcomeEncoder,
     /// Whether the command has only one formula.
@@ -18,15 +18,15 @@ pub struct EvalWriter {
 }
 
 impl EvalWriter {
-    /// Errors of single formulas are written to `errors`.
+    /// Creates a writer that prints the errors of individual formulas to `errors`.
     pub fn new(format: Format, alone: bool, mut errors: Box<dyn Write + Send>, colour: bool) -> Self {
         let format = match format {
             Format::Json => OutcomeFormat::Json,
             Format::Ndjson => OutcomeFormat::Ndjson,
-            // The destination converts CSV to the other two.
+            // The destination converts CSV to TSV or xlsx.
             Format::Csv | Format::Tsv | Format::Xlsx => OutcomeFormat::Csv,
             Format::Table => OutcomeFormat::Table,
-            // The others are refused before the first formula.
+            // All of these except `Plain` are rejected before the first formula is evaluated.
             Format::Plain | Format::Parquet | Format::Arrow | Format::Chart | Format::Svg => OutcomeFormat::Plain,
         };
         let report = move |FailedFormula { index, formula, error }: &FailedFormula| {
@@ -37,7 +37,7 @@ impl EvalWriter {
         Self { outcomes: OutcomeEncoder::new(format, alone, Box::new(report)), alone }
     }
 
-    /// The next outcomes belong to these items.
+    /// Announces the items to which the next outcomes belong.
     pub fn expect(&mut self, items: Vec<Item>) {
         self.outcomes.expect(items);
     }
@@ -47,7 +47,7 @@ impl EvalWriter {
         self.outcomes.end(out)
     }
 
-    /// The failure of the command, if any formula failed.
+    /// Returns the command's failure if any formula failed.
     pub fn verdict(self) -> Result<(), Failure> {
         let Some(FailedFormula { index, formula, error }) = self.outcomes.first_failure().cloned() else {
             return Ok(());
@@ -108,7 +108,7 @@ mod tests {
         texts.iter().map(|t| Item::Formula((*t).to_string())).collect()
     }
 
-    /// Output, errors and verdict of jobs with these items and lines.
+    /// Returns the output, the error output and the verdict for jobs with these items and result lines.
     fn written(format: Format, alone: bool, jobs: Vec<(Vec<Item>, String)>) -> (String, String, Result<(), Failure>) {
         let errors = Shared::default();
         let mut out = Vec::new();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_keeps_lines_beside_formulas_and_shows_errors() {
+    fn plain_leaves_blank_line_for_failure() {
         let (out, errors, verdict) = three(Format::Plain);
         assert_eq!(out, "16\n\na,\"b\"\n");
         assert_eq!(errors, "error: formula 1: it ends\n  1:4 | 1 +\n      |    ^\n");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn json_csv_and_table_hold_every_outcome() {
+    fn structured_formats_hold_every_outcome() {
         assert_eq!(three(Format::Json).0, format!("[\n{GOOD},\n{BAD},\n{TEXT}\n]\n"));
         assert_eq!(
             three(Format::Csv).0,
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_go_on_over_jobs_and_unreadable_lines() {
+    fn indexes_continue_across_jobs() {
         let unreadable = Item::Unreadable(EvalFailure {
             code: Code::InvalidUtf8.into(),
             message: "the line is not UTF-8".into(),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn one_formula_ends_by_what_is_wrong_with_it() {
+    fn single_formula_exit_code_follows_error() {
         let line = BAD.replace("\"index\":1", "\"index\":0");
         let (out, errors, verdict) = written(Format::Plain, true, vec![(formulas(&["1 +"]), line)]);
         assert_eq!((out.as_str(), errors.as_str()), ("", ""));
@@ -199,14 +199,14 @@ mod tests {
     }
 
     #[test]
-    fn no_formulas_are_an_empty_document() {
+    fn no_formulas_give_empty_document() {
         assert_eq!(written(Format::Json, false, Vec::new()).0, "[]\n");
         assert_eq!(written(Format::Plain, false, Vec::new()).0, "");
         assert_eq!(written(Format::Csv, false, Vec::new()).0, "index,type,value,code,message\n");
     }
 
     #[test]
-    fn missing_and_surplus_outcomes_are_trouble() {
+    fn wrong_outcome_count_is_error() {
         let mut writer = EvalWriter::new(Format::Plain, false, Box::new(io::sink()), false);
         writer.expect(formulas(&["1"]));
         assert!(LineEncoder::finish(&mut writer, &mut io::sink()).is_err());

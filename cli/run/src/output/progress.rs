@@ -24,12 +24,12 @@ impl ProgressMode {
     ];
 }
 
-/// A job that ends sooner shows no bar.
+/// The delay before the bar appears, so that a short job shows none.
 const QUIET: Duration = Duration::from_millis(400);
 /// Time between lines.
 const LINE_EVERY: Duration = Duration::from_secs(2);
 
-/// The finished part, the whole if it is known, and the current stage. The unit is rows, or thousandths with a stage.
+/// The amount done, the total if known, and the current stage. Amounts are rows, or thousandths if there is a stage.
 pub type ReportedProgress = (u64, Option<u64>, Option<String>);
 
 fn reported(job: &JobView) -> ReportedProgress {
@@ -46,13 +46,13 @@ pub enum ProgressDisplay {
     Lines {
         last: Instant,
     },
-    /// For a host program, which shows it.
+    /// Sends progress to a host program, which displays it.
     Reported(tokio::sync::watch::Sender<ReportedProgress>),
     Off,
 }
 
 impl ProgressDisplay {
-    /// `terminal`: standard error is one; `mixes`: rows go to the same terminal.
+    /// Chooses the display. `terminal` says that standard error is a terminal, and `mixes` that rows go to it too.
     pub fn new(mode: ProgressMode, quiet: bool, terminal: bool, mixes: bool) -> Self {
         let wanted = match mode {
             ProgressMode::Always => true,
@@ -69,7 +69,7 @@ impl ProgressDisplay {
         }
     }
 
-    /// Whether any progress is shown: if not, the job need not be watched.
+    /// Returns whether progress is shown. If not, the job need not be watched.
     pub(crate) fn is_on(&self) -> bool {
         !matches!(self, Self::Off)
     }
@@ -119,7 +119,7 @@ fn style(total_known: bool, has_stages: bool) -> ProgressStyle {
     } else {
         "{spinner} {rows} rows  {rate} rows/s  {elapsed}"
     };
-    // Only a typing error in the template could fail; the default bar will do.
+    // Only a typo in the template can fail, and then the default bar will do.
     ProgressStyle::with_template(template)
         .unwrap_or_else(|_| ProgressStyle::default_bar())
         .with_key("rows", |state: &ProgressState, w: &mut dyn std::fmt::Write| {
@@ -134,13 +134,13 @@ fn style(total_known: bool, has_stages: bool) -> ProgressStyle {
         .progress_chars("=> ")
 }
 
-/// `1.25 M`, `980`: four digits at most.
+/// Formats a rate compactly, such as `1.25 M` or `980`.
 pub fn rate(per_s: f64) -> String {
     match per_s {
         r if r >= 1e9 => format!("{:.2} G", r / 1e9),
         r if r >= 1e6 => format!("{:.2} M", r / 1e6),
         r if r >= 1e4 => format!("{:.1} k", r / 1e3),
-        // Nothing is +0 here, never -0.
+        // Adding 0.0 turns -0 into +0.
         r => format!("{:.0}", r + 0.0),
     }
 }
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_have_a_unit() {
+    fn rates_use_si_prefixes() {
         assert_eq!(rate(12.3), "12");
         assert_eq!(rate(12_345.0), "12.3 k");
         assert_eq!(rate(2_500_000.0), "2.50 M");
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn shown_only_where_it_does_not_mix() {
+    fn auto_progress_never_mixes_with_output() {
         assert!(ProgressDisplay::new(ProgressMode::Auto, false, true, false).is_on());
         assert!(!ProgressDisplay::new(ProgressMode::Auto, false, true, true).is_on());
         assert!(!ProgressDisplay::new(ProgressMode::Auto, true, true, false).is_on());
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn line_and_report_name_the_stage() {
+    fn progress_names_current_stage() {
         let progress =
             quipu_api::service::StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
         let job = JobView { progress: Some(progress), ..crate::harness::view(quipu_spec::ids::JobId(1)) };

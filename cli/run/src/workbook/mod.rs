@@ -17,12 +17,12 @@ use quipu_spec::query::TableSource;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A workbook with those of its tables that have been opened.
+/// A workbook, and the tables opened for it so far.
 pub struct OpenBook {
     pub book: Workbook,
     folder: BookFolder,
     tables: JobTables,
-    /// The columns by which its output is partitioned.
+    /// The columns by which the output is partitioned.
     partition_by: Vec<String>,
     pub schemas: BookSchemas,
 }
@@ -57,7 +57,8 @@ impl OpenBook {
         })
     }
 
-    /// Opens all tables, `inputs` in place of the workbook's own. One that can't be opened is an error of the workbook.
+    /// Opens all tables. `inputs`, if any, replace the workbook's input table. If a table named in the workbook can't
+    /// be opened, that is recorded as a workbook error.
     pub async fn open_tables(&mut self, session: &Session, inputs: &[PathBuf]) -> Result<(), Failure> {
         for (name, table) in self.book.tables() {
             let given = if name.is_none() { inputs } else { &[] };
@@ -107,7 +108,7 @@ impl OpenBook {
         Ok(())
     }
 
-    /// The plan for these results, or for the workbook's own choice. Errors name files as the shell finds them.
+    /// Plans the `wanted` results, or else the default ones. File names in errors include the workbook's directory.
     pub fn plan(&self, session: &Session, wanted: Option<Vec<String>>) -> BookPlan {
         let wanted = wanted.unwrap_or_else(|| self.book.default_results());
         let mut plan = self.book.plan(&self.schemas, &wanted, &session.formula_limits);
@@ -118,7 +119,7 @@ impl OpenBook {
     }
 }
 
-/// Prints the errors of a plan, a line each, and fails with the code of the first.
+/// Prints the errors of a plan, one per line, and fails with the code of the first.
 pub fn require_sound(session: &Session, plan: &BookPlan) -> Result<(), Failure> {
     plan.errors.iter().for_each(|error| session.ui.say(format_args!("{error}")));
     plan.errors

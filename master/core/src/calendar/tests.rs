@@ -8,7 +8,7 @@ fn at(text: &str) -> u64 {
     parse_time(text, 0, "UTC").unwrap()
 }
 
-/// The first moments after `from`.
+/// Returns the first `count` occurrences after `from`.
 fn runs(pattern: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
     let pattern = CronPattern::parse(pattern, zone).unwrap();
     let mut moment = at(from);
@@ -20,7 +20,7 @@ fn runs(pattern: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn moments_are_strictly_after() {
+fn next_occurrence_is_strictly_later() {
     let pattern = CronPattern::parse("0 6 * * *", "UTC").unwrap();
     let six = at("2026-12-01T06:00:00Z");
     assert_eq!(pattern.next_after(six - 1), Some(six));
@@ -30,7 +30,7 @@ fn moments_are_strictly_after() {
 }
 
 #[test]
-fn five_fields_six_fields_and_nicknames() {
+fn all_pattern_syntaxes_are_accepted() {
     let from = "2026-11-27T20:23:26Z";
     for (pattern, first, second) in [
         ("*/15 * * * *", "2026-11-27T20:30:00Z", "2026-11-27T20:45:00Z"),
@@ -57,7 +57,7 @@ fn patterns_are_read_in_their_zone() {
 }
 
 #[test]
-fn fixed_time_in_a_gap_runs_at_the_first_moment_after_it() {
+fn fixed_time_in_gap_runs_when_gap_ends() {
     // In Paris on 2026-03-29 there is no time from 02:00 to 03:00, which is 01:00 UTC.
     assert_eq!(
         runs("30 2 * * *", "Europe/Paris", "2026-03-28T00:00:00Z", 3),
@@ -71,7 +71,7 @@ fn fixed_time_in_a_gap_runs_at_the_first_moment_after_it() {
 }
 
 #[test]
-fn repeating_pattern_goes_on_behind_a_gap() {
+fn repeating_pattern_continues_after_gap() {
     assert_eq!(
         runs("30 * * * *", "Europe/Paris", "2026-03-29T00:00:00Z", 3),
         ["2026-03-29T00:30:00Z", "2026-03-29T01:30:00Z", "2026-03-29T02:30:00Z"]
@@ -85,12 +85,12 @@ fn fixed_time_that_occurs_twice_runs_once() {
         runs("30 2 * * *", "Europe/Paris", "2026-10-24T00:00:00Z", 3),
         ["2026-10-24T00:30:00Z", "2026-10-25T00:30:00Z", "2026-10-26T01:30:00Z"]
     );
-    // Also when the search begins between the two.
+    // The repeated time is skipped even if the search begins between its two occurrences.
     assert_eq!(runs("30 2 * * *", "Europe/Paris", "2026-10-25T01:15:00Z", 1), ["2026-10-26T01:30:00Z"]);
 }
 
 #[test]
-fn lists_and_ranges_of_times_survive_a_gap() {
+fn multiple_fixed_times_survive_gap() {
     let from = "2026-12-01T00:00:00Z";
     for (pattern, first, second) in [
         ("0,30 2 28 3 *", "2027-03-28T01:00:00Z", "2028-03-28T00:00:00Z"),
@@ -104,7 +104,7 @@ fn lists_and_ranges_of_times_survive_a_gap() {
 }
 
 #[test]
-fn list_of_times_runs_once_in_a_repeated_hour() {
+fn time_list_runs_once_in_repeated_hour() {
     assert_eq!(
         runs("0,30 2 * * *", "Europe/Paris", "2026-10-24T12:00:00Z", 3),
         ["2026-10-25T00:00:00Z", "2026-10-25T00:30:00Z", "2026-10-26T01:00:00Z"]
@@ -113,7 +113,7 @@ fn list_of_times_runs_once_in_a_repeated_hour() {
 }
 
 #[test]
-fn starred_day_field_restricts_the_other() {
+fn starred_day_field_requires_both_days() {
     let from = "2026-12-26T12:00:00Z";
     for (pattern, first, second) in [
         ("0 0 1-7 * */7", "2027-01-03T00:00:00Z", "2027-02-07T00:00:00Z"),
@@ -133,7 +133,7 @@ fn repeating_pattern_runs_in_both_hours() {
 }
 
 #[test]
-fn patterns_that_name_no_day_are_refused_soon() {
+fn impossible_date_is_rejected_quickly() {
     let begun = Instant::now();
     for pattern in ["0 0 30 2 *", "0 0 31 4,6,9,11 *", "* * * 31 2 *", "0 0 30,31 feb ?"] {
         let refused = CronPattern::parse(pattern, "UTC").unwrap_err();
@@ -143,8 +143,8 @@ fn patterns_that_name_no_day_are_refused_soon() {
 }
 
 #[test]
-fn far_away_is_never() {
-    // 29 February on a Monday, of both: 2044 is next.
+fn search_stops_at_horizon() {
+    // `+` requires both day fields to match. The next Monday 29 February is in 2044.
     let pattern = CronPattern::parse("0 0 29 2 +MON", "UTC").unwrap();
     assert_eq!(pattern.next_after(at("2026-01-01T00:00:00Z")), None);
     assert_eq!(pattern.next_after(at("2043-01-01T00:00:00Z")), Some(at("2044-02-29T00:00:00Z")));
@@ -154,7 +154,7 @@ fn far_away_is_never() {
 }
 
 #[test]
-fn wrong_patterns_say_what_and_where() {
+fn invalid_pattern_error_names_cause() {
     let long = "0,".repeat(200) + "0 * * * *";
     for (pattern, words) in [
         ("", "has 0 fields"),
@@ -180,7 +180,7 @@ fn wrong_patterns_say_what_and_where() {
 
 proptest! {
     #[test]
-    fn no_pattern_panics_and_moments_rise(
+    fn any_pattern_advances_without_panic(
         pattern in "([0-9*/,LW#?+@a-zA-Z-]{1,6} ){4}[0-9*/,LW#?+a-zA-Z-]{1,6}",
         from in any::<u64>(),
     ) {
@@ -191,13 +191,13 @@ proptest! {
     }
 
     #[test]
-    fn no_time_panics(text in "\\PC{0,40}", now in any::<u64>()) {
+    fn parse_time_never_panics(text in "\\PC{0,40}", now in any::<u64>()) {
         let _ = parse_time(&text, now, "UTC");
     }
 }
 
 #[test]
-fn times_are_absolute_or_of_their_zone() {
+fn time_without_offset_uses_given_zone() {
     let now = at("2026-11-27T20:23:26Z");
     for (text, zone, moment) in [
         ("2026-12-01T06:00:00Z", "Europe/Paris", "2026-12-01T06:00:00Z"),
@@ -211,7 +211,7 @@ fn times_are_absolute_or_of_their_zone() {
         ("21:00", "Europe/Paris", "2026-11-28T20:00:00Z"),
         ("20:23:26", "UTC", "2026-11-28T20:23:26Z"),
         ("20:23:27", "UTC", "2026-11-27T20:23:27Z"),
-        // Neither 02:30 exists here, nor is there only one.
+        // The first 02:30 is in a daylight saving gap, and the second is ambiguous.
         ("2026-03-29 02:30", "Europe/Paris", "2026-03-29T01:30:00Z"),
         ("2026-10-25 02:30", "Europe/Paris", "2026-10-25T00:30:00Z"),
     ] {
@@ -220,7 +220,7 @@ fn times_are_absolute_or_of_their_zone() {
 }
 
 #[test]
-fn what_is_no_time_is_named() {
+fn invalid_time_is_rejected() {
     for text in ["", "soon", "25:00", "6:00", "06:60", "2026-13-01", "2026-02-30 06:00", "12", "1e9", "06:00 tomorrow"]
     {
         let refused = parse_time(text, 0, "UTC").unwrap_err();

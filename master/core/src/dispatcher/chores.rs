@@ -26,9 +26,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
 
-/// Changes of one kind that are made at once.
+/// The maximum number of changes of one kind in one batch.
 const BATCH_MAX: usize = 1_000;
-/// The clock is read at least this often, because somebody may have set it.
+/// The maximum interval between readings of the clock, which may be adjusted at any time.
 const PERIOD_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -39,11 +39,11 @@ pub(super) struct Chores {
     results_swept: bool,
     schedules_read: bool,
     schedules: Arc<Vec<Recurring>>,
-    /// When one of these is due.
+    /// The Unix time at which the next of `schedules` is due.
     schedule_due_ms: Option<u64>,
 }
 
-/// A schedule with its pattern, which takes longer to read than to follow.
+/// A schedule with its parsed pattern, which is cached because parsing costs more than matching.
 struct Recurring {
     id: ScheduleId,
     record: ScheduleRecord,
@@ -64,22 +64,22 @@ impl Recurring {
 
 /// Jobs and schedules that are due, as read from the store.
 pub struct DueRead {
-    /// Jobs whose deadline has passed while they waited, and how long that was.
+    /// Jobs whose deadline passed while they were queued, each with that deadline in milliseconds.
     pub(super) overdue: Vec<(JobId, u64)>,
     schedules: Arc<Vec<Recurring>>,
     runs: DueRuns,
 }
 
-/// The place of a run among the jobs, and the memory of the functions that it calls.
+/// The reservations of a scheduled run: its share of the job limits, and the memory of the functions that it calls.
 type RunRoom = (ArrivingJobs, Option<Charge>);
 
 /// The commands of schedules that are due, at most one for each schedule.
 #[derive(Default)]
 struct DueRuns {
     commands: Vec<Command>,
-    /// For each command the jobs that its job takes the place of.
+    /// For each command, the earlier runs that its job replaces.
     replaced: Vec<Vec<JobId>>,
-    /// The room of those that submit a job.
+    /// The reservations of the commands that submit a job.
     arriving: Vec<RunRoom>,
     next_due_ms: Option<u64>,
 }
@@ -92,7 +92,8 @@ fn deadline_ms(store: &Store, job: JobId) -> u64 {
 impl DueRuns {
     fn find(schedules: &[Recurring], args: &DispatcherArgs, now_ms: u64) -> Self {
         let mut due = Self::default();
-        // The schedules whose latest run may change with this batch. Those that wait for them have higher ids.
+        // The schedules whose latest run may change with this batch. Their dependents have higher ids, so they are
+        // visited later.
         let mut changing = BTreeSet::new();
         for schedule in schedules.iter().filter(|schedule| !schedule.record.paused) {
             let unfinished = args.jobs.index(|index| index.unfinished_runs(schedule.id));
@@ -116,7 +117,7 @@ impl DueRuns {
                     due.leave_out(schedule.id, up_to_ms, runs, reason);
                 }
                 ScheduleDecision::Run { due_ms, earlier } => {
-                    let after = unfinished.last().filter(|_| earlier == EarlierRuns::GoFirst);
+                    let after = if earlier == EarlierRuns::GoFirst { unfinished.last() } else { None };
                     match run(args, schedule, due_ms, after.copied()) {
                         Ok((command, room)) => {
                             due.arriving.push(room);
@@ -147,7 +148,7 @@ impl DueRuns {
 }
 
 impl Chores {
-    /// Reads from the store what is due, on a thread that may block; it comes as [`DispatcherMessage::DueRead`].
+    /// Reads the due work from the store on a blocking thread. The result arrives as [`DispatcherMessage::DueRead`].
     pub fn begin(&mut self, ctx: &Context) {
         if std::mem::replace(&mut self.under_way, true) {
             return;
@@ -164,7 +165,7 @@ impl Chores {
         }
         let now_ms = unix_ms();
         let overdue = ctx.args.jobs.index(|index| index.overdue(now_ms, BATCH_MAX));
-        // A dispatcher that was started again has no schedules, whatever became of the last one's.
+        // A restarted dispatcher has no schedules cached, so it reads them even if they have not changed.
         let changed = ctx.args.jobs.take_schedules_changed() || !std::mem::replace(&mut self.schedules_read, true);
         let is_due = changed || self.schedule_due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         if overdue.is_empty() && !is_due {
@@ -183,16 +184,17 @@ impl Chores {
                     Err(error) => tracing::error!(error = %error, "read the schedules"),
                 }
             }
-            let runs = match is_due {
-                true => DueRuns::find(&schedules, &args, now_ms),
-                false => DueRuns { next_due_ms, ..DueRuns::default() },
+            let runs = if is_due {
+                DueRuns::find(&schedules, &args, now_ms)
+            } else {
+                DueRuns { next_due_ms, ..DueRuns::default() }
             };
             let overdue = overdue.into_iter().map(|job| (job, deadline_ms(&store, job))).collect();
             DueRead { overdue, schedules, runs }
         };
         tasks::spawn(async move {
             match tasks::spawn_blocking(read).await {
-                // A dispatcher that is gone is started again, and finds what is due.
+                // If the dispatcher has stopped, its successor finds the due work.
                 Ok(read) => drop(dispatcher.cast(DispatcherMessage::DueRead(read))),
                 // The read panicked. Stop the dispatcher, so that its supervisor restarts it.
                 Err(_) => dispatcher.kill(),
@@ -224,10 +226,10 @@ impl Chores {
         ctx.store().propose(
             commands,
             Box::new(move |decided| {
-                // The jobs count themselves now.
+                // The index counts the submitted jobs now, so release their reservations.
                 drop(arriving);
                 if decided.as_ref().is_err_and(StoreError::is_leadership_change) {
-                    // The next dispatcher finds what is due; this one would wait for these chores for ever.
+                    // This dispatcher would wait forever for these chores. Its successor finds the due work.
                     dispatcher.kill();
                 }
                 if let Ok(outcomes) = decided {
@@ -241,9 +243,9 @@ impl Chores {
                     }
                     let accepted = of_schedules.iter().map(|outcome| matches!(outcome, CommandOutcome::Accepted(_)));
                     let ended = accepted.zip(replaced).filter(|(is_accepted, _)| *is_accepted);
-                    // A dispatcher that is gone is started again: the earlier runs then go on to their end.
+                    // If the dispatcher has stopped, the replaced runs are not cancelled and run to completion.
                     let _ = dispatcher.cast(DispatcherMessage::Cancel(ended.flat_map(|(_, jobs)| jobs).collect()));
-                    // A dispatcher that is gone is started again, and finds what is due.
+                    // If the dispatcher has stopped, its successor finds the due work.
                     let _ = dispatcher.cast(DispatcherMessage::ChoresDone { forgotten: outdated, more });
                 }
             }),
@@ -280,7 +282,7 @@ impl Chores {
         }
     }
 
-    /// Sets a timer for what is due next.
+    /// Sets the timer for the next due job or schedule.
     pub fn watch_clock(&mut self, ctx: &Context) {
         let now_ms = unix_ms();
         let due_ms = ctx.args.jobs.index(|index| index.next_due_ms());
@@ -309,7 +311,7 @@ fn recurring((id, record): (ScheduleId, ScheduleRecord)) -> Option<Recurring> {
     }
 }
 
-/// Submits a run, under the rules and quotas that its namespace has now; it waits for the end of `after`.
+/// Builds the submission of a run, under its namespace's current rules and quotas. The run waits for `after` to end.
 fn run(
     args: &DispatcherArgs,
     schedule: &Recurring,

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
 
 pub(super) struct SchedulerStep {
-    /// To be carried out in this order.
+    /// The effects, in execution order.
     pub effects: Vec<Effect>,
     /// The output of the completion that these effects record.
     pub output: Option<CompletedOutput>,
@@ -31,11 +31,11 @@ pub(super) struct Core {
     started_at: Instant,
     /// The tunables that the scheduler was last given; compared with the current ones to find changes.
     tunables: Arc<Tunables>,
-    /// Attempts as far as the metrics have counted them.
+    /// The attempt counts already added to the metrics.
     counted: AttemptCounts,
     timer: Option<AbortHandle>,
     events: VecDeque<(SchedulerEvent, Option<CompletedOutput>)>,
-    /// Whether effects are being carried out.
+    /// Whether effects are being executed.
     is_stepping: bool,
 }
 
@@ -56,13 +56,14 @@ impl Core {
         u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Queues an event. True if the caller is to carry out the steps now; false if a caller further up does so already.
+    /// Queues an event. Returns true if the caller must run the steps now, and false if a caller further up the stack
+    /// is already running them.
     pub fn enqueue(&mut self, event: SchedulerEvent, output: Option<CompletedOutput>) -> bool {
         self.events.push_back((event, output));
         !std::mem::replace(&mut self.is_stepping, true)
     }
 
-    /// The next step; none when the queue is empty.
+    /// Steps the scheduler with the next queued event. Returns `None` when the queue is empty.
     pub fn next_step(&mut self, metrics: &DispatchMetrics) -> Option<SchedulerStep> {
         let Some((event, output)) = self.events.pop_front() else {
             self.is_stepping = false;
@@ -91,7 +92,7 @@ impl Core {
         self.timer = Some(dispatcher.send_after(wait, || DispatcherMessage::TimerFired).abort_handle());
     }
 
-    /// Takes new tunables; returns the events that tell the scheduler of the differences.
+    /// Stores new tunables, and returns the events that report the differences to the scheduler.
     pub fn follow_tunables(&mut self, new: Arc<Tunables>) -> Vec<SchedulerEvent> {
         let old = std::mem::replace(&mut self.tunables, Arc::clone(&new));
         let mut events = Vec::new();
@@ -109,12 +110,12 @@ impl Core {
         events
     }
 
-    /// How many shards of a thousand of a namespace are verified at least.
+    /// Returns the minimum share of a namespace's shards that are verified, in thousandths.
     pub fn verified_permille(&self, namespace: &str) -> u32 {
         self.tunables.verified_permille.get(namespace).copied().unwrap_or_default()
     }
 
-    /// Whether results of a job are compared.
+    /// Returns whether a job's shards are verified by comparing results.
     pub fn verifies(&self, job: JobId) -> bool {
         self.scheduler.verifies(job)
     }
@@ -123,17 +124,17 @@ impl Core {
         self.tunables.scheduler.settings.lease_ttl_ms
     }
 
-    /// Whether an output of this attempt would be recorded now.
+    /// Returns whether an output of this attempt would be recorded now.
     pub fn wants(&self, lease: &Lease) -> bool {
         self.scheduler.wants(lease)
     }
 
-    /// The longest time for which an attempt can have been executed, microseconds.
+    /// Returns an upper bound on an attempt's execution time, in microseconds.
     pub fn busy_us_max(&self, lease: &Lease) -> u64 {
         self.scheduler.busy_us_max(lease, self.now())
     }
 
-    /// Whether a worker speaks of an attempt that another node was given.
+    /// Returns whether `lease` was given to a node other than that of `worker`.
     pub fn is_of_another_node(&self, worker: WorkerId, lease: &Lease) -> bool {
         self.scheduler.is_of_another_node(worker, lease)
     }

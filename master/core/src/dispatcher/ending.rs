@@ -21,13 +21,13 @@ use std::time::Duration;
 /// The delay before a job is retried after a failure that it did not cause.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
-/// The results of a job, and those of them that are estimates.
+/// A job's result, and the list of its values that are estimates.
 pub(crate) type JobResult = (ResultHead, ResultEstimates);
 
 /// The end of a job, or of one try of it.
 #[derive(Clone)]
 pub(super) struct Ending {
-    /// A final state, or [`JobState::Scheduled`] for a job that is tried again.
+    /// A final state, or [`JobState::Scheduled`] for a job that is retried.
     pub state: JobState,
     pub error: Option<ServiceError>,
     pub result: Option<ResultHead>,
@@ -42,7 +42,7 @@ impl Ending {
         Self { state, error: Some(error), result: None, only_row: None, estimates: ResultEstimates::default() }
     }
 
-    /// The end of a job whose rows are all done.
+    /// Returns the end of a job whose rows are all done.
     pub fn of_result(entry: &JobEntry, result: Result<JobResult, ServiceError>) -> Self {
         result.map_or_else(Self::without_result, |(result, estimates)| {
             let error = formulas_failed(entry);
@@ -51,12 +51,14 @@ impl Ending {
         })
     }
 
-    /// The number of failed rows above `row` depends on timing, so only that one is reported.
+    /// Returns the end of a job that failed at `row`. The number of failed rows after it depends on timing, so only
+    /// that row is reported.
     pub fn of_failed_row(entry: &JobEntry, row: u64) -> Self {
         Self { only_row: Some(row), ..Self::without_result(row_failed(entry, row)) }
     }
 
-    /// `last_failure` is why the job's last attempt died, and `node` names the node of a worker.
+    /// Converts the scheduler's outcome into an end. `last_failure` is why the job's last attempt failed, and `node`
+    /// returns a worker's node name.
     pub fn of(
         entry: &JobEntry,
         outcome: JobOutcome,
@@ -98,7 +100,7 @@ impl Ending {
         }
     }
 
-    /// Tells those who wait for a job how it stands.
+    /// Publishes the job's new state and result to the clients that wait for it.
     pub fn publish(&self, ctx: &Context, spans: &mut JobSpans, job: JobId) {
         let Some(entry) = ctx.job(job) else { return };
         let Self { state, error, result, only_row, estimates } = self;
@@ -149,7 +151,7 @@ impl Ending {
         ctx.args.jobs.stop_serving(job, state.is_final());
     }
 
-    /// Whether the job may be tried again instead.
+    /// Returns whether the job may be retried instead of ending with this error.
     pub fn may_be_tried_again(&self, entry: &JobEntry, ctx: &Context) -> bool {
         let passes = |error: &ServiceError| {
             matches!(error.kind, ErrorKind::Internal | ErrorKind::Busy)
@@ -185,7 +187,7 @@ impl Ending {
     }
 }
 
-/// The results of a job whose rows are all done.
+/// Builds the result of a job whose rows are all done.
 fn finish_results(entry: &JobEntry) -> Result<JobResult, ServiceError> {
     let (rows, failed, reducers) = {
         let mut recorded = entry.recorded();
@@ -202,7 +204,7 @@ fn finish_results(entry: &JobEntry) -> Result<JobResult, ServiceError> {
     })
 }
 
-/// Why a job whose rows are all done failed, if it did: its formulas have their outcomes, and some no value.
+/// Returns the error of a job whose rows are all done, but some of whose formulas failed to yield a value.
 fn formulas_failed(entry: &JobEntry) -> Option<ServiceError> {
     let recorded = entry.recorded();
     let (rows, failed) = (recorded.progress.rows(), recorded.progress.failed);
@@ -213,7 +215,7 @@ fn formulas_failed(entry: &JobEntry) -> Option<ServiceError> {
     let told = first.map(|first| format!("; first: formula {}: {} ({})", first.row, first.message, first.code));
     let message = format!("{failed} of {rows} formulas failed{}", told.unwrap_or_default());
     let error = ServiceError::new(Code::FormulasFailed, message);
-    // One that is alone and does not even parse is wrong data, as it is for `quipu eval`.
+    // A single formula that does not parse is invalid input, as it is for `quipu eval`.
     let is_refused = |first: &RowError| first.code.parse::<Code>().is_ok_and(|code| code.kind() == ErrorKind::Invalid);
     let is_wrong = rows == 1 && first.is_some_and(is_refused);
     Some(if is_wrong { error.of_kind(ErrorKind::Invalid) } else { error })

@@ -11,8 +11,8 @@ use std::sync::Arc;
 /// How long the dispatcher may take to answer.
 const ANSWER_MS_MAX: u64 = 10_000;
 
-/// A running dispatcher. Messages to one that has stopped are lost: its successor finds accepted jobs in the store, and
-/// every worker reports to it anew.
+/// A handle to a running dispatcher. Messages to a stopped dispatcher are lost: its successor finds accepted jobs in
+/// the store, and every worker reports to the successor again.
 #[derive(Clone)]
 pub struct DispatcherHandle {
     actor: ActorRef<DispatcherMessage>,
@@ -28,7 +28,7 @@ impl DispatcherHandle {
         Ok(Self { actor, transfers })
     }
 
-    /// Its cell, for supervision and for tests that kill it.
+    /// Returns the actor's cell, for supervision and for tests that kill the dispatcher.
     pub fn cell(&self) -> ActorCell {
         self.actor.get_cell()
     }
@@ -45,12 +45,12 @@ impl DispatcherHandle {
             .map_err(|_| ServiceError::new(Code::Restarting, "the master's dispatcher does not answer").retry_after(1))
     }
 
-    /// Jobs are in the store.
+    /// Notifies the dispatcher that new jobs are in the store.
     pub fn jobs_submitted(&self) {
         self.tell(DispatcherMessage::Submitted);
     }
 
-    /// Jobs were paused or resumed, or have other priorities; the index has it.
+    /// Notifies the dispatcher that jobs were paused, resumed or reprioritised. The index has their new state.
     pub fn jobs_changed(&self) {
         self.tell(DispatcherMessage::JobsChanged);
     }
@@ -59,29 +59,30 @@ impl DispatcherHandle {
         self.tell(DispatcherMessage::TunablesChanged);
     }
 
-    /// Fails while the dispatcher is being restarted.
+    /// Cancels jobs. Fails while the dispatcher is being restarted.
     pub fn cancel(&self, jobs: Vec<JobId>) -> Result<(), ServiceError> {
         self.actor
             .cast(DispatcherMessage::Cancel(jobs))
             .map_err(|_| ServiceError::new(Code::Restarting, "the master's dispatcher is restarting").retry_after(1))
     }
 
-    /// Says why a job is in its present state.
+    /// Explains why a job is in its current state.
     pub async fn explain(&self, job: JobId) -> Result<Vec<String>, ServiceError> {
         self.ask(|reply| DispatcherMessage::Explain(job, reply)).await
     }
 
-    /// Fails where the worker is not connected, or the dispatcher does not answer.
+    /// Drains a worker. Fails if the worker is not connected, or the dispatcher does not answer.
     pub async fn drain(&self, node: NodeId) -> Result<(), ServiceError> {
         self.ask(|reply| DispatcherMessage::Drain(node, reply)).await?
     }
 
-    /// A worker has connected, under an id that was never used before.
+    /// Registers a worker's connection, under an id that was never used before.
     pub fn worker_connected(&self, worker: WorkerId, link: Arc<dyn WorkerConnection>) {
         self.tell(DispatcherMessage::WorkerConnected(worker, link));
     }
 
-    /// Passes a worker's event on. Bytes of inputs and outputs go to the transfers and do not wait for the dispatcher.
+    /// Forwards a worker's event. Chunks of inputs and outputs go directly to the transfers, bypassing the dispatcher's
+    /// mailbox.
     pub fn worker_said(&self, worker: WorkerId, event: WorkerEvent) {
         match event {
             WorkerEvent::OutputDelivered { lease, offset, bytes } => {
@@ -101,7 +102,7 @@ impl DispatcherHandle {
         self.tell(DispatcherMessage::WorkerExpelled(worker));
     }
 
-    /// A worker's connection is gone, because the same process has a newer one.
+    /// Reports that a worker's connection was replaced by a newer one from the same process.
     pub fn worker_replaced(&self, worker: WorkerId) {
         self.tell(DispatcherMessage::WorkerReplaced(worker));
     }

@@ -38,7 +38,7 @@ pub(super) struct Leasing<'a> {
 }
 
 impl Leasing<'_> {
-    /// Sends a shard. An error concerns its job, not the worker.
+    /// Sends a shard's lease to a worker. An error concerns the job, not the worker.
     pub fn lease(
         &mut self,
         entry: &JobEntry,
@@ -68,7 +68,7 @@ impl Leasing<'_> {
             self.peers.send(worker, WorkerCommand::OpenJob { job: lease.job, spec, limits, traceparent });
             if let Some(mut sink) = entry.admitted.spec.sink.clone() {
                 if !entry.admitted.workers_merge() {
-                    // Workers cut files at these rows, which the plan has rounded.
+                    // Workers split files at this row count, which the plan has rounded.
                     sink.file_rows = Some(entry.admitted.plan.granule);
                 }
                 let (sink, only_compares) = (Box::new(sink), entry.recheck.is_some());
@@ -158,14 +158,16 @@ impl Leasing<'_> {
     }
 
     fn offer_lookups(&self, entry: &JobEntry, worker: WorkerId, lease: Lease) {
-        if let Some(peer) = self.peers.get(worker).filter(|_| !entry.admitted.spec.lookups.is_empty()) {
+        if !entry.admitted.spec.lookups.is_empty()
+            && let Some(peer) = self.peers.get(worker)
+        {
             let to = TransferPeer { worker, link: Arc::clone(&peer.link), lease };
             let files = Arc::clone(&entry.lookups);
             self.transfers.offer_lookups(to, Arc::new(move |offset, len| files.read(offset, len)));
         }
     }
 
-    /// `id` is that of the job, or of one of its stages.
+    /// Returns the input of a shard. `id` identifies the job or one of its stages.
     fn input_of(&mut self, entry: &JobEntry, id: JobId, range: RowRange, node: &NodeId) -> Option<ShardInput> {
         let RowRange { first_row, rows } = range;
         if let Some(list) = self.list_of_stage(entry, id, range) {
@@ -191,7 +193,9 @@ impl Leasing<'_> {
             JobKind::Sweep { .. } | JobKind::Sample { .. } => Some(ShardInput::Generated),
             JobKind::Map { .. } => {
                 let index = entry.index.as_ref()?;
-                if let Some(index) = index.as_file().filter(|_| self.opens_files(entry)) {
+                if self.opens_files(entry)
+                    && let Some(index) = index.as_file()
+                {
                     let [start, end] = index.range(first_row, rows)?;
                     let records_after = [start.records_after, end.records_after];
                     file_range(index.place(), start.offset..end.offset, records_after).map(ShardInput::File)
@@ -203,7 +207,7 @@ impl Leasing<'_> {
         }
     }
 
-    /// The list that a shard of a stage pulls: the files to commit, or the byte ranges of a dataset to index.
+    /// Returns the list that a shard of a stage pulls: the files to commit, or the byte ranges of a dataset to index.
     fn list_of_stage(&self, entry: &JobEntry, id: JobId, units: RowRange) -> Option<Bytes> {
         let graph = self.stages.get(&entry.id)?;
         match (Stage::of(id)?, entry.index.as_deref()) {
@@ -215,7 +219,7 @@ impl Leasing<'_> {
         }
     }
 
-    /// Whether workers open a job's table by its path.
+    /// Returns whether workers open a job's table by its path.
     fn opens_files(&self, entry: &JobEntry) -> bool {
         self.ctx.args.shared_files || entry.admitted.shared_input
     }

@@ -1,4 +1,4 @@
-//! Carries out what [`MergeState`] decides, on blocking threads, so that other jobs continue meanwhile.
+//! Executes the decisions of [`MergeState`] on blocking threads, so that other jobs continue meanwhile.
 //!
 //! Large runs are [spilled](crate::jobs::spill) to files, and compacted groups are recorded as a
 //! [checkpoint](quipu_master_store::progress::StoredRuns).
@@ -16,17 +16,18 @@ use quipu_scheduler::merging::{DiskSpace, MergeGoal, MergeState, RunStatus};
 use quipu_spec::ids::JobId;
 use std::sync::Arc;
 
-/// About what one command of a checkpoint has.
+/// The approximate size in bytes of one command of a checkpoint.
 const PIECE_BYTES: usize = 4 << 20;
 
-/// Runs of a job as one.
+/// The result of merging runs of a job into one.
 pub(crate) struct Compaction {
     pub(super) runs: CompactedRuns,
-    /// If they are all its runs: what was recorded of the job when they were taken, and the bytes of that.
+    /// If all of the job's runs were merged: its recorded progress and the bytes of its stored partials when the merge
+    /// began.
     whole: Option<(Progress, u64)>,
 }
 
-/// What a checkpoint has changed, when it is over.
+/// The outcome of a finished checkpoint.
 pub(crate) struct CheckpointEnd {
     pass: u8,
     freed_bytes: u64,
@@ -34,14 +35,14 @@ pub(crate) struct CheckpointEnd {
 
 #[derive(Default)]
 pub(super) struct Merging {
-    /// For compacting groups, and for making their results.
+    /// The permits for compacting groups and for building their results.
     pub permits: Arc<NamespacePermits>,
     pub state: MergeState,
 }
 
 impl Merging {
-    /// Charges the partials of a job, which have grown by `new_bytes`, and starts a compaction if one is due. Fails if they
-    /// cannot fit.
+    /// Charges a job's partials, which have grown by `new_bytes`, to the budgets, and starts a compaction if one is
+    /// due. Fails if they cannot fit.
     pub fn follow(&mut self, ctx: &Context, entry: &Arc<JobEntry>, new_bytes: u64) -> Result<(), ServiceError> {
         count_runs(ctx, entry);
         let memory = ctx.args.opener.ledger.memory();
@@ -56,11 +57,11 @@ impl Merging {
         Ok(())
     }
 
-    /// The run comes back as [`DispatcherMessage::Compacted`].
+    /// Starts a compaction. The merged run arrives as [`DispatcherMessage::Compacted`].
     fn compact(&self, ctx: &Context, entry: &Arc<JobEntry>, goal: MergeGoal) {
         let (job, namespace) = (entry.id, entry.admitted.spec.queue.namespace.clone());
         let disk = entry.results.disk().cloned();
-        // A job that ends while it waits gives its memory back at once.
+        // A weak reference, so that a job that ends while waiting for a permit frees its memory immediately.
         let (entry, permits, dispatcher) = (Arc::downgrade(entry), Arc::clone(&self.permits), ctx.myself.clone());
         tasks::spawn(async move {
             let permit = permits.take(Some(&namespace)).await;
@@ -75,18 +76,19 @@ impl Merging {
                     .map(|runs| Box::new(Compaction { runs, whole }))
             };
             let compacted = permit.run(move || compact().map_err(job_error)).await;
-            // A dispatcher that is gone is started again, and reads the partials again.
+            // If the dispatcher has stopped, its successor reads the partials again.
             let _ = dispatcher.cast(DispatcherMessage::Compacted(job, compacted.and_then(|compacted| compacted)));
         });
     }
 
-    /// Begins to record a checkpoint where that pays; its end comes back as [`DispatcherMessage::CheckpointEnded`].
+    /// Starts recording a checkpoint if it is worthwhile. Its outcome arrives as
+    /// [`DispatcherMessage::CheckpointEnded`].
     pub fn checkpoint(&mut self, ctx: &Context, entry: &JobEntry, compaction: &Compaction) {
         let (job, epoch, bytes) = (entry.id, ctx.epoch, compaction.runs.bytes());
         let Some((progress, run_bytes)) = &compaction.whole else { return };
         let (disk, recorded) = (disk_space(entry), entry.recorded());
         let Some(reducers) = &recorded.reducers else { return };
-        // The partials that it replaces have reserved its quota.
+        // No quota check is needed: the partials that the checkpoint replaces have already reserved it.
         if ctx.args.opener.ledger.disk().check().is_err() || !self.state.begin_checkpoint(job, *run_bytes, bytes, disk)
         {
             return;
@@ -95,7 +97,7 @@ impl Merging {
         let (pass, freed_bytes) = (recorded.pass(), run_bytes - bytes);
         let ranges = progress.ranges.clone();
         let (store, dispatcher) = (Arc::clone(&ctx.args.opener.store), ctx.myself.clone());
-        // Its pieces may be read from a file.
+        // The checkpoint's chunks may be read from a file, which blocks.
         tasks::spawn_blocking(move || {
             let (mut number, mut is_taken) = (0, true);
             while is_taken && let Some(partial) = partials.next() {
@@ -109,7 +111,7 @@ impl Merging {
                 number += 1;
             }
             let end = CheckpointEnd { pass, freed_bytes: if is_taken { freed_bytes } else { 0 } };
-            // A dispatcher that is gone is started again, and reads the partials again.
+            // If the dispatcher has stopped, its successor reads the partials again.
             let _ = dispatcher.cast(DispatcherMessage::CheckpointEnded(job, end));
         });
     }
@@ -126,7 +128,7 @@ impl Merging {
     }
 }
 
-/// The partials that the store keeps count like the result that they become.
+/// Charges a job's stored partials to its quota, as the result that they will become.
 fn count_runs(ctx: &Context, entry: &JobEntry) {
     let bytes = entry.recorded().run_bytes;
     if bytes > 0 {

@@ -76,28 +76,28 @@ pub struct DispatcherArgs {
     pub formula_limits: FormulaLimits,
     pub jobs: Arc<JobTable>,
     pub nodes: Arc<NodeTable>,
-    /// The store, and what opening a job needs.
+    /// The store, and everything else that is needed to open a job.
     pub opener: JobOpener,
-    /// Jobs that are served at once.
+    /// The maximum number of jobs that are served concurrently.
     pub jobs_active_max: usize,
-    /// Ended jobs that are kept at most.
+    /// The maximum number of finished jobs that are retained.
     pub jobs_kept_max: usize,
-    /// How many missed runs of a schedule are made up for.
+    /// The maximum number of a schedule's missed runs that are caught up.
     pub catch_up_max: u32,
-    /// How long a job waits for room on the disk.
+    /// How long a job waits for disk space.
     pub disk_wait: Duration,
     /// Whether workers open a table's file themselves, by its path.
     pub shared_files: bool,
     pub metrics: DispatchMetrics,
 }
 
-/// Settings of a dispatcher that may be changed while it works.
+/// The dispatcher's settings that can change at run time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tunables {
     pub scheduler: SchedulerConfig,
-    /// The common limits of a namespace's jobs, for namespaces that are named in the configuration.
+    /// The limits that a namespace's jobs share, for namespaces that are named in the configuration.
     pub namespaces: BTreeMap<Arc<str>, GroupTerms>,
-    /// How many shards of a thousand of a namespace are verified at least, where that is configured.
+    /// The minimum share of verified shards in thousandths, for namespaces that configure one.
     pub verified_permille: BTreeMap<Arc<str>, u32>,
 }
 
@@ -143,8 +143,8 @@ impl Context {
         let _ = self.myself.cast(message);
     }
 
-    /// After an error of the store. If another master leads, or is about to, this dispatcher may not know what is done: it
-    /// ends, and whoever leads next begins with what is recorded. So it does where an older master has joined just now.
+    /// Handles a failed write to the store. After a change of leadership this dispatcher cannot know what was recorded,
+    /// so it stops, and the next leader starts from the job log. It also stops if an older master has just joined.
     fn not_recorded(&self, job: JobId, what: &str, error: &StoreError) {
         if error.is_leadership_change() || matches!(error, StoreError::OlderMaster { .. }) {
             tracing::info!(job_id = %job, %error, "{what} is left to the next leader");
@@ -165,7 +165,7 @@ impl Context {
             vec![command],
             Box::new(move |decided| {
                 let outcome = decided.map(|outcomes| outcomes.into_iter().next().unwrap_or(CommandOutcome::Ignored));
-                // A dispatcher that is gone is started again, and reads what is recorded.
+                // If the dispatcher has stopped, its successor reads the outcome from the store.
                 let _ = dispatcher.cast(message(outcome));
             }),
         );
@@ -174,32 +174,32 @@ impl Context {
 
 pub(crate) enum DispatcherMessage {
     Submitted,
-    /// A job has been opened, or can't be.
+    /// A job has been opened, or failed to open.
     Opened(JobId, serving::OpenOutcome),
     /// The store has decided about a completion.
     Recorded(Box<RecordedShard>, Result<CommandOutcome, StoreError>),
-    /// Completions have waited long enough for others to share their commit.
+    /// The batch of completions that share a commit has reached its maximum delay.
     BatchDue,
     Concluded(JobId, Result<CommandOutcome, StoreError>),
     /// The partials of all rows of a job are merged.
     PassEnded(JobId, Result<reducing::PassEnd, ServiceError>),
-    /// Runs of a job's groups have become one.
+    /// Runs of a job's groups have been merged into one.
     Compacted(JobId, Result<Box<merging::Compaction>, ServiceError>),
     CheckpointEnded(JobId, merging::CheckpointEnd),
-    /// Records of what is due have been read from the store.
+    /// The due jobs and schedules have been read from the store.
     DueRead(DueRead),
-    /// The commands for what was due have been decided.
+    /// The store has decided the commands for the due work.
     ChoresDone {
         forgotten: Vec<JobId>,
-        /// Whether more are due.
+        /// Whether more work is due.
         more: bool,
     },
     TunablesChanged,
-    /// Jobs were paused or resumed, or have other priorities.
+    /// Jobs were paused, resumed or reprioritised.
     JobsChanged,
-    /// Time to look at what is due.
+    /// Check for due work.
     Tick,
-    /// Say why a job is in its present state.
+    /// Explain why a job is in its current state.
     Explain(JobId, RpcReplyPort<Vec<String>>),
     Cancel(Vec<JobId>),
     Drain(NodeId, RpcReplyPort<Result<(), ServiceError>>),
@@ -207,13 +207,13 @@ pub(crate) enum DispatcherMessage {
     WorkerConnected(WorkerId, Arc<dyn WorkerConnection>),
     WorkerSaid(WorkerId, WorkerEvent),
     WorkerDisconnected(WorkerId),
-    /// The same, because its process has a newer one.
+    /// A worker's connection was replaced by a newer one from the same process.
     WorkerReplaced(WorkerId),
-    /// The same, because it was revoked.
+    /// A worker was disconnected because it was revoked.
     WorkerExpelled(WorkerId),
     /// The index of a table has more rows.
     Indexed(JobId, Result<IndexProgress, ServiceError>),
-    /// Workers are to index a job's table.
+    /// A job's table needs an index stage on the workers.
     IndexWanted(JobId, Box<IndexAssembly>),
     /// The input of the stage that follows a job's shards was read from their records.
     StagePrepared(JobId, Result<quipu_master_stages::graph::FinalStage, ServiceError>),
@@ -225,15 +225,15 @@ pub(crate) enum DispatcherMessage {
     ResultsTaken(JobId),
     /// Bytes of an output have arrived.
     PullProgressed(WorkerId, Lease),
-    /// An output is stored, or did not arrive.
+    /// An output is stored, or its transfer failed.
     Delivered(Box<Delivered>),
-    /// Time to look whether jobs that are held have room.
+    /// Check whether there is disk space for the held jobs.
     LookForRoom,
     /// This master has answered a probe of shared storage.
     StorageProbed(Box<quipu_scheduler::storage::StorageEvent>),
     StorageTick,
     TimerFired,
-    /// Handle nothing until the other end is dropped.
+    /// Handle no messages until the sender is dropped.
     #[cfg(test)]
     Hold(tokio::sync::oneshot::Receiver<()>),
 }
@@ -292,12 +292,12 @@ impl Actor for Dispatcher {
             DispatcherMessage::JobsChanged => state.jobs_changed(),
             DispatcherMessage::Tick => state.begin_chores(),
             DispatcherMessage::Explain(job, reply) => {
-                // A caller that is gone has no use for the answer.
+                // The send fails only if the caller no longer waits.
                 let _ = reply.send(state.explain(job));
             }
             DispatcherMessage::Cancel(jobs) => jobs.into_iter().for_each(|job| state.cancel(job)),
             DispatcherMessage::Drain(node, reply) => {
-                // A caller that is gone has no use for the answer.
+                // The send fails only if the caller no longer waits.
                 let _ = reply.send(state.drain(&node));
             }
             DispatcherMessage::WorkerConnected(worker, link) => state.worker_connected(worker, link),

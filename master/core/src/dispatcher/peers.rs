@@ -10,19 +10,19 @@ pub(super) struct ConnectedWorker {
     pub link: Arc<dyn WorkerConnection>,
     /// Set once the worker was welcomed.
     pub hello: Option<Hello>,
-    /// Its own greeting, kept while another process with the same name is connected.
+    /// The worker's `Hello`, kept while another process with the same name is connected.
     pub waiting: Option<Hello>,
     pub draining: bool,
-    /// Its leases as clients see them.
+    /// The worker's lease count as last published to clients.
     pub leased_shown: u32,
 }
 
 #[derive(Default)]
 pub(super) struct Peers {
     by_id: BTreeMap<WorkerId, ConnectedWorker>,
-    /// The connections on which a job was announced: its end is sent to these and no others.
+    /// For each job, the connections on which it was announced. Only these receive its `CloseJob`.
     opened: BTreeMap<JobId, BTreeSet<WorkerId>>,
-    /// The same by connection.
+    /// The inverse of `opened`: the jobs announced on each connection.
     jobs: BTreeMap<WorkerId, BTreeSet<JobId>>,
 }
 
@@ -38,7 +38,7 @@ impl Peers {
         self.by_id.remove(&worker)
     }
 
-    /// Takes the worker into the schedule; it has not been told of any job yet.
+    /// Marks a worker as welcomed, with no jobs announced to it yet.
     pub fn welcome(&mut self, worker: WorkerId, hello: Hello) {
         self.forget_jobs(worker);
         if let Some(peer) = self.by_id.get_mut(&worker) {
@@ -57,13 +57,13 @@ impl Peers {
         }
     }
 
-    /// Notes that a job is announced on a connection; false if it was before.
+    /// Notes that a job is announced on a connection. Returns false if it already was.
     pub fn open_job(&mut self, worker: WorkerId, job: JobId) -> bool {
         self.jobs.entry(worker).or_default().insert(job);
         self.opened.entry(job).or_default().insert(worker)
     }
 
-    /// Tells the workers that know of a job that it has ended; returns their number.
+    /// Sends `CloseJob` to the workers to which the job was announced, and returns their number.
     pub fn close_job(&mut self, job: JobId) -> usize {
         let workers = self.opened.remove(&job).unwrap_or_default();
         for worker in &workers {
@@ -91,13 +91,13 @@ impl Peers {
         self.by_id.values().any(|peer| peer.hello.is_some())
     }
 
-    /// The welcomed connection of a node.
+    /// Returns the welcomed connection of a node.
     pub fn of_node(&self, node: &NodeId) -> Option<WorkerId> {
         let is_node = |peer: &ConnectedWorker| peer.hello.as_ref().is_some_and(|hello| hello.node_id == *node);
         self.by_id.iter().find(|(_, peer)| is_node(peer)).map(|(worker, _)| *worker)
     }
 
-    /// Takes the oldest connection that waits to be this node.
+    /// Takes the `Hello` of the oldest connection that waits to join under this node's name.
     pub fn take_waiting(&mut self, node: &NodeId) -> Option<(WorkerId, Hello)> {
         let waits = |peer: &ConnectedWorker| peer.waiting.as_ref().is_some_and(|hello| hello.node_id == *node);
         let (worker, peer) = self.by_id.iter_mut().find(|(_, peer)| waits(peer))?;
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn end_of_a_job_goes_to_the_workers_that_know_of_it_whatever_the_number_of_others() {
+    fn close_job_reaches_only_its_workers() {
         let (mut peers, links) = (Peers::default(), (0..100).map(|_| Arc::new(Sent::default())).collect::<Vec<_>>());
         for (worker, link) in links.iter().enumerate() {
             peers.connect(WorkerId(worker as u64), Arc::clone(link) as Arc<dyn WorkerConnection>);

@@ -38,15 +38,16 @@ pub(super) enum JobPhase {
     Opening(Opening),
     /// The scheduler has the job. A job also passes through this phase between two others, within one message.
     Running,
-    /// The scheduler has ended the job, but records of its completions are still being written. The result must
-    /// include them. A cancellation replaces the outcome, and then holds whatever else happens to the job.
+    /// The scheduler has ended the job, but records of its completions are still being written. The result must include
+    /// them. A cancellation replaces the outcome, and no later event overrides it.
     AwaitingRecords(JobOutcome),
     /// All rows of a pass are done. The job waits for its last compaction, or for the merge or sort that yields its
     /// result or its next pass.
     Reducing,
     /// The job's results cannot be stored, for this reason. It has no attempts.
     Held(ServiceError),
-    /// The job's end, or its postponement for a retry, is being written to the store, or waits for the abort of its run.
+    /// The job's end, or its postponement for a retry, is being written to the store, or waits for the abort of its
+    /// run.
     Concluding(Box<PendingEnd>),
 }
 
@@ -62,13 +63,13 @@ pub(super) struct PendingEnd {
     pub ending: Ending,
     /// Whether the job was cancelled too late to change `ending`. This matters only if the job is to be retried.
     pub is_cancelled: bool,
-    /// Held for a large result, so that such results do not pile up in front of the store.
+    /// A permit held for a large result, so that such results do not accumulate in the store's queue.
     pub permit: Option<NamespacePermit>,
     opening: Option<Opening>,
 }
 
-/// A job's wait for disk space. It outlasts [`JobPhase::Held`] until a shard is recorded, so that a job that resumes and
-/// is held again without progress still times out.
+/// A job's wait for disk space. It outlasts [`JobPhase::Held`] until a shard is recorded, so that a job that resumes
+/// and is held again without progress still times out.
 struct DiskWait {
     since: Instant,
     /// The size of the output that did not fit.
@@ -294,7 +295,8 @@ impl JobPhases {
 
 /// Updates that keep the phase.
 impl JobPhases {
-    /// Saves a cancellation until the job's opening, records or conclusion end. Returns false if it waits for none of them.
+    /// Defers a cancellation until the job's opening, records or conclusion end. Returns false if the job waits for
+    /// none of them.
     pub fn defer_cancellation(&mut self, job: JobId) -> bool {
         match self.phase_mut(job) {
             Some(JobPhase::Opening(opening)) => opening.is_cancelled = true,
@@ -327,7 +329,7 @@ impl JobPhases {
         }
     }
 
-    /// Restarts the wait for disk space of a held job, and ends that of a resumed job.
+    /// Restarts a held job's wait for disk space, and clears the wait of a resumed job.
     pub fn shard_recorded(&mut self, job: JobId, now: Instant) {
         let Some(tracked) = self.served_mut(job) else { return };
         match (&tracked.phase, &mut tracked.disk_wait) {

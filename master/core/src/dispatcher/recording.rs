@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a completion may wait for others to share its commit. A commit costs a replicated master several times as
-/// much as all else that it does for a shard, and a new leader repeats at most this much work.
+/// much as the rest of its work for a shard, and a new leader repeats at most this much work.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 const BATCH_SHARDS_MAX: usize = 256;
-/// Larger outputs are recorded at once.
+/// The maximum size of an output that is batched. Larger ones are recorded immediately.
 const BATCHED_BYTES_MAX: usize = 64 << 10;
 
 /// A result as its worker reported it, with its stored output.
@@ -44,7 +44,7 @@ pub struct RecordedShard {
     number: u64,
     pub(super) lease: Lease,
     pub(super) completion: Completion,
-    /// The place of its rows, if they are not part of the job's results yet.
+    /// The location of the shard's rows, if they are not part of the job's results yet.
     pub(super) stored: Option<StoredRows>,
     /// See [`StoredOutput::hidden_rows`].
     pub(super) hidden_rows: u64,
@@ -53,18 +53,18 @@ pub struct RecordedShard {
 /// Proposes records, and keeps the messages that wait for them.
 #[derive(Default)]
 pub(super) struct Recorder {
-    /// Number of the last completion that was proposed; they are decided in this order.
+    /// The sequence number of the last proposed completion. The store decides completions in this order.
     proposed: u64,
-    /// The workers to tell that an output may be dropped, each after the completion of this number is durable.
+    /// Pending acknowledgements, each with the sequence number of the completion that must be durable first.
     acknowledgements: VecDeque<(u64, WorkerId, Lease)>,
-    /// Completions that came while the store was busy. Each holds a credit of its worker, so they are few.
+    /// Completions that arrived while the store was busy. Each holds a credit of its worker, which bounds their number.
     held_back: VecDeque<Completed>,
     /// Completions that wait to share a commit, each with the span of its lease.
     batch: Vec<(Box<RecordedShard>, Option<TraceSpan>)>,
 }
 
 impl Recorder {
-    /// Proposes the record of a completion that counts.
+    /// Proposes the record of a completion that the scheduler has accepted.
     pub fn propose(&mut self, ctx: &Context, lease: Lease, rows: RowRange, output: CompletedOutput) {
         let CompletedOutput { counts, stored: StoredOutput { rows: mut stored, record, hidden_rows }, made_by, .. } =
             output;
@@ -83,7 +83,7 @@ impl Recorder {
         if let Some(in_memory) = stored.take_if(|stored| matches!(stored, StoredRows::Memory(_)))
             && let Some(entry) = ctx.args.jobs.get(lease.job)
         {
-            // In memory: a dispatcher that dies would lose the rows on their way back from the store.
+            // Commit in-memory rows now: they would be lost if the dispatcher died before the store answered.
             entry.end_results_before(&completion.errors);
             entry.results.commit(rows.first_row, rows.rows, in_memory);
         }
@@ -99,7 +99,7 @@ impl Recorder {
         }
     }
 
-    /// Proposes the completions that wait. Each comes back as [`DispatcherMessage::Recorded`], in order.
+    /// Proposes the batched completions. Each outcome arrives as [`DispatcherMessage::Recorded`], in order.
     pub fn flush(&mut self, ctx: &Context) {
         if self.batch.is_empty() {
             return;
@@ -117,14 +117,14 @@ impl Recorder {
                     span.set("quipu.attempt.outcome", quipu_api::detail::AttemptOutcome::Completed.name());
                 }
                 let outcome = outcomes.as_mut().map(|all| all.next().unwrap_or(CommandOutcome::Ignored));
-                // A dispatcher that is gone is started again, and reads what is recorded.
+                // If the dispatcher has stopped, its successor reads the outcome from the store.
                 let _ = dispatcher.cast(DispatcherMessage::Recorded(shard, outcome.map_err(|error| error.clone())));
             }
         };
         ctx.store().propose(commands, Box::new(decided));
     }
 
-    /// Returns the workers to acknowledge once the completion with this number, and all earlier ones, are on disk.
+    /// Returns the acknowledgements that are due now that `done` and all earlier completions are on disk.
     pub fn acknowledgements_after(&mut self, done: &RecordedShard) -> Vec<(WorkerId, Lease)> {
         let mut due = Vec::new();
         while let Some((_, worker, lease)) = self.acknowledgements.pop_front_if(|(after, ..)| *after <= done.number) {
@@ -133,25 +133,27 @@ impl Recorder {
         due
     }
 
-    /// Acknowledges once everything before is durable: a duplicate is superfluous only when the first completion is.
+    /// Defers an acknowledgement until all proposed completions are durable. A duplicate output may be dropped only
+    /// once the first completion is durable.
     pub fn acknowledge_later(&mut self, worker: WorkerId, lease: Lease) {
         self.acknowledgements.push_back((self.proposed, worker, lease));
     }
 
-    /// Keeps a completion until there is room in the store.
+    /// Defers a completion until the store's queue has capacity.
     pub fn hold_back(&mut self, completed: Completed) {
         if !self.held_back.iter().any(|held| held.lease == completed.lease) {
             self.held_back.push_back(completed);
         }
     }
 
-    /// The oldest completion that was held back.
+    /// Takes the oldest completion that was held back.
     pub fn next_held_back(&mut self) -> Option<Completed> {
         self.held_back.pop_front()
     }
 }
 
-/// Whether no client waits for a completion's record: the job's rows bypass the master, and its result comes at its end.
+/// Returns whether a completion may be batched because no client waits for its record: the job's rows bypass the
+/// master, and its result comes at its end.
 fn may_wait(ctx: &Context, done: &Completion) -> bool {
     let bypasses_master = |entry: Arc<JobEntry>| {
         let job = &entry.admitted;

@@ -26,7 +26,7 @@ use quipu_node::objects::is_url;
 use quipu_scheduler::RowRange;
 use std::sync::Arc;
 
-/// What a pass begins with goes to workers in one message.
+/// The maximum size of a pass's initial state, which is sent to workers in one message.
 const START_BYTES_MAX: usize = 4 << 20;
 /// A record must fit into a message between masters.
 pub(super) const SHARED_RECORD_BYTES_MAX: u64 = 48 << 20;
@@ -35,22 +35,22 @@ pub(crate) enum PassEnd {
     Result(JobResult, Option<NamespacePermit>),
     /// The end of a job whose rows the master sorts or limits.
     Selected(SelectionEnd),
-    /// Of a result that is only compared.
+    /// The digest of a result that is only compared.
     Digest(blake3::Hash),
-    /// The reducers that the next pass begins with, and their bytes.
+    /// The reducers that the next pass begins with, and their serialised bytes.
     Again(Box<JobReducers>, Bytes),
 }
 
-/// Whether a job's completions are recorded without their partials. A store in memory would hold a second copy of millions
-/// of groups for nothing: the entry outlives a dispatcher as well.
+/// Returns whether a job's completions are recorded without their partials. An in-memory store would hold a needless
+/// second copy of millions of groups, since the job's entry also outlives a dispatcher.
 pub(super) fn bypasses_store(ctx: &Context, entry: &JobEntry) -> bool {
     let is_one_pass =
         |reducers: &JobReducers| matches!(reducers, JobReducers::Groups(_)) && !reducers.may_take_passes();
     !ctx.store().is_durable() && entry.admitted.reducers.as_ref().is_some_and(is_one_pass)
 }
 
-/// Ends a pass on a thread that may block; that comes back as [`DispatcherMessage::PassEnded`]. False for a job whose result
-/// is made at once.
+/// Ends a pass on a blocking thread. The outcome arrives as [`DispatcherMessage::PassEnded`]. Returns false for a job
+/// whose result is built synchronously.
 pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<NamespacePermits>) -> bool {
     let mut recorded = entry.recorded();
     let has_groups = recorded.groups().is_some();
@@ -76,13 +76,13 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
         let Some(entry) = entry.upgrade() else { return };
         let died = |panic| Err(ServiceError::new(Code::BadPartial, format!("merge the partials: {panic}")));
         let end = tasks::spawn_blocking(move || work(&entry, permit)).await.unwrap_or_else(died);
-        // A dispatcher that is gone is started again, and finds the rows done.
+        // If the dispatcher has stopped, its successor finds the rows done.
         let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end));
     });
     true
 }
 
-/// Prepares the stage that follows a job's shards, on a thread that may block. It comes back as
+/// Prepares the stage that follows a job's shards, on a blocking thread. The stage arrives as
 /// [`DispatcherMessage::StagePrepared`].
 pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let (job, store, dispatcher) = (entry.id, Arc::clone(ctx.store()), ctx.myself.clone());
@@ -91,7 +91,7 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
         (false, _) => spec.sink.as_ref().and_then(|sink| sink.file_rows),
         // Ranges only bound the groups that are in memory at once.
         (true, true) => None,
-        // The first rows of each run are folded into those so far, so one range suffices.
+        // The first rows of each run are folded into the rows kept so far, so one range suffices.
         (true, false) => Some(u64::MAX),
     };
     let groups_max = if spec.reduces() { ctx.args.formula_limits.groups_max as u64 } else { u64::MAX };
@@ -117,12 +117,12 @@ pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
             Some(runs) => FinalStage::Merge(Box::new(runs.plan(range_groups))),
             None => FinalStage::Commit(file_list.into(), writers),
         });
-        // A dispatcher that is gone is started again, and finds the rows done.
+        // If the dispatcher has stopped, its successor finds the rows done.
         let _ = dispatcher.cast(DispatcherMessage::StagePrepared(job, stage));
     });
 }
 
-/// What the reducers of all rows come to, so many of which have failed; blocks.
+/// Builds the result from the merged reducers of `rows` rows, of which `failed` have failed. Blocks.
 fn result(
     entry: &JobEntry,
     mut reducers: JobReducers,
@@ -148,13 +148,13 @@ fn result(
     };
     Ok(match &result.0 {
         ResultHead::Document(document) if entry.recheck.is_some() => PassEnd::Digest(blake3::hash(document)),
-        // Kept until it is recorded, so that large results do not pile up before the store.
+        // Keep the permit until the result is recorded, so that large results do not accumulate in the store's queue.
         ResultHead::Document(document) if document.len() > COUNTED_RESULT_BYTES_MAX => PassEnd::Result(result, permit),
         _ => PassEnd::Result(result, None),
     })
 }
 
-/// Stores the rows of groups as they are made, unless they are few.
+/// Writes the rows of groups to the store in chunks as they are produced. A small result stays one document.
 fn in_pieces(entry: &JobEntry, groups: &GroupReducers, bytes_max: u64) -> Result<JobResult, ReduceError> {
     let mut pieces = PieceWriter::new(&entry.results);
     let estimates =
@@ -174,13 +174,13 @@ fn again(next: JobReducers) -> Result<PassEnd, ServiceError> {
     Ok(PassEnd::Again(Box::new(next), start.into()))
 }
 
-/// The bytes that the rows of groups may take in memory.
+/// The memory limit for the rendered rows of groups.
 #[derive(Clone, Copy)]
 struct ResultLimit {
     bytes_max: u64,
-    /// Whose limit that is.
+    /// The name of the limit, for error messages.
     name: &'static str,
-    /// Whether those are only the rows that are not stored yet.
+    /// Whether the result is stored in chunks, so that the limit applies only to rows that are not stored yet.
     takes_pieces: bool,
 }
 
@@ -190,9 +190,10 @@ impl ResultLimit {
         let memory = ctx.args.opener.ledger.memory().budget(HeldKind::Jobs, Some(namespace)).max();
         let memory = (memory, "half of limits.job_memory_bytes_max");
         let takes_pieces = ctx.store().takes_pieces();
-        let (bytes_max, name) = match ctx.store().is_shared() && !takes_pieces {
-            true => memory.min((SHARED_RECORD_BYTES_MAX, "a record that older masters share")),
-            false => memory,
+        let (bytes_max, name) = if ctx.store().is_shared() && !takes_pieces {
+            memory.min((SHARED_RECORD_BYTES_MAX, "a record that older masters share"))
+        } else {
+            memory
         };
         Self { bytes_max, name, takes_pieces }
     }

@@ -1,8 +1,8 @@
 //! Sorts and limits the rows of a job without a sink.
 //!
-//! Its shards yield Arrow, which is stored and recorded like the rows of any job, but hidden from readers. Once the
-//! scheduler has ended the job, a background thread passes those outputs through a [`RowSelector`], and the conclusion
-//! replaces them by its result. Nothing else is recorded, so a new leader selects the rows again.
+//! The job's shards yield Arrow, which is stored and recorded like the rows of any job, but hidden from readers. Once
+//! the scheduler has ended the job, a background thread passes those outputs through a [`RowSelector`], and the
+//! conclusion replaces them by its result. Nothing else is recorded, so a new leader selects the rows again.
 //!
 //! A job with a limit and no order stops early. When the recorded shards have enough rows, the scheduler is told that a
 //! later row has failed, and so finishes only the rows before it.
@@ -58,11 +58,11 @@ pub(super) fn stop_row(ctx: &Context, lease: &Lease, failed_row: Option<u64>) ->
     let Some(entry) = entry else { return failed_row };
     let limit = entry.admitted.spec.limit.unwrap_or(u64::MAX);
     let past_limit = ctx.attempts().first_row_of(lease).filter(|row| entry.results.has_rows_before(*row, limit));
-    past_limit.or(failed_row.filter(|_| entry.admitted.plan.fail_fast))
+    if entry.admitted.plan.fail_fast { past_limit.or(failed_row) } else { past_limit }
 }
 
-/// Selects the rows of a job that the scheduler has ended, which comes back as [`DispatcherMessage::PassEnded`]. Returns
-/// false if the job has none to select.
+/// Starts selecting the rows of a job that the scheduler has ended. The outcome arrives as
+/// [`DispatcherMessage::PassEnded`]. Returns false if the job needs no selection.
 pub(super) fn begin(
     ctx: &Context,
     entry: &Arc<JobEntry>,
@@ -82,19 +82,19 @@ pub(super) fn begin(
         let permit = permits.take(Some(&namespace)).await;
         let Some(entry) = entry.upgrade() else { return };
         let end = permit.run(move || select(&entry, &selector, stop_row)).await.and_then(|end| end);
-        // A dispatcher that is gone is started again, and finds the rows done.
+        // If the dispatcher has stopped, its successor finds the rows done.
         let _ = dispatcher.cast(DispatcherMessage::PassEnded(job, end.map(PassEnd::Selected)));
     });
     true
 }
 
-/// Makes the job's result of the outputs up to the one that has `stop_row`, or of all. Blocks.
+/// Builds the job's result from the outputs up to the one that contains `stop_row`, or else from all outputs. Blocks.
 fn select(entry: &JobEntry, selector: &RowSelector, stop_row: Option<u64>) -> Result<SelectionEnd, ServiceError> {
     let (mut pieces, mut document) = (PieceWriter::new(&entry.results), Vec::<u8>::new());
     let disk = entry.results.disk();
     let written = match disk {
         Some(disk) => {
-            // An older master would keep the records of the shards beside those of the pieces.
+            // An older master would keep the records of the shards beside those of the result's chunks.
             disk.store.check_planning().map_err(store_error)?;
             write_rows(entry, selector, stop_row, Box::new(SortSpill::new(disk)), &mut pieces)
         }
@@ -115,7 +115,7 @@ fn select(entry: &JobEntry, selector: &RowSelector, stop_row: Option<u64>) -> Re
     Ok(SelectionEnd::Rows { result, ignored_row })
 }
 
-/// Writes the selected rows. Returns the end of the shard with which a job without an order has reached its limit.
+/// Writes the selected rows. If an unordered job reaches its limit, returns the end row of the shard that reached it.
 fn write_rows(
     entry: &JobEntry,
     selector: &RowSelector,

@@ -19,16 +19,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const OPENING_MAX: usize = 16;
-/// Pause before a job is opened again that other masters were missing for, and one whose groups had no room.
+/// The delays before reopening a job: after other masters were unavailable, and after its groups lacked disk space.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 const REOPEN_PAUSE_FOR_ROOM: Duration = Duration::from_secs(2);
 /// Bytes of results that may wait in memory for the reader of an embedded job.
 const RESULT_WINDOW_BYTES: u64 = 32 * 1024 * 1024;
-/// Shards that may always run, however large their rows: row groups of Parquet can't be cut.
+/// The number of shards that always fit into the window, however large their rows: Parquet row groups can't be split.
 const RESULT_WINDOW_SHARDS: u64 = 6;
-/// A row is long if it has more than this many times the expected bytes. The window is then computed from its real size.
+/// A row is long if it has more than this many times the expected bytes. The window is then computed from its real
+/// size.
 const LONG_ROWS_FACTOR: u64 = 4;
-/// Limit on the bytes of those shards if rows are long.
+/// The byte limit on those `RESULT_WINDOW_SHARDS` shards if rows are long.
 const LONG_ROWS_BYTES_MAX: u64 = 128 * 1024 * 1024;
 
 /// The entry of an opened job, or `None` if the job waits for its totals first.
@@ -55,7 +56,7 @@ impl JobToOpen {
         self.job
     }
 
-    /// Opens it; blocks on the disk.
+    /// Opens the job. Blocks on the disk.
     fn run(self) -> OpenOutcome {
         let Self { job, admitted, epoch, opener } = self;
         opener.run_lost_again(job, epoch)?;
@@ -63,7 +64,7 @@ impl JobToOpen {
         admitted.map(|admitted| opener.open(job, admitted).map(Arc::new)).transpose()
     }
 
-    /// Opens it on a thread that may block.
+    /// Opens the job on a blocking thread.
     pub async fn opened(self) -> OpenOutcome {
         let job = self.job;
         let opened = tasks::spawn_blocking(move || self.run()).await;
@@ -76,8 +77,8 @@ impl JobToOpen {
     }
 }
 
-/// Whether a job was not opened because other masters did not answer, or the disk has no room for its groups. That is no reason
-/// for it to fail.
+/// Returns whether opening failed for a transient reason: other masters did not answer, or the disk has no space for
+/// the job's groups. Neither fails the job.
 pub(super) fn may_open_later(error: &ServiceError) -> bool {
     matches!(error.known_code(), Some(Code::NoLeader | Code::Undecided | Code::TooFewCopies | Code::DiskFull))
 }
@@ -87,7 +88,8 @@ fn lacks_disk(error: &ServiceError) -> bool {
 }
 
 impl Serving {
-    /// Notes how the opening of a job has ended; returns for how long it has had no room on the disk, if it has none.
+    /// Notes the outcome of opening a job. If it failed for lack of disk space, returns how long the job has waited for
+    /// it.
     pub fn note_room(&mut self, job: JobId, error: Option<&ServiceError>) -> Option<Duration> {
         let Some(error) = error.filter(|error| lacks_disk(error)) else {
             self.without_room.remove(&job);
@@ -100,7 +102,7 @@ impl Serving {
         Some(since.elapsed())
     }
 
-    /// The next job to serve, if there is room for it.
+    /// Returns the next job to open, unless the limit on openings or active jobs is reached.
     pub fn next(&mut self, ctx: &Context, phases: &mut JobPhases) -> Option<JobToOpen> {
         if phases.openings() >= OPENING_MAX {
             return None;
@@ -111,7 +113,7 @@ impl Serving {
         Some(JobToOpen { job, admitted, epoch: ctx.epoch, opener: ctx.args.opener.clone() })
     }
 
-    /// Opens jobs as long as there is room; each comes back as [`DispatcherMessage::Opened`].
+    /// Opens jobs until a limit is reached. Each outcome arrives as [`DispatcherMessage::Opened`].
     pub fn open_next(&mut self, ctx: &Context, phases: &mut JobPhases) {
         while let Some(open) = self.next(ctx, phases) {
             let job = open.job;
@@ -119,24 +121,24 @@ impl Serving {
                 let dispatcher = ctx.myself.clone();
                 tasks::spawn(async move {
                     let opened = open.opened().await;
-                    // A dispatcher that is gone is started again, and finds the job queued.
+                    // If the dispatcher has stopped, its successor finds the job queued.
                     let _ = dispatcher.cast(DispatcherMessage::Opened(job, opened));
                 });
             } else {
-                // Everything is in memory.
+                // The store is in memory, so opening does not block.
                 ctx.tell(DispatcherMessage::Opened(job, open.run()));
             }
         }
     }
 }
 
-/// The stored state of a job that the dispatcher before this one has served.
+/// The stored state of a job that the previous dispatcher served.
 pub(super) enum Found {
-    /// It continues, with its recorded progress.
+    /// The job continues from its recorded progress.
     Unfinished(Box<Recorded>),
-    /// It has ended, or waits again.
+    /// The job has ended, or waits for a retry.
     Ended(Box<JobRecord>, Option<ResultHead>),
-    /// It was forgotten.
+    /// The job was forgotten.
     Gone,
 }
 
@@ -159,7 +161,7 @@ impl Found {
     }
 }
 
-/// The event that brings a job into the schedule, with its priority and whether it is paused.
+/// Returns the event that submits a job to the scheduler, with its priority and whether it is paused.
 pub(super) fn submission(
     entry: &JobEntry,
     now: Millis,
@@ -170,7 +172,7 @@ pub(super) fn submission(
     plan.verification.permille = verified_permille;
     let deadline_ms = entry.admitted.spec.deadline_ms;
     plan.deadline_at = deadline_ms.map(|ms| now.saturating_add(ms.saturating_sub(entry.age_ms())));
-    // That is how such a job stops: see `selecting::stop_row`.
+    // A job stops at its limit by reporting a failed row; see `selecting::stop_row`.
     plan.fail_fast |= entry.admitted.stops_at_limit();
     plan.up_to_row = window(entry).unwrap_or(u64::MAX);
     let job = entry.id;
@@ -188,10 +190,10 @@ pub(super) fn submission(
         ranges: progress.ranges.iter().map(range).collect(),
         shards: progress.shards,
         next_shard: progress.next_shard,
-        failed_row: progress.errors.first().map(|error| error.row).filter(|_| entry.admitted.plan.fail_fast),
+        failed_row: if entry.admitted.plan.fail_fast { progress.errors.first().map(|error| error.row) } else { None },
         cut: Vec::new(),
     };
-    // The index is made anew, but the recorded rows exist.
+    // The index is being rebuilt, but the recorded rows are known to exist.
     let done_rows = progress.ranges.last().map_or(0, |&(_, end_row)| end_row);
     plan.rows_known = plan.rows_known.max(done_rows);
     SchedulerEvent::JobRecovered { job, plan, done }
@@ -203,7 +205,7 @@ pub(super) fn needs_reindex(entry: &JobEntry) -> bool {
     entry.index.as_ref().is_some_and(|index| index.rows_known() < recorded)
 }
 
-/// Bytes for which there must be room before anything of a job runs: those of its next output, as far as it is known.
+/// Returns the disk space in bytes that must be free before a job runs: the estimated size of its next output.
 pub(super) fn bytes_wanted(entry: &JobEntry) -> u64 {
     if !entry.admitted.has_row_results() || entry.recheck.is_some() {
         return 0;
@@ -212,7 +214,7 @@ pub(super) fn bytes_wanted(entry: &JobEntry) -> u64 {
     left.saturating_mul(entry.admitted.row_bytes).min(SHARD_BYTES_TARGET)
 }
 
-/// The row up to which shards may be leased, if the job keeps its rows in memory.
+/// Returns the row up to which shards may be leased, if the job keeps its rows in memory.
 pub(super) fn window(entry: &JobEntry) -> Option<u64> {
     if entry.results.is_on_disk() || !entry.admitted.has_row_results() {
         return None;
@@ -225,7 +227,8 @@ pub(super) fn window(entry: &JobEntry) -> Option<u64> {
     Some(entry.results.window_start().saturating_add(rows.max(1)))
 }
 
-/// The window that keeps executors busy with the longest shards, as far as the measured rows leave memory for it.
+/// Returns the window in rows that keeps executors busy with the longest shards, capped by the memory that rows of the
+/// measured size need.
 fn long_shards_rows(entry: &JobEntry) -> u64 {
     let row_bytes = entry.results.row_bytes().max(entry.admitted.row_bytes / NARROWED_ROWS_FACTOR).max(1);
     entry.admitted.plan.shard_rows_max.saturating_mul(RESULT_WINDOW_SHARDS).min(LONG_ROWS_BYTES_MAX / row_bytes)
@@ -242,7 +245,7 @@ pub(super) fn index_rows(ctx: &Context, entry: &Arc<JobEntry>, by_workers: bool)
     let (Some(index), dispatcher) = (entry.index.clone(), ctx.myself.clone()) else { return };
     let (entry, memory) = (Arc::clone(entry), Arc::clone(ctx.args.opener.ledger.memory()));
     tasks::spawn_blocking(move || {
-        // A dispatcher that is gone is started again, and reads the file again.
+        // If the dispatcher has stopped, its successor reads the file again.
         let tell = |found| drop(dispatcher.cast(DispatcherMessage::Indexed(entry.id, found)));
         index.measure();
         let built = entry.charge_memory(&memory).and_then(|()| {

@@ -10,12 +10,13 @@ use quipu_spec::trace::TraceParent;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-/// The first attempts of a job have a span each.
+/// The number of a job's first attempts that are all traced.
 const ATTEMPTS_TRACED_FIRST: u64 = 64;
-/// After these, one of so many has: a job may have millions of attempts, and nobody reads a trace of thousands.
+/// The sampling interval for later attempts. A job may have millions, and a trace with thousands of spans is
+/// unreadable.
 const ATTEMPTS_TRACED_EVERY: u64 = 64;
 
-/// Spans of the jobs that are served. Those of their leases are in the table of attempts.
+/// The spans of served jobs. The spans of their leases are in the table of attempts.
 #[derive(Default)]
 pub(super) struct JobSpans {
     jobs: BTreeMap<JobId, JobSpan>,
@@ -26,7 +27,7 @@ struct JobSpan {
     attempts: u64,
 }
 
-/// A commit, from its proposal to its end on the disk.
+/// Begins the span of a commit, which lasts from its proposal until it is on disk.
 pub(crate) fn commit(commands: usize, parent: Option<TraceParent>) -> TraceSpan {
     let mut span = TraceSpan::within("store commit", SpanKind::Internal, parent);
     span.set("db.system.name", "fjall");
@@ -36,9 +37,12 @@ pub(crate) fn commit(commands: usize, parent: Option<TraceParent>) -> TraceSpan 
 }
 
 impl JobSpans {
-    /// A job is served. Its span reaches back to when it was accepted.
+    /// Begins the span of a served job, backdated to when the job was accepted.
     pub fn begin(&mut self, entry: &JobEntry) {
-        let Some(parent) = entry.traceparent.as_deref().filter(|_| is_on()).and_then(|text| text.parse().ok()) else {
+        if !is_on() {
+            return;
+        }
+        let Some(parent) = entry.traceparent.as_deref().and_then(|text| text.parse().ok()) else {
             return;
         };
         let kind = entry.admitted.spec.kind.name();
@@ -54,7 +58,7 @@ impl JobSpans {
         self.jobs.insert(entry.id, JobSpan { span, attempts: 0 });
     }
 
-    /// The span of a lease, if this attempt is traced.
+    /// Begins the span of a lease, if this attempt is traced.
     pub fn lease(
         &mut self,
         lease: Lease,
@@ -81,12 +85,12 @@ impl JobSpans {
         Some(span)
     }
 
-    /// The commit of a job's end.
+    /// Begins the span of the commit that records a job's end.
     pub fn conclude(&self, job: JobId) -> TraceSpan {
         commit(1, self.jobs.get(&job).and_then(|job| job.span.context()))
     }
 
-    /// The job has ended, or waits again.
+    /// Ends the span of a job that has ended, or waits for a retry.
     pub fn end(&mut self, job: JobId, view: impl FnOnce() -> JobView) {
         let Some(JobSpan { mut span, .. }) = self.jobs.remove(&job) else { return };
         let view = view();
@@ -100,7 +104,7 @@ impl JobSpans {
         }
     }
 
-    /// Drops the span of a job whose end is not known here.
+    /// Drops the span of a job whose outcome this dispatcher does not know.
     pub fn forget(&mut self, job: JobId) {
         self.jobs.remove(&job);
     }

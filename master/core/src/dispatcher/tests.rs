@@ -62,7 +62,7 @@ impl WorkerConnection for Sent {
     fn close(&self) {}
 }
 
-/// A worker that does what its test says.
+/// A worker that its test scripts.
 struct Worker {
     id: WorkerId,
     node: NodeId,
@@ -72,7 +72,7 @@ struct Worker {
 }
 
 impl Worker {
-    /// The next command, but for announcements and ends of jobs.
+    /// Returns the next command, skipping `OpenJob` and `CloseJob`.
     async fn next(&mut self) -> WorkerCommand {
         if let Some(command) = self.earlier.pop_front() {
             return command;
@@ -85,7 +85,7 @@ impl Worker {
         }
     }
 
-    /// The next lease: its first row, its rows and its input.
+    /// Accepts the next lease, and returns it with its first row, row count and input.
     async fn leased(&mut self) -> (Lease, u64, u64, ShardInput) {
         match self.next().await {
             WorkerCommand::LeaseShard { lease, first_row, rows, input, .. } => {
@@ -96,7 +96,7 @@ impl Worker {
         }
     }
 
-    /// The attempt that is cancelled next.
+    /// Returns the lease of the next cancelled attempt.
     async fn cancelled(&mut self) -> Lease {
         match self.next().await {
             WorkerCommand::CancelAttempt { lease } => lease,
@@ -135,12 +135,12 @@ struct Bench {
 }
 
 impl Bench {
-    /// With the store of a folder, whose tables are looked at through `through`.
+    /// Starts a master with a store in a temporary directory, whose tables are wrapped by `through`.
     async fn start(jobs_active_max: usize, through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>) -> Self {
         Self::start_with(jobs_active_max, through, |sequencer| sequencer).await
     }
 
-    /// The same with commands that pass through `ordered`.
+    /// Like [`Self::start`], with the store's sequencer wrapped by `ordered`.
     async fn start_with(
         jobs_active_max: usize,
         through: impl FnOnce(Arc<dyn Kv>) -> Arc<dyn Kv>,
@@ -209,13 +209,13 @@ impl Bench {
             .expect("accepted")
     }
 
-    /// Why a job has no result, as its record says: what clients see follows a moment later.
+    /// Returns a job's error from its record, which is written shortly before clients see the error.
     fn recorded_error(&self, job: JobId) -> ServiceError {
         let record = self.opener.store.job(job).expect("reads").expect("there");
         record.error.expect("an error").into()
     }
 
-    /// A job over this table, which workers pull; gives its file, too.
+    /// Submits a job over an uploaded table, which workers pull. Returns the job and the path of the upload.
     async fn submit_table(&self, table: &'static [u8]) -> (JobId, PathBuf) {
         let bytes = stream::iter([Ok(Bytes::from_static(table))]).boxed();
         let digest = self.master.upload(&Namespace::default(), bytes).await.expect("taken").digest;
@@ -228,14 +228,14 @@ impl Bench {
         (job, path)
     }
 
-    /// A worker with one executor that may hold so many shards.
+    /// Connects a worker with one executor and `credits` credits, and waits for its welcome.
     async fn join(&self, id: u64, credits: u32) -> Worker {
         let mut worker = self.connect(id, credits, NodeId::random(Role::Worker));
         assert!(matches!(worker.next().await, WorkerCommand::Welcome { .. }));
         worker
     }
 
-    /// A worker that has said who it is.
+    /// Connects a worker and sends its `Hello`.
     fn connect(&self, id: u64, credits: u32, node_id: NodeId) -> Worker {
         let (sender, commands) = mpsc::unbounded_channel();
         let (node, earlier) = (node_id.clone(), VecDeque::new());
@@ -258,20 +258,20 @@ impl Bench {
         worker
     }
 
-    /// Stops the dispatcher in the middle of a message, until what this gives is dropped.
+    /// Blocks the dispatcher in a message handler until the returned sender is dropped.
     fn hold(&self) -> oneshot::Sender<()> {
         let (release, gate) = oneshot::channel();
         self.dispatcher().tell(DispatcherMessage::Hold(gate));
         release
     }
 
-    /// Waits until the dispatcher has done what it was told before.
+    /// Waits until the dispatcher has handled all earlier messages.
     async fn settle(&self) {
         let nobody = NodeId::random(Role::Worker);
         self.dispatcher().drain(nobody).await.expect_err("nobody is there");
     }
 
-    /// Waits until a job is in a state, as the table of jobs has it.
+    /// Waits until a job's state in the job table satisfies `is_reached`.
     async fn until(&self, job: JobId, is_reached: impl Fn(JobState) -> bool) {
         loop {
             let notifier = self.jobs().notifier(job);
@@ -301,7 +301,7 @@ fn ready(bytes: &[u8]) -> Payload {
 }
 
 #[tokio::test]
-async fn runs_are_relayed_only_for_the_job_of_a_lease() {
+async fn relay_serves_only_leased_job() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut workers = Vec::new();
     for (id, namespace) in [(1, "a"), (2, "b")] {
@@ -327,7 +327,7 @@ async fn runs_are_relayed_only_for_the_job_of_a_lease() {
 }
 
 #[tokio::test]
-async fn final_view_counts_the_last_shard() {
+async fn final_view_counts_last_shard() {
     let bench = Bench::start(10, |kv| kv).await;
     let job = bench.submit(sweep(1)).await;
     let mut worker = bench.join(1, 1).await;
@@ -339,7 +339,7 @@ async fn final_view_counts_the_last_shard() {
 }
 
 #[tokio::test]
-async fn bytes_of_tables_and_of_outputs_do_not_wait_for_the_dispatcher() {
+async fn transfers_bypass_busy_dispatcher() {
     let bench = Bench::start(10, |kv| kv).await;
     let (job, _) = bench.submit_table(b"x\n1\n2\n3\n").await;
     let mut worker = bench.join(1, 1).await;
@@ -380,7 +380,7 @@ async fn bytes_of_tables_and_of_outputs_do_not_wait_for_the_dispatcher() {
 }
 
 #[tokio::test]
-async fn further_pass_is_in_the_store_with_its_first_partial_and_takes_none_of_the_pass_before() {
+async fn next_pass_ignores_stale_partial() {
     use quipu_calc::program::{JobProgram, ProgramInput};
     let spec = JobSpec { reductions: vec![Reduction::AutoHistogram { bins: 2 }], ..sweep(7) };
     let compile = || JobProgram::compile(&spec, &Default::default(), Default::default()).expect("a job");
@@ -402,7 +402,7 @@ async fn further_pass_is_in_the_store_with_its_first_partial_and_takes_none_of_t
     let entry = bench.jobs().get(job).expect("served");
     worker.complete(second, 7, Vec::new(), partial(compile().in_pass(&start).expect("a pass")));
     let held = bench.hold();
-    // This is what a new master would find.
+    // Wait until a new master would find the second pass in the store.
     while bench.opener.recorded(job, &entry.admitted).expect("reads").start.as_ref() != Some(&start) {
         tokio::task::yield_now().await;
     }
@@ -418,7 +418,7 @@ async fn results_of(bench: &Bench, job: JobId) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn worker_that_lied_is_named_when_its_job_is_verified_later() {
+async fn later_verification_names_faulty_worker() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut spec = sweep(10);
     spec.queue.notify = Some("https://a.example/".into());
@@ -426,7 +426,7 @@ async fn worker_that_lied_is_named_when_its_job_is_verified_later() {
     let webhooks = Arc::new(WebhookHosts::new(&["a.example".into()]));
     bench.opener.admission.set(Admission { webhooks, ..admission.clone() });
     let job = bench.submit(spec).await;
-    // What is verified notifies nobody, so that its host need not be allowed any more.
+    // A verification job sends no notification, so the webhook's host need not be allowed any more.
     bench.opener.admission.set(admission);
     let (mut liar, lie) = (bench.join(1, 1).await, &b"3\n"[..]);
     let (lease, _, rows, _) = liar.leased().await;
@@ -456,7 +456,7 @@ async fn worker_that_lied_is_named_when_its_job_is_verified_later() {
 }
 
 #[tokio::test]
-async fn worker_that_makes_another_result_is_named_by_the_end_of_the_job() {
+async fn disputed_job_names_wrong_worker() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut spec = sweep(10);
     spec.queue.verify_permille = 1_000;
@@ -477,7 +477,7 @@ async fn worker_that_makes_another_result_is_named_by_the_end_of_the_job() {
     bench.tree.stop().await;
 }
 
-/// A pipe in place of a table: its readers wait until this is dropped.
+/// A FIFO that replaces a table's file, and blocks its readers until it is dropped.
 struct Gate(PathBuf);
 
 impl Gate {
@@ -490,13 +490,13 @@ impl Gate {
 
 impl Drop for Gate {
     fn drop(&mut self) {
-        // For reading and writing a pipe opens at once, and while it is open so do its readers.
+        // Opening a FIFO for both reading and writing never blocks, and unblocks its readers while it stays open.
         std::mem::forget(std::fs::File::options().read(true).write(true).open(&self.0));
     }
 }
 
 #[tokio::test]
-async fn table_that_can_not_be_read_now_delays_no_lease_of_another_job() {
+async fn blocked_table_does_not_delay_other_jobs() {
     let bench = Bench::start(10, |kv| kv).await;
     let (_, table) = bench.submit_table(b"x\n1\n2\n3\n").await;
     let mut worker = bench.join(1, 2).await;
@@ -522,7 +522,7 @@ async fn table_that_can_not_be_read_now_delays_no_lease_of_another_job() {
 }
 
 #[tokio::test]
-async fn poisoned_job_says_so_and_is_tried_again_where_it_may_be() {
+async fn poisoned_job_is_retried_if_allowed() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut worker = bench.join(1, 1).await;
     for (retries, state) in [(0, JobState::Failed), (1, JobState::Scheduled)] {
@@ -544,7 +544,7 @@ async fn poisoned_job_says_so_and_is_tried_again_where_it_may_be() {
 }
 
 #[tokio::test]
-async fn job_stands_in_memory_as_it_is_recorded() {
+async fn progress_in_memory_matches_store() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut spec = sweep(100_000_000);
     spec.reductions = vec![Reduction::Count, Reduction::Sum];
@@ -576,7 +576,7 @@ async fn job_stands_in_memory_as_it_is_recorded() {
     bench.tree.stop().await;
 }
 
-/// Tables that know who reads them, and of which that of the jobs may become unreadable.
+/// Store tables that note which thread reads them, and can make the jobs table unreadable.
 struct Watched {
     kv: Arc<dyn Kv>,
     reads: Arc<Reads>,
@@ -584,7 +584,7 @@ struct Watched {
 
 struct Reads {
     runtime: ThreadId,
-    /// What was read on the runtime's own thread.
+    /// The tables that were read on the runtime's own thread.
     blocking: Mutex<Vec<Table>>,
     elsewhere: AtomicUsize,
     jobs_unreadable: AtomicBool,
@@ -603,7 +603,7 @@ impl Watched {
 impl Kv for Watched {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.read(table);
-        // The thread that commits still reads them, or the store would stop.
+        // The commit thread must still read the jobs table, or the store would stop.
         let commits = std::thread::current().name() == Some("store");
         if table == Table::Jobs && !commits && self.reads.jobs_unreadable.load(Ordering::Relaxed) {
             return Err(StoreError::Corrupt { table: "jobs", problem: "a test".into() });
@@ -622,7 +622,7 @@ impl Kv for Watched {
 }
 
 #[tokio::test]
-async fn jobs_are_counted_by_what_they_are_doing() {
+async fn jobs_are_counted_by_state() {
     let bench = Bench::start(2, |kv| kv).await;
     let mut worker = bench.join(1, 1).await;
     for _ in 0..3 {
@@ -663,7 +663,7 @@ fn selection(jobs: &str) -> JobSelection {
 }
 
 #[tokio::test]
-async fn selected_jobs_are_cancelled_and_forgotten_with_a_few_commits() {
+async fn bulk_changes_take_few_commits() {
     let commits = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&commits);
     let bench = Bench::start(4, |kv| Arc::new(Counted { kv, commits: counted })).await;
@@ -689,7 +689,7 @@ async fn selected_jobs_are_cancelled_and_forgotten_with_a_few_commits() {
     assert_eq!(change(of_schedule, JobChange::Cancel).await, (0, 0, 0), "no schedule has submitted them");
     let running = JobSelection { states: vec![JobState::Running], ..selection("all") };
     assert_eq!(change(running, JobChange::Cancel).await, (0, 0, 0), "there is no worker");
-    // Of the ten newest that have not ended, and of one that has; the other namespace's are not there.
+    // Selects the ten newest jobs, all unfinished, and one that has ended. The other namespace's job is not visible.
     assert_eq!(change(in_a("last:10,1,2000"), JobChange::Cancel).await, (12, 10, 1));
     assert_eq!(change(in_a("all"), JobChange::Forget).await, (510, 510, 0));
     assert_eq!(change(selection("1,2,3-900"), JobChange::Forget).await, (2, 0, 2), "one is gone, one has not ended");
@@ -699,7 +699,7 @@ async fn selected_jobs_are_cancelled_and_forgotten_with_a_few_commits() {
 }
 
 #[tokio::test]
-async fn nothing_of_what_is_paused_is_leased_until_it_is_resumed() {
+async fn paused_work_is_not_leased_until_resumed() {
     let bench = Bench::start(1, |kv| kv).await;
     let change = async |job: JobId, change| {
         let changed = bench.master.change_jobs(selection(&job.to_string()), change).await.expect("changed");
@@ -720,7 +720,7 @@ async fn nothing_of_what_is_paused_is_leased_until_it_is_resumed() {
     explained(long, &format!("quipu job resume {long}")).await;
     assert!(bench.master.job(long).await.expect("there").paused);
 
-    // What runs is finished, and others have their turns.
+    // The running shard finishes, and other jobs are still scheduled.
     let second = bench.submit(sweep(1)).await;
     finish(&mut worker, lease, rows).await;
     let (lease, _, rows, _) = worker.leased().await;
@@ -730,7 +730,7 @@ async fn nothing_of_what_is_paused_is_leased_until_it_is_resumed() {
     finish(&mut worker, lease, rows).await;
     explained(third, "quipu queue resume").await;
 
-    // The next dispatcher keeps to it.
+    // The pauses survive a restart of the dispatcher.
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
     dispatchers.changed().await.expect("another one");
@@ -749,14 +749,14 @@ async fn nothing_of_what_is_paused_is_leased_until_it_is_resumed() {
 }
 
 #[tokio::test]
-async fn recorded_output_is_found_by_the_next_dispatcher() {
+async fn recorded_output_survives_restart() {
     let bench = Bench::start(1, |kv| kv).await;
     let (total, job) = (10_000, bench.submit(sweep(10_000)).await);
     let mut worker = bench.join(1, 1).await;
     let (lease, first_row, rows, _) = worker.leased().await;
     let reading = bench.master.results(job).await.expect("results");
 
-    // It is stored and recorded, and the dispatcher dies before it hears of that.
+    // Store and record the output, and kill the dispatcher before it learns of the record.
     let held = bench.hold();
     let results = Arc::clone(&bench.jobs().get(job).expect("served").results);
     let output = Bytes::from(b"7\n".repeat(5_000));
@@ -798,9 +798,9 @@ async fn recorded_output_is_found_by_the_next_dispatcher() {
     bench.tree.stop().await;
 }
 
-/// The next dispatcher knew that the row had failed, and not why: the job ended with `row_failed`.
+/// A restarted dispatcher must report the failed row's own error, not the generic `row_failed`.
 #[tokio::test]
-async fn recorded_failure_of_a_row_is_told_by_the_next_dispatcher() {
+async fn recorded_row_error_survives_restart() {
     let bench = Bench::start(1, |kv| kv).await;
     let job = bench.submit(sweep(10_000)).await;
     let (lease, first_row, rows, _) = bench.join(1, 1).await.leased().await;
@@ -818,7 +818,7 @@ async fn recorded_failure_of_a_row_is_told_by_the_next_dispatcher() {
 }
 
 #[tokio::test]
-async fn rows_before_recorded_ones_wait_until_the_table_is_read_again() {
+async fn unrecorded_rows_wait_for_reindex() {
     let bench = Bench::start(1, |kv| kv).await;
     let first = bench.submit(sweep(1)).await;
     let mut worker = bench.join(1, 1).await;
@@ -826,7 +826,7 @@ async fn rows_before_recorded_ones_wait_until_the_table_is_read_again() {
     assert_eq!(lease.job, first);
     let table: &'static [u8] = ("x\n".to_owned() + &"1\n".repeat(10_000)).leak().as_bytes();
     let (job, _) = bench.submit_table(table).await;
-    // As an earlier master has recorded it: the second block, and not the first.
+    // Simulate an earlier master that recorded the second block but not the first.
     let completion = Completion {
         job,
         epoch: lease.epoch,
@@ -850,7 +850,7 @@ async fn rows_before_recorded_ones_wait_until_the_table_is_read_again() {
 }
 
 #[tokio::test]
-async fn results_without_a_job_are_removed_by_the_next_leader() {
+async fn next_leader_removes_orphaned_results() {
     let bench = Bench::start(1, |kv| kv).await;
     let (queued, cancelled) = (bench.submit(sweep(10)).await, bench.submit(sweep(10)).await);
     bench.master.cancel(cancelled).await.expect("cancelled");
@@ -874,9 +874,9 @@ async fn results_without_a_job_are_removed_by_the_next_leader() {
     bench.tree.stop().await;
 }
 
-/// A master that led for a second time listed workers as up that had died in between.
+/// A master that leads for a second time must not list workers as up, since they may have died in between.
 #[tokio::test]
-async fn worker_of_the_last_dispatcher_is_not_up_until_it_is_linked_again() {
+async fn worker_is_not_up_until_relinked() {
     let bench = Bench::start(1, |kv| kv).await;
     let state = || bench.master.nodes.all().remove(0).state;
     let worker = bench.join(1, 1).await;
@@ -892,7 +892,7 @@ async fn worker_of_the_last_dispatcher_is_not_up_until_it_is_linked_again() {
     bench.tree.stop().await;
 }
 
-/// Refuses the first job that is to be forgotten, as a leader does whom the others have not answered for a moment.
+/// Refuses the first `Forget` command, like a leader that has briefly lost its quorum.
 struct RefusesOnce {
     sequencer: Box<dyn Sequencer>,
     has_refused: Arc<AtomicBool>,
@@ -915,9 +915,9 @@ impl Sequencer for RefusesOnce {
     }
 }
 
-/// The dispatcher waited for the refused chores for ever, and so released and forgot no job any more.
+/// A dispatcher that kept waiting for the refused chores would never release or forget another job.
 #[tokio::test]
-async fn chores_go_on_after_the_log_has_refused_some() {
+async fn chores_continue_after_refused_command() {
     let has_refused = Arc::new(AtomicBool::new(false));
     let refusing = |sequencer| -> Box<dyn Sequencer> {
         Box::new(RefusesOnce { sequencer, has_refused: Arc::clone(&has_refused) })
@@ -937,7 +937,7 @@ async fn chores_go_on_after_the_log_has_refused_some() {
 }
 
 #[tokio::test]
-async fn another_priority_holds_for_jobs_in_the_queue_and_in_the_schedule() {
+async fn priority_change_reorders_jobs() {
     let bench = Bench::start(1, |kv| kv).await;
     let jobs = [bench.submit(sweep(1)).await, bench.submit(sweep(1)).await, bench.submit(sweep(1)).await];
     let set =
@@ -956,14 +956,14 @@ async fn another_priority_holds_for_jobs_in_the_queue_and_in_the_schedule() {
         worker.complete(lease, rows, Vec::new(), Payload::Inline(Bytes::from_static(b"0\n")));
         worker.acknowledged(lease).await;
     }
-    // The last one does not wait for the place of the first, which has a lower priority.
+    // The last job does not wait behind the first, which has a lower priority.
     assert_eq!(order, [jobs[2], jobs[0], jobs[1]]);
     bench.tree.stop().await;
 }
 
-/// The queue moves up while its jobs are cancelled, so that some are opened whose ends are being written.
+/// The queue advances while its jobs are cancelled, so some jobs are opened while their ends are being written.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cancelled_jobs_are_served_no_more_whatever_is_opened_meanwhile() {
+async fn job_cancelled_while_opening_is_not_served() {
     let bench = Bench::start(3, |kv| kv).await;
     for round in 0..40 {
         let requests = (0..40).map(|_| {
@@ -977,14 +977,14 @@ async fn cancelled_jobs_are_served_no_more_whatever_is_opened_meanwhile() {
         assert_eq!((total.pending(), total.cancelled), (0, 40 * (round + 1)), "round {round}");
         assert!(bench.jobs().active().is_empty(), "round {round}");
     }
-    // Nothing is left of them in the schedule: the only credit is for the next job.
+    // The scheduler has no cancelled job left, so the only credit goes to the next job.
     let next = bench.submit(sweep(1)).await;
     let mut worker = bench.join(1, 1).await;
     assert_eq!(worker.leased().await.0.job, next);
     bench.tree.stop().await;
 }
 
-/// A master that serves one job at a time. The runtime of its test has one thread, and the dispatcher runs on it.
+/// Starts a master that serves one job at a time. The dispatcher runs on the only thread of the test's runtime.
 async fn watched() -> (Bench, Arc<Reads>) {
     let reads = Arc::new(Reads {
         runtime: std::thread::current().id(),
@@ -997,7 +997,7 @@ async fn watched() -> (Bench, Arc<Reads>) {
 }
 
 #[tokio::test]
-async fn accepted_job_is_told_where_it_can_not_be_read() {
+async fn submit_succeeds_if_record_is_unreadable() {
     let (bench, reads) = watched().await;
     let served = bench.submit(sweep(10)).await;
     while bench.master.jobs.get(served).is_none() {
@@ -1011,7 +1011,7 @@ async fn accepted_job_is_told_where_it_can_not_be_read() {
 }
 
 #[tokio::test]
-async fn dispatcher_reads_the_store_on_threads_that_may_block() {
+async fn store_is_read_on_blocking_threads() {
     let (bench, reads) = watched().await;
     let served = bench.submit(sweep(10)).await;
     let mut overdue = sweep(10);
@@ -1019,7 +1019,7 @@ async fn dispatcher_reads_the_store_on_threads_that_may_block() {
     let overdue = bench.submit(overdue).await;
     bench.until(overdue, |state| state == JobState::Failed).await;
 
-    // The next dispatcher takes over what this one has served.
+    // The next dispatcher takes over the served job.
     let mut dispatchers = bench.tree.dispatcher();
     dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
     dispatchers.changed().await.expect("another one");
@@ -1032,7 +1032,7 @@ async fn dispatcher_reads_the_store_on_threads_that_may_block() {
     let blocking = || reads.blocking.lock().expect("no panic").clone();
     assert!(blocking().is_empty(), "{:?}", blocking());
 
-    // Clients look at one record there, and at nothing that is longer.
+    // Client requests read at most a job's record on the runtime's thread.
     let rows: Vec<_> = bench.master.results(served).await.expect("results").collect().await;
     assert!(rows.iter().all(Result::is_ok), "{rows:?}");
     bench.master.job_detail(served).await.expect("a detail");
@@ -1043,7 +1043,7 @@ async fn dispatcher_reads_the_store_on_threads_that_may_block() {
 }
 
 #[tokio::test]
-async fn job_whose_formulas_failed_is_failed_for_everybody_and_has_its_results() {
+async fn job_with_failed_formulas_keeps_results() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut worker = bench.join(1, 1).await;
     for (on_error, state) in [(OnError::Fail, JobState::Failed), (OnError::Null, JobState::Succeeded)] {
@@ -1075,7 +1075,7 @@ async fn job_whose_formulas_failed_is_failed_for_everybody_and_has_its_results()
 }
 
 #[tokio::test]
-async fn jobs_that_are_tried_again_wait_for_each_other_as_before() {
+async fn retried_jobs_keep_dependencies() {
     let bench = Bench::start(10, |kv| kv).await;
     let after = |job| {
         let mut waits = sweep(10);
@@ -1107,7 +1107,7 @@ async fn jobs_that_are_tried_again_wait_for_each_other_as_before() {
     assert_eq!(dependents(first).await, [JobId(last.0 - 1), last]);
     assert_eq!(dependents(second).await, [last]);
 
-    // The same request is the same retry, although the first job was tried once more since.
+    // A repeated request returns the same retry, although the first job has been retried again since.
     let fourth = bench.accepted(sweep(10)).await.id;
     bench.master.cancel(JobId(4)).await.expect("cancelled");
     bench.until(last, |state| state == JobState::Failed).await;
@@ -1118,7 +1118,7 @@ async fn jobs_that_are_tried_again_wait_for_each_other_as_before() {
 }
 
 #[tokio::test]
-async fn worker_that_speaks_of_anothers_shard_is_put_out_and_the_shard_goes_on() {
+async fn forged_lease_disconnects_worker() {
     let forged = |lease: Lease| {
         let payload = Payload::Inline(Bytes::from_static(b"666\n"));
         let output = ShardOutput {
@@ -1145,7 +1145,7 @@ async fn worker_that_speaks_of_anothers_shard_is_put_out_and_the_shard_goes_on()
     for (event, id) in forged(lease).into_iter().zip(2..) {
         let mut rogue = bench.join(id, 1).await;
         rogue.say(event);
-        // Its connection ends, and it has heard nothing of the job.
+        // The connection closes without any command about the job.
         assert!(rogue.commands.recv().await.is_none());
     }
     honest.say(WorkerEvent::InputWanted { lease, offset: 0 });
@@ -1161,7 +1161,7 @@ async fn worker_that_speaks_of_anothers_shard_is_put_out_and_the_shard_goes_on()
 }
 
 #[tokio::test]
-async fn worker_can_not_claim_more_time_than_it_had() {
+async fn claimed_busy_time_is_capped() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut worker = bench.join(1, 1).await;
     for _ in 0..3 {
@@ -1185,7 +1185,7 @@ async fn worker_can_not_claim_more_time_than_it_had() {
 }
 
 #[tokio::test]
-async fn second_worker_of_a_node_id_waits_until_the_first_has_gone() {
+async fn duplicate_node_id_waits_for_disconnect() {
     let bench = Bench::start(10, |kv| kv).await;
     let node = NodeId::try_from("w".to_owned()).expect("a node id");
     let mut first = bench.connect(1, 1, node.clone());
@@ -1212,7 +1212,7 @@ async fn second_worker_of_a_node_id_waits_until_the_first_has_gone() {
 }
 
 #[tokio::test]
-async fn connection_that_is_replaced_again_and_again_makes_no_shard_poison() {
+async fn reconnects_do_not_poison_shard() {
     let bench = Bench::start(10, |kv| kv).await;
     let job = bench.submit(sweep(10)).await;
     let node = NodeId::try_from("w".to_owned()).expect("a node id");
@@ -1232,7 +1232,7 @@ async fn connection_that_is_replaced_again_and_again_makes_no_shard_poison() {
 }
 
 #[tokio::test]
-async fn drained_worker_is_not_lost_though_a_lease_was_on_its_way_to_it() {
+async fn unaccepted_lease_does_not_fail_drain() {
     let bench = Bench::start(10, |kv| kv).await;
     bench.submit(sweep(10)).await;
     let state =
@@ -1244,7 +1244,7 @@ async fn drained_worker_is_not_lost_though_a_lease_was_on_its_way_to_it() {
     let mut second = bench.join(2, 1).await;
     let (lease, ..) = second.leased().await;
     assert_eq!(state(&worker.node), Some(NodeState::Left));
-    // One that has begun something has not finished its drain.
+    // A worker that disconnects with an accepted lease has not finished its drain.
     second.say(WorkerEvent::DrainStarted { returned: Vec::new() });
     second.dispatcher.worker_disconnected(second.id);
     let mut third = bench.join(3, 1).await;
@@ -1254,7 +1254,7 @@ async fn drained_worker_is_not_lost_though_a_lease_was_on_its_way_to_it() {
 }
 
 #[tokio::test]
-async fn cancelled_job_leaves_no_leases_and_no_rate_on_its_workers() {
+async fn cancel_clears_worker_load() {
     let bench = Bench::start(10, |kv| kv).await;
     // More shards than the worker has credits for.
     let job = bench.submit(sweep(1_000_000)).await;
@@ -1279,7 +1279,7 @@ async fn cancelled_job_leaves_no_leases_and_no_rate_on_its_workers() {
 }
 
 #[tokio::test]
-async fn failure_that_is_the_jobs_own_ends_it_at_once_with_its_code() {
+async fn coded_shard_failure_ends_job_immediately() {
     let bench = Bench::start(2, |kv| kv).await;
     let mut worker = bench.join(1, 1).await;
     let job = bench.submit(sweep(10)).await;
@@ -1298,7 +1298,7 @@ async fn failure_that_is_the_jobs_own_ends_it_at_once_with_its_code() {
 }
 
 #[tokio::test]
-async fn functions_that_jobs_get_from_their_namespace_are_charged() {
+async fn namespace_functions_are_charged() {
     let bench = Bench::start(10, |kv| kv).await;
     let (namespace, name, definition) =
         (Namespace::default(), "f".to_owned(), format!("f() = \"{}\"", "x".repeat(5_000)));
@@ -1318,20 +1318,20 @@ async fn functions_that_jobs_get_from_their_namespace_are_charged() {
     bench.tree.stop().await;
 }
 
-/// A job with a group for each of a block's rows, in each of so many blocks.
+/// Returns a job of `blocks` blocks, each of which contains all `BLOCK_ROWS` groups once.
 fn grouped(blocks: u64) -> JobSpec {
     let by = vec![format!("x % {BLOCK_ROWS}")];
     JobSpec { by, reductions: vec![Reduction::Count], format: RowFormat::Ndjson, ..sweep((blocks * BLOCK_ROWS) as i64) }
 }
 
-/// The same with 400 kB of groups in each block.
+/// Like [`grouped`], with 400 kB of groups in each block.
 fn with_large_partials(blocks: u64) -> JobSpec {
     let mut spec = grouped(blocks);
     spec.by.push("str::repeat(\"k\", 80)".into());
     spec
 }
 
-/// Runs the shards of jobs with this spec, a block at a time, until it is dropped.
+/// Starts a worker that runs the shards of jobs with this spec, a block at a time, until the handle is dropped.
 async fn work_on(bench: &Bench, spec: &JobSpec) -> tokio_util::task::AbortOnDropHandle<()> {
     use quipu_calc::program::{JobProgram, ProgramInput};
     let program = JobProgram::compile(spec, &Default::default(), Default::default()).expect("a job");
@@ -1358,7 +1358,7 @@ async fn work_on(bench: &Bench, spec: &JobSpec) -> tokio_util::task::AbortOnDrop
     }))
 }
 
-/// The code of a job's error, when it has ended and is served no more.
+/// Waits until a job has ended and is no longer served, and returns its error code.
 async fn end_of(bench: &Bench, job: JobId) -> Option<Code> {
     bench.until(job, JobState::is_final).await;
     while bench.jobs().get(job).is_some() {
@@ -1368,8 +1368,8 @@ async fn end_of(bench: &Bench, job: JobId) -> Option<Code> {
 }
 
 #[tokio::test]
-async fn groups_that_fit_only_when_they_are_compacted_or_spilled_have_their_result() {
-    // Their bytes are 25,000, and the index of a file of them takes 2,000.
+async fn groups_compact_or_spill_to_fit_memory() {
+    // The groups take 25,000 bytes, and the index of their spill file takes 2,000.
     for (bytes_max, error) in [(400_000, None), (40_000, None), (2_000, Some(Code::JobMemory))] {
         let bench = Bench::start(10, |kv| kv).await;
         bench.opener.ledger.memory().set_max(HeldKind::Jobs, bytes_max);
@@ -1385,7 +1385,7 @@ async fn groups_that_fit_only_when_they_are_compacted_or_spilled_have_their_resu
 }
 
 #[tokio::test]
-async fn large_partials_of_groups_are_recorded_once_at_any_time_and_merged_beside_the_store() {
+async fn checkpoints_count_each_partial_once() {
     let bench = Bench::start(10, |kv| kv).await;
     bench.opener.ledger.memory().set_max(HeldKind::Jobs, 4_000_000);
     let spec = with_large_partials(60);
@@ -1397,7 +1397,7 @@ async fn large_partials_of_groups_are_recorded_once_at_any_time_and_merged_besid
     };
     while !bench.master.job(job).await.expect("the job").state.is_final() {
         tokio::task::yield_now().await;
-        // What a master would find that is started now.
+        // Check the state that a master starting now would recover.
         let Some(entry) = bench.jobs().get(job) else { continue };
         let recorded = bench.opener.recorded(job, &entry.admitted).expect("reads");
         let (rows, Some(runs)) = (recorded.progress.rows(), recorded.progress.runs) else { continue };
@@ -1412,7 +1412,7 @@ async fn large_partials_of_groups_are_recorded_once_at_any_time_and_merged_besid
 }
 
 #[tokio::test]
-async fn a_long_result_of_groups_is_kept_in_pieces_and_nothing_else_of_its_job() {
+async fn large_group_result_is_stored_in_chunks() {
     let bench = Bench::start(10, |kv| kv).await;
     let mut spec = with_large_partials(16);
     spec.by[0] = "x".into();
@@ -1438,7 +1438,7 @@ async fn a_long_result_of_groups_is_kept_in_pieces_and_nothing_else_of_its_job()
 }
 
 #[tokio::test]
-async fn a_new_leader_counts_the_partials_of_jobs_that_have_not_ended_and_no_others() {
+async fn new_leader_counts_only_live_partials() {
     use quipu_master_store::testing::{complete, conclude, new_job, submit};
     let bench = Bench::start(1, |kv| kv).await;
     let (store, ledger, held) = (&bench.opener.store, &bench.opener.ledger, bench.hold());
@@ -1456,7 +1456,7 @@ async fn a_new_leader_counts_the_partials_of_jobs_that_have_not_ended_and_no_oth
 }
 
 #[tokio::test]
-async fn results_of_groups_count_against_the_quota_and_take_memory_before_they_are_read() {
+async fn group_results_count_against_limits() {
     let bench = Bench::start(10, |kv| kv).await;
     let (ledger, _worker) = (&bench.opener.ledger, work_on(&bench, &grouped(1)).await);
     let limits = LimitsConfig { namespace_result_bytes_max: 150_000, ..LimitsConfig::default() };
@@ -1477,9 +1477,9 @@ async fn results_of_groups_count_against_the_quota_and_take_memory_before_they_a
     bench.tree.stop().await;
 }
 
-/// A client that asked again while masters were upgraded was told that its key was used for another body.
+/// A client that retries during an upgrade of the masters must not be told that its key was used for another body.
 #[tokio::test]
-async fn a_request_that_another_version_has_taken_is_known_by_its_key() {
+async fn idempotency_key_survives_upgrade() {
     use quipu_master_store::keys::{KeyOwner, scoped_key};
     let bench = Bench::start(4, |kv| kv).await;
     let without_a_default = |json: &[u8]| Bytes::from(String::from_utf8_lossy(json).replace("\"exact\":false,", ""));
@@ -1505,7 +1505,7 @@ async fn a_request_that_another_version_has_taken_is_known_by_its_key() {
 /// Calls the proposer of a completion with the store's decision.
 type LateAnswer = Box<dyn FnOnce() + Send>;
 
-/// Leaves it to the test to tell the dispatcher that a completion is recorded.
+/// A sequencer that lets the test decide when the dispatcher learns that a completion is recorded.
 struct DelaysCompletions {
     sequencer: Box<dyn Sequencer>,
     answers: mpsc::UnboundedSender<LateAnswer>,

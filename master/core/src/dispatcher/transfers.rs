@@ -26,25 +26,25 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// Largest output of one shard that a master pulls.
+/// The maximum size in bytes of a shard's output that a master pulls.
 pub(super) const SHARD_OUTPUT_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// How long the next chunk of an output may take: others wait for the memory that is set aside for it.
+/// The timeout for each chunk of an output. It matters because other outputs wait for the memory reserved for this one.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Shortest time between two renewals of a lease whose output waits for memory.
+/// The minimum interval between renewals of a lease whose output waits for memory.
 const RENEWAL_PERIOD_MIN: Duration = Duration::from_millis(10);
 
 pub trait WorkerConnection: Send + Sync + 'static {
     /// Sends a command. Never blocks; a command that can't be sent is lost with the connection, and its lease expires.
     fn send(&self, command: WorkerCommand);
-    /// Closes the connection; its end is reported like any other.
+    /// Closes the connection. The close is reported like any other disconnect.
     fn close(&self);
-    /// Whether the worker holds the cluster's secret, and so is believed in all that it says.
+    /// Returns whether the worker holds the cluster's secret, and so is fully trusted.
     fn holds_secret(&self) -> bool {
         true
     }
 }
 
-/// Reads a chunk of a shard's input: offset and greatest length. May block.
+/// Reads a chunk of a shard's input, given its offset and maximum length. May block.
 pub(super) type ReadInput = Arc<dyn Fn(u64, usize) -> io::Result<Vec<u8>> + Send + Sync>;
 
 /// One end of a transfer.
@@ -56,13 +56,13 @@ pub(super) struct TransferPeer {
 }
 
 pub(super) enum OutputDestination {
-    /// Into the shard's record, as a partial.
+    /// The shard's record, as a partial.
     Partial,
-    /// Into the shard's record, as it is.
+    /// The shard's record, unchanged.
     Record,
-    /// Dropped: a row failed before the lowest failing row was known, and this output is in no result.
+    /// The output is discarded: it has a failed row that fails the job, so no result includes it.
     Nowhere,
-    /// To the job's rows, which have room for it.
+    /// The job's result rows, with the space reserved for the output.
     Rows(Arc<ResultLog>, StorageRoom),
 }
 
@@ -98,7 +98,7 @@ impl StoredOutput {
         Self { rows: None, record, hidden_rows: 0 }
     }
 
-    /// The digest of those parts of a shard's result that do not depend on its worker.
+    /// Returns the digest of those parts of a shard's result that do not depend on its worker.
     pub fn digest(&self, counts: &ShardOutput) -> ResultDigest {
         let mut hasher = blake3::Hasher::new();
         match (&self.record, &self.rows) {
@@ -126,36 +126,36 @@ impl StoredOutput {
 pub enum TransferError {
     /// The worker does not have the output, or sent something else: its attempt has failed.
     Broken(String),
-    /// It can't be stored: its job has failed, or has to wait for room.
+    /// The output can't be stored, so its job fails or waits for disk space.
     NotStored(ServiceError),
 }
 
-/// A result that is pulled.
+/// A request to pull a shard's output from its worker.
 pub(super) struct PullRequest {
     pub from: TransferPeer,
-    /// Of its job.
+    /// The namespace of the output's job.
     pub namespace: Namespace,
     pub len: u64,
     pub digest: [u8; 32],
     pub destination: OutputDestination,
-    /// The lease is renewed this often while it waits for memory, and while bytes arrive.
+    /// The interval at which the lease is renewed while the pull waits for memory, and while bytes arrive.
     pub renew_every: Duration,
-    /// Gives it memory until it is stored.
+    /// The ledger that the output is charged to until it is stored.
     pub memory: Arc<MemoryLedger>,
 }
 
 struct Input {
     to: TransferPeer,
     read: ReadInput,
-    /// Chunks that are being read: no worker asks for more than a few at once.
+    /// The number of chunks being read. A worker may request at most `CHUNKS_IN_FLIGHT` at a time.
     reading: Arc<AtomicUsize>,
 }
 
 struct Pull {
     worker: WorkerId,
-    /// Tells this pull from an earlier one under the same lease.
+    /// A serial number that distinguishes this pull from an earlier one under the same lease.
     number: u64,
-    /// Gone when more chunks came than were asked for.
+    /// The channel to the pull's task; `None` once more chunks have arrived than were requested.
     chunks: Option<mpsc::Sender<(u64, Bytes)>>,
 }
 
@@ -177,18 +177,18 @@ impl Transfers {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a worker pull the input of an attempt. Comes before its lease is sent.
+    /// Lets a worker pull the input of an attempt. Call it before the lease is sent.
     pub(super) fn offer_input(&self, to: TransferPeer, read: ReadInput) {
         self.lock().inputs.insert(to.lease, Input { to, read, reading: Arc::default() });
     }
 
-    /// The same for the tables of its job's lookups.
+    /// Lets a worker pull the lookup tables of an attempt's job.
     pub(super) fn offer_lookups(&self, to: TransferPeer, read: ReadInput) {
         self.lock().lookups.insert(to.lease, Input { to, read, reading: Arc::default() });
     }
 
-    /// An attempt has ended: its input is not read any more. A pull of its output continues, because the output may
-    /// still count.
+    /// Withdraws the input of an attempt that has ended. A pull of its output continues, because the output may still
+    /// count.
     pub(super) fn end_input(&self, lease: &Lease) {
         let mut inner = self.lock();
         inner.inputs.remove(lease);
@@ -213,14 +213,14 @@ impl Transfers {
         inner.pulls.retain(|_, pull| pull.worker != worker);
     }
 
-    /// Reads a requested chunk of input on a thread that may block, and sends it from there. False if the attempt has
+    /// Reads a requested chunk of input on a blocking thread, and sends it from there. Returns false if the attempt has
     /// no input.
     pub(super) fn input_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
         let deliver = move |bytes| WorkerCommand::DeliverInput { lease, offset, bytes };
         Self::send_chunk(self.lock().inputs.get(&lease), worker, offset, deliver)
     }
 
-    /// The same for a chunk of a lookup.
+    /// Like [`Self::input_wanted`], for a chunk of a lookup table.
     pub(super) fn lookup_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
         let deliver = move |bytes| WorkerCommand::DeliverLookup { lease, offset, bytes };
         Self::send_chunk(self.lock().lookups.get(&lease), worker, offset, deliver)
@@ -239,7 +239,8 @@ impl Transfers {
             _ => return false,
         };
         if reading.fetch_add(1, Ordering::Relaxed) >= CHUNKS_IN_FLIGHT {
-            // It would have the disk read for nothing; what it asked for before is on its way.
+            // Drop the excess request, to avoid needless disk reads. The chunks requested earlier are still on their
+            // way.
             reading.fetch_sub(1, Ordering::Relaxed);
             return true;
         }
@@ -248,14 +249,14 @@ impl Transfers {
                 tracing::error!(job_id = %lease.job, shard_id = %lease.shard, error = %error, "read a table for a worker");
                 Vec::new()
             });
-            // Before it is sent: the answer asks for the next one.
+            // Decrement before sending, because the worker requests the next chunk as soon as this one arrives.
             reading.fetch_sub(1, Ordering::Relaxed);
             link.send(deliver(bytes.into()));
         });
         true
     }
 
-    /// Takes a chunk of output; drops it if no pull waits for it.
+    /// Passes a chunk of output to its pull, or drops it if no pull waits for it.
     pub(super) fn output_delivered(&self, worker: WorkerId, lease: Lease, offset: u64, bytes: Bytes) {
         let mut inner = self.lock();
         if let Some(pull) = inner.pulls.get_mut(&lease)
@@ -267,7 +268,7 @@ impl Transfers {
         }
     }
 
-    /// Stores an output that came with its message. `done` is called on a thread that may block.
+    /// Stores an output that arrived inline with its completion. `done` is called on a blocking thread.
     pub(super) fn store(
         destination: OutputDestination,
         bytes: Bytes,
@@ -276,8 +277,8 @@ impl Transfers {
         tasks::spawn_blocking(move || done(destination.store(bytes).map_err(TransferError::NotStored)));
     }
 
-    /// Pulls an output and stores it; does nothing if a pull is running already. `renew` is called while bytes arrive;
-    /// `done` at the end, unless the job or the connection ended before.
+    /// Pulls an output and stores it, unless a pull is already running. Calls `renew` while bytes arrive, and `done` at
+    /// the end unless the job or the connection has ended first.
     pub(super) fn pull(
         self: &Arc<Self>,
         request: PullRequest,
@@ -401,7 +402,7 @@ mod tests {
 
     type Done = oneshot::Receiver<Result<StoredOutput, TransferError>>;
 
-    /// Begins a pull of these bytes; returns its end, and how often the lease was renewed.
+    /// Starts a pull of `bytes`. Returns a receiver for its outcome, and a counter of the lease's renewals.
     fn pull(transfers: &Arc<Transfers>, from: &TransferPeer, bytes: &[u8]) -> (Done, Arc<AtomicUsize>) {
         pull_within(&Arc::default(), transfers, from, bytes)
     }
@@ -439,7 +440,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn chunks_are_pulled_two_at_a_time_until_whole() {
+    async fn pull_keeps_two_chunks_in_flight() {
         let bytes = vec![7; CHUNK_BYTES * 3 + 1];
         let (transfers, (from, mut sent)) = (Arc::new(Transfers::default()), peer(1));
         let (done, renewed) = pull(&transfers, &from, &bytes);
@@ -461,7 +462,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn output_without_memory_waits_and_keeps_its_lease() {
+    async fn pull_waiting_for_memory_renews_lease() {
         let memory = Arc::new(MemoryLedger::new([0, CHUNK, 0]));
         let transfers = Arc::new(Transfers::default());
         let ((first, mut first_sent), (second, mut second_sent)) = (peer(1), peer(2));
@@ -481,7 +482,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wrong_bytes_are_noticed() {
+    async fn corrupt_output_breaks_pull() {
         for wrong in [&b"abd"[..], b"", b"abcd"] {
             let (transfers, (from, mut sent)) = (Arc::new(Transfers::default()), peer(1));
             let (done, _) = pull(&transfers, &from, b"abc");
@@ -492,11 +493,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn more_chunks_than_were_asked_for_break_a_pull() {
+    async fn unrequested_chunks_break_pull() {
         let bytes = vec![7; CHUNK_BYTES * 9];
         let (transfers, (from, _sent)) = (Arc::new(Transfers::default()), peer(1));
         let (done, _) = pull(&transfers, &from, &bytes);
-        // The test has not yielded, so the task has taken none of these.
+        // The test has not yielded, so the pull's task has received none of these chunks.
         for number in 0..=CHUNKS_IN_FLIGHT as u64 {
             transfers.output_delivered(from.worker, from.lease, number * CHUNK, vec![7; CHUNK_BYTES].into());
         }
@@ -504,7 +505,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn transfers_end_with_their_job_their_worker_and_their_dispatcher() {
+    async fn pull_ends_with_job_worker_or_dispatcher() {
         for end in 0..3 {
             let (transfers, (from, mut sent)) = (Arc::new(Transfers::default()), peer(1));
             let (other, mut others) = peer(2);
@@ -528,7 +529,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn input_that_blocks_delays_no_other_and_ends_with_its_attempt() {
+    async fn blocked_input_does_not_delay_others() {
         let gate = Arc::new((Mutex::new(false), Condvar::new()));
         let (transfers, (slow, mut to_slow), (quick, mut to_quick)) = (Transfers::default(), peer(1), peer(2));
         let theirs = Arc::clone(&gate);

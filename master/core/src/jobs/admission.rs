@@ -33,55 +33,57 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Shards are cut for this many bytes of output, so that a worker's memory does not grow with a job's rows.
+/// The target size of a shard's output in bytes, so that a worker's memory does not grow with a job's rows.
 pub const SHARD_BYTES_TARGET: u64 = 4 * 1024 * 1024;
-/// Bytes of a job's name, which is shown in tables and logs.
+/// The maximum length in bytes of a job's name, which is shown in tables and logs.
 const NAME_BYTES_MAX: usize = 128;
-/// Bytes of a label's name, and of its value.
+/// The maximum length in bytes of a label's name, and of its value.
 const LABEL_BYTES_MAX: usize = 128;
-/// Bytes of the variables of a job that have fixed values, and of those that its formulas may name: about as many as a
-/// formula that is evaluated at once may have.
+/// The maximum total bytes of a job's fixed variables and allowed variable names. Synchronous evaluation has a similar
+/// limit.
 const BINDING_BYTES_MAX: usize = 1 << 20;
-/// Bytes that a value takes in memory, what it points to apart.
+/// The inline size of a value in bytes, excluding its heap data.
 const SCALAR_BYTES: usize = size_of::<Scalar>();
-/// Highest priority, and with a minus the lowest.
+/// The highest priority. Its negation is the lowest.
 pub const PRIORITY_MAX: i8 = 100;
-/// Times that a job may be tried again.
+/// The maximum number of retries of a job.
 const RETRIES_MAX: u32 = 100;
-/// Formulas of a worker's first shard of an `eval`, before its rate is measured.
+/// The number of formulas in a worker's first shard of an `eval`, before its rate is measured.
 const EVAL_INITIAL_ROWS: u64 = 64;
-/// Formulas of one shard of an `eval`: they travel with the lease.
+/// The maximum number of formulas in a shard of an `eval`, since they travel with the lease.
 const EVAL_SHARD_ROWS_MAX: u64 = 4096;
-/// The first shards of generated rows are cut for this time, nanoseconds: long beside a round trip, short beside a job.
+/// The target duration in nanoseconds of the first shards of generated rows: long compared with a round trip, short
+/// compared with a job.
 const INITIAL_NS: f64 = 5e6;
-/// Rows of the first shards at most: estimates may be wrong.
+/// The maximum rows in the first shards, since cost estimates may be wrong.
 const INITIAL_ROWS_MAX: u64 = 1 << 20;
-/// Rows of the first shards of a table in columns, and at least of the largest: a page holds about so many.
+/// The rows in the first shards of a columnar table, and the minimum for its longest shards. About one page of rows.
 const COLUMNAR_ROWS: u64 = 8 * BLOCK_ROWS;
 
-/// Rows of a shard of an uploaded table in columns: its row groups are pulled as a whole, and many writers make them of
-/// this size, so that none is pulled twice.
+/// The rows in a shard of an uploaded columnar table. Row groups are pulled whole, and many writers use this size, so
+/// no row group is pulled twice.
 const PULLED_COLUMNAR_ROWS: u64 = 30 * BLOCK_ROWS;
-/// Each shard of a table sorts and sends its groups anew, and decompresses the dictionaries of the row group in which it
-/// begins. In short shards that is most of the work.
+/// The factor by which shards of a table run longer. Each one sorts and sends its groups again, and decompresses the
+/// dictionaries of its first row group, which dominates the cost of short shards.
 const TABLE_TIME_FACTOR: u64 = 8;
 /// Shards of a columnar table have this many times more rows if the job filters rows or selects columns.
 pub const NARROWED_ROWS_FACTOR: u64 = 16;
-/// Rows of a shard whose output is cached, where nothing else bounds them; more where a job would have more shards than these.
+/// The rows in a cached shard, unless another bound is lower. Shards grow if the job would have more than
+/// `CACHED_SHARDS`.
 const CACHED_ROWS: u64 = 64 * BLOCK_ROWS;
 const CACHED_SHARDS: u64 = 4_096;
-/// Shards that workers write as files are cut for so many bytes.
+/// The target size in bytes of a file that a shard writes.
 const FILE_BYTES_TARGET: u64 = 16 << 20;
 /// The most files, or sets of partitions, that one shard writes.
 const SHARD_FILES_MAX: u64 = 16;
-/// The same before a worker's rate is known.
+/// The number of files that a shard writes before its worker's rate is known.
 const INITIAL_SHARD_FILES: u64 = 3;
-/// A shard holds the values of its window functions in memory, and is cut for this many bytes of them.
+/// The target size in bytes of a shard's window function values, which it holds in memory.
 const WINDOW_BYTES_TARGET: u64 = 8 << 20;
-/// Each partition of a window function reads from every shard of its arguments, so these are this much longer than usual.
+/// The factor by which shards of window arguments are longer than usual, because each partition reads from all of them.
 const ARGUMENT_ROWS_FACTOR: u64 = 4;
 const SORT_KEYS_MAX: usize = 64;
-/// Columns that the folders of a dataset are made by.
+/// The maximum number of columns by which a dataset is partitioned.
 const PARTITION_COLUMNS_MAX: usize = 16;
 
 #[derive(Clone, Debug)]
@@ -89,16 +91,16 @@ pub struct Admission {
     pub limits: LimitsConfig,
     /// The quotas of namespaces that are named in the configuration.
     pub namespaces: BTreeMap<Namespace, NamespaceQuota>,
-    /// The tokens, some of which name a namespace.
+    /// The tokens; those scoped to a namespace also declare it.
     pub tokens: Arc<TokenTable>,
-    /// Where a `map` may name a file by its path, unless its namespace has folders of its own. On a cluster only the
-    /// operator may allow that, since nodes read what the tenant could not.
+    /// The directories in which a `map` may read a file by path, unless its namespace has its own. On a cluster only
+    /// the operator may allow this, since nodes can read files that the tenant cannot.
     pub folders: SharedFolders,
     /// Where workers may write datasets, unless the namespace has directories of its own.
     pub output_folders: SharedFolders,
-    /// The same for objects.
+    /// The object stores, with the URLs that jobs may read and write.
     pub stores: Arc<ObjectStores>,
-    /// Whom the ends of jobs may be told.
+    /// The hosts that webhooks may notify of a job's end.
     pub webhooks: Arc<WebhookHosts>,
     /// Functions that formulas may call without defining them.
     pub library: Arc<LibraryTable>,
@@ -110,48 +112,48 @@ pub struct AdmittedJob {
     /// The spec for workers: without the formulas of an `eval`, which come with each shard.
     pub lean_spec: Arc<JobSpec>,
     pub plan: JobPlan,
-    /// An empty set, where the job has reductions that the master merges.
+    /// Empty reducers, if the job has reductions that the master merges.
     pub reducers: Option<JobReducers>,
-    /// How its results are made of the reducers of all rows.
+    /// How the job's result is built from the merged reducers.
     pub shape: Arc<ResultShape>,
-    /// Set if the master sorts or limits its rows.
+    /// Set if the master sorts or limits the job's rows.
     pub selector: Option<Arc<RowSelector>>,
     /// The first bytes of the results.
     pub header: Vec<u8>,
-    /// Bytes of results that a row is expected to make.
+    /// The expected bytes of output per row.
     pub row_bytes: u64,
     /// Whether workers open the table themselves.
     pub shared_input: bool,
     /// The columns of the table that workers read.
     pub read_columns: Arc<ShardColumns>,
-    /// Each level of its window functions, with the columns that its arguments read.
+    /// The plan of each level of window functions, with the columns that its arguments read.
     pub windows: Vec<(WindowPlan, Arc<ShardColumns>)>,
 }
 
 impl AdmittedJob {
-    /// Whether workers merge its groups, or its sorted or limited rows, in a stage after its rows.
+    /// Returns whether workers merge the job's groups, or its sorted or limited rows, in a stage after its shards.
     pub fn workers_merge(&self) -> bool {
         self.spec.sink.is_some() && (self.spec.reduces() || self.spec.selects_rows())
     }
 
-    /// Whether its result is a list of files that a stage after its rows yields.
+    /// Returns whether the job's result is a list of files, produced by a stage after its shards.
     pub fn ends_with_stage(&self) -> bool {
         self.workers_merge() || self.spec.worker_commits()
     }
 
-    /// Whether it ends as soon as its first rows reach its limit.
+    /// Returns whether the job ends as soon as its first rows reach its limit.
     pub fn stops_at_limit(&self) -> bool {
         self.selector.is_some() && self.spec.sort.is_empty()
     }
 
-    /// Whether the outputs of its shards are stored as its results, or as the input of its [`Self::selector`].
+    /// Returns whether the shards' outputs are stored as the job's results, or as the input of [`Self::selector`].
     pub fn has_row_results(&self) -> bool {
         self.reducers.is_none() && !self.ends_with_stage()
     }
 }
 
 impl Admission {
-    /// Takes the limits, and the quotas of the namespaces that are named in the configuration.
+    /// Creates an admission check from the limits and the quotas of the configured namespaces.
     pub fn new(
         limits: &LimitsConfig,
         namespaces: &BTreeMap<Namespace, NamespaceQuota>,
@@ -176,14 +178,14 @@ impl Admission {
         }
     }
 
-    /// Checks a new job that needs no planning. Fails as [`Self::admit`].
+    /// Checks a new job that needs no planning. Fails like [`Self::admit`].
     pub fn admit_new(&self, spec: &mut JobSpec) -> Result<AdmittedJob, ServiceError> {
         self.complete_new(spec)?;
         self.admit(spec)
     }
 
-    /// Applies the rules that only new jobs must meet: the functions, webhook hosts and queue limits that are allowed now.
-    /// Adds the definitions of the cluster's functions that the job calls.
+    /// Applies the rules that only new jobs must meet: the functions, webhook hosts and queue limits that are allowed
+    /// now. Adds the definitions of the cluster's functions that the job calls.
     pub(super) fn complete_new(&self, spec: &mut JobSpec) -> Result<(), ServiceError> {
         self.check_queue_options(&spec.queue)?;
         if let Some(url) = &spec.queue.notify {
@@ -267,8 +269,8 @@ impl Admission {
         spec.sink.iter().try_for_each(|sink| self.check_sink(spec, sink))
     }
 
-    /// Checks a job and plans it. Fails with [`ErrorKind::Invalid`] for a formula, with its position, and with
-    /// [`ErrorKind::Usage`] for the rest.
+    /// Checks a job and plans it. An error in a formula has the kind `Invalid` and a position; other errors have the
+    /// kind `Usage`.
     pub fn admit(&self, spec: &JobSpec) -> Result<AdmittedJob, ServiceError> {
         self.check_settings(spec)?;
         if let Some(total) = unbound_total(spec, &self.limits.formula) {
@@ -302,7 +304,7 @@ impl Admission {
             spec: Arc::new(spec.clone()),
             lean_spec,
             plan,
-            reducers: program.reducers().filter(|_| spec.sink.is_none()).cloned(),
+            reducers: if spec.sink.is_none() { program.reducers().cloned() } else { None },
             shape: Arc::clone(program.result_shape()),
             selector: has_selector.then(|| Arc::new(RowSelector::new(spec, &program))),
             header: if spec.sink.is_some() || has_selector { Vec::new() } else { program.header().to_vec() },
@@ -312,7 +314,8 @@ impl Admission {
         })
     }
 
-    /// Compiles the shards of a job that sorts or limits rows, as workers do, and checks that their output has its keys.
+    /// Compiles the shards of a job that sorts or limits rows, as workers do, and checks that their output has its
+    /// keys.
     fn compile_sorted(&self, spec: &JobSpec) -> Result<JobProgram, ServiceError> {
         let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto)?;
         let fields = program.output_types().into_iter().flat_map(|types| types.fields());
@@ -338,7 +341,7 @@ impl Admission {
         }
     }
 
-    /// Refuses parts that the namespace may not have nodes open.
+    /// Refuses a dataset with parts at paths or URLs that the namespace may not read.
     pub(super) fn check_parts(&self, namespace: &Namespace, dataset: &Dataset) -> Result<(), ServiceError> {
         let urls = self.urls_of(namespace);
         dataset.parts.iter().try_for_each(|part| match &part.place {
@@ -350,7 +353,7 @@ impl Admission {
         })
     }
 
-    /// Refuses a sink that the namespace may not have workers write to, or that does not fit its job.
+    /// Refuses a sink that the namespace may not write to, or that does not fit its job.
     fn check_sink(&self, spec: &JobSpec, sink: &DatasetSink) -> Result<(), ServiceError> {
         self.check_output(&spec.queue.namespace, &sink.folder)?;
         let has_rows = !matches!(spec.kind, JobKind::Eval { .. });
@@ -384,7 +387,7 @@ impl Admission {
         Err(ServiceError::new(Code::BadField, format!("a dataset that workers write {problem}")))
     }
 
-    /// Refuses a directory or URL in which the namespace may not have workers write.
+    /// Refuses a directory or URL that the namespace's jobs may not write to.
     fn check_output(&self, namespace: &Namespace, location: &str) -> Result<(), ServiceError> {
         let quota = self.namespaces.get(namespace);
         let allowed = if is_url(location) {
@@ -431,14 +434,14 @@ impl Admission {
         own.map_or_else(|| self.folders.clone(), SharedFolders::Below)
     }
 
-    /// The folder that a table must be opened below. Fails where its namespace may not open it by its path.
+    /// Returns the allowed directory below which a table must be opened. Fails if the namespace may not read the path.
     pub fn folder_of(&self, namespace: &Namespace, path: &str) -> Result<Option<PathBuf>, ServiceError> {
         let folders = self.folders_of(namespace);
         let folder = folders.folder_of(Path::new(path)).map(|folder| folder.map(Path::to_owned));
         folder.map_err(|error| shared_file_error(&error))
     }
 
-    /// How a job is cut that was admitted before; none where it is not understood any more.
+    /// Returns the plan of a job that was admitted earlier, or `None` if its spec no longer compiles.
     pub fn plan_of(&self, spec: &JobSpec) -> Option<JobPlan> {
         let program = JobProgram::compile(&spec.of_shards(), &self.limits.formula, TierChoice::Auto).ok()?;
         Some(self.plan(&program, spec))
@@ -455,17 +458,21 @@ impl Admission {
         if self.folders == SharedFolders::Any || !spec.reads_shared_file() {
             return plan;
         }
-        // All that a cluster's master does for such jobs is to lease and record their shards, so these are long. A worker
-        // can write several files in one shard if it finds any row without an index.
+        // A cluster's master only leases and records the shards of such jobs, so the shards are long. A worker can
+        // write several files in one shard if it can seek to any row without an index.
         let is_one_columnar_file = matches!(
             &spec.kind,
             JobKind::Map { input: TableInput::Shared { .. }, schema, .. } if schema.format.is_columnar()
         );
-        let (initial_rows, shard_rows_max) = match spec.sink.is_some() && !spec.reduces() && is_one_columnar_file {
-            true if spec.selects_rows() => (plan.granule, plan.granule),
-            true => (INITIAL_SHARD_FILES * plan.granule, SHARD_FILES_MAX * plan.granule),
-            false if plan.shard_rows_max == u64::MAX => (plan.initial_rows, u64::MAX),
-            false => return plan,
+        let writes_files = spec.sink.is_some() && !spec.reduces() && is_one_columnar_file;
+        let (initial_rows, shard_rows_max) = if writes_files && spec.selects_rows() {
+            (plan.granule, plan.granule)
+        } else if writes_files {
+            (INITIAL_SHARD_FILES * plan.granule, SHARD_FILES_MAX * plan.granule)
+        } else if plan.shard_rows_max == u64::MAX {
+            (plan.initial_rows, u64::MAX)
+        } else {
+            return plan;
         };
         JobPlan {
             time_factor: TABLE_TIME_FACTOR,
@@ -494,9 +501,9 @@ impl Admission {
         Err(ServiceError::new(code, message))
     }
 
-    /// Counts jobs that are being submitted, so many in each namespace, unless too many have not ended. They count
-    /// until [`Index::arrived`], so that requests that come at the same time do not take the same room. Fails with
-    /// [`ErrorKind::Busy`] and the time after which to try again.
+    /// Reserves capacity for the jobs being submitted, which `more` counts per namespace. They count as pending until
+    /// [`Index::arrived`], so that concurrent requests cannot reserve the same capacity. If too many jobs are pending,
+    /// fails with the kind `Busy` and a retry delay.
     pub fn make_room(
         &self,
         jobs: &mut Index,
@@ -533,7 +540,7 @@ impl Admission {
         Err(ServiceError::new(Code::TooManyJobs, message).retry_after(1))
     }
 
-    /// Whether an operator has named a namespace, in the configuration or with a token that is kept to it.
+    /// Returns whether an operator has declared a namespace, in the configuration or with a token scoped to it.
     pub fn has_place(&self, namespace: &Namespace) -> bool {
         namespace.is_default() || self.namespaces.contains_key(namespace) || self.tokens.names(namespace)
     }
@@ -582,8 +589,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Removes the symbols that the namespace of formulas does not allow, and adds the functions of the namespace and of the
-    /// cluster that they call.
+    /// Restricts `symbols` to the functions that the namespace allows, and adds the definitions of the namespace's and
+    /// the cluster's functions that `formulas` call.
     pub fn complete<'f>(
         &self,
         namespace: &Namespace,
@@ -599,7 +606,7 @@ impl Admission {
     }
 }
 
-/// Fixed variables are kept in memory by the master and by every worker for as long as the job runs.
+/// Limits a job's fixed variables, which the master and every worker keep in memory while the job runs.
 fn check_variables(spec: &JobSpec) -> Result<(), ServiceError> {
     let named = spec.symbols.vars_only.iter().flatten().map(|(name, _)| SCALAR_BYTES + name.len());
     let bytes = spec.bindings.iter().map(|(name, value)| name.len() + memory_bytes(value)).chain(named).sum::<usize>();
@@ -648,7 +655,7 @@ fn plan_window(pass: &WindowPass, job: &JobPlan) -> Result<(WindowPlan, Arc<Shar
     Ok((WindowPlan { arguments, partitions: pass.partitions() }, pass.arguments.read_columns().into()))
 }
 
-/// How the scheduler cuts and serves a job.
+/// Returns the plan by which the scheduler cuts and serves a job.
 fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let in_columns = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
     let pulled = in_columns && matches!(&spec.kind, JobKind::Map { input, .. } if input.upload().is_some());
@@ -665,7 +672,8 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         (_, unit) => unit.unwrap_or(BLOCK_ROWS),
     };
     let reduces = program.reducers().is_some();
-    // Such shards are read block by block, so their length costs no memory. The cache hashes a shard's text whole.
+    // Streamed shards are read block by block, so their length costs no memory. A cached shard's text is hashed whole,
+    // so it is not streamed.
     let is_shared = matches!(&spec.kind, JobKind::Map { input, .. } if input.upload().is_none());
     let is_streamed = reduces && (in_columns || (is_shared && !spec.queue.cache));
     let initial_rows = match &spec.kind {
@@ -681,7 +689,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
             rows.clamp(COLUMNAR_ROWS, factor * COLUMNAR_ROWS).next_multiple_of(BLOCK_ROWS)
         }
         JobKind::Map { .. } => unit_rows.unwrap_or(if in_columns { COLUMNAR_ROWS } else { BLOCK_ROWS }),
-        // A few milliseconds by the formula's price, before a rate is measured.
+        // Until a rate is measured, aim for a few milliseconds at the formula's estimated cost.
         JobKind::Sweep { .. } | JobKind::Sample { .. } => ((INITIAL_NS / program.row_cost_ns()) as u64)
             .clamp(1, INITIAL_ROWS_MAX)
             .next_multiple_of(BLOCK_ROWS)
@@ -691,11 +699,11 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     let shard_rows_max = match &spec.kind {
         _ if !reduces && program.spec().format == RowFormat::Parquet => granule,
         JobKind::Eval { .. } => EVAL_SHARD_ROWS_MAX,
-        // Whole row groups are pulled for it.
+        // Row groups are pulled whole.
         JobKind::Map { .. } if pulled => granule,
         // Small shards of Parquet would decode the pages between them twice.
         JobKind::Map { .. } if is_streamed => u64::MAX,
-        // Their output is usually far smaller than `row_bytes` says.
+        // The output of filtered or projected rows is usually far smaller than `row_bytes` suggests.
         JobKind::Map { condition, .. }
             if in_columns && !spec.queue.cache && (condition.is_some() || !spec.select.is_empty()) =>
         {
@@ -708,17 +716,19 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
         JobKind::Sweep { .. } | JobKind::Sample { .. } if reduces => u64::MAX,
         JobKind::Sweep { .. } | JobKind::Sample { .. } => target_rows,
     };
-    // A cache knows a shard by its rows, so these must be the same in every run, whatever the workers' rates.
+    // The cache identifies a shard by its rows, so shard boundaries must be the same in every run, whatever the
+    // workers' rates.
     let cached_rows = CACHED_ROWS.max(program.rows().unwrap_or_default() / CACHED_SHARDS).min(shard_rows_max);
-    // So must those of a file.
+    // The rows of each output file must also be the same in every run.
     let file_rows = |sink: &DatasetSink| {
-        sink.file_rows.filter(|_| !spec.selects_rows()).unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1))
+        let chosen = if spec.selects_rows() { None } else { sink.file_rows };
+        chosen.unwrap_or(FILE_BYTES_TARGET / program.row_bytes().max(1))
     };
-    let [granule, initial_rows, shard_rows_max] =
-        match spec.sink.as_ref().filter(|_| !reduces).map(file_rows).or(spec.queue.cache.then_some(cached_rows)) {
-            Some(rows) => [rows.max(1).next_multiple_of(granule); 3],
-            None => [granule, initial_rows, shard_rows_max],
-        };
+    let sink_rows = if reduces { None } else { spec.sink.as_ref().map(file_rows) };
+    let [granule, initial_rows, shard_rows_max] = match sink_rows.or(spec.queue.cache.then_some(cached_rows)) {
+        Some(rows) => [rows.max(1).next_multiple_of(granule); 3],
+        None => [granule, initial_rows, shard_rows_max],
+    };
     JobPlan {
         granule,
         rows_known: program.rows().unwrap_or_default(),
@@ -743,7 +753,7 @@ fn plan(program: &JobProgram, spec: &JobSpec) -> JobPlan {
     }
 }
 
-/// Equal for jobs of the same formulas, whatever their rows.
+/// Returns a hash of the job's formulas, which does not depend on its rows.
 fn affinity(spec: &JobSpec) -> u64 {
     let mut hasher = blake3::Hasher::new();
     for formula in spec.formulas() {
@@ -761,7 +771,7 @@ mod tests {
     use quipu_spec::job::Dependency;
 
     #[test]
-    fn jobs_that_are_being_submitted_take_room() {
+    fn arriving_jobs_count_as_pending() {
         let name: Namespace = "a".parse().expect("a name");
         let quota = NamespaceQuota { jobs_pending_max: Some(3), ..NamespaceQuota::default() };
         let limits = LimitsConfig { jobs_pending_max: 4, ..LimitsConfig::default() };
@@ -780,7 +790,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_job_may_name_what_its_namespace_allows_now() {
+    fn function_limit_applies_only_to_new_jobs() {
         let quota = NamespaceQuota { functions: Some(FunctionSet::None), ..NamespaceQuota::default() };
         let admission = Admission::new(
             &LimitsConfig::default(),
@@ -797,7 +807,7 @@ mod tests {
     }
 
     #[test]
-    fn formulas_get_the_functions_of_the_cluster_that_they_call() {
+    fn called_cluster_functions_are_added() {
         let admission = |functions: &[&str]| Admission {
             library: Arc::new(LibraryTable::new(functions.iter().map(ToString::to_string).collect(), Vec::new())),
             ..Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Any)
@@ -810,14 +820,14 @@ mod tests {
             (admission(&["f(x) = g(x)", "g(x) = 1", "h(x) = 2", "k(x) = 4"]), admission(&["f(x) = 5"]));
         assert!(first.admit_new(&mut spec).is_ok());
         assert_eq!(spec.symbols.definitions, ["h(x) = 3", "f(x) = g(x)", "g(x) = 1"]);
-        // Tried again, it has what it had.
+        // A retried job keeps the definitions that it had.
         let before = spec.clone();
         assert!(later.admit_new(&mut spec).is_ok());
         assert_eq!(spec, before);
     }
 
     #[test]
-    fn operator_says_how_many_jobs_one_may_wait_for_and_those_before_go_on() {
+    fn dependency_limit_applies_only_to_new_jobs() {
         let mut spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).expect("a spec");
         spec.queue.after = (1..=3).map(|job| Dependency { job: JobId(job), on: Default::default() }).collect();
         let mut admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Any);
@@ -830,7 +840,7 @@ mod tests {
     }
 
     #[test]
-    fn fixed_variables_are_few_and_small_in_memory() {
+    fn fixed_variables_are_bounded() {
         let admission = Admission::new(&LimitsConfig::default(), &BTreeMap::new(), SharedFolders::Below(Vec::new()));
         let admit = |bindings: Vec<(String, Scalar)>| {
             let mut spec: JobSpec = serde_json::from_str(r#"{"kind":{"eval":{"formulas":["1"]}}}"#).expect("a spec");
@@ -840,7 +850,7 @@ mod tests {
         let named = |count: usize| (0..count).map(|number| (format!("v{number}"), Scalar::Int(1))).collect::<Vec<_>>();
         assert_eq!(admit(named(VARIABLES_MAX)), Ok(()));
         assert_eq!(admit(named(VARIABLES_MAX + 1)), Err(Code::TooManyVariables.into()));
-        // Eight bytes of JSON an element, and several times as much here.
+        // An element takes eight bytes of JSON, but several times as much in memory.
         let tuple = |len| vec![("a".to_owned(), Scalar::Tuple(vec![Scalar::Empty; len]))];
         assert_eq!(admit(tuple(1_000)), Ok(()));
         assert_eq!(admit(tuple(100_000)), Err(Code::TooManyVariables.into()));

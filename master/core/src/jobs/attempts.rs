@@ -1,7 +1,7 @@
 //! The table of attempts: each granted lease, by job, until its result is recorded or discarded.
 //!
 //! Only the dispatcher writes the table. Clients read it directly, so it has its own lock. It is kept in memory: a
-//! restarted master grants new leases. The figures of a job's stages are kept with its attempts, and as long.
+//! restarted master grants new leases. The figures of a job's stages are kept with its attempts, for the same time.
 
 use super::history::History;
 use quipu_api::detail::{AttemptList, AttemptOutcome, AttemptView, NodeAttempt, ShardMap};
@@ -16,11 +16,11 @@ use std::ops::RangeInclusive;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Ended jobs whose attempts are kept.
+/// The maximum number of ended jobs whose attempts are kept.
 pub const JOBS_KEPT_MAX: usize = 256;
-/// Attempts that are kept of all ended stages of a job together.
+/// The maximum number of attempts kept for all ended stages of a job together.
 const STAGE_ATTEMPTS_KEPT_MAX: usize = 512;
-/// Bytes that are kept of a worker's message about an attempt.
+/// The maximum bytes kept of a worker's message about an attempt.
 const NOTE_BYTES_MAX: usize = 240;
 
 /// The phase of a live attempt.
@@ -41,13 +41,13 @@ const NOTE_BYTES_MAX: usize = 240;
 pub enum AttemptPhase {
     /// The lease was sent, and the worker has not accepted it yet.
     Offered { since: Instant },
-    /// The worker has it, running or queued.
+    /// The worker has accepted the lease, and is running or has queued the shard.
     Running,
     /// The worker has a result, whose bytes are held back, pulled or being written.
     Delivering,
     /// The result counts, and its record is being written.
     Recording {
-        /// Unix time at which the result had arrived.
+        /// The Unix time at which the result arrived.
         ended_at_ms: u64,
     },
 }
@@ -70,21 +70,21 @@ pub struct NewAttempt {
     pub node: NodeId,
     pub first_row: u64,
     pub rows: u64,
-    /// Whether another attempt of its shard runs.
+    /// Whether another attempt of the same shard is running.
     pub speculative: bool,
     pub now_ms: u64,
-    /// [`AttemptPhase::Offered`], or [`AttemptPhase::Running`] for one that is adopted.
+    /// [`AttemptPhase::Offered`], or [`AttemptPhase::Running`] for an adopted attempt.
     pub phase: AttemptPhase,
-    /// The span of the lease, where it is exported.
+    /// The span of the lease, if the attempt is traced.
     pub span: Option<TraceSpan>,
 }
 
 /// How a completion relates to the known state of its attempt; see [`AttemptTable::delivering`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Announced {
-    /// The attempt delivers from now on.
+    /// The first announcement: the attempt enters [`AttemptPhase::Delivering`].
     First,
-    /// Its output is arriving already.
+    /// A repeated announcement: the output is already arriving.
     Again,
     /// The attempt has ended, or was never known.
     Late,
@@ -94,7 +94,7 @@ struct Attempt {
     worker: WorkerId,
     view: AttemptView,
     phase: AttemptPhase,
-    /// Whether another attempt of its shard was first.
+    /// Whether another attempt of the same shard completed first.
     beaten: bool,
     span: Option<TraceSpan>,
 }
@@ -115,29 +115,30 @@ impl Attempt {
 
 #[derive(Default)]
 struct JobAttempts {
-    /// Attempts so far.
+    /// The number of attempts so far.
     total: u64,
     live: CountedTable<Lease, Attempt>,
-    /// Sum of the rows that these have done.
+    /// The sum of the rows that the live attempts have done.
     rows_running: u64,
     /// Completions whose records are being written, including those of attempts that had ended before.
     recording: usize,
     history: History,
     figures: JobFigures,
-    /// The number of attempts of its ended stages, and the last of them. An active stage has an entry under its own id.
+    /// The number of attempts of the job's ended stages, and the latest of those attempts. An active stage has an entry
+    /// under its own id.
     stage_total: u64,
     stage_history: VecDeque<AttemptView>,
-    /// The served job that computes its totals.
+    /// The served job that computes this job's totals.
     totals_job: Option<JobId>,
 }
 
-/// The leases of a shard, which keeps its number and its rows over all attempts of an epoch.
+/// Returns the range of all leases of a shard. A shard keeps its number and its rows over all attempts of an epoch.
 fn of_shard(lease: &Lease) -> RangeInclusive<Lease> {
     Lease { attempt: AttemptId(0), ..*lease }..=Lease { attempt: AttemptId(u64::MAX), ..*lease }
 }
 
 impl JobAttempts {
-    /// Its own attempts, ended or live.
+    /// Returns the job's own attempts, ended or live.
     fn views(&self) -> impl Iterator<Item = &AttemptView> {
         self.history.views().chain(self.live.values().map(|attempt| &attempt.view))
     }
@@ -149,7 +150,7 @@ impl JobAttempts {
         self.stage_history.drain(..surplus);
     }
 
-    /// An attempt is this far; false where it does not run.
+    /// Sets the rows that an attempt has done. Returns false if the attempt is not live.
     fn progressed(&mut self, lease: &Lease, rows_done: u64) -> bool {
         let Some(attempt) = self.live.get_mut(lease) else { return false };
         attempt.advance(AttemptPhase::Running);
@@ -180,7 +181,7 @@ impl JobAttempts {
         true
     }
 
-    /// Ends every attempt without a result that counts; returns their number.
+    /// Ends every attempt whose result is not being recorded, and returns their number.
     fn end_all(&mut self, outcome: AttemptOutcome, now_ms: u64) -> usize {
         let open = self.live.iter().filter(|(_, attempt)| !attempt.is_recording());
         let leases: Vec<Lease> = open.map(|(lease, _)| *lease).collect();
@@ -230,7 +231,7 @@ impl AttemptsByJob {
         (total, views)
     }
 
-    /// Returns all attempts of a job that computes totals, as those of its owner's stage.
+    /// Returns all attempts of a job that computes totals, labelled as its owner's totals stage.
     fn of_totals(&self, id: JobId) -> (u64, Vec<AttemptView>) {
         let (mut total, mut views) = self.of_stages(id);
         if let Some(job) = self.jobs.get(&id) {
@@ -241,7 +242,7 @@ impl AttemptsByJob {
         (total, views)
     }
 
-    /// Counts a job among those that have ended, and forgets the oldest of too many.
+    /// Adds a job to the ended ones, and forgets the oldest beyond [`JOBS_KEPT_MAX`].
     fn retire(&mut self, job: JobId) {
         self.ended.retain(|ended| *ended != job);
         self.ended.push_back(job);
@@ -253,7 +254,7 @@ impl AttemptsByJob {
     }
 }
 
-/// The attempts of the jobs that are served, and of the last [`JOBS_KEPT_MAX`] that were.
+/// The attempts of the served jobs, and of the last [`JOBS_KEPT_MAX`] ended ones.
 #[derive(Default)]
 pub struct AttemptTable {
     inner: Mutex<AttemptsByJob>,
@@ -296,7 +297,7 @@ impl AttemptTable {
         job.rows_running -= before.map_or(0, |before| before.view.rows_done);
     }
 
-    /// The worker has accepted the lease; returns how long that took, the first time.
+    /// Notes that the worker has accepted the lease. Returns the round trip time, on the first call only.
     pub fn accepted(&self, lease: &Lease) -> Option<Duration> {
         let accept = |attempt: &mut Attempt| match attempt.phase {
             AttemptPhase::Offered { since } => attempt.advance(AttemptPhase::Running).then(|| since.elapsed()),
@@ -305,12 +306,12 @@ impl AttemptTable {
         self.change(lease, accept).flatten()
     }
 
-    /// Notes progress of a running attempt; false if there is none.
+    /// Notes the progress of an attempt. Returns false if the attempt is not live.
     pub fn progressed(&self, lease: &Lease, rows_done: u64) -> bool {
         self.lock().jobs.get_mut(&lease.job).is_some_and(|job| job.progressed(lease, rows_done))
     }
 
-    /// Rows of an attempt's shard; 0 if it has ended.
+    /// Returns the row count of an attempt's shard, or 0 if the attempt has ended.
     pub fn rows_of(&self, lease: &Lease) -> u64 {
         self.change(lease, |attempt| attempt.view.rows).unwrap_or(0)
     }
@@ -319,7 +320,7 @@ impl AttemptTable {
         self.change(lease, |attempt| attempt.view.first_row)
     }
 
-    /// The worker has a result with so many failed rows.
+    /// Notes that the worker has announced a result with `failed` failed rows.
     pub fn delivering(&self, lease: &Lease, busy_us: u64, failed: u64) -> Announced {
         let deliver = |attempt: &mut Attempt| {
             if !attempt.advance(AttemptPhase::Delivering) {
@@ -334,7 +335,7 @@ impl AttemptTable {
         self.change(lease, deliver).unwrap_or(Announced::Late)
     }
 
-    /// The attempt's output counts, and its record is proposed. Returns the span of its lease.
+    /// Notes that an attempt's output is accepted and its record is proposed. Returns the span of its lease.
     pub fn recording(&self, lease: &Lease, now_ms: u64) -> Option<TraceSpan> {
         let mut inner = self.lock();
         inner.recording += 1;
@@ -353,7 +354,7 @@ impl AttemptTable {
         span
     }
 
-    /// The store has decided about a proposed record: [`AttemptOutcome::Completed`] if it is durable.
+    /// Notes the store's decision on a proposed record. `outcome` is [`AttemptOutcome::Completed`] if it is durable.
     pub fn recorded(&self, lease: &Lease, outcome: AttemptOutcome) {
         let mut inner = self.lock();
         let Some(job) = inner.jobs.get_mut(&lease.job).filter(|job| job.recording > 0) else { return };
@@ -369,7 +370,7 @@ impl AttemptTable {
         inner.recording -= 1;
     }
 
-    /// Whether records are being written: of this job, or of any.
+    /// Returns whether records are being written for `job`, or for any job if it is `None`.
     pub fn is_recording(&self, job: Option<JobId>) -> bool {
         let inner = self.lock();
         match job {
@@ -378,8 +379,8 @@ impl AttemptTable {
         }
     }
 
-    /// An attempt has ended without a result that counts. Does nothing if its end is known, or if its output counts
-    /// already.
+    /// Ends an attempt that has no accepted result. Does nothing if the attempt has already ended, or its output is
+    /// already accepted.
     pub fn ended(&self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) {
         if let Some(job) = self.lock().jobs.get_mut(&lease.job)
             && job.live.get(lease).is_some_and(|attempt| !attempt.is_recording())
@@ -396,7 +397,7 @@ impl AttemptTable {
             .collect()
     }
 
-    /// Whether a connection has accepted a lease whose result the master does not have.
+    /// Returns whether a worker has accepted a lease whose result the master does not have yet.
     pub fn is_busy(&self, worker: WorkerId) -> bool {
         let inner = self.lock();
         let mut live = inner.jobs.values().flat_map(|job| job.live.values());
@@ -416,7 +417,7 @@ impl AttemptTable {
         }
     }
 
-    /// Ends all attempts: the dispatcher that knew of them is gone.
+    /// Ends all attempts, after the dispatcher that granted them has stopped.
     pub fn lost_all(&self, now_ms: u64) {
         let mut inner = self.lock();
         inner.recording = 0;
@@ -426,19 +427,19 @@ impl AttemptTable {
         }
     }
 
-    /// Ends the attempts of a job that has ended, except those whose result counts. Its cost does not depend on other
-    /// jobs; returns the number of ended attempts.
+    /// Ends the attempts of an ended job, except those whose result is being recorded, and returns their number. The
+    /// cost does not depend on other jobs.
     pub fn stop_job(&self, job: JobId, now_ms: u64) -> usize {
         self.lock().jobs.get_mut(&job).map_or(0, |job| job.end_all(AttemptOutcome::Stopped, now_ms))
     }
 
-    /// Rows done so far of a job's attempts that are not recorded.
+    /// Returns the rows done so far by a job's attempts that are not recorded yet.
     pub fn rows_running(&self, job: JobId) -> u64 {
         let inner = self.lock();
         inner.jobs.get(&job).map_or(0, |job| job.rows_running)
     }
 
-    /// The job is no longer served; `done` are its completed rows.
+    /// Closes the attempts of a job that is no longer served. `done` has its completed row ranges.
     pub fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
         let mut inner = self.lock();
         let attempts = inner.jobs.entry(job).or_default();
@@ -451,7 +452,7 @@ impl AttemptTable {
         inner.retire(job);
     }
 
-    /// A job has ended without being served. It has figures if it has waited for its totals.
+    /// Closes a job that has ended without being served. It has figures only if it has waited for its totals.
     pub fn close_unserved(&self, job: JobId, now_ms: u64) {
         let mut inner = self.lock();
         if let Some(attempts) = inner.jobs.get_mut(&job) {
@@ -470,7 +471,7 @@ impl AttemptTable {
         }
     }
 
-    /// Copies the attempts of a job that has computed totals to their owner, because it is about to be forgotten.
+    /// Copies the attempts of a job that has computed totals to its owner, because the job is about to be forgotten.
     pub fn close_totals(&self, job: JobId, owner: JobId) {
         let mut inner = self.lock();
         let (total, views) = inner.of_totals(job);
@@ -519,7 +520,7 @@ impl AttemptTable {
         AttemptList { total: job.total, attempts, stage_total, stage_attempts, stages: job.figures.views(now_ms) }
     }
 
-    /// The last attempts on a node, latest start first, at most `max`.
+    /// Returns at most `max` recent attempts on a node, latest start first.
     pub fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
         let mut found: Vec<NodeAttempt> = Vec::new();
         for (job, attempts) in &self.lock().jobs {
@@ -531,8 +532,8 @@ impl AttemptTable {
         found
     }
 
-    /// Counts a job's shards in their cells. `done` is given for a job that is served; for one that has ended it is
-    /// taken from here. False where neither is known.
+    /// Counts a job's shards in the cells of `map`. `done` is given for a served job, and taken from the history for an
+    /// ended one. Returns false if neither is available.
     pub fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
         let inner = self.lock();
         let job = inner.jobs.get(&job);
@@ -582,7 +583,7 @@ mod tests {
         lease_of(JOB, shard, attempt)
     }
 
-    /// Shards of ten rows, each attempt begun at the time of its number.
+    /// Begins an attempt of a ten-row shard, with the attempt's number as its start time.
     fn begin(attempts: &AttemptTable, lease: Lease, worker: u64) {
         attempts.begin(NewAttempt {
             lease,
@@ -614,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn phases_follow_the_arrows_of_the_diagram_and_no_others() {
+    fn phase_transitions_match_diagram() {
         let phases = [
             AttemptPhase::Offered { since: Instant::now() },
             AttemptPhase::Running,
@@ -632,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn news_that_come_late_or_twice_do_not_bring_an_attempt_back() {
+    fn late_events_do_not_revive_attempt() {
         let attempts = AttemptTable::default();
         let lease = lease(0, 1);
         begin(&attempts, lease, 1);
@@ -656,7 +657,7 @@ mod tests {
     }
 
     #[test]
-    fn end_of_a_job_looks_at_its_own_attempts_alone() {
+    fn stop_job_ends_only_its_attempts() {
         let attempts = AttemptTable::default();
         for job in 0..1_000 {
             for shard in 0..4 {
@@ -669,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn news_of_an_attempt_cost_the_same_however_many_run_beside_it() {
+    fn event_cost_ignores_other_attempts() {
         let cost = |shards: u64| {
             let attempts = AttemptTable::default();
             for shard in 0..shards {
@@ -689,7 +690,7 @@ mod tests {
     }
 
     #[test]
-    fn shard_of_a_lost_worker_waits_and_is_marked_as_retried() {
+    fn lost_shard_is_shown_as_retried() {
         let attempts = AttemptTable::default();
         begin(&attempts, lease(0, 1), 1);
         begin(&attempts, lease(1, 2), 2);
@@ -704,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn second_of_two_attempts_is_superseded_and_its_shard_does_not_wait() {
+    fn slower_attempt_is_superseded() {
         let attempts = AttemptTable::default();
         begin(&attempts, lease(0, 1), 1);
         begin(&attempts, lease(0, 2), 2);
@@ -717,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn attempt_that_was_given_up_may_complete_after_all() {
+    fn expired_attempt_may_still_complete() {
         let attempts = AttemptTable::default();
         begin(&attempts, lease(0, 1), 1);
         attempts.ended(&lease(0, 1), AttemptOutcome::Expired, 3, Some(&"é".repeat(NOTE_BYTES_MAX)));
@@ -729,7 +730,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_a_dispatcher_that_is_gone_are_not_waited_for() {
+    fn lost_all_clears_pending_records() {
         let attempts = AttemptTable::default();
         begin(&attempts, lease(0, 1), 1);
         begin(&attempts, lease(1, 2), 1);
@@ -741,7 +742,7 @@ mod tests {
     }
 
     #[test]
-    fn stages_and_totals_leave_their_attempts_to_their_job() {
+    fn closed_stage_moves_attempts_to_job() {
         let (attempts, totals, merge) = (AttemptTable::default(), JobId(8), Stage::Merge.id(JOB));
         let stages =
             || Vec::from_iter(attempts.of_job(JOB, 0).stage_attempts.into_iter().filter_map(|view| view.stage));

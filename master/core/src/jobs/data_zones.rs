@@ -29,7 +29,7 @@ impl DataZones {
         zone.filter(|zone| !zone.is_empty()).map(Arc::from)
     }
 
-    /// The longest prefix that ends at a directory decides.
+    /// Returns the zone of the longest prefix that matches whole path components.
     fn of_location(&self, location: &str) -> Option<&str> {
         let entries = self.prefixes.iter().filter_map(|entry| entry.rsplit_once('='));
         let covers =

@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
-/// Groups that could go to a file leave this part of a namespace's memory to what could not.
+/// Groups that can be spilled leave one part in this many of a namespace's memory free, for data that cannot.
 const SPARED_PART: u64 = 8;
 
 pub struct JobEntry {
@@ -38,22 +38,22 @@ pub struct JobEntry {
     pub admitted: AdmittedJob,
     pub traceparent: Option<String>,
     pub accepted_at: Instant,
-    /// Times that it may still be tried again after failures that it did not cause.
+    /// The number of retries left for failures that the job did not cause.
     pub retries_left: u32,
-    /// Times that it was tried again.
+    /// The number of retries so far.
     pub retries: u32,
     pub results: Arc<ResultLog>,
-    /// The byte offsets of its table's records, for a `map`.
+    /// The byte offsets of the table's records, for a `map`.
     pub index: Option<Arc<RowIndex>>,
-    /// Whether it is held until its results have room.
+    /// Whether the job is held until there is disk space for its results.
     pub is_held: AtomicBool,
-    /// Set where it executes shards of another job again.
+    /// Set if the job verifies another job by executing its shards again.
     pub recheck: Option<Recheck>,
     pub lookups: Arc<LookupFiles>,
-    /// The job whose totals it computes.
+    /// The job whose totals this job computes.
     pub totals_for: Option<JobId>,
     recorded: Mutex<Recorded>,
-    /// For what it keeps in memory.
+    /// The charge for the job's data in memory.
     memory: Mutex<Option<Charge>>,
     view: watch::Sender<JobView>,
 }
@@ -77,7 +77,7 @@ quipu_spec::impl_send_sync!(JobEntry {
 });
 
 impl JobEntry {
-    /// A job that is served from now on, with its recorded progress.
+    /// Creates the entry of a job that is about to be served, with its recorded progress.
     pub fn new(
         id: JobId,
         record: &JobRecord,
@@ -108,7 +108,8 @@ impl JobEntry {
         }
     }
 
-    /// Shards that were verified while it was served, its own or those of another job.
+    /// Returns the counts of shards that were verified while the job was served: its own, or those of the job that it
+    /// rechecks.
     pub fn verified(&self) -> Option<VerifiedCounts> {
         if let Some(recheck) = &self.recheck {
             return Some(recheck.verified());
@@ -141,7 +142,7 @@ impl JobEntry {
         self.view.send_modify(change);
     }
 
-    /// Shows clients the job's priority and whether it is paused; returns whether that is new.
+    /// Publishes the job's priority and whether it is paused. Returns whether either has changed.
     pub fn show_terms(&self, priority: i8, paused: bool) -> bool {
         self.view.send_if_modified(|view| {
             let before = (view.priority, view.paused);
@@ -150,7 +151,7 @@ impl JobEntry {
         })
     }
 
-    /// Shows the failed rows that are recorded.
+    /// Publishes the recorded failed rows.
     pub fn show_failed_rows(&self) {
         let (failed, errors) = {
             let recorded = self.recorded();
@@ -159,9 +160,11 @@ impl JobEntry {
         self.update(|view| (view.rows_failed, view.row_errors) = (failed, errors));
     }
 
-    /// Ends the streamed results before the first of these failed rows, if it fails the job.
+    /// Ends the streamed results before the first of `errors`, if a failed row fails the job.
     pub fn end_results_before(&self, errors: &[RowError]) {
-        if let Some(error) = errors.first().filter(|_| self.admitted.plan.fail_fast) {
+        if self.admitted.plan.fail_fast
+            && let Some(error) = errors.first()
+        {
             self.results.end_before(error.row);
         }
     }
@@ -201,7 +204,7 @@ impl JobEntry {
         self.results.disk().map(|disk| disk as _)
     }
 
-    /// The memory of its merged partials.
+    /// Returns the bytes of memory that the job's merged partials take.
     pub fn partial_bytes(&self) -> u64 {
         self.recorded().reducers.as_ref().map_or(0, JobReducers::memory_bytes)
     }
@@ -228,7 +231,7 @@ impl JobEntry {
         })
     }
 
-    /// The recorded progress of its rows.
+    /// Locks and returns the job's recorded progress.
     pub fn recorded(&self) -> MutexGuard<'_, Recorded> {
         self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -239,11 +242,11 @@ pub struct RunningCounts {
     /// Shards that were cut and wait for another attempt.
     pub shards_queued: u64,
     pub shards_leased: u64,
-    /// Jobs that are held until their results have room.
+    /// The number of jobs that are held until there is disk space for their results.
     pub jobs_held: u64,
 }
 
-/// Room for jobs that are being submitted: they count like those that are there until this is dropped.
+/// A reservation for jobs that are being submitted. They count as pending until it is dropped.
 pub struct ArrivingJobs {
     table: Arc<JobTable>,
     jobs: BTreeMap<Namespace, usize>,
@@ -258,10 +261,10 @@ impl Drop for ArrivingJobs {
 /// The jobs in memory: an entry for each that is served, and an index of all.
 pub struct JobTable {
     inner: Mutex<JobMaps>,
-    /// Whether entries are kept after their job's end: a store in memory has no other copy.
+    /// Whether entries are kept after their job's end, because an in-memory store has no other copy.
     keeps_entries: bool,
     schedules_changed: AtomicBool,
-    /// Held while the queue or a namespace is paused or resumed.
+    /// A lock that serialises pausing and resuming the queue or a namespace.
     pub(crate) pausing: tokio::sync::Mutex<()>,
     schedule_figures: Mutex<Arc<[ScheduleFigures]>>,
     pub attempts: AttemptTable,
@@ -274,13 +277,13 @@ struct JobMaps {
     index: Index,
     /// Notified when a job without an entry changes.
     notifiers: BTreeMap<JobId, Arc<Notify>>,
-    /// Jobs that were just admitted, so that a job that is served at once need not be read from the store. A store in
-    /// memory does not have their specs at all.
+    /// Newly admitted jobs, so that a job that is served immediately need not be read from the store. An in-memory
+    /// store does not have their specs at all.
     admitted: BTreeMap<JobId, Box<AdmittedJob>>,
 }
 
 impl JobTable {
-    /// An empty table. Ended jobs are kept for `retention_ms`; their entries only where `keeps_entries`.
+    /// Creates an empty table. Ended jobs are kept for `retention_ms`, and their entries only if `keeps_entries`.
     pub fn new(retention_ms: u64, keeps_entries: bool) -> Self {
         let inner = JobMaps {
             entries: BTreeMap::new(),
@@ -318,12 +321,12 @@ impl JobTable {
         }
     }
 
-    /// Whether schedules have changed since the last call.
+    /// Returns whether schedules have changed since the last call.
     pub fn take_schedules_changed(&self) -> bool {
         self.schedules_changed.swap(false, Ordering::Acquire)
     }
 
-    /// The schedules as the dispatcher has read them, by id.
+    /// Returns the figures of the schedules as the dispatcher last read them, ordered by id.
     pub fn schedule_figures(&self) -> Arc<[ScheduleFigures]> {
         Arc::clone(&self.schedule_figures.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -337,8 +340,8 @@ impl JobTable {
         look(&mut self.lock().index)
     }
 
-    /// Makes room for jobs that are about to be submitted, so many in each namespace. Fails where a quota or a limit
-    /// has none.
+    /// Reserves capacity for the jobs about to be submitted, which `jobs` counts per namespace. Fails if that exceeds a
+    /// quota or a limit.
     pub fn make_room(
         self: &Arc<Self>,
         admission: &Admission,
@@ -357,15 +360,15 @@ impl JobTable {
         self.lock().admitted.remove(&job)
     }
 
-    /// Drops the admitted specs of jobs that have to wait, where the store has them.
+    /// Drops the admitted specs of the jobs that are still queued, if the store has them.
     pub fn drop_admitted(&self) {
         if !self.keeps_entries {
             self.lock().admitted.clear();
         }
     }
 
-    /// The next job to be served, which is active from now on. A store in memory shows a job before its spec is kept
-    /// here; such a job is left until its submission is reported.
+    /// Activates and returns the next job to serve. An in-memory store shows a job before its spec is kept here, so
+    /// such a job stays queued until its submission is reported.
     pub fn activate_next(&self, active_max: usize) -> Option<JobId> {
         let mut inner = self.lock();
         let job = inner.index.activate_next(active_max)?;
@@ -380,7 +383,7 @@ impl JobTable {
         self.lock().entries.get(&id).cloned()
     }
 
-    /// Whether a job has ended, and everybody who asks is told so; or is gone.
+    /// Returns whether a job was forgotten, or has ended and its end is published.
     pub fn is_over(&self, job: JobId) -> bool {
         let inner = self.lock();
         inner.index.state(job).is_none_or(JobState::is_final)
@@ -395,7 +398,7 @@ impl JobTable {
         inner.notify(job);
     }
 
-    /// The job is no longer served: it has ended, or waits again.
+    /// Stops serving a job that has ended, or returns to the queue.
     pub fn stop_serving(&self, job: JobId, ended: bool) {
         if let Some(entry) = self.get(job) {
             let done = entry.recorded().progress.ranges.clone();
@@ -412,18 +415,18 @@ impl JobTable {
         inner.notify(job);
     }
 
-    /// Jobs that are served and have not ended.
+    /// Returns the served jobs that have not ended.
     pub fn active(&self) -> Vec<Arc<JobEntry>> {
         self.lock().entries.values().filter(|entry| !entry.view.borrow().state.is_final()).cloned().collect()
     }
 
-    /// Jobs by namespace and state. Running is no durable state: the index has such jobs as queued.
+    /// Counts jobs by namespace and state. Running is not a durable state, so the index has such jobs as queued.
     pub fn counts(&self) -> Vec<(Namespace, JobCounts)> {
         let inner = self.lock();
         let mut running: BTreeMap<Namespace, u64> = BTreeMap::new();
         for (job, entry) in &inner.entries {
             let view = entry.view.borrow();
-            // One whose end is recorded and not published yet is counted by its end alone.
+            // A job whose end is recorded but not yet published counts only as ended.
             if view.state == JobState::Running && inner.index.state(*job) == Some(JobState::Queued) {
                 *running.entry(view.namespace.clone()).or_default() += 1;
             }
@@ -437,7 +440,7 @@ impl JobTable {
         counts.collect()
     }
 
-    /// Counts jobs and shards that are served; copies of a shard count once.
+    /// Counts the shards and holds of served jobs. Concurrent attempts of a shard count once.
     pub fn running(&self) -> RunningCounts {
         let mut running = RunningCounts::default();
         for entry in self.lock().entries.values() {

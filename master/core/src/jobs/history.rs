@@ -4,23 +4,23 @@ use quipu_api::detail::{AttemptOutcome, AttemptView};
 use quipu_net::wire::Lease;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Ended attempts that are kept of a job.
+/// The maximum number of ended attempts kept per job.
 pub const ATTEMPTS_KEPT_MAX: usize = 128;
-/// Ended attempts that failed and are kept of a job beyond those.
+/// The maximum number of older failed attempts kept per job, in addition to [`ATTEMPTS_KEPT_MAX`].
 pub const WRONG_KEPT_MAX: usize = 32;
-/// Shards with more than one attempt that are remembered of a job.
+/// The maximum number of retried shards remembered per job.
 const RETRIED_KEPT_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(super) struct History {
     past: VecDeque<(Lease, AttemptView)>,
-    /// Older attempts that failed: they are rarer, and people ask about them.
+    /// Older attempts that failed. They are kept longer because they are rare and help with diagnosis.
     wrong: VecDeque<AttemptView>,
-    /// Shards that wait for another attempt: rows by first row.
+    /// The row counts of shards that wait for another attempt, keyed by first row.
     pub queued: BTreeMap<u64, u64>,
-    /// Shards that had more than one: rows by first row.
+    /// The row counts of shards that had more than one attempt, keyed by first row.
     pub retried: BTreeMap<u64, u64>,
-    /// Rows that were done when the job ended: first row and end.
+    /// The row ranges that were done when the job ended, as first row and end row.
     pub done: Vec<(u64, u64)>,
 }
 
@@ -35,7 +35,7 @@ impl History {
         }
     }
 
-    /// Adds an ended attempt; drops the oldest one where there are too many.
+    /// Adds an ended attempt, and drops the oldest if the history is full.
     pub fn push(&mut self, lease: Lease, view: AttemptView) {
         if self.past.len() >= ATTEMPTS_KEPT_MAX
             && let Some((_, oldest)) = self.past.pop_front()
@@ -49,8 +49,8 @@ impl History {
         self.past.push_back((lease, view));
     }
 
-    /// The output of a cancelled attempt counts after all. Returns the shard's first row, if the attempt is still
-    /// known.
+    /// Marks a cancelled attempt as completed, because its late output was accepted. Returns the shard's first row, if
+    /// the attempt is still in the history.
     pub fn completed_late(&mut self, lease: &Lease) -> Option<u64> {
         let (_, view) = self.past.iter_mut().rev().find(|(past, _)| past == lease)?;
         (view.outcome, view.rows_done) = (AttemptOutcome::Completed, view.rows);

@@ -19,7 +19,7 @@ pub struct LookupFiles(Vec<LookupFile>);
 #[derive(Debug)]
 struct LookupFile {
     path: PathBuf,
-    /// The folder that links on the way must not leave.
+    /// The directory that symbolic links in the path must not leave.
     folder: Option<PathBuf>,
     bytes: u64,
 }
@@ -32,14 +32,15 @@ impl LookupFile {
 }
 
 impl LookupFiles {
-    /// Finds the files. Fails for an upload of another namespace, and for a path that this one may not open.
+    /// Locates the lookup files. Fails for another namespace's upload, and for a path that the job's namespace may not
+    /// read.
     pub fn find(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
         let namespace = &spec.queue.namespace;
         let find = |LookupTable { digest, bytes, path, .. }: &LookupTable| {
             let (path, folder) = match (path, &opener.uploads) {
                 (Some(path), _) => (path.into(), opener.admission.get().folder_of(namespace, path)?),
                 (None, Some(uploads)) => {
-                    let owned = uploads.path(digest).filter(|_| uploads.is_owned(digest, namespace));
+                    let owned = if uploads.is_owned(digest, namespace) { uploads.path(digest) } else { None };
                     (owned.ok_or_else(|| unknown_upload(digest))?, None)
                 }
                 (None, None) => return Err(no_uploads()),
@@ -49,7 +50,8 @@ impl LookupFiles {
         spec.lookups.values().map(|lookup| find(&lookup.table)).collect::<Result<_, _>>().map(Self)
     }
 
-    /// The same, and checks that they are as long as the job says; workers check their digests. Blocks on the disk.
+    /// Like [`Self::find`], and also checks that the files have the declared sizes; workers check their digests. Blocks
+    /// on the disk.
     pub fn open(opener: &JobOpener, spec: &JobSpec) -> Result<Self, ServiceError> {
         let files = Self::find(opener, spec)?;
         for (name, file) in spec.lookups.keys().zip(&files.0) {
@@ -76,7 +78,7 @@ impl LookupFiles {
         Ok(None)
     }
 
-    /// At most `len` bytes of one of the tables; none behind the last.
+    /// Reads at most `len` bytes at `offset`, from a single table. Returns no bytes past the end of the last table.
     pub fn read(&self, mut offset: u64, len: usize) -> io::Result<Vec<u8>> {
         for file in &self.0 {
             if offset < file.bytes {

@@ -46,7 +46,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Copies of a function that a new job has: in its spec, in that for workers, as JSON, and in the store's buffers.
+/// The number of copies that a new job makes of a function: in its spec, in the spec for workers, as JSON, and in the
+/// store's buffers.
 const FUNCTIONS_FACTOR: u64 = 6;
 
 /// The storage of results until they are read.
@@ -54,10 +55,10 @@ const FUNCTIONS_FACTOR: u64 = 6;
 pub enum ResultStorage {
     /// In memory, for one reader: an embedded master, whose client is in the same process.
     Memory,
-    /// In the store, and in this folder.
+    /// In the store, and in files below `folder`.
     Disk {
         folder: PathBuf,
-        /// Largest results of one job.
+        /// The maximum bytes of one job's results.
         job_bytes_max: u64,
     },
 }
@@ -67,11 +68,11 @@ pub struct JobOpener {
     pub store: Arc<Store>,
     /// The limits on what is admitted.
     pub admission: Live<Admission>,
-    /// An embedded master takes no uploads.
+    /// The uploaded tables; `None` on an embedded master, which takes no uploads.
     pub uploads: Option<Arc<Uploads>>,
     pub results: ResultStorage,
     pub ledger: Arc<ByteLedger>,
-    /// Signs statements; an embedded master makes none.
+    /// The signer of verification statements; `None` on an embedded master, which makes none.
     pub sign: Option<SignBytes>,
 }
 
@@ -106,7 +107,7 @@ impl JobOpener {
             Some(disk) if recheck.is_some() || admitted.ends_with_stage() => ResultLog::of_document(disk),
             Some(disk) => {
                 let results = ResultLog::on_disk(header, disk).map_err(store_error)?;
-                // Nothing is written yet.
+                // Nothing is being written yet, so the rewind cannot fail.
                 results.rewind();
                 results
             }
@@ -121,7 +122,7 @@ impl JobOpener {
         Ok(entry)
     }
 
-    /// Fetches the uploads of these jobs that only other masters have; none where nothing is missing.
+    /// Returns a future that fetches the jobs' uploads from other masters, or `None` if this master has them all.
     pub fn fetch_uploads<'a>(
         &self,
         specs: impl IntoIterator<Item = &'a JobSpec>,
@@ -134,19 +135,21 @@ impl JobOpener {
         }
         Some(Box::pin(async move {
             for (digest, owner) in missing {
-                // Whoever opens one that nobody has says so.
+                // If no master has the upload, the error is reported when the job opens it.
                 replicas.fetch(Blob::Upload { digest, owner }).await?;
             }
             Ok(())
         }))
     }
 
-    /// The recorded outputs of a job that no master has; blocks.
+    /// Returns the recorded outputs of a job that no master has any more. Blocks.
     pub fn lost_outputs(&self, job: JobId) -> Result<Vec<OutputBlob>, ServiceError> {
         let ResultStorage::Disk { folder, .. } = &self.results else { return Ok(Vec::new()) };
         let mut missing = blobs::outputs(&self.store, job).map_err(store_error)?;
         missing.retain(|blob| blobs::locate(&*self.store, folder, blob).is_none());
-        if let Some(replicas) = self.store.replicas().filter(|_| !missing.is_empty()) {
+        if !missing.is_empty()
+            && let Some(replicas) = self.store.replicas()
+        {
             let asked = missing.iter().copied().map(Blob::Output).collect();
             let lost = BTreeSet::from_iter(blobs::wait_for(async move { Ok(replicas.lost(asked).await) })?);
             missing.retain(|blob| lost.contains(&Blob::Output(*blob)));
@@ -154,7 +157,7 @@ impl JobOpener {
         Ok(missing)
     }
 
-    /// Has those rows run again whose outputs no master has; blocks.
+    /// Marks the shards whose outputs no master has to run again. Blocks.
     pub fn run_lost_again(&self, job: JobId, epoch: Epoch) -> Result<(), ServiceError> {
         if self.store.progress(job).map_err(store_error)?.shards == 0 {
             return Ok(());
@@ -167,11 +170,13 @@ impl JobOpener {
         self.store.decide_blocking(vec![Command::RunAgain { job, epoch, shards }]).map(drop).map_err(store_error)
     }
 
-    /// The ranges that a job executes again, and the findings so far.
+    /// Opens a recheck: the ranges to execute again, and the comparisons recorded so far.
     fn recheck(&self, job: JobId, asked: RecheckRecord, index: Option<&RowIndex>) -> Result<Recheck, ServiceError> {
         let recheck = Recheck::open(self, asked)?;
-        if let Some(index) = index.filter(|_| recheck.compares_shards()) {
-            // Its shards are cut already, and need to know at once where their rows are.
+        if recheck.compares_shards()
+            && let Some(index) = index
+        {
+            // The shards are already cut, so the offsets of their rows are needed immediately.
             index.build(|_| {})?;
         }
         let read = self.store.shards(job, &mut |first_row, shard| {
@@ -218,10 +223,13 @@ impl JobOpener {
             let disk = self.disk_results(job, &admitted.spec.queue.namespace);
             let space = disk.as_ref().map(|disk| disk as _);
             let mut merged = progress.partial.iter().try_for_each(|bytes| recorded.append(bytes));
-            // No checkpoint frees the partial that the store has merged.
+            // The partial that the store has merged does not count, because no checkpoint frees it.
             recorded.run_bytes = 0;
             let read = self.store.shards(job, &mut |first_row, shard| {
-                if let Some(bytes) = shard.output.partial().filter(|_| merged.is_ok() && progress.counts(first_row)) {
+                if merged.is_ok()
+                    && progress.counts(first_row)
+                    && let Some(bytes) = shard.output.partial()
+                {
                     merged = recorded.append(bytes);
                 }
                 if merged.is_ok() && recorded.run_status(space).is_spill_due {
@@ -235,7 +243,7 @@ impl JobOpener {
         Ok(recorded)
     }
 
-    /// The place of a job's results on the disk.
+    /// Returns the location of a job's results on the disk, or `None` if results are kept in memory.
     pub fn disk_results(&self, job: JobId, namespace: &Namespace) -> Option<DiskResults> {
         match &self.results {
             ResultStorage::Memory => None,
@@ -259,8 +267,8 @@ impl JobOpener {
         }
     }
 
-    /// Removes what a crash has left: files of results whose job was removed, or has no results. Only a leader may, because
-    /// whoever still follows the log does not know every job.
+    /// Removes result files left by a crash: those of jobs that were removed, or have no results. Only a leader may
+    /// call this, because a follower may not know every job yet.
     pub fn sweep_results(&self, jobs: &JobTable) {
         let ResultStorage::Disk { folder, .. } = &self.results else { return };
         for job in blobs::jobs(folder) {
@@ -275,8 +283,8 @@ impl JobOpener {
         }
     }
 
-    /// Counts the results and large partials that are records of the job log against their namespaces. It reads all of them,
-    /// so that a new leader does not wait for it.
+    /// Charges the results and large partials that are stored in the job log to their namespaces. This reads all of
+    /// them, so a new leader runs it in the background.
     pub fn count_documents(&self, jobs: &JobTable) {
         let namespace_of = |job| jobs.index(|index| index.namespace_of(job));
         let count = |lengths: Result<Vec<(JobId, u64)>, StoreError>| {
@@ -288,19 +296,19 @@ impl JobOpener {
             }
         };
         count(self.store.run_lengths());
-        // The partials of these are gone, also where they have ended while another master led.
+        // The partials of ended jobs are deleted, even if the job ended while another master led.
         let has_ended = |job: &JobId| jobs.index(|index| index.state(*job)).is_some_and(JobState::is_final);
         self.ledger.documents().into_iter().filter(has_ended).for_each(|job| self.ledger.document_removed(job));
         count(self.store.result_lengths(RECORD_BYTES_MAX));
-        // Jobs were forgotten meanwhile, or while another master led.
+        // Release the charges of jobs that were forgotten meanwhile, or while another master led.
         for job in self.ledger.documents().into_iter().filter(|job| namespace_of(*job).is_none()) {
             self.ledger.document_removed(job);
         }
     }
 
-    /// Checks a job that is new, and makes the command that accepts it. This is the one way in, whoever submits it;
-    /// there must be room for it ([`JobTable::make_room`](crate::jobs::entry::JobTable::make_room)). Errors: What is
-    /// wrong with it, or what its namespace does not allow.
+    /// Checks a new job, and builds the command that accepts it. Every submission goes through here, whatever its
+    /// origin, and must have reserved capacity ([`JobTable::make_room`](crate::jobs::entry::JobTable::make_room)).
+    /// Fails if the job is invalid, or its namespace does not allow it.
     pub fn submission(
         &self,
         mut request: SubmitRequest,
@@ -320,11 +328,12 @@ impl JobOpener {
         let (worker_commits, is_retry) = (request.spec.worker_commits(), matches!(origin, JobOrigin::Retry(_)));
         if let Some(sink) = &mut request.spec.sink {
             if worker_commits {
-                // Only a retry may keep an identity: a copy of an earlier job's spec would add nothing.
+                // Only a retry may keep the run's identity. A new job that copies an earlier spec would otherwise
+                // commit no rows.
                 let kept = (is_retry && !sink.run.is_empty()).then(|| identity_of(&sink.run).to_owned());
                 let of_key =
                     request.idempotency_key.as_ref().map(|key| identity_of_key(&request.spec.queue.namespace, key));
-                // The process of an embedded cluster holds a lock under the id that it has chosen.
+                // An embedded cluster's process holds a lock under the run id that it has chosen, so that id must stay.
                 let is_claimed = admission.folders == SharedFolders::Any
                     && !is_retry
                     && of_key.as_deref() == Some(identity_of(&sink.run));
@@ -342,7 +351,7 @@ impl JobOpener {
         let defined = request.spec.symbols.definitions.len();
         let resolves_now =
             origin == JobOrigin::Client && request.spec.is_unresolved() && request.spec.queue.after.is_empty();
-        // A repeated request is the same one, whatever files it would find by then.
+        // Compute the digest before resolving, so that a repeated request matches even if the files have changed.
         let digest =
             resolves_now.then(|| request_digest(&request.spec, defined, &to_json(&request.spec)?)).transpose()?;
         let checked = self.check_new(&admission, &mut request.spec, resolves_now)?;
@@ -369,7 +378,7 @@ impl JobOpener {
             JobOrigin::Client => new.digest = digest.unwrap_or(new.digest),
             JobOrigin::Retry(job) => {
                 new.facts.retry_of = Some(job);
-                // The same request is the same retry, whatever has been tried again in between.
+                // The digest covers only the job's id, so a repeated request matches whatever was retried in between.
                 new.digest = *blake3::hash(&job.0.to_be_bytes()).as_bytes();
             }
             JobOrigin::Schedule { schedule, due_ms } => {
@@ -386,8 +395,8 @@ impl JobOpener {
         Ok((Command::Submit(Box::new(new)), checked))
     }
 
-    /// Memory for the functions of its namespace that [`Self::submission`] will copy into a job; held until the job is
-    /// recorded. Errors: [`Code::BodyMemory`]
+    /// Reserves memory for the namespace's functions that [`Self::submission`] will copy into a job. Hold the charge
+    /// until the job is recorded. Fails with [`Code::BodyMemory`].
     pub fn charge_functions(&self, spec: &JobSpec) -> Result<Option<Charge>, ServiceError> {
         let (admission, namespace) = (self.admission.get(), &spec.queue.namespace);
         if !admission.library.has_own(namespace) {
@@ -403,8 +412,8 @@ impl JobOpener {
         })
     }
 
-    /// Checks that a job may read its table: an upload belongs to the namespaces that have sent it, and to all others
-    /// it is not there. Errors: [`Code::UnknownUpload`]
+    /// Checks that a job may read its table. An upload belongs to the namespaces that have sent it; all others get
+    /// [`Code::UnknownUpload`].
     pub fn check_input(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         if let Some(sources) = spec.sources.as_ref().filter(|sources| !sources.is_resolved) {
             let mut fixed = JobSpec { sources: None, ..spec.clone() };
@@ -418,8 +427,8 @@ impl JobOpener {
         }
     }
 
-    /// The same for the whole upload. A job that was accepted while it came may find it broken off, and that of another
-    /// namespace in its place.
+    /// Like [`Self::check_input`], but requires the complete upload. If a job was accepted during its upload, that
+    /// upload may have been aborted, and another namespace may have sent the same digest.
     fn check_upload(&self, spec: &JobSpec) -> Result<(), ServiceError> {
         let JobKind::Map { input, .. } = &spec.kind else { return Ok(()) };
         let Some(digest) = input.upload() else { return Ok(()) };
@@ -429,18 +438,18 @@ impl JobOpener {
         }
     }
 
-    /// The upload of a job that could read it while it comes. One that is to be tried again after trouble could not: it would fail
-    /// for good.
+    /// Returns the upload of a job that may read it while it is still arriving. A job with retries may not, because an
+    /// aborted upload would fail it permanently.
     fn early_input<'a>(&'a self, spec: &'a JobSpec) -> Option<(&'a Uploads, &'a str)> {
         let JobKind::Map { input: TableInput::Uploaded { digest }, schema, .. } = &spec.kind else { return None };
         (!schema.format.is_columnar() && spec.queue.retries == 0).then_some((self.uploads.as_deref()?, digest))
     }
 
-    /// Notes which versions of files a job is for, if others may write to them. Blocks on their disk.
+    /// Pins the current versions of a job's shared files, which other programs may change. Blocks on their disk.
     pub(super) fn note_version(&self, spec: &mut JobSpec, origin: JobOrigin) -> Result<(), ServiceError> {
         let total = bound_total(spec).or_else(|| value_of_earlier_pass(spec));
-        let total = total.filter(|_| matches!(origin, JobOrigin::Client | JobOrigin::Retry(_)));
-        let total = total.map(str::to_owned);
+        let checks_total = matches!(origin, JobOrigin::Client | JobOrigin::Retry(_));
+        let total = if checks_total { total.map(str::to_owned) } else { None };
         let JobKind::Map { input, .. } = &mut spec.kind else { return Ok(()) };
         self.admission.get().check_files(input)?;
         for (path, version) in input.shared_files_mut() {
@@ -455,13 +464,13 @@ impl JobOpener {
         Ok(())
     }
 
-    /// Fails where the namespace may not open the file by its path.
+    /// Returns the location of a shared file. Fails if the namespace may not read the path.
     fn shared_place(&self, namespace: &Namespace, path: &str) -> Result<TablePlace, ServiceError> {
         let folder = self.admission.get().folder_of(namespace, path)?;
         Ok(TablePlace { path: PathBuf::from(path), folder, version: None })
     }
 
-    /// Fails where this master has no such upload.
+    /// Returns the location of an upload. Fails if this master does not have it.
     fn upload_place(&self, digest: &str) -> Result<TablePlace, ServiceError> {
         let path = self.uploads.as_ref().ok_or_else(no_uploads)?.path(digest).ok_or_else(|| unknown_upload(digest))?;
         Ok(TablePlace { path, folder: None, version: None })
@@ -504,14 +513,14 @@ fn parse_spec(job: JobId, json: &[u8]) -> Result<JobSpec, ServiceError> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobOrigin {
     Client,
-    /// It repeats the spec of this one.
+    /// A retry of this job, with the same spec.
     Retry(JobId),
-    /// It executes shards of this one again, so many of a thousand.
+    /// A verification that executes `permille` thousandths of the shards of `job` again.
     Recheck {
         job: JobId,
         permille: Option<u32>,
     },
-    /// A run that was due at this time, or that somebody wants now.
+    /// A run of a schedule that was due at `due_ms`, or was started manually.
     Schedule {
         schedule: ScheduleId,
         due_ms: Option<u64>,
@@ -564,8 +573,8 @@ pub(super) fn new_job(
     })
 }
 
-/// The identity of an idempotent request: the spec as the client wrote it, whatever became of its table and of the functions
-/// of its namespace since.
+/// Returns the digest that identifies an idempotent request. It covers the spec as the client wrote it, and so ignores
+/// later changes to the table and to the namespace's functions.
 fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32], ServiceError> {
     if !spec.reads_shared_file()
         && !spec.worker_commits()
@@ -578,7 +587,9 @@ fn request_digest(spec: &JobSpec, defined: usize, json: &[u8]) -> Result<[u8; 32
     if let JobKind::Map { input, .. } = &mut written.kind {
         input.shared_files_mut().into_iter().for_each(|(_, version)| *version = None);
     }
-    if let Some(sink) = written.sink.as_mut().filter(|_| spec.worker_commits()) {
+    if spec.worker_commits()
+        && let Some(sink) = written.sink.as_mut()
+    {
         sink.run.clear();
     }
     written.symbols.definitions.truncate(defined);

@@ -1,14 +1,14 @@
-//! Stores a long result in pieces, as it is made.
+//! Stores a large result in chunks, as it is produced.
 
 use crate::jobs::results::ResultLog;
 use quipu_api::service::ServiceError;
 use quipu_master_store::record::{ResultHead, ResultPiece};
 use std::io::{self, Write};
 
-/// The length of each piece but the last.
+/// The length in bytes of each chunk but the last.
 pub const PIECE_BYTES: usize = 4 << 20;
 
-/// Its methods block, and fail as [`ResultLog::put_piece`] does.
+/// A writer that stores a result in chunks. Its methods block, and fail as [`ResultLog::put_piece`] does.
 pub struct PieceWriter<'a> {
     results: &'a ResultLog,
     pieces: Vec<ResultPiece>,
@@ -30,12 +30,12 @@ impl<'a> PieceWriter<'a> {
         Ok(())
     }
 
-    /// Returns the result. One that is shorter than a piece is a document.
+    /// Returns the result: a single document if it is shorter than one chunk.
     pub fn finish(self) -> Result<ResultHead, ServiceError> {
         if self.pieces.is_empty() { Ok(ResultHead::Document(self.last.into())) } else { self.into_pieces() }
     }
 
-    /// Returns the result as pieces, however short it is.
+    /// Returns the result as chunks, however short it is.
     pub fn into_pieces(mut self) -> Result<ResultHead, ServiceError> {
         if !self.last.is_empty() {
             self.pieces.push(self.results.put_piece(self.last.into())?);

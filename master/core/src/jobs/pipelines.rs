@@ -9,7 +9,8 @@ use quipu_spec::ids::{JobId, ScheduleId};
 use quipu_spec::job::{Dependency, DependencyEnd};
 
 impl JobOpener {
-    /// Returns the latest runs of these schedules that have not ended. Fails if one of the others did not succeed. Blocks.
+    /// Returns the unfinished latest runs of `schedules`, as dependencies. Fails if a schedule's latest run has ended
+    /// without success, or it has none. Blocks.
     pub fn unfinished_runs_of(
         &self,
         schedules: &[ScheduleId],
@@ -35,7 +36,7 @@ impl JobOpener {
             let job = index.last_try(first_try);
             (job, index.state(job))
         });
-        // The history outlasts a job that is forgotten.
+        // If the job was forgotten, the schedule's history still has its state.
         match state.or(record.history.last_end.filter(|end| end.job == job).map(|end| end.state)) {
             Some(JobState::Succeeded) => Ok(None),
             Some(state) if !state.is_final() => Ok(Some(job)),

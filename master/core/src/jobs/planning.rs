@@ -1,4 +1,4 @@
-//! Plans a job when its turn comes: resolves its shared inputs, and has its totals computed.
+//! Plans a job when its turn comes: resolves its shared inputs, and schedules the passes that compute its totals.
 //!
 //! ```text
 //!  queued --resolve--> a total is unbound? --yes--> waiting for the job of that pass --its end--> queued --bind--+
@@ -6,8 +6,9 @@
 //!                            v
 //!                          served
 //! ```
-//! Each step is recorded with the spec so far, so a new leader continues with the same files. The spec as it was submitted
-//! stays, and a retry starts from that. A pass is a job of its own, because it may have any stage and take several passes.
+//! Each step is recorded with the spec so far, so a new leader continues with the same files. The spec as it was
+//! submitted stays, and a retry starts from that. A pass is a job of its own, because it may have any stage and take
+//! several passes.
 
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::admission::{Admission, AdmittedJob};
@@ -25,7 +26,7 @@ use quipu_spec::ids::{Epoch, JobId};
 use quipu_spec::job::{JobSpec, WARNING_BYTES_MAX, WARNINGS_MAX};
 use std::sync::Arc;
 
-/// Returns whether a job cannot run as it is.
+/// Returns whether a job has unresolved sources or unbound totals.
 fn needs_planning(spec: &JobSpec, limits: &FormulaLimits) -> bool {
     spec.is_unresolved() || unbound_total(spec, limits).is_some()
 }
@@ -33,9 +34,9 @@ fn needs_planning(spec: &JobSpec, limits: &FormulaLimits) -> bool {
 /// A new job that has passed its checks.
 pub struct CheckedJob {
     pub spec: Arc<JobSpec>,
-    /// Its rows, if they are known.
+    /// The job's row count, if it is known.
     pub(super) rows: Option<u64>,
-    /// `None` if it is planned when its turn comes.
+    /// The admitted job; `None` if planning is deferred until the job's turn comes.
     pub admitted: Option<AdmittedJob>,
 }
 
@@ -133,10 +134,13 @@ impl JobOpener {
         Ok(admitted)
     }
 
-    /// Binds the results of the job `totals`, or returns its error. If it was forgotten, its pass is still the next one.
+    /// Binds the results of the job `totals`, or returns its error. If that job was forgotten, binds nothing, so that
+    /// its pass runs again.
     fn bind_totals(&self, spec: &mut JobSpec, totals: JobId, limits: &FormulaLimits) -> Result<(), ServiceError> {
         let Some(record) = self.store.job(totals).map_err(store_error)? else { return Ok(()) };
-        if let Some(error) = record.error.filter(|_| record.state != JobState::Succeeded) {
+        if record.state != JobState::Succeeded
+            && let Some(error) = record.error
+        {
             return Err(error.into());
         }
         let Some(pass) = TotalsPass::next(spec, limits)? else { return Ok(()) };
@@ -148,7 +152,8 @@ impl JobOpener {
         add_warnings(spec, estimate_warnings(&record.estimates.unwrap_or_default()))
     }
 
-    /// The job of a pass reads the same versions of files as its owner, whose deadline and concurrency limits cover it.
+    /// Builds the job of a pass. It reads the same versions of files as its owner, whose deadline and concurrency
+    /// limits cover it.
     fn job_of_pass(&self, pass: TotalsPass, owner: &JobRecord) -> Result<NewJob, ServiceError> {
         let mut spec = JobSpec { deadline_ms: None, ..pass.job };
         (spec.queue.priority, spec.queue.retries) = (owner.fixed.priority, owner.fixed.retries_max);
@@ -159,7 +164,7 @@ impl JobOpener {
         Ok(new)
     }
 
-    /// A job that stays expires like any other, so errors are ignored.
+    /// Forgets the job of a finished pass. Errors are ignored, because the job then expires like any other.
     fn forget_totals(&self, job: JobId) {
         if self.store.decide_blocking(vec![Command::Forget { job }]).is_ok_and(|done| done == [CommandOutcome::Done]) {
             self.remove_results(job);

@@ -21,10 +21,9 @@ use quipu_spec::job::{JobSpec, QueueOptions};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A job of so many shards is small: all of them are executed again, unless a share was asked for. Of a larger one it is
-/// about this number.
+/// The default number of shards to verify: all of a job with at most this many, and about this many of a larger one.
 const SMALL_JOB_SHARDS: u64 = 1_000;
-/// Shards that one recheck executes at most: it keeps them in memory.
+/// The maximum number of shards that one recheck executes, since it keeps them in memory.
 const SHARDS_MAX: u64 = 10_000;
 
 /// Signs bytes with the key of the cluster's authority, if this master has it.
@@ -38,7 +37,7 @@ struct MadeShard {
 }
 
 pub struct Recheck {
-    /// All that was known before.
+    /// The statement with the facts that are known before verification.
     statement: Statement,
     rows_total: u64,
     /// The shards that are executed again, by first row.
@@ -49,13 +48,13 @@ pub struct Recheck {
     sign: Option<SignBytes>,
 }
 
-/// How many shards of a thousand are executed again.
+/// Returns the share of shards to execute again, in thousandths.
 fn permille(asked: Option<u32>, shards: u64) -> u32 {
     let part_of = |wanted: u64| (wanted * 1_000 / shards.max(1)).clamp(1, 1_000) as u32;
     asked.unwrap_or_else(|| part_of(SMALL_JOB_SHARDS)).min(part_of(SHARDS_MAX))
 }
 
-/// The digest of what a job computes, whatever it is called and whenever it runs.
+/// Returns the digest of what a job computes, ignoring its name and queue options.
 fn program_digest(spec: JobSpec) -> Result<String, ServiceError> {
     let program = JobSpec { name: None, queue: QueueOptions::default(), ..spec };
     let json = serde_json::to_vec(&program).map_err(|error| ServiceError::new(Code::BadSpec, error.to_string()))?;
@@ -63,14 +62,14 @@ fn program_digest(spec: JobSpec) -> Result<String, ServiceError> {
 }
 
 impl Recheck {
-    /// Reads what is recorded of the job, and its whole result; blocks.
+    /// Reads the records and the whole result of the job to verify. Blocks.
     pub fn open(opener: &JobOpener, asked: RecheckRecord) -> Result<Self, ServiceError> {
         let RecheckRecord { job, permille: share, key } = asked;
         let record = opener.store.job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         if record.state != JobState::Succeeded {
             return Err(ServiceError::new(Code::NotVerifiable, format!("job {job} is {}", record.state.name())));
         }
-        // A document is read whole, and many verifications may be opened at once.
+        // Serialise the reads of large documents: each is read whole, and many verifications may be opened at once.
         static READING: Mutex<()> = Mutex::new(());
         let is_long = opener.ledger.document_bytes(job) > 0;
         let _alone = is_long.then(|| READING.lock().unwrap_or_else(PoisonError::into_inner));
@@ -94,7 +93,7 @@ impl Recheck {
         };
         let shards_total = if document.is_some() { 1 } else { record.shards_done };
         let chosen = Verification { permille: permille(share, shards_total), key };
-        // One at least, whatever the share.
+        // Always verify at least one shard.
         let (surely, mut number) = (key % shards_total.max(1), 0);
         let mut made = BTreeMap::new();
         let read = opener.store.shards(job, &mut |first_row, shard| {
@@ -119,12 +118,12 @@ impl Recheck {
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether only digests of its shards are wanted, not their rows.
+    /// Returns whether the recheck compares the digests of shards, rather than a result document.
     pub fn compares_shards(&self) -> bool {
         self.document.is_none()
     }
 
-    /// The rows left to execute, as the scheduler takes it: every other row is done.
+    /// Returns the progress to submit to the scheduler: all rows count as done except the shards left to verify.
     pub fn schedule(&self, plan: &mut JobPlan, progress: &Progress) -> Done {
         if !self.compares_shards() {
             return Done { next_shard: progress.next_shard, ..Done::default() };
@@ -145,7 +144,7 @@ impl Recheck {
         Done { ranges, shards: progress.shards, next_shard: progress.next_shard, failed_row: None, cut }
     }
 
-    /// Compares a recorded shard of this recheck.
+    /// Compares a recorded shard of this recheck with the original.
     pub fn compare(&self, first_row: u64, rows: u64, output: &OutputRecord, again_by: Option<&NodeId>) {
         let (Some(made), OutputRecord::Inline(digest)) = (self.made.get(&first_row), output) else { return };
         if made.rows == rows {
@@ -167,7 +166,7 @@ impl Recheck {
         }
     }
 
-    /// The statement, once all is done; `document` is the digest of what reductions came to.
+    /// Returns the signed statement, once all shards are done. `document` is the digest of the recomputed reductions.
     pub fn finish(&self, document: Option<blake3::Hash>) -> Result<Bytes, ServiceError> {
         if let (Some(before), Some(document)) = (&self.document, document) {
             self.count((0, self.rows_total), document.as_bytes() == before, None, None);
@@ -184,7 +183,7 @@ impl Recheck {
         Ok(json.into())
     }
 
-    /// Shards of the other job that have the same result again.
+    /// Returns the counts of the verified job's shards whose results matched.
     pub fn verified(&self) -> VerifiedCounts {
         let found = self.found();
         let shards = found.shards - found.differ;
@@ -197,7 +196,7 @@ mod tests {
     use super::permille;
 
     #[test]
-    fn small_jobs_are_verified_whole_and_of_large_ones_about_a_thousand_shards() {
+    fn verified_share_shrinks_for_large_jobs() {
         assert_eq!(
             [1, 1_000, 2_000, 100_000, 50_000_000].map(|shards| permille(None, shards)),
             [1_000, 1_000, 500, 10, 1]

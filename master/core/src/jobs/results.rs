@@ -5,7 +5,8 @@
 //! record, and a larger one in a file that is synced before the record. Both stay readable until the job is removed.
 //! Disk space is reserved before an output is fetched ([`ResultLog::room`]).
 //!
-//! If the master sorts or limits a job's rows, the outputs are *hidden*: readers wait for the result that replaces them.
+//! If the master sorts or limits a job's rows, the outputs are *hidden*: readers wait for the result that replaces
+//! them.
 
 use crate::errors::unknown_job;
 use bytes::Bytes;
@@ -32,16 +33,15 @@ use tokio::sync::{Semaphore, watch};
 /// Larger outputs go into the results' file. Smaller ones go into the store with their shard's record, because a file
 /// would cost two more syncs.
 pub(super) const RECORD_BYTES_MAX: usize = 4096;
-/// The same for a list of files, whose record shares a commit with those of other shards.
+/// Like [`RECORD_BYTES_MAX`], for a list of files, whose record shares a commit with those of other shards.
 const FILE_LIST_RECORD_BYTES_MAX: usize = 32 << 10;
-/// Bytes of a job's rows that may stand in the store so; from then on small outputs go to the file, too, where the quota
-/// of their namespace counts them.
+/// The maximum bytes of a job's rows that are stored in records. Beyond it, small outputs also go to the file, where
+/// they count against the namespace's quota.
 const RECORDED_BYTES_MAX: u64 = 1 << 20;
-/// Bytes of an output in the file that are in memory for a reader, however slowly it takes them. They are few enough to be
+/// The maximum bytes of an on-disk output that are buffered per reader, however slow it is. A chunk of this size is
 /// compressed in less than a millisecond.
 const PIECE_BYTES_MAX: u64 = 64 << 10;
-/// Long outputs are compared with their digests by so many threads at once, however many are read: that takes a processor, and
-/// others need one, too.
+/// Limits how many threads check large outputs against their digests at once, so that readers cannot take every CPU.
 static LONG_OUTPUTS: Semaphore = Semaphore::const_new(2);
 
 #[derive(Clone, Debug)]
@@ -55,7 +55,7 @@ pub enum StoredRows {
         len: u64,
         digest: [u8; 32],
     },
-    /// Under its digest, at this master or at others.
+    /// In a blob named by its digest, on this master or on others.
     Blob(OutputBlob),
 }
 
@@ -68,27 +68,27 @@ enum ResultsEnd {
 
 #[derive(Debug, Default)]
 struct ResultParts {
-    /// By first row: number of rows, and where they are.
+    /// The row count and location of each output, keyed by first row.
     segments: BTreeMap<u64, (u64, StoredRows)>,
     end: Option<ResultsEnd>,
-    /// The lowest row that fails the job. Readers get nothing from its shard on, so that their rows have no gap.
+    /// The lowest row that fails the job. Readers stop before its shard, so that their rows have no gap.
     failed_row: Option<u64>,
     /// Whether the segments are hidden outputs.
     is_hidden: bool,
-    /// The rows in the hidden outputs that were counted, and the end of the last of their shards.
+    /// The total rows in the counted hidden outputs, and the highest end row of their shards.
     counted: (u64, u64),
-    /// Whether the only reader of results in memory has come.
+    /// Whether the single reader of in-memory results has been created.
     taken: bool,
-    /// The reader has taken the rows before this one.
+    /// The first row that the reader has not taken yet.
     rows_taken: u64,
-    /// Whether that reader has asked for rows, and is not dropped.
+    /// Whether the reader has asked for rows, and has not been dropped.
     is_being_read: bool,
     /// The number of rows that were kept in memory, and their bytes.
     measured: (u64, u64),
-    /// Length of the file so far.
+    /// The length in bytes of the results' file so far.
     spooled_bytes: u64,
     blob_bytes: u64,
-    /// Outputs that are being written there.
+    /// The number of outputs that are being written to the disk.
     writing: usize,
     /// Bytes that went into the shards' records since the master was started.
     recorded_bytes: u64,
@@ -105,10 +105,10 @@ enum Storage {
 pub struct DiskResults {
     pub store: Arc<Store>,
     pub job: JobId,
-    /// Whose quota they count against.
+    /// The namespace whose quota the results count against.
     pub namespace: Namespace,
     pub ledger: Arc<ByteLedger>,
-    /// The file; made when it is first needed.
+    /// The path of the results' file, which is created on first use.
     pub path: PathBuf,
     pub bytes_max: u64,
 }
@@ -117,25 +117,25 @@ pub struct ResultLog {
     inner: Mutex<ResultParts>,
     header: Bytes,
     storage: Storage,
-    /// Whether it began with hidden outputs.
+    /// Whether the log was created with hidden outputs.
     hides_outputs: bool,
     changed: watch::Sender<()>,
 }
 
 impl ResultLog {
-    /// A log that keeps rows in memory for one reader.
+    /// Creates a log that keeps rows in memory for one reader.
     pub fn in_memory(header: Bytes) -> Self {
         Self::new(header, Storage::Memory(Mutex::new(Box::new(|| {}))), ResultParts::default())
     }
 
-    /// A log on the disk, with its recorded outputs.
+    /// Opens a log on the disk, with its recorded outputs.
     pub fn on_disk(header: Bytes, place: DiskResults) -> Result<Self, StoreError> {
         let log = Self::new(header, Storage::Disk(place), ResultParts::default());
         log.find_recorded()?;
         Ok(log)
     }
 
-    /// Finds the outputs that are recorded, also those of which a dispatcher had not heard before it died.
+    /// Loads the recorded outputs, including those that a dispatcher died before learning of.
     pub fn find_recorded(&self) -> Result<(), StoreError> {
         let Storage::Disk(place) = &self.storage else { return Ok(()) };
         let (mut segments, is_shared) = (BTreeMap::new(), place.store.is_shared());
@@ -172,7 +172,7 @@ impl ResultLog {
         Ok(log)
     }
 
-    /// A log on the disk for a job whose only result is a document.
+    /// Creates a log on the disk for a job whose only result is a document.
     pub fn of_document(place: DiskResults) -> Self {
         Self::new(Bytes::new(), Storage::Disk(place), ResultParts::default())
     }
@@ -193,20 +193,20 @@ impl ResultLog {
         self.hides_outputs
     }
 
-    /// Notes that the recorded shard which ends at `end_row` has this many `rows` in its hidden output.
+    /// Notes that the recorded shard ending at `end_row` has `rows` rows in its hidden output.
     pub fn count_rows(&self, end_row: u64, rows: u64) {
         let (all, end) = &mut self.lock().counted;
         (*all, *end) = (all.saturating_add(rows), end_row.max(*end));
     }
 
-    /// Whether the shards before `row` are known to have at least `rows` rows in their hidden outputs.
+    /// Returns whether the shards before `row` are known to have at least `rows` rows in their hidden outputs.
     pub fn has_rows_before(&self, row: u64, rows: u64) -> bool {
         let (all, end) = self.lock().counted;
         all >= rows && end <= row
     }
 
-    /// Passes the hidden output that begins at `first_row` to `take`, and returns the row at which its shard ends. Blocks.
-    /// An error of the log has a [`ServiceError`] as its cause.
+    /// Passes the hidden output that begins at `first_row` to `take`, and returns the row at which its shard ends.
+    /// Blocks. An error of the log has a [`ServiceError`] as its cause.
     pub fn read_output(&self, first_row: u64, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<u64> {
         let unreadable = |what| io::Error::other(self.unreadable(first_row, what));
         let segment = self.lock().segments.get(&first_row).cloned();
@@ -235,12 +235,12 @@ impl ResultLog {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first bytes of the results, before any row.
+    /// Returns the first bytes of the results, before any row.
     pub fn header(&self) -> &Bytes {
         &self.header
     }
 
-    /// Whether rows go to the disk, so that [`Self::put`] may block.
+    /// Returns whether rows go to the disk, so that [`Self::put`] may block.
     pub fn is_on_disk(&self) -> bool {
         self.disk().is_some()
     }
@@ -249,8 +249,8 @@ impl ResultLog {
         if let Storage::Disk(place) = &self.storage { Some(place) } else { None }
     }
 
-    /// Takes room for so many bytes of a shard, before they are fetched. Errors: [`Code::DiskFull`] where there is none
-    /// now, [`Code::NamespaceStorage`] over the quota of the job's namespace.
+    /// Reserves disk space for `len` bytes of a shard's output, before they are fetched. Fails with [`Code::DiskFull`]
+    /// if the disk is full, and with [`Code::NamespaceStorage`] over the quota of the job's namespace.
     pub fn room(&self, len: u64) -> Result<StorageRoom, ServiceError> {
         self.room_beyond(len, RECORD_BYTES_MAX)
     }
@@ -260,7 +260,8 @@ impl ResultLog {
         self.room_beyond(len, FILE_LIST_RECORD_BYTES_MAX)
     }
 
-    /// An output of up to `record_bytes` goes into its shard's record, and needs no room of its own.
+    /// Reserves disk space for an output. One of up to `record_bytes` goes into its shard's record, and needs no
+    /// reservation.
     fn room_beyond(&self, len: u64, record_bytes: usize) -> Result<StorageRoom, ServiceError> {
         match &self.storage {
             Storage::Memory(_) => Ok(StorageRoom::default()),
@@ -271,7 +272,8 @@ impl ResultLog {
         }
     }
 
-    /// Takes room for the result of a job's reductions, which is about to be recorded. Errors: as [`Self::room`].
+    /// Charges the result of a job's reductions, which is about to be recorded, to its quota. Fails like
+    /// [`Self::room`].
     pub fn charge_document(&self, len: u64) -> Result<(), ServiceError> {
         let Storage::Disk(place) = &self.storage else { return Ok(()) };
         place.ledger.document_removed(place.job);
@@ -282,7 +284,7 @@ impl ResultLog {
         Ok(())
     }
 
-    /// Whether there is room for a partial of so many bytes. Errors: as [`Self::room`].
+    /// Checks that there is disk space for a partial of `len` bytes. Fails like [`Self::room`].
     pub fn check_partial(&self, len: u64) -> Result<(), ServiceError> {
         match &self.storage {
             Storage::Memory(_) => Ok(()),
@@ -291,8 +293,8 @@ impl ResultLog {
         }
     }
 
-    /// Begins again after the bytes that are recorded: what came behind them belongs to no shard. False while something
-    /// is being written there.
+    /// Moves the write position back to the end of the recorded outputs, since later bytes belong to no shard. Returns
+    /// false while an output is being written.
     pub fn rewind(&self) -> bool {
         let mut inner = self.lock();
         if inner.writing > 0 {
@@ -308,7 +310,7 @@ impl ResultLog {
         }
         (inner.spooled_bytes, inner.blob_bytes) = (file_end, blob_bytes);
         match &self.storage {
-            // Another master may have led when they were written.
+            // Another master may have led when the blobs were written, so the ledger may not know them.
             Storage::Disk(place) if blob_bytes > 0 => {
                 place.ledger.results_found(place.job, &place.namespace, file_end + blob_bytes);
             }
@@ -318,14 +320,14 @@ impl ResultLog {
         true
     }
 
-    /// Stores the bytes of a shard, durably where they go to the disk; [`Self::commit`] makes them part of the results.
-    /// Returns where they are, and their entry in the shard's record. Fails where the file is full or can't be written;
-    /// [`Code::DiskFull`] where others have taken the room meanwhile.
+    /// Stores a shard's output, durably if it goes to the disk; [`Self::commit`] makes it part of the results. Returns
+    /// its location, and its entry for the shard's record. Fails if the file is at its limit or can't be written, and
+    /// with [`Code::DiskFull`] if the disk has filled up since the reservation.
     pub fn put(&self, bytes: Bytes, room: StorageRoom) -> Result<(StoredRows, OutputRecord), ServiceError> {
         self.put_as(bytes, room, false)
     }
 
-    /// Like [`Self::put`]. With `is_blob`, a single master too keeps the bytes outside the job's file.
+    /// Like [`Self::put`]. With `is_blob`, even an unreplicated master stores the bytes outside the job's file.
     fn put_as(
         &self,
         bytes: Bytes,
@@ -385,7 +387,7 @@ impl ResultLog {
         let mut inner = self.lock();
         inner.writing -= 1;
         let stored = written?;
-        // The file of a job without a result is removed once its end is noted here, and the charge of the file with it.
+        // Once an error is noted here, the job's file and its charge are removed, so no new charge may be added.
         if !matches!(inner.end, Some(ResultsEnd::Error(_)))
             && let Some(charge) = room.written()
         {
@@ -394,22 +396,22 @@ impl ResultLog {
         Ok((stored, OutputRecord::Filed { len, digest }))
     }
 
-    /// Stores the next piece of a long document; blocks. Errors: as [`Self::room`] and [`Self::put`].
+    /// Stores the next chunk of a large document. Blocks, and fails like [`Self::room`] and [`Self::put`].
     pub fn put_piece(&self, bytes: Bytes) -> Result<ResultPiece, ServiceError> {
         let room = self.room(bytes.len() as u64)?;
-        // The job's file is removed with the hidden outputs.
+        // Store the chunk as a blob if there are hidden outputs, because the job's file is removed with them.
         self.put_as(bytes, room, self.hides_outputs)
             .map(|(stored, output)| ResultPiece { output, place: stored.place() })
     }
 
-    /// Drops the pieces of a document that was not finished; returns their bytes.
+    /// Drops the chunks of an unfinished document, and returns their size in bytes.
     pub fn drop_pieces(&self) -> u64 {
         let inner = self.lock();
         let (bytes, file) = (inner.spooled_bytes + inner.blob_bytes, inner.file.clone());
         drop(inner);
         let is_rewound = self.rewind();
         if self.hides_outputs {
-            // Those outputs stay.
+            // The hidden outputs stay, so the file must not be truncated.
             let inner = self.lock();
             return bytes.saturating_sub(inner.spooled_bytes + inner.blob_bytes);
         }
@@ -436,20 +438,20 @@ impl ResultLog {
         self.changed.send_replace(());
     }
 
-    /// The average size of the rows that were kept in memory.
+    /// Returns the average size in bytes of the rows that were kept in memory.
     pub fn row_bytes(&self) -> u64 {
         let (rows, bytes) = self.lock().measured;
         bytes / rows.max(1)
     }
 
-    /// The row at which the window of results in memory starts. It follows the reader. Without one it follows the job,
-    /// because a caller may wait for the job's end before it reads.
+    /// Returns the row at which the window of in-memory results starts. The window follows the reader. Without a reader
+    /// it follows the job, because a caller may wait for the job's end before it reads.
     pub fn window_start(&self) -> u64 {
         let inner = self.lock();
         if inner.is_being_read && !self.hides_outputs { inner.rows_taken } else { inner.measured.0 }
     }
 
-    /// Sets what is called when the reader has moved [`Self::window_start`].
+    /// Sets the callback for when the reader has moved [`Self::window_start`].
     pub fn on_window_moved(&self, callback: impl Fn() + Send + 'static) {
         if let Storage::Memory(slot) = &self.storage {
             *slot.lock().unwrap_or_else(PoisonError::into_inner) = Box::new(callback);
@@ -462,7 +464,7 @@ impl ResultLog {
         }
     }
 
-    /// Ends with a result that is recorded.
+    /// Ends the log with a recorded result.
     pub fn finish_with(&self, head: &ResultHead) {
         self.drop_hidden();
         match head {
@@ -507,13 +509,13 @@ impl ResultLog {
         self.changed.send_replace(());
     }
 
-    /// Streams the results from their start, as they come. Fails where the results in memory have been read already.
+    /// Streams the results from their start, as they arrive. Fails if in-memory results have already been read.
     pub fn read(self: &Arc<Self>) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
         self.read_from(0)
     }
 
-    /// Streams the results without their first `offset` bytes; an error if there are fewer. Fails where the results in
-    /// memory have been read already.
+    /// Streams the results after their first `offset` bytes; the stream yields an error if there are fewer. Fails if
+    /// in-memory results have already been read.
     pub fn read_from(
         self: &Arc<Self>,
         offset: u64,
@@ -540,7 +542,7 @@ impl ResultLog {
         .boxed())
     }
 
-    /// The digest and the length of all results of an ended job, which are read for it; blocks.
+    /// Reads all results of an ended job, and returns their digest and length. Blocks.
     pub fn digest(&self) -> Result<(blake3::Hash, u64), ServiceError> {
         let (segments, end) = {
             let inner = self.lock();
@@ -567,7 +569,8 @@ impl ResultLog {
         Ok((hasher.finalize(), len))
     }
 
-    /// The first bytes of a shard's output, and where the others are. All of them were compared with their digest.
+    /// Returns the first chunk of a shard's output and the location of the rest, after checking the whole against its
+    /// digest.
     async fn begin_output(
         self: &Arc<Self>,
         first_row: u64,
@@ -577,12 +580,12 @@ impl ResultLog {
             return Ok((bytes, BlobRange::default()));
         }
         let is_long = stored.file_bytes().is_some_and(|len| len > PIECE_BYTES_MAX);
-        // Nobody closes it.
+        // The semaphore is never closed.
         let _turn = if is_long { LONG_OUTPUTS.acquire().await.ok() } else { None };
         self.read_apart(move |log| log.read_or_fetch(first_row, &stored)).await
     }
 
-    /// The next bytes of an output in the file.
+    /// Reads the next chunk of an output in a file.
     async fn go_on(self: &Arc<Self>, first_row: u64, mut range: BlobRange) -> Result<(Bytes, BlobRange), ServiceError> {
         let read =
             move |log: &Self| Ok((log.read_piece(&mut range).map_err(|what| log.unreadable(first_row, what))?, range));
@@ -598,7 +601,8 @@ impl ResultLog {
         read.unwrap_or_else(|error| Err(ServiceError::new(Code::SpoolRead, error.to_string())))
     }
 
-    /// The error for an output that was not read. Its record goes with its job, and with the success of that.
+    /// Returns the error for an output that could not be read. A missing record means that the job was forgotten or did
+    /// not succeed.
     fn unreadable(&self, first_row: u64, what: String) -> ServiceError {
         match &self.storage {
             Storage::Disk(place) if matches!(place.store.output(place.job, first_row), Ok(None)) => {
@@ -608,17 +612,15 @@ impl ResultLog {
         }
     }
 
-    /// As [`Self::begin_output`]; blocks. What is missing or damaged here comes from another master.
+    /// Like [`Self::begin_output`], but blocks. Fetches a missing or damaged output from another master.
     fn read_or_fetch(&self, first_row: u64, stored: &StoredRows) -> Result<(Bytes, BlobRange), ServiceError> {
         let read = || self.read_stored(first_row, stored).map_err(|what| self.unreadable(first_row, what));
         let (StoredRows::Blob(blob), Storage::Disk(place)) = (stored, &self.storage) else { return read() };
         let blob = OutputBlob { first_row: Some(first_row), ..*blob };
         match (read(), place.store.replicas()) {
             (Err(error), Some(replicas)) if error.known_code() == Some(Code::SpoolRead) => {
-                match blobs::wait_for(async move { replicas.fetch(Blob::Output(blob)).await })? {
-                    true => read(),
-                    false => Err(blob.lost()),
-                }
+                let is_fetched = blobs::wait_for(async move { replicas.fetch(Blob::Output(blob)).await })?;
+                if is_fetched { read() } else { Err(blob.lost()) }
             }
             (first, _) => first,
         }
@@ -639,7 +641,8 @@ impl ResultLog {
             (StoredRows::Blob(blob), Storage::Disk(place)) => {
                 let range = blobs::locate(&*place.store, place.folder(), blob).ok_or("they are missing")?;
                 self.read_checked(range, blob.digest)?.ok_or_else(|| {
-                    // So it counts as missing from now on; a file that can't be removed is found damaged again.
+                    // Remove the damaged blob so that it counts as missing. If that fails, the next read finds it
+                    // damaged again.
                     let _ = std::fs::remove_file(blob.path(place.folder()));
                     "they are damaged".into()
                 })
@@ -648,7 +651,7 @@ impl ResultLog {
         }
     }
 
-    /// The first bytes of a range and the rest of it; none where all of them do not have this digest.
+    /// Returns the first chunk of a range and the rest of the range, or `None` if the whole does not match `digest`.
     fn read_checked(&self, mut unread: BlobRange, digest: [u8; 32]) -> Result<Option<(Bytes, BlobRange)>, String> {
         let first = self.read_piece(&mut unread)?;
         let rest = unread.clone();
@@ -660,8 +663,8 @@ impl ResultLog {
         Ok((hasher.finalize() == digest).then_some((first, rest)))
     }
 
-    /// Reads the first bytes of a range, which then begins after them. The file is opened each time: a reader that stops
-    /// must not keep the room of a job that is forgotten.
+    /// Reads the first chunk of a range, and advances the range past it. The file is opened each time, so that a
+    /// stalled reader does not pin the disk space of a forgotten job.
     fn read_piece(&self, range: &mut BlobRange) -> Result<Bytes, String> {
         let Storage::Disk(place) = &self.storage else { return Err("they are not on the disk".into()) };
         let len = range.len.min(PIECE_BYTES_MAX);
@@ -673,7 +676,7 @@ impl ResultLog {
     }
 }
 
-/// Cuts a long piece of results, whose parts share its memory.
+/// Splits a large buffer of results into chunks that share its memory.
 pub fn in_pieces(piece: Result<Bytes, ServiceError>) -> Vec<Result<Bytes, ServiceError>> {
     match piece {
         Ok(bytes) => bytes.chunks(PIECE_BYTES_MAX as usize).map(|part| Ok(bytes.slice_ref(part))).collect(),
@@ -682,12 +685,12 @@ pub fn in_pieces(piece: Result<Bytes, ServiceError>) -> Vec<Result<Bytes, Servic
 }
 
 impl StoredRows {
-    /// Where it is in the one file of its job, if it is there.
+    /// Returns the output's offset in its job's file, if it is stored there.
     pub fn place(&self) -> Option<PlaceRecord> {
         if let Self::Spooled { offset, .. } = *self { Some(PlaceRecord { offset }) } else { None }
     }
 
-    /// The length of an output that is in a file.
+    /// Returns the length of an output that is in a file.
     fn file_bytes(&self) -> Option<u64> {
         match *self {
             Self::Spooled { len, .. } | Self::Blob(OutputBlob { len, .. }) => Some(len),
@@ -697,7 +700,7 @@ impl StoredRows {
 }
 
 impl DiskResults {
-    /// The folder of all results.
+    /// Returns the directory of all jobs' results.
     pub(super) fn folder(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
@@ -713,15 +716,14 @@ impl DiskResults {
 
     /// Writes an output into the job's file, durably.
     fn append(&self, file: &File, offset: u64, bytes: &[u8]) -> Result<(), ServiceError> {
-        let written = file.write_all_at(bytes, offset).and_then(|()| match cfg!(feature = "unsafe-no-sync") {
-            true => Ok(()),
-            false => file.sync_data(),
-        });
+        let written = file
+            .write_all_at(bytes, offset)
+            .and_then(|()| if cfg!(feature = "unsafe-no-sync") { Ok(()) } else { file.sync_data() });
         written.map_err(|error| self.trouble(&format!("write {} bytes of results", bytes.len()), &error))
     }
 
-    /// Has an output stored durably here, and by most masters. A disk that fails is no reason for the job to: it is held, and
-    /// another master may lead by then.
+    /// Stores an output durably on this master and on a quorum. A disk error does not fail the job: the job is held,
+    /// and another master may lead by the time it resumes.
     fn replicate(&self, blob: OutputBlob, bytes: &[u8]) -> Result<(), ServiceError> {
         let too_few = |message| ServiceError::new(Code::TooFewCopies, message);
         blobs::write(self.folder(), &blob, bytes)
@@ -744,11 +746,11 @@ struct Reader {
     log: Arc<ResultLog>,
     changed: watch::Receiver<()>,
     row: u64,
-    /// Of the last output.
+    /// The first row of the current output.
     first_row: u64,
-    /// The bytes that are not read yet.
+    /// The unread part of the current output.
     rest: BlobRange,
-    /// Bytes that the caller has already.
+    /// The bytes still to skip, which the caller already has.
     to_skip: u64,
     begun: bool,
     done: bool,
@@ -831,13 +833,14 @@ impl Reader {
                         beyond => Some(Err(beyond_end(beyond))),
                     };
                 }
-                // The log outlives its readers, and with it the sender.
+                // The sender belongs to the log, which outlives its readers.
                 Next::Wait => self.changed.changed().await.ok()?,
             }
         }
     }
 
-    /// Why results end here: those of a job that fails or is cancelled go before its readers hear of that.
+    /// Returns the real cause of a failed read. The outputs of a failed or cancelled job are deleted before its readers
+    /// learn of its end, so an `UnknownJob` error waits for that end.
     async fn reason_of(&mut self, error: ServiceError) -> ServiceError {
         while error.known_code() == Some(Code::UnknownJob) {
             self.changed.borrow_and_update();
@@ -862,11 +865,11 @@ impl Reader {
     fn skip(&mut self, mut bytes: Bytes) -> Bytes {
         let skipped = self.to_skip.min(bytes.len() as u64);
         self.to_skip -= skipped;
-        // At most their length.
+        // The cast is lossless, because `skipped` is at most the length of `bytes`.
         bytes.split_off(skipped as usize)
     }
 
-    /// True the first time.
+    /// Marks the stream as begun. Returns true on the first call.
     fn begin(&mut self) -> bool {
         !std::mem::replace(&mut self.begun, true)
     }
@@ -914,7 +917,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn segments_come_in_row_order_after_the_header() {
+    async fn segments_follow_header_in_row_order() {
         let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h")));
         put(&log, 2, "cd");
         put(&log, 0, "ab");
@@ -924,7 +927,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reader_waits_for_the_missing_segment() {
+    async fn reader_waits_for_missing_segment() {
         let log = Arc::new(ResultLog::in_memory(Bytes::new()));
         put(&log, 2, "cd");
         log.finish_rows(4);
@@ -937,7 +940,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_follows_the_shard_that_fails_the_job() {
+    async fn stream_stops_before_failed_shard() {
         let log = Arc::new(ResultLog::in_memory(Bytes::new()));
         put(&log, 4, "ef");
         log.end_before(3);
@@ -969,7 +972,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_caller_has_is_left_out() {
+    async fn read_from_skips_offset_bytes() {
         for offset in 0..=5 {
             let log = Arc::new(ResultLog::in_memory(Bytes::from_static(b"h")));
             put(&log, 0, "ab");
@@ -987,7 +990,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reader_of_outputs_that_went_with_their_job_hears_why() {
+    async fn deleted_output_reports_job_error() {
         let folder = tempfile::tempdir().expect("folder");
         let opened = quipu_master_store::Opened::on_disk(folder.path()).expect("opens");
         let place = DiskResults {
@@ -1000,7 +1003,7 @@ mod tests {
         };
         for (is_forgotten, code) in [(false, "cancelled"), (true, "unknown_job")] {
             let log = Arc::new(ResultLog::on_disk(Bytes::new(), place.clone()).expect("a log"));
-            // The store has no record of it any more.
+            // The store no longer has a record of this output.
             log.commit(0, 1, StoredRows::Record);
             let reader = tokio::spawn({
                 let log = Arc::clone(&log);
@@ -1017,7 +1020,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_error_ends_the_stream() {
+    async fn job_error_ends_stream() {
         let log = Arc::new(ResultLog::in_memory(Bytes::new()));
         log.finish_error(ServiceError::new(Code::Panic, "y"));
         assert_eq!(collect(&log).await.expect_err("error").code, "panic");

@@ -16,7 +16,7 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-/// A merged run stays in memory up to this part of what its namespace may take there.
+/// A merged run stays in memory while it takes at most one part in this many of its namespace's memory budget.
 const KEPT_PART: u64 = 3;
 
 impl RunStorage for DiskResults {
@@ -66,7 +66,7 @@ impl RunFile for SpilledRun {
     }
 }
 
-/// The memory and the file of a sort of rows.
+/// The memory budget and the spill file for sorting rows.
 pub struct SortSpill {
     place: DiskResults,
     charges: Vec<Charge>,
@@ -94,7 +94,7 @@ impl SortSpace for SortSpill {
     }
 }
 
-/// An error of the disk or of a quota, on its way through the merging of groups.
+/// Wraps a disk or quota error so that it can pass through the merging of groups.
 pub fn storage_error(error: ServiceError) -> ReduceError {
     ReduceError::Storage { code: error.known_code().unwrap_or(Code::SpoolWrite), message: error.message }
 }

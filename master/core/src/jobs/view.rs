@@ -6,7 +6,7 @@ use quipu_master_store::record::JobRecord;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::ids::JobId;
 
-/// The job as its record has it. Fields that only a running job has are empty.
+/// Returns the view of a job's record. Fields that only a running job has are empty.
 pub fn view_of(id: JobId, record: &JobRecord) -> JobView {
     let facts = &record.fixed;
     let verified = record.verified.unwrap_or_default();
@@ -48,7 +48,8 @@ pub fn view_of(id: JobId, record: &JobRecord) -> JobView {
     }
 }
 
-/// An unfinished job. Its record gets the counts of rows and shards only when it ends.
+/// Returns the view of an unfinished job. Its record gets the counts of rows and shards only when it ends, so they come
+/// from `progress`.
 pub fn view_with_progress(id: JobId, record: &JobRecord, progress: &Progress) -> JobView {
     let mut view = view_of(id, record);
     (view.rows_done, view.shards.done) = (progress.rows(), progress.shards);

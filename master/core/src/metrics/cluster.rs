@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
-/// Workers with metrics of their own at most: each has ten lines. The others are in the sums.
+/// The maximum number of workers with their own metrics, at ten lines each. The others appear only in the totals.
 pub const NODES_EXPORTED_MAX: usize = 1_000;
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl Collector for NodesCollector {
                 by_state.insert((role_name(role), state.name()), 0);
             }
         }
-        // Who has gone is in the counters of workers.
+        // Departed workers are counted by `quipu_workers_lost` and `quipu_workers_left`.
         for node in nodes.iter().filter(|node| !node.state.is_gone()) {
             *by_state.entry((role_name(node.role), node.state.name())).or_default() += 1;
         }

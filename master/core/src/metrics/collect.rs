@@ -16,7 +16,7 @@ where
     ConstGauge::new(value).encode(metric)
 }
 
-/// The encoder adds `_total` to the name.
+/// Encodes a counter. The encoder adds `_total` to the name.
 pub fn counter<V>(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: V) -> fmt::Result
 where
     ConstCounter<V>: EncodeMetric,

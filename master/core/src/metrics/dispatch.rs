@@ -11,30 +11,30 @@ use std::time::Duration;
 
 const TIERS: usize = EvalTier::ALL.len();
 
-/// Clones share their counters, and every incarnation of a dispatcher continues them.
+/// The dispatcher's metrics. Clones share their counters, so the counts continue across restarts of the dispatcher.
 #[derive(Clone, Debug)]
 pub struct DispatchMetrics {
     granted: Counter,
     adopted: Counter,
     retried: Counter,
     speculative: Counter,
-    /// In the order of [`AttemptCounts::outcomes`].
+    /// Ended attempts, in the order of [`AttemptCounts::outcomes`].
     outcomes: ByLabel<Counter, 7>,
     pub shards_completed: Counter,
     pub rows: Counter,
     pub rows_failed: Counter,
     pub runs_lost: Counter,
     pub relayed_bytes: Counter,
-    /// In the order of [`EvalTier::ALL`], like `tier_us`.
+    /// Evaluated rows, in the order of [`EvalTier::ALL`], like `execution`.
     tier_rows: ByLabel<Counter, TIERS>,
     execution: ByLabel<AtomicHistogram, TIERS>,
-    /// From a job's acceptance to its first lease.
+    /// The time from a job's acceptance to its first lease.
     pub job_queue: AtomicHistogram,
-    /// From a job's acceptance to its end.
+    /// The time from a job's acceptance to its end.
     pub job_duration: AtomicHistogram,
-    /// From sending a lease to the worker's answer that it has arrived.
+    /// The time from sending a lease to the worker's acknowledgement.
     pub round_trip: AtomicHistogram,
-    /// Workers whose connection was lost with work or without a drain.
+    /// Workers whose connection was lost before they had drained.
     pub workers_lost: Counter,
     pub workers_left: Counter,
     pub starts: Counter,
@@ -85,7 +85,7 @@ impl DispatchMetrics {
         }
     }
 
-    /// A worker has executed a shard, whether its output counts or not.
+    /// Counts a shard that a worker has executed, whether or not its output is accepted.
     pub fn executed(&self, output: &ShardOutput, busy_us: u64) {
         let tier = output.tier as usize;
         self.tier_rows.at(tier).inc_by(output.rows);

@@ -12,7 +12,8 @@ use quipu_spec::access::Namespace;
 use std::fmt;
 use std::sync::Arc;
 
-/// Namespaces with metrics of their own at most, the first ones to have had a job: each has about ten lines.
+/// The maximum number of namespaces with their own metrics, at about ten lines each. The first ones to have had a job
+/// are exported.
 pub const NAMESPACES_EXPORTED_MAX: usize = 100;
 /// The label under which the other namespaces are summed up; no namespace can have this name.
 pub(super) const OTHERS: &str = "_other";
@@ -68,7 +69,7 @@ fn labels(namespace: &str, state: JobState) -> [(&'static str, &str); 2] {
     [("namespace", namespace), ("state", state.name())]
 }
 
-/// Metrics by namespace, the last ones summed up.
+/// Returns the counts by namespace, with those beyond the limit summed under [`OTHERS`].
 fn by_namespace(counts: Vec<(Namespace, JobCounts)>) -> Vec<(String, JobCounts)> {
     let mut named: Vec<(String, JobCounts)> = Vec::new();
     let mut others = None;
@@ -88,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_namespaces_share_a_line() {
+    fn excess_namespaces_are_summed() {
         let name = |number: usize| -> Namespace { format!("ns-{number}").parse().expect("a name") };
         let mut queued = JobCounts { submitted: 3, ..JobCounts::default() };
         queued.states[JobState::Queued as usize] = 3;

@@ -10,10 +10,10 @@ use quipu_master_store::record::RunHistory;
 use std::fmt;
 use std::sync::Arc;
 
-/// Schedules with metrics of their own at most, the oldest: each has seven lines.
+/// The maximum number of schedules with their own metrics, at seven lines each. The oldest are exported.
 pub const SCHEDULES_EXPORTED_MAX: usize = 100;
 
-/// A line of the export: of a schedule, or of all that have none.
+/// The exported values of one schedule, or the sum of all schedules beyond the limit.
 #[derive(Debug, Default, PartialEq)]
 struct Line {
     schedule: String,
@@ -22,7 +22,7 @@ struct Line {
     failures_in_a_row: u64,
 }
 
-/// Reads the figures that the dispatcher has of the schedules that it follows.
+/// Reads the dispatcher's figures of schedules at each scrape.
 pub struct SchedulesCollector {
     pub jobs: Arc<JobTable>,
 }
@@ -84,7 +84,7 @@ mod tests {
     use quipu_spec::ids::ScheduleId;
 
     #[test]
-    fn schedules_beyond_the_limit_share_a_line_that_shows_the_worst() {
+    fn excess_schedules_are_aggregated() {
         let figures = |number: usize| ScheduleFigures {
             schedule: ScheduleId(number as u64),
             namespace: Namespace::default(),

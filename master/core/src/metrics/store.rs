@@ -11,7 +11,7 @@ use quipu_spec::access::Namespace;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-/// The label of callers who see all namespaces; no namespace can be taken for it.
+/// The label for memory charged to callers who see all namespaces. No namespace can have this name.
 const OF_ALL: &str = "_all";
 
 /// Reads the store's size at each scrape.
@@ -79,7 +79,7 @@ impl Collector for StoreCollector {
     }
 }
 
-/// The bytes of each namespace and kind; namespaces beyond the limit share their lines.
+/// Returns the bytes of each namespace and kind, with the namespaces beyond the limit summed under [`OTHERS`].
 fn by_namespace<'a, N, const KINDS: usize>(
     kinds: [&'a str; KINDS],
     accounts: &'a [(N, [u64; KINDS])],

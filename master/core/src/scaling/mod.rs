@@ -18,13 +18,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-/// Steps the policy whenever it is asked.
+/// Steps the scaling policy on each request.
 pub struct Autoscaler {
     config: ScaleConfig,
     jobs: Arc<JobTable>,
     nodes: Arc<NodeTable>,
     started: Instant,
-    /// With the term that it belongs to.
+    /// The policy, with the leader's term that it belongs to.
     policy: Mutex<Option<(u64, ScalePolicy)>>,
 }
 
@@ -34,7 +34,7 @@ impl Autoscaler {
         Arc::new(Self { config, jobs, nodes, started: Instant::now(), policy: Mutex::default() })
     }
 
-    /// `None` unless this master leads.
+    /// Steps the policy and returns its answer, or `None` unless this master leads.
     pub fn view(&self, bounds: ScaleBounds) -> Option<ScaleView> {
         let (term, load) = (self.nodes.term()?, self.load());
         let mut policy = self.policy.lock().unwrap_or_else(PoisonError::into_inner);
@@ -67,7 +67,7 @@ impl Autoscaler {
         let stages = self.jobs.attempts.figures(entry.id, |figures| figures.backlog());
         let stages = stages.unwrap_or(StageBacklog { shards: 1, ..StageBacklog::default() });
         // A job that waits for these totals is not active, and reads the same rows afterwards.
-        let owner_us = stages.pass_us.filter(|_| entry.totals_for.is_some()).unwrap_or(0.0);
+        let owner_us = if entry.totals_for.is_some() { stages.pass_us.unwrap_or(0.0) } else { 0.0 };
         JobBacklog {
             work_ms: stages.work_us.map(|own_us| (own_us + owner_us) / 1e3),
             shards: stages.shards,

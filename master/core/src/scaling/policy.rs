@@ -1,24 +1,24 @@
 //! Computes the number of workers from the backlog. Pure: time and measurements are arguments.
 //!
-//! Each job needs its remaining work divided by its remaining time, in slots. That quotient is constant while the job is
-//! on schedule, so the number does not sink as the backlog does. It rises immediately, and falls only after a cooldown.
-//! Autoscalers choose which workers to stop, so it does not fall at all while any worker holds runs.
+//! Each job needs its remaining work divided by its remaining time, in slots. That quotient is constant while the job
+//! is on schedule, so the number does not sink as the backlog does. It rises immediately, and falls only after a
+//! cooldown. Autoscalers choose which workers to stop, so it does not fall at all while any worker holds runs.
 
 use quipu_api::scale::{ScaleBounds, ScaleReason, ScaleView};
 use quipu_node::config::ScaleConfig;
 use std::collections::VecDeque;
 
-/// The remaining time of a late job. New workers would not start in less.
+/// The remaining time assumed for a late job, in milliseconds. New workers would not start any sooner.
 const TIME_LEFT_MIN_MS: u64 = 5_000;
 
 /// An active job that is not paused.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JobBacklog {
-    /// The slot time of all its unfinished stages; `None` before its size and a rate are known.
+    /// The slot time of the job's unfinished stages; `None` before its size and a rate are known.
     pub work_ms: Option<f64>,
-    /// The most shards that it can run at once.
+    /// The most shards that the job can run at once.
     pub shards: u64,
-    /// Whether stopping a worker would lose runs that it needs.
+    /// Whether stopping a worker would lose runs that the job needs.
     pub holds_runs: bool,
     pub age_ms: u64,
     pub deadline_ms: Option<u64>,
@@ -39,17 +39,18 @@ pub struct ClusterLoad {
 /// The state of one leader's term.
 #[derive(Debug)]
 pub struct ScalePolicy {
-    /// Times and needs within the cooldown; the needs descend.
+    /// The peaks of demand within the cooldown, as time and number of workers, in descending order of workers.
     peaks: VecDeque<(u64, u32)>,
     slots_per_worker: f64,
-    /// The last answer, before its bounds.
+    /// The last answer, before the bounds were applied.
     held: u32,
-    /// The most workers that have run since jobs began to hold runs. A dip must not count, or it would stop further holders.
+    /// The highest worker count since jobs began to hold runs. It ignores dips, which would otherwise stop further
+    /// holders.
     holders: u32,
 }
 
 impl ScalePolicy {
-    /// A new leader has measured nothing, so it keeps the present workers for one cooldown.
+    /// Creates the policy of a new leader. It has measured nothing, so it keeps the present workers for one cooldown.
     pub fn new(now_ms: u64, workers: u32) -> Self {
         Self { peaks: VecDeque::from([(now_ms, workers)]), slots_per_worker: 1.0, held: workers, holders: 0 }
     }
@@ -113,7 +114,7 @@ mod tests {
     const CONFIG: ScaleConfig =
         ScaleConfig { workers_min: 0, workers_max: 100, finish_within_ms: 60_000, down_after_ms: 60_000 };
 
-    /// A job of this many slot seconds.
+    /// Returns a job with `slot_s` slot seconds of work.
     fn job(slot_s: u64) -> JobBacklog {
         JobBacklog { work_ms: Some(slot_s as f64 * 1e3), shards: u64::MAX, ..JobBacklog::default() }
     }
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_follow_work_time_and_bounds() {
+    fn wanted_workers_follow_backlog() {
         let (free, bounded) = (ScaleBounds::default(), ScaleBounds { min: Some(2), max: Some(8) });
         let one_block = JobBacklog { shards: 1, ..job(1_000_000) };
         for (jobs, bounds, expected) in [
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_keeps_the_workers_for_one_cooldown() {
+    fn new_leader_keeps_workers_for_cooldown() {
         let mut policy = ScalePolicy::new(0, 5);
         let mut wanted = |now_ms| policy.step(now_ms, &ClusterLoad::default(), &CONFIG, ScaleBounds::default()).wanted;
         assert_eq!([wanted(0), wanted(59_999), wanted(60_000)], [5, 5, 0]);
@@ -166,7 +167,7 @@ mod tests {
 
     /// Jobs arrive at random, rates are measured with 30 % of noise, and workers of one slot start after 20 s.
     #[test]
-    fn sim_no_worker_is_stopped_within_a_cooldown_of_its_need() {
+    fn sim_scale_down_waits_for_cooldown() {
         for seed in 1..=200_u64 {
             let mut state = seed;
             let mut below = |bound: u64| {

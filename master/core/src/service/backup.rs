@@ -12,9 +12,9 @@ use quipu_net::tasks;
 use std::io::{self, BufWriter, Write};
 use tokio::sync::{Semaphore, mpsc};
 
-/// Pieces that wait for the client.
+/// The maximum number of chunks buffered for the client.
 const PIECES_MAX: usize = 4;
-/// Each backup has a thread, and keeps the room of what is forgotten meanwhile.
+/// Limits concurrent backups. Each takes a thread, and pins the disk space of jobs that are forgotten meanwhile.
 static BACKUPS: Semaphore = Semaphore::const_new(2);
 
 struct PieceWriter(mpsc::Sender<Result<Bytes, ServiceError>>);
@@ -45,7 +45,7 @@ impl MasterService {
         tasks::spawn_blocking(move || {
             let _turn = turn;
             if let Err(error) = backup.write(BufWriter::with_capacity(PIECE_BYTES, PieceWriter(pieces.clone()))) {
-                // A client that has gone has no use for the reason.
+                // The send fails only if the client has disconnected.
                 let _ = pieces.blocking_send(Err(ServiceError::new(Code::Store, format!("write the backup: {error}"))));
             }
         });

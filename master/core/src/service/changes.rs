@@ -12,14 +12,14 @@ use quipu_spec::ids::JobId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Jobs that are changed with one commit: others' commands wait no longer than that takes.
+/// The maximum number of jobs changed in one commit, which bounds how long other commands wait.
 const COMMIT_JOBS_MAX: usize = 5_000;
-/// How long a request waits until the ends of these are recorded.
+/// How long a request waits for the ends of cancelled jobs to be recorded.
 const ENDED_WITHIN: Duration = Duration::from_secs(30);
-/// Jobs of the index that are looked at while others wait for it.
+/// The number of jobs read from the index while holding its lock.
 const INDEX_CHUNK: usize = 4_096;
 
-/// Jobs, and whether each was changed, or why it can't be.
+/// For each job, whether it was changed, or why it can't be.
 type Outcomes = Vec<(JobId, Result<bool, ServiceError>)>;
 
 impl MasterService {
@@ -46,7 +46,7 @@ impl MasterService {
                 match outcome {
                     Ok(is_changed) => answer.changed += u64::from(is_changed),
                     Err(error) if named.contains(&job) => answer.refuse(job, error),
-                    // It is not what it was when it was selected.
+                    // The job's state has changed since it was selected.
                     Err(_) => {}
                 }
             }
@@ -78,7 +78,7 @@ impl MasterService {
 
     /// Pauses or resumes a namespace, or the whole queue.
     pub(super) async fn pause(&self, namespace: Option<Namespace>, paused: bool) -> Result<(), ServiceError> {
-        // One after the other: the index gets what is recorded last.
+        // Serialise these changes, so that the index ends with the state that was recorded last.
         let _one = self.jobs.pausing.lock().await;
         let command = Command::PauseQueue { namespace, paused };
         self.store().decide(vec![command]).await.map_err(store_error)?;
@@ -93,14 +93,14 @@ impl MasterService {
     }
 
     fn tell_of_changes(&self) {
-        // A dispatcher that is being started reads the index.
+        // A dispatcher that is still starting reads the index itself.
         if let Some(dispatcher) = &*self.dispatcher.borrow() {
             dispatcher.jobs_changed();
         }
     }
 
-    /// The selected jobs, each once, newest first: if the next ones in the queue were cancelled first, those after them
-    /// would be opened in their place.
+    /// Returns the selected jobs without duplicates, newest first. If the head of the queue were cancelled first, the
+    /// jobs behind it would be opened needlessly.
     fn select(&self, selection: &JobSelection, change: JobChange) -> (Vec<JobId>, ChangedJobs) {
         let JobSelection { jobs, states, labels, name, namespace, schedule } = selection.clone();
         let named = JobQuery { states, labels, name, namespace, schedule, ..JobQuery::default() };
@@ -136,7 +136,7 @@ impl MasterService {
         (found, answer)
     }
 
-    /// Finds at most so many jobs that match a query, up to the last one in its order.
+    /// Appends to `found` at most `most` jobs that match a query, stopping after `last` in the query's order.
     fn find(&self, query: &JobQuery, last: JobId, most: usize, found: &mut Vec<JobId>) {
         let (mut after, end) = (query.after, found.len().saturating_add(most));
         let is_behind = |job: JobId| if query.newest_first { job < last } else { job > last };
@@ -157,7 +157,8 @@ impl MasterService {
         }
     }
 
-    /// Whether a job matches a query, apart from its namespace. Its record is read only if the index does not tell.
+    /// Returns whether a job matches a query, apart from its namespace. Reads the job's record only if the index cannot
+    /// decide.
     fn fits(&self, query: &JobQuery, job: JobId, recorded: JobState) -> bool {
         let has = |state| query.states.is_empty() || query.states.contains(&state);
         // Running is not a durable state: the index has such a job as queued.
@@ -166,11 +167,11 @@ impl MasterService {
         if is_told && (!has(recorded) || !needs_record) {
             return has(recorded);
         }
-        // It may have been removed since the index was read.
+        // The job may have been removed since the index was read.
         self.view(job).is_ok_and(|view| query.fits(&view))
     }
 
-    /// Cancels jobs, and waits until their ends are recorded and published; gives how many were cancelled.
+    /// Cancels jobs, and waits until their ends are recorded and published. Returns the number cancelled.
     pub(super) async fn end_jobs(&self, jobs: &[JobId]) -> Result<u64, ServiceError> {
         let mut restarts = self.dispatcher.clone();
         restarts.mark_unchanged();
@@ -179,7 +180,7 @@ impl MasterService {
             return Ok(0);
         }
         if let Some(trouble) = self.store().failure() {
-            // Their ends could not be recorded.
+            // The store has failed, so the jobs' ends could not be recorded.
             return Err(store_error(trouble));
         }
         self.dispatcher()?.cancel(open.clone())?;
@@ -204,7 +205,7 @@ impl MasterService {
     }
 
     async fn until_over(&self, job: JobId) {
-        // Asked before, too: most of many have ended by then, and need no notifier.
+        // Check before creating a notifier too: in a large batch, most jobs have already ended.
         while !self.jobs.is_over(job) {
             let notifier = self.jobs.notifier(job);
             let notified = notifier.notified();
@@ -241,7 +242,7 @@ impl MasterService {
     }
 }
 
-/// Why nothing of a job is leased, for people.
+/// Returns the message that explains why a job is paused, and how to resume it.
 pub(super) fn explain_pause(job: JobId, by: &PausedBy) -> String {
     match by {
         PausedBy::Job => format!("the job is paused: resume it with `quipu job resume {job}`"),

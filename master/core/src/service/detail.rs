@@ -25,7 +25,8 @@ use std::collections::BTreeMap;
 const NODE_ATTEMPTS_MAX: usize = 50;
 
 impl MasterService {
-    /// Compiles a job. Returns its program, unless that is no longer accepted, and its client's warnings with its own.
+    /// Compiles a job. Returns its program, or `None` if the spec no longer compiles, and the warnings of both the
+    /// client and the compiler.
     pub(super) fn review(&self, spec: &JobSpec) -> (Option<JobProgram>, Vec<String>) {
         let limits = &self.opener.admission.get().limits.formula;
         let (spec, passes) = with_placeholders(spec, limits).unwrap_or_else(|_| (spec.clone(), Vec::new()));
@@ -117,7 +118,7 @@ impl MasterService {
         JobTally { paused: self.paused(wanted), ..JobTally::new(counts.collect()) }
     }
 
-    /// The sums of everything that is stored.
+    /// Returns the storage totals over all namespaces.
     fn storage(&self) -> StorageView {
         let ledger = &self.opener.ledger;
         let room = ledger.disk().room();
@@ -137,7 +138,7 @@ impl MasterService {
         Ok(self.jobs.attempts.of_job(job, unix_ms()))
     }
 
-    /// The progress of a job that is not served, if this leader has run any of its stages.
+    /// Returns the progress of a job that is not served, if this leader has run any of its stages.
     pub(super) fn staged_progress(&self, job: JobId) -> Option<StagedProgress> {
         self.jobs.attempts.figures(job, JobFigures::progress).flatten()
     }
@@ -147,8 +148,8 @@ impl MasterService {
     }
 }
 
-/// The running ones of these jobs, at most [`RUNNING_TOLD_MAX`] of each namespace, since a watcher may see only one; and how
-/// many there are.
+/// Returns the running jobs among `views`, and their total number. The cap of [`RUNNING_TOLD_MAX`] applies per
+/// namespace, since a watcher may see only one namespace.
 fn running(views: impl Iterator<Item = JobView>) -> (Vec<RunningJob>, u64) {
     let (mut jobs, mut count) = (Vec::new(), 0);
     let mut told: BTreeMap<Namespace, usize> = BTreeMap::new();
@@ -164,7 +165,7 @@ fn running(views: impl Iterator<Item = JobView>) -> (Vec<RunningJob>, u64) {
     (jobs, count)
 }
 
-/// How a job's only formula is evaluated; `None` for several formulas, or if it is no longer accepted.
+/// Describes how a job's only formula is evaluated. Returns `None` if the job has several formulas.
 fn form(program: &JobProgram) -> Option<FormulaForm> {
     let (form, columns) = program.form()?;
     Some(FormulaForm {
@@ -185,7 +186,7 @@ mod tests {
     use quipu_spec::job::JobSpec;
 
     #[test]
-    fn many_jobs_of_one_namespace_do_not_hide_those_of_another() {
+    fn running_jobs_are_capped_per_namespace() {
         let mut spec: JobSpec = serde_json::from_str("{\"kind\":{\"eval\":{\"formulas\":[]}}}").unwrap();
         let mut job = |id, namespace: &str| {
             spec.queue.namespace = namespace.parse().unwrap();
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn form_of_a_formula_names_its_type_its_columns_and_its_instructions() {
+    fn form_describes_compiled_formula() {
         let axes = r#"[{"name":"unused","values":{"list":[{"int":1}]}},
             {"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]"#;
         let form = form_of(&format!(r#"{{"sweep":{{"formula":"x * 2","name":"r","axes":{axes}}}}}"#)).unwrap();
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn formula_without_a_typed_form_says_why_and_several_have_none() {
+    fn form_without_instructions_gives_reason() {
         let form = form_of(r#"{"eval":{"formulas":["len((1, 2))"]}}"#).unwrap();
         assert_eq!(form.value_type.as_deref(), Some("int"));
         assert!(form.lines.is_empty() && form.because.is_some());

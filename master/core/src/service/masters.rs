@@ -6,7 +6,7 @@ use quipu_api::service::{MasterChange, MasterView, ServiceError};
 /// The members of a replicated job log.
 #[async_trait]
 pub trait MasterGroup: Send + Sync {
-    /// Returns the state of each member, and of this master if it is none.
+    /// Returns the state of each member, and of this master if it is not a member.
     fn views(&self) -> Vec<MasterView>;
 
     /// Adds or removes a member, or makes it the leader.

@@ -62,18 +62,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Watchers get at most ten changes a second.
+/// The minimum interval between the updates sent to a watcher.
 const WATCH_PERIOD: Duration = Duration::from_millis(100);
 /// How often a watcher checks the progress of the totals that its job waits for.
 const TOTALS_WATCH_PERIOD: Duration = Duration::from_millis(500);
-/// Parts of jobs (formulas, variables, values) of one request that are checked on the runtime's thread; more are checked on
-/// a blocking thread.
+/// The maximum number of parts (formulas, variables, values) in a request that is checked on the runtime's thread.
+/// Larger requests are checked on a blocking thread.
 const PREPARED_AT_ONCE_MAX: usize = 32;
-/// Bytes of a definition that take about as long as another part.
+/// The bytes of a function definition that count as one part, since they take about as long to check.
 const DEFINED_AT_ONCE: usize = 256;
 /// Memory of a spec, as a multiple of its JSON: it is parsed, and may be compiled.
 const SPEC_FACTOR: u64 = 6;
-/// Ids that are read from the index at once while jobs are listed.
+/// The number of ids read from the index at a time while jobs are listed.
 const LIST_CHUNK: usize = 256;
 
 /// The master's service for clients. Cheap to clone.
@@ -84,9 +84,9 @@ pub struct MasterService {
     pub nodes: Arc<NodeTable>,
     pub opener: JobOpener,
     pub tokens: Arc<TokenTable>,
-    /// Workers without the secret; none where there is no link.
+    /// The workers that joined with a token; `None` if the master has no link.
     pub joined: Option<Arc<JoinedWorkers>>,
-    /// Who shares the job log, where several do.
+    /// The masters that share the job log, if it is replicated.
     pub masters: Option<Arc<dyn MasterGroup>>,
     pub eval: Arc<EvalEngine>,
     pub scaler: Arc<Autoscaler>,
@@ -114,7 +114,7 @@ impl MasterService {
         self.opener.admission.get()
     }
 
-    /// A job, whether it is served or not.
+    /// Returns the view of a job, whether it is served or not.
     pub fn view(&self, job: JobId) -> Result<JobView, ServiceError> {
         if let Some(entry) = self.jobs.get(job) {
             return Ok(entry.view());
@@ -126,7 +126,7 @@ impl MasterService {
         } else {
             view_with_progress(job, &record, &self.store().progress(job).map_err(store_error)?)
         };
-        let progress = self.staged_progress(job).filter(|_| view.state != JobState::Succeeded);
+        let progress = if view.state == JobState::Succeeded { None } else { self.staged_progress(job) };
         Ok(JobView { paused, progress, ..view })
     }
 
@@ -137,13 +137,13 @@ impl MasterService {
         }
     }
 
-    /// Memory for the spec of a job, until the charge is dropped.
+    /// Reserves memory for a job's spec, until the charge is dropped.
     fn charge_spec(&self, job: JobId) -> Result<Charge, ServiceError> {
         let record = self.store().job(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         self.charge_specs(Some(&record.fixed.namespace), record.fixed.spec_bytes)
     }
 
-    /// Memory for specs of so many bytes of JSON.
+    /// Reserves memory for specs with `bytes` bytes of JSON.
     fn charge_specs(&self, namespace: Option<&Namespace>, bytes: u64) -> Result<Charge, ServiceError> {
         let charged = self.opener.ledger.memory().charge(HeldKind::Bodies, namespace, bytes * SPEC_FACTOR);
         charged.map_err(|over| {
@@ -152,7 +152,7 @@ impl MasterService {
         })
     }
 
-    /// Submits one job, and gives it as it is then.
+    /// Submits one job, and returns its view just after acceptance.
     async fn accept_one(&self, request: SubmitRequest, origin: JobOrigin) -> Result<JobView, ServiceError> {
         let answer = self.accept(vec![request], origin).await?.pop();
         let (job, spec) = answer.unwrap_or_else(|| Err(undecided()))?;
@@ -164,7 +164,8 @@ impl MasterService {
         Ok(view.unwrap_or_else(|_| JobView::queued(job, &spec, unix_ms())))
     }
 
-    /// Reads more than a record, or compiles a formula, where other requests do not wait for that.
+    /// Runs `work` on a blocking thread, so that reading several records or compiling a formula delays no other
+    /// request.
     async fn on_blocking_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, ServiceError> + Send + 'static,
@@ -176,7 +177,7 @@ impl MasterService {
         })
     }
 
-    /// Submits many, with one wait for the disk; gives what was accepted.
+    /// Submits jobs with a single commit. Returns the id and spec of each accepted job, or its error.
     async fn accept(
         &self,
         requests: Vec<SubmitRequest>,
@@ -192,7 +193,7 @@ impl MasterService {
         for request in &requests {
             *more.entry(request.spec.queue.namespace.clone()).or_default() += 1;
         }
-        // They all come from one request, and so with one token.
+        // All jobs come from one request, and so have the same token.
         let token = requests.first().and_then(|request| request.token);
         let _arriving = self.jobs.make_room(&self.admission(), token.map_or(Opener::Cluster, Opener::Token), more)?;
         let parent = requests.iter().find_map(|request| request.traceparent.as_deref()?.parse().ok());
@@ -238,12 +239,11 @@ impl MasterService {
             admission.fail(&refused.code, &refused.message);
         }
         drop(admission);
-        let outcomes = match commands.is_empty() {
-            true => Vec::new(),
-            false => {
-                let _commit = commit(commands.len(), trace);
-                self.store().decide(commands).await.map_err(store_error)?
-            }
+        let outcomes = if commands.is_empty() {
+            Vec::new()
+        } else {
+            let _commit = commit(commands.len(), trace);
+            self.store().decide(commands).await.map_err(store_error)?
         };
         let (mut outcomes, mut is_submitted) = (outcomes.into_iter(), false);
         let mut answers: Vec<_> = checked
@@ -276,7 +276,8 @@ impl MasterService {
         Ok(answers.into_iter().map(|answer| answer.and_then(with_job)).collect())
     }
 
-    /// A key is not used for another body where another version has taken the same spec. Reads the store.
+    /// Turns `KeyReused` into `Known` if a master of another version accepted the same spec under that key. Reads the
+    /// store.
     fn recognise(&self, outcome: &mut CommandOutcome, spec: &JobSpec) {
         if let CommandOutcome::KeyReused(id) = *outcome
             && let Ok(Some(record)) = self.store().job(JobId(id))
@@ -286,7 +287,7 @@ impl MasterService {
         }
     }
 
-    /// The jobs that match a query. Reads the index in chunks.
+    /// Returns the jobs that match a query. Reads the index in chunks.
     fn list(&self, query: &JobQuery) -> Result<Vec<JobView>, ServiceError> {
         let (mut found, mut after) = (Vec::new(), query.after);
         let dependents = query.dependents_of.map(|job| self.dependents(job, query.namespace.as_ref())).transpose()?;
@@ -318,8 +319,8 @@ impl MasterService {
         }
     }
 
-    /// The jobs that wait or waited for this one, directly or not; of those that were tried again, the last tries. Reads
-    /// the records of all later jobs that have waited for others.
+    /// Returns the direct and indirect dependents of `job`, each as its last retry. Reads the records of all later jobs
+    /// that have dependencies.
     fn dependents(&self, job: JobId, namespace: Option<&Namespace>) -> Result<BTreeSet<JobId>, ServiceError> {
         if self
             .jobs
@@ -351,7 +352,7 @@ impl MasterService {
         }
     }
 
-    /// Waits until a job is served or has ended; returns its entry where there is one.
+    /// Waits until a job is served or has ended. Returns its entry, if it has one.
     async fn until_served(&self, job: JobId) -> Result<Option<Arc<JobEntry>>, ServiceError> {
         loop {
             let notifier = self.jobs.notifier(job);
@@ -369,7 +370,7 @@ impl MasterService {
     }
 }
 
-/// The size of a spec, on which the time to check it depends.
+/// Returns the size of a spec in parts, which determines how long it takes to check.
 fn parts(spec: &JobSpec) -> usize {
     let of_kind = match &spec.kind {
         JobKind::Eval { formulas } => formulas.len(),
@@ -377,7 +378,7 @@ fn parts(spec: &JobSpec) -> usize {
         JobKind::Sweep { axes, .. } => axes.iter().map(|axis| listed(&axis.values)).sum(),
         JobKind::Sample { draws, correlations, .. } => draws.len() + correlations.len(),
     };
-    // Modules are compiled.
+    // Definitions count by length, because WebAssembly modules are compiled.
     let defined = spec.symbols.definitions.iter().map(|definition| definition.len() / DEFINED_AT_ONCE).sum::<usize>();
     let looked_up = spec.lookups.values().map(|lookup| lookup.table.schema.columns.len()).sum::<usize>();
     let added = looked_up + spec.aggregates.len() + spec.by.len() + spec.all_draws().flat_map(Draw::formulas).count();
@@ -427,7 +428,7 @@ fn accepted(outcome: CommandOutcome) -> Result<JobId, ServiceError> {
     }
 }
 
-/// Goes on when the client goes away: what follows a commit must not be left out.
+/// Runs `work` to completion even if the client disconnects, because the steps after a commit must not be skipped.
 async fn to_its_end<T: Send + 'static>(
     work: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
 ) -> Result<T, ServiceError> {
@@ -449,7 +450,7 @@ impl JobService for MasterService {
             return Err(store_error(trouble));
         }
         if !self.nodes.rivals().is_empty() && !self.nodes.has_worker() {
-            // Anybody may ask this, so it names nobody.
+            // This endpoint is unauthenticated, so the message names no node.
             let message = "it has no worker, and the cluster has another master with a separate store";
             return Err(ServiceError::new(Code::NotReady, message));
         }
@@ -531,9 +532,9 @@ impl JobService for MasterService {
         let mut spec = self.on_blocking_thread(move |service| service.spec(job)).await?;
         spec.name = Some(format!("verification of job {job}"));
         (spec.queue.not_before_ms, spec.queue.after, spec.queue.verify_permille) = (None, Vec::new(), 0);
-        // Who wanted to hear of the job has heard, and may be on no allowed host any more.
+        // The webhook was already notified of the job, and its host may no longer be allowed.
         spec.queue.notify = None;
-        // Its shards only compare their files.
+        // A verification only compares the files of its shards, and commits nothing.
         spec.commit = None;
         let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: None };
         let (service, origin) = (self.clone(), JobOrigin::Recheck { job, permille });
@@ -580,8 +581,9 @@ impl JobService for MasterService {
         let view = self.view(job)?;
         let paused = self.jobs.index(|index| index.paused_by(job)).map(|by| changes::explain_pause(job, &by));
         let mut lines = Vec::from_iter(paused);
-        let totals = self.jobs.index(|index| index.awaited_totals(job)).filter(|_| view.state == JobState::Waiting);
-        if let Some(totals) = totals {
+        if view.state == JobState::Waiting
+            && let Some(totals) = self.jobs.index(|index| index.awaited_totals(job))
+        {
             lines.push(format!("workers are computing its totals, as job {totals}"));
             lines.extend(self.explain(totals).await.unwrap_or_default());
             return Ok(lines);
@@ -691,7 +693,8 @@ impl JobService for MasterService {
         self.opener.ledger.disk().check()?;
         let uploads = self.opener.uploads.as_ref().ok_or_else(no_uploads)?;
         let upload = match digest {
-            // Other masters have no part of it before its end.
+            // Jobs may read an unfinished upload only on a single master, since the others get no part of it before its
+            // end.
             Some(digest) => uploads.receive_announced(namespace, digest, !self.store().is_shared(), bytes).await?,
             None => uploads.receive(namespace, bytes).await?,
         };
@@ -870,7 +873,7 @@ impl MasterService {
         self.joined.as_deref().ok_or_else(none)
     }
 
-    /// The results of a job that is not served any more.
+    /// Streams the results of a job that is no longer served.
     fn ended_results(
         &self,
         job: JobId,
@@ -889,13 +892,13 @@ impl MasterService {
             return Ok(stream::iter([Err(error)]).boxed());
         };
         if let Some(blob) = self.opener.lost_outputs(job)?.first() {
-            // Its files also go when it is forgotten meanwhile.
+            // A concurrent `forget` also removes the files, so report an unknown job first.
             return self.view(job).and(Err(blob.lost()));
         }
         let disk = self.opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
         let read = |head| Arc::new(ResultLog::ended(disk, head).map_err(store_error)?).read_from(offset);
         match head {
-            // Whoever sends it would charge a long piece a second time.
+            // Split the document into chunks, because the server would charge a large buffer a second time.
             ResultHead::Document(document) if bytes > 0 => {
                 let whole = read(ResultHead::Document(charged_bytes(document, charge)))?;
                 Ok(whole.flat_map(|piece| stream::iter(in_pieces(piece))).boxed())
@@ -904,7 +907,7 @@ impl MasterService {
         }
     }
 
-    /// Why a job that is not served is in its state.
+    /// Explains why a job that is not served is in its state.
     fn explain_unserved(&self, view: &JobView) -> Vec<String> {
         match view.state {
             JobState::Scheduled => {
@@ -933,7 +936,7 @@ impl MasterService {
                         "waiting for the concurrency limit {name} (at most {jobs} running in this namespace)"
                     )];
                 }
-                // Nothing of what others have submitted.
+                // Reveal no jobs of other namespaces.
                 let (ahead, first) = self.jobs.index(|index| index.ahead_of(view.id, JOBS_NAMED_MAX));
                 let named = if ahead > 0 { format!(": {}", name_jobs(&first, ahead)) } else { String::new() };
                 vec![format!(
@@ -987,7 +990,7 @@ impl Watching {
                     None => return self.service.view(self.job).ok(),
                 }
             };
-            // When a job is tried again, its entry is replaced.
+            // A retry replaces the job's entry.
             let waits_again = entry.view().state == JobState::Scheduled;
             if waits_again {
                 self.entry = None;

@@ -43,7 +43,7 @@ pub(super) async fn add(
     let is_known =
         || key.as_ref().is_some_and(|(key, _)| matches!(store.kv().get(Table::Keys, key.as_bytes()), Ok(Some(_))));
     let room = match room(service, namespace, json.len() as u64) {
-        // It was added before: the store says which one it is.
+        // A repeated request needs no reservation: the store returns the existing schedule.
         Err(_) if is_known() => StorageRoom::default(),
         room => room?,
     };
@@ -72,7 +72,7 @@ pub(super) async fn add(
     one(service, id).await
 }
 
-/// Checks a schedule, which has an id if it exists already. Returns its stored form. Blocks.
+/// Checks a schedule, and returns its JSON for the store. `id` is set if the schedule already exists. Blocks.
 fn check(service: &MasterService, id: Option<ScheduleId>, spec: &ScheduleSpec) -> Result<Vec<u8>, ServiceError> {
     CronPattern::parse(&spec.cron, &spec.time_zone)
         .map_err(|cause| ServiceError::new(Code::BadCron, cause.to_string()))?;
@@ -112,14 +112,16 @@ fn check_job(opener: &JobOpener, job: &JobSpec) -> Result<(), ServiceError> {
         Err(error) if !(job.is_unresolved() && error.kind == ErrorKind::NotFound) => return Err(error),
         _ => {}
     }
-    if let Some(total) = bound_total(job).filter(|_| job.reads_shared_file()) {
+    if job.reads_shared_file()
+        && let Some(total) = bound_total(job)
+    {
         let message = format!("every run would use today's value of {total:.80}; remove it from the job's bindings");
         return Err(ServiceError::new(Code::BadSchedule, message));
     }
     opener.check_input(job)
 }
 
-/// Checks the schedules for which one waits.
+/// Checks the schedules that a schedule depends on.
 fn check_earlier(opener: &JobOpener, id: Option<ScheduleId>, spec: &ScheduleSpec) -> Result<(), ServiceError> {
     if spec.after.is_empty() {
         return Ok(());
@@ -142,7 +144,7 @@ fn check_earlier(opener: &JobOpener, id: Option<ScheduleId>, spec: &ScheduleSpec
     Ok(())
 }
 
-/// Replaces what a schedule says. With another pattern or zone its runs begin anew: none of them is missed.
+/// Replaces a schedule's spec. A new pattern or time zone takes effect from now, so no earlier run counts as missed.
 pub(super) async fn edit(
     service: &MasterService,
     id: ScheduleId,
@@ -171,7 +173,7 @@ pub(super) async fn edit(
     }
 }
 
-/// Room for one more schedule of a namespace.
+/// Checks the limits on schedules, and reserves storage for one more in a namespace.
 fn room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<StorageRoom, ServiceError> {
     let ledger = &service.opener.ledger;
     let limits = &service.opener.admission.get().limits;
@@ -207,7 +209,7 @@ fn bytes_room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Res
     ledger.room(namespace, StoredKind::Schedules, bytes)
 }
 
-/// Reads schedules on a thread that may block; those that are gone are left out.
+/// Reads schedules on a blocking thread, skipping those that were removed.
 async fn read(service: &MasterService, ids: Vec<ScheduleId>) -> Result<Vec<ScheduleView>, ServiceError> {
     let store = Arc::clone(&service.opener.store);
     let read = move || {
@@ -225,7 +227,7 @@ pub(super) async fn one(service: &MasterService, id: ScheduleId) -> Result<Sched
     read(service, vec![id]).await?.pop().ok_or_else(|| unknown_schedule(id))
 }
 
-/// The schedules of a namespace, or all. Nothing of the others is read.
+/// Returns the schedules of a namespace, or all. Reads no records of other namespaces.
 pub(super) async fn all(
     service: &MasterService,
     namespace: Option<&Namespace>,
@@ -260,7 +262,7 @@ fn view_of(id: ScheduleId, record: &ScheduleRecord) -> Result<ScheduleView, Serv
     let spec = spec_of(record)?;
     let pattern = CronPattern::parse(&spec.cron, &spec.time_zone).ok();
     let next_at_ms =
-        pattern.filter(|_| !record.paused).and_then(|pattern| pattern.next_after(record.decided_at(unix_ms())));
+        if record.paused { None } else { pattern.and_then(|pattern| pattern.next_after(record.decided_at(unix_ms()))) };
     Ok(ScheduleView {
         id,
         spec,

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 const URL_BYTES_MAX: usize = 1_024;
 
-/// Names of hosts, `*.example.com` for all below one, and networks.
+/// The allowed webhook hosts: host names, wildcards such as `*.example.com`, and networks.
 #[derive(Clone, Debug, Default)]
 pub struct WebhookHosts {
     names: Vec<String>,
@@ -16,7 +16,7 @@ pub struct WebhookHosts {
 }
 
 impl WebhookHosts {
-    /// Takes the entries of `master.webhook_hosts`.
+    /// Parses the entries of `master.webhook_hosts`.
     pub fn new(entries: &[String]) -> Self {
         let mut hosts = Self::default();
         for entry in entries {
@@ -32,7 +32,8 @@ impl WebhookHosts {
         self.names.is_empty() && self.networks.is_empty()
     }
 
-    /// The URL, if its host may be called. Where a name leads is checked at each call.
+    /// Parses a URL, and checks that its host is allowed. The addresses that a name resolves to are checked at each
+    /// call.
     pub fn check(&self, text: &str) -> Result<Url, ServiceError> {
         let bad = |what: &str| {
             ServiceError::new(Code::BadWebhook, format!("the URL to notify {what}; give https://HOST/PATH"))
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn private_addresses_are_called_only_in_listed_networks() {
+    fn private_address_needs_listed_network() {
         let may_call = |address: &str| hosts().may_call(address.parse().unwrap());
         for public in ["8.8.8.8", "2606:4700::1111", "10.1.2.3"] {
             assert!(may_call(public), "{public}");

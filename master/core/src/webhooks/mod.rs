@@ -33,18 +33,18 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// How often ended jobs are looked for.
+/// The polling interval for ended jobs.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The key with which calls for a namespace are signed.
+/// Returns the key that signs a namespace's calls.
 pub type KeyOf = Arc<dyn Fn(&Namespace) -> WebhookKey + Send + Sync>;
-/// Whether a job has ended; none where it is not there any more.
+/// Returns whether a job has ended, or `None` if it was forgotten.
 pub type HasEnded = Box<dyn Fn(JobId) -> Option<bool> + Send + Sync>;
 
 pub struct Notifier {
     pub store: Arc<Store>,
     pub service: Arc<dyn JobService>,
-    /// Only the master that leads calls.
+    /// The current leadership. Only the leader makes calls.
     pub leadership: Leadership,
     pub has_ended: HasEnded,
     pub hosts: Arc<WebhookHosts>,
@@ -66,19 +66,19 @@ pub struct NoticeCounts {
 struct JobEnded<'a> {
     event: &'static str,
     job: &'a JobView,
-    /// The leader's, where several masters share a job log: a call with a lower term than one before comes from a master that
-    /// leads no more.
+    /// The leader's term, if the job log is replicated. A call with a lower term than an earlier one comes from a
+    /// deposed leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     term: Option<u64>,
 }
 
-/// How a call went.
+/// The outcome of a call.
 #[derive(Debug)]
 enum Called {
     Delivered,
-    /// The job was forgotten, and nobody can tell of it any more.
+    /// The job was forgotten, so there is nothing to report.
     Gone,
-    /// It would be refused again.
+    /// The URL is not allowed, so a retry would fail too.
     Refused(String),
     Failed {
         problem: String,
@@ -93,7 +93,7 @@ struct Call {
 }
 
 impl Notifier {
-    /// Calls until it is aborted.
+    /// Delivers webhooks until the task is aborted.
     pub async fn run(self) {
         let http = match self.client() {
             Ok(http) => http,
@@ -105,13 +105,13 @@ impl Notifier {
             let lead = Lead::Here { term };
             tokio::select! {
                 () = me.call_all(&http, term) => {}
-                // Calls that are under way are broken off. The next leader has their rows.
+                // Abort the calls in progress. The next leader finds their rows in the store.
                 () = me.leadership.over(&lead) => {}
             }
         }
     }
 
-    /// Calls for as long as it is polled.
+    /// Delivers webhooks for as long as the future is polled.
     async fn call_all(self: &Arc<Self>, http: &reqwest::Client, term: u64) {
         let term = self.leadership.is_shared().then_some(term);
         let mut notices = Notices::new();
@@ -123,7 +123,7 @@ impl Notifier {
                 _ = tick.tick() => self.look(&mut notices),
                 Some(call) = calls.join_next() => match call {
                     Ok(call) => self.settle(&mut notices, call),
-                    // Its row is still there for the next start.
+                    // The job's row stays in the store, so the call is repeated after the next start.
                     Err(error) => tracing::error!(%error, "webhook call interrupted"),
                 },
             }
@@ -148,7 +148,7 @@ impl Notifier {
             .build()
     }
 
-    /// Takes what was submitted since the last look, and finds the jobs that have ended.
+    /// Loads the notices submitted since the last poll, and finds the jobs that have ended.
     fn look(&self, notices: &mut Notices) {
         if let Err(error) = self.store.notices(notices.newest(), &mut |job| notices.add(job)) {
             tracing::error!(%error, "notifications can't be read");
@@ -171,7 +171,7 @@ impl Notifier {
             Ok(None) => return Called::Gone,
             Err(error) => return trouble(error.to_string()),
         };
-        // The list may have been another one when the job was submitted.
+        // Check again, because the allowlist may have changed since the job was submitted.
         let url = match self.hosts.check(&url) {
             Ok(url) => url,
             Err(error) => return Called::Refused(error.message),
@@ -181,7 +181,7 @@ impl Notifier {
             Ok(body) => body,
             Err(error) => return trouble(error.to_string()),
         };
-        // A leader that was stopped for a while may not know yet that another one makes this call.
+        // A leader that was suspended may not know yet that its successor makes this call.
         if let Err(error) = self.store.confirm_lead().await {
             return trouble(error.to_string());
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-/// Jobs that are looked at in one go. With more, a look at each takes several.
+/// The maximum number of jobs checked per poll. With more jobs, a full pass takes several polls.
 const LOOKS_MAX: usize = 10_000;
 /// The delay before a failed call is retried.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
@@ -14,11 +14,11 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 #[derive(Debug)]
 pub(super) struct Notices {
     newest: JobId,
-    /// Jobs that had not ended when they were looked at.
+    /// The jobs that had not ended when they were last checked.
     waiting: BTreeSet<JobId>,
-    /// The last one that was looked at.
+    /// The last job that was checked.
     cursor: JobId,
-    /// Calls to make, by their time, and how often each was made.
+    /// The pending calls, as due time, job and number of tries so far.
     due: BTreeSet<(u64, JobId, u32)>,
 }
 
@@ -27,7 +27,7 @@ impl Notices {
         Self { newest: JobId(0), waiting: BTreeSet::new(), cursor: JobId(0), due: BTreeSet::new() }
     }
 
-    /// The last job that was added.
+    /// Returns the highest job id that was added.
     pub(super) fn newest(&self) -> JobId {
         self.newest
     }
@@ -41,11 +41,11 @@ impl Notices {
         self.waiting.insert(job);
     }
 
-    /// Looks at waiting jobs, and lets those that have ended be told of; gives those that are gone.
+    /// Checks the next waiting jobs, and makes the calls of ended ones due. Returns the jobs that were forgotten.
     pub(super) fn find_ended(&mut self, has_ended: impl Fn(JobId) -> Option<bool>, now_ms: u64) -> Vec<JobId> {
         let next: Vec<JobId> =
             self.waiting.range((Excluded(self.cursor), Unbounded)).take(LOOKS_MAX).copied().collect();
-        // From the first one again after the last.
+        // Wrap around after the last job.
         self.cursor = if next.len() < LOOKS_MAX { JobId(0) } else { next[LOOKS_MAX - 1] };
         let mut gone = Vec::new();
         for job in next {
@@ -61,7 +61,7 @@ impl Notices {
         gone
     }
 
-    /// The next call that is due, with the number of its try.
+    /// Takes the next call that is due, with the number of its try.
     pub(super) fn next(&mut self, now_ms: u64) -> Option<(JobId, u32)> {
         let first = *self.due.first().filter(|(at_ms, ..)| *at_ms <= now_ms)?;
         self.due.remove(&first);
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_are_told_of_once_they_have_ended() {
+    fn call_is_due_once_job_has_ended() {
         let mut notices = Notices::new();
         (1..=3).for_each(|job| notices.add(JobId(job)));
         let ended = |job: JobId| [None, Some(true), Some(false), None][job.0 as usize];
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_ten_minutes() {
+    fn retry_delay_doubles_up_to_ten_minutes() {
         let mut notices = Notices::new();
         for (tries, pause_ms) in [(1, 1_000), (2, 2_000), (5, 16_000), (40, 600_000)] {
             notices.again(JobId(1), tries, 0, 0.5);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn many_waiting_jobs_are_looked_at_in_turn() {
+    fn waiting_jobs_are_polled_in_batches() {
         let mut notices = Notices::new();
         (1..=LOOKS_MAX as u64 + 5).for_each(|job| notices.add(JobId(job)));
         let last = JobId(LOOKS_MAX as u64 + 5);

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Answers one call with this status line; gives its text.
+/// Answers one call with this status line, and returns the request's text.
 async fn answer(listener: &TcpListener, status: &str) -> String {
     let (mut socket, _) = timeout(DEADLINE, listener.accept()).await.expect("a call comes").unwrap();
     let (mut text, mut whole) = (Vec::new(), None);
@@ -31,7 +31,7 @@ async fn answer(listener: &TcpListener, status: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_ended_job_is_told_of_until_somebody_hears() {
+async fn webhook_is_retried_until_delivered() {
     quipu_net::trust::install_crypto_provider();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hosts = Arc::new(WebhookHosts::new(&["127.0.0.1".into()]));

@@ -9,11 +9,11 @@ use quipu_node::config::LimitsConfig;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The times of one body. It is looked at in windows of [`LimitsConfig::body_idle_ms`], each of which has to bring its
+/// Tracks the arrival of one body. Each window of [`LimitsConfig::body_idle_ms`] must deliver a minimum number of
 /// bytes.
 #[derive(Clone, Debug)]
 pub(super) struct Arrival {
-    /// For the whole of it, with its length; none of an upload.
+    /// The deadline for the whole body, with its timeout; `None` for an upload.
     deadline: Option<(Instant, Duration)>,
     window: Duration,
     window_bytes_min: u64,
@@ -22,7 +22,7 @@ pub(super) struct Arrival {
 }
 
 impl Arrival {
-    /// Of a body that is as long as its client likes, and then of one that has to be whole in `whole_within`.
+    /// Starts enforcing the minimum rate, and the timeout `whole_within` if it is set.
     pub(super) fn new(limits: &LimitsConfig, whole_within: Option<Duration>, now: Instant) -> Self {
         let window = Duration::from_millis(limits.body_idle_ms);
         let window_bytes_min = u128::from(limits.body_bytes_per_s_min) * u128::from(limits.body_idle_ms) / 1_000;
@@ -35,7 +35,7 @@ impl Arrival {
         }
     }
 
-    /// When it has to be looked at again.
+    /// Returns the time of the next check.
     pub(super) fn next_look(&self) -> Instant {
         self.deadline.map_or(self.window_ends, |(deadline, _)| deadline.min(self.window_ends))
     }
@@ -45,7 +45,7 @@ impl Arrival {
         self.window_bytes = self.window_bytes.saturating_add(bytes as u64);
     }
 
-    /// Refuses it where it is too slow.
+    /// Checks the body's progress, and refuses the body if it is too slow.
     pub(super) fn look(&mut self, now: Instant) -> Result<(), Refusal> {
         if let Some((deadline, patience)) = self.deadline
             && now >= deadline
@@ -69,7 +69,7 @@ impl Arrival {
         Ok(())
     }
 
-    /// The next piece of a body, if it comes in time.
+    /// Returns the next chunk of a body, or a refusal if the body is too slow.
     pub(super) async fn next(&mut self, pieces: &mut BodyDataStream) -> Option<Result<Bytes, Refusal>> {
         loop {
             match timeout_at(self.next_look(), pieces.next()).await {
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_have_a_least_rate_and_whole_ones_an_end() {
+    fn slow_or_late_bodies_are_refused() {
         let limits = LimitsConfig { body_idle_ms: 10_000, body_bytes_per_s_min: 100, ..LimitsConfig::default() };
         let begun = Instant::now();
         let at = |seconds| begun + Duration::from_secs(seconds);

@@ -16,30 +16,30 @@ use futures_util::StreamExt;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Where streams of the dashboard are, whose events have HTML.
+/// Prefix of the dashboard's streams, whose events contain HTML.
 const LIVE: &str = "/live/";
-/// Scripts that name paths.
+/// Prefix of the scripts that contain paths.
 const SCRIPTS: &str = "/ui/";
 
 #[derive(Debug)]
 pub(super) struct BasePath {
-    /// With a slash before it and none after it.
+    /// The prefix, with a leading slash and no trailing slash.
     path: String,
     /// The first segments of all endpoints' paths.
     segments: BTreeSet<String>,
 }
 
-/// Where paths stand in a text.
+/// The kind of a text, which determines where its paths are.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Text {
-    /// In attributes. In an event, their quotes are escaped.
+    /// HTML, with paths in attributes. In an event, their quotes are escaped.
     Markup,
-    /// In strings.
+    /// JavaScript, with paths in string literals.
     Script,
 }
 
 impl BasePath {
-    /// `None` where the path is one of the endpoints' own, so that nobody could tell them apart.
+    /// Returns `None` if `path` begins like an endpoint's path, which would make requests ambiguous.
     pub(super) fn new(path: &str, endpoints: &Endpoints) -> Option<Self> {
         let segments: BTreeSet<String> = endpoints.paths().map(|path| first_segment(path).to_owned()).collect();
         let is_free = !segments.contains(first_segment(path));
@@ -62,7 +62,7 @@ impl BasePath {
         Uri::from_parts(parts).ok()
     }
 
-    /// The text with the base path before every path of an endpoint.
+    /// Returns `text` with the base path inserted before every endpoint path.
     fn moved(&self, text: &str, kind: Text) -> String {
         let mut moved = String::with_capacity(text.len() + text.len() / 16);
         let mut copied = 0;
@@ -80,7 +80,7 @@ impl BasePath {
         let is_place = match kind {
             Text::Markup => {
                 let name = before.strip_suffix("=\"").or_else(|| before.strip_suffix("=\\\""));
-                // These have what people write.
+                // The `value` and `title` attributes hold user input, which must not be rewritten.
                 name.is_some_and(|name| !name.ends_with(" value") && !name.ends_with(" title"))
             }
             Text::Script => before.ends_with(['\'', '`']) && !first_segment(path).is_empty(),
@@ -89,7 +89,7 @@ impl BasePath {
     }
 
     fn moved_bytes(&self, text: &Bytes, kind: Text) -> Bytes {
-        // What is not text has no links.
+        // Binary data has no links.
         std::str::from_utf8(text).map_or_else(|_| text.clone(), |text| self.moved(text, kind).into())
     }
 
@@ -110,7 +110,7 @@ impl BasePath {
         }
     }
 
-    /// Each piece of these bodies is whole: a page, a script, an event.
+    /// Adds the base path to a response. Each chunk of a rewritten body is a whole page, script or event.
     fn move_response(self: Arc<Self>, path: &str, mut response: Response) -> Response {
         self.move_headers(response.headers_mut());
         let media_type = response.headers().get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_whole_path_is_taken_off() {
+    fn only_whole_prefix_is_stripped() {
         for (asked, served) in [
             ("/quipu/jobs?state=failed", Some("/jobs?state=failed")),
             ("/quipu", Some("/")),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_moved_and_what_people_write_is_not() {
+    fn only_links_get_base_path() {
         for (kind, text, moved) in [
             (Text::Markup, r#"<a href="/">a/b</a>"#, r#"<a href="/quipu/">a/b</a>"#),
             (Text::Markup, r#"<b data-next="/jobs?x">"/jobs"</b>"#, r#"<b data-next="/quipu/jobs?x">"/jobs"</b>"#),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_of_the_master_is_no_base() {
+    fn endpoint_path_is_refused_as_base() {
         for path in ["/v1", "/jobs/of/us", "/ui"] {
             assert!(BasePath::new(path, &Endpoints::new(all())).is_none(), "{path}");
         }

@@ -20,7 +20,7 @@ use serde_json::json;
 use std::io::Write;
 use utoipa::openapi::{ContentBuilder, Required};
 
-/// Approximate bytes of an answer with a job.
+/// Approximate size of the response line for an accepted job.
 const ANSWER_BYTES: usize = 16;
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
@@ -40,7 +40,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     ]
 }
 
-/// Takes lines of requests; answers with a line for each, in their order. A line that can't be used fails alone.
+/// Submits one job per line, and responds with one line for each, in order. An invalid line fails alone.
 async fn submit(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,
@@ -57,7 +57,7 @@ async fn submit(
     let traceparent = traceparent.filter(|text| is_traceparent(text)).map(str::to_owned);
     let parse_lines = move || {
         let mut requests = Vec::with_capacity(count);
-        // `None` where the line is a request: its answer follows from the submission.
+        // `None` for a valid line, whose response comes from the submission.
         let mut refused: Vec<Option<ServiceError>> = Vec::with_capacity(count);
         for (number, line) in lines(&body) {
             match parse(&caller, line, number) {
@@ -89,7 +89,7 @@ async fn submit(
     Ok((StatusCode::ACCEPTED, [(header::CONTENT_TYPE, NDJSON_MEDIA_TYPE)], out).into_response())
 }
 
-/// Lines that are not blank, with their numbers from 1.
+/// Returns the lines that are not blank, with their numbers from 1.
 fn lines(body: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let lines = body.split(|b| *b == b'\n').enumerate();
     lines.map(|(index, line)| (index + 1, line.trim_ascii())).filter(|(_, line)| !line.is_empty())
@@ -126,7 +126,7 @@ mod tests {
     use super::{BatchLine, JobId, lines, write_job};
 
     #[test]
-    fn blank_lines_are_counted_and_left_out() {
+    fn skipped_blank_lines_keep_numbering() {
         let found: Vec<_> = lines(b"{}\r\n\n  \n[]\n").collect();
         assert_eq!(found, [(1, &b"{}"[..]), (4, b"[]")]);
         assert_eq!(lines(b"").count(), 0);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_are_written_as_the_api_says() {
+    fn write_job_matches_serde_output() {
         let mut out = Vec::new();
         write_job(&mut out, JobId(17));
         let expected = serde_json::to_string(&BatchLine::from(Ok(JobId(17)))).unwrap() + "\n";

@@ -19,20 +19,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Longer texts are parsed on a thread of their own, since parsing them takes longer than a millisecond.
+/// Longer bodies are parsed on a blocking thread, since parsing them takes more than a millisecond.
 const PARSED_AT_ONCE_BYTES_MAX: usize = 100_000;
 
-/// A body of JSON, parsed, with its memory: both last as long as its request.
+/// A parsed JSON body with its memory charge. Both last as long as the request.
 pub(super) struct JsonBody<T>(pub(super) T, pub(super) Charge);
 
 impl<T: DeserializeOwned + Send + 'static> FromRequest<HttpState> for JsonBody<T> {
     type Rejection = Refusal;
 
     async fn from_request(request: Request, state: &HttpState) -> Result<Self, Refusal> {
-        // Any web page can send forms and plain text without a check by the browser (CORS); it can't send JSON so.
+        // Any web page can send forms and plain text without a CORS preflight, but not JSON.
         require_media_type(request.headers(), JSON, Code::NotJson)?;
         let (body, memory) = whole(request, &state.api).await?;
-        // The memory stays with the parser, which goes on when the client has gone.
+        // The charge moves into the parser, which keeps running if the client disconnects.
         parse_apart(body.len(), move || Ok(Self(parse_json(&body)?, memory))).await
     }
 }
@@ -49,7 +49,7 @@ impl FromRequest<HttpState> for LinesBody {
     }
 }
 
-/// The whole body, if it is within the limit that its endpoint declares.
+/// Reads the whole body, within the limit that its endpoint declares.
 async fn whole(request: Request, api: &Api) -> Result<(Bytes, Charge), Refusal> {
     let max = match request.extensions().get::<Declared>().map(|endpoint| endpoint.body_limit) {
         Some(BodyLimit::Request) => api.live.get().request_bytes_max,
@@ -77,7 +77,7 @@ pub(super) fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-/// The whole body, if it has at most so many bytes and comes in time: one that says that it is larger is not read at all.
+/// Reads a whole body of at most `max` bytes within a timeout. A body that declares a larger size is not read at all.
 pub(super) async fn read_within(
     api: &Api,
     headers: &HeaderMap,
@@ -105,7 +105,7 @@ pub(super) async fn read_within(
     Ok((whole.freeze(), memory))
 }
 
-/// Parses a text of this length where others do not wait for it.
+/// Runs `parse`, on a blocking thread if the text of `len` bytes is long enough to delay other requests.
 pub(super) async fn parse_apart<T: Send + 'static>(
     len: usize,
     parse: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
@@ -116,7 +116,7 @@ pub(super) async fn parse_apart<T: Send + 'static>(
     apart(parse).await
 }
 
-/// Runs work on a request where others do not wait for it.
+/// Runs `work` on a blocking thread, so that it does not delay other requests.
 pub(super) async fn apart<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {

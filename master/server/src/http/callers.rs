@@ -40,8 +40,7 @@ pub(super) fn authenticate(api: &Api, method: &Method, headers: &HeaderMap) -> R
     let Some(credential) = cookie(headers).and_then(|id| api.sessions.find(id, unix_ms())) else {
         return refuse(Code::NoToken, "there is no bearer token; `quipu secret token` prints the cluster's");
     };
-    // Browsers send the origin of each write with it; a write without one does not come from our pages, whatever
-    // cookies it has.
+    // Browsers send `Origin` with every write. A write without it does not come from our pages, whatever its cookies.
     if !matches!(*method, Method::GET | Method::HEAD) {
         let Some(origin) = single(headers, &header::ORIGIN)? else {
             let message =
@@ -78,7 +77,7 @@ impl Holder {
     }
 }
 
-/// Looks up the owner of a token; `None` if the text is no valid token.
+/// Looks up the owner of a token; `None` if `text` is not a valid token.
 pub(super) fn holder_of(api: &Api, text: &str) -> Option<Holder> {
     if (api.tokens)(text) { Some(Holder::Cluster) } else { api.token_table.find(text).map(Holder::Token) }
 }
@@ -116,7 +115,7 @@ pub(super) fn place(caller: &Caller, namespace: &mut Namespace) -> Result<(), Re
     Ok(())
 }
 
-/// The namespace whose jobs are meant: the one that was asked for, or the caller's; `None` for all.
+/// Returns the namespace that a request covers: the requested one, or else the caller's; `None` for all.
 pub(super) fn scope(caller: &Caller, asked: Option<Namespace>) -> Result<Option<Namespace>, Refusal> {
     let Some(mut asked) = asked else { return Ok(caller.namespace.clone()) };
     place(caller, &mut asked)?;

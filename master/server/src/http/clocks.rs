@@ -18,7 +18,7 @@ pub(super) enum Liveness {
     Well,
     /// No request for `h2_idle_timeout`: the connection is shut down gracefully.
     Idle,
-    /// The client keeps the connection open without making progress: it is closed at once, for this reason.
+    /// The client keeps the connection open without making progress. It is closed immediately, for the given reason.
     Dead(&'static str),
 }
 
@@ -32,15 +32,15 @@ struct ConnectionActivity {
     is_http1: bool,
     requests: Vec<Weak<Clock>>,
     active: usize,
-    /// Whether it has sent a request.
+    /// Whether the client has sent a request.
     asked: bool,
     idle_since: Instant,
 }
 
 pub(super) struct Clock {
     clocks: Arc<Clocks>,
-    /// Since when the client has had the last piece of the answer, in milliseconds of the connection; 0 while the next
-    /// piece is being made.
+    /// When the last chunk of the response was handed to the client, in milliseconds since the connection opened; 0
+    /// while the next chunk is being produced.
     waits_since_ms: AtomicU64,
 }
 
@@ -72,7 +72,7 @@ impl Clocks {
         clock
     }
 
-    /// Whether no request is being answered, and the protocol is HTTP/2 or not known yet.
+    /// Returns whether no request is being answered, and the protocol is HTTP/2 or not known yet.
     pub(super) fn is_idle(&self) -> bool {
         let inner = self.lock();
         !inner.is_http1 && inner.active == 0
@@ -89,10 +89,12 @@ impl Clocks {
         }
         if inner.active == 0 {
             let idle = now.duration_since(inner.idle_since);
-            return match inner.asked {
-                false if idle >= protocol.head_timeout => Liveness::Dead("it sends no request"),
-                true if idle >= idle_timeout => Liveness::Idle,
-                _ => Liveness::Well,
+            return if !inner.asked && idle >= protocol.head_timeout {
+                Liveness::Dead("it sends no request")
+            } else if inner.asked && idle >= idle_timeout {
+                Liveness::Idle
+            } else {
+                Liveness::Well
             };
         }
         let stall_ms = u64::try_from(protocol.write_stall_timeout.as_millis()).unwrap_or(u64::MAX);
@@ -116,7 +118,7 @@ impl Drop for Clock {
     }
 }
 
-/// A body that notes since when it waits for the client's window.
+/// A response body that records since when it has been waiting for the client's flow-control window.
 pub(super) struct Clocked {
     body: Body,
     clock: Arc<Clock>,
@@ -134,7 +136,7 @@ impl HttpBody for Clocked {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
-        // The body is polled only when there is room for more: from now on the client has the last piece.
+        // The body is polled only when the window has capacity, so the wait for the client starts with each chunk.
         let waits_since_ms = match &frame {
             Poll::Ready(Some(Ok(_))) => self.clock.clocks.ms(Instant::now()),
             _ => 0,
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_speaks_http1_is_not_looked_at() {
+    fn http1_connections_are_not_checked() {
         let (protocol, clocks) = (ProtocolLimits::default(), Clocks::new());
         let late = clocks.begun + Duration::from_secs(10_000);
         assert_ne!(clocks.look(&protocol, protocol.h2_idle_timeout, late), Liveness::Well);
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_and_stalled_connections_are_told_apart() {
+    fn idle_connection_differs_from_stalled() {
         let protocol = ProtocolLimits::default();
         let clocks = Arc::new(Clocks::new());
         let at = |seconds| clocks.begun + Duration::from_secs(seconds);

@@ -27,7 +27,7 @@ use utoipa::PartialSchema as _;
 use utoipa::openapi::schema::Type;
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
 
-/// Generators of clients know no `application/x-tar`.
+/// The media type of a backup. Client generators do not support `application/x-tar`.
 const TAR: &str = "application/octet-stream";
 const PAUSED: &str = "The namespace; all namespaces if omitted.";
 
@@ -243,7 +243,7 @@ async fn ready(State(api): ApiState) -> Response {
     match readiness(&api) {
         Ok(()) => match api.service.warnings().len() {
             0 => probe_ok(),
-            // Anybody may ask this, so it names nobody.
+            // The probe needs no token, so it only counts the warnings, which would name nodes.
             count => format!("ok; warnings, which `quipu status` has: {count}\n").into_response(),
         },
         Err(reason) => {
@@ -253,7 +253,7 @@ async fn ready(State(api): ApiState) -> Response {
     }
 }
 
-/// Why the master takes no jobs now, if it does not.
+/// Returns the reason if the master does not currently accept jobs.
 pub(super) fn readiness(api: &Api) -> Result<(), String> {
     match api.relay.as_ref().map(Relay::replica) {
         Some(ReplicaState::Removed) => return Err("this master was removed from the cluster".to_owned()),
@@ -265,7 +265,7 @@ pub(super) fn readiness(api: &Api) -> Result<(), String> {
         Some(Lead::Elsewhere(_)) if api.relay.as_ref().map(Relay::replica) == Some(ReplicaState::CatchingUp) => {
             return Err("this master has not caught up with the leader yet".to_owned());
         }
-        // It takes them for the leader.
+        // A follower accepts jobs and relays them to the leader.
         Some(Lead::Elsewhere(_)) if !api.stop.is_cancelled() => return Ok(()),
         Some(Lead::Elsewhere(_)) => return Err("the master takes no jobs now".to_owned()),
         Some(Lead::Unknown) => {

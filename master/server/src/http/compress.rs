@@ -19,14 +19,14 @@ use tower_http::CompressionLevel;
 use tower_http::compression::predicate::{And, SizeAbove};
 use tower_http::compression::{Compression, Predicate};
 
-/// Smaller answers fit one packet anyway.
+/// Smaller responses fit in one packet anyway.
 const COMPRESSED_FROM_BYTES: u64 = 1024;
 
-/// Threads that answer for each answer that is compressed at the same time, so that some of them are free for the others.
+/// Runtime threads per concurrent compression, so that some threads stay free for other requests.
 const THREADS_PER_COMPRESSED: usize = 2;
 
-/// Media types that are compressed. Results in columns are not: their writers compress them already, or their readers
-/// map them.
+/// Media types that are compressed. Columnar results are not: their writers already compress them, or their readers map
+/// them into memory.
 const COMPRESSED: [&str; 11] = [
     "application/javascript",
     "application/json",
@@ -43,16 +43,16 @@ const COMPRESSED: [&str; 11] = [
 
 type CompressedType = fn(StatusCode, Version, &HeaderMap, &Extensions) -> bool;
 
-/// A router whose answers are compressed.
+/// A router that compresses its responses.
 #[derive(Clone)]
 pub(super) struct CompressingRouter {
     router: TowerToHyperService<Compression<Router, And<SizeAbove, CompressedType>>>,
-    /// One for each answer that is being compressed.
+    /// One permit for each response that is being compressed.
     permits: Arc<Semaphore>,
 }
 
 impl CompressingRouter {
-    /// It uses the fastest level: the cores have formulas to evaluate.
+    /// Wraps `router`, using the fastest level to leave CPU time for formulas.
     pub(super) fn new(router: Router) -> Self {
         let wanted: CompressedType = is_text;
         let router = Compression::new(router)
@@ -62,7 +62,7 @@ impl CompressingRouter {
         Self { router: TowerToHyperService::new(router), permits: Arc::new(permits) }
     }
 
-    /// Answers a request; without compression where no permit is left.
+    /// Handles a request. The response is uncompressed if no permit is left.
     pub(super) fn answer(&self, mut request: Request<Incoming>) -> impl Future<Output = Response> + use<> {
         let is_wanted = request.headers().contains_key(ACCEPT_ENCODING);
         let permit = is_wanted.then(|| Arc::clone(&self.permits).try_acquire_owned().ok()).flatten();

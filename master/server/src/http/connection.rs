@@ -38,36 +38,35 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 use tokio_util::sync::CancellationToken;
 
-/// First byte of a TLS connection; none of HTTP begins so.
+/// First byte of a TLS connection. No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Headers of a request at most.
+/// Maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
-/// Headers, and bytes of them, that another master adds to those of its client.
+/// Allowance for the headers that a relaying master adds to those of its client, in number and in bytes.
 const HEADERS_ADDED_MAX: usize = 2;
 const HEADER_BYTES_ADDED_MAX: usize = 1 << 10;
 /// Smallest buffer that hyper accepts.
 const HEAD_BYTES_MIN: usize = 8 << 10;
 /// Streams that a client may reset before they are handled; then its connection is closed with ENHANCE_YOUR_CALM.
 const RESETS_PENDING_MAX: usize = 20;
-/// Streams that the server may reset for errors of the client; then the connection is closed too.
+/// Streams that the server may reset because of client errors before it closes the connection.
 const FAULTS_MAX: usize = 64;
-/// Bytes that a client may send on one stream and on all of them before they are read: about as many as a fast network
-/// carries in a round trip.
+/// Flow-control windows of one stream and of a whole connection: about what a fast network carries in a round trip.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// Bytes of an answer that wait for the client.
+/// Bytes of a response that are buffered for the client.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long an idle client may take to close the connection after GOAWAY.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a connection is checked, in parts of its shortest timeout.
+/// The number of checks of a connection within its shortest timeout.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
 #[derive(Clone)]
 pub(super) struct ConnectionContext {
     pub(super) router: CompressingRouter,
     pub(super) acceptor: Option<TlsAcceptor>,
-    /// For other masters, which speak TLS also where clients do not.
+    /// The TLS configuration for other masters, which use TLS even if clients do not.
     pub(super) masters: Option<PeerChannel>,
     pub(super) protocol: ProtocolLimits,
     pub(super) stop: CancellationToken,
@@ -106,7 +105,7 @@ async fn serve_stream(
     usage: Arc<PermitUsage>,
     context: ConnectionContext,
 ) {
-    // Small answers should not wait for more data. An error means that the connection is gone, which the next read
+    // Small responses should not wait for more data. An error means that the connection is gone, which the next read
     // reports.
     let _ = stream.set_nodelay(true);
     let local = stream.local_addr().ok().map(|address| address.ip());
@@ -132,7 +131,7 @@ async fn serve_stream(
     }
 }
 
-/// Whether the first byte of a connection is one of TLS; `None` if none comes.
+/// Returns whether a connection's first byte begins a TLS handshake; `None` if no byte arrives.
 async fn begins_with_tls(stream: &TcpStream, context: &ConnectionContext) -> Option<bool> {
     let mut first = [0];
     let peeked = tokio::select! {
@@ -142,7 +141,7 @@ async fn begins_with_tls(stream: &TcpStream, context: &ConnectionContext) -> Opt
     matches!(peeked, Ok(Ok(1))).then_some(first[0] == TLS_HANDSHAKE)
 }
 
-/// Agrees on TLS, and says whether it is with another master.
+/// Performs the TLS handshake. Returns the stream, and whether the peer is another master.
 async fn encrypt<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     context: &ConnectionContext,
@@ -175,7 +174,7 @@ async fn serve_http(stream: Box<dyn ByteStream>, info: Connection, context: &Con
         };
         under_way.fetch_add(1, Ordering::Relaxed);
         let under_way = Arc::clone(&under_way);
-        // The parser of HTTP/1.1 has counted them already.
+        // This check is for HTTP/2; the HTTP/1.1 parser has already counted the headers.
         let answer = (request.headers().len() <= headers_max).then(|| router.answer(request));
         async move {
             let answer = match answer {
@@ -191,7 +190,7 @@ async fn serve_http(stream: Box<dyn ByteStream>, info: Connection, context: &Con
     });
     let builder = builder(protocol, is_master);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    // HTTP/2 has no header that announces the last answer, so an overflow connection ends as soon as it is idle.
+    // HTTP/2 has no header that announces the last response, so an overflow connection ends as soon as it is idle.
     let idle_timeout = if is_overflow { Duration::ZERO } else { protocol.h2_idle_timeout };
     let shortest =
         protocol.head_timeout.min(protocol.h2_idle_timeout).min(protocol.write_stall_timeout).min(GOAWAY_TIMEOUT);
@@ -228,7 +227,7 @@ fn builder(protocol: &ProtocolLimits, is_master: bool) -> auto::Builder<TokioExe
     let (mut streams_max, mut window_bytes, mut head_bytes_max) =
         (protocol.h2_streams_max, CONNECTION_WINDOW_BYTES, protocol.head_bytes_max);
     if is_master {
-        // It has many clients, of whom none may hold up the others.
+        // A relaying master multiplexes many clients, none of which may block the others.
         (streams_max, window_bytes) = (relay::STREAMS_MAX, relay::STREAMS_MAX * STREAM_WINDOW_BYTES);
         head_bytes_max += HEADER_BYTES_ADDED_MAX;
     }

@@ -40,7 +40,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     ]
 }
 
-/// Samples the master for a while; answers with a CPU profile for `go tool pprof` and most viewers.
+/// Samples the master for the requested time, and returns a CPU profile for `go tool pprof` and most viewers.
 async fn cpu_profile(State(api): ApiState, query: ListQuery) -> Result<Response, Refusal> {
     let Query(members) = query.map_err(|rejection| bad_query(rejection.body_text()))?;
     let Length { seconds, frequency_hz } = parse_length(&members).map_err(bad_query)?;
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn length_is_bounded() {
+    fn profile_parameters_are_bounded() {
         let of = |text: &str| {
             let pairs = text.split('&').filter(|pair| !pair.is_empty());
             let pairs: Vec<_> = pairs.map(|pair| pair.split_once('=').expect("a pair")).collect();

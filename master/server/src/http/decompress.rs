@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use quipu_api::service::Code;
 use zstd::stream::raw::{DParameter, Decoder, InBuffer, Operation, OutBuffer};
 
-/// The most bytes that one step returns.
+/// Maximum number of bytes that one step returns.
 const STEP_BYTES: usize = 128 << 10;
 /// Each upload may hold a window of 512 KiB, which is that of zstd's level 1.
 const WINDOW_LOG_MAX: u32 = 19;
@@ -26,7 +26,7 @@ fn invalid(error: impl std::fmt::Display) -> Refusal {
 }
 
 impl UploadDecoder {
-    /// Returns `None` for a body that is stored as it is.
+    /// Creates a decoder, or returns `None` if the body is not encoded with zstd.
     pub(super) fn of(headers: &HeaderMap) -> Result<Option<Self>, Refusal> {
         if !headers.get(CONTENT_ENCODING).is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"zstd")) {
             return Ok(None);
@@ -41,7 +41,7 @@ impl UploadDecoder {
         self.input = input;
     }
 
-    /// Returns the next decoded bytes, or `None` if it needs more input.
+    /// Returns the next decoded bytes, or `None` if more input is needed.
     pub(super) fn step(&mut self) -> Result<Option<Bytes>, Refusal> {
         let mut decoded = Vec::with_capacity(STEP_BYTES);
         // zstd keeps the last byte of a frame unread until it has returned all of that frame.
@@ -57,7 +57,7 @@ impl UploadDecoder {
         Ok((!decoded.is_empty()).then(|| decoded.into()))
     }
 
-    /// Checks that the body has ended with a frame.
+    /// Checks that the body ended at a frame boundary.
     pub(super) fn finish(&self) -> Result<(), Refusal> {
         if self.is_within_frame { Err(invalid("it is truncated")) } else { Ok(()) }
     }

@@ -17,10 +17,10 @@ use quipu_spec::access::Caller;
 use quipu_spec::job::FunctionSet;
 use serde_json::json;
 
-/// Approximate bytes of an outcome in an answer.
+/// Approximate size of one outcome in a response.
 const OUTCOME_BYTES: usize = 48;
 
-/// Neither changes anything, so the audit log leaves them out.
+/// Declares the endpoints. Evaluating and checking change nothing, so they are not audited.
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     let tag = tags::EVALUATE;
     let evaluated = "One formula returns its value, or an error with its position. Columns and multiple formulas \
@@ -54,7 +54,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     ]
 }
 
-/// Answers one formula with its value, and a batch with a list of outcomes, in which formulas fail one by one.
+/// Responds to one formula with its value, and to a batch with a list of outcomes that fail independently.
 async fn evaluate(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,
@@ -81,7 +81,7 @@ async fn evaluate(
     Ok(([(header::CONTENT_TYPE, JSON)], out).into_response())
 }
 
-/// Writes the same objects as `quipu eval -O json`. Each of many formulas also has its own warnings.
+/// Writes the same objects as `quipu eval -O json`. In a batch of formulas, each also has its own warnings.
 fn write_results(out: &mut Vec<u8>, done: &Evaluated, has_many_formulas: bool) {
     out.extend_from_slice(b"\"results\":[");
     for (index, outcome) in done.outcomes.iter().enumerate() {
@@ -110,7 +110,7 @@ async fn functions(State(api): ApiState, Extension(caller): Extension<Caller>) -
     Json(FunctionList::of(set.unwrap_or(FunctionSet::All)))
 }
 
-/// The facts that `quipu explain` shows of a formula. A refused formula is an answer too.
+/// Returns what `quipu explain` shows for a formula. A refused formula is a successful response too.
 async fn check(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,

@@ -32,7 +32,7 @@ async fn cluster(State(api): ApiState, Extension(caller): Extension<Caller>) -> 
     Ok(Json(crate::feed::seen(&*api.service, &view, &caller.namespace).await?))
 }
 
-/// Each event is a whole [`ClusterView`], so that none has to be replayed.
+/// Streams cluster snapshots. Each event is a whole [`ClusterView`], so none has to be replayed.
 async fn events(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,

@@ -13,7 +13,7 @@ use quipu_api::service::{Code, JobView};
 use quipu_spec::access::Caller;
 use quipu_spec::ids::JobId;
 
-/// The members of a query in their order; some may occur more than once.
+/// The parameters of a query string, in order. Some may occur more than once.
 pub(super) type ListQuery = Result<Query<Vec<(String, String)>>, QueryRejection>;
 
 /// The path's last id, without the name of an action.
@@ -49,7 +49,7 @@ impl FromRequestParts<HttpState> for VisibleJob {
     }
 }
 
-/// The caller, whom the guard has identified.
+/// Returns the caller that the guard has identified.
 fn caller(parts: &Parts) -> Result<&Caller, Refusal> {
     let unknown = || Refusal::new(Code::NoCaller, "the request has no caller");
     parts.extensions.get().ok_or_else(unknown)
@@ -67,7 +67,7 @@ impl FromRequestParts<HttpState> for IdempotencyKey {
     }
 }
 
-/// An id in a path. Only one spelling is valid: no sign, no leading zeros.
+/// Parses an id in a path. Only one spelling is valid: no sign, no leading zeros.
 pub(super) fn number(text: &str) -> Option<u64> {
     text.parse::<u64>().ok().filter(|id| id.to_string() == text)
 }

@@ -26,7 +26,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Characters of a path that go into the audit log.
+/// Maximum number of a path's characters that go into the audit log.
 const AUDITED_PATH_CHARS_MAX: usize = 256;
 
 pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage) -> Response {
@@ -66,14 +66,14 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
                         () = place.usage().evicted().cancelled() => (Ok(crowded_out().into_response()), None),
                     },
                     RequestPermits::None => (answer.await, None),
-                    // Only who has a token keeps a connection in use.
+                    // Only an authenticated request marks its connection as in use.
                     RequestPermits::InFlight { .. } => {
                         let in_use = connection.usage.as_ref().map(PermitUsage::begin);
                         (answer.await, in_use)
                     }
                 };
                 let answer = answer.unwrap_or_else(|_| {
-                    // The panic's message is on stderr already; it may contain facts that clients must not learn.
+                    // The panic's message is already on stderr. It may contain details that clients must not see.
                     let message = "the request hit an internal error; see the master's log";
                     Refusal::new(Code::Panic, message).into_response()
                 });
@@ -84,7 +84,7 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
             Lookup::Nothing => no_such_route(path).into_response(),
         },
         Err(refusal) => {
-            // The body received so far is not kept while the answer waits.
+            // Free the body received so far, because the response may be delayed.
             drop(request);
             refuse(refusal, wants_page)
         }
@@ -95,25 +95,27 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
         response = hide_paths(response, data_dir);
     }
     let is_passed_on = response.extensions().get::<PassedOn>().is_some();
-    // The request's permits are given back by now.
+    // The request's permits have been released, so the delay blocks no other request.
     match api.pacing.delay(caller.as_ref(), &response) {
         _ if is_passed_on => {}
         Duration::ZERO => {}
         delay => tokio::time::sleep(delay).await,
     }
     let headers = response.headers_mut();
-    // Browsers may cache files of the dashboard, whose names change with their content; nothing else.
+    // Browsers may cache only the dashboard's assets, whose names change with their content.
     if headers.get(header::CACHE_CONTROL).is_none_or(|wanted| wanted != IMMUTABLE && wanted != STREAMED) {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
-    if let Some(session) =
-        session.filter(|_| !is_passed_on && caller.is_some() && !headers.contains_key(header::SET_COOKIE))
+    if let Some(session) = session
+        && !is_passed_on
+        && caller.is_some()
+        && !headers.contains_key(header::SET_COOKIE)
         && let Some((name, value)) = sessions::renew(api, &connection, &session)
     {
         headers.insert(name, value);
     }
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    // Pages and parts of them have a policy of their own; whatever else is HTML may load nothing.
+    // Dashboard pages and fragments set their own policy. Any other HTML may load nothing.
     let is_html = headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"text/html"));
     if is_html && !headers.contains_key(header::CONTENT_SECURITY_POLICY) {
         headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'"));
@@ -133,7 +135,7 @@ pub(super) async fn guard(api: &Api, mut request: Request, next: impl NextStage)
     response
 }
 
-/// A refusal, as a page where a browser asks for one and has not logged in.
+/// Renders a refusal, as the login page if a browser that has not logged in asks for a page.
 fn refuse(refusal: Refusal, wants_page: bool) -> Response {
     let response = refusal.into_response();
     if wants_page && response.status() == StatusCode::UNAUTHORIZED {
@@ -142,13 +144,13 @@ fn refuse(refusal: Refusal, wants_page: bool) -> Response {
     response
 }
 
-/// Whether access was denied.
+/// Returns whether access was denied.
 fn is_denial(response: &Response) -> bool {
     matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
 }
 
-/// Whether a request goes into the audit log: one that may have changed something, or was denied. Denials are limited
-/// to a number that people can read.
+/// Returns whether a request goes into the audit log: it may have changed something, or was denied. Denials are
+/// rate-limited, so that the log stays readable.
 fn is_written_down(api: &Api, caller: Option<&Caller>, is_audited: bool, response: &Response) -> bool {
     if is_denial(response) { api.denials_audited.check().is_ok() } else { caller.is_some() && is_audited }
 }
@@ -162,12 +164,12 @@ fn audit_entry(caller: Option<&Caller>, method: &Method, path: &str, response: &
     entry
 }
 
-/// Number of requests in flight by client.
+/// The number of requests in flight for each client.
 #[derive(Debug, Default)]
 pub(super) struct Clients(Mutex<HashMap<IpAddr, usize>>);
 
 impl Clients {
-    /// Counts another request of this client; `None` if it has `max` already.
+    /// Counts another request of this client. Returns `None` if the client already has `max`.
     fn enter(&self, peer: IpAddr, max: usize) -> Option<ClientPermit<'_>> {
         let client = client_of(peer);
         let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -199,15 +201,15 @@ impl Drop for ClientPermit<'_> {
 
 /// Permits that a request holds while it is answered.
 enum RequestPermits<'a> {
-    /// A probe that is answered at once.
+    /// A probe, which is answered immediately and needs no permit.
     None,
-    /// One without a token, whose place the next one may take.
+    /// A request without a token, which the next such request may evict.
     Stranger(Permit<Option<IpAddr>, ()>),
-    /// One among those in flight.
+    /// An authenticated request, counted among those in flight.
     InFlight { _total: tokio::sync::SemaphorePermit<'a>, _client: Option<ClientPermit<'a>> },
 }
 
-/// Lets a request in, with its permits. Says who asks as soon as that is known: of who is denied something, too.
+/// Admits a request and returns its permits. Sets `caller` as soon as it is known, even if the request is then denied.
 fn admit<'a>(
     api: &'a Api,
     request: &Request,
@@ -216,8 +218,8 @@ fn admit<'a>(
     caller: &mut Option<Caller>,
 ) -> Result<RequestPermits<'a>, Refusal> {
     let host = request_host(request)?;
-    // A page of another site that reaches this address by its own name could send the proxy's headers itself. Another
-    // master has seen to it that its own names are meant.
+    // Check both hosts: a page of another site that reaches this address by its own name could forge the proxy's
+    // headers. A relaying master has already checked the host against its own names.
     let mut hosts = [Some(&host), connection.outer_host.as_ref()].into_iter().flatten();
     if !connection.is_master
         && let Some(host) = hosts.find(|host| !host_allowed(host, connection.local, &api.allowed_hosts))
@@ -231,7 +233,7 @@ fn admit<'a>(
     }
     check_origin(request.headers(), connection.outer_host.as_ref().unwrap_or(&host), &api.cors_origins)?;
     match access {
-        // A request without a body is answered at once.
+        // A request without a body is answered immediately.
         Access::Probe if matches!(*request.method(), Method::GET | Method::HEAD) => Ok(RequestPermits::None),
         Access::Probe | Access::Anonymous => stranger(api, connection),
         Access::Role(_) | Access::OperateNamespace => {
@@ -253,7 +255,7 @@ fn stranger<'a>(api: &Api, connection: &Connection) -> Result<RequestPermits<'a>
     place.map(RequestPermits::Stranger).ok_or_else(crowded_out)
 }
 
-/// Whether somebody is an operator of everything.
+/// Returns whether the caller is an operator of all namespaces.
 fn rules_all(caller: &Caller) -> bool {
     caller.role == AccessRole::Operate && caller.namespace.is_none()
 }
@@ -280,7 +282,7 @@ fn check_role(caller: &Caller, access: Access) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A permit among the requests in flight. Operators have some of their own beyond, or else others could keep them out.
+/// Acquires an in-flight permit. Operators have a reserve, so that other callers cannot lock them out.
 fn take_permits(api: &Api, peer: Option<IpAddr>, rules_all: bool) -> Result<RequestPermits<'_>, Refusal> {
     take_shared(api, peer).or_else(|refusal| match api.operators_in_flight.try_acquire() {
         Ok(total) if rules_all => Ok(RequestPermits::InFlight { _total: total, _client: None }),
@@ -311,8 +313,8 @@ fn take_shared(api: &Api, peer: Option<IpAddr>) -> Result<RequestPermits<'_>, Re
     }
 }
 
-/// Whether a client may call the master by this host. A page of another site that makes its own name resolve to this
-/// address (DNS rebinding) still sends its own name.
+/// Returns whether a client may call the master by this host. A page of another site that makes its own name resolve to
+/// this address (DNS rebinding) still sends its own name.
 fn host_allowed(host: &Authority, local: Option<IpAddr>, allowed: &[String]) -> bool {
     let name = host.host();
     let bare = name.strip_prefix('[').and_then(|n| n.strip_suffix(']')).unwrap_or(name);
@@ -325,7 +327,7 @@ fn host_allowed(host: &Authority, local: Option<IpAddr>, allowed: &[String]) -> 
     name.eq_ignore_ascii_case("localhost") || allowed.iter().any(|a| a.eq_ignore_ascii_case(name) || a == bare)
 }
 
-/// Browsers name the site that a request comes from; other clients send no Origin.
+/// Refuses a request from a foreign origin. Browsers send `Origin`; other clients do not.
 fn check_origin(headers: &HeaderMap, host: &Authority, others: &[String]) -> Result<(), Refusal> {
     let Some(origin) = single(headers, &header::ORIGIN)? else {
         return Ok(());
@@ -350,7 +352,7 @@ mod tests {
     use std::net::IpAddr;
 
     #[test]
-    fn clients_are_counted_apart_and_forgotten() {
+    fn permits_are_counted_per_client() {
         let clients = Clients::default();
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let first = clients.enter(ip("192.0.2.1"), 1);
@@ -362,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_loopback_the_connections_address_or_listed() {
+    fn only_local_or_listed_hosts_are_allowed() {
         let allowed = ["quipu.example".to_owned(), "203.0.113.9".to_owned(), "2001:db8::9".to_owned()];
         let local = Some("::ffff:192.0.2.7".parse().unwrap());
         let ok = |host: &str| host_allowed(&host.parse().unwrap(), local, &allowed);

@@ -31,9 +31,9 @@ use utoipa::openapi::schema::{Schema, Type};
 use utoipa::openapi::{ArrayBuilder, ObjectBuilder};
 
 pub(super) const JOB_PATH: &str = "/v1/jobs/{job}";
-/// Memory of a job in a list, with long labels and failed rows.
+/// Estimated memory of one job in a list, allowing for long labels and row errors.
 const VIEW_BYTES: u64 = 8 << 10;
-/// Methods of a single job or schedule.
+/// The methods that a single job allows, for the `Allow` header.
 pub(super) const OF_ONE: &str = "GET, HEAD, DELETE";
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
@@ -180,12 +180,12 @@ async fn submit_query(
     submit(api, caller, key, headers, lowered).await
 }
 
-/// Answers that a new job was accepted, with its location.
+/// Builds the 202 response for a new job, with its location.
 pub(super) fn accepted(job: JobView) -> Result<Response, Refusal> {
     Ok((StatusCode::ACCEPTED, [(header::LOCATION, location(JOBS_PATH, job.id.0)?)], Json(job)).into_response())
 }
 
-/// The value of a `Location` header.
+/// Returns the value of a `Location` header.
 pub(super) fn location(path: &str, id: u64) -> Result<HeaderValue, Refusal> {
     HeaderValue::try_from(format!("{path}/{id}"))
         .map_err(|error| Refusal::new(Code::BadLocation, format!("build the location of {id}: {error}")))
@@ -297,7 +297,7 @@ async fn cancel(State(api): ApiState, VisibleJob(view): VisibleJob) -> Result<(S
     Ok((StatusCode::ACCEPTED, Json(api.service.job(view.id).await?)))
 }
 
-/// An endpoint that changes selected jobs.
+/// Declares an endpoint that changes the selected jobs.
 fn of_selected(change: JobChange, summary: &str) -> Endpoint<HttpState> {
     let handler = move |api: ApiState, caller: Extension<Caller>, selection: JsonBody<JobSelection>| {
         change_selected(api, caller, selection, change)
@@ -307,7 +307,7 @@ fn of_selected(change: JobChange, summary: &str) -> Endpoint<HttpState> {
         .selects()
 }
 
-/// The same for the job that the path names.
+/// Declares an endpoint that changes the job named in the path.
 fn of_one(change: JobChange, summary: &str) -> Endpoint<HttpState> {
     let handler = move |api: ApiState, job: VisibleJob| change_one(api, job, change);
     Endpoint::post(&format!("{JOB_PATH}:{}", change.name()), Access::SUBMIT, handler)

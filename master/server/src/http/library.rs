@@ -59,7 +59,7 @@ pub(super) struct Scope {
 pub(super) type ScopeQuery = Result<Query<Scope>, QueryRejection>;
 type FunctionName = Result<Path<String>, PathRejection>;
 
-/// The namespace that a request names, or the caller's.
+/// Returns the namespace that a request names, or the caller's.
 pub(super) fn scope(caller: &Caller, query: ScopeQuery) -> Result<Option<Namespace>, Refusal> {
     let Query(Scope { namespace }) = query.map_err(|rejection| Refusal::new(Code::BadQuery, rejection.body_text()))?;
     callers::scope(caller, namespace)

@@ -15,14 +15,14 @@ use quipu_master_store::memory::{HeldKind, charged_bytes};
 use quipu_spec::access::Caller;
 use std::sync::Arc;
 
-/// Memory of what is parsed, as a multiple of its text.
+/// Memory of parsed data, as a multiple of the size of its text.
 const PARSED_FACTOR: u64 = 4;
-/// Memory of an element of a list beside that.
+/// Additional memory of each element of a list.
 const ELEMENT_BYTES: u64 = 48;
-/// Results of many rows come in smaller pieces; documents are whole.
+/// Stream chunks above this size are charged. Rows arrive in smaller chunks, but a document is one chunk.
 const LONG_PIECE_BYTES: u64 = 256 << 10;
 
-/// The budget of whoever sends a request; those without a token share that of callers of all namespaces.
+/// Returns the budget of a request's caller. Anonymous callers share that of callers without a namespace.
 pub(super) fn budget(api: &Api, caller: Option<&Caller>) -> Arc<ByteBudget> {
     api.memory.budget(HeldKind::Bodies, caller.and_then(|caller| caller.namespace.as_ref()))
 }
@@ -35,25 +35,26 @@ pub(super) fn no_memory(over: OverBudget) -> Refusal {
     Refusal::new(Code::BodyMemory, message).retry_after_s(BUSY_RETRY_AFTER_S)
 }
 
-/// Takes more memory for a request. One that would not even fit alone is too large.
+/// Charges more memory to a request. A request that would exceed the budget on its own is refused as too large.
 pub(super) fn grow(charge: &mut Charge, bytes: u64) -> Result<(), Refusal> {
-    charge.grow(bytes).map_err(|over| match charge.bytes() + bytes > over.max {
-        true => {
+    charge.grow(bytes).map_err(|over| {
+        if charge.bytes() + bytes > over.max {
             let message = format!("parsed, the request takes more than {} bytes of memory ({})", over.max, over.limit);
             Refusal::new(Code::RequestTooLarge, message)
+        } else {
+            no_memory(over)
         }
-        false => no_memory(over),
     })
 }
 
-/// About the bytes of memory that a part of a request takes when it is parsed. Lists of short texts are the worst: their
-/// elements stand behind commas in JSON, and behind this tag in messages.
+/// Estimates the memory that a chunk of a request takes once parsed. Lists of short strings are the worst case, so
+/// their separators are counted: commas in JSON, and the tag byte `\n` in protobuf messages.
 pub(super) fn parsed_bytes(part: &[u8]) -> u64 {
     let elements = part.iter().filter(|byte| matches!(byte, b',' | b'\n')).count();
     part.len() as u64 * PARSED_FACTOR + elements as u64 * ELEMENT_BYTES
 }
 
-/// Charges a large answer until it is sent. This comes before compression, which keeps the whole answer, too.
+/// Charges a large response until it is sent. This precedes compression, which also holds the whole response.
 pub(super) async fn charge_answer(api: &Api, request: Request, next: impl NextStage) -> Response {
     let caller = request.extensions().get::<Caller>().cloned();
     let response = next.run(request).await;
@@ -66,7 +67,7 @@ pub(super) async fn charge_answer(api: &Api, request: Request, next: impl NextSt
     }
 }
 
-/// Charges a piece of a stream that is larger than most until it is sent.
+/// Charges an unusually large chunk of a stream until it is sent.
 pub(super) fn charge_piece(budget: &Arc<ByteBudget>, piece: Bytes) -> Result<Bytes, ServiceError> {
     match piece.len() as u64 {
         0..=LONG_PIECE_BYTES => Ok(piece),
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_short_texts_count_for_what_they_take() {
+    fn estimate_covers_lists_of_short_strings() {
         let json = serde_json::to_vec(&vec!["1"; 100_000]).unwrap();
         let parsed: Vec<String> = serde_json::from_slice(&json).unwrap();
         let least = parsed.len() * (size_of::<String>() + 16);
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_fits_is_too_large_and_what_does_not_fit_now_is_told_to_wait() {
+    fn oversized_request_differs_from_busy_budget() {
         let budget = ByteBudget::new("limits.body_memory_bytes_max", 100);
         let others = budget.charge(50).unwrap();
         let mut charge = budget.charge(40).unwrap();

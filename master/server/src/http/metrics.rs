@@ -1,4 +1,4 @@
-//! `GET /metrics`, and the count of every request.
+//! `GET /metrics`, and the middleware that measures every request.
 
 use super::{Api, ApiState, HttpState, NextStage, tags};
 use crate::metrics::{Exposition, UNMATCHED_ROUTE};
@@ -25,7 +25,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     ]
 }
 
-/// The metrics of this master: OpenMetrics, or the older text where the client does not accept that.
+/// Returns this master's metrics as OpenMetrics, or as Prometheus text if the client does not accept that.
 async fn scrape(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,
@@ -45,8 +45,8 @@ async fn scrape(
     }
 }
 
-/// Prometheus names the formats that it accepts. A client without the header gets OpenMetrics; one that accepts only
-/// other formats (or anything, as curl does) gets the older text, which every tool reads.
+/// Chooses the format from the `Accept` header. A client without the header gets OpenMetrics. One that accepts only
+/// other formats (or anything, as curl does) gets Prometheus text, which every tool reads.
 fn exposition(headers: &HeaderMap) -> Exposition {
     let mut accepts = headers.get_all(header::ACCEPT).iter().peekable();
     if accepts.peek().is_none() {
@@ -57,7 +57,7 @@ fn exposition(headers: &HeaderMap) -> Exposition {
     if named { Exposition::OpenMetrics } else { Exposition::Prometheus }
 }
 
-/// Whether one range of an `Accept` header is OpenMetrics in the supported version, and its weight is not 0.
+/// Returns whether one range of an `Accept` header is OpenMetrics in the supported version, and its weight is not 0.
 fn takes_openmetrics(range: &str) -> bool {
     let mut parts = range.split(';').map(str::trim);
     let is_type = parts.next().is_some_and(|name| name.eq_ignore_ascii_case("application/openmetrics-text"));
@@ -82,7 +82,7 @@ pub(super) async fn measure(api: &Api, request: Request, next: impl NextStage) -
     response
 }
 
-/// A method, if any endpoint has it.
+/// Returns the metric label of a method. Methods that no endpoint has share the label `other`.
 fn method_name(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",
@@ -101,7 +101,7 @@ mod tests {
     use axum::http::HeaderValue;
 
     #[test]
-    fn form_is_what_the_client_takes() {
+    fn accept_header_selects_exposition() {
         let of = |accept: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for value in accept {

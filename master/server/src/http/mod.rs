@@ -90,11 +90,11 @@ use tokio_rustls::rustls;
 use tokio_util::sync::CancellationToken;
 use tower_http::cors::CorsLayer;
 
-/// Returns whether a bearer token is one of the cluster's. It must take the same time for every wrong token.
+/// Returns whether a bearer token is one of the cluster's. It must take constant time for wrong tokens.
 pub type TokenVerifier = Arc<dyn Fn(&str) -> bool + Send + Sync>;
-/// Returns the cluster's id for a bearer token that was made of its secret and another id.
+/// Returns this cluster's id if a bearer token was derived from the cluster's secret and another cluster id.
 pub type RelativeToken = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
-/// Returns whether the master takes jobs now, for `/readyz`.
+/// Returns whether the master currently accepts jobs, for `/readyz`.
 pub type ReadyProbe = Arc<dyn Fn() -> bool + Send + Sync>;
 
 #[derive(Clone)]
@@ -104,16 +104,16 @@ pub struct HttpConfig {
     /// Certificate and key. Its ALPN protocols are replaced by those that the server speaks.
     pub tls: Option<Arc<rustls::ServerConfig>>,
     pub tokens: TokenVerifier,
-    /// By default, none is known.
+    /// Recognises tokens that were derived for another cluster id; by default it recognises none.
     pub relatives: RelativeToken,
     pub token_table: Arc<TokenTable>,
-    /// Seal the sessions of browsers; by default they end with this server.
+    /// The keys that seal browser sessions. By default they are random, so sessions end with this server.
     pub session_keys: Live<SessionKeys>,
-    /// Where it is recorded who has logged out.
+    /// The store, which records logouts.
     pub store: Option<Arc<Store>>,
-    /// Set where several masters share a job log: then the leader answers what the others are asked.
+    /// Set if the job log is replicated, in which case followers relay requests to the leader.
     pub peers: Option<MasterPeers>,
-    /// The folder whose place only operators are told.
+    /// The data directory, whose path is revealed only to operators.
     pub data_dir: Option<PathBuf>,
     pub audit: Option<AuditLog>,
     /// Whether jobs are accepted; by default always.
@@ -123,25 +123,25 @@ pub struct HttpConfig {
     pub allowed_hosts: Vec<String>,
     /// Origins of other sites whose pages may call the API; none by default.
     pub cors_origins: Vec<String>,
-    /// The path under which a reverse proxy serves it; empty for none.
+    /// The path prefix under which a reverse proxy serves the master; empty for none.
     pub base_path: String,
     pub pages: PageSources,
-    /// Proxies that are believed whom they say that they ask for.
+    /// Proxies whose forwarding headers are trusted to name the client.
     pub trusted_proxies: Vec<Network>,
-    /// The service's engine for formulas at once: its figures are among the metrics.
+    /// The service's engine for synchronous evaluation, whose figures are exported as metrics.
     pub eval: Arc<EvalEngine>,
     pub limits: LimitsConfig,
     pub protocol: ProtocolLimits,
     /// The metrics that `/metrics` exports, in which requests are counted.
     pub metrics: Arc<Metrics>,
-    /// The limits that may change while it serves (`LIVE_KEYS` of the configuration); without it, none changes.
+    /// The limits that can be reloaded at run time (`LIVE_KEYS` of the configuration). If `None`, all are fixed.
     pub live: Option<Live<LimitsConfig>>,
-    /// The ledger of the whole master; without it, requests have one of their own.
+    /// The memory ledger of the whole master. If `None`, the server creates its own.
     pub memory: Option<Arc<MemoryLedger>>,
 }
 
 impl HttpConfig {
-    /// The default configuration: no TLS, no further host names, always ready.
+    /// Returns the default configuration: no TLS, no further host names, always ready.
     pub fn new(bind: SocketAddr, tokens: TokenVerifier) -> Self {
         Self {
             bind,
@@ -170,30 +170,30 @@ impl HttpConfig {
     }
 }
 
-/// Limits of the protocols that nobody has to set, beside those of the configuration. Without any
-/// of them, a client could hold the server's memory, its sockets or its tasks for as long as it likes.
+/// Protocol limits that are not part of the configuration. Without any one of them, a client could hold the server's
+/// memory, sockets or tasks indefinitely.
 #[derive(Clone, Debug)]
 pub struct ProtocolLimits {
-    /// Bytes of a request's head. It has little more than the token and a trace context.
+    /// Maximum size of a request head, which needs little more than the token and a trace context.
     pub head_bytes_max: usize,
-    /// Concurrent requests of one connection of HTTP/2.
+    /// Maximum number of concurrent requests on one HTTP/2 connection.
     pub h2_streams_max: u32,
-    /// How long a connection of HTTP/2 without requests is kept.
+    /// How long an HTTP/2 connection without requests is kept.
     pub h2_idle_timeout: Duration,
-    /// Formulas of one stream that are being evaluated; further ones are read when these are answered.
+    /// Maximum number of concurrent evaluations on one gRPC stream. Further ones are read as these are answered.
     pub evaluations_in_flight_max: usize,
     pub handshake_timeout: Duration,
-    /// For a whole request head, from the moment at which the server waits for it: so also how long an idle connection
-    /// is kept.
+    /// Timeout for a whole request head, counted from when the server starts to wait. It also bounds how long an idle
+    /// connection is kept.
     pub head_timeout: Duration,
-    /// For a client that does not read its answer. Long, because a person may page through results.
+    /// Timeout for a client that does not read its response. It is long, because a person may page through results.
     pub write_stall_timeout: Duration,
-    /// For the first results of a job that has not ended, before its stream begins: a failure in this time is answered
-    /// with its reason. Most small jobs end in it. Short, since the request keeps its permit.
+    /// How long to wait for the first results of an unfinished job before its stream begins. A failure in this time is
+    /// returned as an error response. Most small jobs finish in it. It is short, because the request keeps its permit.
     pub small_job_patience: Duration,
-    /// For requests in flight when the server is told to stop.
+    /// How long requests in flight may continue after shutdown begins.
     pub drain_timeout: Duration,
-    /// Between comments on a silent event stream, so that both sides notice a broken connection.
+    /// Interval between comments on a silent event stream, so that both sides notice a broken connection.
     pub keep_alive_interval: Duration,
 }
 
@@ -222,7 +222,7 @@ struct Api {
     relatives: RelativeToken,
     token_table: Arc<TokenTable>,
     sessions: Sessions,
-    /// The job log, where there is one.
+    /// The job log, if there is one.
     store: Option<Arc<Store>>,
     relay: Option<Relay>,
     /// Whether cookies may travel over TLS only.
@@ -230,29 +230,29 @@ struct Api {
     data_dir: Option<String>,
     audit: Option<AuditLog>,
     pacing: Pacing,
-    /// Limits the denials a second that are audited.
+    /// Limits the rate at which denials are audited.
     denials_audited: DefaultDirectRateLimiter,
     ready: ReadyProbe,
     allowed_hosts: Vec<String>,
     cors_origins: Vec<String>,
     base: Option<Arc<BasePath>>,
     pages: PageSources,
-    /// The OpenAPI document, which is written when somebody first asks for it.
+    /// The OpenAPI document, built on the first request for it.
     document: OnceLock<Bytes>,
     trusted_proxies: Vec<Network>,
     limits: LimitsConfig,
     protocol: ProtocolLimits,
     metrics: Arc<Metrics>,
     profiler: Profiler,
-    /// The present limits, for those that may change.
+    /// The current values of the reloadable limits.
     live: Live<LimitsConfig>,
     in_flight: Semaphore,
-    /// For the bodies of these and of their answers.
+    /// The memory ledger for request and response bodies.
     memory: Arc<MemoryLedger>,
-    /// For operators where others take all of `in_flight`.
+    /// Reserve permits for operators, used when `in_flight` is exhausted.
     operators_in_flight: Semaphore,
     clients: guard::Clients,
-    /// Places of requests without a token, by address.
+    /// Permits for requests without a token, by address.
     strangers: Arc<PermitPool<Option<IpAddr>, ()>>,
     logins: Logins,
     streams: Arc<StreamLimiter>,
@@ -348,7 +348,7 @@ fn router(state: HttpState) -> Router {
     let api = Arc::clone(&state.api);
     let router = guarded(api.endpoints.router().with_state(state).merge(grpc::router(&api)), &api);
     match &api.base {
-        // A layer of the router itself would come after the path has chosen the route.
+        // A layer on the inner router would run after routing, too late to strip the prefix.
         Some(base) => Router::new()
             .fallback_service(router)
             .layer(middleware::from_fn_with_state(Arc::clone(base), base_path::serve_under)),
@@ -367,12 +367,12 @@ impl<F: FnOnce(Request) -> A + Send, A: Future<Output = Response> + Send> NextSt
     }
 }
 
-/// The stages of every request, from the handler outward. They are one layer of the router, because each layer clones
-/// all those within it for every request.
+/// Runs the stages of a request, which are listed from the handler outward. They form one layer of the router, because
+/// each layer clones all those within it for every request.
 async fn stages(State(api): ApiState, request: Request, handler: Next) -> Response {
     let api = &api;
     let relayed = async move |request| match api.relay {
-        // Its state is large, and a master that is alone would move it about for nothing.
+        // The relay's future is large. Boxing it keeps the future of an unreplicated master small.
         Some(_) => Box::pin(relay::pass_on(State(Arc::clone(api)), request, handler)).await,
         None => handler.run(request).await,
     };
@@ -392,8 +392,8 @@ fn guarded(router: Router, api: &Arc<Api>) -> Router {
     }
 }
 
-/// Tells browsers which other origins may read answers; without any, no headers are sent. Cookies of other origins are
-/// never accepted.
+/// Builds the layer that tells browsers which other origins may read responses; `None` if there are none. Cookies of
+/// other origins are never accepted.
 fn cors(origins: &[String]) -> Option<CorsLayer> {
     let origins: Vec<HeaderValue> = origins.iter().filter_map(|origin| origin.parse().ok()).collect();
     if origins.is_empty() {

@@ -14,9 +14,9 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// How long a refusal waits if there were too many.
+/// The delay of a refusal beyond the rate limit.
 const DELAY: Duration = Duration::from_secs(1);
-/// Addresses and tokens whose logins are remembered before those are forgotten that have none left to wait for.
+/// The number of tracked addresses and tokens above which those whose quota has recovered are dropped.
 const LOGIN_KEYS_MAX: usize = 10_000;
 /// gRPC's code for an invalid call.
 const GRPC_INVALID_ARGUMENT: &str = "3";
@@ -38,7 +38,7 @@ impl Pacing {
         Self(RateLimiter::keyed(Quota::per_second(NonZeroU32::new(refusals_per_s).unwrap_or(NonZeroU32::MIN))))
     }
 
-    /// How long an answer has to wait.
+    /// Returns how long to delay a response.
     pub(super) fn delay(&self, caller: Option<&Caller>, response: &Response) -> Duration {
         if !is_refusal(response) {
             return Duration::ZERO;
@@ -52,14 +52,14 @@ impl Pacing {
     }
 }
 
-/// Whose logins are counted.
+/// The key under which a login is counted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum LoginKey {
     Client(Option<IpAddr>),
     Credential(Credential),
 }
 
-/// Counts logins, good and bad ones, by address, and good ones by token.
+/// Rate-limits all logins by address, and successful ones also by token.
 pub(super) struct Logins(DefaultKeyedRateLimiter<LoginKey>);
 
 impl Logins {
@@ -80,14 +80,14 @@ impl Logins {
     }
 }
 
-/// Whether access was denied, the caller's rate is used up, or the request was invalid. A formula without a value is an
-/// answer like any other, and "try again" has a time of its own.
+/// Returns whether access was denied, the token's rate limit was exceeded, or the request was invalid. A failed
+/// evaluation is an ordinary response, and other busy responses carry their own retry delay.
 fn is_refusal(response: &Response) -> bool {
     let refused = response.extensions().get::<Refused>().map(|Refused(error)| error);
     match response.status() {
         StatusCode::TOO_MANY_REQUESTS => refused.is_some_and(|error| error.known_code() == Some(Code::TokenRate)),
         status if status.is_client_error() => refused.is_none_or(|error| error.kind != ErrorKind::Evaluation),
-        // gRPC sends the status in a header if there is no other answer.
+        // gRPC sends the status in a header if the response has no body.
         _ => response.headers().get("grpc-status").is_some_and(|code| code == GRPC_INVALID_ARGUMENT),
     }
 }
@@ -98,7 +98,7 @@ mod tests {
     use axum::response::IntoResponse;
 
     #[test]
-    fn logins_are_counted_by_address_and_by_token() {
+    fn logins_are_limited_per_key() {
         let logins = Logins::new(3);
         let here = LoginKey::Client(Some(std::net::Ipv4Addr::LOCALHOST.into()));
         for _ in 0..3 {
@@ -114,11 +114,11 @@ mod tests {
     }
 
     #[test]
-    fn refusals_beyond_the_rate_wait_and_nothing_else_does() {
+    fn only_excess_refusals_are_delayed() {
         let pacing = Pacing::new(2);
         let wrong = || Refusal::new(Code::Malformed, "").into_response();
         let mut delays = Vec::new();
-        // Two may come at once; four in half a second are allowed for too.
+        // The burst is two, but the quota refills while the test runs, so send many more.
         for _ in 0..20 {
             delays.push(pacing.delay(None, &wrong()));
         }

@@ -41,28 +41,28 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The protocol between masters (ALPN): HTTP/2, at the port that serves clients.
+/// The ALPN protocol between masters: HTTP/2, on the port that serves clients.
 pub const PROTOCOL: &[u8] = b"quipu-masters/1";
 
-/// Counts how often a request was passed on.
+/// The header that counts how often a request was relayed.
 const HOPS_HEADER: &str = "quipu-hops";
-/// A request that meets another opinion of who leads at every master is not passed on for ever.
+/// Maximum number of relays, so that a request does not loop while the masters disagree about the leader.
 const HOPS_MAX: u64 = 2;
-/// Streams of one connection to the leader; for more there is another one.
+/// Maximum number of streams on one connection to the leader. Further streams open another connection.
 pub(super) const STREAMS_MAX: u32 = 100;
-/// Bytes of an answer that wait for a client who does not read.
+/// Bytes of a response that are buffered for a client that does not read.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Requests that have waited for a dial that failed fail with it, and so do those that come this long after it.
+/// How long a failed dial is remembered. Requests that waited for it, or that arrive in this time, fail with it.
 const DIAL_PAUSE: Duration = Duration::from_millis(100);
-/// Tries of a request on connections that turn out to have ended before it was sent.
+/// Maximum attempts to send a request over connections that turn out to be closed.
 const TRIES_MAX: u32 = 3;
-/// How long a master that leads no more may take to finish an answer, such as that to the request which deposed it.
+/// How long a deposed leader may take to finish a response, such as that to the request which deposed it.
 const LAST_ANSWER_PATIENCE: Duration = Duration::from_millis(500);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Headers of a single connection, and those of proxies: this master tells the leader who asks.
+/// Headers that are not relayed: hop-by-hop headers, and those of proxies, since this master names the client itself.
 const NOT_PASSED_ON: [&str; 12] = [
     "connection",
     "keep-alive",
@@ -78,28 +78,28 @@ const NOT_PASSED_ON: [&str; 12] = [
     HOPS_HEADER,
 ];
 
-/// For masters that share a job log: who leads, and how they reach each other.
+/// What a master with a replicated job log needs for relaying: the current leader, and a channel to its peers.
 #[derive(Clone)]
 pub struct MasterPeers {
     pub leadership: Leadership,
     pub replica: watch::Receiver<ReplicaState>,
-    /// For [`PROTOCOL`].
+    /// The channel that speaks [`PROTOCOL`].
     pub channel: PeerChannel,
     /// How long requests wait for a leader: longer than an election takes.
     pub patience: Duration,
 }
 
-/// Marks an answer of the leader, which that one's guard has seen to: it is handed back as it is.
+/// Marks a response relayed from the leader. The leader's guard has processed it, so it is returned unchanged.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PassedOn;
 
 pub(super) struct Relay {
     peers: MasterPeers,
     connections: Mutex<Connections>,
-    /// When a request first found no leader, and when the last one did, unless one has found a leader since.
+    /// When the first and the latest request found no leader; `None` if a request has found one since.
     leaderless: std::sync::Mutex<Option<(Instant, Instant)>>,
     places: Arc<PermitPool<Option<IpAddr>, ()>>,
-    /// Whether this master serves clients over TLS, and so the others, too.
+    /// Whether this master serves clients over TLS, in which case the others do too.
     is_secure: bool,
 }
 
@@ -113,21 +113,21 @@ struct Connections {
 struct LeaderConnection {
     address: SocketAddr,
     requests: SendRequest<Body>,
-    /// Held by each stream.
+    /// Each stream holds a clone, so the reference count gives the number of streams.
     streams: Arc<()>,
 }
 
 /// Why the leader has not answered.
 enum Unanswered {
-    /// Nothing was sent.
+    /// The request was not sent.
     NotAsked(String),
-    /// It may have done what it was asked to.
+    /// The request was sent, and the leader may have executed it.
     Lost(String),
 }
 
-/// Who answers a request.
+/// The master that answers a request.
 enum Answerer {
-    /// This master, whoever leads.
+    /// This master, regardless of which one leads.
     Anyone,
     /// This master, as long as it leads.
     Us,
@@ -142,19 +142,19 @@ fn answerer(lead: &Lead, endpoint: &Declared, uri: &Uri, has_caller: bool) -> An
         _ if is_anyones && is_admitted => Answerer::Anyone,
         Lead::Here { .. } if is_admitted => Answerer::Us,
         Lead::Elsewhere(leader) => Answerer::Leader(leader.clone()),
-        // Since the guard has left it to the leader to know a token, it has changed.
+        // If this master leads, the leadership has changed since the guard left an unknown token to the leader.
         Lead::Here { .. } | Lead::Unknown => Answerer::NoLeader,
     }
 }
 
-/// Whether the client takes the answer of the master at hand.
+/// Returns whether the client accepts a possibly stale response from the contacted master.
 fn asks_for_stale(uri: &Uri) -> bool {
     uri.query().is_some_and(|query| query.split('&').any(|pair| pair == STALE))
 }
 
 const STALE: &str = "stale=1";
 
-/// Takes `stale=1` off a request, which handlers don't know; says whether it was there.
+/// Removes `stale=1`, which handlers do not know, from a request. Returns whether it was present.
 pub(super) fn take_stale(request: &mut Request) -> Result<bool, Refusal> {
     let pairs = request.uri().query().into_iter().flat_map(|query| query.split('&'));
     let (asked, rest): (Vec<&str>, Vec<&str>) =
@@ -175,7 +175,7 @@ pub(super) fn take_stale(request: &mut Request) -> Result<bool, Refusal> {
     Ok(true)
 }
 
-/// Says how much of the job log an answer knows.
+/// Adds the header with the number of the last applied command of the job log.
 pub(super) fn note_applied(response: &mut Response, applied: u64) {
     response.headers_mut().insert(APPLIED_HEADER, HeaderValue::from(applied));
 }
@@ -197,7 +197,7 @@ pub(super) async fn pass_on(State(api): ApiState, request: Request, next: Next) 
     }
 }
 
-/// Whether this master may answer from its tables: another one may have been elected that it has not heard of.
+/// Returns whether this master may answer from its tables. Another one may have been elected without its knowledge.
 async fn is_current(store: Option<&Store>, endpoint: &Declared) -> bool {
     // The log itself refuses the submissions of a deposed leader.
     let is_submission =
@@ -208,19 +208,19 @@ async fn is_current(store: Option<&Store>, endpoint: &Declared) -> bool {
     }
 }
 
-/// A person who waits for a page, and gets refusals as one, too.
+/// The caller and headers of a browser's request for a page, kept so that a refusal can be rendered as a page too.
 struct Page(Option<(Caller, HeaderMap)>);
 
 impl Page {
     fn of(request: &Request, caller: Option<Caller>) -> Self {
         let is_wanted = *request.method() == Method::GET && accepts_html(request.headers());
-        Self(caller.filter(|_| is_wanted).map(|caller| (caller, request.headers().clone())))
+        Self(if is_wanted { caller.map(|caller| (caller, request.headers().clone())) } else { None })
     }
 
     fn refuse(self, refusal: Refusal) -> Response {
         let Some((caller, headers)) = self.0 else { return refusal.into_response() };
         let mut response = ui::trouble(&caller, &headers, &refusal.into_error());
-        // Browsers ask again by themselves.
+        // Make the browser retry automatically.
         response.headers_mut().insert(header::REFRESH, HeaderValue::from(BUSY_RETRY_AFTER_S));
         response
     }
@@ -247,7 +247,7 @@ impl Relay {
         *self.peers.replica.borrow()
     }
 
-    /// Who answers a request. During an election it waits, so that clients need not ask again.
+    /// Determines which master answers a request. Waits during an election, so that clients need not retry.
     async fn find(&self, store: Option<&Store>, endpoint: &Declared, uri: &Uri, has_caller: bool) -> (Lead, Answerer) {
         let begun = Instant::now();
         loop {
@@ -267,13 +267,14 @@ impl Relay {
             if !self.may_be_electing(is_there) || begun.elapsed() >= self.peers.patience {
                 return (lead, answerer);
             }
-            // Whichever comes first, the next turn looks again.
+            // Check again after the pause or a change of leader, whichever comes first.
             let _ = timeout(DIAL_PAUSE, self.peers.leadership.over(&lead)).await;
         }
     }
 
-    /// Notes whether a request has found a leader. Where none was found for longer than an election takes, requests do not
-    /// wait: they would take the permits of those that need no leader.
+    /// Records whether a request found a leader, and returns whether it should wait for one. Once there has been none
+    /// for longer than an election takes, requests stop waiting: they would use up the permits of those that need no
+    /// leader.
     fn may_be_electing(&self, has_leader: bool) -> bool {
         let (now, patience) = (Instant::now(), self.peers.patience);
         let mut leaderless = self.leaderless.lock().unwrap_or_else(PoisonError::into_inner);
@@ -282,7 +283,8 @@ impl Relay {
         !has_leader && now - since < patience
     }
 
-    /// Answers as the leader. One that is cut off would wait for the log until the network is mended.
+    /// Answers as the leader, and gives up when deposed. A partitioned leader would otherwise wait for the log until
+    /// the network heals.
     async fn answer(&self, lead: Lead, request: Request, next: Next) -> Response {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let deposed = self.peers.leadership.over(&lead).then(|()| sleep(LAST_ANSWER_PATIENCE));
@@ -298,8 +300,8 @@ impl Relay {
         }
     }
 
-    /// Lets an answer that goes on break off when this master leads no more: what comes after that is not the present any
-    /// more, and the client asks again.
+    /// Aborts a streamed response when this master loses the leadership. Later data would be stale, and the client
+    /// retries.
     fn while_leading(&self, response: Response, lead: Lead) -> Response {
         if response.body().size_hint().exact().is_some() {
             return response;
@@ -308,7 +310,7 @@ impl Relay {
         response.map(|body| Body::new(LedBody { body, over: Some(over), usage: None, _held: () }))
     }
 
-    /// Ready when the answer of a leader has to end.
+    /// Returns a future that yields the reason when a response must end: the leader changed, or its permit was evicted.
     fn over(&self, lead: Lead, usage: Option<&Arc<PermitUsage>>) -> BoxFuture<'static, &'static str> {
         let (leadership, evicted) = (self.peers.leadership.clone(), usage.map(|usage| usage.evicted().clone()));
         async move {
@@ -326,12 +328,12 @@ impl Relay {
         .boxed()
     }
 
-    /// Has the leader answer a request.
+    /// Relays a request to the leader.
     async fn ask(&self, lead: &Lead, leader: &Leader, request: Request) -> Result<Response, Refusal> {
         let connection = request.extensions().get::<Connection>().cloned().unwrap_or_default();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         if request.extensions().get::<Declared>().is_some_and(|endpoint| endpoint.path == streams::RESULTS_PATH) {
-            // The leader sees another version than the client's.
+            // Check here, because the leader sees HTTP/2 and not the client's version.
             streams::check_version(request.version())?;
         }
         let Some(place) = self.places.acquire(&connection.peer.map(client_of), &(), Claim::Share) else {
@@ -366,11 +368,11 @@ impl Relay {
         Ok(Response::from_parts(head, Body::new(body)))
     }
 
-    /// The same request for the leader, with who asks.
+    /// Rewrites a request for the leader, adding the client's address and the hop count.
     fn addressed(&self, request: Request, connection: &Connection) -> Result<Request, Refusal> {
         let host = request_host(&request)?;
         let (mut head, body) = request.into_parts();
-        let hops = head.headers.get(HOPS_HEADER).filter(|_| connection.is_master);
+        let hops = if connection.is_master { head.headers.get(HOPS_HEADER) } else { None };
         let hops = hops.and_then(|hops| hops.to_str().ok()?.parse::<u64>().ok()).unwrap_or(0);
         if hops >= HOPS_MAX {
             return Err(no_leader("the masters have not yet agreed on a leader"));
@@ -388,7 +390,7 @@ impl Relay {
         Ok(Request::from_parts(head, body))
     }
 
-    /// Sends a request, and waits for the head of its answer. The second value is to be kept as long as the body.
+    /// Sends a request and waits for the head of its response. The second value must be kept as long as the body.
     async fn exchange(
         &self,
         lead: &Lead,
@@ -416,10 +418,10 @@ impl Relay {
         Err(Unanswered::NotAsked("its connections end as soon as they are made".into()))
     }
 
-    /// A connection to the leader with room for another stream.
+    /// Returns a connection to the leader with capacity for another stream.
     async fn connection(&self, leader: SocketAddr) -> Result<(SendRequest<Body>, Arc<()>), String> {
         let mut connections = self.connections.lock().await;
-        // Others end with their last stream.
+        // Connections to earlier leaders close with their last stream.
         connections.open.retain(|open| open.address == leader && !open.requests.is_closed());
         let has_room = |open: &&LeaderConnection| Arc::strong_count(&open.streams) <= STREAMS_MAX as usize;
         if let Some(open) = connections.open.iter().find(has_room) {
@@ -454,7 +456,7 @@ impl Relay {
         builder
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            // Clients who do not read hold up nobody else.
+            // The connection's window covers all streams, so a client that does not read blocks no other.
             .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT);
@@ -480,7 +482,7 @@ fn strip(headers: &mut HeaderMap) {
     }
 }
 
-/// Whom this master has found behind its proxies, as `Forwarded` says it.
+/// Builds the `Forwarded` header for the client that this master has resolved behind its proxies.
 fn forwarded(connection: &Connection, is_secure: bool) -> String {
     let client = match connection.peer.map(|peer| peer.to_canonical()) {
         Some(IpAddr::V4(address)) => address.to_string(),
@@ -491,7 +493,7 @@ fn forwarded(connection: &Connection, is_secure: bool) -> String {
     format!("for={client};proto={}{host}", if is_secure { "https" } else { "http" })
 }
 
-/// Whether only the leader may say that somebody is unknown: a token may be newer than what this master has of the log.
+/// Returns whether to leave a refused token to the leader, because it may be newer than this master's copy of the log.
 pub(super) fn may_be_newer(relay: Option<&Relay>, refusal: &Refusal) -> bool {
     let is_behind =
         |relay: &Relay| matches!(relay.lead(), Lead::Elsewhere(_)) || relay.replica() != ReplicaState::Current;
@@ -509,10 +511,10 @@ pub(super) fn check_current(relay: Option<&Relay>, caller: Caller) -> Result<Cal
     Ok(caller)
 }
 
-/// An answer's body that breaks off, and so never looks whole, when it has to end before.
+/// A response body that fails when `over` completes, so that a truncated response never looks complete.
 struct LedBody<T> {
     body: Body,
-    /// None after that.
+    /// Yields the reason to abort; `None` once the body was aborted.
     over: Option<BoxFuture<'static, &'static str>>,
     usage: Option<Arc<PermitUsage>>,
     _held: T,
@@ -552,7 +554,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_token_that_only_the_leader_may_know_is_left_to_it() {
+    fn unverified_token_never_reaches_handler() {
         let lead = Lead::Here { term: 1 };
         for (access, is_left) in [
             (Access::READ, true),
@@ -569,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_one_connection_is_left_out_and_the_rest_is_passed_on() {
+    fn hop_by_hop_headers_are_stripped() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("connection", "keep-alive, X-Odd"),
@@ -588,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_spelling_asks_for_an_answer_that_may_be_stale() {
+    fn stale_parameter_has_one_spelling() {
         for (uri, is_stale, rest) in [
             ("/v1/jobs?stale=1", Some(true), "/v1/jobs"),
             ("/v1/jobs?limit=5&stale=1&state=failed", Some(true), "/v1/jobs?limit=5&state=failed"),
@@ -603,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_named_as_the_standard_says() {
+    fn forwarded_header_follows_rfc_7239() {
         let of = |peer: &str| Connection { peer: Some(peer.parse().unwrap()), ..Connection::default() };
         assert_eq!(forwarded(&of("::ffff:192.0.2.1"), false), "for=192.0.2.1;proto=http");
         let behind = Connection { outer_host: Some("q.example:443".parse().unwrap()), ..of("2001:db8::1") };

@@ -1,4 +1,4 @@
-//! Polls a future again at once if it wakes itself.
+//! Polls a future again immediately if it wakes itself.
 //!
 //! An HTTP/1 connection wakes its own task for every chunk of a request body. Tokio takes that for a yield and wakes
 //! another thread, which costs more than reading the chunk.
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn later_wake_reaches_the_task() {
+    async fn later_wake_reaches_task() {
         assert_eq!(repolled(tokio::spawn(async { 7 })).await.unwrap(), 7);
     }
 }

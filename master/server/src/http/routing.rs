@@ -18,7 +18,7 @@ pub(super) struct Endpoints(BTreeMap<String, Pattern>);
 #[derive(Default)]
 struct Pattern {
     own: Vec<Declared>,
-    /// By the action's name.
+    /// The endpoints of actions, by the action's name.
     actions: BTreeMap<String, Vec<Declared>>,
 }
 
@@ -51,9 +51,9 @@ impl Endpoints {
         Self(patterns)
     }
 
-    /// The endpoint of a request that the router has matched to a pattern.
+    /// Finds the endpoint of a request that the router has matched to a pattern.
     pub(super) fn find(&self, method: &Method, path: &str, matched: Option<&str>) -> Lookup<'_> {
-        // Calls of gRPC are declared with their whole paths, where their router has a wildcard.
+        // gRPC calls are declared with their full paths, but their router has a wildcard.
         let pattern = matched.and_then(|pattern| self.0.get(pattern)).or_else(|| self.0.get(path));
         let Some(pattern) = pattern else { return Lookup::Nothing };
         let of = |list: &'_ [Declared]| list.iter().position(|endpoint| endpoint.takes(method));
@@ -93,7 +93,7 @@ impl Endpoints {
     }
 }
 
-/// The action after an id in a path's last segment.
+/// Returns the action after an id in a path's last segment.
 fn action_of(path: &str) -> Option<&str> {
     let (_, segment) = path.rsplit_once('/')?;
     // Some clients escape the colon.
@@ -133,7 +133,7 @@ async fn run(state: HttpState, mut request: Request) -> Response {
         Ok(false) => return handler(request, state).await,
         Err(refusal) => return refusal.into_response(),
     }
-    // Read before the answer is made, which may know more.
+    // Read the position before the handler runs, so that the response is at least this recent.
     let applied = state.api.store.as_ref().and_then(|store| store.meta().ok()?).map_or(0, |meta| meta.last_applied);
     let mut response = handler(request, state).await;
     relay::note_applied(&mut response, applied);

@@ -105,7 +105,7 @@ async fn show(
 
 async fn find(api: &Api, caller: &Caller, schedule: ScheduleId) -> Result<ScheduleView, Refusal> {
     let view = api.service.schedule(schedule).await?;
-    // To others it is not there.
+    // A schedule of another namespace is reported as missing.
     if caller.sees(&view.spec.job.queue.namespace) { Ok(view) } else { Err(unknown_schedule(schedule).into()) }
 }
 
@@ -139,7 +139,7 @@ async fn resume(State(api): ApiState, Extension(caller): Extension<Caller>, Path
     change(&api, &caller, &id, ScheduleChange::Resume).await
 }
 
-/// Answers with the schedule as it was.
+/// Removes a schedule, and responds with its last state.
 async fn remove(State(api): ApiState, Extension(caller): Extension<Caller>, PathId(id): PathId) -> Changed {
     change(&api, &caller, &id, ScheduleChange::Remove).await
 }

@@ -37,15 +37,13 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-/// How long to wait when the system can't accept a connection (mostly for want of file descriptors): trying again at
-/// once would only use a core.
+/// How long to wait after `accept` fails, usually for lack of file descriptors. Retrying immediately would spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// Denials a second that are audited, so that a client can't fill the disk with them.
+/// Maximum rate of audited denials, so that a client cannot fill the disk with them.
 const DENIALS_AUDITED_PER_S: NonZeroU32 = NonZeroU32::new(20).expect("not zero");
-/// Connections that the system queues for us: with a full queue, a client of a burst would have to try again, which
-/// takes a second.
+/// The listen backlog. If it is full, a client in a burst has to retry, which takes a second.
 const BACKLOG: u32 = 4096;
-/// Connections beyond the limit that are told at once when to try again; further ones wait in the system's queue.
+/// Connections beyond the limit that are accepted only to be told when to retry. Further ones wait in the backlog.
 const OVERFLOW_MAX: usize = 256;
 /// Protocols for TLS clients, the preferred one first.
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -55,18 +53,18 @@ pub enum HttpError {
     /// Tokens and data would cross the network without encryption.
     #[error("will not serve HTTP on {0} without TLS: give it a certificate, or bind 127.0.0.1")]
     PlainBeyondLoopback(SocketAddr),
-    /// The path that a proxy serves it under can't be told from one of its own.
+    /// The base path cannot be distinguished from the master's own routes.
     #[error("master.base_path is {0}, which conflicts with the master's own routes: choose another, such as /quipu")]
     BasePath(String),
     #[error("bind HTTP to {bind}: {cause}")]
     Bind { bind: SocketAddr, cause: io::Error },
 }
 
-/// Serves `service` until `shutdown` is ready; returns the bound address and the task, which ends when every connection
-/// has (after [`super::ProtocolLimits::drain_timeout`] at the latest).
+/// Serves `service` until `shutdown` completes. Returns the bound address, and a task that ends when all connections
+/// have closed, at the latest after [`super::ProtocolLimits::drain_timeout`].
 ///
-/// On shutdown no connection is accepted any more, event streams end, and running requests and result streams have the
-/// drain timeout to finish.
+/// On shutdown, the server stops accepting connections and ends event streams. Running requests and result streams have
+/// the drain timeout to finish.
 pub async fn serve(
     config: HttpConfig,
     service: Arc<dyn JobService>,
@@ -236,8 +234,8 @@ async fn accept(
     }
 }
 
-/// Places for connections, shared by address, and some beyond them for those that are only told to try again: all of the
-/// others have a request under way.
+/// Permits for connections, shared fairly among addresses. While every regular connection has a request in progress,
+/// new ones get overflow permits, and are only told to retry.
 struct ConnectionPlaces {
     usual: Arc<PermitPool<IpAddr, ()>>,
     overflow: Arc<PermitPool<IpAddr, ()>>,
@@ -248,7 +246,7 @@ impl ConnectionPlaces {
         Self { usual: PermitPool::new(connections_max), overflow: PermitPool::new(OVERFLOW_MAX) }
     }
 
-    /// A place, and whether it is one beyond. Waits where every connection is in use.
+    /// Acquires a permit, and returns whether it is an overflow permit. Waits while every connection is in use.
     async fn enter(&self, peer: IpAddr) -> (Permit<IpAddr, ()>, bool) {
         let client = client_of(peer);
         loop {
@@ -260,7 +258,7 @@ impl ConnectionPlaces {
             tokio::select! {
                 () = self.usual.freed() => {}
                 () = self.overflow.freed() => {}
-                // A connection that falls silent tells nobody.
+                // Poll as well, because a connection that becomes idle sends no notification.
                 () = tokio::time::sleep(ACCEPT_BACKOFF) => {}
             }
         }

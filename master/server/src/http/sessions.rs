@@ -24,7 +24,7 @@ use utoipa::openapi::{ContentBuilder, ObjectBuilder, Required};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
-/// Bytes of the form, which has a token and its name.
+/// Maximum size of the login form, which has only the field `token`.
 const FORM_BYTES_MAX: usize = 512;
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
@@ -55,7 +55,7 @@ async fn form() -> Response {
     login::response(StatusCode::OK, None)
 }
 
-/// Takes a form with the field `token`.
+/// Opens a session from a form with the field `token`.
 async fn log_in(
     State(api): ApiState,
     Extension(connection): Extension<Connection>,
@@ -97,7 +97,7 @@ async fn log_out(
     Ok((StatusCode::SEE_OTHER, location, [set_cookie(&api, &connection, "", "; Max-Age=0")?]).into_response())
 }
 
-/// Another cookie for a browser whose present one is old.
+/// Returns a fresh cookie if the browser's session cookie is due for renewal.
 pub(super) fn renew(api: &Api, connection: &Connection, session: &str) -> Option<(header::HeaderName, HeaderValue)> {
     set_cookie(api, connection, &api.sessions.renewed(session, unix_ms())?, "").ok()
 }

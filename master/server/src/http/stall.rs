@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-/// How long to read after the last answer. Closing a socket with unread bytes resets the connection, and the client may
-/// lose the answer (of a refused upload, for example): so they are read and dropped for a while.
+/// How long to read and discard input after the last response. Closing a socket with unread bytes resets the
+/// connection, and the client may then lose the response, such as the refusal of an upload.
 const LINGER: Duration = Duration::from_secs(2);
-/// Bytes that are read and dropped at most.
+/// Maximum number of bytes that are discarded while lingering.
 const LINGER_BYTES_MAX: usize = 64 << 20;
 const DISCARD_BYTES: usize = 16 << 10;
 

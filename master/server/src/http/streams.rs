@@ -34,11 +34,11 @@ use utoipa::openapi::{Content, ContentBuilder, ObjectBuilder, Required, Schema, 
 
 pub(super) const RESULTS_PATH: &str = "/v1/jobs/{job}/results";
 
-/// How long to wait for the first results of an ended job, so that an error is answered as such and does not break the
-/// stream.
+/// How long to wait for the first results of a finished job, so that a failure becomes an error response and not a
+/// broken stream.
 const FIRST_PIECE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Bytes of results that are compressed before others have their turn: that takes a fraction of a millisecond.
+/// Bytes of results that are compressed before yielding to other tasks. They take a fraction of a millisecond.
 const TURN_BYTES: usize = 16 << 10;
 
 /// Marks the id of the last event, so that an `EventSource`, which always reconnects, can be told to stop.
@@ -114,9 +114,9 @@ fn essence(format: ResultFormat) -> &'static str {
     result_media_type(format).split(';').next().unwrap_or_default()
 }
 
-/// The job now and at each change, as server-sent events; ends after the final state. A client that reconnects gets the
-/// present job, so no event is replayed: `Last-Event-ID` continues the numbers, and stops a client that has seen the
-/// final state.
+/// Streams the job's view now and at each change as server-sent events, up to its final state. A client that reconnects
+/// gets the current view, so no event is replayed. `Last-Event-ID` continues the numbering, and stops a client that has
+/// seen the final state.
 async fn events(
     State(api): ApiState,
     VisibleJob(JobView { id: job, .. }): VisibleJob,
@@ -141,7 +141,7 @@ async fn events(
     Ok(event_stream(events, api.protocol.keep_alive_interval))
 }
 
-/// The job now and at each change, up to its final state; ends with an error where it ends before.
+/// Streams the job's view now and at each change, up to its final state. Ends with an error if the updates stop early.
 pub(super) async fn changes(
     api: &Api,
     job: JobId,
@@ -163,8 +163,8 @@ pub(super) async fn changes(
     Ok(permit.hold(views.boxed(), stopped(&api.stop), |error| error).boxed())
 }
 
-/// Ready when the master stops before the job has ended, and there will be no more results. Those of an ended job are
-/// given to their end.
+/// Returns a future that completes if the master stops before the job has finished, so that no more results will come.
+/// The results of a finished job are streamed to their end.
 pub(super) fn results_interrupted(api: &Arc<Api>, job: JobId) -> BoxFuture<'static, ServiceError> {
     let api = Arc::clone(api);
     async move {
@@ -177,8 +177,8 @@ pub(super) fn results_interrupted(api: &Arc<Api>, job: JobId) -> BoxFuture<'stat
     .boxed()
 }
 
-/// The job's results as they come; where they break off, the reason is in the job's view. With `offset=N` the first N
-/// bytes are left out: a client whose connection broke has them.
+/// Streams the job's results. If the stream is aborted, the job's view has the reason. `offset=N` skips the first N
+/// bytes, so that a client can resume.
 async fn results(
     State(api): ApiState,
     VisibleJob(view): VisibleJob,
@@ -205,7 +205,7 @@ async fn results(
     let rows = api.service.results_from(job, offset).await?;
     let rows = rows.map(move |piece| piece.and_then(|piece| memory::charge_piece(&budget, piece))).boxed();
     let mut rows = permit.hold(rows, results_interrupted(&api, job), |error| error).fuse();
-    // Wait a moment for the first piece, so that a job that fails at once gets a problem document and not a broken
+    // Wait briefly for the first chunk, so that a job that fails immediately gets a problem document and not a broken
     // stream.
     let patience = if view.state.is_final() { FIRST_PIECE_TIMEOUT } else { api.protocol.small_job_patience };
     // Timers have a resolution of a millisecond.
@@ -233,7 +233,7 @@ async fn results(
     Ok(streamed(media_type, rows))
 }
 
-/// Without chunks, a broken connection would look like the end of the results.
+/// Refuses HTTP/1.0. Without chunked encoding, a broken connection would look like the end of the results.
 pub(super) fn check_version(version: Version) -> Result<(), Refusal> {
     if version < Version::HTTP_11 {
         let message = "results need HTTP/1.1, which can tell their end from a broken connection";
@@ -262,7 +262,7 @@ fn parse_offset(members: &[(String, String)]) -> Result<u64, Refusal> {
     }
 }
 
-/// Stores a table; answers with its digest and size.
+/// Stores a table, and responds with its digest and size.
 async fn upload(
     State(api): ApiState,
     Extension(caller): Extension<Caller>,

@@ -8,19 +8,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// How a connection of HTTP/2 begins.
+/// The start of the HTTP/2 connection preface.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0";
 
-/// The position of a connection's bytes within its messages, as far as lines matter.
+/// The position within a connection's messages, which determines whether line ends are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// At its begin; so many bytes are those of [`HTTP2`].
+    /// At the start of the connection, with the number of bytes that match [`HTTP2`] so far.
     Begin(usize),
-    /// In a head.
+    /// In a request head.
     Head,
-    /// Behind one: a body may have any lines.
+    /// After a head. A body may have any line ends.
     Rest,
-    /// Other bytes than those of HTTP/1.1.
+    /// The connection uses HTTP/2, and is not checked.
     Http2,
 }
 
@@ -29,7 +29,8 @@ enum Phase {
 struct HeadLines {
     phase: Phase,
     last: u8,
-    /// Bytes of the line so far, and whether one with any came before it: blank lines before a request are no end.
+    /// Bytes of the current line. `begun` records a non-blank line, since blank lines before a request do not end its
+    /// head.
     line: usize,
     begun: bool,
 }
@@ -39,7 +40,8 @@ impl HeadLines {
         Self { phase: Phase::Begin(0), last: 0, line: 0, begun: false }
     }
 
-    /// Looks at what has come, and spoils the first line feed that stands alone in a head, so that the head is refused.
+    /// Scans received bytes, and overwrites the first bare line feed in a head with NUL, so that the parser refuses the
+    /// head.
     fn look(&mut self, bytes: &mut [u8], is_idle: bool) {
         if self.phase == Phase::Rest && is_idle {
             *self = Self { phase: Phase::Head, ..Self::new() };
@@ -81,11 +83,11 @@ impl HeadLines {
     }
 }
 
-/// A connection without such heads.
+/// A connection whose request heads are checked for bare line feeds.
 pub(super) struct StrictLines<S> {
     io: S,
     lines: HeadLines,
-    /// Requests whose answer has not begun: what comes meanwhile is their body.
+    /// The number of requests whose response has not begun. Bytes that arrive meanwhile belong to their bodies.
     under_way: Arc<AtomicUsize>,
 }
 
@@ -137,7 +139,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for StrictLines<S> {
 mod tests {
     use super::*;
 
-    /// The bytes of a connection after the check, if they come in pieces of this size.
+    /// Returns the bytes of a connection after the check, when they arrive in chunks of `size` bytes.
     fn after(text: &[u8], size: usize) -> Vec<u8> {
         let mut lines = HeadLines::new();
         let mut bytes = text.to_vec();
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn only_heads_are_held_to_their_lines() {
+    fn line_ends_are_checked_only_in_heads() {
         let body = b"\r\nPOST / HTTP/1.1\r\nHost: a\r\n\r\n{\n\n}";
         let http2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\n\n\n";
         for size in [1, 2, 7, 100] {
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn next_heads_are_looked_at_too() {
+    fn later_heads_are_checked_too() {
         let mut lines = HeadLines::new();
         lines.look(&mut b"POST / HTTP/1.1\r\n\r\nbo".to_vec(), true);
         let mut body = b"d\ny".to_vec();

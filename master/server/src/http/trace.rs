@@ -1,5 +1,5 @@
-//! Server spans: each admitted request has one, where traces are exported. Refused requests have none, so that a flood
-//! of them does not displace others.
+//! Server spans. If traces are exported, each admitted request gets a span. Refused requests get none, so that a flood
+//! of them does not displace other spans.
 
 use super::{Declared, NextStage};
 use crate::web::endpoint::Access;
@@ -46,7 +46,8 @@ fn begin(request: &Request) -> TraceSpan {
     let (method, path) = (request.method(), request.uri().path());
     let mut callers = request.headers().get_all(TRACEPARENT_HEADER).iter();
     // A `traceparent` header that is sent twice is ambiguous, so it is ignored.
-    let parent = callers.next().filter(|_| callers.next().is_none());
+    let first = callers.next();
+    let parent = if callers.next().is_none() { first } else { None };
     let parent = parent.and_then(|text| text.to_str().ok()?.parse::<TraceParent>().ok());
     let route = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
     let grpc = is_grpc(request.headers()).then(|| path.trim_start_matches('/').split_once('/')).flatten();

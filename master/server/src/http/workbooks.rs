@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc;
 
 const TAG: &str = "Jobs";
-/// Memory of a cell in a plan and in the job of a pass, beside its texts.
+/// Memory of a cell in a plan and in the job of a pass, excluding its formula's text.
 const CELL_BYTES: usize = 512;
 
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
@@ -76,7 +76,7 @@ async fn follow(
     Ok(event_stream(events, api.protocol.keep_alive_interval))
 }
 
-/// Plans a workbook; its passes run while the stream is read. Events are JSON.
+/// Plans a workbook and returns its events as JSON. The passes run while the stream is read.
 pub(super) async fn run(
     api: &Arc<Api>,
     caller: Caller,
@@ -127,7 +127,8 @@ impl ReportedPasses {
         let _ = self.events.send(event).await;
     }
 
-    /// Runs a job of a pass to its end. `suffix` tells its idempotency key from those of the request's other jobs.
+    /// Runs a job of a pass to its end. `suffix` distinguishes its idempotency key from those of the request's other
+    /// jobs.
     async fn follow(&self, pass: &BookPass, spec: JobSpec, suffix: String) -> Result<JobId, ServiceError> {
         let service = &self.api.service;
         let idempotency_key = self.key.as_ref().map(|key| format!("{key}-{suffix}"));

@@ -1,4 +1,4 @@
-//! Metrics of the HTTP API: requests by route, method and status, their latency, and what is open.
+//! Metrics of the HTTP API: requests by route, method and status, their latency, and open connections and streams.
 
 use crate::web::limiter::{StreamKind, StreamLimiter};
 use prometheus_client::collector::Collector;
@@ -47,8 +47,8 @@ impl EncodeLabelSet for RequestLabels {
 
 type Latencies = Family<RouteLabels, AtomicHistogram, fn() -> AtomicHistogram>;
 
-/// The server's metrics; clones share their counters. The labels are bounded: routes are patterns of the router,
-/// methods and statuses those that the server knows.
+/// The server's metrics; clones share their counters. Label values are bounded: routes are the router's patterns, and
+/// methods and statuses come from fixed sets.
 #[derive(Clone, Debug)]
 pub struct HttpMetrics {
     requests: Family<RequestLabels, Counter>,
@@ -72,7 +72,7 @@ impl Default for HttpMetrics {
     }
 }
 
-/// Counts something as open until it is dropped.
+/// A guard that increments a gauge, and decrements it when dropped.
 #[derive(Debug)]
 pub struct Open(Gauge);
 
@@ -90,7 +90,7 @@ impl Drop for Open {
 }
 
 impl HttpMetrics {
-    /// A request is answered, as far as the head of its answer.
+    /// Records a request whose response head is ready.
     pub fn answered(&self, route: &str, method: &'static str, status: u16, time: Duration) {
         let route = RouteLabels { route: route.into(), method };
         self.latency.get_or_create(&route).observe_time(time);
@@ -131,7 +131,7 @@ impl HttpMetrics {
     }
 }
 
-/// How many of the server's permits for streams are taken.
+/// Reports how many stream permits are in use.
 #[derive(Debug)]
 pub struct StreamsCollector(pub(crate) Arc<StreamLimiter>);
 

@@ -1,8 +1,8 @@
 //! The metrics of a master for Prometheus.
 //!
 //! Frequent events are counted where they happen, with atomics: [`DispatchMetrics`], [`StoreMetrics`], [`HttpMetrics`].
-//! Everything that is known anyway is read by a collector at each scrape: jobs, nodes, links, gossip, the process. A
-//! part with metrics of its own adds a collector with [`Metrics::add`].
+//! State that is tracked anyway is read by a collector at each scrape: jobs, nodes, links, gossip, the process. A
+//! component with its own metrics adds a collector with [`Metrics::add`].
 //!
 //! The number of values of every label is bounded: by the code, or by a constant beside the label. docs/MONITORING.md
 //! lists all metrics, and a test compares the two.
@@ -67,12 +67,12 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Adds a collector that is asked at each scrape. It must not block for long, and must not scrape.
+    /// Adds a collector that runs at each scrape. It must not block for long, and must not scrape.
     pub fn add(&self, collector: impl Collector) {
         self.registry.write().unwrap_or_else(PoisonError::into_inner).register_collector(Box::new(collector));
     }
 
-    /// All metrics as text; `None` where a collector failed.
+    /// Encodes all metrics as text. Returns `None` if a collector failed.
     pub fn encode(&self, exposition: Exposition) -> Option<String> {
         let registry = self.registry.read().unwrap_or_else(PoisonError::into_inner);
         let mut out = String::new();

@@ -10,17 +10,17 @@ use utoipa::ToSchema;
 pub struct HeapReport {
     /// Version of this report's format.
     pub version: u32,
-    /// Resident, as the kernel counts it.
+    /// Resident memory, as the kernel counts it.
     pub resident_bytes: Option<u64>,
     /// Peak resident memory.
     pub resident_peak_bytes: Option<u64>,
     /// Proportional set size: shared pages are divided among their processes.
     pub proportional_bytes: Option<u64>,
-    /// Resident and backed by no file: heaps, stacks, JIT code.
+    /// Resident memory that no file backs: heaps, stacks, JIT code.
     pub anonymous_bytes: Option<u64>,
-    /// Resident and backed by files.
+    /// Resident memory that files back.
     pub file_bytes: Option<u64>,
-    /// In swap.
+    /// Memory in swap.
     pub swap_bytes: Option<u64>,
     /// The allocator's own statistics.
     pub allocator: Option<AllocatorReport>,
@@ -31,20 +31,20 @@ pub struct HeapReport {
 pub struct AllocatorReport {
     #[schema(value_type = String)]
     pub name: &'static str,
-    /// In use by the program.
+    /// Memory in use by the program.
     pub in_use_bytes: u64,
-    /// Held for later use.
+    /// Free memory that the allocator holds for later use.
     pub free_bytes: u64,
     /// Free bytes that could be returned to the system immediately.
     pub releasable_bytes: u64,
-    /// Taken from the system for arenas.
+    /// Memory obtained from the system for arenas.
     pub arena_bytes: u64,
-    /// Taken from the system for large blocks, each on its own; in use too.
+    /// Memory mapped separately for large blocks. It is included in `in_use_bytes`.
     pub mapped_bytes: u64,
 }
 
 impl HeapReport {
-    /// The report of this process. It reads `/proc/self` and so may take a few milliseconds.
+    /// Takes a report of this process. It reads `/proc/self`, and so may take a few milliseconds.
     pub fn take() -> Self {
         let mut report = Self { version: 1, allocator: allocator(), ..Self::default() };
         // Values that can't be read stay null.
@@ -68,8 +68,8 @@ impl HeapReport {
     }
 }
 
-/// The only `unsafe` code of the master: there is no other way to ask glibc for its use of memory. An allocator with
-/// statistics of its own would be an alternative, but would make every build longer.
+/// Reads glibc's allocator statistics. This is the master's only `unsafe` code, since there is no safe interface. An
+/// allocator with its own statistics would avoid it, but would lengthen every build.
 ///
 /// `mallinfo2` is looked up at run time, because glibc before 2.33 lacks it.
 #[cfg(target_env = "gnu")]
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_block_shows_while_it_is_held() {
+    fn report_counts_large_allocation() {
         const BYTES: usize = 256 << 20;
         let before = HeapReport::take();
         let block = std::hint::black_box(vec![1_u8; BYTES]);

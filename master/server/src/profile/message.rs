@@ -15,7 +15,7 @@ pub(super) struct Profile {
     pub location: Vec<Location>,
     #[prost(message, repeated, tag = "5")]
     pub function: Vec<Function>,
-    /// Every text; the first is empty.
+    /// All strings of the profile; the first is empty.
     #[prost(string, repeated, tag = "6")]
     pub string_table: Vec<String>,
     #[prost(int64, tag = "9")]
@@ -38,10 +38,10 @@ pub(super) struct ValueType {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Sample {
-    /// Innermost first.
+    /// The stack, innermost frame first.
     #[prost(uint64, repeated, tag = "1")]
     pub location_id: Vec<u64>,
-    /// One for each of the profile's types.
+    /// One value for each of the profile's sample types.
     #[prost(int64, repeated, tag = "2")]
     pub value: Vec<i64>,
     #[prost(message, repeated, tag = "3")]
@@ -60,7 +60,7 @@ pub(super) struct Label {
 pub(super) struct Location {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// More than one where functions are inlined, the innermost first.
+    /// The source lines, innermost first. There are several if functions were inlined.
     #[prost(message, repeated, tag = "4")]
     pub line: Vec<Line>,
 }
@@ -85,7 +85,7 @@ pub(super) struct Function {
     pub filename: i64,
 }
 
-/// The ids of what a profile contains already. They begin at 1.
+/// The ids of the strings, functions and locations that a profile already contains. They start at 1.
 #[derive(Default)]
 struct Known {
     texts: HashMap<String, i64>,

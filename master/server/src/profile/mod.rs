@@ -19,13 +19,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::Mutex;
 
-/// Longest profile: it is held in memory, and its connection stays open.
+/// Maximum length of a profile, which is held in memory while its connection stays open.
 pub const PROFILE_SECONDS_MAX: u64 = 120;
-/// Length of a profile unless the request says otherwise.
+/// Default length of a profile.
 pub const PROFILE_SECONDS_DEFAULT: u64 = 10;
-/// Most samples a second of CPU time; each interrupts a thread for some 10 us.
+/// Maximum number of samples per second of CPU time. Each interrupts a thread for about 10 us.
 pub const FREQUENCY_HZ_MAX: u32 = 1_000;
-/// Samples a second unless the request says otherwise; it must not be a divisor of the frequency of periodic work.
+/// Default number of samples per second. It must not be a divisor of the frequency of periodic work.
 pub const FREQUENCY_HZ_DEFAULT: u32 = 99;
 
 /// Code in which no sample is taken: the unwinder itself, and code that may hold a lock that it needs. The C library is
@@ -42,7 +42,7 @@ pub enum ProfileError {
     Write(String),
 }
 
-/// Makes CPU profiles, one at a time.
+/// Takes CPU profiles, one at a time.
 #[derive(Debug, Default)]
 pub struct Profiler {
     busy: Arc<Mutex<()>>,
@@ -59,8 +59,8 @@ impl From<pprof::Error> for ProfileError {
 }
 
 impl Profiler {
-    /// Samples this process for a while; returns a profile in pprof's form, compressed with gzip. Stops when dropped.
-    /// Fails where a profile is being taken, or the sampler can't be started.
+    /// Samples this process for `length`, and returns a gzipped profile in pprof format. Sampling stops if the future
+    /// is dropped. Fails if another profile is running, or if the sampler cannot be started.
     pub async fn cpu(&self, length: Duration, frequency_hz: u32) -> Result<Vec<u8>, ProfileError> {
         let busy = Arc::clone(&self.busy).try_lock_owned().map_err(|_| ProfileError::Busy)?;
         let begun = SystemTime::now();
@@ -69,7 +69,7 @@ impl Profiler {
             .blocklist(&NOT_SAMPLED)
             .build()?;
         tokio::time::sleep(length).await;
-        // Looking up the names of functions in the binary takes long.
+        // Resolving symbols in the binary is slow.
         let made = tasks::spawn_blocking(move || {
             let _busy = busy;
             let report = sampler.report().build()?;
@@ -96,7 +96,7 @@ mod tests {
     use std::io::Read as _;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    /// Has a name that no other code has.
+    /// Burns CPU time, under a unique name that the test finds in the profile.
     #[inline(never)]
     fn burn_for_the_profile(stop: &AtomicBool) -> u64 {
         let mut sum = 0_u64;
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn profile_names_what_burns_time_and_another_one_has_to_wait() {
+    async fn exclusive_profile_names_hot_function() {
         let stop = Arc::new(AtomicBool::new(false));
         let burner = {
             let stop = Arc::clone(&stop);

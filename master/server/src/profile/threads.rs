@@ -4,7 +4,7 @@ use procfs::process::Process;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Threads that are listed at most.
+/// Maximum number of threads that are listed.
 const THREADS_MAX: usize = 1_000;
 
 /// The threads of this process.
@@ -14,18 +14,18 @@ pub struct ThreadReport {
     pub version: u32,
     /// The number of threads.
     pub count: u64,
-    /// The first of them, by id; those of a name are counted up by their owner.
+    /// At most the first 1,000 threads, sorted by id.
     pub threads: Vec<ThreadView>,
 }
 
 /// A thread.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 pub struct ThreadView {
-    /// Its id, as the system knows it.
+    /// The thread's id in the operating system.
     pub id: i32,
-    /// Its name, cut by the system to 15 bytes.
+    /// The thread's name, which the system truncates to 15 bytes.
     pub name: String,
-    /// `R` runs, `S` sleeps, `D` waits for a disk, and so on.
+    /// The scheduler state: `R` for running, `S` for sleeping, `D` for waiting for a disk, and so on.
     #[schema(value_type = String)]
     pub state: char,
     /// CPU time in user mode.
@@ -35,7 +35,7 @@ pub struct ThreadView {
 }
 
 impl ThreadReport {
-    /// The report of this process. Threads that end in the meantime are left out.
+    /// Takes a report of this process. Threads that end meanwhile are left out.
     pub fn take() -> Self {
         let process = Process::myself();
         let count = process.as_ref().ok().and_then(|process| process.stat().ok()).map_or(0, |stat| stat.num_threads);
@@ -63,13 +63,13 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn a_thread_shows_with_its_name() {
+    fn report_lists_thread_by_name() {
         let (started, starts) = mpsc::channel();
         let (end, ends) = mpsc::channel::<()>();
         let named = std::thread::Builder::new().name("shown".into());
         let thread = named.spawn(move || {
             started.send(()).expect("a listener");
-            // Ends when the other side is dropped.
+            // Returns when the sender is dropped.
             let _ = ends.recv();
         });
         starts.recv().expect("it runs");

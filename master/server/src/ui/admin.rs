@@ -1,4 +1,4 @@
-//! Pages about what a cluster keeps beside jobs: uploads, and for operators tokens, the audit log and the configuration.
+//! Administration pages: uploads and, for operators, tokens, the audit log and the configuration.
 
 use super::jobs::time;
 use super::layout::{self, Frame, Section};
@@ -14,7 +14,7 @@ use quipu_spec::access::{Caller, TokenView};
 use serde_json::Value;
 
 const ROWS_MAX: usize = 500;
-/// Those after the first are for operators.
+/// The tabs with their paths. All but the first are for operators.
 const TABS: [(&str, &str); 4] = [
     ("Uploads", "/admin/uploads"),
     ("Tokens", "/admin/tokens"),
@@ -38,7 +38,7 @@ fn page(caller: &Caller, headers: &HeaderMap, title: &str, content: &Markup) -> 
     layout::page(&frame, &content)
 }
 
-/// A table that the page's script narrows as one types.
+/// Renders a table that the page's script filters as the user types.
 fn table<const N: usize>(about: &str, heads: [&str; N], rows: impl ExactSizeIterator<Item = [Markup; N]>) -> Markup {
     let total = rows.len();
     html! {

@@ -23,10 +23,10 @@ const FILES: &[(&str, &str, &str)] = &[
     ("try.js", JS, include_str!("assets/try.js")),
 ];
 
-/// The styles of the login page: other files need a token.
+/// The styles of the login page, which are inlined because fetching an asset needs a token.
 pub(super) const LOGIN_STYLE: &str = include_str!("assets/style.css");
 
-/// Names this set of files, so that browsers may cache it for ever.
+/// A digest of all assets. It is part of their URLs, so that browsers may cache them indefinitely.
 static BUILD: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = blake3::Hasher::new();
     for (name, _, text) in FILES {

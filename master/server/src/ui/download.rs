@@ -22,7 +22,7 @@ pub(super) fn path(view: &JobView) -> String {
     }
 }
 
-/// Escapes the formulas in a small document with commas.
+/// Escapes the cells that would run as formulas in a small comma-separated document.
 pub(super) fn escaped(csv: &str) -> String {
     String::from_utf8_lossy(&rewrite_csv(csv.as_bytes(), b',', b',', FormulaCells::Escape)).into_owned()
 }

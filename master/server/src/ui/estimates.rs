@@ -10,7 +10,7 @@ use quipu_spec::job::ResultEstimates;
 const QUANTILE_DIGITS: usize = 4;
 /// An estimated distinct count has a standard error of 0.41 %.
 const DISTINCT_DIGITS: usize = 3;
-/// A quantile with a text up to this length is not rounded: that of a small group is exact.
+/// A quantile whose text has at most this length is not rounded, because the quantile of a small group is exact.
 const UNROUNDED_LETTERS_MAX: usize = 10;
 
 /// The names of the results that are estimates.

@@ -1,9 +1,9 @@
-//! Formats numbers for people.
+//! Formats numbers for display.
 
-/// Groups digits with little space, and without a line break between them.
+/// The separator of digit groups: a narrow no-break space.
 const GROUP: char = '\u{202f}';
 
-/// A count with its digits in groups of three.
+/// Formats a count with its digits in groups of three.
 pub(super) fn count(value: u64) -> String {
     let digits = value.to_string();
     let mut grouped = String::with_capacity(digits.len() * 2);
@@ -16,12 +16,12 @@ pub(super) fn count(value: u64) -> String {
     grouped
 }
 
-/// A count with its noun: `1 slot`, `2 slots`.
+/// Formats a count with its noun: `1 slot`, `2 slots`.
 pub(super) fn counted(value: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(value), if value == 1 { "" } else { "s" })
 }
 
-/// A large number in three digits and a letter: `12.3 M`.
+/// Formats a large number as three digits and a letter: `12.3 M`.
 pub(super) fn short(value: f64) -> String {
     if !value.is_finite() {
         return "–".into();
@@ -34,12 +34,12 @@ pub(super) fn short(value: f64) -> String {
     digits(value)
 }
 
-/// A size in decimal units: `285 B`, `71.9 GB`.
+/// Formats a size in decimal units: `285 B`, `71.9 GB`.
 pub(super) fn bytes(value: u64) -> String {
     if value < 1000 { format!("{value}{GROUP}B") } else { format!("{}B", short(value as f64)) }
 }
 
-/// A number with three significant digits.
+/// Formats a number with three significant digits.
 fn digits(value: f64) -> String {
     match value {
         0.0 => "0".into(),
@@ -53,7 +53,7 @@ pub(super) fn rate(rows_per_s: f64) -> String {
     format!("{}{GROUP}rows/s", short(rows_per_s))
 }
 
-/// A time: `840 ms`, `12.3 s`, `4 min 05 s`, `3 h 07 min`, `5 d 2 h`.
+/// Formats a duration: `840 ms`, `12.3 s`, `4 min 05 s`, `3 h 07 min`, `5 d 2 h`.
 pub(super) fn duration(ms: u64) -> String {
     let s = ms / 1000;
     match ms {
@@ -65,7 +65,7 @@ pub(super) fn duration(ms: u64) -> String {
     }
 }
 
-/// A part of a whole in percent; 100 only if it is complete.
+/// Formats `part` as a percentage of `whole`; 100 only if it is complete.
 pub(super) fn percent(part: u64, whole: u64) -> String {
     if part >= whole {
         return "100 %".replace(' ', "\u{202f}");
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_short_and_grouped() {
+    fn numbers_are_formatted_for_display() {
         for (value, text) in [(0, "0"), (999, "999"), (1000, "1 000"), (1_234_567, "1 234 567")] {
             assert_eq!(plain(&count(value)), text);
         }
@@ -113,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn sizes_have_a_unit() {
+    fn sizes_use_decimal_units() {
         for (value, text) in [(0, "0 B"), (285, "285 B"), (1000, "1.00 kB"), (71_900_000_000, "71.9 GB")] {
             assert_eq!(plain(&bytes(value)), text);
         }
     }
 
     #[test]
-    fn times_have_the_units_of_their_size() {
+    fn times_are_formatted_for_display() {
         for (ms, text) in [
             (7, "7 ms"),
             (12_345, "12.3 s"),
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_short_of_the_whole_is_a_hundred_percent() {
+    fn only_completion_shows_100_percent() {
         assert_eq!(plain(&percent(999_999, 1_000_000)), "99.9 %");
         assert_eq!(plain(&percent(1, 8)), "12.5 %");
         assert_eq!(plain(&percent(0, 0)), "100 %");

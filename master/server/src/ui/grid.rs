@@ -39,7 +39,7 @@ fn legend(counts: &ShardCounts, has_corners: bool) -> Markup {
             li { i.cell.queued {} (format::count(counts.queued)) " requeued" }
             li {
                 i.cell.d8.retried {}
-                // The record of an ended job does not have their number.
+                // The record of a finished job does not keep the number of retries.
                 @if has_corners && counts.retried == 0 { "retried" } @else { (format::counted(counts.retried, "extra attempt")) }
             }
             @if counts.speculative > 0 { li { (format::count(counts.speculative)) " of them speculative" } }
@@ -57,7 +57,7 @@ fn label(view: &JobView, counts: &ShardCounts) -> String {
 
 fn class(cell: &ShardCell, rows: u64) -> String {
     let part = if cell.done >= rows { STEPS } else { (cell.done.saturating_mul(STEPS) / rows.max(1)).min(STEPS - 1) };
-    // Any progress shows, however little.
+    // Any progress is visible, however little.
     let part = if cell.done > 0 { part.max(1) } else { 0 };
     let mut class = format!("cell d{part}");
     for (count, name) in [(cell.leased, " leased"), (cell.queued, " queued"), (cell.retried, " retried")] {
@@ -93,7 +93,7 @@ mod tests {
     use quipu_api::detail::{ShardCell, ShardMap};
 
     #[test]
-    fn cells_fill_in_steps_and_are_full_only_when_done() {
+    fn cell_is_full_only_when_done() {
         let cell = |done| ShardCell { done, ..ShardCell::default() };
         for (done, expected) in [(0, "cell d0"), (1, "cell d1"), (500, "cell d4"), (999, "cell d7"), (1000, "cell d8")]
         {
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn tip_of_a_cell_says_in_words_what_its_colours_do() {
+    fn tooltip_describes_cell_state() {
         let mut map = ShardMap::new(10, 4);
         map.count(0, 5, |cell| &mut cell.done);
         map.count(5, 8, |cell| &mut cell.leased);

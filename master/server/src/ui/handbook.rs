@@ -28,10 +28,10 @@ const REDIRECTS: [(&str, &str); 6] = [
 ];
 
 pub(crate) struct Chapter {
-    /// Its group in the summary.
+    /// The chapter's group in the summary.
     part: String,
     title: String,
-    /// Its file name, without the extension.
+    /// The chapter's file name, without the extension.
     name: String,
     html: String,
     passages: Vec<Passage>,
@@ -43,7 +43,7 @@ struct Passage {
     heading: String,
     anchor: String,
     text: String,
-    /// Heading and text in lower case.
+    /// The heading and the text in lower case, for searching.
     searched: String,
 }
 
@@ -123,7 +123,7 @@ fn render(markdown: &str) -> (String, Vec<Passage>) {
     (html.replace("<th></th>", "<td></td>"), passages)
 }
 
-/// `GET /docs/`: the first chapter, or what `?q=` finds.
+/// `GET /docs/`: shows the first chapter, or the search results for `?q=`.
 pub(super) async fn index(ui: UiState, who: Who, headers: HeaderMap, RawQuery(query): RawQuery) -> Response {
     let query = query.unwrap_or_default();
     let asked = form_urlencoded::parse(query.as_bytes()).find(|(key, text)| key == "q" && !text.trim().is_empty());
@@ -217,7 +217,7 @@ fn beside_contents(chapters: &[Chapter], current: &str, asked: &str, article: &M
     }
 }
 
-/// `GET /docs`: its script shows the OpenAPI document.
+/// `GET /docs`: shows a page whose script renders the OpenAPI document.
 pub(super) async fn api(Extension(caller): Who, headers: HeaderMap) -> Response {
     let frame = Frame { script: Some("api.js"), ..Frame::plain(&caller, &headers, Section::Documents, "API") };
     let content = html! {

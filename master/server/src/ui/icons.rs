@@ -1,11 +1,11 @@
-//! Small drawings. Each state has its own shape, so that colour is never the only difference.
+//! Icons. Each state has its own shape, so that colour is never the only difference.
 
 use super::words;
 use maud::{Markup, PreEscaped, html};
 use quipu_api::detail::AttemptOutcome;
 use quipu_api::service::{BreakerState, JobState, JobView, NodeState, NodeView};
 
-/// A drawing of 16 by 16, hidden from screen readers: it always has a word beside it.
+/// Renders a 16 by 16 icon. It is hidden from screen readers, because it always has a word beside it.
 fn icon(shapes: &'static str) -> Markup {
     html! {
         svg class="icon" viewBox="0 0 16 16" width="16" height="16" aria-hidden="true" focusable="false" {
@@ -29,7 +29,7 @@ const BARRED: &str = r#"<circle cx="8" cy="8" r="5.5" fill="none" stroke="curren
 const BACK: &str = r#"<path d="M6 4L3 7l3 3M3 7h6.5a3 3 0 0 1 0 6H7" fill="none" stroke="currentColor" stroke-width="1.8" stroke-linecap="round" stroke-linejoin="round"/>"#;
 const SUN: &str = r#"<circle cx="8" cy="8" r="3.2" fill="currentColor"/><path d="M8 1v1.6M8 13.4V15M1 8h1.6M13.4 8H15M3 3l1.2 1.2M11.8 11.8L13 13M3 13l1.2-1.2M11.8 4.2L13 3" stroke="currentColor" stroke-width="1.5" stroke-linecap="round"/>"#;
 
-/// The logo: a quipu, a cord with pendants and knots.
+/// Renders the logo: a quipu, a cord with pendants and knots.
 pub(super) fn logo(class: &'static str) -> Markup {
     html! {
         svg class=(class) viewBox="0 0 32 32" width="32" height="32" aria-hidden="true" focusable="false" {
@@ -78,7 +78,7 @@ pub(super) fn job_state(state: JobState) -> Markup {
     html! { span class={ "state " (state.name()) } { (icon(shape)) (state.name()) } }
 }
 
-/// The state of a job, and whether it is paused.
+/// Renders the state of a job, and whether it is paused.
 pub(super) fn job(job: &JobView) -> Markup {
     html! {
         @if job.state == JobState::Succeeded && job.rows_failed > 0 {

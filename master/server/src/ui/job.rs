@@ -11,7 +11,7 @@ use quipu_master_store::sequencer::unix_ms;
 use quipu_spec::access::{AccessRole, Caller};
 use quipu_spec::ids::JobId;
 
-/// The parts that change, by the ids of their elements, with the headings of their sections where they have one.
+/// The live parts of the page: each with its element's id, its section's heading if any, and its markup.
 type Parts = Vec<(&'static str, Option<&'static str>, Markup)>;
 
 pub(super) async fn page(
@@ -56,7 +56,7 @@ async fn content(ui: &Ui, caller: &Caller, id: &str, frame: &mut Frame<'_>) -> R
                     }
                 }
             }
-            // The formula comes after what came out of it.
+            // The formula is shown after the results and the failed rows.
             @if id == "errors" {
                 section aria-labelledby="formula-title" {
                     h2 id="formula-title" { "Formula" }
@@ -93,7 +93,7 @@ pub(super) async fn parts(
 }
 
 fn summary(view: &JobView) -> Markup {
-    // In quarters, so that a screen reader does not announce every row.
+    // Round progress down to quarters, so that a screen reader does not announce every row.
     let quarter =
         view.completion().and_then(|(done, total)| done.saturating_mul(4).checked_div(total)).map(|part| part * 25);
     html! {
@@ -143,8 +143,8 @@ fn head(view: &JobView, may_change: bool) -> Markup {
 
 fn progress(view: &JobView, rows_per_s: f64) -> Markup {
     let left = view.rows_total.map(|total| total.saturating_sub(view.rows_done)).filter(|left| *left > 0);
-    let left_ms = left.filter(|_| view.state == JobState::Running && view.progress.is_none() && rows_per_s > 0.0);
-    let left_ms = left_ms.map(|left| (left as f64 / rows_per_s * 1000.0) as u64);
+    let can_estimate = view.state == JobState::Running && view.progress.is_none() && rows_per_s > 0.0;
+    let left_ms = if can_estimate { left.map(|left| (left as f64 / rows_per_s * 1000.0) as u64) } else { None };
     html! {
         div.card.progress-card {
             div.bar { (overview::progress(view)) span.num.strong { (words::done(view)) } }
@@ -162,7 +162,7 @@ fn progress(view: &JobView, rows_per_s: f64) -> Markup {
                 div { dt { "Failed rows" } dd.bad[view.rows_failed > 0] { (format::count(view.rows_failed)) } }
                 div { dt { "Submitted" } dd { (super::jobs::time(view.submitted_at_ms)) } }
                 @if let Some(ended) = view.ended_at_ms { div { dt { "Ended" } dd { (super::jobs::time(ended)) } } }
-                @if let Some(at) = view.not_before_ms.filter(|_| view.state == JobState::Scheduled) {
+                @if let (JobState::Scheduled, Some(at)) = (view.state, view.not_before_ms) {
                     div { dt { "Due" } dd { (super::jobs::time(at)) } }
                 }
             }
@@ -171,7 +171,7 @@ fn progress(view: &JobView, rows_per_s: f64) -> Markup {
 }
 
 fn errors(view: &JobView) -> Markup {
-    // The row that failed the job stands in the banner.
+    // The banner already shows the row that failed the job.
     let is_told = view.state == JobState::Failed
         && !view.has_results()
         && view.row_errors.len() == 1

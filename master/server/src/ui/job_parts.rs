@@ -40,7 +40,7 @@ fn code(formula: &str) -> Markup {
     html! { pre.formula { code { (formula) } } }
 }
 
-/// The formulas of a job with those that have names: columns first.
+/// Renders a job's main formula and its named formulas, computed columns first.
 fn named(spec: &JobSpec, formula: &str) -> Markup {
     let all =
         spec.set.iter().map(|formula| (formula, "column")).chain(spec.lets.iter().map(|formula| (formula, "let")));
@@ -70,7 +70,7 @@ fn several(formulas: &[String], total: u64) -> Markup {
     }
 }
 
-/// Whether the job computes more than its main formula, and so has no single result type.
+/// Returns whether the job computes more than its main formula, and so has no single result type.
 fn has_several_formulas(spec: &JobSpec) -> bool {
     !(spec.set.is_empty() && spec.lets.is_empty() && spec.by.is_empty() && spec.aggregates.is_empty())
         || matches!(spec.kind, JobKind::Map { condition: Some(_), .. })
@@ -225,7 +225,7 @@ fn sort_keys(keys: &[SortKey]) -> Markup {
     html! { code { (keys.iter().map(text).collect::<Vec<_>>().join(", ")) } }
 }
 
-/// The format of the job's rows. If workers write them, its result is only the list of their files.
+/// Returns the name of the format of the job's rows. If workers write them, the job's result only lists their files.
 fn format_name(spec: &JobSpec) -> &'static str {
     match spec.format {
         _ if matches!(spec.kind, JobKind::Eval { .. }) => "JSON lines",
@@ -237,7 +237,7 @@ fn format_name(spec: &JobSpec) -> &'static str {
     }
 }
 
-/// A value as in a formula.
+/// Formats a value as a literal of a formula.
 fn scalar(value: &Scalar) -> String {
     match value {
         Scalar::Int(x) => x.to_string(),
@@ -260,7 +260,7 @@ fn listed(values: &[Scalar]) -> String {
     texts.join(", ")
 }
 
-/// An axis as on the command line.
+/// Formats an axis in the syntax of the command line.
 fn axis_text(axis: &Axis) -> String {
     let values = match &axis.values {
         AxisValues::IntRange { start, stop, step: 1 } => format!("{start}:{stop}"),

@@ -14,7 +14,8 @@ use serde::Deserialize;
 
 const PAGE_JOBS: usize = 25;
 const WORDS_MAX: usize = 8;
-/// Jobs that one request searches for a text, a kind or an owner, which no index has; the next page goes on from there.
+/// Maximum number of jobs that one request scans for a text, a kind or an owner, which are not indexed. The next page
+/// continues the scan.
 const SEARCHED_MAX: usize = 1_000;
 
 /// The parameters of the page; invalid ones are ignored.
@@ -25,7 +26,7 @@ pub(super) struct Asked {
     /// Words that a job's number, name or labels must have.
     q: String,
     name: String,
-    /// `KEY=VALUE`.
+    /// A label filter, as `KEY=VALUE`.
     label: String,
     kind: String,
     namespace: String,
@@ -53,7 +54,7 @@ impl Asked {
         }
     }
 
-    /// The jobs of the page, and the job after which the next page begins.
+    /// Returns the jobs of the page, and the job after which the next page begins.
     async fn find(&self, ui: &Ui, caller: &Caller) -> Result<(Vec<JobView>, Option<JobId>), ServiceError> {
         let query = self.query(caller);
         let limit = query.limit;
@@ -72,13 +73,13 @@ impl Asked {
         Ok((jobs, next))
     }
 
-    /// The tokens that are asked for. Who may not list tokens knows the name of their own alone.
+    /// Resolves the `owner` filter to tokens. A caller who may not list tokens can name only their own.
     async fn owners(&self, ui: &Ui, caller: &Caller) -> Result<Option<Vec<TokenId>>, ServiceError> {
         let asked = self.owner.trim();
         if asked.is_empty() {
             return Ok(None);
         }
-        let own = caller.token.filter(|_| *caller.name == *asked);
+        let own = if *caller.name == *asked { caller.token } else { None };
         let mut owners: Vec<TokenId> = asked.parse().ok().map(TokenId).into_iter().chain(own).collect();
         if caller.role == AccessRole::Operate && caller.namespace.is_none() {
             owners.extend(ui.service.tokens().await?.iter().filter(|token| token.name == asked).map(|token| token.id));
@@ -130,7 +131,7 @@ fn labels(job: &JobView) -> String {
     job.labels.iter().map(|(key, value)| format!("{key}={value} ")).collect()
 }
 
-/// What can be done with the jobs that are ticked; the page's script shows it.
+/// Renders the actions for the selected jobs. The page's script reveals them.
 fn bulk() -> Markup {
     html! {
         div.actions id="bulk" hidden {
@@ -143,7 +144,7 @@ fn bulk() -> Markup {
     }
 }
 
-/// The filters, each with the state that its address names.
+/// The state filters, each as its value in the URL and its label.
 const FILTERS: [(&str, &str); 8] = [
     ("", "All"),
     ("running", "Running"),
@@ -168,14 +169,13 @@ pub(super) async fn page(
         Err(error) => return layout::trouble(&frame, &error),
     };
     let ids: Vec<String> = jobs.iter().map(|job| job.id.to_string()).collect();
-    let newest = match asked.before.is_empty() {
-        true => {
-            let query =
-                JobQuery { namespace: caller.namespace.clone(), limit: 1, newest_first: true, ..JobQuery::default() };
-            let newest = ui.service.jobs(query).await.unwrap_or_default();
-            format!("&newest={}", newest.first().map_or(0, |job| job.id.0))
-        }
-        false => String::new(),
+    let newest = if asked.before.is_empty() {
+        let query =
+            JobQuery { namespace: caller.namespace.clone(), limit: 1, newest_first: true, ..JobQuery::default() };
+        let newest = ui.service.jobs(query).await.unwrap_or_default();
+        format!("&newest={}", newest.first().map_or(0, |job| job.id.0))
+    } else {
+        String::new()
     };
     frame.live = Some(format!("/live/jobs?ids={}{newest}", ids.join(",")));
     let content = html! {
@@ -260,7 +260,7 @@ fn row(job: &JobView) -> Markup {
     }
 }
 
-/// A moment, which the page's script turns into local time.
+/// Renders a timestamp, which the page's script converts to local time.
 pub(super) fn time(unix_ms: u64) -> Markup {
     html! { time datetime=(format::iso(unix_ms)) { (format::moment(unix_ms)) } }
 }

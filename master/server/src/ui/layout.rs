@@ -11,7 +11,7 @@ use quipu_spec::access::Caller;
 /// show a page in a frame.
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src 'self' data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
-/// The cookie with the colours that a person chose. The page's script writes it.
+/// The cookie with the user's colour theme. The page's script writes it.
 const THEME_COOKIE: &str = "quipu_theme";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,17 +27,17 @@ pub(super) enum Section {
 
 pub(super) struct Frame<'a> {
     pub(super) caller: &'a Caller,
-    /// The request's headers, which have the chosen colours.
+    /// The request's headers, which carry the theme cookie.
     pub(super) headers: &'a HeaderMap,
     pub(super) section: Section,
     pub(super) title: &'a str,
-    /// The stream with the changes.
+    /// The URL of the page's stream of live updates.
     pub(super) live: Option<String>,
     pub(super) script: Option<&'static str>,
 }
 
 impl<'a> Frame<'a> {
-    /// Of a page that does not change, and has no script of its own.
+    /// Creates the frame of a page without live updates or its own script.
     pub(super) fn plain(caller: &'a Caller, headers: &'a HeaderMap, section: Section, title: &'a str) -> Self {
         Self { caller, headers, section, title, live: None, script: None }
     }
@@ -153,7 +153,7 @@ mod tests {
     use axum::http::{HeaderMap, HeaderValue, header};
 
     #[test]
-    fn only_known_colours_are_taken_from_the_cookie() {
+    fn cookie_accepts_only_known_themes() {
         for (cookie, wanted) in [
             ("quipu_theme=dark", Some("dark")),
             ("a=b; quipu_theme=light", Some("light")),

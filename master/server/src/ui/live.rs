@@ -1,4 +1,4 @@
-//! Changes of a page as events: each is an object with HTML by the id of its element, and has only the changed parts.
+//! Live updates of pages. Each event is a JSON object that maps the ids of the changed elements to their HTML.
 
 use super::{Ui, UiState, Who, job, jobs, node, overview};
 use crate::feed::{JobRate, event};
@@ -23,19 +23,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// Between two events of one stream.
+/// Minimum interval between two events of one stream.
 const PERIOD: Duration = Duration::from_millis(500);
 /// A job without progress is shown again this often, because its time changes.
 const JOB_REFRESH: Duration = Duration::from_secs(2);
-/// How often a job's state is explained anew.
+/// Interval at which the explanation of a job's state is refreshed.
 const EXPLAIN_PERIOD: Duration = Duration::from_secs(5);
-/// How often a list and a node are read.
+/// Polling interval of a job list or a node.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 const LIST_JOBS_MAX: usize = 50;
 
 type Parts = Vec<(&'static str, Markup)>;
 
-/// Makes events with the parts of a page that have changed since the last one.
+/// Remembers the parts of a page that were sent, so that each event has only those that changed.
 #[derive(Default)]
 struct SentParts {
     number: u64,
@@ -65,7 +65,7 @@ fn refused(error: &ServiceError) -> Response {
     (status, error.message.clone()).into_response()
 }
 
-/// A place among those who watch.
+/// An extractor that acquires a watcher's stream permit.
 pub(super) struct Watching(StreamPermit);
 
 impl<S: Send + Sync> FromRequestParts<S> for Watching
@@ -86,7 +86,7 @@ fn respond(ui: &Ui, Watching(place): Watching, news: BoxStream<'static, Bytes>) 
     event_stream(place.hold(news.map(Ok).boxed(), stopped(&ui.stop), |error| error), ui.keep_alive)
 }
 
-/// `GET /live/overview`: the same bytes for all callers with the same rights.
+/// `GET /live/overview`: streams the overview. All callers with the same rights get the same bytes.
 pub(super) async fn overview(State(ui): UiState, Extension(caller): Who, place: Watching) -> Response {
     let written = |view: &quipu_api::detail::ClusterView| {
         let parts = overview::parts(view).into_iter().map(|(id, markup)| (id.to_owned(), markup.0.into()));
@@ -96,7 +96,7 @@ pub(super) async fn overview(State(ui): UiState, Extension(caller): Who, place: 
     respond(&ui, place, news.boxed())
 }
 
-/// `GET /live/jobs/{id}`: ends after the job.
+/// `GET /live/jobs/{id}`: streams a job's page until the job has finished.
 pub(super) async fn job(
     State(ui): UiState,
     Extension(caller): Who,
@@ -132,8 +132,8 @@ struct JobWatch {
     views: BoxStream<'static, JobView>,
     sent: SentParts,
     rate: Option<JobRate>,
-    /// The last explanation of the job's state, with its time and that state. The dispatcher gives it, and should not
-    /// be asked too often.
+    /// The cached explanation of the job's state, with its time and that state. It comes from the dispatcher, which
+    /// should not be asked too often.
     explained: Option<(Instant, JobState, Vec<String>)>,
     ended: bool,
 }
@@ -153,7 +153,7 @@ impl JobWatch {
             }
             let view = match timeout(JOB_REFRESH, self.views.next()).await {
                 Ok(view) => view?,
-                // A removed job has ended, too.
+                // The stream also ends if the job was removed.
                 Err(_) => self.ui.service.job(self.job).await.ok()?,
             };
             self.ended = view.state.is_final();
@@ -181,7 +181,7 @@ impl JobWatch {
         lines
     }
 
-    /// Its rate over the last seconds; for an ended job, over its whole time.
+    /// Returns the job's rate over the last few seconds, or its average rate if it is not running.
     fn rows_per_s(&mut self, view: &JobView) -> f64 {
         let average = view.rows_done as f64 * 1000.0 / view.elapsed_ms.max(1) as f64;
         if view.state != JobState::Running {
@@ -225,7 +225,7 @@ pub(super) struct Listed {
     newest: Option<u64>,
 }
 
-/// `GET /live/jobs?ids=3,2,1&newest=3`: the rows of the list, and whether there are newer jobs.
+/// `GET /live/jobs?ids=3,2,1&newest=3`: streams the rows of the list, and whether there are newer jobs.
 pub(super) async fn jobs(
     State(ui): UiState,
     Extension(caller): Who,
@@ -296,7 +296,7 @@ mod tests {
     use maud::html;
 
     #[test]
-    fn only_what_is_new_is_told() {
+    fn only_changed_parts_are_sent() {
         let mut sent = SentParts::default();
         let first = sent.news(vec![("a", html! { b { "1" } }), ("b", html! { "2" })]).unwrap();
         assert_eq!(&*first, b"id: 1\ndata: {\"a\":\"<b>1</b>\",\"b\":\"2\"}\n\n".as_slice());

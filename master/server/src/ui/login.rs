@@ -5,8 +5,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-/// The page as an answer. Other files need a token, so the page contains its styles, which its security policy allows
-/// by a nonce.
+/// Renders the login page. Assets need a token, so the page inlines its styles, which its security policy allows by a
+/// nonce.
 pub(crate) fn response(status: StatusCode, error: Option<&str>) -> Response {
     let nonce = uuid::Uuid::new_v4().simple().to_string();
     let policy = format!(

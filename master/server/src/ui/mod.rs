@@ -1,9 +1,9 @@
 //! The dashboard: the cluster in a browser.
 //!
-//! The master renders pages with the present state ([`overview`], [`jobs`], [`job`], [`node`], [`tryout`]); the parts
-//! that change are sent again over a stream of events ([`live`]), as the same HTML, and a small script ([`assets`])
-//! replaces them. So there is one template for each thing, most of it works without the script, and everything is
-//! escaped in the same way. Changes are requests to the API, like those of any other client, with the session's cookie.
+//! The master renders pages with the current state ([`overview`], [`jobs`], [`job`], [`node`], [`tryout`]). Parts that
+//! change are sent again as the same HTML over an event stream ([`live`]), and a small script ([`assets`]) replaces
+//! them. So each part has one template, most pages work without the script, and everything is escaped in the same way.
+//! Actions are ordinary API requests with the session's cookie.
 
 mod admin;
 mod assets;
@@ -53,13 +53,13 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct Ui {
     pub(crate) service: Arc<dyn JobService>,
     pub(crate) feed: Arc<ClusterFeed>,
-    /// Places of those who watch.
+    /// The limiter of streams, shared with the API.
     pub(crate) streams: Arc<StreamLimiter>,
     pub(crate) sources: PageSources,
     pub(crate) audit: Option<AuditLog>,
-    /// The documents, which are rendered when somebody first asks for one.
+    /// The chapters of the manual, rendered on the first request for one.
     pub(crate) chapters: OnceLock<Vec<handbook::Chapter>>,
-    /// For searches, and for previews of results with their charts.
+    /// Permits for searches, and for previews of results with their charts.
     pub(crate) permits: NamespacePermits,
     pub(crate) keep_alive: Duration,
     pub(crate) stop: CancellationToken,
@@ -102,14 +102,14 @@ where
     ]
 }
 
-/// A refusal as a page.
+/// Renders a refusal as a page.
 pub(crate) fn trouble(caller: &Caller, headers: &HeaderMap, error: &ServiceError) -> Response {
     let section = layout::Section::Elsewhere;
     layout::trouble(&layout::Frame { caller, headers, section, title: "Trouble", live: None, script: None }, error)
 }
 
 impl Ui {
-    /// A job that the caller may see; other jobs are reported as unknown.
+    /// Returns a job that the caller may see; other jobs are reported as unknown.
     async fn job(&self, caller: &Caller, text: &str) -> Result<JobView, ServiceError> {
         let number = text.parse::<u64>().ok().filter(|number| number.to_string() == text);
         let Some(number) = number else { return Err(nothing(Code::UnknownJob, "job", text)) };

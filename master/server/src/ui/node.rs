@@ -71,7 +71,7 @@ pub(super) async fn parts(
     Ok((node, parts))
 }
 
-/// Draining a node affects all namespaces, so a caller that is limited to one namespace may not do it.
+/// Returns whether the caller may drain nodes. That affects all namespaces, so a scoped caller may not.
 pub(super) fn may_drain(caller: &Caller) -> bool {
     caller.role >= AccessRole::Operate && caller.namespace.is_none()
 }

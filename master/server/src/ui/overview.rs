@@ -14,13 +14,13 @@ use quipu_spec::access::AccessRole;
 use quipu_spec::ids::Role;
 use std::collections::BTreeMap;
 
-/// Slots that are drawn one by one; a larger number is shown as text.
+/// Maximum number of slots that are drawn individually. A larger number is shown only as text.
 const SLOTS_DRAWN_MAX: u32 = 32;
-/// Up to so many nodes have large cards; with more, cards are small.
+/// Maximum number of nodes that get large cards. With more nodes, the cards are small.
 const LARGE_CARDS_MAX: usize = 24;
-/// Nodes that have gone and are shown; the others are counted.
+/// Maximum number of departed nodes that are shown. The others are only counted.
 const GONE_SHOWN_MAX: usize = 12;
-/// Storage faults that get a banner each.
+/// Maximum number of storage faults that get their own banner.
 const FAULTS_SHOWN_MAX: usize = 10;
 
 pub(super) async fn page(State(ui): UiState, Extension(caller): Who, headers: HeaderMap) -> Response {
@@ -73,7 +73,7 @@ fn content(view: &ClusterView, may_submit: bool) -> Markup {
     }
 }
 
-/// Workers by condition.
+/// Counts of workers by state, and of their slots.
 #[derive(Default)]
 struct Totals {
     workers: usize,
@@ -113,7 +113,7 @@ fn warnings(view: &ClusterView) -> Markup {
     }
 }
 
-/// A text that a screen reader announces at each change; so it contains nothing that changes all the time.
+/// Renders the summary that a screen reader announces at each change. It therefore omits constantly changing figures.
 fn summary(view: &ClusterView) -> Markup {
     let totals = Totals::of(view);
     let lost = view.nodes.iter().filter(|node| node.state == NodeState::Lost);
@@ -128,7 +128,7 @@ fn summary(view: &ClusterView) -> Markup {
 
 fn tiles(view: &ClusterView) -> Markup {
     let totals = Totals::of(view);
-    // Not `sum`, which is -0 for nothing.
+    // Not `sum`, which returns -0 for an empty iterator.
     let rate = view.jobs.iter().fold(0.0, |sum, job| sum + job.rows_per_s);
     let waiting = view.jobs_pending.saturating_sub(view.jobs_running);
     html! {
@@ -166,7 +166,7 @@ fn tiles(view: &ClusterView) -> Markup {
     }
 }
 
-/// What is paused, in a few words.
+/// Describes what is paused, in a few words.
 fn paused(view: &PausedView) -> Option<String> {
     match (view.queue, view.namespaces.len(), view.jobs) {
         (true, ..) => Some("the queue is paused".into()),
@@ -237,7 +237,7 @@ fn nodes(view: &ClusterView) -> Markup {
     }
 }
 
-/// The address for new workers.
+/// Returns the seed address for new workers.
 fn seed(view: &ClusterView) -> &str {
     let master = view.nodes.iter().find(|node| node.role == Role::Master);
     master.and_then(|node| node.gossip.as_deref()).unwrap_or("MASTER:7400")

@@ -17,16 +17,16 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A fragment loads nothing by itself: the page that takes it in has the styles.
+/// A fragment may load nothing, since the page that embeds it has the styles.
 const FRAGMENT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'";
 pub(super) const PLOT_ROWS_MAX: u64 = 5_000;
-/// Bytes of results that are read for a plot or a document.
+/// Maximum bytes of a result that are read for a plot or a document.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// Bytes of results that are read for their first rows.
+/// Maximum bytes of a result that are read for its first rows.
 const FIRST_BYTES_MAX: usize = 16 << 10;
 const ROWS_SHOWN_MAX: usize = 20;
 const FILES_SHOWN_MAX: usize = 10;
-/// How long reading the results may take: they are on the disk.
+/// Timeout for reading the results, which are on disk.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How the result of a job is presented.
@@ -35,7 +35,7 @@ struct PreviewPlan {
     /// The axes of the charts, if the rows are groups or the points of a small sweep.
     keys: Option<ChartKeys>,
     is_grouped: bool,
-    /// Set if workers have written the rows there; the result then lists their files.
+    /// The directory to which workers wrote the rows, if any. The result then lists their files.
     directory: Option<String>,
     estimates: Estimates,
     /// The delimiter of results in CSV, unless it is a comma.
@@ -118,7 +118,8 @@ fn drawn(bytes: &[u8], whole: bool, format: ResultFormat, plan: &PreviewPlan) ->
         ResultFormat::Ndjson => objects(&text, whole, estimates),
         format => first_lines(&text, whole, format == ResultFormat::Csv, estimates),
     };
-    let keys = plan.keys.as_ref().filter(|_| whole && text.lines().count() as u64 <= PLOT_ROWS_MAX + 1);
+    let can_plot = plan.keys.is_some() && whole && text.lines().count() as u64 <= PLOT_ROWS_MAX + 1;
+    let keys = if can_plot { plan.keys.as_ref() } else { None };
     let charts = keys.and_then(|keys| charts_of(bytes, format, keys).ok()).unwrap_or_default();
     let figures = html! { @for chart in &charts { (plot::figure(chart)) } };
     html! {
@@ -175,7 +176,7 @@ fn with_commas(bytes: &[u8], delimiter: u8) -> Vec<u8> {
     out
 }
 
-/// The first bytes of the results, and whether these are all.
+/// Reads at most `max` bytes of the results. Returns them, and whether they are the whole result.
 async fn read(ui: &Ui, view: &JobView, max: usize) -> Option<(Vec<u8>, bool)> {
     let mut bytes = Vec::new();
     let mut pieces = ui.service.results(view.id).await.ok()?;
@@ -190,7 +191,7 @@ async fn read(ui: &Ui, view: &JobView, max: usize) -> Option<(Vec<u8>, bool)> {
     Some((bytes, true))
 }
 
-/// Whole lines of a text whose end may be missing.
+/// Returns the complete lines of a text that may be truncated.
 fn whole_lines(text: &str, whole: bool) -> Vec<&str> {
     let end = if whole { text.len() } else { text.rfind('\n').map_or(0, |end| end + 1) };
     text[..end].lines().collect()
@@ -293,7 +294,7 @@ mod tests {
     use super::{Estimates, document, files, first_lines, objects};
 
     #[test]
-    fn what_came_out_is_text() {
+    fn result_preview_escapes_html() {
         let hostile = "<script>alert(1)</script>";
         let json = serde_json::json!({ "index": 0, "value": hostile, hostile: 1 }).to_string();
         let reduced = serde_json::json!({ "rows": 1, "result": { hostile: { "value": hostile } } }).to_string();
@@ -308,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn written_files_are_listed_and_summed() {
+    fn written_files_are_listed_with_totals() {
         let line = r#"{"files":[{"path":"a.parquet","rows":2,"bytes":30,"blake3":""}]}"#;
         let shown = files(&format!("{line}\n{line}\n"), true, "/out/").unwrap().into_string();
         assert!(shown.contains("4 rows in 2 files of 60"), "{shown}");
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn line_that_is_cut_off_is_left_out() {
+    fn truncated_line_is_omitted() {
         let shown = first_lines("1\n2\n3", false, false, &Estimates::default()).into_string();
         assert!(shown.contains("1\n2<") && !shown.contains('3'), "{shown}");
     }

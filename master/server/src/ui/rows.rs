@@ -4,7 +4,7 @@ use super::estimates::Estimates;
 use maud::{Markup, html};
 use serde_json::Value;
 
-/// The first rows of CSV with a header.
+/// Renders the first rows of CSV with a header.
 pub(super) fn of_csv(text: &str, rows_max: usize, estimates: &Estimates) -> Markup {
     let mut records =
         csv::ReaderBuilder::new().has_headers(false).from_reader(text.as_bytes()).into_records().flatten();
@@ -41,10 +41,14 @@ fn is_number(kind: &str) -> bool {
 }
 
 pub(super) fn table(names: &[impl AsRef<str>], rows: &[Vec<TypedCell>], estimates: &Estimates) -> Markup {
-    let both = |one, other| match one == other {
-        true => one,
-        false if is_number(one) && is_number(other) => "float",
-        false => "mixed",
+    let both = |one, other| {
+        if one == other {
+            one
+        } else if is_number(one) && is_number(other) {
+            "float"
+        } else {
+            "mixed"
+        }
     };
     let of_column = |at: usize| rows.iter().filter_map(|row| row.get(at)?.1).reduce(both).unwrap_or("null");
     let kinds: Vec<&str> = (0..names.len()).map(of_column).collect();

@@ -1,4 +1,4 @@
-//! The page of recurring jobs: how each went last, and when it runs next.
+//! The page of schedules: the outcome of each one's last run, and its next run.
 
 use super::{UiState, Who, icons, job, jobs, layout, words};
 use axum::extract::State;
@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use quipu_api::service::ScheduleView;
 use quipu_spec::access::AccessRole;
 
-/// Schedules of the page, those that fail first.
+/// Maximum number of schedules on the page. Failing ones come first.
 const SHOWN_MAX: usize = 500;
 
 pub(super) async fn page(State(ui): UiState, axum::Extension(caller): Who, headers: HeaderMap) -> Response {

@@ -69,7 +69,7 @@ fn bytes(count: u64) -> String {
     if count == 0 { "–".into() } else { format::bytes(count) }
 }
 
-/// All stages share the scale, which ends at `longest_ms`.
+/// Renders the distribution of a stage's shard times. All stages share the scale, which ends at `longest_ms`.
 fn spread(ShardTimes { min_ms, median_ms, p90_ms, max_ms }: ShardTimes, longest_ms: u64) -> Markup {
     let marks = html! {
         (mark("tail", min_ms, max_ms, longest_ms))

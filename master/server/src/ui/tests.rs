@@ -1,4 +1,4 @@
-//! The pages as they are written, from views that a test makes up.
+//! Renders pages from constructed views, and checks their HTML.
 
 use super::{grid, job_parts, jobs, overview, schedules, stages, timeline};
 use quipu_api::detail::{
@@ -107,7 +107,7 @@ fn assert_harmless(html: &str) {
 }
 
 #[test]
-fn what_users_wrote_is_text_on_the_overview_and_in_lists() {
+fn list_pages_escape_user_input() {
     assert_harmless(&written(&cluster()));
     assert_harmless(&jobs::table(&[job(HOSTILE)]).into_string());
     let error = serde_json::json!({ "kind": "invalid", "code": "c", "message": HOSTILE });
@@ -120,7 +120,7 @@ fn what_users_wrote_is_text_on_the_overview_and_in_lists() {
 }
 
 #[test]
-fn what_users_wrote_is_text_on_the_page_of_their_job() {
+fn job_page_escapes_user_input() {
     let scalar = serde_json::json!({ "string": HOSTILE });
     for kind in [
         serde_json::json!({ "eval": { "formulas": [HOSTILE, HOSTILE] } }),
@@ -157,7 +157,7 @@ fn what_users_wrote_is_text_on_the_page_of_their_job() {
 }
 
 #[test]
-fn progress_bar_follows_the_stages() {
+fn progress_bar_follows_stages() {
     let progress = Some(StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 600 });
     let html = overview::progress(&JobView { rows_done: 1_000, progress, ..job("a") }).into_string();
     assert!(html.contains("value=\"600\""), "{html}");
@@ -179,7 +179,7 @@ fn skewed_stage_stands_out() {
 }
 
 #[test]
-fn direct_output_names_its_format_order_and_directory() {
+fn direct_output_settings_are_shown() {
     let spec = serde_json::json!({ "kind": { "sweep": { "formula": "x", "name": "r", "axes": [] } }, "format": "parquet",
         "sort": [{ "column": "r", "descending": true }], "sink": { "folder": "/out/" } });
     let detail =
@@ -191,7 +191,7 @@ fn direct_output_names_its_format_order_and_directory() {
 }
 
 #[test]
-fn nodes_say_in_words_how_they_are() {
+fn node_states_have_text_labels() {
     let html = written(&cluster());
     for (class, word) in [
         ("node up", "up"),
@@ -211,7 +211,7 @@ fn nodes_say_in_words_how_they_are() {
 }
 
 #[test]
-fn an_empty_cluster_says_what_to_do_next() {
+fn empty_cluster_suggests_next_steps() {
     let html = written(&ClusterView::default());
     assert!(!html.contains("-0"), "{html}");
     assert!(html.contains("No worker has joined yet") && html.contains("quipu worker --seed"), "{html}");
@@ -219,7 +219,7 @@ fn an_empty_cluster_says_what_to_do_next() {
 }
 
 #[test]
-fn many_nodes_that_have_gone_are_counted_rather_than_shown() {
+fn excess_departed_nodes_are_only_counted() {
     let nodes: Vec<NodeView> =
         (0..40).map(|at| node(&format!("worker-{at}"), Role::Worker, NodeState::Lost, None)).collect();
     let html = written(&ClusterView { nodes, nodes_total: 100, ..ClusterView::default() });
@@ -227,7 +227,7 @@ fn many_nodes_that_have_gone_are_counted_rather_than_shown() {
 }
 
 #[test]
-fn grid_says_in_words_what_it_shows() {
+fn grid_has_text_description() {
     let mut map = ShardMap::new(1_000, 1);
     map.count(0, 250, |cell| &mut cell.done);
     let html = grid::grid(&job("a"), &map).into_string();

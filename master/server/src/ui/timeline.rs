@@ -26,7 +26,7 @@ pub(super) fn timeline(list: &AttemptList, submitted_at_ms: u64, now_ms: u64) ->
             }
         };
     }
-    // Failures of long ago are in the table; drawn, they would leave little room for the rest.
+    // Older failures appear only in the table. Drawing them would compress the time axis of the recent attempts.
     let drawn_max = if list.stage_attempts.is_empty() { DRAWN_MAX } else { DRAWN_WITH_STAGES_MAX };
     let drawn = &all[all.len().saturating_sub(drawn_max)..];
     let first = drawn.iter().map(|attempt| attempt.started_at_ms).min().unwrap_or(now_ms);
@@ -113,7 +113,7 @@ fn table<'a>(attempts: impl Iterator<Item = &'a AttemptView>, submitted_at_ms: u
     }
 }
 
-/// How long an attempt took; the progress of a running one.
+/// Renders the duration of a finished attempt, or the progress of a running one.
 pub(super) fn took(attempt: &AttemptView) -> Markup {
     html! {
         @match attempt.ended_at_ms {
@@ -133,9 +133,9 @@ pub(super) fn outcome(attempt: &AttemptView) -> Markup {
     }
 }
 
-/// One worker's attempts; concurrent ones are drawn below one another.
+/// Draws one worker's attempts. Concurrent ones are stacked.
 fn bars(attempts: &[&AttemptView], first: u64, span: u64, now_ms: u64) -> Markup {
-    // To scale; the result is at most the width.
+    // Scales a time to an x coordinate, which is at most the width.
     let at = |ms: u64| (u128::from(ms.saturating_sub(first)) * u128::from(WIDTH) / u128::from(span)) as u64;
     let mut tracks: Vec<u64> = Vec::new();
     let mut placed = Vec::new();

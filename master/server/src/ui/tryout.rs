@@ -11,7 +11,7 @@ use maud::{Markup, html};
 use quipu_calc::formula::FUNCTIONS;
 use quipu_spec::access::AccessRole;
 
-/// Example formulas, each with how it is to be run.
+/// The examples, each as its kind of job, its formula and its label.
 const EXAMPLES: [(&str, &str, &str); 4] = [
     ("eval", "10 + 2 * 3", "A sum"),
     ("eval", "price * qty * (1.0 - discount)", "With variables"),
@@ -133,7 +133,7 @@ mod tests {
     use super::content;
 
     #[test]
-    fn who_may_only_look_gets_nothing_to_run() {
+    fn read_only_caller_gets_no_run_button() {
         assert!(!content(false).into_string().contains("type=\"submit\""));
         assert!(content(true).into_string().contains("type=\"submit\""));
     }

@@ -3,7 +3,7 @@
 use super::format;
 use quipu_api::service::{BreakerState, JobView, NodeState, NodeView};
 
-/// A node's state, as a class of the styles and as a word.
+/// Returns a node's state as a CSS class and as a label.
 pub(super) fn state(node: &NodeView) -> (&'static str, &'static str) {
     match (node.state, node.breaker) {
         (NodeState::Up, BreakerState::Open) => ("quarantined", "quarantined"),
@@ -20,17 +20,17 @@ pub(super) fn title(view: &JobView) -> String {
     view.name.clone().unwrap_or_else(|| format!("Job {}", view.id))
 }
 
-/// The progress of a job in percent; empty if its length is not known.
+/// Formats the progress of a job in percent, or a dash if its size is unknown.
 pub(super) fn done(view: &JobView) -> String {
     view.completion().map_or_else(|| "–".into(), |(done, total)| format::percent(done, total))
 }
 
-/// Whether the job's rate of rows describes what it does now.
+/// Returns whether the job is processing its rows, so that its row rate is meaningful.
 pub(super) fn is_in_rows_stage(view: &JobView) -> bool {
     view.progress.as_ref().is_none_or(|progress| progress.stage == "rows")
 }
 
-/// An error's message as a sentence, without its advice for the command line.
+/// Formats an error's message as a sentence, without its advice for the command line.
 pub(super) fn sentence(message: &str) -> String {
     let is_for_terminal = |advice: &str| advice.contains("`quipu ") || advice.contains(" --");
     let said =

@@ -1,6 +1,6 @@
 //! The declaration of an endpoint: its path and handler, the access that it needs, whether it is audited, the limit of
-//! its body, and its entry in the OpenAPI document. Router, guard, audit log and document are made from these
-//! declarations alone, so that an undeclared endpoint can't be reached.
+//! its body, and its entry in the OpenAPI document. The router, the guard, the audit log and the document all derive
+//! from these declarations, so an undeclared endpoint cannot be reached.
 
 use axum::extract::Request;
 use axum::handler::Handler;
@@ -23,22 +23,23 @@ use utoipa::openapi::{
 
 pub(crate) const JSON: &str = "application/json";
 
-/// Errors of any request: a bad Host or header, no token, a role that is not enough, a limit, a defect, a master that
-/// is not ready.
+/// Error statuses of any request: a bad `Host` or header, no token, an insufficient role, a limit, a bug, or a master
+/// that is not ready.
 const PROBLEMS_OF_ALL: [u16; 6] = [400, 401, 403, 429, 500, 503];
-/// Further errors of requests with a body: it stalls, is too large, is of another type, or is refused.
+/// Further error statuses of requests with a body: it stalls, is too large, has another media type, or is invalid.
 const PROBLEMS_OF_BODIES: [u16; 4] = [408, 413, 415, 422];
 
-/// The access that a request needs. Of those of a path the last one counts for a method that it does not take.
+/// The access that a request needs. For a method that a path does not support, the greatest among its endpoints
+/// applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Access {
     /// Needs no token: probes are always answered.
     Probe,
-    /// No token, but a permit for requests in flight: used to log in.
+    /// Needs no token, but a permit for anonymous requests. Used to log in.
     Anonymous,
-    /// A token of this role, and a permit.
+    /// Needs a token of this role, and a permit.
     Role(AccessRole),
-    /// The same of the role `operate`, also one that is kept to a namespace: the handler keeps to that.
+    /// Needs the role `operate`, but accepts a token that is scoped to a namespace. The handler enforces the scope.
     OperateNamespace,
 }
 
@@ -62,7 +63,7 @@ pub(crate) enum BodyLimit {
     Request,
     /// `limits.eval_bytes_max`.
     Eval,
-    /// `limits.upload_bytes_max`; the handler streams it.
+    /// `limits.upload_bytes_max`; the handler streams the body.
     Upload,
     Bytes(usize),
 }
@@ -78,16 +79,16 @@ pub(crate) struct Endpoint<S> {
     /// Whether each admitted request is audited.
     pub(crate) is_audited: bool,
     pub(crate) body_limit: BodyLimit,
-    /// Whether it only answers with an error; `Allow` does not name its method.
+    /// Whether the endpoint only responds with an error, in which case `Allow` omits its method.
     pub(crate) is_refusal: bool,
-    /// Whether a master answers it that does not lead: what it says or does concerns that master alone, or is the same at
-    /// all of them.
+    /// Whether a follower answers the endpoint itself, because it concerns only that master or is the same on all
+    /// masters.
     pub(crate) is_anywhere: bool,
-    /// Whether a client may ask the master at hand, though that may be behind the leader.
+    /// Whether a client may ask for the contacted master's own response, which may lag behind the leader.
     pub(crate) may_be_stale: bool,
-    /// `None` if another router has it: gRPC's.
+    /// The handler; `None` for gRPC calls, which have their own router.
     pub(crate) handler: Option<BoxedHandler<S>>,
-    /// Its entry in the document; `None` for pages, calls and refusals.
+    /// The entry in the OpenAPI document; `None` for pages, gRPC calls and refusals.
     pub(crate) entry: Option<Entry>,
 }
 
@@ -137,7 +138,7 @@ impl<S> Endpoint<S> {
         Self { body_limit: BodyLimit::Request, ..Self::declare(Method::POST, path, access, None) }
     }
 
-    /// For endpoints that change nothing, whatever their method.
+    /// Disables auditing, for an endpoint that changes nothing despite its method.
     pub(crate) fn not_audited(mut self) -> Self {
         self.is_audited = false;
         self
@@ -149,13 +150,13 @@ impl<S> Endpoint<S> {
         self
     }
 
-    /// For what any master answers, whichever leads.
+    /// Lets any master answer the endpoint, without relaying to the leader.
     pub(crate) fn anywhere(mut self) -> Self {
         self.is_anywhere = true;
         self
     }
 
-    /// For reads that a client may have from the master at hand.
+    /// Lets clients request a possibly stale read from the contacted master, with `stale=1`.
     pub(crate) fn stale(mut self) -> Self {
         self.may_be_stale = true;
         let text = "With 1, the master that receives the request answers from its own copy of the job log, and \
@@ -163,7 +164,7 @@ impl<S> Endpoint<S> {
         self.query("stale", text, integer_to(1))
     }
 
-    /// Sets another limit than that of usual requests.
+    /// Overrides the default limit of the request body.
     pub(crate) fn limited(mut self, body_limit: BodyLimit) -> Self {
         self.body_limit = body_limit;
         self
@@ -208,7 +209,7 @@ impl<S> Endpoint<S> {
         self.parameter(ParameterIn::Path, name, text, schema)
     }
 
-    /// The id of a job, or of another numbered object.
+    /// Documents a path parameter that is the id of a job, or of another numbered object.
     pub(crate) fn number(self, name: &str, text: &str) -> Self {
         self.id(name, text, integer())
     }
@@ -258,7 +259,7 @@ impl<S> Endpoint<S> {
         self.gives_content(status, text, [(JSON, content)])
     }
 
-    /// Answers JSON, with the location of the new object.
+    /// Documents a JSON response with the `Location` of a new object.
     pub(crate) fn makes<T: ToSchema>(mut self, status: u16, text: &str) -> Self {
         let schema = self.entry.as_mut().map(Entry::name::<T>);
         let location =
@@ -309,7 +310,7 @@ impl Entry {
         self.builder = change(std::mem::take(&mut self.builder));
     }
 
-    /// A reference to a type's schema; the schema is added to the document with all that it refers to.
+    /// Returns a reference to a type's schema, and adds that schema and its dependencies to the document.
     fn name<T: ToSchema>(&mut self) -> RefOr<Schema> {
         let name = T::name().into_owned();
         T::schemas(&mut self.schemas);

@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// A comment: it keeps a silent stream alive, and shows both sides whether the connection is broken.
+/// An SSE comment. It keeps a silent stream alive, and shows both sides whether the connection is broken.
 const KEEP_ALIVE: &[u8] = b":\n\n";
 
-/// The snapshots for a scope's watchers.
+/// Streams the snapshots that a watcher receives.
 pub(crate) fn snapshots(receiver: watch::Receiver<Option<Arc<Snapshot>>>) -> impl Stream<Item = Arc<Snapshot>> + Send {
     stream::unfold(receiver, |mut receiver| async {
         loop {
@@ -29,7 +29,7 @@ pub(crate) fn snapshots(receiver: watch::Receiver<Option<Arc<Snapshot>>>) -> imp
     })
 }
 
-/// Events as an answer, with a comment where there is none for `keep_alive`.
+/// Builds a response of server-sent events. It sends a comment after each silence of `keep_alive`.
 pub(crate) fn event_stream(
     events: impl Stream<Item = Result<Bytes, ServiceError>> + Send + 'static,
     keep_alive: Duration,
@@ -44,8 +44,8 @@ pub(crate) fn event_stream(
     streamed("text/event-stream", pieces)
 }
 
-/// An answer whose pieces arrive when they are made, also through a proxy. After an error the connection is closed before
-/// the end of the chunked body, so that nobody takes a part for the whole.
+/// Builds a response whose chunks are sent as they are produced, even through a proxy. After an error, the connection
+/// is closed before the end of the chunked body, so that a truncated response never looks complete.
 pub(crate) fn streamed(
     media_type: &'static str,
     pieces: impl Stream<Item = Result<Bytes, ServiceError>> + Send + 'static,
@@ -53,8 +53,8 @@ pub(crate) fn streamed(
     let pieces = pieces.then(|piece| async move {
         if let Err(error) = &piece {
             tracing::debug!(code = error.code.as_str(), %error, "stream interrupted");
-            // An error drops bytes that the connection has not sent yet; it sends them while the body is pending. If
-            // there is a compressor, the first wait is for its remaining bytes.
+            // An error discards the connection's unsent bytes, so yield first to let it send them. With a compressor,
+            // the first yield flushes the compressor's remaining bytes.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
         }

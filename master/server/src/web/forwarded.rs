@@ -85,7 +85,7 @@ fn hops(headers: &HeaderMap) -> Result<Vec<Hop>, Refusal> {
         return Ok((0..count).map(hop).collect());
     }
     if !(clients.is_empty() && schemes.is_empty() && hosts.is_empty()) {
-        // A proxy that writes one kind passes the other one on as a client has sent it.
+        // A proxy that writes one kind of header forwards the other kind unchanged, so the client could forge it.
         let message = "the request has both Forwarded and X-Forwarded headers, and one kind may be the client's own; have \
                        the proxy remove the kind that it does not write";
         return Err(bad(message.into()));
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
     use axum::http::HeaderValue;
 
-    /// The client, whether it speaks TLS, and the host that it names.
+    /// Returns the resolved client, whether it uses TLS, and the host that it names.
     fn seen(peer: &str, headers: &[(&'static str, &str)]) -> (String, bool, Option<String>) {
         let trusted = ["10.0.0.0/8", "::1"].map(|text| text.parse().unwrap());
         let mut map = HeaderMap::new();
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn only_trusted_proxies_are_believed() {
+    fn headers_of_untrusted_peers_are_ignored() {
         let headers =
             [("x-forwarded-for", "192.0.2.1"), ("x-forwarded-proto", "https"), ("x-forwarded-host", "q.example")];
         assert_eq!(seen("10.0.0.1", &headers), at("192.0.2.1", true, Some("q.example")));
@@ -165,13 +165,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_invents_is_not_read() {
+    fn forged_entries_are_ignored() {
         // The client has sent the first address, and the outer proxy has added the second one.
         let forged = [("x-forwarded-for", "203.0.113.7, 192.0.2.1"), ("x-forwarded-for", "10.0.0.2")];
         assert_eq!(seen("10.0.0.1", &forged).0, "192.0.2.1");
         let forged = [("forwarded", "for=10.9.9.9;proto=https, for=192.0.2.1;proto=http;host=q.example")];
         assert_eq!(seen("::1", &forged), at("192.0.2.1", false, Some("q.example")));
-        // Nor does it hide what comes after it.
+        // Malformed input from the client does not hide the proxy's entry after it.
         for junk in ["\"", "é", "for=\"", "for=\"a, for=\"b\""] {
             for (name, added) in [("x-forwarded-for", "192.0.2.1"), ("forwarded", "for=\"192.0.2.1:80\";proto=https")] {
                 let text = format!("{junk}, {added}");
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_of_the_standard_header_are_read() {
+    fn forwarded_elements_are_parsed() {
         let one = [("forwarded", "For=\"[2001:db8::1]:4711\";Proto=HTTPS ; host=\"q.example:8443\";by=_a")];
         assert_eq!(seen("10.0.0.1", &one), at("2001:db8::1", true, Some("q.example:8443")));
         assert_eq!(seen("10.0.0.1", &[("forwarded", "for=unknown;proto=https")]), at("10.0.0.1", true, None));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn two_kinds_of_headers_at_once_are_refused() {
+    fn mixed_forwarding_headers_are_refused() {
         let mut headers = HeaderMap::new();
         headers.insert(FORWARDED, HeaderValue::from_static("for=203.0.113.7"));
         headers.insert(FORWARDED_FOR, HeaderValue::from_static("192.0.2.1"));

@@ -6,17 +6,17 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use quipu_api::service::Code;
 
-/// Seconds after which to try again when too many requests or streams are open: most requests take milliseconds.
+/// `Retry-After` when too many requests or streams are open. It is short, because most requests take milliseconds.
 pub(crate) const BUSY_RETRY_AFTER_S: u64 = 1;
 /// `Cache-Control` of a file whose name changes with its content.
 pub(crate) const IMMUTABLE: &str = "private, max-age=31536000, immutable";
 
-/// `Cache-Control` of a stream: a proxy that compresses would keep pieces back.
+/// `Cache-Control` of a stream. It forbids compression by a proxy, which would hold chunks back.
 pub(crate) const STREAMED: &str = "no-store, no-transform";
-/// `no` tells proxies (nginx, and others that follow it) to pass each piece on when it comes.
+/// The header whose value `no` tells nginx and compatible proxies to forward each chunk immediately.
 pub(crate) const BUFFERING: &str = "x-accel-buffering";
 
-/// The value of a header that may occur only once.
+/// Returns the value of a header that may occur only once.
 pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Refusal> {
     let mut values = headers.get_all(name).iter();
     let (first, second) = (values.next(), values.next());
@@ -34,7 +34,7 @@ fn bad_header(name: &HeaderName, what: &str) -> Refusal {
     Refusal::new(Code::BadHeader, format!("the header {name} {what}"))
 }
 
-/// Whether the request accepts a media type (`Accept`, RFC 9110). Without the header, it accepts every type.
+/// Returns whether the request accepts a media type (`Accept`, RFC 9110). Without the header, it accepts every type.
 pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     let mut ranges =
         headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).flat_map(|text| text.split(','));
@@ -60,7 +60,7 @@ pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     !told || best.is_some_and(|(_, taken)| taken)
 }
 
-/// Whether a range has the weight 0.
+/// Returns whether a range has the weight 0.
 fn is_refused(range: &str) -> bool {
     let weight = range.split(';').skip(1).find_map(|parameter| {
         let (name, value) = parameter.split_once('=')?;
@@ -74,7 +74,7 @@ pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
     accepted.flat_map(|text| text.split(',')).any(|range| range.trim().starts_with("text/html"))
 }
 
-/// The host that the client means: that of an absolute request line, else the only `Host` header.
+/// Returns the requested host: that of an absolute request line, or else the only `Host` header.
 pub(crate) fn request_host(request: &Request) -> Result<Authority, Refusal> {
     let bad = |message: &str| Refusal::new(Code::BadHost, message);
     let header = single(request.headers(), &header::HOST)?;
@@ -95,7 +95,7 @@ mod tests {
     use axum::http::{HeaderMap, HeaderValue, header};
 
     #[test]
-    fn ranges_are_taken_by_how_particular_they_are() {
+    fn most_specific_accept_range_wins() {
         for (accept, media_type, taken) in [
             (None, "text/csv", true),
             (Some(""), "text/csv", true),

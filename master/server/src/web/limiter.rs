@@ -34,7 +34,7 @@ const CANCEL_CHECK_INTERVAL: u32 = 64;
 /// Describes a connection. Each of its requests carries this as an extension.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Connection {
-    /// The local address that accepted it.
+    /// The local address that accepted the connection.
     pub(crate) local: Option<IpAddr>,
     /// The client's address, resolved through trusted proxies.
     pub(crate) peer: Option<IpAddr>,
@@ -42,11 +42,11 @@ pub(crate) struct Connection {
     pub(crate) is_secure: bool,
     /// The host that the client named to that proxy.
     pub(crate) outer_host: Option<Authority>,
-    /// Whether another master opened it, to relay requests of its clients.
+    /// Whether another master opened the connection, to relay requests of its clients.
     pub(crate) is_master: bool,
-    /// Whether it arrived when no permit was free. It gets one response, and is closed.
+    /// Whether the connection arrived when no permit was free. It gets one response, and is closed.
     pub(crate) is_overflow: bool,
-    /// Tracks the use of its permit.
+    /// Tracks the use of the connection's permit.
     pub(crate) usage: Option<Arc<PermitUsage>>,
 }
 

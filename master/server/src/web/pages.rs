@@ -9,11 +9,11 @@ use std::sync::Arc;
 /// Returns a file of `docs/` by its path there.
 pub type DocumentFiles = fn(&str) -> Option<Cow<'static, [u8]>>;
 
-/// What the dashboard shows beside what the service knows.
+/// The data that the dashboard shows in addition to that of the service.
 #[derive(Clone)]
 pub struct PageSources {
     pub documents: DocumentFiles,
-    /// The configuration in force.
+    /// The effective configuration.
     pub settings: Live<Vec<Shown>>,
     pub uploads: Option<Arc<Uploads>>,
 }

@@ -60,13 +60,13 @@ impl Refusal {
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"quipu\""));
         }
-        // For layers that write the error in another form.
+        // Keep the error for layers that render it in another format.
         response.extensions_mut().insert(refused);
         response
     }
 }
 
-/// Leaves the places of a master's files out of an answer: they are no tenant's business. The log has them.
+/// Removes paths within the data directory from an error response, since tenants must not see them. The log has them.
 pub(crate) fn hide_paths(response: Response, data_dir: &str) -> Response {
     if let Some(Refused(error)) = response.extensions().get()
         && error.message.contains(data_dir)
@@ -74,7 +74,7 @@ pub(crate) fn hide_paths(response: Response, data_dir: &str) -> Response {
         return Refusal::from(ServiceError { message: without(&error.message, data_dir), ..error.clone() }).written();
     }
     let mut response = response;
-    // Calls of gRPC have it in a header.
+    // gRPC responses carry the message in a header.
     if let Some(told) = response.headers_mut().get_mut("grpc-message")
         && let Ok(text) = told.to_str()
         && text.contains(data_dir)
@@ -85,7 +85,7 @@ pub(crate) fn hide_paths(response: Response, data_dir: &str) -> Response {
     response
 }
 
-/// A text with "the data folder" in place of each path in it.
+/// Replaces each path within `data_dir` by "the data directory".
 fn without(text: &str, data_dir: &str) -> String {
     let mut pieces = text.split(data_dir);
     let mut hidden = pieces.next().unwrap_or_default().to_owned();
@@ -105,7 +105,7 @@ pub(crate) fn no_such_route(path: &str) -> Refusal {
     Refusal::new(Code::NoSuchRoute, format!("there is nothing at {path:?}"))
 }
 
-/// 405, with the allowed methods.
+/// Builds a 405 response with the allowed methods.
 pub(crate) fn not_allowed(allow: &str, message: String) -> Response {
     let refusal = Refusal::new(Code::MethodNotAllowed, message);
     let mut response = refusal.into_response();
@@ -128,7 +128,7 @@ mod tests {
     use super::without;
 
     #[test]
-    fn paths_are_left_out_and_the_rest_stays() {
+    fn only_data_directory_paths_are_hidden() {
         let told =
             "write the upload (/var/lib/quipu/uploads/.part-x): no space; the disk of /var/lib/quipu has 7 bytes";
         let hidden = "write the upload (the data directory): no space; the disk of the data directory has 7 bytes";

@@ -17,7 +17,7 @@ pub(crate) async fn visible_job(
     if caller.sees(&view.namespace) { Ok(view) } else { Err(unknown_job(job)) }
 }
 
-/// The attempts on a node, without those of hidden jobs.
+/// Returns the attempts on a node, without those of hidden jobs.
 pub(crate) async fn visible_attempts(
     service: &dyn JobService,
     caller: &Caller,

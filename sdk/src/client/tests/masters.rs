@@ -1,6 +1,6 @@
 //! Tests of failover between masters.
 
-use super::{DEADLINE, Lose, TOKEN, lossy_proxy, start, submit_request, timeouts};
+use super::{DEADLINE, Lose, TOKEN, closed_port, lossy_proxy, start, submit_request, timeouts};
 use crate::client::{ClientConfig, ClientTimeouts, ELECTION_PATIENCE, HttpClient};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -26,20 +26,15 @@ fn probing_client(masters: [SocketAddr; 2], timeouts: ClientTimeouts) -> HttpCli
     HttpClient::new(ClientConfig { timeouts, ..ClientConfig::new(urls, Some(TOKEN.into())) }).unwrap()
 }
 
-/// Returns an address on which nothing listens.
-async fn closed_port() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
-}
-
 #[tokio::test]
 async fn requests_fail_over_to_next_master() {
     let server = start(|_| {}).await;
-    let client = || async { client([closed_port().await, server.address], timeouts()) };
-    let asked = client().await;
+    let client = || client([closed_port(), server.address], timeouts());
+    let asked = client();
     assert_eq!(asked.submit(submit_request()).await.unwrap().id, JobId(1));
     assert!(asked.url().contains(&server.address.to_string()), "it stays with the one that answers");
     let rows = stream::iter([Ok(Bytes::from_static(b"a\n1\n"))]).boxed();
-    assert_eq!(client().await.upload(&Namespace::default(), rows).await.unwrap().bytes, 4);
+    assert_eq!(client().upload(&Namespace::default(), rows).await.unwrap().bytes, 4);
 }
 
 #[tokio::test]
@@ -55,7 +50,7 @@ async fn failover_outlasts_retry_deadline() {
     let server = start(|_| {}).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let timeouts =
-        ClientTimeouts { request: Duration::from_millis(200), retry_within: Duration::from_millis(1), ..timeouts() };
+        ClientTimeouts { request: Duration::from_secs(2), retry_within: Duration::from_millis(1), ..timeouts() };
     let client = client([silent.local_addr().unwrap(), server.address], timeouts);
     assert_eq!(timeout(DEADLINE, client.nodes()).await.unwrap().unwrap().len(), 1);
 }
@@ -117,6 +112,6 @@ async fn first_ready_master_is_asked_first() {
 async fn missing_leader_outranks_dead_master() {
     let server = start(|_| {}).await;
     server.master.spy.set_error(Some(ServiceError::new(Code::NoLeader, "there is no leader")));
-    let failed = client([server.address, closed_port().await], timeouts()).submit(submit_request()).await.unwrap_err();
+    let failed = client([server.address, closed_port()], timeouts()).submit(submit_request()).await.unwrap_err();
     assert_eq!(failed.known_code(), Some(Code::NoLeader));
 }

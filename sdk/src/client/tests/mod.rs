@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -120,6 +120,13 @@ async fn stub(answer: &'static str) -> SocketAddr {
         }
     });
     address
+}
+
+/// Returns an address that refuses connections. Its socket stays bound, so that no other test can listen there.
+fn closed_port() -> SocketAddr {
+    let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    socket.local_addr().unwrap()
 }
 
 #[tokio::test]
@@ -242,9 +249,7 @@ async fn lost_connection_creates_no_duplicate_job() {
 
 #[tokio::test]
 async fn unreachable_cluster_error_suggests_fix() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    let address = closed_port();
     let refused = client(address).job(JobId(1)).await.unwrap_err();
     assert_eq!(refused.kind, ErrorKind::Unreachable);
     for part in [&address.to_string(), "refused", "is a master running"] {

@@ -5,11 +5,12 @@ use crate::service::{Code, ErrorKind, JobService, ServiceError};
 use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::job::{JobKind, JobSpec, Scalar, SymbolPolicy};
 
-/// The most formulas that are evaluated synchronously: the master's default limit for one request. A larger batch is a
-/// job, which workers share.
+/// Maximum number of formulas that are evaluated synchronously: the master's default limit for one request. A larger
+/// batch becomes a job, which workers share.
 pub const SYNCHRONOUS_FORMULAS_MAX: usize = 1_000;
 
-/// The caller's part of [`evaluate`]. Unless that fails, it calls either [`Self::accept`] or [`Self::run_job`], once.
+/// The caller's part of [`evaluate`]. Unless it fails, `evaluate` calls either [`Self::accept`] or [`Self::run_job`],
+/// once.
 #[allow(async_fn_in_trait, reason = "only some runners are `Send`, and each caller names its own")]
 pub trait EvalRunner {
     /// What [`evaluate`] returns.

@@ -40,8 +40,8 @@ pub async fn bind_totals_with<E: From<ServiceError>, F: Future<Output = Result<(
     Ok(())
 }
 
-/// Gives each shared file without a version the one that this process sees. Call it before the job of a total, because an
-/// embedded master cannot tell afterwards what that job has read.
+/// Pins each shared file without a version to the one that this process sees. Call this before the job of a total,
+/// because an embedded master cannot report afterwards what that job has read.
 pub(super) fn pin_local_files(spec: &mut JobSpec) {
     let JobKind::Map { input, .. } = &mut spec.kind else { return };
     for (path, version) in input.shared_files_mut() {
@@ -52,7 +52,7 @@ pub(super) fn pin_local_files(spec: &mut JobSpec) {
     }
 }
 
-/// Gives the shared files of `spec` the versions that the job of a total has read, if the master has kept its spec.
+/// Pins the shared files of `spec` to the versions that the job `total` has read, if the master has kept its spec.
 pub(super) async fn pin_files_of(
     service: &dyn JobService,
     total: JobId,

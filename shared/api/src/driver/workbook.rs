@@ -62,9 +62,9 @@ pub struct WorkbookRun {
     namespace: Namespace,
     input: TableInput,
     lookups: BTreeMap<String, LookupTable>,
-    /// About the tables; each job carries them.
+    /// Warnings about the tables, which each job carries.
     warnings: Vec<String>,
-    /// Temporary files that hold the tables if the cluster accepts no uploads, as an embedded one does not.
+    /// Temporary files that hold the tables if the cluster accepts no uploads, as with an embedded cluster.
     files: Vec<NamedTempFile>,
 }
 

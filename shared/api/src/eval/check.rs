@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 pub struct CheckRequest {
     /// The formula.
     pub formula: String,
-    /// Types of its columns; those that are not given are floats.
+    /// Types of the formula's columns. Columns that are not listed are floats.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub types: BTreeMap<String, ColumnType>,
     /// Variables with one value for all rows.
@@ -35,10 +35,10 @@ pub struct CheckRequest {
     pub namespace: Namespace,
 }
 
-/// The analysis of a formula. If there are errors, only they and the names that it uses are reported.
+/// The analysis of a formula. If there are errors, only the errors and the names that the formula uses are reported.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct CheckAnswer {
-    /// Whether it parses and uses only allowed names.
+    /// Whether the formula parses and uses only allowed names.
     pub valid: bool,
     /// All errors that can be found in one pass, in source order.
     #[serde(default)]
@@ -46,14 +46,14 @@ pub struct CheckAnswer {
     /// The first of `errors`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<CheckedError>,
-    /// The type of its value, where that does not depend on the row.
+    /// The type of the formula's value, if it does not depend on the row.
     #[serde(rename = "type")]
     pub ty: Option<ColumnType>,
-    /// Why it has no intermediate representation, and is evaluated row by row by evalexpr.
+    /// Why the formula has no intermediate representation, and is evaluated row by row by evalexpr.
     pub because: Option<String>,
     /// Estimated nanoseconds per row on one core, in a long run.
     pub cost_ns_per_row: Option<f64>,
-    /// Variables that it reads and that vary by row.
+    /// The variables that the formula reads and that vary by row.
     pub columns: Vec<CheckedColumn>,
     /// The intermediate representation, one instruction per line.
     pub typed_form: Option<Vec<String>>,
@@ -98,7 +98,7 @@ impl CheckedError {
 pub struct CheckedColumn {
     /// The variable.
     pub name: String,
-    /// Its type, as given or assumed.
+    /// The column's type, as given or assumed.
     #[serde(rename = "type")]
     pub ty: ColumnType,
 }
@@ -144,12 +144,12 @@ fn checked(columns: &[(String, ColumnType)]) -> Vec<CheckedColumn> {
 /// The functions that formulas may call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct FunctionList {
-    /// In the order of the documentation.
+    /// The functions, in the order of the documentation.
     pub functions: Vec<FunctionHelp>,
 }
 
 impl FunctionList {
-    /// The functions of a set.
+    /// Lists the functions in `set`.
     pub fn of(set: FunctionSet) -> Self {
         Self { functions: FUNCTIONS.iter().filter(|info| info.is_in(set)).map(FunctionInfo::help).collect() }
     }

@@ -11,10 +11,10 @@ use utoipa::ToSchema;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Numbers {
-    /// Without point and exponent as ints, others as floats.
+    /// Numbers without a decimal point or an exponent are ints, and all others are floats.
     #[default]
     Written,
-    /// All as floats: JavaScript writes 8.0 as 8.
+    /// All numbers are floats. This suits JavaScript, which writes 8.0 as 8.
     Float,
 }
 
@@ -46,7 +46,7 @@ impl EvalRequest {
         }
     }
 
-    /// Gives values the types that the request declares for them besides. Fails for a value that can't have its type.
+    /// Converts values according to the request's `numbers` and `types` members. Fails if a value cannot have its type.
     pub fn convert(&mut self, numbers: Numbers, types: &BTreeMap<String, ColumnType>) -> Result<(), String> {
         if numbers == Numbers::Written && types.is_empty() {
             return Ok(());

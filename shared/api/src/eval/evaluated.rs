@@ -35,7 +35,7 @@ impl Evaluated {
         });
     }
 
-    /// Adds a warning about the latest formula, unless an earlier row of it had the same.
+    /// Adds a warning about the latest formula, unless an earlier row of that formula had the same warning.
     #[doc(hidden)]
     pub fn add_note(&mut self, formula: usize, text: &str) {
         if self.notes_of(formula).all(|known| known != text) {

@@ -25,18 +25,18 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// Variables of one evaluation at most: each is looked up by name, and named in messages.
+/// Maximum number of variables in one evaluation. Each is looked up by name, and listed in messages.
 pub const VARIABLES_MAX: usize = 1_000;
 
 /// The value of a formula, or why it has none.
 pub type Outcome = Result<Scalar, EvalFailure>;
 
-/// Formulas to evaluate synchronously, as the body of `POST /v1/eval` has them.
+/// Formulas to evaluate synchronously: the body of `POST /v1/eval`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "EvalBody", into = "EvalBody")]
 pub struct EvalRequest {
     pub subject: EvalSubject,
-    /// Variables of every evaluation; an evaluation's own variables hide them.
+    /// Variables shared by all evaluations. An evaluation's own variables take precedence.
     pub variables: Variables,
     /// The symbols that the formulas may use.
     pub symbols: SymbolPolicy,
@@ -45,7 +45,7 @@ pub struct EvalRequest {
     pub cache: bool,
     /// Whether a formula that has a warning fails with `formula_warning`.
     pub strict: bool,
-    /// The namespace whose rules they stand under, as that of a job.
+    /// The namespace whose rules apply, as for a job.
     pub namespace: Namespace,
 }
 
@@ -53,7 +53,7 @@ pub struct EvalRequest {
 #[derive(Clone, Debug, PartialEq)]
 pub enum EvalSubject {
     One(String),
-    /// One formula for each row of columns, which have the same length.
+    /// One formula, evaluated for each row of equally long columns.
     Rows(String, Vec<(String, Vec<Scalar>)>),
     Many(Vec<Evaluation>),
 }
@@ -67,7 +67,7 @@ impl EvalSubject {
         one.into_iter().chain(several.iter().map(|one| &one.formula)).map(String::as_str)
     }
 
-    /// One formula for each row of columns. Fails where there is no column, or they are not all of one length.
+    /// Creates [`Self::Rows`]. Fails if there is no column, or if the columns differ in length.
     pub fn rows(formula: String, columns: Vec<(String, Vec<Scalar>)>) -> Result<Self, &'static str> {
         let rows = columns.first().map(|(_, values)| values.len());
         let Some(rows) = rows else { return Err("`columns` names no column") };
@@ -84,7 +84,7 @@ impl EvalSubject {
 pub struct Evaluation {
     /// The formula.
     pub formula: String,
-    /// Its variables.
+    /// The formula's variables.
     #[serde(default, skip_serializing_if = "Variables::is_empty")]
     pub variables: Variables,
 }
@@ -120,7 +120,7 @@ impl EvalRequest {
     }
 }
 
-/// A request in JSON; the members that are present say what it asks for.
+/// The JSON form of a request. The members that are present determine its [`EvalSubject`].
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EvalBody {
@@ -171,7 +171,7 @@ impl From<EvalRequest> for EvalBody {
             EvalSubject::Rows(formula, columns) => (Some(formula), Some(value::Columns(columns)), None),
             EvalSubject::Many(evaluations) => (None, None, Some(evaluations)),
         };
-        // The values have the types that the request declared.
+        // The values were already converted to the types that the request declared.
         let (types, numbers) = (BTreeMap::new(), Numbers::Written);
         Self { formula, columns, evaluations, variables, types, numbers, symbols, cache, strict, namespace }
     }

@@ -16,7 +16,7 @@ pub(super) struct PlainValue;
 
 impl PartialSchema for PlainValue {
     fn schema() -> RefOr<Schema> {
-        // Written by hand: client generators know no union that holds itself, so arrays within arrays may hold anything.
+        // Not derived: client generators do not support recursive unions, so nested arrays may hold anything.
         let array = |items: RefOr<Schema>| ArrayBuilder::new().items(items);
         let any = Schema::Object(ObjectBuilder::new().schema_type(SchemaType::AnyValue).build());
         let element = forms(array(any.into()));
@@ -29,7 +29,7 @@ impl PartialSchema for PlainValue {
     }
 }
 
-/// The forms of a value. Whole numbers stand by themselves, so that clients don't write them with a point.
+/// Returns the alternatives of a value. Integers are listed separately, so that clients write them without a point.
 fn forms(array: ArrayBuilder) -> AnyOfBuilder {
     let plain = [Type::Boolean, Type::Integer, Type::Number, Type::String, Type::Null];
     plain
@@ -68,7 +68,7 @@ impl ToSchema for Variables {
     }
 }
 
-/// One formula: the answer is its value, or a problem.
+/// One formula. The response is its value, or a problem.
 #[derive(ToSchema)]
 #[serde(deny_unknown_fields)]
 #[allow(dead_code, reason = "its schema alone is of use")]
@@ -76,19 +76,19 @@ struct EvalOne {
     /// The formula.
     #[schema(example = "price * qty * (1.0 - discount)")]
     formula: String,
-    /// Its variables.
+    /// The formula's variables.
     #[serde(default)]
     variables: Variables,
     /// Types of variables: an int is converted to a float, anything else of another type is refused.
     #[serde(default)]
     types: BTreeMap<String, ColumnType>,
-    /// How numbers are read that `types` does not name.
+    /// How to read the numbers of variables that are not in `types`.
     #[serde(default)]
     numbers: Numbers,
-    /// Names that it may use.
+    /// Names that the formula may use.
     #[serde(default)]
     symbols: SymbolPolicy,
-    /// Whether its value may be cached.
+    /// Whether the value may be cached.
     #[serde(default)]
     cache: bool,
     /// Whether a formula that has a warning fails with `formula_warning`.
@@ -99,14 +99,14 @@ struct EvalOne {
     namespace: Namespace,
 }
 
-/// One formula for each row of columns: the answer is a list.
+/// One formula, evaluated for each row of `columns`. The response is a list.
 #[derive(ToSchema)]
 #[serde(deny_unknown_fields)]
 #[allow(dead_code, reason = "its schema alone is of use")]
 struct EvalRows {
     /// The formula.
     formula: String,
-    /// Values of its variables, row by row; all columns are of one length.
+    /// The values of each variable, row by row. All columns have the same length.
     columns: BTreeMap<String, Vec<PlainValue>>,
     /// Variables with one value for all rows.
     #[serde(default)]
@@ -114,10 +114,10 @@ struct EvalRows {
     /// Types of variables: an int is converted to a float, anything else of another type is refused.
     #[serde(default)]
     types: BTreeMap<String, ColumnType>,
-    /// How numbers are read that `types` does not name.
+    /// How to read the numbers of variables that are not in `types`.
     #[serde(default)]
     numbers: Numbers,
-    /// Names that it may use.
+    /// Names that the formula may use.
     #[serde(default)]
     symbols: SymbolPolicy,
     /// Whether values may be cached.
@@ -131,7 +131,7 @@ struct EvalRows {
     namespace: Namespace,
 }
 
-/// Independent formulas: the answer is a list.
+/// Independent formulas. The response is a list.
 #[derive(ToSchema)]
 #[serde(deny_unknown_fields)]
 #[allow(dead_code, reason = "its schema alone is of use")]
@@ -144,10 +144,10 @@ struct EvalMany {
     /// Types of variables: an int is converted to a float, anything else of another type is refused.
     #[serde(default)]
     types: BTreeMap<String, ColumnType>,
-    /// How numbers are read that `types` does not name.
+    /// How to read the numbers of variables that are not in `types`.
     #[serde(default)]
     numbers: Numbers,
-    /// Names that they may use.
+    /// Names that the formulas may use.
     #[serde(default)]
     symbols: SymbolPolicy,
     /// Whether values may be cached.
@@ -191,7 +191,7 @@ impl ToSchema for EvalRequest {
 #[derive(ToSchema)]
 #[allow(dead_code, reason = "its schema alone is of use")]
 pub struct EvalValue {
-    /// Its type.
+    /// The value's type.
     #[serde(rename = "type")]
     ty: ValueType,
     /// The value: floats as numbers, `"NaN"`, `"inf"` or `"-inf"`, tuples as arrays, empty as null.
@@ -205,12 +205,12 @@ pub struct EvalValue {
 #[derive(ToSchema)]
 #[allow(dead_code, reason = "its schema alone is of use")]
 struct EvalOutcomeValue {
-    /// Which formula or row, from 0.
+    /// The index of the formula or row, from 0.
     index: u64,
     /// The value's type.
     #[serde(rename = "type")]
     ty: ValueType,
-    /// The value, as in the answer to one formula.
+    /// The value, as in the response for one formula.
     value: serde_json::Value,
     /// With `evaluations`, the warnings about this formula; absent if there are none.
     #[serde(default)]
@@ -221,7 +221,7 @@ struct EvalOutcomeValue {
 #[derive(ToSchema)]
 #[allow(dead_code, reason = "its schema alone is of use")]
 struct EvalOutcomeError {
-    /// Which formula or row, from 0.
+    /// The index of the formula or row, from 0.
     index: u64,
     /// The error.
     error: EvalFailure,
@@ -250,13 +250,13 @@ pub struct EvalResults {
     notes: Vec<String>,
 }
 
-/// Answer of `/v1/eval`: a value to a request for one formula, else a list.
+/// The response of `/v1/eval`: a value if the request has one formula and no columns, and a list otherwise.
 #[derive(ToSchema)]
 #[serde(untagged)]
 #[allow(dead_code, reason = "its schema alone is of use")]
 pub enum EvalAnswer {
-    /// Of one formula.
+    /// The value of one formula.
     One(EvalValue),
-    /// Of rows, or of several formulas.
+    /// The outcomes of rows, or of several formulas.
     Many(EvalResults),
 }

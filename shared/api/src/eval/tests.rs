@@ -41,7 +41,7 @@ fn json_numbers_keep_their_type() {
 }
 
 #[test]
-fn members_say_what_is_asked_for() {
+fn members_determine_request_subject() {
     let one = read(r#"{"formula":"a","variables":{"a":1}}"#).unwrap();
     assert_eq!((&one.subject, one.evaluations()), (&EvalSubject::One("a".into()), 1));
     let rows = read(r#"{"formula":"a+b","columns":{"a":[1,2],"b":[0.5,1.5]}}"#).unwrap();
@@ -65,7 +65,7 @@ fn members_say_what_is_asked_for() {
 }
 
 #[test]
-fn requests_say_of_which_type_their_values_are() {
+fn declared_types_convert_values() {
     let read_all = |members: &str| {
         let json = format!(r#"{{"formula":"a","columns":{{"a":[1,2]}},"variables":{{"b":3,"c":"x"}}{members}}}"#);
         read(&json).map(|request| match request.subject {
@@ -83,7 +83,7 @@ fn requests_say_of_which_type_their_values_are() {
 }
 
 #[test]
-fn names_are_bounded() {
+fn variable_count_is_bounded() {
     let object = |count: usize| {
         let members: Vec<String> = (0..count).map(|index| format!("\"v{index}\":1")).collect();
         format!("{{{}}}", members.join(","))
@@ -106,7 +106,7 @@ fn scalars() -> impl Strategy<Value = Scalar> {
 
 proptest! {
     #[test]
-    fn requests_read_back(value in scalars(), column in proptest::collection::vec(scalars(), 0..4)) {
+    fn requests_round_trip(value in scalars(), column in proptest::collection::vec(scalars(), 0..4)) {
         let variables = Variables(vec![("a".into(), value.clone()), ("b".into(), Scalar::Int(1))]);
         let one = EvalRequest::one("a+b", variables.clone());
         let rows = EvalRequest { subject: EvalSubject::Rows("c".into(), vec![("c".into(), column)]), ..one.clone() };
@@ -123,7 +123,7 @@ fn check(json: &str) -> CheckAnswer {
 }
 
 #[test]
-fn a_check_tells_what_explain_does() {
+fn check_reports_formula_analysis() {
     let answer = check(r#"{"formula":"n / 2 + b","types":{"n":"int"},"variables":{"b":3}}"#);
     assert!(answer.valid && answer.errors.is_empty());
     assert_eq!((answer.ty, answer.columns.len()), (Some(ColumnType::Int), 1));
@@ -136,8 +136,8 @@ fn a_check_tells_what_explain_does() {
 }
 
 #[test]
-fn a_check_knows_of_a_formula_what_its_job_does() {
-    // The last one needs more values at once than the interpreter holds.
+fn check_agrees_with_compiled_job() {
+    // The last formula needs more live values than the interpreter can hold.
     let wide = (0..300).rev().fold("0".to_owned(), |rest, n| format!("x * {n} + ({rest})"));
     for formula in ["7 / 2", "x / 2", "2 ^ x ^ 2", "x * 0.5 + math::sin(x)", "len(str::from(x)) > 1", &wide[..]] {
         let axes = r#"[{"name":"x","values":{"int_range":{"start":0,"stop":9,"step":1}}}]"#;
@@ -154,7 +154,7 @@ fn a_check_knows_of_a_formula_what_its_job_does() {
 }
 
 #[test]
-fn a_check_refuses_what_can_never_work() {
+fn check_refuses_type_errors() {
     let code = |json: &str| check(json).errors.first().map(|error| error.code.to_string());
     assert_eq!(code(r#"{"formula":"name > 3","types":{"name":"string"}}"#).as_deref(), Some("wrong_type"));
     assert_eq!(code(r#"{"formula":"x * 2","must_be":"boolean"}"#).as_deref(), Some("wrong_type"));
@@ -164,20 +164,20 @@ fn a_check_refuses_what_can_never_work() {
 }
 
 #[test]
-fn a_value_of_the_wrong_type_has_its_place_and_its_likely_slip() {
+fn assignment_as_condition_suggests_equality() {
     let error = check(r#"{"formula":" x = 5 ","must_be":"boolean"}"#).errors.remove(0);
     assert_eq!((error.column, error.length), (Some(2), Some(5)));
     assert!(error.message.contains("write == to compare"), "{}", error.message);
 }
 
 #[test]
-fn a_variable_that_is_not_allowed_has_one_error() {
+fn disallowed_variable_has_one_error() {
     let errors = check(r#"{"formula":"nmae == \"a\"","symbols":{"vars_only":[["name","string"]]}}"#).errors;
     assert_eq!(errors.iter().map(|error| error.code.as_str()).collect::<Vec<_>>(), ["variable_not_allowed"]);
 }
 
 #[test]
-fn a_check_of_a_bad_formula_names_the_places() {
+fn check_reports_error_positions() {
     let answer = check(r#"{"formula":"1 +"}"#);
     let error = &answer.errors[0];
     assert_eq!(
@@ -197,7 +197,7 @@ fn a_check_of_a_bad_formula_names_the_places() {
 }
 
 #[test]
-fn texts_are_dates_where_the_request_says_so() {
+fn strings_convert_to_declared_dates() {
     let types = [("d".to_owned(), ColumnType::Date), ("t".to_owned(), ColumnType::Timestamp)].into();
     let mut request =
         read(r#"{"formula":"d","variables":{"d":"2024-02-29","t":"1970-01-01T01:00:00+01:00"}}"#).unwrap();
@@ -215,7 +215,7 @@ fn texts_are_dates_where_the_request_says_so() {
 }
 
 #[test]
-fn check_repeats_the_first_error() {
+fn check_repeats_first_error() {
     let answer = serde_json::to_value(check(r#"{"formula":"flor(1) + celi(2)"}"#)).unwrap();
     assert_eq!(answer["error"]["code"], "unknown_function");
     assert_eq!(answer["error"], answer["errors"][0]);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Names with their values, at most [`VARIABLES_MAX`], none twice.
+/// Visits an object of at most [`VARIABLES_MAX`] distinct names with their values.
 struct Named<T>(PhantomData<T>);
 
 impl<'de, T: FromPlain> Visitor<'de> for Named<T> {
@@ -75,7 +75,7 @@ impl FromPlain for Variable {
 
 struct VariableVisitor;
 
-/// Methods of [`VariableVisitor`] that read a value as [`ScalarVisitor`] does.
+/// Defines methods of [`VariableVisitor`] that delegate to [`ScalarVisitor`].
 macro_rules! as_scalar {
     ($($method:ident($($value:ident: $type:ty)?)),+) => {
         $(fn $method<E: Error>(self $(, $value: $type)?) -> Result<Variable, E> {
@@ -146,7 +146,7 @@ impl<'de> Visitor<'de> for ScalarVisitor {
         Ok(Scalar::Int(value))
     }
 
-    // As in a formula, where a literal that is too large for an int is a float.
+    // As with a literal in a formula, a number that is too large for an int is a float.
     fn visit_u64<E: Error>(self, value: u64) -> Result<Scalar, E> {
         Ok(i64::try_from(value).map_or(Scalar::Float(value as f64), Scalar::Int))
     }
@@ -194,7 +194,7 @@ impl<'de> Visitor<'de> for ListVisitor {
     }
 }
 
-/// A value that reads back as the same value: plain where that is enough.
+/// Serialises a value so that it round-trips: as plain JSON if possible, and tagged otherwise.
 struct Written<'a>(&'a Scalar);
 
 impl Serialize for Written<'_> {

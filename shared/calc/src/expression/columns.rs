@@ -1,4 +1,4 @@
-//! Columns into a column, block by block.
+//! Evaluates a formula over columns, block by block.
 
 use super::{ColumnResult, CompiledExpression, Expression};
 use crate::program::result_column;
@@ -15,7 +15,7 @@ use quipu_spec::error::{Code, ServiceError};
 use quipu_spec::job::{ColumnType, OnError, TableColumn};
 use quipu_table::columnar::{default_type, fill, reads_as};
 
-/// A column that the caller lends: its values, and which of them are null.
+/// A borrowed input column: its values and their null flags.
 #[derive(Clone, Copy, Debug)]
 pub struct ColumnRef<'a> {
     values: Slice<'a>,
@@ -35,17 +35,18 @@ enum Slice<'a> {
 }
 
 impl<'a> ColumnRef<'a> {
-    /// Dates: days since 1970-01-01, of the years 1 to 9999. Rows with others fail.
+    /// Creates a column of dates, in days since 1970-01-01. Rows outside the years 1 to 9999 fail.
     pub fn dates(days: &'a [i64]) -> Self {
         Self { values: Slice::Date(days), nulls: None }
     }
 
-    /// Timestamps: microseconds since 1970-01-01T00:00:00Z, of the same years. Rows with others fail.
+    /// Creates a column of timestamps, in microseconds since 1970-01-01T00:00:00Z. Rows outside the years 1 to 9999
+    /// fail.
     pub fn timestamps(microseconds: &'a [i64]) -> Self {
         Self { values: Slice::Timestamp(microseconds), nulls: None }
     }
 
-    /// The same values, of which those are null whose flag is set; there must be one flag a value.
+    /// Marks the values whose flag is set as null. `nulls` must have one flag per value.
     #[must_use]
     pub fn with_nulls(mut self, nulls: &'a [bool]) -> Self {
         self.nulls = Some(nulls);
@@ -93,7 +94,7 @@ impl<'a> ColumnRef<'a> {
     }
 }
 
-/// The rows of a column whose date or timestamp does not exist; there it becomes one that does.
+/// Replaces out-of-range dates and timestamps by 0, and returns their rows, except those that are null.
 fn refuse_outside(values: &mut Column, nulls: Option<&[bool]>) -> Vec<usize> {
     let (range, values) = match values {
         Column::Date(values) => (&DATES, values),
@@ -133,10 +134,10 @@ macro_rules! lends {
 
 lends!(i64 => Int, f64 => Float, bool => Boolean, &'a str => Text, String => String, Decimal => Decimal);
 
-/// Why columns are not what the formula was compiled for. No row is evaluated then.
+/// A mismatch between the input columns and those that the formula was compiled for. No row is evaluated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ColumnError {
-    /// A column of this name is missing, or there are fewer columns than the compiler got.
+    /// The named column is missing, or there are fewer columns than were declared.
     #[error("the column {0} is missing")]
     Missing(String),
     /// A column has values of another type.
@@ -144,25 +145,25 @@ pub enum ColumnError {
     WrongType {
         /// The column.
         name: String,
-        /// The type that the compiler got.
+        /// The declared type.
         wanted: &'static str,
         /// The type of its values.
         given: String,
     },
-    /// Columns, or the flags of nulls, differ in length.
+    /// The columns or their null flags differ in length.
     #[error("the column {name} has {given} rows where the others have {wanted}")]
     WrongLength {
         /// The column.
         name: String,
-        /// Rows of the first column.
+        /// The length of the first column.
         wanted: usize,
-        /// Its own rows, or flags.
+        /// The length of this column or of its null flags.
         given: usize,
     },
     /// The values have several types, or are tuples: no Arrow array holds them.
     #[error("the values have several types or are tuples, which no Arrow array holds: convert them, as with str::from")]
     Mixed,
-    /// A decimal has too many digits for a column of the places that others have.
+    /// A decimal has too many digits when it is rescaled to the largest scale in the column.
     #[error("the decimals have no common scale within 38 digits: {0}")]
     Decimals(String),
 }
@@ -178,8 +179,8 @@ enum Lent<'a> {
 }
 
 impl<'a> LentRows<'a> {
-    /// Rows of slices, in the order of the columns. Slices that the formula does not mention are checked only with
-    /// `all`.
+    /// Borrows `slices`, which are in column order. Columns that the formula does not mention are skipped unless `all`
+    /// is set.
     pub(super) fn of_slices(
         inner: &CompiledExpression,
         slices: &[ColumnRef<'a>],
@@ -205,7 +206,7 @@ impl<'a> LentRows<'a> {
         Ok(rows)
     }
 
-    /// Rows of a batch, by the names of its columns.
+    /// Borrows the columns of `batch`, matched by name.
     pub(super) fn of_batch(inner: &CompiledExpression, batch: &'a RecordBatch, all: bool) -> Result<Self, ColumnError> {
         let mut rows = Self { columns: Vec::new(), len: batch.num_rows() };
         for (index, (name, ty)) in inner.columns.iter().enumerate() {
@@ -232,7 +233,7 @@ impl<'a> LentRows<'a> {
         Ok(rows)
     }
 
-    /// Fills a block with some of the rows, as those from `first_row` on.
+    /// Fills `block` with `rows`, numbered from `first_row`.
     pub(super) fn fill(&self, rows: std::ops::Range<usize>, first_row: u64, block: &mut Block) {
         block.first_row = first_row;
         block.len = rows.len();
@@ -259,14 +260,14 @@ impl<'a> LentRows<'a> {
                 }
             }
         }
-        // The first fault of each row, by the order of the columns.
+        // Keep only the first error of each row, in column order.
         faults.sort_by_key(|(row, _)| *row);
         faults.dedup_by_key(|(row, _)| *row);
         block.bad_rows.extend(faults.into_iter().map(|(_, fault)| fault));
     }
 }
 
-/// Evaluates columns, for one thread.
+/// A single-threaded evaluator of columns.
 pub struct ColumnEvaluator {
     expression: Expression,
     engine: Engine,
@@ -284,8 +285,8 @@ impl ColumnEvaluator {
         }
     }
 
-    /// Evaluates slices, one a column in the order in which the compiler got the columns, all of the same length. Of
-    /// columns that the formula does not mention only the place counts.
+    /// Evaluates slices of equal length, one per column in declaration order. A column that the formula does not
+    /// mention needs only a placeholder.
     ///
     /// # Errors
     /// The slices are not those that the formula was compiled for. Rows that fail are in the result.

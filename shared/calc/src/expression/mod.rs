@@ -1,8 +1,8 @@
-//! The surface for programs that evaluate formulas without a cluster: compile once, evaluate rows or columns.
+//! The API for evaluating formulas without a cluster: compile once, then evaluate rows or columns.
 //!
-//! A [`Compiler`] knows what a formula may see and cost; an [`Expression`] is what it makes of a text, shared by threads.
-//! Of that come a [`RowEvaluator`] (one row of values), a [`ColumnEvaluator`] (columns into a column) and a [`Reducer`]
-//! (columns into a few figures), one a thread. All is synchronous. docs/LIBRARY.md has examples.
+//! A [`Compiler`] holds the names that a formula may use and its limits. It compiles a text into an [`Expression`],
+//! which threads can share. Each thread creates its own [`RowEvaluator`] (single rows), [`ColumnEvaluator`] (columns)
+//! or [`Reducer`] (aggregates of columns). Everything is synchronous. docs/LIBRARY.md has examples.
 
 mod columns;
 mod reduce;
@@ -26,7 +26,7 @@ use quipu_table::columnar::default_type;
 use std::fmt;
 use std::sync::Arc;
 
-/// Functions that a compiler takes beside the built-in ones.
+/// The maximum number of user-defined functions per compiler.
 const FUNCTIONS_MAX: usize = 256;
 
 /// Compiles formulas, with the columns that they may name and the limits of their work. Cheap to clone.
@@ -42,13 +42,13 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    /// A compiler of formulas that see no variable yet, within the default limits.
+    /// Creates a compiler with no variables and the default limits.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a column: a variable with a value of its own in each row. Values are handed in in the order of the columns.
-    /// If two columns have the same name, formulas see the first.
+    /// Adds a column: a variable with one value per row. Values are later passed in the order in which columns were
+    /// added. If two columns have the same name, formulas see the first.
     #[must_use]
     pub fn column(mut self, name: impl Into<String>, ty: ColumnType) -> Self {
         self.columns.push((name.into(), ty));
@@ -69,15 +69,15 @@ impl Compiler {
         self
     }
 
-    /// Adds a variable with one value for all rows; for a column of the same name it is the value of its nulls. A later
-    /// constant hides it.
+    /// Adds a variable with one value for all rows. If a column has the same name, the value replaces that column's
+    /// nulls. A later constant of the same name takes precedence.
     #[must_use]
     pub fn constant(mut self, name: impl Into<String>, value: impl Into<Scalar>) -> Self {
         self.constants.push((name.into(), value.into()));
         self
     }
 
-    /// Adds a function of one's own in place of an earlier one of the same name. Beyond 256 functions none is added.
+    /// Adds a user-defined function, replacing any of the same name. Functions beyond the first 256 are ignored.
     #[must_use]
     pub fn function(mut self, function: CustomFunction) -> Self {
         self.functions.retain(|known| known.name() != function.name());
@@ -87,15 +87,15 @@ impl Compiler {
         self
     }
 
-    /// Adds a function that is defined by a formula, as `bmi(kg, m) = kg / (m * m)`. [`Compiler::compile`] refuses one that
-    /// is none.
+    /// Adds a function that is defined by a formula, such as `bmi(kg, m) = kg / (m * m)`. [`Compiler::compile`] rejects
+    /// an invalid definition.
     #[must_use]
     pub fn define(mut self, definition: impl Into<String>) -> Self {
         self.definitions.push(definition.into());
         self
     }
 
-    /// Sets what a formula may cost. Whatever is set, [`FormulaLimits::CEILING`] holds.
+    /// Sets the resource limits of a formula. [`FormulaLimits::CEILING`] always applies.
     #[must_use]
     pub fn limits(mut self, limits: FormulaLimits) -> Self {
         self.limits = limits;
@@ -116,7 +116,7 @@ impl Compiler {
         self
     }
 
-    /// Sets who evaluates columns. The values are the same, the speed is not.
+    /// Sets the tier that evaluates columns. It affects only the speed, never the values.
     #[must_use]
     pub fn tier(mut self, tier: TierChoice) -> Self {
         self.tier = tier;
@@ -126,8 +126,8 @@ impl Compiler {
     /// Compiles a formula.
     ///
     /// # Errors
-    /// Everything that can be found to be wrong with it, in the order of the text. A formula that does not parse has one
-    /// error; in one that parses, every name and call is checked.
+    /// Returns all errors that can be detected, in source order. A formula that does not parse has one error; otherwise
+    /// every name and call is checked.
     pub fn compile(&self, text: &str) -> Result<Expression, CompileErrors> {
         let definitions = [self.definitions.as_slice(), &self.policy.definitions].concat();
         let policy = SymbolPolicy { definitions, division: self.policy.division, ..SymbolPolicy::default() };
@@ -161,7 +161,7 @@ pub struct Expression {
 
 struct CompiledExpression {
     plan: Arc<Plan>,
-    /// Set if the formula has a typed form.
+    /// Set if the formula compiles to the typed intermediate representation.
     row: Option<RowProgram>,
     columns: Vec<(String, ColumnType)>,
     /// For each column, whether the formula reads or assigns a variable of its name.
@@ -170,34 +170,34 @@ struct CompiledExpression {
 }
 
 impl Expression {
-    /// The text that it was compiled from.
+    /// Returns the formula's source text.
     pub fn text(&self) -> &str {
         self.inner.plan.formula().text()
     }
 
-    /// The variables that it reads, columns and constants, in the order of their first use.
+    /// Returns the columns and constants that the formula reads, in order of first use.
     pub fn variables(&self) -> &[String] {
         self.inner.plan.formula().variables()
     }
 
-    /// The type of its values; `None` where that depends on the row, or is not known before a row is seen.
+    /// Returns the result type, or `None` if it depends on the row or is unknown before evaluation.
     pub fn result_type(&self) -> Option<ColumnType> {
         self.inner.plan.typed().ok().and(self.inner.plan.value_type().one())
     }
 
-    /// How it is evaluated, for the other crates of Quipu.
+    /// Returns the evaluation plan. Only for the other crates of Quipu.
     #[doc(hidden)]
     pub fn plan(&self) -> &Arc<Plan> {
         &self.inner.plan
     }
 
-    /// A few lines for people on what it does and may not be meant to, such as a division of ints.
+    /// Returns warnings about behaviour that may be unintended, such as integer division.
     pub fn notes(&self) -> Vec<String> {
         self.inner.plan.formula().notes(&self.inner.symbols)
     }
 
-    /// Why it is evaluated row by row on evalexpr, where the faster tiers don't take it: it has text or tuples, calls a
-    /// function of one's own, or its type depends on the row.
+    /// Returns the reason why the formula falls back to row-by-row evaluation on evalexpr, if it does: it uses text or
+    /// tuples, calls a user-defined function, or has a type that depends on the row.
     pub fn slow_because(&self) -> Option<String> {
         self.inner.plan.form().because
     }
@@ -205,26 +205,26 @@ impl Expression {
     /// Evaluates one row; see [`RowEvaluator::evaluate`], which is faster from the second row on.
     ///
     /// # Errors
-    /// Why the row fails.
+    /// Returns the row's error if evaluation fails.
     pub fn evaluate(&self, row: &[ValueRef<'_>]) -> Result<Scalar, FormulaError> {
         self.row_evaluator().evaluate(row)
     }
 
-    /// An evaluator of single rows, for one thread.
+    /// Creates a single-threaded evaluator of rows.
     pub fn row_evaluator(&self) -> RowEvaluator {
         RowEvaluator::new(self)
     }
 
-    /// An evaluator of columns, for one thread.
+    /// Creates a single-threaded evaluator of columns.
     pub fn column_evaluator(&self) -> ColumnEvaluator {
         ColumnEvaluator::new(self)
     }
 
-    /// A reducer of the formula's values, for one thread. `reductions` are written as in `sum,mean,quantile(0.99)`
-    /// (docs/REDUCTIONS.md).
+    /// Creates a single-threaded reducer of the formula's values. `reductions` is a list such as
+    /// `sum,mean,quantile(0.99)` (docs/REDUCTIONS.md).
     ///
     /// # Errors
-    /// Reductions that can't be read, or do not go together.
+    /// The reductions do not parse, or cannot be combined.
     pub fn reducer(&self, reductions: &str) -> Result<Reducer, ReduceError> {
         let names: Vec<String> = self.inner.columns.iter().map(|(name, _)| name.clone()).collect();
         Ok(Reducer::new(self, ReducerSet::new(&parse_reductions(reductions)?, &names, false)?))
@@ -244,7 +244,7 @@ pub struct CompileErrors {
 }
 
 impl CompileErrors {
-    /// The errors, in the order of the text.
+    /// Returns the errors in source order.
     pub fn errors(&self) -> &[FormulaError] {
         &self.errors
     }

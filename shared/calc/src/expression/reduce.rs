@@ -1,4 +1,4 @@
-//! Columns into a few figures.
+//! Aggregates the values of a formula over columns.
 
 use super::columns::{ColumnError, ColumnRef, LentRows};
 use super::{CompiledExpression, Expression};
@@ -10,15 +10,15 @@ use quipu_spec::block::{Block, ERRORS_KEPT_MAX, RowError, RowState, Values};
 use quipu_spec::job::OnError;
 use std::mem;
 
-/// Reduces the values of a formula over rows that come in pieces, for one thread.
+/// A single-threaded reducer of a formula's values over rows that arrive in chunks.
 ///
-/// The figures depend on the rows and their order only, not on how the rows are cut into pieces: they have the bits that a
-/// cluster would give. Rows without a value count as rows and not as values; rows that fail are counted beside.
+/// The results depend only on the rows and their order, not on the chunking, and are bit-identical to those of a
+/// cluster. Null rows count as rows but not as values. Failed rows are counted separately.
 pub struct Reducer {
     expression: Expression,
     engine: Engine,
     reducers: ReducerSet,
-    /// Rows that are not a whole block yet.
+    /// Rows that do not fill a block yet.
     pending: Block,
     piece: Block,
     values: Values,
@@ -42,7 +42,7 @@ impl Reducer {
         }
     }
 
-    /// Takes rows as slices, one for each column that the compiler got, in its order and of the same length.
+    /// Adds rows from slices of equal length, one per column in declaration order.
     ///
     /// # Errors
     /// The slices are not those that the formula was compiled for. Then none of their rows counts.
@@ -50,7 +50,7 @@ impl Reducer {
         self.push_rows(|inner| LentRows::of_slices(inner, columns, true))
     }
 
-    /// Takes the rows of a batch, whose columns are found by their names.
+    /// Adds the rows of a batch, whose columns are matched by name.
     ///
     /// # Errors
     /// The batch is not one that the formula was compiled for. Then none of its rows counts.
@@ -98,13 +98,13 @@ impl Reducer {
         self.pending.len = 0;
     }
 
-    /// The first rows of whole blocks so far that failed, ten at most.
+    /// Returns the errors of the first ten failed rows, among the complete blocks so far.
     pub fn errors(&self) -> &[RowError] {
         &self.errors
     }
 
-    /// The figures of all rows: `{"version":1,"rows":..,"failed":..,"result":{..}}`, and the first rows that failed, ten
-    /// at most.
+    /// Returns the results, as `{"version":1,"rows":..,"failed":..,"result":{..}}`, and the errors of the first ten
+    /// failed rows.
     ///
     /// # Errors
     /// A sum of ints is outside 64 bits.

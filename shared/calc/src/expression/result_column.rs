@@ -22,16 +22,16 @@ pub enum ResultValues {
     String(Vec<String>),
     /// Values of mixed types.
     Mixed(Vec<Scalar>),
-    /// Dates, as [`Scalar::Date`] counts.
+    /// Dates, in the unit of [`Scalar::Date`].
     Date(Vec<i64>),
-    /// Moments, as [`Scalar::Timestamp`] counts.
+    /// Timestamps, in the unit of [`Scalar::Timestamp`].
     Timestamp(Vec<i64>),
-    /// Decimals, each with places of its own.
+    /// Decimals, each with its own scale.
     Decimal(Vec<Decimal>),
 }
 
 impl ResultValues {
-    /// A column of this type without a value.
+    /// Creates an empty column of type `ty`.
     pub fn of_type(ty: ColumnType) -> Self {
         match ty {
             ColumnType::Int => Self::Int(Vec::new()),
@@ -112,11 +112,11 @@ fn take_values(column: &mut block::Column) -> ResultValues {
 /// The values of a formula over columns.
 #[derive(Clone, Debug)]
 pub struct ColumnResult {
-    /// One value a row, of one type wherever all valid values are; arbitrary where `valid` says that there is none.
+    /// One value per row, of a single type if all valid values share one. Values of invalid rows are arbitrary.
     pub values: ResultValues,
-    /// Which rows have a value. The others have a null that the formula reads, or failed.
+    /// Whether each row has a value. A row has none if it failed or if the formula read a null.
     pub valid: Vec<bool>,
-    /// The rows that failed, in row order, counted from 0. Beyond the first thousand they have neither code nor message.
+    /// The failed rows, in order and numbered from 0. Only the first thousand have a code and a message.
     pub errors: Vec<RowError>,
     any_valid: bool,
 }
@@ -147,13 +147,13 @@ impl ColumnResult {
         self.errors.append(&mut block.errors);
     }
 
-    /// The value of a row, if there is the row and it has one.
+    /// Returns the value of `row`, or `None` if the row is out of range or has no value.
     pub fn get(&self, row: usize) -> Option<Scalar> {
         (self.valid.get(row) == Some(&true)).then(|| self.values.get(row))
     }
 
-    /// The values as an Arrow array of Int64, Float64, Boolean, Utf8, Date32, Timestamp (microseconds of UTC) or Decimal128
-    /// (with the places of the value that has most), with nulls where there is no value.
+    /// Converts the values to an Arrow array of Int64, Float64, Boolean, Utf8, Date32, Timestamp (microseconds, UTC) or
+    /// Decimal128 (with the largest scale among the values). Rows without a value are null.
     ///
     /// # Errors
     /// The values are tuples, or have several types.

@@ -1,4 +1,4 @@
-//! One row at a time.
+//! Evaluates a formula one row at a time.
 
 use super::Expression;
 use quipu_formula::{ErrorCode, Evaluator, FormulaError, ValueRef};
@@ -6,13 +6,13 @@ use quipu_kernel::calendar::NO_DATE;
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::{ColumnType, Scalar};
 
-/// Evaluates single rows, for one thread.
+/// A single-threaded evaluator of rows.
 ///
 /// Formulas of numbers and booleans allocate nothing here; others run on evalexpr.
 pub struct RowEvaluator {
     expression: Expression,
     registers: Vec<u64>,
-    /// Made when it is first needed: where the formula has no typed form, or a row fails.
+    /// Created on first use, when the formula has no typed intermediate representation or a row fails.
     evaluator: Option<Evaluator>,
 }
 
@@ -22,11 +22,11 @@ impl RowEvaluator {
         Self { expression: expression.clone(), registers, evaluator: None }
     }
 
-    /// Evaluates a row, given one value a column in the order in which the compiler got the columns. Columns that the
-    /// formula does not read may hold anything. A row with a null that the formula reads is [`Scalar::Empty`].
+    /// Evaluates a row, given one value per column in declaration order. Columns that the formula does not read may
+    /// hold anything. The result is [`Scalar::Empty`] if the formula reads a null.
     ///
     /// # Errors
-    /// Why the row fails: a failing operation, a limit, or a value that is not of its column's type.
+    /// An operation fails, a limit is exceeded, or a value does not have its column's type.
     #[inline]
     pub fn evaluate(&mut self, row: &[ValueRef<'_>]) -> Result<Scalar, FormulaError> {
         self.evaluate_with(|column, _| row.get(column).copied().ok_or_else(|| "no value is given".into()))
@@ -89,7 +89,7 @@ impl RowEvaluator {
         Ok(value.unwrap_or(Scalar::Empty))
     }
 
-    /// Runs the row that has just failed again on evalexpr, which says why.
+    /// Evaluates the failed row again on evalexpr to obtain its error.
     #[cold]
     fn explain(&mut self) -> Result<Scalar, FormulaError> {
         let inner = &*self.expression.inner;
@@ -102,7 +102,7 @@ impl RowEvaluator {
         });
         match value {
             Err(error) => Err(error),
-            // The tiers are tested to agree; if they ever do not, no value is better than a wrong one.
+            // The tiers are tested to agree. If they ever differ, an error is safer than a wrong value.
             Ok(_) => Err(FormulaError {
                 code: ErrorCode::Malformed,
                 message: "the tiers disagree on this row; please report it".into(),

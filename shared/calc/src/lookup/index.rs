@@ -21,21 +21,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Memory of a row that is found by order.
+/// The memory of one row of an as-of or range lookup.
 const ORDERED_ROW_BYTES: u64 = 64;
-/// Memory of the list that each key has where rows are found by order.
+/// The memory of each key's row list in an as-of or range lookup.
 const LIST_BYTES: u64 = 128;
 
-/// The value of a key that stands for several keys of the table. No row has this number.
+/// The map value of an alias that matches several keys of the table. No row has this number.
 const AMBIGUOUS: usize = u32::MAX as usize;
 
 /// What a job needs of an index.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IndexNeeds {
-    /// The value columns, by their places among the join's.
+    /// The value columns, as indexes into the join's value columns.
     pub(crate) values: BTreeSet<usize>,
-    /// For each equal key, its type in the job if that [has aliases](super::has_aliases) in the table. `None` if the job finds
-    /// no rows.
+    /// For each equality key, its type in the job if that type [has aliases](super::has_aliases) in the table. `None`
+    /// if the job does not search the index.
     pub(crate) aliased: Option<Vec<Option<ColumnType>>>,
 }
 
@@ -43,23 +43,23 @@ pub(crate) struct IndexNeeds {
 pub(crate) struct LookupIndex {
     /// All rows, with the columns that the join names.
     table: Block,
-    /// By their places in `table`.
+    /// The join's columns, as indexes into `table`.
     columns: JoinColumns,
-    /// The value columns that were read, by their places among the join's: each with its place in `table` and its type.
+    /// Maps the index of each loaded value column in the join to its index in `table` and its type.
     values: BTreeMap<usize, (usize, ColumnType)>,
-    /// The row of each key, or its place in `sorted` where rows are found by order.
+    /// Maps each key to its row or, in an as-of or range lookup, to its index in `sorted`.
     by_key: KeyMap,
-    /// For each key its rows, each with the value from which it counts, ascending.
+    /// For each key, its rows with their start values, in ascending order.
     sorted: Option<Vec<Vec<(Scalar, usize)>>>,
-    /// Whether null is a key like any other. It is so only among the groups of a workbook.
+    /// Whether null matches like any other key. True only for the groups of a workbook.
     has_null_keys: bool,
     /// The [`IndexNeeds::aliased`] that `by_key` has aliases for.
     aliased: Vec<Option<ColumnType>>,
     /// Whether an alias is [`AMBIGUOUS`].
     has_ambiguous: bool,
-    /// Without that of `by_key`.
+    /// The size in bytes, excluding `by_key`.
     memory_bytes: u64,
-    /// Follows the memory block by block.
+    /// The memory charge, which is updated after each block.
     charge: Charge,
 }
 
@@ -129,7 +129,7 @@ impl LookupIndex {
         Ok(index)
     }
 
-    /// Charges its present size, unless that is too much or the run is cancelled.
+    /// Resizes the charge to the current size. Fails if that exceeds a limit or the run is cancelled.
     fn account(&mut self, bytes_max: u64, memory: &RunMemory, control: &RunControl) -> Result<(), StepError> {
         control.check()?;
         let bytes = self.memory_bytes();
@@ -137,8 +137,9 @@ impl LookupIndex {
         Ok(memory.resize(&mut self.charge, bytes)?)
     }
 
-    /// Lets the job's keys find the rows that have them in another form: 1234 finds `01234`, and a date a time of that day.
-    /// A row with the plain form comes first. `is_aliased` marks the values of `by_key` that have an alias.
+    /// Adds aliases so that the job's keys match other representations: 1234 finds `01234`, and a date finds a
+    /// timestamp of that day. An exact match takes precedence. `is_aliased` marks the values of `by_key` that have an
+    /// alias.
     fn add_aliases(&mut self, rows: Range<usize>, is_aliased: &mut [bool]) {
         let compared = self.columns.compared.clone();
         let (keys, _) = self.split(&compared);
@@ -160,12 +161,12 @@ impl LookupIndex {
         }
     }
 
-    /// Returns whether it finds the right rows for a job.
+    /// Returns whether the index has the aliases that a job needs.
     pub(super) fn fits_keys(&self, needs: &IndexNeeds) -> bool {
         needs.aliased.as_ref().is_none_or(|aliased| *aliased == self.aliased)
     }
 
-    /// Makes the rows null for which [`Self::find`] has found several, and returns them.
+    /// Sets the rows for which [`Self::find`] had several matches to null, and returns them.
     pub(crate) fn take_ambiguous(&self, found: &mut Values) -> Vec<usize> {
         let (true, Column::Int(rows)) = (self.has_ambiguous, &found.column) else { return Vec::new() };
         let ambiguous: Vec<usize> = (0..rows.len()).filter(|row| rows[*row] as usize == AMBIGUOUS).collect();
@@ -173,7 +174,7 @@ impl LookupIndex {
         ambiguous
     }
 
-    /// The value columns that it has, by their places among the join's.
+    /// Returns the loaded value columns, as indexes into the join's value columns.
     pub(super) fn values(&self) -> impl Iterator<Item = usize> {
         self.values.keys().copied()
     }
@@ -235,7 +236,7 @@ impl LookupIndex {
         CompileError::Spec { code: Code::DuplicateKey, message }
     }
 
-    /// Of compared columns those that must be equal, and the one that is compared by order.
+    /// Splits `compared` into the equality keys and the as-of key, if any.
     fn split<'c>(&self, compared: &'c [usize]) -> (&'c [usize], Option<usize>) {
         match compared.split_last() {
             Some((last, keys)) if self.sorted.is_some() => (keys, Some(*last)),
@@ -243,7 +244,7 @@ impl LookupIndex {
         }
     }
 
-    /// Whether the range of a row has not ended at a value.
+    /// Returns whether `at` lies before the end of the range of `row`.
     fn reaches(&self, row: usize, at: &Scalar) -> bool {
         let to = self.columns.to.filter(|to| !is_null(&self.table, *to, row));
         to.is_none_or(|to| order(at, &self.table.columns[to].get(row)) == Some(Ordering::Less))
@@ -253,22 +254,24 @@ impl LookupIndex {
         self.memory_bytes + self.by_key.memory_bytes()
     }
 
-    /// Gives each valid row of `found` the number of its row here, by the `compared` columns of the block. Returns the rows
-    /// that find none; they are null.
+    /// Looks up each valid row of `found` by the `compared` columns of `block`, and stores the matching row number.
+    /// Returns the rows without a match, which become null.
     pub(crate) fn find(&self, block: &Block, compared: &[usize], found: &mut Values) -> Vec<usize> {
         let (keys, at) = self.split(compared);
         let (mut key, mut last_key, mut last) = (Vec::new(), Vec::new(), None);
         let mut by_bytes = |row: usize| {
             write_key(&mut key, block, keys, row);
-            // Tables are often sorted by the key, and a total has none.
+            // Reuse the last result: tables are often sorted by the key, and a total has no key.
             if last.is_none() || key != last_key {
                 last = self.by_key.get(&key);
                 std::mem::swap(&mut key, &mut last_key);
             }
             last
         };
-        let only =
-            if let [key] = keys { Some(&block.columns[*key]).filter(|_| block.nulls[*key].is_none()) } else { None };
+        let only = match keys {
+            [key] if block.nulls[*key].is_none() => Some(&block.columns[*key]),
+            _ => None,
+        };
         match (only, &self.by_key, self.sorted.as_ref().zip(at)) {
             (_, _, Some((sorted, at))) => find_each(found, |row| match by_bytes(row)? {
                 AMBIGUOUS => Some(AMBIGUOUS),
@@ -290,13 +293,13 @@ impl LookupIndex {
         Some(rows[begun.checked_sub(1)?].1).filter(|row| self.reaches(*row, at))
     }
 
-    /// The key of a row of a job, for a message.
+    /// Formats the key of a job's row for an error message.
     pub(crate) fn shown_key(block: &Block, compared: &[usize], row: usize) -> String {
         shown(block, compared, row)
     }
 
-    /// Gives `out` the values of a column in the rows that [`Self::find`] has put into `found`. A row that has found none,
-    /// or an empty cell, becomes null.
+    /// Fills `out` with the values of `column` at the rows that [`Self::find`] stored in `found`. A row without a
+    /// match, or with an empty cell, becomes null.
     pub(crate) fn gather(&self, column: usize, found: &Block, out: &mut Values) {
         let (column, ty) = self.values[&column];
         let rows = if let Some(Column::Int(rows)) = found.columns.first() { &rows[..] } else { &[] };
@@ -316,7 +319,7 @@ impl LookupIndex {
     }
 }
 
-/// Gives each valid row of `found` the row that `find` returns for it. Returns those that get none; they become null.
+/// Stores the result of `find` for each valid row of `found`. Returns the rows without a match, which become null.
 #[inline(always)]
 fn find_each(found: &mut Values, mut find: impl FnMut(usize) -> Option<usize>) -> Vec<usize> {
     let (mut rows, mut missing) = (vec![0; found.states.len()], Vec::new());

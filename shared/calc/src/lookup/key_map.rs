@@ -7,7 +7,7 @@ use quipu_kernel::columns::bounds;
 use quipu_spec::block::Column;
 use std::hash::BuildHasher;
 
-/// A bitmap of ints may have this many bits for each key.
+/// The maximum size of a dense bitmap, in bits per key.
 const BITS_PER_KEY: u64 = 64;
 
 /// Keys are the bytes of [`super::keys::write_key`]. Values fit in 32 bits.
@@ -19,7 +19,7 @@ pub(super) enum KeyMap {
 
 #[derive(Debug, Default)]
 pub(super) struct HashedKeys {
-    /// Its seed is random, so that no table can be made to collide.
+    /// Randomly seeded, so that a crafted table cannot cause collisions.
     hasher: RandomState,
     entries: HashTable<Entry>,
     /// The keys, one after the other.
@@ -43,7 +43,7 @@ impl Entry {
 #[derive(Debug)]
 pub(super) struct DenseKeys {
     low: i64,
-    /// 64 bits, and the number of set bits in the words before.
+    /// Each word of the bitmap, with the number of set bits in all earlier words.
     words: Vec<(u64, u32)>,
     /// The row of each rank; empty if the keys ascend, so that the rank is the row.
     rows: Vec<u32>,
@@ -62,7 +62,7 @@ impl KeyMap {
         DenseKeys::of_ascending(keys).or_else(|| DenseKeys::of_unsorted(keys)).map(Self::Dense)
     }
 
-    /// Adds a key to a map that is not dense. If the key is there, returns its value and leaves that as it is.
+    /// Inserts a key into a hashed map. If the key exists, returns its value and leaves it unchanged.
     pub(super) fn insert(&mut self, key: &[u8], value: usize) -> Option<usize> {
         let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self else { unreachable!("a dense map is complete") };
         let hash = hasher.hash_one(key);
@@ -75,7 +75,7 @@ impl KeyMap {
         None
     }
 
-    /// Replaces the value of a key that a map has which is not dense.
+    /// Replaces the value of an existing key in a hashed map.
     pub(super) fn replace(&mut self, key: &[u8], value: usize) {
         if let Self::Hashed(HashedKeys { hasher, entries, bytes }) = self
             && let Some(entry) = entries.find_mut(hasher.hash_one(key), |entry| entry.key(bytes) == key)
@@ -95,7 +95,7 @@ impl KeyMap {
 
     pub(super) fn memory_bytes(&self) -> u64 {
         (match self {
-            // A hash table that grows is in memory one and a half times.
+            // A hash table needs 1.5 times its new size while it grows.
             Self::Hashed(keys) => keys.entries.allocation_size() * 3 / 2 + keys.bytes.len(),
             Self::Dense(map) => size_of_val(&*map.words) + size_of_val(&*map.rows),
         }) as u64
@@ -109,7 +109,8 @@ impl DenseKeys {
         Some(Self { low, words: vec![(0, 0); range as usize / 64 + 1], rows: Vec::new() })
     }
 
-    /// Takes one pass, in which the current word stays in a register. Returns `None` unless the keys strictly ascend.
+    /// Builds the bitmap in one pass, keeping the current word in a register. Returns `None` unless the keys strictly
+    /// ascend.
     fn of_ascending(keys: &[i64]) -> Option<Self> {
         let (&low, later) = keys.split_first()?;
         let mut map = Self::spanning((low, *keys.last()?), keys.len())?;
@@ -164,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dense_keys_find_their_rows_in_any_order() {
+    fn dense_map_accepts_any_key_order() {
         for keys in [vec![7], vec![-3, 0, 60, 61, 200], vec![1, 190, 2], vec![9, 5, 1], vec![i64::MAX - 1, i64::MAX]] {
             let Some(KeyMap::Dense(map)) = KeyMap::dense(&Column::Int(keys.clone())) else { panic!("{keys:?}") };
             for key in (-9..300).chain([i64::MIN, i64::MAX]) {

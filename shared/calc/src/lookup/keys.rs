@@ -34,13 +34,13 @@ pub(super) fn is_converted(given: ColumnType, wanted: ColumnType, by_order: bool
     use ColumnType::{Date, Int, String, Timestamp};
     match (given, wanted) {
         (Date, Timestamp) | (Timestamp, Date) | (String, Date) => true,
-        // Text is not in the order of its numbers.
+        // Numbers do not sort numerically as text.
         (Int | Date, String) | (String, Int) => !by_order,
         _ => false,
     }
 }
 
-/// The type of a column by which the rows of a lookup are found.
+/// The type of a key column of a lookup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LookupKeyType {
     pub(crate) ty: ColumnType,
@@ -56,8 +56,8 @@ pub(crate) fn has_aliases(given: ColumnType, wanted: ColumnType) -> bool {
     matches!((given, wanted), (Int | Date, String) | (Date, Timestamp))
 }
 
-/// Converts a value between types for which [`is_converted`] is true. A timestamp stands for its day in UTC, and a text that
-/// is no value of the type for null.
+/// Converts a value between types for which [`is_converted`] is true. A timestamp becomes its day in UTC, and text that
+/// does not parse becomes null.
 fn convert(value: Scalar, ty: ColumnType) -> Scalar {
     match (value, ty) {
         (Scalar::Int(int), _) => Scalar::String(int.to_string()),
@@ -72,7 +72,8 @@ fn convert(value: Scalar, ty: ColumnType) -> Scalar {
     }
 }
 
-/// Returns the 32-bit float that prints as a number, widened as a lookup has it. Other numbers keep their value.
+/// Returns the 32-bit float that prints as `value`, widened to 64 bits as in the lookup's table. If there is none, the
+/// number keeps its value.
 fn widened_float32(value: Scalar) -> Scalar {
     let x = match value {
         Scalar::Float(x) => x,
@@ -103,8 +104,8 @@ pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[Lookup
     Some(Block { first_row: block.first_row, len: block.len, columns, nulls, bad_rows: Vec::new() })
 }
 
-/// Makes `key` the bytes that a job's keys are converted to if they stand for this row of a lookup. `given` has their types
-/// where those [have aliases](has_aliases). Returns false if no key stands for the row.
+/// Writes to `key` the encoding of the converted job key that matches this row of a lookup. `given` holds the job's key
+/// types where they [have aliases](has_aliases). Returns false if no key can match the row.
 pub(super) fn write_alias(
     key: &mut Vec<u8>,
     table: &Block,
@@ -126,7 +127,8 @@ pub(super) fn write_alias(
     true
 }
 
-/// Makes `key` bytes that are the same for equal values of these columns. As in groups, nulls are equal, and so are NaNs.
+/// Encodes the `columns` of a row into `key`, so that equal values have equal bytes. As in groups, nulls are equal, and
+/// so are NaNs.
 pub(super) fn write_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row: usize) {
     key.clear();
     for column in columns {
@@ -141,7 +143,7 @@ pub(super) fn write_key(key: &mut Vec<u8>, block: &Block, columns: &[usize], row
     }
 }
 
-/// The value of a key that is one whole number.
+/// Decodes a key that consists of a single integer.
 pub(super) fn whole_number(key: &[u8]) -> Option<i64> {
     Some(i64::from_le_bytes(key.strip_prefix(&[KeyTag::Whole as u8])?.try_into().ok()?))
 }
@@ -153,7 +155,7 @@ fn write(key: &mut Vec<u8>, tag: KeyTag, bytes: &[u8]) {
 
 fn write_text(key: &mut Vec<u8>, text: &str) {
     write(key, KeyTag::Text, text.as_bytes());
-    // No UTF-8 has this byte.
+    // Terminate with a byte that never occurs in UTF-8.
     key.push(u8::MAX);
 }
 
@@ -181,10 +183,10 @@ fn write_value(key: &mut Vec<u8>, value: &Scalar) {
     }
 }
 
-/// Values of a row as a message shows them.
+/// Formats the `columns` of a row for an error message.
 pub(super) fn shown(block: &Block, columns: &[usize], row: usize) -> String {
     let one = |column: &usize| {
-        // In JSON a value stands under the name of its type.
+        // A scalar serialises as an object whose only key is its type.
         let json = serde_json::to_value(value(block, *column, row)).unwrap_or_default();
         let inner = json.as_object().and_then(|object| object.values().next());
         format!("{:.80}", inner.unwrap_or(&serde_json::Value::Null).to_string())

@@ -28,14 +28,14 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Lookups of one job, and keys of one lookup.
+/// The maximum number of lookups per job, and of keys per lookup.
 pub const LOOKUPS_MAX: usize = 64;
-/// Begins the names of the key columns in the output of a workbook's pass.
+/// The name prefix of the key columns in the output of a workbook's pass.
 pub(crate) const GROUP_KEY: &str = "_key";
-/// The key of the configuration that bounds the lookups of a job.
+/// The configuration key that limits the size of a job's lookups.
 const LIMIT: &str = "limits.formula.lookup_bytes_max";
 
-/// Begins the digest of a table that is identified by its file's metadata, and not by its bytes.
+/// The digest prefix of a table that is identified by its file's metadata instead of its content.
 const IN_PLACE: &str = "file-";
 
 /// The bytes of a lookup's table, and their index once a shard has needed it.
@@ -51,7 +51,7 @@ pub struct LoadedLookup {
     pub(crate) failures: Arc<[RowError]>,
 }
 
-/// An index is charged to the memory of runs, and built again after others have needed that.
+/// A cached index. It is charged to the run memory, evicted when other runs need that memory, and rebuilt on demand.
 #[derive(Debug, Default)]
 struct KeptIndex(Mutex<Option<Arc<LookupIndex>>>);
 
@@ -68,7 +68,7 @@ impl KeptMemory for KeptIndex {
 }
 
 impl LoadedLookup {
-    /// The lookup with the bytes of its table.
+    /// Creates a lookup from the bytes of its table.
     pub fn new(lookup: JobLookup, bytes: Bytes) -> Self {
         Self { lookup, bytes: Some(bytes), building: Mutex::default(), index: Arc::default(), failures: Arc::default() }
     }
@@ -79,19 +79,19 @@ impl LoadedLookup {
         Self { failures, ..self }
     }
 
-    /// The lookup for a table of [`describe_file`], which is read from its path. Only a process that trusts the job may
-    /// call this. `None` for other tables.
+    /// Creates a lookup that reads a table described by [`describe_file`] from its path. Returns `None` for other
+    /// tables. Only a process that trusts the job may call this.
     pub fn in_place(lookup: &JobLookup) -> Option<Self> {
         let is_in_place = lookup.table.path.is_some() && lookup.table.digest.starts_with(IN_PLACE);
         is_in_place.then(|| Self { bytes: None, ..Self::new(lookup.clone(), Bytes::new()) })
     }
 
-    /// What it was loaded for.
+    /// Returns the lookup's specification.
     pub fn lookup(&self) -> &JobLookup {
         &self.lookup
     }
 
-    /// The bytes of its table, unless that is read in place.
+    /// Returns the bytes of the table, or `None` if it is read in place.
     pub fn bytes(&self) -> Option<&Bytes> {
         self.bytes.as_ref()
     }
@@ -114,7 +114,7 @@ impl LoadedLookup {
         bytes_max: u64,
         control: &RunControl,
     ) -> Result<LookupIndex, RunError> {
-        // As much again for what is being decoded.
+        // Allow as much again for the data that is being decoded.
         let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
         self.build(needs, bytes_max, &memory, control).map_err(|error| match error {
             StepError::Run(error) => error,
@@ -178,7 +178,7 @@ impl LoadedLookup {
 /// Describes the bytes of a table by their digest.
 ///
 /// # Errors
-/// They can't be read.
+/// Reading `bytes` fails.
 pub fn describe_table(schema: TableSchema, bytes: impl Read) -> io::Result<LookupTable> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(bytes)?;
@@ -216,7 +216,7 @@ fn refused(message: impl ToString) -> CompileError {
     CompileError::Spec { code: Code::BadLookup, message: message.to_string() }
 }
 
-/// An error with the name of its lookup.
+/// Prefixes `error` with the name of its lookup.
 pub(crate) fn of_lookup(name: &str, error: &CompileError) -> CompileError {
     let message = with_lookup_options(name, &error.to_string());
     CompileError::Spec { code: error.code(), message: format!("lookup {name}: {message}") }
@@ -233,13 +233,13 @@ pub fn with_lookup_options(name: &str, message: &str) -> String {
     })
 }
 
-/// The columns that a join names, by their places in the table.
+/// The columns that a join names, as indexes into the table.
 #[derive(Clone, Debug)]
 pub(crate) struct JoinColumns {
     /// In the order of [`LookupJoin::compared`].
     pub(crate) compared: Vec<usize>,
     to: Option<usize>,
-    /// Those that formulas may read.
+    /// The columns that formulas may read.
     pub(crate) values: Vec<usize>,
 }
 
@@ -286,12 +286,12 @@ impl JoinColumns {
         Ok(columns)
     }
 
-    /// The types of those that are compared.
+    /// Returns the types of the compared columns.
     pub(crate) fn compared_types(&self, schema: &TableSchema) -> Vec<ColumnType> {
         self.compared.iter().map(|place| schema.columns[*place].ty).collect()
     }
 
-    /// All of them, each once and in the order of the table.
+    /// Returns all columns of the join, deduplicated and in table order.
     fn read(&self) -> Vec<usize> {
         let mut read: Vec<usize> = self.compared.iter().chain(&self.to).chain(&self.values).copied().collect();
         read.sort_unstable();
@@ -315,7 +315,8 @@ pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[Col
     Ok(())
 }
 
-/// Whether values of two types can be matched. A float is hardly ever equal to the decimal that it was written as.
+/// Returns whether values of two types can be matched. Floats and decimals are compared only by order, because a float
+/// rarely equals the decimal that it was parsed from.
 fn is_comparable(first: ColumnType, second: ColumnType, by_order: bool) -> bool {
     use ColumnType::{Decimal, Float, Int};
     match (first, second) {

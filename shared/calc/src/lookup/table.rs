@@ -17,9 +17,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 
-/// The other executors wait for a lookup, so several threads read a columnar file, in parts of about this many rows or more.
+/// The approximate minimum number of rows per part. Several threads read a columnar file in parts, because the other
+/// executors wait for the lookup.
 const PART_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
-/// A part is in memory twice while it is appended.
+/// The maximum number of rows per part. A part is in memory twice while it is appended.
 const PART_ROWS_MAX: u64 = 256 * BLOCK_ROWS;
 const THREADS_MAX: u64 = 8;
 /// The most address space that is reserved for rows before they are read.
@@ -95,7 +96,7 @@ impl Reading<'_> {
             let count = parts.clone().skip(1).take(threads as usize).count();
             let readers: Vec<_> = (1..=count).map(start_reader).collect();
             self.read_rows(&file, part_from(0), &mut all)?;
-            // A reader that ends early has panicked, and then so does the scope.
+            // A reader that ends early has panicked, and the scope propagates the panic.
             for part in readers.iter().cycle().map_while(|reader| reader.recv().ok()) {
                 let mut part = part?;
                 self.memory.grow(&mut all.charge, part.charge.bytes())?;
@@ -162,9 +163,9 @@ impl Reading<'_> {
     }
 }
 
-/// Rows while they are collected.
+/// The rows collected so far.
 struct TableRows {
-    /// Its columns of strings are empty until [`Self::finish`].
+    /// String columns are empty until [`Self::finish`].
     block: Block,
     texts: Vec<CodedTexts>,
     charge: Charge,

@@ -1,4 +1,4 @@
-//! The memory of an index is that of the runs.
+//! Tests that an index is charged to the run memory.
 
 use super::{LoadedLookup, describe_table};
 use crate::error::{RunError, StepError};
@@ -10,7 +10,7 @@ use quipu_table::infer_bytes;
 
 const BYTES_MAX: u64 = 1 << 30;
 
-/// Its index takes some 90 kB.
+/// Returns a lookup whose index takes about 90 kB.
 fn lookup() -> LoadedLookup {
     let keys: Vec<String> = (0..10_000).map(|key| key.to_string()).collect();
     let text = format!("k\n{}\n", keys.join("\n"));
@@ -21,7 +21,7 @@ fn lookup() -> LoadedLookup {
 }
 
 #[test]
-fn index_is_charged_and_makes_room_when_no_run_uses_it() {
+fn unused_index_is_evicted_for_another() {
     let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 200_000));
     let (first, second) = (lookup(), lookup());
     let index =
@@ -38,7 +38,7 @@ fn index_is_charged_and_makes_room_when_no_run_uses_it() {
 }
 
 #[test]
-fn cancelled_run_builds_no_index_and_the_next_one_does() {
+fn cancelled_index_build_can_be_retried() {
     let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", BYTES_MAX));
     let (lookup, cancelled) = (lookup(), RunControl::default());
     cancelled.cancel();

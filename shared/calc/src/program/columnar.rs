@@ -1,4 +1,4 @@
-//! Rows of a table in columns: a shard decodes the blocks that it needs from the file itself.
+//! Reads the rows of a columnar table. Each shard decodes the blocks that it needs directly from the file.
 
 use super::keyed::KeyedRows;
 use super::nulls::{NullValue, filled_batch};
@@ -20,16 +20,16 @@ use quipu_table::{TableError, TableFile};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// How messages name a table that the master holds.
+/// The name of an uploaded table in error messages.
 const UPLOADED: &str = "the uploaded table";
 
-/// The file of a job's table, opened once a process: its footer may be large.
+/// The file of a job's table, opened once per process because its footer may be large.
 #[derive(Debug, Default)]
 pub(crate) struct OpenFile {
     file: Mutex<Option<(Arc<TableFile>, Arc<ColumnarFile>)>>,
-    /// The parts of it that were decoded last. They are kept for uploaded files, too, which each shard opens again.
+    /// The most recently decoded pages. They are also cached for uploaded files, which each shard reopens.
     kept: Arc<KeptPages>,
-    /// The same for a table in many files.
+    /// The open parts of a table with several files.
     parts: Arc<OpenParts>,
 }
 
@@ -46,7 +46,7 @@ impl OpenFile {
         Ok(file)
     }
 
-    /// The one file of a shard, and how messages name it. `None` for a table in several files.
+    /// Returns the shard's only file and its name for error messages, or `None` for a table with several files.
     pub(super) fn single<'i>(
         &self,
         input: &'i ProgramInput,
@@ -62,7 +62,7 @@ impl OpenFile {
         }))
     }
 
-    /// A reader of the rows of a shard, and how messages name its file.
+    /// Returns a reader of the shard's rows, and the file's name for error messages.
     pub(super) fn reader<'i>(
         &self,
         input: &'i ProgramInput,
@@ -86,7 +86,7 @@ impl OpenFile {
         Ok((path, reader))
     }
 
-    /// Fails where the file has changed since it was opened.
+    /// Fails if the file has changed since it was opened.
     pub(super) fn check(&self) -> Result<(), RunError> {
         let open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((table, _)) = &*open else { return Ok(()) };
@@ -99,7 +99,8 @@ pub(super) fn at(path: &str, error: TableError) -> StepError {
         TableError::Memory(_) | TableError::InPart { .. } => error.into(),
         // Another worker would get the same bytes.
         error if path == UPLOADED => RunError::Table(format!("{path}: {error}")).into(),
-        // So it would of a damaged file. Decoders pass on the error of a disk only as text, and that may be this worker's own.
+        // A damaged file fails on every worker too, but an I/O error may be local. Decoders report I/O errors only as
+        // text.
         TableError::Columnar { ref reason, .. } if !reason.contains("(os error") => {
             RunError::Table(format!("{path}: {error}")).into()
         }
@@ -112,7 +113,7 @@ pub(super) struct ColumnarRows {
     path: String,
     reader: ColumnarReader,
     renderer: ColumnsRenderer,
-    /// Where the output is in columns too.
+    /// Set if the output is columnar too.
     writer: Option<ChargedWriter>,
     keyed: Option<KeyedRows>,
     null_values: Vec<NullValue>,
@@ -179,7 +180,7 @@ impl ColumnarRows {
 
 impl Rows for ColumnarRows {
     fn next(&mut self, block: &mut Block) -> Result<bool, StepError> {
-        // Frees it before the next one is decoded.
+        // Free the previous batch before decoding the next one.
         self.batch = None;
         self.batch = self.reader.begin_block(block).map_err(|error| at(&self.path, error))?;
         Ok(self.batch.is_some())
@@ -203,13 +204,16 @@ impl Rows for ColumnarRows {
         let mut rows = 0..block.len as u32;
         parts.iter().try_for_each(|part| {
             let offsets = Vec::from_iter(rows.by_ref().take(part.num_rows()));
-            let of_part = |all: &Values| match all.states.len() == block.len {
-                true => Values {
-                    column: all.column.gather(if all.column.len() == block.len { &offsets } else { &[] }),
-                    states: offsets.iter().map(|row| all.states[*row as usize]).collect(),
-                    ..Values::default()
-                },
-                false => Values::default(),
+            let of_part = |all: &Values| {
+                if all.states.len() == block.len {
+                    Values {
+                        column: all.column.gather(if all.column.len() == block.len { &offsets } else { &[] }),
+                        states: offsets.iter().map(|row| all.states[*row as usize]).collect(),
+                        ..Values::default()
+                    }
+                } else {
+                    Values::default()
+                }
             };
             self.write(block, part, &Vec::from_iter(values.iter().map(of_part)), out)
         })
@@ -226,7 +230,7 @@ impl Rows for ColumnarRows {
     }
 }
 
-/// The size of a block's rows as Arrow arrays.
+/// Returns the size in bytes of a block's rows as Arrow arrays.
 pub(super) fn written_bytes(batch: &RecordBatch, values: &[Values]) -> u64 {
     let inputs = batch.columns().iter().map(|column| unfolded_bytes(column) + CELL_BYTES * column.len() as u64);
     inputs.chain(values.iter().map(|values| column_bytes(&values.column))).sum()
@@ -234,10 +238,10 @@ pub(super) fn written_bytes(batch: &RecordBatch, values: &[Values]) -> u64 {
 
 /// The largest size of a value without its text.
 const CELL_BYTES: u64 = 16;
-/// Copies of rows in memory while they are written in columns: as arrays, encoded, and in the output.
+/// The number of copies of a row in memory during columnar output: as arrays, encoded, and in the output buffer.
 pub(super) const COPIES_WRITTEN: u64 = 3;
 
-/// A writer of an output in columns, whose memory is charged.
+/// A writer of columnar output that charges its memory.
 struct ChargedWriter {
     writer: ColumnarWriter,
     charge: Charge,
@@ -245,16 +249,16 @@ struct ChargedWriter {
 }
 
 impl ChargedWriter {
-    /// The writer of a job's output; none for one of text or of reductions.
+    /// Creates the writer of a job's output. Returns `None` if the output is text or reductions.
     fn of(prepared: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
         let spec = &prepared.spec;
-        let columns = prepared.output.clone().filter(|_| !spec.reduces() && spec.keyed_text.is_none());
+        let columns = if !spec.reduces() && spec.keyed_text.is_none() { prepared.output.clone() } else { None };
         let writer = columns.map(|columns| ColumnarWriter::new(spec.format, columns)).transpose();
         let Some(writer) = writer.map_err(RunError::Input)?.flatten() else { return Ok(None) };
         Ok(Some(Self { writer, charge: memory.charge(0)?, memory: Arc::clone(memory) }))
     }
 
-    /// Writes rows of so many bytes.
+    /// Runs `write` for rows whose size as arrays is `bytes`, and charges their memory.
     fn write(
         &mut self,
         bytes: u64,
@@ -274,7 +278,7 @@ impl ChargedWriter {
     }
 }
 
-/// Rows of another source, whose blocks hold every column, as an output in columns where the job wants that.
+/// Wraps a row source whose blocks hold every column, and writes columnar output if the job asks for it.
 pub(super) struct RowsInColumns<R> {
     rows: R,
     writer: Option<ChargedWriter>,

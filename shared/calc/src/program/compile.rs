@@ -1,4 +1,4 @@
-//! From a spec to a program: what it means is settled here, and nowhere else.
+//! Compiles a spec into a program. This is the only place that defines what a spec means.
 
 use super::columnar::OpenFile;
 use super::draws::{DrawStep, latin_warning};
@@ -37,18 +37,18 @@ use std::fmt::Display;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A generated value's price, nanoseconds, and that of reducing it.
+/// The cost in nanoseconds of generating and reducing one value.
 const SOURCE_NS: f64 = 1.0;
-/// Bytes of a record of text where nothing is known of it.
+/// The assumed size in bytes of a text record.
 const RECORD_BYTES_GUESS: u64 = 128;
-/// Bytes of a cell of a table in columns.
+/// The assumed size in bytes of a cell of a columnar table.
 const CELL_BYTES_GUESS: u64 = 16;
-/// Notes on a job of several formulas: nobody would read more.
+/// The maximum number of warnings per job. A longer list would not be read.
 const NOTES_MAX: usize = 10;
-/// The formulas of an `eval` that [`JobProgram::notes`] examines.
+/// The number of formulas of an `eval` that [`JobProgram::notes`] examines.
 const FORMULAS_NOTED_MAX: usize = 1_000;
 
-/// Refuses fields that a job of another kind has.
+/// Rejects fields that do not apply to this kind of job.
 fn check_fields(spec: &JobSpec) -> Result<(), CompileError> {
     let message = match spec.kind.name() {
         "eval" if !spec.lookups.is_empty() => "eval has no rows; lookups are for map, sweep and sample",
@@ -94,61 +94,60 @@ pub(super) fn refuse(code: Code) -> impl Fn(&dyn Display) -> CompileError {
     move |error| CompileError::Spec { code, message: error.to_string() }
 }
 
-/// A job, compiled: its formulas parsed and checked, its types settled, its source built.
+/// A compiled job: its formulas are parsed and checked, its types are resolved, and its source is built.
 ///
 /// Master, worker and client compile the same spec and so agree on what it means.
 pub struct JobProgram {
-    /// Without the formulas of an `eval`, and without options of the queue.
+    /// The submitted spec, without the formulas of an `eval` and without queue options.
     given: Arc<JobSpec>,
-    /// The same with the lookups of its window functions.
+    /// `given`, plus the lookups of its window functions.
     pub(super) spec: Arc<JobSpec>,
     windows: Vec<WindowPass>,
     pub(super) limits: FormulaLimits,
-    /// Functions that its formulas may call.
+    /// The functions that formulas may call.
     pub(super) definitions: Arc<Definitions>,
-    /// The formulas of its rows, with the condition that these must fulfil; `None` for `eval`, whose formulas come with each
-    /// shard.
+    /// The row formulas and the condition. `None` for `eval`, whose formulas come with each shard.
     pub(super) formulas: Option<FormulaSet>,
     /// The part of the condition that runs before everything else.
     pub(super) filter: Option<Filter>,
     /// The columns of an output of rows.
     pub(super) layout: OutputLayout,
-    /// The keys that those rows are sorted by, as far as they are not among the columns.
+    /// The sort keys of rows that are not output columns.
     pub(super) hidden_keys: Vec<HiddenKey>,
-    /// What is reduced.
+    /// The inputs of the reductions.
     pub(super) reduced: Reduced,
     /// Names of formulas that nothing reads.
     pub(super) unused: Vec<String>,
     /// The source of generated rows.
     pub(super) source: Option<Box<dyn RowSource>>,
-    /// What turns the generated columns of a sample into its draws, in order, each with its column.
+    /// The steps that turn a sample's generated columns into its draws, in order, each with its column index.
     pub(super) draw_steps: Vec<(usize, DrawStep)>,
-    /// Warnings about those draws.
+    /// Warnings about the draws.
     pub(super) draw_notes: Vec<String>,
     /// The columns of a block, in order.
     pub(super) columns: Vec<(String, ColumnType)>,
-    /// For a table: the indexes of these columns.
+    /// For a table, the index in `variables` of each of `columns`.
     pub(super) wanted: Vec<usize>,
-    /// For each of the last variables, which name values within columns of a table or their text: that column.
+    /// The source column of each trailing variable, which names a value nested in a column or a column's original text.
     nested: Vec<usize>,
     /// The column of the table that each wanted variable is read from.
     pub(super) wanted_columns: Vec<usize>,
     /// The columns of a block that only the output has, and no formula reads.
     pub(super) copied: Vec<usize>,
-    /// What rows of a table in columns must fulfil to be of interest.
+    /// Bounds that a row of a columnar table must satisfy to pass the condition.
     bounds: Vec<ColumnBound>,
-    /// For an output in columns: its columns.
+    /// The columns of a columnar output.
     pub(super) output: Option<OutputColumns>,
-    /// For keyed rows of text, whose keys are `output`: all their columns.
+    /// The full schema of keyed text rows. `output` then holds only their keys.
     pub(super) keyed_schema: Option<arrow_schema::SchemaRef>,
-    /// For a table in columns: its file.
+    /// The file of a columnar table.
     pub(super) file: OpenFile,
-    /// Every variable with a value a row, whether or not a block has it.
+    /// Every per-row variable, whether or not blocks include it.
     pub(super) variables: Vec<(String, ColumnType)>,
     header: Vec<u8>,
     pub(super) reducers: Option<JobReducers>,
     pub(super) shape: Arc<ResultShape>,
-    /// Formulas of an `eval`: how many, and the first of them.
+    /// The number of formulas of an `eval`, and the first `FORMULAS_NOTED_MAX` of them.
     batch: (u64, Vec<String>),
 }
 
@@ -159,12 +158,12 @@ impl std::fmt::Debug for JobProgram {
 }
 
 impl JobProgram {
-    /// Compiles a job. `tier` says who evaluates its formulas, and changes no value.
+    /// Compiles a job. `tier` selects how its formulas are evaluated, and never changes a value.
     ///
-    /// The formulas of an `eval` are not looked at: one that is refused is a failed row.
+    /// The formulas of an `eval` are not checked here: an invalid one becomes a failed row.
     ///
     /// # Errors
-    /// The first thing that is wrong with the spec.
+    /// Returns the first error in the spec.
     pub fn compile(spec: &JobSpec, limits: &FormulaLimits, tier: TierChoice) -> Result<Self, CompileError> {
         check_fields(spec)?;
         let spec = &*with_complete_groups(spec);
@@ -174,7 +173,7 @@ impl JobProgram {
         let mut given = lean(spec);
         let mut bound = given.clone();
         let (windows, _) = bind_windows(&mut bound, limits, tier)?;
-        // A cache knows a shard by its own rows, and a window reads others.
+        // The cache identifies a shard by its own rows, but a window also reads other rows.
         given.queue.cache &= windows.is_empty();
         Ok(Self { given: Arc::new(given), windows, ..Self::compile_bound(&bound, limits, tier)? })
     }
@@ -239,7 +238,9 @@ impl JobProgram {
                 let source = SampleSource::new(draws, *rows, *seed)
                     .and_then(|source| source.spread(*method).correlate(correlations))
                     .map_err(|error| refuse(Code::BadDraw)(&error))?;
-                job.draw_notes.extend(latin_warning(&source).filter(|_| *method == SampleMethod::Latin));
+                if *method == SampleMethod::Latin {
+                    job.draw_notes.extend(latin_warning(&source));
+                }
                 job.take_source(match &spec.over[..] {
                     [] => Box::new(source),
                     axes => Box::new(SweptSample::new(axes, source).map_err(|error| refuse(Code::BadAxis)(&error))?),
@@ -297,14 +298,14 @@ impl JobProgram {
             .map(JobReducers::Several)
     }
 
-    /// Generated rows: each block has all variables.
+    /// Sets the source of generated rows. Each of its blocks has all variables.
     fn take_source(&mut self, source: Box<dyn RowSource>) {
         self.variables = source.variables().iter().cloned().zip(source.column_types().iter().copied()).collect();
         self.columns = self.variables.clone();
         self.source = Some(source);
     }
 
-    /// Takes the formulas of the job, and those of its sort keys.
+    /// Compiles the formulas of the job and of its sort keys.
     fn take_formulas(
         &mut self,
         text: &str,
@@ -318,7 +319,7 @@ impl JobProgram {
         if self.hidden_keys.is_empty() { Ok(()) } else { self.take_sheet((name, text), condition, tier) }
     }
 
-    /// Takes the one formula of the job, or those that have names.
+    /// Compiles the job's only formula, or its named formulas.
     fn take_own_formulas(
         &mut self,
         text: &str,
@@ -363,12 +364,12 @@ impl JobProgram {
         Ok(())
     }
 
-    /// How many of the variables are whole columns of the source.
+    /// Returns the number of variables that are whole columns of the source.
     pub(super) fn own_columns(&self) -> usize {
         self.variables.len() - self.nested.len()
     }
 
-    /// Refuses a name that an input has, or that would spoil the output.
+    /// Rejects a result name that collides with an input or is invalid in the output.
     pub(super) fn check_result_name(&self, name: &str) -> Result<(), CompileError> {
         if let JobKind::Map { schema, .. } = &self.spec.kind {
             return check_output_name(schema, name).map_err(|error| refuse(Code::BadName)(&error));
@@ -380,8 +381,7 @@ impl JobProgram {
         Ok(())
     }
 
-    /// Settles the columns of a table's blocks: those that formulas read, by their places, and for an output in columns those
-    /// that it has.
+    /// Chooses the columns of a table's blocks: the variables in `read`, and those that the output needs as values.
     pub(super) fn take_columns(&mut self, read: &BTreeSet<usize>) -> Result<(), CompileError> {
         let spec = Arc::clone(&self.spec);
         let JobKind::Map { schema, .. } = &spec.kind else { return Ok(()) };
@@ -394,7 +394,7 @@ impl JobProgram {
                 .map_err(|error| refuse(Code::ColumnWithoutText)(&error))?;
         }
         self.check_null_values(schema)?;
-        // A columnar file has the values of the others anyway.
+        // A columnar file supplies the values of the other output columns directly.
         let mut written = BTreeSet::new();
         if has_rows && !schema.format.is_columnar() {
             written.extend(self.replaced_columns().iter().map(|replaced| replaced.column));
@@ -413,7 +413,10 @@ impl JobProgram {
     /// Computes the header of results that are rows.
     fn take_output(&mut self) -> Result<(), CompileError> {
         let spec = Arc::clone(&self.spec);
-        let Some(formulas) = self.formulas.as_ref().filter(|_| !spec.reduces()) else { return Ok(()) };
+        if spec.reduces() {
+            return Ok(());
+        }
+        let Some(formulas) = &self.formulas else { return Ok(()) };
         let format = spec.cell_format();
         let text_header = match &spec.kind {
             _ if format.is_columnar() => None,
@@ -428,9 +431,10 @@ impl JobProgram {
                 JobKind::Map { schema, .. } => {
                     let output = OutputColumns::of_table(schema, &layout, results);
                     let output = output.map(|output| self.with_filled_types(schema, output));
-                    let inputs = match schema.format.is_columnar() {
-                        true => self.rows_request(0..0).columns(schema),
-                        false => self.wanted.clone(),
+                    let inputs = if schema.format.is_columnar() {
+                        self.rows_request(0..0).columns(schema)
+                    } else {
+                        self.wanted.clone()
                     };
                     (output.map_err(|error| refuse(Code::BadSchema)(&error))?, inputs)
                 }
@@ -455,7 +459,7 @@ impl JobProgram {
         Ok(())
     }
 
-    /// The part that a shard of these rows reads of a table in columns.
+    /// Returns the request for reading `rows` of a columnar table.
     pub(super) fn rows_request(&self, rows: Range<u64>) -> RowsRequest<'_> {
         let decode = match self.spec.format {
             _ if self.spec.reduces() => Decode::Wanted,
@@ -486,16 +490,19 @@ impl JobProgram {
         }
     }
 
-    /// The comparisons that the condition of a table in columns begins with, as far as none of them can fail and each is null
-    /// where its column is.
+    /// Returns the leading comparisons of a columnar table's condition, for predicate pushdown. Stops at the first one
+    /// that can fail or that is not null where its column is.
     fn column_bounds(&self) -> Option<Vec<ColumnBound>> {
         let JobKind::Map { schema, .. } = &self.spec.kind else { return None };
         let (condition, types) = (self.formulas.as_ref()?.first_condition()?, arrow_schema(schema).ok()??);
-        // Bound to a column, a value stands for its nulls.
+        // A binding with the name of a column replaces that column's nulls.
         let (for_nulls, values): (Vec<_>, Vec<_>) =
             self.spec.bindings.iter().cloned().partition(|(name, _)| self.variables.iter().any(|(own, _)| own == name));
         let bound = |(name, comparison, mut value): (&str, _, Scalar)| {
-            let column = column_of(schema, name).filter(|_| for_nulls.iter().all(|(bound, _)| bound != name))?;
+            let column = column_of(schema, name)?;
+            if for_nulls.iter().any(|(bound, _)| bound == name) {
+                return None;
+            }
             let ty = Some(schema.columns[column].ty)
                 .filter(|ty| default_type(types.field(column).data_type()) == Some(*ty))?;
             if matches!(ty, ColumnType::Date | ColumnType::Timestamp) {
@@ -508,11 +515,11 @@ impl JobProgram {
         Some(condition.leading_comparisons(&values).into_iter().map_while(bound).collect())
     }
 
-    /// Refuses values for inputs that can't have them.
+    /// Rejects bindings that conflict with an input.
     fn check_bindings(&self) -> Result<(), CompileError> {
         for (name, value) in &self.spec.bindings {
             let Some((_, ty)) = self.variables.iter().find(|(input, _)| input == name) else { continue };
-            // Bound to a column, a value stands for its nulls; generated rows have none.
+            // A binding with the name of a column replaces its nulls, but generated rows have none.
             if self.source.is_some() {
                 let message = format!("{name} is an input of the job and bound with -v too");
                 return Err(refuse(Code::BoundTwice)(&message));
@@ -525,31 +532,32 @@ impl JobProgram {
         Ok(())
     }
 
-    /// A formula over the job's variables and bindings.
+    /// Parses a formula and checks it against the job's variables and bindings.
     fn parse(&self, text: &str) -> Result<Formula, CompileError> {
         Formula::parse_with(text, &self.limits, &self.definitions)
             .and_then(|formula| formula.check(&self.symbols()).map(|()| formula))
             .map_err(|error| CompileError::Formula { text: text.to_owned(), error })
     }
 
-    /// The spec, as workers get it: without the formulas of an `eval`, which come with each shard, and without what only
-    /// a queue looks at.
+    /// Returns the spec that workers receive. It lacks the formulas of an `eval`, which come with each shard, and the
+    /// options that only the queue uses.
     #[expect(clippy::misnamed_getters, reason = "callers must not see the internal lookups of window functions")]
     pub fn spec(&self) -> &Arc<JobSpec> {
         &self.given
     }
 
-    /// The passes of its window functions, which run in this order before its own shards.
+    /// Returns the passes of the window functions, which run in this order before the job's own shards.
     pub fn window_passes(&self) -> &[WindowPass] {
         &self.windows
     }
 
-    /// The names that its formulas may use.
+    /// Returns the names that formulas may use.
     pub(super) fn symbols(&self) -> Symbols {
         Symbols::new(&self.variables, &self.spec.bindings, &self.spec.symbols)
     }
 
-    /// Its rows, or formulas of an `eval`; none for a table, whose rows are counted where it lies.
+    /// Returns the number of rows, or of formulas for an `eval`. `None` for a table, whose rows are counted where it is
+    /// stored.
     pub fn rows(&self) -> Option<u64> {
         match &self.spec.kind {
             JobKind::Eval { .. } => Some(self.batch.0),
@@ -557,7 +565,7 @@ impl JobProgram {
         }
     }
 
-    /// The columns of a block, in order; with them partials name the inputs of a row.
+    /// Returns the columns of a block, in order. Partials use them to name the inputs of a row.
     pub fn columns(&self) -> &[(String, ColumnType)] {
         &self.columns
     }
@@ -566,23 +574,24 @@ impl JobProgram {
         self.columns.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// For a table: which of its columns those are.
+    /// For a table, returns the variable index of each of [`Self::columns`].
     pub fn wanted(&self) -> &[usize] {
         &self.wanted
     }
 
-    /// For a table: the index in its schema of the column that each of those is read from.
+    /// For a table, returns the schema index of the column that each of [`Self::columns`] is read from.
     pub fn source_columns(&self) -> &[usize] {
         &self.wanted_columns
     }
 
-    /// The types of the computed columns of its output, in their order.
+    /// Returns the types of the computed output columns, in order.
     pub(crate) fn computed_types(&self) -> Vec<FormulaType> {
         let types = |set: &FormulaSet| self.layout.formulas().map(|index| set.formulas[index].value_type()).collect();
         self.formulas.as_ref().map(types).unwrap_or_default()
     }
 
-    /// The names of the columns that a columnar output of rows has as text, although their values need not be strings.
+    /// Returns the names of the columns that a columnar output of rows writes as text, although their values need not
+    /// be strings.
     pub fn stringified_columns(&self) -> Vec<String> {
         let Some(output) = &self.output else { return Vec::new() };
         let layout = self.typed_layout().into_owned().with_computed(&self.hidden_columns());
@@ -596,40 +605,41 @@ impl JobProgram {
         stringified.map(|(_, field)| field.name().clone()).collect()
     }
 
-    /// The columns of an output of rows.
+    /// Returns the column layout of an output of rows.
     pub fn layout(&self) -> &OutputLayout {
         &self.layout
     }
 
-    /// The first bytes of its results.
+    /// Returns the bytes that precede the first row of the output.
     pub fn header(&self) -> &[u8] {
         &self.header
     }
 
-    /// Rows of a part of an output in columns, such as a row group of Parquet; none for an output of text.
+    /// Returns the number of rows per unit of columnar output, such as a Parquet row group. `None` for text output.
     pub fn unit_rows(&self) -> Option<u64> {
         self.output.as_ref().map(|output| unit_rows_of(self.spec.format, output))
     }
 
-    /// The column types of a columnar output of rows.
+    /// Returns the column types of a columnar output of rows.
     pub fn output_types(&self) -> Option<&arrow_schema::SchemaRef> {
         self.output.as_ref().map(OutputColumns::schema)
     }
 
-    /// Reducers without a row, where it has reductions.
+    /// Returns the reducers in their initial state, if the job has reductions.
     pub fn reducers(&self) -> Option<&JobReducers> {
         self.reducers.as_ref()
     }
 
-    /// How its results are made of its aggregates.
+    /// Returns the plan that turns the job's aggregates into its results.
     pub fn result_shape(&self) -> &Arc<ResultShape> {
         &self.shape
     }
 
-    /// The program of a further pass, whose shards begin with this partial ([`JobReducers::next_pass`]).
+    /// Returns the program for a further pass, whose shards begin with the partial `start`
+    /// ([`JobReducers::next_pass`]).
     ///
     /// # Errors
-    /// The bytes are no partial.
+    /// `start` is not a valid partial.
     pub fn in_pass(mut self, start: &[u8]) -> Result<Self, CompileError> {
         self.reducers = Some(JobReducers::from_bytes(start).map_err(|error| refuse(error.code())(&error))?);
         Ok(self)
@@ -640,7 +650,7 @@ impl JobProgram {
         self.reducers.is_some() || self.spec.format == RowFormat::Arrow
     }
 
-    /// Expected bytes of results a row.
+    /// Returns the expected output size per row, in bytes.
     pub fn row_bytes(&self) -> u64 {
         let results = self.layout.names().len().max(1);
         let result = (RESULT_BYTES_GUESS * results) as u64;
@@ -656,13 +666,14 @@ impl JobProgram {
         }
     }
 
-    /// Expected nanoseconds of a generated row on one core.
+    /// Returns the expected cost of a generated row on one core, in nanoseconds.
     pub fn row_cost_ns(&self) -> f64 {
         let derived: f64 = self.draw_steps.iter().map(|(_, step)| step.cost_ns()).sum();
         self.formulas.as_ref().map_or(0.0, FormulaSet::cost_ns) + derived + SOURCE_NS * self.columns.len() as f64
     }
 
-    /// How its formulas are evaluated, with what they read; none for an `eval` of several, or of one that is refused.
+    /// Describes how the formulas are evaluated, and returns the columns that they read. `None` for an `eval` of
+    /// several formulas or of an invalid one.
     pub fn form(&self) -> Option<(FormulaFacts, Vec<(String, ColumnType)>)> {
         let formula = match &self.formulas {
             None => match &self.batch.1[..] {
@@ -671,18 +682,19 @@ impl JobProgram {
             },
             Some(formulas) => match formulas.only() {
                 Some(plan) => plan.formula().clone(),
-                // The typed forms name their columns themselves.
+                // The facts of a formula set already name their columns.
                 None => return Some((formulas.facts(), Vec::new())),
             },
         };
-        // Only the columns that it reads matter, and the typed form numbers its columns.
+        // Keep only the columns that the formula reads, because the intermediate representation numbers them.
         let read = self.variables.iter().filter(|(name, _)| formula.variables().contains(name)).cloned();
         let columns: Vec<_> = read.collect();
         let plan = Plan::new(&formula, &columns, &self.spec.bindings, &self.limits, TierChoice::Auto);
         Some((plan.form(), columns))
     }
 
-    /// Warnings that its result may not be what the job seems to mean. Of an `eval`, the first 1,000 formulas are examined.
+    /// Returns warnings about behaviour that may be unintended. Only the first 1,000 formulas of an `eval` are
+    /// examined.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = self.formula_notes();
         if self.formulas.is_some() {
@@ -692,8 +704,8 @@ impl JobProgram {
         notes
     }
 
-    /// Warnings about independent formulas, as an `eval` has them. Of those that differ only in a number, such as a position,
-    /// the first is kept.
+    /// Returns warnings about independent formulas, such as those of an `eval`. Warnings that differ only in a number,
+    /// such as a position, are reported once.
     pub fn notes_of_batch(&self, formulas: &[String]) -> Vec<String> {
         let (symbols, mut seen) = (self.symbols(), BTreeSet::new());
         let parse = |text: &String| Formula::parse_with(text, &self.limits, &self.definitions).ok();
@@ -701,12 +713,11 @@ impl JobProgram {
         notes.filter(|note| seen.insert(note.replace(char::is_numeric, ""))).take(NOTES_MAX).collect()
     }
 
-    /// Warnings about the columns that a typed output has as text.
+    /// Returns warnings about the columns that a typed output writes as text.
     fn stringified_notes(&self) -> Vec<String> {
         if !self.spec.cell_format().is_columnar() {
             return Vec::new();
         }
-        let of_groups = self.shape.stringified_columns().filter(|_| !self.spec.by.is_empty()).map(String::from);
         let note = |name: String| match self.definitions.name_table().column_named(&name) {
             Some(column) if column.ty == ColumnType::Decimal(None) && !self.spec.set.contains_key(&column.variable) => {
                 format!(
@@ -716,10 +727,15 @@ impl JobProgram {
             _ => stringified_note(&name),
         };
         let is_written = |name: &String| self.hidden_keys.iter().all(|key| key.name != *name);
-        self.stringified_columns().into_iter().filter(is_written).chain(of_groups).take(NOTES_MAX).map(note).collect()
+        let mut names = self.stringified_columns();
+        names.retain(is_written);
+        if !self.spec.by.is_empty() {
+            names.extend(self.shape.stringified_columns().map(String::from));
+        }
+        names.into_iter().take(NOTES_MAX).map(note).collect()
     }
 
-    /// Warnings about parts of its formulas.
+    /// Returns warnings about the job's formulas.
     fn formula_notes(&self) -> Vec<String> {
         let Some(formulas) = &self.formulas else { return self.notes_of_batch(&self.batch.1) };
         let unused = self.unused.iter().map(|name| format!("no formula reads {name}, so it is not computed"));
@@ -743,23 +759,24 @@ impl JobProgram {
     }
 }
 
-/// The surroundings of a formula that belongs to no job yet.
+/// The context for compiling a formula outside a job.
 #[derive(Clone, Copy, Debug)]
 pub struct FormulaSurroundings<'a> {
-    /// Types of columns. What the formula reads besides is a column of floats.
+    /// The declared column types. Any other column that the formula reads is a float.
     pub types: &'a [(String, ColumnType)],
-    /// Whether every column that has a type is there, read or not; otherwise only what the formula reads.
+    /// Whether all columns in `types` are inputs, or only those that the formula reads.
     pub keeps_unread: bool,
     /// Variables with one value for all rows.
     pub bindings: &'a [(String, Scalar)],
     /// The names that the formula may use.
     pub symbols: &'a SymbolPolicy,
-    /// The type that its value must have; none for any.
+    /// The required result type, or `None` to allow any.
     pub must_be: Option<ColumnType>,
 }
 
 impl FormulaSurroundings<'_> {
-    /// The formula's columns: those that are there anyway, then the others in the order of their first use.
+    /// Returns the formula's input columns: the declared ones if `keeps_unread` is set, then the rest in order of first
+    /// use.
     fn columns(&self, formula: &Formula) -> Vec<(String, ColumnType)> {
         let mut columns = if self.keeps_unread { self.types.to_vec() } else { Vec::new() };
         for name in formula.variables() {
@@ -776,16 +793,16 @@ impl FormulaSurroundings<'_> {
     }
 }
 
-/// Why a formula is refused that belongs to no job yet.
+/// The errors of a formula that was compiled outside a job.
 #[derive(Clone, Debug)]
 pub struct RefusedFormula {
-    /// Its errors, in the order of the text; at least one error.
+    /// The errors in source order. Never empty.
     pub errors: Vec<FormulaError>,
-    /// The columns that it reads, if it could be parsed.
+    /// The columns that the formula reads, if it could be parsed.
     pub columns: Vec<(String, ColumnType)>,
 }
 
-/// One formula, compiled as that of a job is, for those who want to know of it before there is a job.
+/// A single formula, compiled as in a job, for inspection before any job exists.
 #[derive(Debug)]
 pub struct FormulaProgram {
     plan: Plan,
@@ -794,10 +811,10 @@ pub struct FormulaProgram {
 }
 
 impl FormulaProgram {
-    /// Compiles a formula. `tier` says who evaluates it.
+    /// Compiles a formula. `tier` selects how it is evaluated.
     ///
     /// # Errors
-    /// It does not parse, or uses a name that is not allowed.
+    /// The formula does not parse, or uses a name that is not allowed.
     pub fn compile(
         text: &str,
         surroundings: FormulaSurroundings<'_>,
@@ -827,17 +844,17 @@ impl FormulaProgram {
         Ok(Self { plan, columns, notes })
     }
 
-    /// How it is evaluated.
+    /// Returns the evaluation plan.
     pub fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    /// Its columns, as the typed form numbers them.
+    /// Returns the input columns, in the order in which the intermediate representation numbers them.
     pub fn columns(&self) -> &[(String, ColumnType)] {
         &self.columns
     }
 
-    /// Notes on surprising parts of the formula.
+    /// Returns warnings about surprising parts of the formula.
     pub fn notes(&self) -> &[String] {
         &self.notes
     }
@@ -853,15 +870,15 @@ fn without_typed_nulls(spec: &Arc<JobSpec>) -> Arc<JobSpec> {
     spec
 }
 
-/// A spec without the formulas of an `eval`, and without options of the queue but the namespace and the cache; its
-/// variables of their declared types.
+/// Returns a copy of `spec` without the formulas of an `eval` and without queue options other than the namespace and
+/// the cache. Bindings are converted to their declared types.
 fn lean(spec: &JobSpec) -> JobSpec {
     let mut kind = match &spec.kind {
         JobKind::Eval { .. } => JobKind::Eval { formulas: Vec::new() },
         kind => kind.clone(),
     };
     if let JobKind::Map { input: TableInput::Dataset(dataset), .. } = &mut kind {
-        // Each shard comes with its own.
+        // Each shard carries its own parts.
         dataset.parts = Vec::new();
     }
     if let JobKind::Map { schema, .. } = &mut kind {
@@ -876,7 +893,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
                 if let Scalar::Float(float) = value
                     && names::is_float32(schema, &column.variable)
                 {
-                    // It stands for a cell, so it equals the literal that it prints as.
+                    // The value replaces a cell, so it must be rounded like one to equal the literal that it prints as.
                     *float = f64::from(*float as f32);
                 }
             }
@@ -893,7 +910,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         format: spec.format,
         deadline_ms: spec.deadline_ms,
         name: spec.name.clone(),
-        // Workers share their executors by it.
+        // Workers share their executors by namespace.
         queue: QueueOptions {
             namespace: spec.queue.namespace.clone(),
             cache: spec.queue.cache && spec.queue.verify_permille == 0,

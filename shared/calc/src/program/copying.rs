@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 impl JobProgram {
-    /// The rows in a typical row group of `file`, if the job copies its column chunks.
+    /// Returns the median number of rows per row group of `file`, if the job copies its column chunks.
     pub fn copied_group_rows(&self, file: &ColumnarFile) -> Option<u64> {
         let groups = ChunkCopy::new(file, &self.copy_target()?)?.groups_from(&(0..file.rows()));
         let mut sizes = Vec::from_iter(groups.iter().map(|(_, rows)| rows.end - rows.start));
@@ -24,7 +24,7 @@ impl JobProgram {
         sizes.get(sizes.len() / 2).copied()
     }
 
-    /// The job's output, if it may copy column chunks.
+    /// Describes the job's output, if the job may copy column chunks.
     pub(super) fn copy_target(&self) -> Option<CopyTarget> {
         let spec = &*self.spec;
         let is_allowed = spec.copy_chunks
@@ -32,7 +32,10 @@ impl JobProgram {
             && spec.keeps_all_rows()
             && spec.rename.is_empty()
             && self.replaced_columns().is_empty();
-        let types = Arc::clone(self.output.as_ref().filter(|_| is_allowed)?.schema());
+        if !is_allowed {
+            return None;
+        }
+        let types = Arc::clone(self.output.as_ref()?.schema());
         let passed_on = |cell: &OutputCell| if let OutputCell::Input(column) = *cell { Some(column) } else { None };
         Some(CopyTarget { cells: self.layout.cells().iter().map(passed_on).collect(), types })
     }
@@ -49,7 +52,7 @@ pub(super) struct CopyingRows {
 }
 
 impl CopyingRows {
-    /// `None` if the job or its file does not allow copies. That is the same for all shards of a job.
+    /// Returns `None` if the job or its file does not allow copying. The answer is the same for all shards of a job.
     pub(super) fn open(
         range: &Range<u64>,
         input: &ProgramInput,
@@ -77,7 +80,7 @@ impl CopyingRows {
 
 impl Rows for CopyingRows {
     fn next(&mut self, block: &mut Block) -> Result<bool, StepError> {
-        // Frees it before the next one is decoded.
+        // Free the previous batch before decoding the next one.
         self.batch = None;
         self.batch = self.reader.next_block(block).map_err(|error| at(&self.path, error))?;
         Ok(self.batch.is_some())

@@ -21,16 +21,17 @@ use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-/// Letters of a draw that a message quotes.
+/// The maximum number of characters of a draw that a message quotes.
 const LABEL_CHARS_MAX: usize = 200;
-/// Bytes of a parameter's value and state, and the parameters of a draw that are not charged to the run's memory.
+/// The size in bytes of a parameter's value and state. The first `PARAMETERS_FREE` parameters of a draw are not charged
+/// to the run's memory.
 const VALUE_BYTES: u64 = 9;
 const PARAMETERS_FREE: usize = 5;
 
 /// Parses the parameters of a job's draws.
 pub(super) struct ParameterParser<'a> {
     job: &'a JobProgram,
-    /// For real-valued parameters, in which `/` divides as floats unless the job says otherwise.
+    /// The definitions for real-valued parameters, in which `/` is float division unless the job overrides it.
     real: Option<Arc<Definitions>>,
     nodes: usize,
 }
@@ -43,7 +44,7 @@ pub(super) struct ParsedDraw {
     dependent: DependentDistribution,
     /// In the order of [`DependentDistribution::formulas`].
     parameters: Vec<Parameter>,
-    /// The variables that they read, each once.
+    /// The variables that the parameters read, deduplicated.
     pub(super) reads: Vec<String>,
 }
 
@@ -55,7 +56,7 @@ enum Parameter {
 
 /// What the parameters of a draw may read.
 pub(super) struct ParameterScope<'a> {
-    /// The columns of the blocks that they are evaluated on.
+    /// The columns of the blocks that the parameters are evaluated on.
     pub(super) columns: &'a [(String, ColumnType)],
     pub(super) bindings: &'a [(String, Scalar)],
     pub(super) symbols: &'a Symbols,
@@ -125,7 +126,8 @@ impl<'a> ParameterParser<'a> {
         Ok(Some(parsed))
     }
 
-    /// Returns a call such as `mean(x)`. No pass computes it for a parameter, where it would be the row's own `x`.
+    /// Returns the first aggregate call in `formula`, such as `mean(x)`. No pass computes totals for parameters, so the
+    /// call would just yield the row's own `x`.
     fn total_in<'f>(&self, formula: &'f Formula) -> Option<&'f str> {
         let is_defined = |name: &str| self.job.definitions.names().any(|own| own == name);
         let is_one_value = |argument: &str| {
@@ -144,7 +146,10 @@ impl<'a> ParameterParser<'a> {
             let is_aggregate = is_reduction(&site.name)
                 && !is_defined(&site.name)
                 && !formula.variables().iter().any(|name| name == call);
-            let arguments = split_list(call.split_once('(')?.1.strip_suffix(')')?).ok().filter(|_| is_aggregate)?;
+            if !is_aggregate {
+                return None;
+            }
+            let arguments = split_list(call.split_once('(')?.1.strip_suffix(')')?).ok()?;
             matches!(arguments[..], [only] if is_one_value(only)).then_some(call)
         })
     }
@@ -200,7 +205,7 @@ impl ParsedDraw {
 }
 
 impl DependentDraw {
-    /// Whether it can make a row fail.
+    /// Returns whether the draw can make a row fail.
     pub(super) fn can_fail(&self) -> bool {
         !self.plans.is_empty()
     }

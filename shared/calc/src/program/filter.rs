@@ -1,8 +1,8 @@
 //! Applies a condition before anything else is read or computed, and leaves a block with only the rows that remain.
 //!
-//! The conjuncts at the start of a condition that cannot fail run one at a time, each over the rows that the others have
-//! left, and in whatever order is cheapest. The order therefore changes no result and no error. If other conjuncts
-//! follow, the whole condition then runs over the rows that remain.
+//! The leading conjuncts that cannot fail run one at a time, cheapest first, each over the rows that the earlier ones
+//! kept. Since they cannot fail, their order changes no result and no error. If other conjuncts follow, the whole
+//! condition then runs over the remaining rows.
 
 use super::RunControl;
 use super::run::Rows;
@@ -16,7 +16,7 @@ use quipu_spec::block::{Block, Column, RowState, Values, keep_rows};
 use quipu_spec::job::{ColumnType, OnError};
 use std::sync::Arc;
 
-/// Nanoseconds for each row of a column that a step reads.
+/// The cost in nanoseconds per row of each column that a step reads.
 const COLUMN_NS: f64 = 1.0;
 /// A condition with more conjuncts is evaluated as a whole.
 const CONJUNCTS_MAX: usize = 32;
@@ -49,9 +49,10 @@ struct FilterStep {
     cost_ns: f64,
 }
 
-/// Makes the parts of a filter.
+/// The inputs for building the steps of a filter.
 pub(super) struct FilterParts<'a> {
-    /// The columns of a block. Those that the condition does not read may have any name that it does not mention.
+    /// The columns of a block. A column that the condition does not read may have any name that the condition does not
+    /// mention.
     pub(super) columns: &'a [(String, ColumnType)],
     /// The names that the condition reads from formulas.
     pub(super) computed: &'a [&'a String],
@@ -60,7 +61,7 @@ pub(super) struct FilterParts<'a> {
 }
 
 impl FilterParts<'_> {
-    /// `None` for a formula that reads another one.
+    /// Plans one step. Returns `None` if `formula` reads another formula.
     fn step(&self, formula: &Formula) -> Option<FilterStep> {
         let mentions = |name: &String| formula.variables().contains(name) || formula.assigned().contains(name);
         (!self.computed.iter().any(|name| mentions(name))).then_some(())?;
@@ -73,7 +74,7 @@ impl FilterParts<'_> {
 impl Filter {
     /// `whole` is the plan of the condition, and `conjuncts` are its operands from left to right.
     pub(super) fn new(whole: &Plan, conjuncts: &[Formula], parts: &FilterParts<'_>) -> Self {
-        let text_bytes_max = whole.short_text_bytes().filter(|_| conjuncts.len() <= CONJUNCTS_MAX);
+        let text_bytes_max = if conjuncts.len() <= CONJUNCTS_MAX { whole.short_text_bytes() } else { None };
         let cannot_fail = |step: &FilterStep| {
             let typed = step.plan.typed();
             typed.is_ok_and(|typed| typed.result_type() == RegisterType::Boolean && !typed.can_fail_with_short_texts())
@@ -115,13 +116,13 @@ pub(super) struct FilterRun<'a> {
 struct StepRun<'a> {
     step: &'a FilterStep,
     engine: Engine,
-    /// The rows that it has tested so far, and those of them that it has removed.
+    /// The number of rows that the step has tested so far. `removed` counts those that it rejected.
     tested: u64,
     removed: u64,
 }
 
 impl StepRun<'_> {
-    /// The cost of removing a row. A step that has not run is taken to remove half of them.
+    /// Returns the cost per removed row. A step that has not run yet is assumed to remove half of the rows.
     fn rank(&self) -> f64 {
         self.step.cost_ns * (self.tested + 2) as f64 / (self.removed + 1) as f64
     }
@@ -158,8 +159,8 @@ impl<'a> FilterRun<'a> {
         })
     }
 
-    /// Removes rows for which the condition does not hold. Returns whether it holds for all that remain; otherwise the
-    /// caller still has to evaluate it. Columns that `rows` has deferred stay so unless a step reads them.
+    /// Removes rows for which the condition does not hold. Returns whether it is known to hold for all remaining rows;
+    /// if not, the caller must still evaluate it. Deferred columns of `rows` are loaded only if a step reads them.
     pub(super) fn apply(&mut self, rows: &mut dyn Rows, block: &mut Block) -> Result<bool, StepError> {
         self.selection.is_partial = false;
         for column in &self.filter.texts {
@@ -182,7 +183,8 @@ impl<'a> FilterRun<'a> {
         }
     }
 
-    /// The positions in the source's block of the rows that the last [`Self::apply`] has left, unless it has left all.
+    /// Returns the positions in the source block of the rows that the last [`Self::apply`] kept, or `None` if it kept
+    /// all.
     pub(super) fn offsets(&self) -> Option<&[u32]> {
         self.selection.offsets()
     }
@@ -208,7 +210,7 @@ impl Selection {
         match column {
             _ if !errors.is_empty() => return Ok(false),
             Column::Boolean(holds) => {
-                // Without a branch, so that it is vectorised.
+                // Branch-free, so that the loop is vectorised.
                 let stays = |(holds, state): (&bool, &RowState)| (*state == RowState::Valid) & *holds;
                 self.flags.extend(holds.iter().zip(states).map(stays));
             }

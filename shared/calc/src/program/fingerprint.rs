@@ -1,7 +1,7 @@
 //! The fingerprint of a shard: a digest of everything that its output is a function of.
 //!
-//! That is the program, its limits, the versions of Quipu and its numerics, the numbers of the rows and the content of their input.
-//! Where the input lies, and what the job is called, are no part of it.
+//! The digest covers the program, its limits, the versions of Quipu and its numerics, the row numbers and the content
+//! of the input. It excludes the location of the input and the name of the job.
 
 use super::{JobProgram, ProgramInput, RunControl};
 use blake3::{Hash, Hasher};
@@ -13,19 +13,20 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-/// Bytes of a file that are hashed at once.
+/// The chunk size in bytes for hashing a file.
 const READ_BYTES: u64 = 256 * 1024;
 
-/// Makes the fingerprints of the shards of one program, and keeps what they share.
+/// Computes the fingerprints of one program's shards, and caches the digests that they share.
 #[derive(Debug, Default)]
 pub struct Fingerprints {
     program: OnceLock<Option<Hash>>,
-    /// Digests of whole files in columns, by their places in the table.
+    /// The digests of whole columnar files, by their index in the table.
     files: Mutex<HashMap<usize, Arc<OnceLock<Option<Hash>>>>>,
 }
 
 impl Fingerprints {
-    /// That of a shard, unless its input can't be read; running the shard then says why.
+    /// Returns the fingerprint of a shard, or `None` if its input can't be read. Running the shard then reports the
+    /// error.
     pub fn of_shard(
         &self,
         program: &JobProgram,
@@ -35,10 +36,9 @@ impl Fingerprints {
     ) -> Option<Hash> {
         let of_program = (*self.program.get_or_init(|| of_program(program)))?;
         let is_columnar = matches!(&program.spec.kind, JobKind::Map { schema, .. } if schema.format.is_columnar());
-        // The rows of a table in columns are spread over its file.
-        let of_file = |place: usize, file: &PartBytes, text: Range<u64>| match is_columnar {
-            true => self.of_whole_file(place, file, control),
-            false => of_bytes(file, text, control),
+        // The rows of a columnar table are spread over the whole file.
+        let of_file = |place: usize, file: &PartBytes, text: Range<u64>| {
+            if is_columnar { self.of_whole_file(place, file, control) } else { of_bytes(file, text, control) }
         };
         let of_input = match input {
             ProgramInput::Generated => digest(&())?,

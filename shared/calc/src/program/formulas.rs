@@ -1,8 +1,8 @@
-//! The formulas of a job over blocks of rows.
+//! Evaluates the formulas of a job over blocks of rows.
 //!
-//! Formulas that are numbers alone are joined to one typed program, which reads each column once and computes shared parts
-//! once. It cannot report a row that fails: a block in which one does is computed formula by formula, each reading the
-//! values of those before it, with the errors that evalexpr gives. Both ways give bit-identical results.
+//! Purely numeric formulas are joined into one typed program, which reads each column once and computes common
+//! subexpressions once. That program cannot report a failing row, so a block that has one is evaluated again formula by
+//! formula, with the errors that evalexpr gives. Both paths give bit-identical results.
 
 use super::filter::{Filter, FilterParts};
 use super::sheet::{Sheet, SheetFormula, ValueSource, formulas_of};
@@ -24,15 +24,15 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Operations of formulas that are joined: even if each needs a check, they are few enough for machine code.
+/// The maximum number of operations in a joined program. It stays within the JIT's limit even if each needs a check.
 const JOINED_OPERATIONS_MAX: usize = 400;
-/// Formulas that are joined at most: each may have a value that is kept in a register to the end.
+/// The maximum number of formulas in a joined program. Each may keep its value in a register until the end.
 const JOINED_FORMULAS_MAX: usize = 100;
-/// Blocks with a failing row after which a shard leaves the joined program alone.
+/// The number of blocks with a failing row after which a shard stops using the joined program.
 const MISSES_MAX: u32 = 8;
-/// Bytes of a value and its state.
+/// The size in bytes of a value and its state.
 const VALUE_BYTES: u64 = 9;
-/// Formulas whose values are not counted: what they take is small beside what every run does.
+/// The number of formulas whose values are not charged, since they are small next to the fixed memory of a run.
 const FORMULAS_FREE: usize = 64;
 
 /// The formulas of a job, each after those that it reads.
@@ -41,18 +41,18 @@ pub(super) struct FormulaSet {
     pub(super) formulas: Vec<SetFormula>,
     stages: Vec<Stage>,
     condition: Option<Condition>,
-    /// The formula that is false for the rows that `unique` removes, and the stage before which that happens.
+    /// The formula that is false for the rows that `unique` removes, and the stage before which they are removed.
     unique: Option<(usize, usize)>,
     /// The [`guard`] of the condition.
     pub(super) guard: Option<Arc<Plan>>,
 }
 
-/// The inputs of a job's reductions, by places of formulas.
+/// The inputs of a job's reductions, as formula indexes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reduced {
     /// Formulas whose values are reduced.
     pub(super) columns: Vec<usize>,
-    /// Where the values are that make groups: inputs by their place in a block.
+    /// The sources of the group keys. Inputs are identified by their index in a block.
     pub(super) keys: Vec<ValueSource>,
     /// A formula whose holes are the rows that are left out.
     pub(super) witness: usize,
@@ -61,7 +61,7 @@ pub(super) struct Reduced {
 /// One formula of a set.
 #[derive(Debug)]
 pub(super) struct SetFormula {
-    /// None for the only formula of a job.
+    /// `None` for the only formula of a job.
     pub(super) name: Option<String>,
     pub(super) plan: Arc<Plan>,
     pub(super) variables: Vec<(String, ColumnType)>,
@@ -75,12 +75,12 @@ impl SetFormula {
     }
 }
 
-/// Where the columns of a plan are.
+/// The sources of a plan's columns.
 #[derive(Clone, Debug)]
 enum Reads {
-    /// They are those of the block.
+    /// The plan reads the block's columns directly.
     Block,
-    /// Chosen ones, each once: inputs by their place in the block.
+    /// The plan reads these distinct sources. Inputs are identified by their index in the block.
     Chosen(Vec<ValueSource>),
 }
 
@@ -96,10 +96,10 @@ struct Stage {
 struct Joined {
     plan: Arc<Plan>,
     reads: Reads,
-    /// The formulas whose values are needed outside of the stage, in the order of the program's results; with the columns
-    /// whose nulls make them null.
+    /// The formulas whose values are needed outside the stage, in the order of the program's results. Each comes with
+    /// the columns whose nulls make it null.
     values: Vec<(usize, Vec<usize>)>,
-    /// Whether nulls of columns do no more than that.
+    /// Whether a null input only makes the dependent results null, so that the program can run on blocks with nulls.
     takes_nulls: bool,
 }
 
@@ -113,7 +113,7 @@ struct Condition {
 }
 
 impl FormulaSet {
-    /// The only formula of a job and a condition, both over the columns of the block.
+    /// Creates a set from a job's only formula and its condition, which both read the block's columns directly.
     pub(super) fn of_one(plan: Plan, condition: Option<Plan>) -> Self {
         let variables = Vec::new();
         let formula = SetFormula { name: None, plan: Arc::new(plan), variables, reads: Reads::Block, supplied: None };
@@ -131,9 +131,9 @@ impl FormulaSet {
         }
     }
 
-    /// Formulas of a sheet: the `wanted` ones and what they read. `column` gives the place of an input in a block. Gives the
-    /// place of each formula of the sheet too, where it is evaluated. Rows are filtered by the `condition`, and then by the
-    /// formula `unique`.
+    /// Creates a set from the `wanted` formulas of a sheet and their dependencies. `column` maps an input to its index
+    /// in a block. Rows are filtered by `condition`, and then by the formula `unique`. Also returns the index in the
+    /// set of each sheet formula that is evaluated.
     pub(super) fn new(
         sheet: &Sheet,
         wanted: &[usize],
@@ -211,12 +211,12 @@ impl FormulaSet {
         (Self { formulas, stages, condition, unique, guard: None }, places)
     }
 
-    /// The plan of the job's only formula, if it has no name.
+    /// Returns the plan of the job's only formula, if it has no name.
     pub(super) fn only(&self) -> Option<&Plan> {
         self.formulas.first().filter(|formula| formula.name.is_none()).map(|formula| &*formula.plan)
     }
 
-    /// The condition, if nothing is evaluated before it.
+    /// Returns the condition, if nothing is evaluated before it.
     pub(super) fn first_condition(&self) -> Option<&Formula> {
         self.condition.as_ref().filter(|condition| condition.stage == 0).map(|condition| condition.plan.formula())
     }
@@ -228,8 +228,8 @@ impl FormulaSet {
         guard::compile(condition.plan.formula(), variables, job, tier)
     }
 
-    /// The filter that runs before the formulas. `None` without a condition, or if a formula that it reads can fail: that
-    /// one must see every row.
+    /// Builds the filter that runs before the formulas. Returns `None` if there is no condition, or if a formula that
+    /// it reads can fail, since such a formula must see every row.
     pub(super) fn filter(&self, job: &JobProgram, tier: TierChoice) -> Option<Filter> {
         let condition = self.condition.as_ref()?;
         let cannot_fail = |formula: &SetFormula| {
@@ -262,7 +262,7 @@ impl FormulaSet {
         Some(Filter::new(&condition.plan, &conjuncts.unwrap_or_default(), &parts))
     }
 
-    /// For each of `count` lookups, what the formulas need of its index.
+    /// Returns what the formulas need from the index of each of the `count` lookups.
     pub(super) fn looked_up(&self, count: usize) -> Vec<IndexNeeds> {
         let mut needs = vec![IndexNeeds::default(); count];
         for (supplied, read) in self.formulas.iter().filter_map(|own| Some((own.supplied.as_ref()?, &own.variables))) {
@@ -276,12 +276,12 @@ impl FormulaSet {
         needs
     }
 
-    /// Estimated nanoseconds a row on one core.
+    /// Returns the estimated cost per row on one core, in nanoseconds.
     pub(super) fn cost_ns(&self) -> f64 {
         self.programs().map(|(plan, ..)| plan.cost_ns()).sum()
     }
 
-    /// The units of evaluation: programs of several formulas, and single ones.
+    /// Returns the units of evaluation: joined programs and single formulas.
     fn programs(&self) -> impl Iterator<Item = (&Plan, &Reads, Vec<usize>)> {
         self.stages.iter().flat_map(|stage| match &stage.joined {
             Some(joined) => {
@@ -294,7 +294,7 @@ impl FormulaSet {
         })
     }
 
-    /// Facts about all formulas together: each program with the names of what it gives and reads.
+    /// Describes all formulas together, listing each program with the names of its results and inputs.
     pub(super) fn facts(&self) -> FormulaFacts {
         let mut names: HashMap<ValueSource, String> = HashMap::new();
         for (place, formula) in self.formulas.iter().enumerate() {
@@ -320,7 +320,7 @@ impl FormulaSet {
         FormulaFacts { result_type: None, cost_ns: self.cost_ns(), instructions: Some(lines), because: None }
     }
 
-    /// Warnings about the formulas and the condition of `job`.
+    /// Returns warnings about the formulas and the condition of `job`.
     pub(super) fn notes(&self, job: &JobProgram) -> Vec<String> {
         let (columns, bindings) = (&job.columns, &job.spec.bindings);
         // The name table, which formulas consult, has no axes or draws of a sample.
@@ -363,13 +363,13 @@ impl Reads {
     }
 }
 
-/// Puts formulas into groups, each after those that it reads, so that as many as may be are joined.
+/// Groups formulas in dependency order, so that as many as possible are joined.
 fn group(sheet: &Sheet, members: &[bool]) -> Vec<Vec<usize>> {
     let joinable = |place: usize| {
         let formula = &sheet.formulas[place];
         // Alone, a constant boolean fills one byte a row; in a joined program it takes eight.
         let typed = formula.plan.joinable().filter(|typed| typed.constant_boolean().is_none());
-        typed.filter(|_| formula.supplied.is_none()).map(|typed| typed.instructions().len())
+        if formula.supplied.is_some() { None } else { typed.map(|typed| typed.instructions().len()) }
     };
     let mut readers: Vec<Vec<usize>> = vec![Vec::new(); members.len()];
     let mut waiting = vec![0_usize; members.len()];
@@ -458,12 +458,12 @@ fn join(formulas: &[SetFormula], range: Range<usize>, kept: &[bool]) -> Option<J
     Some(Joined { plan: Arc::new(plan), reads: Reads::Chosen(reads), values, takes_nulls })
 }
 
-/// Which rows a block holds, and which of them count.
+/// Describes which rows a block holds, and which of them to evaluate.
 #[derive(Clone, Copy)]
 pub(super) struct BlockRows<'a> {
-    /// The positions of its rows in the source's block, if a filter has removed others.
+    /// The positions of the rows in the source block, if a filter has removed others.
     pub(super) offsets: Option<&'a [u32]>,
-    /// Whether the condition is known to hold for all of them.
+    /// Whether the condition is known to hold for all rows of the block.
     pub(super) is_tested: bool,
     /// Rows from this one on are left out. No filter may have run on a block that has such rows.
     pub(super) end_row: Option<u64>,
@@ -475,17 +475,17 @@ pub(super) struct FormulaRun<'a> {
     supplies: SupplyRun,
     memory: &'a Arc<RunMemory>,
     control: &'a Arc<RunControl>,
-    /// Made when they are first needed: one a formula, one a stage, one for the condition.
+    /// One lazily created engine per formula. `joined` has one per stage, and `condition` one for the condition.
     engines: Vec<Option<Engine>>,
     joined: Vec<Option<Engine>>,
     condition: Option<Engine>,
-    /// Blocks of each stage in which a row failed.
+    /// For each stage, the number of blocks in which a row failed.
     misses: Vec<u32>,
     /// The columns that a plan reads, while it is evaluated.
     view: Block,
     /// Values of the condition.
     tested: Values,
-    /// The rows that are still of interest, where some are not.
+    /// Which rows are still selected. `None` if all are.
     selected: Option<Vec<bool>>,
     /// Rows of the last block that failed, in row order.
     pub(super) errors: Vec<RowError>,
@@ -523,8 +523,8 @@ impl<'a> FormulaRun<'a> {
         Engine::main_tier_of(self.engines.iter().chain(&self.joined).flatten())
     }
 
-    /// Evaluates a block into one set of values for each formula; those that only others of their stage read may be missing.
-    /// The block is as before afterwards.
+    /// Evaluates a block into one set of values per formula. Values that are read only within their stage may be
+    /// missing. The block is unchanged afterwards.
     pub(super) fn evaluate(
         &mut self,
         block: &mut Block,
@@ -537,7 +537,7 @@ impl<'a> FormulaRun<'a> {
         self.errors.clear();
         let rows = block.first_row..block.first_row + block.len as u64;
         self.selected = end_row.filter(|end| *end < rows.end).map(|end| rows.map(|row| row < end).collect());
-        let tested_at = set.condition.as_ref().map(|condition| condition.stage).filter(|_| !is_tested);
+        let tested_at = if is_tested { None } else { set.condition.as_ref().map(|condition| condition.stage) };
         let mut failed_in_condition = Vec::new();
         for stage in 0..=set.stages.len() {
             if tested_at == Some(stage) {
@@ -553,8 +553,10 @@ impl<'a> FormulaRun<'a> {
                 }
             }
         }
-        // What was evaluated before a row was left out has a value for it.
-        if let Some(selected) = self.selected.as_ref().filter(|_| set.formulas.len() > 1 || tested_at > Some(0)) {
+        // Formulas that ran before a row was deselected still have a value for it.
+        if let Some(selected) = self.selected.as_ref()
+            && (set.formulas.len() > 1 || tested_at > Some(0))
+        {
             for states in values.iter_mut().map(|values| &mut values.states) {
                 let left_out = states.iter_mut().zip(selected).filter(|(_, selected)| !**selected);
                 left_out.for_each(|(state, _)| *state = RowState::Hole);
@@ -585,7 +587,7 @@ impl<'a> FormulaRun<'a> {
         }
     }
 
-    /// Evaluates the formulas of a stage together. False if they have to be evaluated one by one.
+    /// Evaluates the formulas of a stage together. Returns false if they have to be evaluated one by one.
     fn evaluate_joined(
         &mut self,
         stage: usize,
@@ -692,7 +694,7 @@ impl<'a> FormulaRun<'a> {
         }
     }
 
-    /// Adds failed rows; a row has the first error that is found.
+    /// Adds failed rows. Each row keeps its first error.
     fn add_errors(&mut self, mut errors: Vec<RowError>) {
         if self.errors.is_empty() {
             self.errors = errors;
@@ -703,7 +705,7 @@ impl<'a> FormulaRun<'a> {
         self.errors.dedup_by_key(|error| error.row);
     }
 
-    /// Finds the rows for which the condition holds; gives those in which it fails, by their places in the block.
+    /// Selects the rows for which the condition holds. Returns the block offsets of the rows in which it fails.
     fn select(&mut self, block: &mut Block, on_error: OnError, values: &mut [Values]) -> Result<Vec<usize>, StepError> {
         let Some(condition) = &self.set.condition else { return Ok(Vec::new()) };
         let engine = match &mut self.condition {
@@ -715,7 +717,9 @@ impl<'a> FormulaRun<'a> {
         lend(&condition.reads, block, values, &mut self.view);
         let read = if matches!(condition.reads, Reads::Block) { &*block } else { &self.view };
         engine.evaluate(read, before.as_deref(), on_error, tested);
-        if let Some(plan) = self.set.guard.as_ref().filter(|_| !tested.errors.is_empty()) {
+        if let Some(plan) = self.set.guard.as_ref()
+            && !tested.errors.is_empty()
+        {
             let mut guard = Engine::new(plan).of_run(self.memory, self.control)?;
             let remaining = guard::remaining_rows(&mut guard, read, before.as_deref());
             guard.check_memory()?;
@@ -784,7 +788,7 @@ fn lend(reads: &Reads, block: &mut Block, values: &mut [Values], view: &mut Bloc
     }
 }
 
-/// Moves them back.
+/// Moves back the columns that `lend` took.
 fn give_back(reads: &Reads, block: &mut Block, values: &mut [Values], view: &mut Block) {
     let Reads::Chosen(reads) = reads else { return };
     std::mem::swap(&mut view.bad_rows, &mut block.bad_rows);

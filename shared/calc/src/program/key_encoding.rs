@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub struct KeyEncoder(RowConverter);
 
 impl KeyEncoder {
-    /// Takes the type of each key, and whether it is descending.
+    /// Creates an encoder from the type of each key and whether it is descending.
     ///
     /// # Errors
     /// A type has no order.
@@ -46,7 +46,7 @@ pub fn canonical_floats(column: &ArrayRef) -> ArrayRef {
     }
 }
 
-/// Returns the floor of a decimal, and the rest at the greatest scale.
+/// Returns the floor of a decimal, and its fractional part at the maximum scale.
 fn whole_and_fraction(exact: Decimal) -> (i128, i128) {
     let (units, unit) = (exact.units(), 10_i128.pow(exact.scale().into()));
     (units.div_euclid(unit), units.rem_euclid(unit) * 10_i128.pow((DIGITS_MAX - exact.scale()).into()))
@@ -69,7 +69,7 @@ pub fn numeric_keys(texts: &StringArray) -> ArrayRef {
     Arc::new(texts.iter().map(|text| text.map(numeric_key)).collect::<StringArray>())
 }
 
-/// Returns the keys by which the values of a column sort among each other. `nulls` is true for each null.
+/// Returns the arrays that serve as sort keys for a column. `nulls` is true for each null.
 pub(super) fn key_arrays(column: &Column, nulls: Option<&[bool]>) -> Vec<ArrayRef> {
     let valid =
         nulls.filter(|nulls| nulls.contains(&true)).map(|nulls| NullBuffer::from_iter(nulls.iter().map(|null| !null)));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_last_and_nan_is_greatest_in_both_directions() {
+    fn nulls_sort_last_in_both_directions() {
         let column = Column::Float(vec![0.0, -f64::NAN, 7.0, -0.0, f64::INFINITY]);
         let nulls = [false, false, true, false, false];
         assert_eq!(order(&column, &nulls, false), [0, 3, 4, 1, 2]);

@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 impl JobProgram {
-    /// The columns of the output that a columnar format has with their types: all, or the keys of rows of text.
+    /// Returns the output columns that are written with their types: all columns, or only the keys of keyed text rows.
     pub(super) fn typed_layout(&self) -> Cow<'_, OutputLayout> {
         let Some(keyed) = &self.spec.keyed_text else { return Cow::Borrowed(&self.layout) };
         let names = self.output_names(&self.layout);
@@ -32,7 +32,7 @@ pub(super) struct KeyedRows {
 }
 
 impl KeyedRows {
-    /// Returns `None` for a job with another output.
+    /// Returns `None` unless the job writes keyed text.
     pub(super) fn of(job: &JobProgram, memory: &Arc<RunMemory>) -> Result<Option<Self>, StepError> {
         let Some((keys, schema)) = job.output.clone().zip(job.keyed_schema.clone()) else { return Ok(None) };
         let writer = KeyedWriter::new(keys, schema).map_err(|error| RunError::Input(error.to_string()))?;

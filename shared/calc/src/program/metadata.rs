@@ -12,7 +12,7 @@ pub(super) fn fit_metadata_to_rows(schema: &mut TableSchema, spec: &JobSpec) {
     }
 }
 
-/// Returns warnings on what other programs know about the job's table, and not about its rows in `format`.
+/// Returns warnings about the table's metadata that other programs use and that output in `format` loses.
 pub fn lost_metadata(spec: &JobSpec, format: RowFormat, limits: &FormulaLimits) -> Vec<String> {
     let JobKind::Map { schema, .. } = &spec.kind else { return Vec::new() };
     if spec.reduces() || !schema.format.is_columnar() {
@@ -27,6 +27,6 @@ pub fn lost_metadata(spec: &JobSpec, format: RowFormat, limits: &FormulaLimits) 
     let Ok(program) = JobProgram::compile(&spec.of_shards(), limits, TierChoice::Auto) else { return Vec::new() };
     let layout = program.layout();
     let shows_inputs = format != RowFormat::Plain || !layout.keeps_inputs();
-    let unchanged = Vec::from_iter(layout.inputs().filter(|_| shows_inputs));
+    let unchanged = if shows_inputs { Vec::from_iter(layout.inputs()) } else { Vec::new() };
     output_losses(&schema, &unchanged, unchanged.len() < layout.cells().len(), format)
 }

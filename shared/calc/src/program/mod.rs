@@ -1,4 +1,5 @@
-//! A job, compiled once and run shard by shard: [`JobProgram`]; and a formula that belongs to none yet: [`FormulaProgram`].
+//! Compiled programs: [`JobProgram`] is a job that is compiled once and run shard by shard, and [`FormulaProgram`] is a
+//! formula outside a job.
 
 mod columnar;
 mod compile;
@@ -46,20 +47,20 @@ use quipu_table::TableFile;
 use quipu_table::dataset::Pieces;
 use std::sync::Arc;
 
-/// The input of a shard, once it is here.
+/// The locally available input of a shard.
 #[derive(Clone, Debug)]
 pub enum ProgramInput {
-    /// From the spec alone.
+    /// Rows that are generated from the spec.
     Generated,
     /// Formulas of an `eval`.
     Formulas(Vec<String>),
     /// A byte range of a file.
     File {
-        /// The file, open.
+        /// The open file.
         file: Arc<TableFile>,
-        /// First byte.
+        /// The offset of the first byte.
         offset: u64,
-        /// How many.
+        /// The length in bytes.
         len: u64,
     },
     /// Whole records.
@@ -73,15 +74,15 @@ pub enum ProgramInput {
 pub struct ProgramOutput {
     /// The tier that evaluated most of its rows.
     pub tier: EvalTier,
-    /// Rows that were evaluated.
+    /// The number of evaluated rows.
     pub rows: u64,
-    /// Rows that failed.
+    /// The number of failed rows.
     pub failed: u64,
-    /// The first of them.
+    /// The errors of the first failed rows.
     pub errors: Vec<RowError>,
     /// Rendered rows, or the bytes of a reducer set.
     pub bytes: Bytes,
-    /// The charge of `bytes` in the memory of runs.
+    /// The charge for `bytes` against the run memory.
     pub charge: Option<Charge>,
     /// Rows at the end of the shard that are not part of the output, because it would have become too long.
     pub rows_left: u64,

@@ -12,10 +12,11 @@ use quipu_spec::stage::WINDOW_LEVELS_MAX;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-/// How deep totals and window functions may be nested together: a job has no more of them. Each level reads the whole input.
+/// The maximum combined nesting depth of totals and window functions, which equals the most that a job may have. Each
+/// level reads the whole input.
 const LEVELS_MAX: usize = quipu_reduce::REDUCTIONS_MAX;
 
-/// The calls around a part of a formula.
+/// The number of calls that enclose a part of a formula.
 #[derive(Clone, Copy, Default)]
 struct Depth {
     windows: usize,
@@ -48,7 +49,7 @@ pub(super) fn windows_too_deep() -> CompileError {
     CompileError::Spec { code: Code::BadReduction, message }
 }
 
-/// Returns the totals and window functions in a formula, each with its depth, and before those in its arguments.
+/// Returns the totals and window functions in a formula, each with its depth. A call precedes those in its arguments.
 fn calls_in(text: &str, spec: &JobSpec, limits: &FormulaLimits) -> Result<Vec<(Range<usize>, Depth)>, CompileError> {
     let mut calls: Vec<(Range<usize>, Depth)> = Vec::new();
     let mut follows_over = false;
@@ -77,7 +78,7 @@ fn depth_at(calls: &[(Range<usize>, Depth)], offset: usize) -> Depth {
 /// table needs no schema yet.
 ///
 /// # Errors
-/// They are.
+/// The nesting exceeds a limit.
 pub fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     let (mut formulas, mut count) = (Vec::from_iter(named_formulas(spec)), 0);
     let indexes: HashMap<&str, usize> = formulas.iter().map(|(name, _)| *name).zip(0..).collect();
@@ -96,7 +97,7 @@ pub fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), Compi
     if count <= usize::from(WINDOW_LEVELS_MAX) {
         return Ok(());
     }
-    // The longest paths, in topological order. Formulas in a cycle are never reached, and are refused later.
+    // Compute the longest paths in topological order. Formulas in a cycle are never reached, and are refused later.
     let (mut readers, mut waiting) = (vec![Vec::new(); formulas.len()], vec![0_usize; formulas.len()]);
     let mut depths = Vec::new();
     for (reader, ((_, text), calls)) in formulas.iter().zip(&all_calls).enumerate() {
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_call_is_refused_one_level_beyond_its_limit() {
+    fn nesting_beyond_limit_is_rejected() {
         for (open, close, limit) in [("cumsum(", ")", 16), ("over(sum(", "), g)", 16), ("mean(x + ", ")", 64)] {
             let nested = |depth: usize| job(format!("{}x{}", open.repeat(depth), close.repeat(depth)));
             assert!(!is_refused(&nested(limit)), "{open}");

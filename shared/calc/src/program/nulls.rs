@@ -26,7 +26,7 @@ pub(super) fn take_cell_errors(block: &mut Block) -> Vec<RowError> {
 /// A column whose nulls are written as a value.
 #[derive(Clone, Debug)]
 pub(super) struct NullValue {
-    /// Its index in the table.
+    /// The index of the column in the table.
     pub(super) column: usize,
     ty: ColumnType,
     /// [`Scalar::Empty`] if only unreadable cells are replaced, by null.
@@ -38,7 +38,7 @@ impl JobProgram {
         self.spec.bindings.iter().find(|(name, _)| name == variable).map(|(_, value)| value)
     }
 
-    /// The columns that the output has from the table, but not with all cells as they are there.
+    /// Returns the input columns of the output in which some cells may be replaced.
     pub(super) fn replaced_columns(&self) -> Vec<NullValue> {
         let spec = &*self.spec;
         let JobKind::Map { schema, .. } = &spec.kind else { return Vec::new() };
@@ -46,11 +46,11 @@ impl JobProgram {
         let replaced = |column: usize| {
             let own = &schema.columns[column];
             let is_checked = spec.on_error != OnError::Fail && own.is_declared && own.ty != ColumnType::String;
-            let value = self.null_value(&own.variable).filter(|_| writes_inputs).cloned();
+            let value = if writes_inputs { self.null_value(&own.variable).cloned() } else { None };
             let value = value.or(is_checked.then_some(Scalar::Empty))?;
             Some(NullValue { column, ty: own.ty, value })
         };
-        self.layout.inputs().filter(|_| !spec.reduces()).filter_map(replaced).collect()
+        if spec.reduces() { Vec::new() } else { self.layout.inputs().filter_map(replaced).collect() }
     }
 
     /// Refuses a value for nulls that the stored type of its column cannot hold.
@@ -68,7 +68,8 @@ impl JobProgram {
         Ok(())
     }
 
-    /// Gives the type of its value to each column that is stored with the type `null` and has its nulls replaced.
+    /// Changes the type of each column that is stored with the type `null` and has its nulls replaced to the type of
+    /// the replacement.
     pub(super) fn with_filled_types(&self, schema: &TableSchema, output: OutputColumns) -> OutputColumns {
         let Ok(Some(stored)) = arrow_schema(schema) else { return output };
         let untyped = self.replaced_columns().into_iter().filter(|own| stored.field(own.column).data_type().is_null());
@@ -78,7 +79,7 @@ impl JobProgram {
 
 /// Replaces the nulls in the columns of blocks.
 pub(super) struct BlockFill {
-    /// Indexes of a block's columns, each with a column that has only its value.
+    /// The index of each block column to fill, with a one-row column that holds the replacement.
     values: Vec<(usize, Column)>,
 }
 
@@ -117,7 +118,8 @@ fn single(value: &Scalar, ty: ColumnType) -> Option<Column> {
 }
 
 impl NullValue {
-    /// The cells to replace in a block of text records that was just read. `wanted` are its columns' indexes in the table.
+    /// Returns the cells to replace in a block of text records that was just read. `wanted` holds the table indexes of
+    /// the block's columns.
     pub(super) fn cells_of(&self, block: &Block, wanted: &[usize]) -> Option<ReplacedCells> {
         let nulls = block.nulls[wanted.binary_search(&self.column).ok()?].as_ref()?;
         let rows = if matches!(self.value, Scalar::Empty) {

@@ -5,11 +5,11 @@ use quipu_kernel::memory::RunMemory;
 use quipu_table::render::RowText;
 use std::sync::Arc;
 
-/// The smallest step by which the room of an output grows.
+/// The smallest step by which the capacity of an output grows.
 const ROOM_STEP_BYTES: u64 = 1024 * 1024;
-/// Short lines are charged together.
+/// The smallest charge for an append, so that short lines are charged together.
 const APPEND_STEP_BYTES: u64 = 64 * 1024;
-/// Limit on the room that is allocated for the expected size of an output.
+/// The maximum capacity that is allocated up front for the expected size of an output.
 const ROOM_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// A shard whose output is longer ends after the current block, and its other rows go to a new shard. Shards are cut for
 /// much less output, so this happens only if rows are much longer than expected.
@@ -23,14 +23,14 @@ pub(super) struct ShardText {
 }
 
 impl ShardText {
-    /// An output of about `guess` bytes; 0 if the size is unknown.
+    /// Creates an output for about `guess` bytes. `guess` is 0 if the size is unknown.
     pub(super) fn new(memory: &Arc<RunMemory>, guess: u64) -> Result<Self, OverBudget> {
         let room = guess.min(ROOM_BYTES_MAX);
         let charge = memory.charge(room)?;
         Ok(Self { text: RowText::with_limit(room as usize), charge, memory: Arc::clone(memory) })
     }
 
-    /// Writes rows: calls `render` with more room each time, until it returns true.
+    /// Writes rows by calling `render` with growing capacity until it returns true.
     pub(super) fn write(&mut self, mut render: impl FnMut(&mut RowText) -> bool) -> Result<(), OverBudget> {
         while !render(&mut self.text) {
             let more = (self.text.len() as u64).max(ROOM_STEP_BYTES);
@@ -42,7 +42,8 @@ impl ShardText {
         Ok(())
     }
 
-    /// Appends bytes. The caller has charged their memory for the time of the call; then they are charged here.
+    /// Appends bytes and charges them afterwards. The caller must have charged their memory for the duration of the
+    /// call.
     pub(super) fn append<E>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<(), E>
     where
         E: From<OverBudget>,
@@ -68,7 +69,7 @@ impl ShardText {
         self.text.len() >= SHARD_BYTES_MAX
     }
 
-    /// The bytes with their charge.
+    /// Returns the bytes with their charge.
     pub(super) fn into_bytes(self) -> (Vec<u8>, Charge) {
         let Self { text, mut charge, .. } = self;
         let mut bytes = text.into_bytes();

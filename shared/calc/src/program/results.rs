@@ -20,24 +20,24 @@ use std::sync::Arc;
 /// The name of the condition on groups in messages.
 const HAVING: &str = "--having";
 
-/// Takes the next block of groups.
+/// A callback that receives each block of groups.
 pub type GroupBlockSink<'a> = &'a mut dyn FnMut(Block) -> Result<(), ReduceError>;
 
-/// How a job's results are made of its aggregates. By default they are the aggregates themselves.
+/// The plan that turns a job's aggregates into its results. By default the results are the aggregates themselves.
 #[derive(Debug, Default)]
 pub struct ResultShape {
     /// The keys and the aggregates, then the formulas. A type is unknown if it depends on the rows, or is not one value.
     columns: Vec<(String, Option<ColumnType>)>,
-    /// Each reads the columns before its own.
+    /// The result formulas. Each reads only the columns before its own.
     formulas: Vec<Arc<Plan>>,
     /// The indexes of the output's columns; empty if the output is the keys and aggregates as they are.
     output: Vec<usize>,
-    /// Their names in the output.
+    /// The names of the output columns.
     names: Vec<String>,
     having: Option<GroupFilter>,
     /// The indexes of the sort keys that are not in the output.
     hidden: Vec<usize>,
-    /// By indexes into `output`, followed by `hidden`.
+    /// The sort keys, as indexes into `output` followed by `hidden`.
     sort: Vec<SortColumn>,
     limit: Option<u64>,
     on_error: OnError,
@@ -61,9 +61,9 @@ pub(crate) fn scalar_of_json(value: &Value, ty: Option<ColumnType>) -> Scalar {
         Value::Number(number) => {
             number.as_i64().map_or_else(|| number.as_f64().unwrap_or(f64::NAN).into(), Scalar::Int)
         }
-        Value::String(text) => match named_float(text).filter(|_| ty != Some(ColumnType::String)) {
-            Some(float) => Scalar::Float(float),
-            None => Scalar::String(text.clone()),
+        Value::String(text) => match named_float(text) {
+            Some(float) if ty != Some(ColumnType::String) => Scalar::Float(float),
+            _ => Scalar::String(text.clone()),
         },
         Value::Null => Scalar::Empty,
         other => Scalar::String(other.to_string()),
@@ -75,7 +75,8 @@ pub(crate) fn scalar_of_json(value: &Value, ty: Option<ColumnType>) -> Scalar {
 }
 
 impl JobProgram {
-    /// Plans the results of the job, whose `keys` first `columns` are its keys, and the others its aggregates.
+    /// Plans the results of the job. The first `keys` entries of `columns` are its keys, and the rest are its
+    /// aggregates.
     pub(super) fn shape_of(
         &self,
         columns: Vec<(String, Option<ColumnType>)>,
@@ -103,7 +104,10 @@ impl JobProgram {
         if spec.results.len() > REDUCTIONS_MAX {
             return Err(refuse(Code::BadReduction)(&ReduceError::TooMany(spec.results.len())));
         }
-        shape.output.extend((0..keys).chain(aggregates.clone().filter(|_| spec.results.is_empty())));
+        shape.output.extend(0..keys);
+        if spec.results.is_empty() {
+            shape.output.extend(aggregates.clone());
+        }
         for ResultFormula { name, formula } in &spec.results {
             if shape.output.iter().any(|index| shape.columns[*index].0 == *name) {
                 return Err(refuse(Code::RepeatedReduction)(&ReduceError::Repeated(name.clone())));
@@ -195,19 +199,21 @@ impl JobProgram {
         let computed = shape.formulas.iter().zip(&shape.columns[shape.aggregates().len()..]);
         for (index, (formula, (name, _))) in computed.enumerate().rev() {
             needs[index] = read.contains(name);
-            read.extend(formula.formula().variables().iter().filter(|_| needs[index]).cloned());
+            if needs[index] {
+                read.extend_from_slice(formula.formula().variables());
+            }
         }
         Ok(GroupFilter { plan: Arc::new(plan), needs })
     }
 }
 
 impl ResultShape {
-    /// The keys and aggregates, with their types where those are known.
+    /// Returns the keys and aggregates, with their types where known.
     pub fn aggregates(&self) -> &[(String, Option<ColumnType>)] {
         &self.columns[..self.columns.len() - self.formulas.len()]
     }
 
-    /// The names of the output's decimal columns whose places vary, which a typed output has as text.
+    /// Returns the names of the output's decimal columns of varying scale, which a typed output writes as text.
     pub(super) fn stringified_columns(&self) -> impl Iterator<Item = &str> {
         let shown =
             self.columns.iter().enumerate().filter(|(index, _)| self.output.is_empty() || self.output.contains(index));
@@ -226,10 +232,10 @@ impl ResultShape {
             .collect()
     }
 
-    /// Returns the job's result: a JSON document, or the rows of its groups, which may take `bytes_max`.
+    /// Returns the job's result: a JSON document, or the rows of its groups, which may take at most `bytes_max`.
     ///
     /// # Errors
-    /// Those of [`JobReducers::finish_within`], or a formula fails.
+    /// [`JobReducers::finish_within`] or a formula fails.
     pub fn finish(
         &self,
         reducers: JobReducers,
@@ -240,7 +246,7 @@ impl ResultShape {
         self.finish_with_estimates(reducers, rows, failed, bytes_max).map(|(result, _)| result)
     }
 
-    /// The same, with the aggregates that are estimates.
+    /// Like [`Self::finish`], but also returns which aggregates are estimates.
     ///
     /// # Errors
     /// As [`Self::finish`].
@@ -290,11 +296,11 @@ impl ResultShape {
         Ok(format!("{document}\n").into_bytes())
     }
 
-    /// Gives the rows of the groups to `out` as they are made. The rows that are in memory at once may take `bytes_max`.
-    /// Returns the aggregates that are estimates.
+    /// Streams the rows of the groups to `out`, holding at most `bytes_max` of them in memory. Returns the aggregates
+    /// that are estimates.
     ///
     /// # Errors
-    /// Those of [`GroupReducers::write_rows`], or a formula fails.
+    /// [`GroupReducers::write_rows`] or a formula fails.
     pub fn write_groups(
         &self,
         groups: &GroupReducers,
@@ -311,7 +317,7 @@ impl ResultShape {
     /// yields them in the order of their keys, as [`GroupReducers::for_each_block`] does.
     ///
     /// # Errors
-    /// Those of `source` and `out`, or a formula fails.
+    /// `source`, `out` or a formula fails.
     pub fn write_blocks(
         &self,
         format: RowFormat,
@@ -369,7 +375,9 @@ impl ResultShape {
     fn evaluate(&self, name: &str, engine: &mut Engine, block: &Block) -> Result<Values, ReduceError> {
         let mut values = Values::default();
         engine.evaluate(block, None, OnError::Null, &mut values);
-        if let Some(error) = values.errors.first().filter(|_| self.on_error == OnError::Fail) {
+        if let Some(error) = values.errors.first()
+            && self.on_error == OnError::Fail
+        {
             let key = scalar_json(block.columns[0].get((error.row - block.first_row) as usize));
             let message = format!("{name} of the group {key:.80}: {}; --on-error null goes on", error.message);
             return Err(ReduceError::Formula { code: error.code.parse().unwrap_or(Code::WrongType), message });

@@ -1,8 +1,8 @@
-//! Running one shard: rows in, rendered rows or partials out. Pure but for reading a file's range.
+//! Runs one shard, turning its rows into rendered output or a partial. Its only I/O is reading a range of a file.
 //!
-//! Block by block: fill the columns, evaluate, give the values to a reducer set or to a renderer. Between blocks (and
-//! between the formulas of an `eval`, and every few rows where these may be expensive) the attempt checks whether it was
-//! cancelled or its deadline has passed.
+//! For each block, the shard fills the columns, evaluates the formulas, and passes the values to the reducers or a
+//! renderer. It checks for cancellation and its deadline between blocks, between the formulas of an `eval`, and every
+//! few rows if rows may be expensive.
 
 use super::columnar::{ColumnarRows, RowsInColumns, column_bytes};
 use super::copying::CopyingRows;
@@ -36,12 +36,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 impl JobProgram {
-    /// Runs a shard: the rows of `range`, which begins at a block or where the output of another shard ended. Its memory
-    /// is charged to `memory`. If other runs have taken the budget, the shard runs again when they have ended.
+    /// Runs the shard for the rows of `range`, which begins at a block boundary or where another shard's output ended.
+    /// Its memory is charged to `memory`. If other runs have taken the budget, the shard runs again after they end.
     ///
     /// # Errors
-    /// It was stopped, its input went away, or it needs more memory than there is. Rows that fail are part of the
-    /// output.
+    /// The run is interrupted, its input is unavailable, or it runs out of memory. Failed rows are not errors: they are
+    /// part of the output.
     pub fn run(
         &self,
         range: Range<u64>,
@@ -52,10 +52,10 @@ impl JobProgram {
         self.run_with(range, input, &[], control, memory)
     }
 
-    /// The same for a job that may have lookups: their tables, in the order of their names.
+    /// Like [`Self::run`], for a job that may have lookups. `lookups` holds their tables, ordered by name.
     ///
     /// # Errors
-    /// As [`Self::run`], and for a table that has a key twice.
+    /// As [`Self::run`], or a lookup's table has a duplicate key.
     pub fn run_with(
         &self,
         range: Range<u64>,
@@ -78,7 +78,7 @@ impl JobProgram {
                 let (_alone, has_all) = memory.enter_alone(|| control.check().is_err());
                 control.begin();
                 run_shard(&task, self).map_err(|error| match error {
-                    // Without a code, so that the shard is tried again.
+                    // This error has no code, so the shard is retried.
                     StepError::Memory(over) if !has_all => {
                         RunError::Input(format!("unfetched outputs use up the memory: {over}")).into()
                     }
@@ -103,7 +103,7 @@ struct ShardRun<'a> {
 }
 
 impl ShardRun<'_> {
-    /// Has the messages of a dataset's failed rows begin with file and line.
+    /// Prefixes the error messages of a dataset's failed rows with their file and line.
     fn name_places(&self, spec: &JobSpec, mut output: ProgramOutput) -> Result<ProgramOutput, StepError> {
         if let (JobKind::Map { schema, .. }, ProgramInput::Pieces(pieces)) = (&spec.kind, self.input)
             && !self.control.keeps_errors()
@@ -143,7 +143,7 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
                 _ => (table_bytes(input)?, task.memory.charge(0)?),
             };
             let reader = prepared.text_reader(schema, &bytes, task.range.start)?;
-            // Of chosen columns only those are written, whatever else there is.
+            // If columns are selected, only those are written, so other input keys cannot clash with computed names.
             let names = if prepared.layout.keeps_inputs() { prepared.layout.names() } else { &[] };
             let reader = if !spec.reduces() { reader.for_output(spec.cell_format(), names) } else { reader };
             // These options mean all other columns, so a key that the schema lacks must not vanish unnoticed.
@@ -260,19 +260,20 @@ fn table_bytes(input: &ProgramInput) -> Result<Bytes, RunError> {
     }
 }
 
-/// Rows of a shard, block by block, and how they are rendered.
+/// A source of a shard's rows, block by block, that also renders them.
 pub(super) trait Rows {
-    /// Fills the next block; false at the end.
+    /// Fills the next block. Returns false at the end.
     fn next(&mut self, block: &mut Block) -> Result<bool, StepError>;
-    /// Whether the last block still lacks a column.
+    /// Returns whether `column` of the last block has not been loaded yet.
     fn is_deferred(&self, _column: usize) -> bool {
         false
     }
-    /// Reads a column that the last block lacks: its rows at `offsets`, or all of them. Does nothing for other columns.
+    /// Loads a deferred column of the last block: its rows at `offsets`, or all rows. Does nothing for other columns.
     fn load(&mut self, _column: usize, _offsets: Option<&[u32]>, _block: &mut Block) -> Result<(), StepError> {
         Ok(())
     }
-    /// Says which rows of the last block remain, before it is rendered. Returns whether `render` takes only those.
+    /// Sets which rows of the last block passed the filter, before rendering. Returns whether `render` expects only
+    /// those rows.
     fn select(&mut self, _offsets: Option<&[u32]>) -> Result<bool, StepError> {
         Ok(false)
     }
@@ -292,13 +293,13 @@ struct GeneratedRows<'a> {
     /// The steps of draws that read other values, each with its column.
     draw_steps: Vec<(usize, StepRun)>,
     values: Values,
-    /// Rows that are generated together: fewer than a block if they are long.
+    /// The number of rows that are generated together. Less than a block if rows are long.
     rows_at_once: u64,
-    /// The charge of their texts and numbers.
+    /// The memory charge for the generated texts and numbers.
     _charge: Charge,
 }
 
-/// Columns whose numbers are not counted: what they take is small beside what every run does.
+/// The number of columns whose numbers are not charged, since they are small next to the fixed memory of a run.
 const COLUMNS_FREE: usize = 64;
 
 impl<'a> GeneratedRows<'a> {
@@ -306,10 +307,8 @@ impl<'a> GeneratedRows<'a> {
         let text_bytes = prepared.source.as_ref().map_or(0, |source| source.text_bytes_max());
         let numbers = prepared.columns.len().saturating_sub(COLUMNS_FREE) * size_of::<f64>();
         let row_bytes = text_bytes.saturating_add(numbers as u64);
-        let rows_at_once = match prepared.needs_whole_blocks() {
-            true => BLOCK_ROWS,
-            false => part_of_block(PIECE_BYTES / row_bytes.max(1)),
-        };
+        let rows_at_once =
+            if prepared.needs_whole_blocks() { BLOCK_ROWS } else { part_of_block(PIECE_BYTES / row_bytes.max(1)) };
         let (next_row, end) = (task.range.start, task.range.end);
         let charge = task.memory.charge(row_bytes.saturating_mul(rows_at_once.min(end - next_row)))?;
         let step = |(column, step): &(usize, _)| Ok((*column, StepRun::new(step, task.memory, task.control)?));
@@ -373,7 +372,7 @@ struct Shard<'a> {
     filter: Option<&'a Filter>,
     fill: BlockFill,
     formulas: FormulaRun<'a>,
-    /// What is reduced.
+    /// The inputs of the reductions.
     reduced: &'a Reduced,
     /// The charge of the reducers.
     charge: Charge,
@@ -385,7 +384,7 @@ struct Shard<'a> {
 }
 
 impl<'a> Shard<'a> {
-    /// For an output of rows that takes about `room` bytes.
+    /// Creates a shard whose output of rows is expected to take about `room` bytes.
     fn new(task: &'a ShardRun<'a>, prepared: &'a JobProgram, room: u64) -> Result<Self, StepError> {
         let formulas = prepared.formulas.as_ref().ok_or_else(|| RunError::Input("the job has no formula".into()))?;
         Ok(Self {
@@ -432,7 +431,9 @@ impl<'a> Shard<'a> {
             };
             unreadable.retain(|error| end_row.is_none_or(|end| error.row < end));
             let mut own = BlockRows { offsets: None, is_tested: false, end_row };
-            if let Some(filter) = filter.as_mut().filter(|_| end_row.is_none_or(|end| block.first_row + len <= end)) {
+            if let Some(filter) = filter.as_mut()
+                && end_row.is_none_or(|end| block.first_row + len <= end)
+            {
                 own.is_tested = filter.apply(&mut rows, &mut block)?;
                 own.offsets = filter.offsets();
             }
@@ -440,11 +441,14 @@ impl<'a> Shard<'a> {
             self.fill.apply(&mut block);
             self.formulas.evaluate(&mut block, own, on_error, &mut values)?;
             self.formulas.add_earlier_errors(unreadable);
-            // The values are incomplete if the run was over before their last row.
+            // The values are incomplete if the run was interrupted during evaluation.
             self.task.control.check()?;
             let takes_selection = is_grouped || rows.select(own.offsets)?;
-            // Sums of floats depend on the positions of rows in their block, and most renderers know no others.
-            if let Some(offsets) = own.offsets.filter(|_| !takes_selection) {
+            // Restore the original row positions: float sums depend on them, and most renderers cannot handle a
+            // selection.
+            if let Some(offsets) = own.offsets
+                && !takes_selection
+            {
                 for (place, values) in values.iter_mut().enumerate() {
                     let is_needed = |reducers: &JobReducers| {
                         self.reduced.columns.contains(&place) && !reducers.ignores_positions(values)
@@ -498,7 +502,7 @@ impl<'a> Shard<'a> {
         ProgramOutput { tier, rows: self.rows, failed: self.failed, errors: self.errors, bytes, charge, rows_left }
     }
 
-    /// Gives the values to the reducers. A value of a wrong type is a failed row like any other.
+    /// Passes the values to the reducers. A value of the wrong type fails its row.
     fn reduce(&mut self, block: &Block, offsets: Option<&[u32]>, values: &mut [Values]) -> Result<(), StepError> {
         let (Some(reducers), reduced) = (&mut self.reducers, self.reduced) else { return Ok(()) };
         let reducers = reducers.current();
@@ -525,7 +529,7 @@ impl<'a> Shard<'a> {
                     column: &block.columns[column],
                     nulls: block.nulls.get(column).and_then(Option::as_deref),
                 },
-                // Its nulls are told by its states.
+                // A formula's nulls are in its states, and are added below.
                 ValueSource::Formula(formula) => KeyColumn { column: &values[formula].column, nulls: None },
             };
             let nulls: Vec<Option<Vec<bool>>> = reduced.keys.iter().map(|source| nulls_of(source, values)).collect();
@@ -575,7 +579,7 @@ impl<'a> Shard<'a> {
     }
 }
 
-/// Makes floats of the values of a formula that is an int in some rows and a float in others.
+/// Converts to floats the values of a formula that is an int in some rows and a float in others.
 fn make_floats(column: &mut Column) {
     let float = |value: &Scalar| match *value {
         Scalar::Int(int) => int as f64,
@@ -590,7 +594,7 @@ fn make_floats(column: &mut Column) {
     });
 }
 
-/// The same for ints among decimals.
+/// Converts to decimals the values of a formula that is an int in some rows and a decimal in others.
 fn make_decimals(column: &mut Column) {
     let decimal = |value: &Scalar| match *value {
         Scalar::Int(int) => int.into(),
@@ -605,7 +609,7 @@ fn make_decimals(column: &mut Column) {
     });
 }
 
-/// Where the values of a formula are null, if it is one and any is.
+/// Returns the null flags of `source`, or `None` if it is not a formula or has no nulls.
 fn nulls_of(source: &ValueSource, values: &[Values]) -> Option<Vec<bool>> {
     let ValueSource::Formula(formula) = source else { return None };
     let states = &values[*formula].states;

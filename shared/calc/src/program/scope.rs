@@ -1,7 +1,7 @@
 //! Warnings about totals and window functions that cover other rows than a user of SQL expects.
 //!
-//! Both ignore `--by` and `--sort`, and those that `--where` reads ignore `--where`. Each check looks for a sign that the job
-//! relies on the opposite.
+//! Totals and window functions ignore `--by` and `--sort`, and those that `--where` reads also ignore `--where`. Each
+//! check looks for a sign that the job assumes otherwise.
 
 use super::windows::WindowCall;
 use super::{JobProgram, sort_column};
@@ -14,11 +14,12 @@ use quipu_reduce::split_list;
 use quipu_spec::job::{ColumnType, JobKind, Reduction, SortKey};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most parts of a condition, aggregates and sort keys that are examined. Each may read every formula of the job.
+/// The maximum number of conjuncts, aggregates or sort keys that a check examines. Each may read every formula of the
+/// job.
 const PARTS_MAX: usize = 64;
 /// The functions that are a total with one argument, and combine several arguments within a row.
 const COMBINING: [&str; 5] = ["sum", "mean", "median", "min", "max"];
-/// Words that mark the name of an int column as that of a key rather than a quantity.
+/// Words that suggest that an int column is a key rather than a quantity.
 const KEY_WORDS: &str = "account batch branch category class cluster code cohort customer day department dept group grp \
                          id key month product quarter region segment shop site store team type user week year zip zone";
 
@@ -40,7 +41,7 @@ struct Scopes<'a> {
 }
 
 impl JobProgram {
-    /// Returns the warnings about the rows that its totals and window functions cover.
+    /// Returns warnings about the rows that the job's totals and window functions cover.
     pub(super) fn scope_notes(&self) -> Vec<String> {
         let mut notes = Vec::from_iter(self.spec.formulas().find_map(|text| self.key_as_operand(text)));
         if let Some(scopes) = Scopes::new(self) {
@@ -53,12 +54,13 @@ impl JobProgram {
         notes
     }
 
-    /// Returns the warning about its window functions, if the client sorts its rows by `keys` afterwards.
+    /// Returns a warning about the job's window functions for a client that sorts the rows by `keys` afterwards.
     pub fn sort_note(&self, keys: &[SortKey]) -> Option<String> {
         Scopes::new(self)?.sort_after_window(keys)
     }
 
-    /// `sum(x, store)`, written like `cumsum(x, store)`. Only the names can tell a key from an operand.
+    /// Warns about `sum(x, store)` written by analogy with `cumsum(x, store)`. Only names can distinguish a key from an
+    /// operand.
     fn key_as_operand(&self, text: &str) -> Option<String> {
         if !text.contains(',') {
             return None;
@@ -163,7 +165,9 @@ impl<'a> Scopes<'a> {
             // Unlike the field, `spec()` binds totals that are null, as all are before they have been computed.
             let is_bound = self.job.spec().bindings.iter().any(|(own, _)| *own == name);
             if let Some((text, variables)) = self.named.get(name.as_str()) {
-                pending.extend(variables.iter().filter(|_| enters(text)).cloned());
+                if enters(text) {
+                    pending.extend(variables.iter().cloned());
+                }
                 reads.inputs.extend(is_input.then(|| input.to_owned()));
             } else if let Some(window) = self.windows.iter().find(|window| window.text == name) {
                 reads.windows.push(window);
@@ -181,12 +185,18 @@ impl<'a> Scopes<'a> {
         self.parse(condition.as_ref()?)
     }
 
-    /// `--by g --where 'sum(x) > 50'`: the test has one result for all rows.
+    /// Warns about `--by g --where 'sum(x) > 50'`, where the test has one result for all rows.
     fn filter_of_groups(&self) -> Option<String> {
-        let condition = self.condition().filter(|_| !self.job.spec.by.is_empty())?;
+        if self.job.spec.by.is_empty() {
+            return None;
+        }
+        let condition = self.condition()?;
         condition.variables_by_test().into_iter().take(PARTS_MAX).find_map(|variables| {
             let reads = self.reads(variables.into_iter().map(String::from), |_| true);
-            let total = reads.totals.first().filter(|_| reads.inputs.is_empty() && reads.windows.is_empty())?;
+            if !reads.inputs.is_empty() || !reads.windows.is_empty() {
+                return None;
+            }
+            let total = reads.totals.first()?;
             Some(format!(
                 "--where: {total:.80} covers all rows, not each group; to filter groups, write --having \
                  '{total:.80} > ..'"
@@ -194,7 +204,7 @@ impl<'a> Scopes<'a> {
         })
     }
 
-    /// `--where 'g == "a" && x > lag(x)'`: the call also covers the rows that the other test drops.
+    /// Warns about `--where 'g == "a" && x > lag(x)'`, where the call also covers the rows that the other test drops.
     fn filter_beside_call(&self) -> Option<String> {
         let conjuncts = self.condition()?.conjuncts(&self.job.limits, &self.job.definitions)?;
         let reads = |conjunct: &Formula| self.reads(conjunct.variables().to_vec(), |_| true);
@@ -215,14 +225,14 @@ impl<'a> Scopes<'a> {
         };
         let window = all.iter().flat_map(|reads| &reads.windows).take(PARTS_MAX).find(is_cut).map(|call| &call.text);
         let total = all.iter().flat_map(|reads| &reads.totals).find(|total| shown.totals.contains(*total));
-        let call = window.or(total.filter(|_| !filtered.is_empty()))?;
+        let call = window.or(if filtered.is_empty() { None } else { total })?;
         Some(format!(
             "--where reads {call:.80}, which therefore also covers the rows that the rest of --where drops; apply the two \
              tests in separate commands, in the order that you mean"
         ))
     }
 
-    /// `--by s --reduce 'mean(z - median(z))'`: the inner call ignores the groups.
+    /// Warns about `--by s --reduce 'mean(z - median(z))'`, where the inner call ignores the groups.
     fn call_within_aggregate(&self) -> Option<String> {
         let spec = &*self.job.spec;
         let keys = Some(spec.by.join(",")).filter(|keys| !keys.is_empty())?;
@@ -263,7 +273,7 @@ impl<'a> Scopes<'a> {
         ))
     }
 
-    /// `--sort day --set 'c=cumsum(qty)'`: the window function has seen the rows in another order.
+    /// Warns about `--sort day --set 'c=cumsum(qty)'`, where the window function sees the rows before they are sorted.
     fn sort_after_window(&self, keys: &[SortKey]) -> Option<String> {
         if keys.is_empty() || self.job.spec.reduces() {
             return None;
@@ -283,8 +293,10 @@ impl<'a> Scopes<'a> {
         let is_in_input_order =
             |window: &&&WindowCall| window.needs_order() && window.function != WindowFunction::Unique;
         // With `order_by`, only the calls that it reads itself are left in input order.
-        let unordered = self.windows.iter().filter(|_| self.job.spec.order_by.is_empty());
-        let window = unordered.filter(is_in_input_order).find(|window| {
+        if !self.job.spec.order_by.is_empty() {
+            return None;
+        }
+        let window = self.windows.iter().filter(is_in_input_order).find(|window| {
             // The sort is stable, so sorting by the group keys keeps the order within each group.
             let grouped: BTreeSet<String> = window.keys.iter().map(|key| self.job.argument(key)).collect();
             let reorders = |reads: &Reads<'_>| !reads.windows.is_empty() || !reads.inputs.is_subset(&grouped);
@@ -298,7 +310,8 @@ impl<'a> Scopes<'a> {
         ))
     }
 
-    /// `--set 'r=rank(region)' --order-by price`, written like SQL's `PARTITION BY region ORDER BY price`.
+    /// Warns about `--set 'r=rank(region)' --order-by price` written by analogy with SQL's
+    /// `PARTITION BY region ORDER BY price`.
     fn key_as_ranked(&self) -> Option<String> {
         let order = window_order(&self.job.spec);
         let first = order.first()?;

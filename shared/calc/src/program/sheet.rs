@@ -1,4 +1,4 @@
-//! Formulas that have names and may read each other: parsed, put in order and checked.
+//! Parses, orders and checks named formulas that may read each other.
 
 use super::compile::refuse;
 use super::draws::ParameterScope;
@@ -22,9 +22,9 @@ use quipu_table::{check_name, is_identifier};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-/// Formulas of a circle, and columns, that an error names.
+/// The maximum number of formulas in a cycle, or of columns, that an error lists.
 const NAMES_SHOWN_MAX: usize = 10;
-/// Evaluated where only inputs are selected: its rows are those of the output.
+/// A formula that is evaluated when only inputs are selected. Its row states determine the rows of the output.
 const WITNESS: (&str, &str) = ("", "true");
 
 /// Where a formula finds a variable.
@@ -36,18 +36,18 @@ pub(super) enum ValueSource {
     Formula(usize),
 }
 
-/// A formula, made ready for blocks of the columns that it reads.
+/// A compiled formula over blocks of the columns that it reads.
 #[derive(Debug)]
 pub(super) struct SheetFormula {
     pub(super) name: String,
     pub(super) plan: Arc<Plan>,
-    /// Where the plan's columns are, in its order.
+    /// The source of each of the plan's columns, in order.
     pub(super) reads: Vec<ValueSource>,
-    /// Their names and types.
+    /// The names and types of the plan's columns.
     pub(super) variables: Vec<(String, ColumnType)>,
-    /// The type of its value; none where that depends on the row.
+    /// The result type, or `None` if it depends on the row.
     ty: Option<ColumnType>,
-    /// Where its values come from, if the plan does not compute them.
+    /// The supplier of the values, if the plan does not compute them.
     pub(super) supplied: Option<Arc<Supplied>>,
 }
 
@@ -59,20 +59,20 @@ pub(super) struct SheetSurroundings<'a> {
     pub(super) definitions: &'a Arc<Definitions>,
     pub(super) limits: &'a FormulaLimits,
     pub(super) tier: TierChoice,
-    /// The job's rows, if they are known.
+    /// The job's row count, if known.
     pub(super) rows: Option<u64>,
     pub(super) supplied: &'a HashMap<String, Arc<Supplied>>,
 }
 
 impl SheetSurroundings<'_> {
-    /// The names that a formula reads.
+    /// Returns the names that a formula reads.
     fn reads<'f>(&'f self, name: &str, formula: &'f Formula) -> &'f [String] {
         self.supplied.get(name).map_or(formula.variables(), |supplied| &supplied.reads)
     }
 }
 
-/// The place of what the formula `reader` reads. In the formula of a draw, its own name is what is drawn; in one that
-/// replaces a column, it is that column.
+/// Returns the index of the formula that the name `read` refers to within the formula `reader`. In the formula of a
+/// draw, its own name is the drawn value. In a formula that replaces a column, its own name is that column.
 fn place_of(
     formulas: &HashMap<String, usize>,
     around: &SheetSurroundings<'_>,
@@ -82,11 +82,11 @@ fn place_of(
     if reader != read {
         return formulas.get(read).copied();
     }
-    let own = formulas.get(read).filter(|_| around.definitions.name_table().column(read).is_none());
+    let own = if around.definitions.name_table().column(read).is_none() { formulas.get(read) } else { None };
     formulas.get(&drawn_name(read)).or(own).copied()
 }
 
-/// The formulas of a job, by place.
+/// The formulas of a job, addressed by index.
 #[derive(Debug, Default)]
 pub(super) struct Sheet {
     pub(super) formulas: Vec<SheetFormula>,
@@ -102,10 +102,10 @@ struct Parsed<'a> {
 }
 
 impl Sheet {
-    /// Parses and checks named formulas. Their order changes nothing: they are kept by name.
+    /// Parses and checks named formulas. They refer to each other by name, so their order does not matter.
     ///
     /// # Errors
-    /// The first that is refused, or a circle.
+    /// A formula is invalid, or the formulas form a cycle.
     pub(super) fn new(formulas: &[(&str, &str)], around: &SheetSurroundings<'_>) -> Result<Self, CompileError> {
         let mut by_name = HashMap::with_capacity(formulas.len());
         for (place, (name, _)) in formulas.iter().enumerate() {
@@ -143,12 +143,12 @@ impl Sheet {
         Ok(Self { formulas: checked.into_iter().flatten().collect(), by_name })
     }
 
-    /// The place of a formula.
+    /// Returns the index of the formula `name`.
     pub(super) fn place(&self, name: &str) -> Option<usize> {
         self.by_name.get(name).copied()
     }
 
-    /// Checks a formula that may read those of the sheet, and that none of them reads.
+    /// Checks an extra formula that may read the sheet's formulas, but that none of them reads.
     pub(super) fn check(&self, text: &str, around: &SheetSurroundings<'_>) -> Result<SheetFormula, CompileError> {
         let formula = Formula::parse_with(text, around.limits, around.definitions)
             .map_err(|error| CompileError::Formula { text: text.to_owned(), error })?;
@@ -156,7 +156,7 @@ impl Sheet {
         check("", &formula, around, &inputs, &self.by_name, |place| self.formulas[place].ty)
     }
 
-    /// Which formulas are needed for these.
+    /// Returns, for each formula, whether it is among `roots` or their transitive dependencies.
     pub(super) fn needed_for(&self, roots: impl IntoIterator<Item = usize>) -> Vec<bool> {
         let mut needed = vec![false; self.formulas.len()];
         let mut open: Vec<usize> = roots.into_iter().collect();
@@ -170,8 +170,8 @@ impl Sheet {
 }
 
 impl JobProgram {
-    /// Takes formulas that have names, with `one` that the job itself names if it has text. What they give depends neither on
-    /// their order nor on those that nobody asks for.
+    /// Compiles the job's named formulas, including its main formula `one` unless the text of that is empty. The
+    /// results depend neither on the order of the formulas nor on unused ones.
     pub(super) fn take_sheet(
         &mut self,
         one: (&str, &str),
@@ -205,7 +205,7 @@ impl JobProgram {
         let supplies = Supplies::of(self, |name| taken.contains(name))?;
         formulas.extend(supplies.formulas.iter().map(|(name, text)| (&**name, &**text)));
         formulas.push(WITNESS);
-        // What is reduced, and by what, are formulas of their own, unless they are names of others.
+        // Arguments of aggregates and keys become formulas of their own, unless they just name another formula.
         let known: HashSet<&str> = formulas.iter().map(|(name, _)| *name).collect();
         let aggregates = self.aggregates(&known)?;
         let is_input = |text: &String| self.variables.iter().any(|(name, _)| name == text);
@@ -241,7 +241,7 @@ impl JobProgram {
         let place_of_key = |text: &str| sheet.place(text).or_else(|| sheet.place(&own_name(text))).unwrap_or_default();
         let sorted = Vec::from_iter(self.hidden_keys.iter().map(|key| place_of_key(&key.text)));
         wanted.extend(&sorted);
-        let unique = sheet.place(UNIQUE).filter(|_| supplies.values.contains_key(UNIQUE));
+        let unique = if supplies.values.contains_key(UNIQUE) { sheet.place(UNIQUE) } else { None };
         let tested = || condition.iter().flat_map(|condition| formulas_of(&condition.reads)).chain(unique);
         // Earlier passes have computed what totals, window functions and their keys read.
         let totals = spec.bindings.iter().map(|(name, _)| name).chain(spec.null_types.keys()).map(String::as_str);
@@ -262,7 +262,7 @@ impl JobProgram {
         let mut read: BTreeSet<usize> = read.collect();
         read.extend(reduction.iter().flat_map(|reduction| reduction.inputs()));
         if reduction.is_some() && !spec.select.is_empty() {
-            // They are the inputs that come with the rows of `top` and `argmax`.
+            // The selected columns are the inputs that are reported with the rows of `top` and `argmax`.
             read.extend(layout.inputs());
         }
         self.layout = layout;
@@ -293,12 +293,13 @@ impl JobProgram {
         Ok(())
     }
 
-    /// Returns the formula that an argument of an aggregate or a lookup stands for. A header as it stands is that column.
+    /// Returns the formula for an argument of an aggregate or a lookup. Text that equals a header refers to that
+    /// column.
     pub(super) fn argument(&self, text: &str) -> String {
         self.definitions.name_table().column_named(text).map_or(text.trim(), |column| &column.variable).to_owned()
     }
 
-    /// The same for a key of groups. Keys of 32-bit floats are the numbers that they print as.
+    /// Like [`Self::argument`], for a group key. A 32-bit float key becomes the number that it prints as.
     pub(super) fn key(&self, text: &str) -> String {
         let is_plain = self.spec.symbols.functions == FunctionSet::None || self.spec.set.contains_key(text.trim());
         match self.definitions.name_table().column_named(text).filter(|column| column.is_float32 && !is_plain) {
@@ -307,7 +308,7 @@ impl JobProgram {
         }
     }
 
-    /// Every reduction of the job, which has these named `formulas`.
+    /// Returns all reductions of the job as aggregates. `formulas` holds the names of its formulas.
     fn aggregates(&self, formulas: &HashSet<&str>) -> Result<Vec<Aggregate>, CompileError> {
         let plain = self.spec.reductions.iter().cloned();
         let plain = plain.map(|reduction| Aggregate { reduction, of: None, with: None, name: None });
@@ -325,7 +326,7 @@ impl JobProgram {
         Ok(all)
     }
 
-    /// Finds what reductions reduce, and by what. `computed` are the computed columns of the job.
+    /// Resolves the arguments of the aggregates and the group keys. `computed` holds the job's computed columns.
     fn reduction_of(
         &self,
         sheet: &Sheet,
@@ -392,9 +393,11 @@ impl JobProgram {
                 )));
             }
             let input = self.variables.iter().position(|(variable, _)| *variable == key);
-            keys.push(match input.filter(|_| sheet.place(&key).is_none()) {
-                Some(input) => (name.to_owned(), ValueSource::Input(input), self.variables[input].1),
-                None => {
+            keys.push(match input {
+                Some(input) if sheet.place(&key).is_none() => {
+                    (name.to_owned(), ValueSource::Input(input), self.variables[input].1)
+                }
+                _ => {
                     let formula = formula_of(&key).unwrap_or_default();
                     (
                         name.to_owned(),
@@ -412,7 +415,8 @@ impl JobProgram {
         Ok(SheetReduction { columns, types, results, keys })
     }
 
-    /// The output's columns, formulas by their places in the sheet: the selected ones, or all inputs and `set` by name.
+    /// Returns the output layout: the selected columns, or else all inputs followed by `set` in name order. Formulas
+    /// are identified by their index in the sheet.
     fn layout_of(&self, sheet: &Sheet, set: &[(&str, &str)]) -> Result<OutputLayout, CompileError> {
         let witness = sheet.place(WITNESS.0).unwrap_or_default();
         let (table, inputs) = (self.definitions.name_table(), &self.variables[..self.own_columns()]);
@@ -437,13 +441,16 @@ impl JobProgram {
             let column = table.column_named(name);
             let variable = column.map_or(name, |column| &column.variable);
             let input = indexes.get(variable.as_str());
-            let cell = match sheet.place(variable).filter(|_| !name.is_empty()) {
-                Some(formula) => {
+            let cell = match sheet.place(variable) {
+                Some(formula) if !name.is_empty() => {
                     // A column that is replaced keeps its header.
-                    names.push(column.filter(|_| input.is_some()).map_or(variable, |column| &column.header).clone());
+                    names.push(match column {
+                        Some(column) if input.is_some() => column.header.clone(),
+                        _ => variable.clone(),
+                    });
                     OutputCell::Computed(formula)
                 }
-                None => OutputCell::Input(*input.ok_or_else(|| self.no_column(name, sheet))?),
+                _ => OutputCell::Input(*input.ok_or_else(|| self.no_column(name, sheet))?),
             };
             if !seen.insert(cell) {
                 return Err(refuse(Code::RepeatedVariable)(&format!("{name} is selected twice; leave one out")));
@@ -469,23 +476,23 @@ impl JobProgram {
     }
 }
 
-/// A reduction of a job, formulas by their places in the sheet.
+/// The reductions of a job, with formulas identified by their index in the sheet.
 struct SheetReduction {
     columns: Vec<usize>,
-    /// Their types. Only without groups may a type depend on the row.
+    /// The types of `columns`. A type may depend on the row only if there are no groups.
     types: Vec<Option<ColumnType>>,
     results: Vec<NamedResult>,
     keys: Vec<(String, ValueSource, ColumnType)>,
 }
 
 impl SheetReduction {
-    /// The formulas that are evaluated for it.
+    /// Returns the formulas that the reductions need.
     fn needs(&self) -> Vec<usize> {
         let keys: Vec<ValueSource> = self.keys.iter().map(|(_, source, _)| *source).collect();
         self.columns.iter().copied().chain(formulas_of(&keys)).collect()
     }
 
-    /// The inputs that are keys.
+    /// Returns the inputs that are group keys.
     fn inputs(&self) -> impl Iterator<Item = usize> + '_ {
         self.keys.iter().filter_map(|(_, source, _)| match source {
             ValueSource::Input(input) => Some(*input),
@@ -493,7 +500,7 @@ impl SheetReduction {
         })
     }
 
-    /// The names and types of the keys and of the aggregates.
+    /// Returns the names and types of the keys and the aggregates.
     fn output_columns(&self) -> Vec<(String, Option<ColumnType>)> {
         let keys = self.keys.iter().map(|(name, _, ty)| (name.clone(), Some(*ty)));
         let ty = |result: &NamedResult| self.types[result.column].map(|ty| result_type(&result.reduction, ty));
@@ -518,12 +525,12 @@ impl SheetReduction {
     }
 }
 
-/// The name of a formula that is given where another one is needed: none that a formula could read.
+/// Returns the internal name of an anonymous formula. No other formula can refer to that name.
 pub(super) fn own_name(text: &str) -> String {
     format!("({})", text.trim())
 }
 
-/// The formulas among sources.
+/// Returns the indexes of the formulas among `reads`.
 pub(super) fn formulas_of(reads: &[ValueSource]) -> impl Iterator<Item = usize> + '_ {
     reads.iter().filter_map(|source| match source {
         ValueSource::Formula(place) => Some(*place),
@@ -538,7 +545,7 @@ fn of_formula(name: &str, text: &str, mut error: FormulaError) -> CompileError {
     CompileError::Formula { text: text.to_owned(), error }
 }
 
-/// An order in which each formula comes after those that it reads.
+/// Sorts the formulas topologically, so that each comes after those that it reads.
 fn order_of(formulas: &[Parsed<'_>]) -> Result<Vec<usize>, CompileError> {
     let mut readers: Vec<Vec<usize>> = vec![Vec::new(); formulas.len()];
     let mut waiting: Vec<usize> = Vec::with_capacity(formulas.len());
@@ -563,7 +570,7 @@ fn order_of(formulas: &[Parsed<'_>]) -> Result<Vec<usize>, CompileError> {
     }
 }
 
-/// Names a circle: whatever still waits reads something that still waits.
+/// Builds the error for a cycle. Every unsorted formula reads another unsorted one, so following them finds a cycle.
 fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileError {
     let mut seen = HashMap::new();
     let mut path = Vec::new();
@@ -578,7 +585,7 @@ fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileErr
         place = next;
     };
     let mut circle = path[start..].to_vec();
-    // The same circle is named alike, wherever it was entered.
+    // Start at the lowest index, so that the message does not depend on where the cycle was entered.
     let least = circle.iter().enumerate().min_by_key(|(_, place)| **place).map_or(0, |(at, _)| at);
     circle.rotate_left(least);
     let name = |place: &usize| formulas[*place].name;
@@ -596,7 +603,7 @@ fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileErr
     refuse(Code::FormulaCycle)(&message)
 }
 
-/// Checks a formula whose formulas are checked, and makes it ready.
+/// Checks and compiles a formula whose dependencies are already checked.
 fn check(
     name: &str,
     formula: &Formula,
@@ -613,7 +620,9 @@ fn check(
     let mut is_known = true;
     for variable in read {
         let computed = place_of(formulas, around, name, variable);
-        if let Some(place) = inputs.get(variable.as_str()).filter(|_| computed.is_none()) {
+        if let Some(place) = inputs.get(variable.as_str())
+            && computed.is_none()
+        {
             reads.push(ValueSource::Input(*place));
             variables.push((variable.clone(), around.inputs[*place].1));
         } else if let Some(place) = computed {
@@ -633,7 +642,7 @@ fn check(
     }
     let mut symbols = Symbols::new(&variables, &bindings, &policy_for(&variables, &reads, around.policy));
     if !is_known {
-        // The nearest name is looked for among all there are.
+        // Offer all names as candidates for the spelling suggestion.
         let every = around.inputs.iter().map(|(name, ty)| (name.clone(), Some(*ty)));
         let bound = around.bindings.iter().map(|(name, value)| (name.clone(), value.column_type()));
         let mut names: Vec<&String> =
@@ -651,13 +660,13 @@ fn check(
     Ok(SheetFormula { name: name.to_owned(), plan: Arc::new(plan), reads, variables, ty, supplied })
 }
 
-/// The policy for a formula: what narrows variables narrows inputs, and no formula.
+/// Returns the policy for one formula. `vars_only` restricts only inputs, never other formulas.
 fn policy_for(variables: &[(String, ColumnType)], reads: &[ValueSource], policy: &SymbolPolicy) -> SymbolPolicy {
     let vars_only = policy.vars_only.as_ref().map(|allowed| {
         let formulas = variables.iter().zip(reads).filter(|(_, source)| matches!(source, ValueSource::Formula(_)));
         allowed.iter().cloned().chain(formulas.map(|((name, _), _)| (name.clone(), None))).collect()
     });
-    // Definitions were written out by the parser.
+    // The parser has already inlined the definitions.
     SymbolPolicy { vars_only, functions: policy.functions, ..SymbolPolicy::default() }
 }
 

@@ -1,5 +1,5 @@
-//! The keys that rows are sorted by. One that is not a column of the output becomes a hidden formula, whose values travel
-//! with the rows until they are sorted.
+//! The sort keys of rows. A key that is not an output column becomes a hidden formula, whose values travel with the
+//! rows until they are sorted.
 
 use super::compile::refuse;
 use super::{CompileError, JobProgram};
@@ -11,11 +11,11 @@ use quipu_spec::job::SortKey;
 /// A sort key that is not a column of the output.
 #[derive(Clone, Debug)]
 pub(super) struct HiddenKey {
-    /// The name of its column, by which a sorter finds it.
+    /// The name of the key's column, by which a sorter finds it.
     pub(super) name: String,
-    /// Its formula, or the name of one.
+    /// The key's formula, or the name of a formula.
     pub(super) text: String,
-    /// The index of that formula among those of the job.
+    /// The index of the key's formula among the job's formulas.
     pub(super) formula: usize,
 }
 
@@ -37,10 +37,10 @@ pub(super) fn too_many_sort_formulas() -> CompileError {
 }
 
 impl JobProgram {
-    /// Returns the index of the column among the `names` of the output that a sort key of rows stands for.
+    /// Returns the index in the output's `names` of the column that a sort key of rows refers to.
     pub(super) fn shown_key(&self, key: &SortKey, names: &[&str]) -> Option<usize> {
         let name = bare_key(&key.column);
-        // A column that is left out comes before one that only has a similar name.
+        // An exact match with an omitted column takes precedence over an output column with a similar name.
         let is_same = |index: &usize| {
             let variable = |name: &str| row_variable(&self.spec, name);
             names[*index] == name || variable(&name).is_none_or(|own| Some(own) == variable(names[*index]))
@@ -78,7 +78,7 @@ impl JobProgram {
         Ok(hidden)
     }
 
-    /// The formula and the name of each hidden key.
+    /// Returns the formula index and the name of each hidden key.
     pub(super) fn hidden_columns(&self) -> Vec<(usize, String)> {
         self.hidden_keys.iter().map(|key| (key.formula, key.name.clone())).collect()
     }

@@ -10,7 +10,7 @@ use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RowRenderer, RowText, columnar_header,
 };
 
-/// A row group of Parquet ends once it has so many bytes.
+/// The size in bytes at which a Parquet row group ends.
 const ROW_GROUP_BYTES: u64 = 32 << 20;
 const BLOCK: usize = BLOCK_ROWS as usize;
 
@@ -21,7 +21,7 @@ pub(super) struct SortColumn {
     pub(super) descending: bool,
 }
 
-/// Takes rows in blocks of any size. Writes them in whole blocks, so that the bytes do not depend on how they came.
+/// Accepts blocks of any size and writes whole blocks, so that the output does not depend on how the input was chunked.
 pub(super) struct SortedRows<'a> {
     sort: &'a [SortColumn],
     /// Rows that may still be written.
@@ -36,7 +36,7 @@ pub(super) struct SortedRows<'a> {
 }
 
 impl<'a> SortedRows<'a> {
-    /// For blocks of these `columns`. The first `shown` of them are written, and the others only serve as sort keys.
+    /// Creates a writer for blocks of `columns`. The first `shown` are written, and the others only serve as sort keys.
     pub(super) fn new(
         (columns, shown): (&[(String, ColumnType)], usize),
         format: RowFormat,

@@ -12,17 +12,18 @@ use quipu_spec::job::{TableFormat, TableSchema};
 use quipu_table::dataset::PieceRecords;
 use std::ops::Range;
 
-/// The least that is read at once.
+/// The minimum size of a read, in bytes.
 const READ_BYTES_MIN: usize = 512 << 10;
 
-/// Fills a buffer with the next bytes, which are at this offset. Returns their number, which is smaller only at the end.
+/// Fills a buffer with the next bytes, which start at the given offset. Returns their number, which is short only at
+/// the end of the input.
 type ReadText<'a> = Box<dyn FnMut(u64, &mut [u8]) -> Result<usize, StepError> + 'a>;
 
 pub(super) struct StreamedRows<'a> {
     prepared: &'a JobProgram,
     schema: &'a TableSchema,
     read: ReadText<'a>,
-    /// The bytes of the shard after the blocks so far. The end of a dataset's is unknown until it is read.
+    /// The byte range of the shard that is not parsed yet. For a dataset, the end is unknown until it is reached.
     unparsed: Range<u64>,
     next_row: u64,
     buffer: Vec<u8>,

@@ -1,7 +1,8 @@
 //! Values that have a name in a sheet and that no formula computes: columns of lookups, draws and row numbers.
 //!
-//! Each appears in the sheet as the formula `true`, which settles which rows are left out or can't be read. Its values are
-//! then put in the place of that formula's. So they are ordered and pruned like all others, and a key may be any formula.
+//! Each appears in the sheet as the formula `true`, which determines the rows that are filtered out or unreadable. The
+//! supplied values then replace those of that formula. They are therefore ordered and pruned like any formula, and a
+//! lookup key may be any formula.
 
 use super::compile::refuse;
 use super::draws::{DependentDraw, DrawRun, ParameterParser, ParameterScope, ParsedDraw};
@@ -26,10 +27,10 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
-/// One such value.
+/// A named value that no formula computes.
 #[derive(Debug)]
 pub(super) struct Supplied {
-    /// Names of the inputs and formulas that it is found by, each once.
+    /// The distinct names of the inputs and formulas that the value depends on.
     pub(super) reads: Vec<String>,
     pub(super) ty: ColumnType,
     source: Supplier,
@@ -37,15 +38,15 @@ pub(super) struct Supplied {
 
 #[derive(Debug)]
 enum Supplier {
-    /// The number of the row that is found in a lookup. `compared` are places among what is read, `wanted` the columns that
-    /// they are compared with.
+    /// The number of the matching row of a lookup. `compared` holds indexes into [`Supplied::reads`], and `wanted` the
+    /// types of the columns that they are compared with.
     Row {
         lookup: usize,
         compared: Vec<usize>,
         wanted: Vec<LookupKeyType>,
         join: LookupJoin,
     },
-    /// A column of that row.
+    /// A column of the matching row of a lookup.
     Cell {
         lookup: usize,
         column: usize,
@@ -66,18 +67,18 @@ enum Supplier {
 /// What lookups and draws add to a sheet.
 #[derive(Debug, Default)]
 pub(super) struct Supplies {
-    /// Texts by name: of the supplied values, and of formulas that they need.
+    /// The formula text, by name, of each supplied value and of each formula that one needs.
     pub(super) formulas: BTreeMap<String, String>,
     pub(super) values: HashMap<String, Arc<Supplied>>,
 }
 
-/// The name of what is drawn for a variable that is a formula of it.
+/// Returns the internal name of the raw draw for a variable that applies a formula to it.
 pub(super) fn drawn_name(name: &str) -> String {
     format!("draw {name}")
 }
 
 impl Supplies {
-    /// Those of a job; `is_known` tells the names of its inputs and formulas.
+    /// Collects the supplied values of a job. `is_known` returns true for the names of its inputs and formulas.
     pub(super) fn of(job: &JobProgram, is_known: impl Fn(&str) -> bool) -> Result<Self, CompileError> {
         let spec = &job.spec;
         if spec.lookups.len() > LOOKUPS_MAX {
@@ -116,7 +117,7 @@ impl Supplies {
     fn add_draws(&mut self, job: &JobProgram) -> Result<(), CompileError> {
         let Some(drawn) = &job.spec.draws else { return Ok(()) };
         let source = |draws| SampleSource::new(draws, ROWS_MAX, drawn.seed).map_err(|e| refuse(Code::BadDraw)(&e));
-        // Checks their number and their names.
+        // Validate the number and the names of the draws.
         source(&drawn.variables[..])?;
         let mut parser = ParameterParser::new(job);
         for (index, draw) in drawn.variables.iter().enumerate() {
@@ -187,14 +188,15 @@ impl Supplies {
 }
 
 impl Supplied {
-    /// Whether it can make a row fail; `read` are the types of [`Self::reads`].
+    /// Returns whether the value can make a row fail. `read` holds the types of [`Self::reads`].
     pub(super) fn can_fail(&self, read: &[(String, ColumnType)]) -> bool {
         matches!(&self.source, Supplier::Row { join, .. } if join.missing == OnMissing::Error)
             || self.dependent().is_some_and(|draw| draw.can_fail())
             || self.aliased(read).is_some_and(|(_, aliased)| aliased.iter().any(Option::is_some))
     }
 
-    /// The lookup and its [`IndexNeeds::aliased`](crate::lookup::IndexNeeds::aliased), if it is the row that is found in one.
+    /// For a lookup's matching row, returns the lookup's index and its
+    /// [`IndexNeeds::aliased`](crate::lookup::IndexNeeds::aliased).
     pub(super) fn aliased(&self, read: &[(String, ColumnType)]) -> Option<(usize, Vec<Option<ColumnType>>)> {
         let Supplier::Row { lookup, compared, wanted, join } = &self.source else { return None };
         let keys = compared.iter().zip(wanted).take(join.keys.len());
@@ -207,7 +209,7 @@ impl Supplied {
         ))
     }
 
-    /// Whether its errors name their formula or draw already, as those of window functions do.
+    /// Returns whether the value's errors already name their formula or draw, as those of window functions do.
     pub(super) fn names_errors(&self) -> bool {
         matches!(&self.source, Supplier::Row { join, .. } if has_window_values(join)) || self.dependent().is_some()
     }
@@ -216,12 +218,12 @@ impl Supplied {
         if let Supplier::Dependent { compiled, .. } = &self.source { compiled.get() } else { None }
     }
 
-    /// Warnings about the parameters of a draw.
+    /// Returns warnings about the parameters of a draw.
     pub(super) fn notes(&self) -> &[String] {
         self.dependent().map_or(&[], |draw| &draw.notes)
     }
 
-    /// The lookup and the column of it, if it is such a column.
+    /// For a column of a lookup, returns the indexes of the lookup and of the column.
     pub(super) fn cell(&self) -> Option<(usize, usize)> {
         if let Supplier::Cell { lookup, column } = self.source { Some((lookup, column)) } else { None }
     }
@@ -244,14 +246,14 @@ impl Supplied {
 pub(super) struct SupplyRun {
     indexes: Vec<Arc<LookupIndex>>,
     failures: Vec<Arc<[RowError]>>,
-    /// By the index of the draw, from its first use on.
+    /// The state of each dependent draw by its index, created on first use.
     draws: HashMap<usize, DrawRun>,
     memory: Arc<RunMemory>,
     control: Arc<RunControl>,
 }
 
 impl SupplyRun {
-    /// `loaded` are the job's lookups in the order of their names.
+    /// Prepares the lookups for a shard. `loaded` holds the job's lookups, ordered by name.
     pub(super) fn new(
         job: &JobProgram,
         loaded: &[Arc<LoadedLookup>],
@@ -272,8 +274,8 @@ impl SupplyRun {
         Ok(Self { indexes, failures, draws: HashMap::new(), memory: Arc::clone(memory), control: Arc::clone(control) })
     }
 
-    /// Gives the valid rows of `out` their values. `read` has the columns of [`Supplied::reads`]; with `offsets`, only
-    /// for those rows of the source's block.
+    /// Fills the valid rows of `out` with the supplied values. `read` has the columns of [`Supplied::reads`]. If
+    /// `offsets` is set, it has only those rows of the source block.
     pub(super) fn fill(
         &mut self,
         supplied: &Supplied,

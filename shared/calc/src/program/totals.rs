@@ -31,7 +31,7 @@ use std::sync::Arc;
 /// What must be computed before the formulas of a job.
 enum EarlierPass {
     Totals(TotalsPass),
-    /// With a job that has the named formulas that they read.
+    /// Window calls, with a job that has the named formulas that they read.
     Windows(JobSpec, Vec<WindowCall>),
 }
 
@@ -58,7 +58,8 @@ pub(super) fn bind_windows(
     }
 }
 
-/// Whether `spec` has a window function, `unique`, or a total that is not bound. While its table has no schema, whether it may.
+/// Returns whether `spec` has a window function, `unique`, or an unbound total. If its table has no schema yet, returns
+/// whether it may have one.
 pub fn has_earlier_pass(spec: &JobSpec, limits: &FormulaLimits) -> bool {
     let lacks_schema = matches!(&spec.kind, JobKind::Map { schema, .. } if schema.columns.is_empty());
     let spec = with_complete_groups(spec);
@@ -98,7 +99,7 @@ impl TotalsPass {
     /// Binds the totals in `spec` to the values in the `output` of [`Self::job`].
     ///
     /// # Errors
-    /// The output is not that of this pass.
+    /// `output` is not the output of this pass.
     pub fn bind(&self, spec: &mut JobSpec, output: &[u8], limits: &FormulaLimits) -> Result<(), CompileError> {
         let document: serde_json::Value = serde_json::from_slice(output)
             .map_err(|error| CompileError::Spec { code: Code::BadPartial, message: format!("read totals: {error}") })?;
@@ -115,7 +116,7 @@ impl TotalsPass {
             let value = &document["result"][name];
             let total = self.job.aggregates.iter().find(|total| total.name.as_ref() == Some(name));
             let ty = ty.map(|ty| total.map_or(ty, |total| total_type(&total.reduction, ty)));
-            bind_total(spec, name, scalar_of_json(value, ty), ty.filter(|_| value.is_null()));
+            bind_total(spec, name, scalar_of_json(value, ty), if value.is_null() { ty } else { None });
         }
         Ok(())
     }
@@ -137,7 +138,7 @@ pub(crate) fn bind_total(spec: &mut JobSpec, name: &str, value: Scalar, null_typ
 /// checked and explained without reading a row.
 ///
 /// # Errors
-/// Those of [`TotalsPass::next`], or a pass does not compile.
+/// [`TotalsPass::next`] fails, or a pass does not compile.
 pub fn with_placeholders(spec: &JobSpec, limits: &FormulaLimits) -> Result<(JobSpec, Vec<TotalsPass>), CompileError> {
     let (mut spec, mut passes) = (spec.clone(), Vec::new());
     while let Some(pass) = TotalsPass::next(&spec, limits)? {
@@ -149,10 +150,11 @@ pub fn with_placeholders(spec: &JobSpec, limits: &FormulaLimits) -> Result<(JobS
 
 /// Returns the text of a total in `spec` that is not bound.
 pub fn unbound_total(spec: &JobSpec, limits: &FormulaLimits) -> Option<String> {
-    match has_window_call(spec) {
+    if has_window_call(spec) {
         // Whether a call is a total may depend on the type of a window function.
-        true => TotalsPass::next(spec, limits).ok()??.job.aggregates.pop()?.name,
-        false => unbound_call(spec, limits),
+        TotalsPass::next(spec, limits).ok()??.job.aggregates.pop()?.name
+    } else {
+        unbound_call(spec, limits)
     }
 }
 
@@ -175,18 +177,18 @@ fn lookup_keys(spec: &JobSpec) -> impl Iterator<Item = &str> {
     spec.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| key.on.as_str())
 }
 
-/// Returns the aggregate that a call of `name` is in a row formula, as far as its text tells.
+/// Returns the aggregate for a call of `name` in a row formula, judging only by its text.
 pub(super) fn candidate(name: &str, call: &str) -> Option<Aggregate> {
     let arguments = split_list(call.split_once('(')?.1.strip_suffix(')')?).ok()?;
-    // With several arguments, the built-in functions combine those.
-    exact_aggregate(call).filter(|_| arguments.len() == 1 || function_named(name).is_err())
+    // A built-in function with several arguments combines them within the row.
+    if arguments.len() == 1 || function_named(name).is_err() { exact_aggregate(call) } else { None }
 }
 
 /// Returns the aggregate that `call` is, if it names what it reduces and gives one value.
 pub(super) fn exact_aggregate(call: &str) -> Option<Aggregate> {
     let is_one_value = |reduction: &Reduction| result_type(reduction, ColumnType::Int) != ColumnType::String;
     let mut aggregate = aggregate_of(call).filter(|own| own.of.is_some() && is_one_value(&own.reduction))?;
-    // A formula gives no sign of an estimate, so its quantiles are exact.
+    // A formula cannot indicate that a value is an estimate, so its quantiles are exact.
     aggregate.reduction = match aggregate.reduction {
         Reduction::Median => Reduction::QuantileBy { p: 0.5, method: QuantileMethod::Linear, exact: true },
         Reduction::Quantile(p) => Reduction::QuantileBy { p, method: QuantileMethod::Linear, exact: true },
@@ -231,7 +233,7 @@ impl PassCall {
         matches!(&self.kind, CallKind::Window(Ok(window)) if window.needs_order())
     }
 
-    /// Returns the type of its values, if they have one. `types` has one entry for each of its formulas.
+    /// Returns the call's result type, if it has a single one. `types` has one entry for each of its formulas.
     pub(crate) fn value_type(&self, types: &[FormulaType]) -> Result<Option<ColumnType>, CompileError> {
         match &self.kind {
             CallKind::Total(total) => {
@@ -263,7 +265,7 @@ enum AppliedFilters {
 }
 
 struct Finder<'a> {
-    /// Any argument may then be a header, even `e` or `2024`.
+    /// Whether the table's schema is unknown. Any argument may then be a header, even `e` or `2024`.
     lacks_schema: bool,
     spec: &'a JobSpec,
     limits: &'a FormulaLimits,
@@ -277,7 +279,7 @@ struct Finder<'a> {
 #[derive(Default)]
 struct Reach<'a> {
     named: BTreeSet<&'a str>,
-    /// Each with the name of the formula that it stands in.
+    /// The calls, each with the name of the formula that contains it.
     totals: Vec<(&'a str, PassCall)>,
 }
 
@@ -309,7 +311,7 @@ impl<'a> Finder<'a> {
         Some(Self { lacks_schema: false, spec, limits, definitions, named: named_formulas(spec).collect(), nodes_left })
     }
 
-    /// The formulas of rows, each with its name if it has one.
+    /// Returns the row formulas, each with its name if it has one.
     fn formulas(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         let unnamed =
             condition_of(self.spec).into_iter().chain(unnamed_formulas(self.spec)).chain(lookup_keys(self.spec));
@@ -335,9 +337,10 @@ impl<'a> Finder<'a> {
                 let inputs = columns.iter().map(|column| column.variable.as_str()).chain(generated(spec));
                 keys.extend(inputs.chain(computed).map(String::from));
             }
-            let dropped = spec.drop.iter().filter(|_| !spec.reduces()).filter_map(|name| variable_named(spec, name));
-            let dropped = BTreeSet::from_iter(dropped);
-            keys.retain(|key| !dropped.contains(key.as_str()));
+            if !spec.reduces() {
+                let dropped = BTreeSet::from_iter(spec.drop.iter().filter_map(|name| variable_named(spec, name)));
+                keys.retain(|key| !dropped.contains(key.as_str()));
+            }
         }
         Some(keys.into_iter().map(formula).collect())
     }
@@ -353,7 +356,10 @@ impl<'a> Finder<'a> {
     fn totals_in(&self, text: &str) -> Vec<PassCall> {
         // The tables that Quipu writes have headers such as `sum(qty)`.
         let is_header = |text: &str| self.definitions.name_table().column_named(text).is_some();
-        let Some(formula) = self.parse(text).filter(|_| !is_header(text)) else { return Vec::new() };
+        let Some(formula) = self.parse(text) else { return Vec::new() };
+        if is_header(text) {
+            return Vec::new();
+        }
         let is_bound = |name: &str| self.spec.bindings.iter().any(|(bound, _)| bound == name);
         let is_column = |name: &str| self.definitions.name_table().column(name).is_some();
         let varies = |name: &&String| {
@@ -370,11 +376,16 @@ impl<'a> Finder<'a> {
                 skipped_to = skipped_to.max(call_end);
             }
             let is_taken = call_end <= skipped_to || self.definitions.names().any(|name| name == site.name);
-            if let Some(function) = WindowFunction::of_call(&site.name, call).filter(|_| !is_taken) {
+            if let Some(function) = WindowFunction::of_call(&site.name, call)
+                && !is_taken
+            {
                 let mut window = WindowCall::parse(call, function, &self.spec.bindings);
                 follows_over = function == WindowFunction::Over && window.is_ok();
-                let read = window.iter().flat_map(WindowCall::formulas).filter(|_| !formula.assigned().is_empty());
-                let read = Vec::from_iter(read.filter_map(|text| self.parse(text)));
+                let read: Vec<Formula> = if formula.assigned().is_empty() {
+                    Vec::new()
+                } else {
+                    window.iter().flat_map(WindowCall::formulas).filter_map(|text| self.parse(text)).collect()
+                };
                 if let Some(name) =
                     read.iter().flat_map(Formula::variables).find(|name| formula.assigned().contains(name))
                 {
@@ -498,7 +509,9 @@ impl<'a> Finder<'a> {
         }
         let has_windows = !windows.is_empty() || bound_windows(self.spec).next().is_some();
         let order = if of_order.totals.is_empty() && has_windows { order } else { Vec::new() };
-        needed.extend(of_order.named.iter().filter(|_| !order.is_empty()));
+        if !order.is_empty() {
+            needed.extend(of_order.named.iter());
+        }
         let mut lookups = self.spec.lookups.clone();
         let mut of_keys = self.reach_of_keys(lookups.values());
         if !of_keys.totals.is_empty() {
@@ -508,9 +521,10 @@ impl<'a> Finder<'a> {
         }
         needed.extend(of_keys.named);
         let job = JobSpec { lookups, ..self.job(totals, &needed, filters, order) };
-        Ok(Some(match job.reduces() {
-            true => EarlierPass::Totals(TotalsPass { job }),
-            false => EarlierPass::Windows(job, windows),
+        Ok(Some(if job.reduces() {
+            EarlierPass::Totals(TotalsPass { job })
+        } else {
+            EarlierPass::Windows(job, windows)
         }))
     }
 
@@ -557,7 +571,7 @@ impl<'a> Finder<'a> {
         Ok(())
     }
 
-    /// The job that computes `totals`, with the named formulas in `needed` and without lookups.
+    /// Returns the job that computes `totals`, with the named formulas in `needed` and without lookups.
     fn job(
         &self,
         totals: Vec<Aggregate>,
@@ -579,7 +593,7 @@ impl<'a> Finder<'a> {
         JobSpec {
             set: kept.map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect(),
             aggregates: totals,
-            unique: self.unique_keys().filter(|_| filters == AppliedFilters::ConditionAndUnique),
+            unique: if filters == AppliedFilters::ConditionAndUnique { self.unique_keys() } else { None },
             order_by,
             bindings: spec.bindings.clone(),
             null_types: spec.null_types.clone(),

@@ -49,10 +49,10 @@ impl WindowFunction {
 
     /// Returns the function that `call`, a call of `name`, computes in a scan. [`ROW_NUMBER`] needs no scan.
     pub(super) fn of_call(name: &str, call: &str) -> Option<Self> {
-        Self::named(name).filter(|_| !call.starts_with(ROW_NUMBER))
+        if call.starts_with(ROW_NUMBER) { None } else { Self::named(name) }
     }
 
-    /// Whether it is `rank` or `dense_rank`.
+    /// Returns whether the function is `rank` or `dense_rank`.
     pub fn is_rank(self) -> bool {
         matches!(self, Self::Rank | Self::DenseRank)
     }
@@ -74,15 +74,15 @@ pub(crate) fn has_window_call(spec: &JobSpec) -> bool {
 /// A call of a window function.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WindowCall {
-    /// As it is written.
+    /// The source text of the call.
     pub text: String,
-    /// What it computes.
+    /// The called function.
     pub function: WindowFunction,
     /// The offset of `lag` and `lead`, or else the length of the window, which ends at the current row.
     pub rows: usize,
     /// The aggregate of `over`.
     pub reduction: Option<Reduction>,
-    /// The formulas whose values it combines: none for those that count rows, and two for some aggregates.
+    /// The formulas whose values the call combines: none if it counts rows, and two for some aggregates.
     pub values: Vec<String>,
     /// The formulas of its group keys.
     pub keys: Vec<String>,
@@ -95,13 +95,13 @@ fn invalid(text: &str, problem: &str) -> CompileError {
 }
 
 impl WindowCall {
-    /// A call without arguments, whose window has all earlier rows.
+    /// Creates a call without arguments, whose window covers all earlier rows.
     pub fn new(text: &str, function: WindowFunction) -> Self {
         let (values, keys, order) = Default::default();
         Self { text: text.to_owned(), function, rows: usize::MAX, reduction: None, values, keys, order }
     }
 
-    /// The call that finds the first row for each value of `keys`.
+    /// Creates the call that finds the first row for each value of `keys`.
     pub(super) fn unique(keys: Vec<String>) -> Result<Self, CompileError> {
         Self::new(UNIQUE, WindowFunction::Unique).with_keys(keys)
     }
@@ -161,7 +161,7 @@ impl WindowCall {
     }
 
     fn with_keys(self, keys: Vec<String>) -> Result<Self, CompileError> {
-        // A number is no key. In SQL, the third argument of `lag` is its default.
+        // Reject constant keys. In SQL, the third argument of `lag` is its default value.
         if let Some(key) = keys.iter().find(|key| quipu_formula::parse_literal(key).is_ok()) {
             let problem = format!(
                 "the group key {key:.20} is a constant; name a column without quotes, or use coalesce(..) for a default"
@@ -171,17 +171,17 @@ impl WindowCall {
         Ok(Self { keys, ..self })
     }
 
-    /// All formulas that it reads.
+    /// Returns all formulas that the call reads.
     pub fn formulas(&self) -> impl Iterator<Item = &String> {
         self.values.iter().chain(&self.keys).chain(self.order.iter().map(|key| &key.column))
     }
 
-    /// Whether its values depend on the order of the rows, and it has no order of its own.
+    /// Returns whether the call depends on the row order and has no order of its own.
     pub(super) fn needs_order(&self) -> bool {
         self.order.is_empty() && matches!(self.reduction, None | Some(Reduction::First | Reduction::Last))
     }
 
-    /// The same call over rows in this order, if it [needs one](Self::needs_order).
+    /// Applies `order` to the call, if it [needs one](Self::needs_order).
     pub(super) fn ordered(self, order: &[SortKey]) -> Result<Self, CompileError> {
         if !self.needs_order() {
             return Ok(self);
@@ -198,7 +198,8 @@ impl WindowCall {
         Ok(Self { order: order.to_vec(), ..self })
     }
 
-    /// Returns the type of its values. `values` and `order` are the types of those formulas.
+    /// Returns the call's result type. `values` and `order` hold the types of the formulas in the fields of those
+    /// names.
     pub(super) fn value_type(&self, values: &[FormulaType], order: &[FormulaType]) -> Result<DataType, CompileError> {
         use ColumnType::{Boolean, Date, Decimal, Float, Int, String, Timestamp};
         use WindowFunction::{Mean, Sum, Unique};

@@ -24,7 +24,7 @@ pub use super::window_call::{WindowCall, WindowFunction};
 use crate::row_number::ROW_COLUMN;
 pub use crate::row_number::{ROW_NUMBER, reads_row_number};
 
-/// The partitions of a scan with group keys, and so the most slots that work on it.
+/// The number of partitions of a scan with group keys, which bounds the number of slots that work on it.
 const PARTITIONS: u64 = 32;
 const TEXT_BYTES_GUESS: usize = 256;
 const ARGUMENT: &str = "window argument ";
@@ -32,20 +32,21 @@ const ARGUMENT: &str = "window argument ";
 /// The calls whose arguments read no other window function, except those of earlier passes.
 #[derive(Debug)]
 pub struct WindowPass {
-    /// Its Arrow output has the row number, then a column for each distinct formula of the calls.
+    /// The program that computes the arguments. Its Arrow output has the row number, then a column for each distinct
+    /// formula of the calls.
     pub arguments: JobProgram,
-    /// In the order of their partitions.
+    /// The scans, in the order of their partitions.
     pub scans: Vec<WindowScan>,
 }
 
 /// The calls of a pass that have the same group keys, and read the rows in the same way.
 #[derive(Debug)]
 pub struct WindowScan {
-    /// The name of its lookup.
+    /// The name of the lookup that holds the scan's values.
     pub name: String,
-    /// The join of its values. The table has a schema, but no bytes.
+    /// The lookup that joins the values to the job. Its table has a schema, but no bytes.
     pub lookup: JobLookup,
-    /// The columns of the arguments that it reads: the row number, the values of each call, the keys, then the order.
+    /// The argument columns that the scan reads: the row number, the values of each call, the keys, then the order.
     pub columns: Vec<usize>,
     /// For each call, the indexes of its values in `columns`.
     pub values: Vec<Range<usize>>,
@@ -55,13 +56,13 @@ pub struct WindowScan {
     pub order: Vec<(usize, bool)>,
     /// The indexes in `columns` of decimals that are stored as text, because their places depend on the row.
     pub decimal_texts: Vec<usize>,
-    /// Its calls.
+    /// The calls that the scan computes.
     pub calls: Vec<WindowCall>,
     /// The types of the row number, and of the value of each call.
     pub types: SchemaRef,
-    /// Whether it reads the last row first, which turns `lead` into `lag`.
+    /// Whether the scan reads the last row first, which turns `lead` into `lag`.
     pub is_reversed: bool,
-    /// Its units in the scan stage. All rows of a group are in one.
+    /// The scan's partitions, which are the units of the scan stage. All rows of a group are in the same partition.
     pub partitions: Range<u64>,
 }
 
@@ -164,23 +165,23 @@ impl WindowPass {
         })
     }
 
-    /// The column types of the output of [`Self::arguments`].
+    /// Returns the column types of the output of [`Self::arguments`].
     pub fn argument_types(&self) -> SchemaRef {
         self.arguments.output_types().cloned().unwrap_or_else(|| Arc::new(Schema::empty()))
     }
 
-    /// The expected bytes of the values of one row.
+    /// Returns the expected size in bytes of one row's values.
     pub fn row_bytes(&self) -> u64 {
         let fields = self.scans.iter().flat_map(|scan| scan.types.fields());
         fields.map(|field| field.data_type().primitive_width().unwrap_or(TEXT_BYTES_GUESS) as u64).sum()
     }
 
-    /// The units of its scan stage.
+    /// Returns the number of partitions, which are the units of the scan stage.
     pub fn partitions(&self) -> u64 {
         self.scans.last().map_or(0, |scan| scan.partitions.end)
     }
 
-    /// Makes an error of [`Self::arguments`] name its call.
+    /// Rewrites an error of [`Self::arguments`] so that it names its call.
     pub fn name_call(&self, error: &mut RowError) {
         name_call(&mut error.message, &self.arguments.spec, self.scans.iter().flat_map(|scan| &scan.calls));
     }

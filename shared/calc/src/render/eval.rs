@@ -1,4 +1,4 @@
-//! Results of `eval`: one JSON object a formula, and what is made from it.
+//! The results of `eval`: one JSON object per formula, and the other formats that are derived from it.
 
 use quipu_formula::FormulaError;
 use quipu_kernel::calendar::{parse_date, parse_timestamp};
@@ -72,7 +72,7 @@ impl ValueType {
         }
     }
 
-    /// The type as evalexpr's `typeof` says it.
+    /// Returns the type's name, as evalexpr's `typeof` reports it.
     pub fn name(self) -> &'static str {
         match self {
             Self::Int => "int",
@@ -91,21 +91,21 @@ impl ValueType {
 /// A line of `eval`'s results, read back.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EvalOutcome {
-    /// Which formula, from 0.
+    /// The index of the formula, from 0.
     pub index: u64,
-    /// Its value or failure.
+    /// The formula's value or failure.
     #[serde(flatten)]
     pub result: EvalResult,
 }
 
 impl EvalOutcome {
-    /// The outcome of formula `index`.
+    /// Creates the outcome of formula `index`.
     pub fn new(index: u64, result: Result<Scalar, EvalFailure>) -> Self {
         let result = match result {
             Ok(value) => {
                 let mut json = Vec::new();
                 write_json(&mut json, &value);
-                // Whatever is written can be read back.
+                // `write_json` always writes valid JSON.
                 EvalResult::Value {
                     ty: ValueType::of(&value),
                     value: serde_json::from_slice(&json).unwrap_or_default(),
@@ -116,8 +116,8 @@ impl EvalOutcome {
         Self { index, result }
     }
 
-    /// The value, or why there is none; nothing where the value does not fit its type. A text of `NaN` or `inf` within a
-    /// tuple is taken for the float, which is written as the same text.
+    /// Returns the value or the failure, or `None` if the value does not match its type. Within a tuple, the text `NaN`
+    /// or `inf` is read as a float, because both are written the same way.
     pub fn into_result(self) -> Option<Result<Scalar, EvalFailure>> {
         match self.result {
             EvalResult::Value { ty, value } => scalar_of(ty, &value).map(Ok),
@@ -130,7 +130,7 @@ impl EvalOutcome {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum EvalResult {
-    /// It has a value.
+    /// The formula has a value.
     Value {
         /// The value's type.
         #[serde(rename = "type")]
@@ -138,9 +138,9 @@ pub enum EvalResult {
         /// The value as JSON.
         value: Value,
     },
-    /// It has none.
+    /// The formula failed.
     Failed {
-        /// Why.
+        /// The reason for the failure.
         error: EvalFailure,
     },
 }
@@ -152,7 +152,7 @@ pub fn write_eval_line(out: &mut Vec<u8>, index: u64, result: &Result<Scalar, Ev
     out.push(b'\n');
 }
 
-/// Writes what such a line holds.
+/// Writes the JSON object of [`write_eval_line`], without the line end.
 pub fn write_eval_object(out: &mut Vec<u8>, index: u64, result: &Result<Scalar, EvalFailure>) {
     out.extend_from_slice(b"{\"index\":");
     out.extend_from_slice(itoa::Buffer::new().format(index).as_bytes());
@@ -183,7 +183,7 @@ pub fn write_typed_value(out: &mut Vec<u8>, value: &Scalar) {
     write_json(out, value);
 }
 
-/// The value that a line holds; `None` where the line does not fit its own type.
+/// Converts the JSON value of a line. Returns `None` if it does not match `ty`.
 fn scalar_of(ty: ValueType, value: &Value) -> Option<Scalar> {
     match ty {
         ValueType::Int => value.as_i64().map(Scalar::Int),
@@ -205,7 +205,7 @@ fn float_of(value: &Value) -> Option<f64> {
     }
 }
 
-/// A tuple's element, whose type JSON tells but for one thing: a text of `NaN` or `inf` is taken for the float.
+/// Converts a tuple's element by its JSON type. The ambiguous texts `NaN` and `inf` are read as floats.
 fn element_of(value: &Value) -> Scalar {
     match value {
         Value::Null | Value::Object(_) => Scalar::Empty,
@@ -220,7 +220,7 @@ fn element_of(value: &Value) -> Scalar {
     }
 }
 
-/// The value for a person, without a line end; empty for a formula that failed.
+/// Returns the value as human-readable text without a line end, or an empty string for a failed formula.
 pub fn plain_of(outcome: &EvalOutcome) -> String {
     let EvalResult::Value { ty, value } = &outcome.result else { return String::new() };
     let Some(scalar) = scalar_of(*ty, value) else { return value.to_string() };
@@ -229,10 +229,10 @@ pub fn plain_of(outcome: &EvalOutcome) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// First line of results as CSV.
+/// The header line of results as CSV.
 pub const EVAL_CSV_HEADER: &str = "index,type,value,code,message\n";
 
-/// The outcome as a CSV record, with its line end: index, type, value, and code and message of a failure.
+/// Returns the outcome as a CSV record with a line end: index, type, value, error code and error message.
 pub fn csv_of(outcome: &EvalOutcome) -> String {
     let mut out = outcome.index.to_string().into_bytes();
     out.push(b',');
@@ -257,7 +257,7 @@ pub fn csv_of(outcome: &EvalOutcome) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// The outcomes as a table for a terminal, with a heading; control characters in texts are escaped.
+/// Returns the outcomes as a terminal table with a heading. Control characters are escaped.
 pub fn table_of(outcomes: &[EvalOutcome]) -> String {
     let heading = "index";
     let digits = outcomes.iter().map(|outcome| outcome.index.to_string().len()).max().unwrap_or(0).max(heading.len());
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outcome_that_was_read_is_written_as_before() {
+    fn outcome_round_trips_through_json() {
         let tuple =
             vec![Scalar::Int(-1), Scalar::Float(2.0), Scalar::String("NaN".into()), Scalar::Tuple(vec![Scalar::Empty])];
         let values = [
@@ -365,7 +365,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn floats_that_were_read_have_the_same_bits(bits in any::<u64>()) {
+        fn floats_round_trip_bit_identically(bits in any::<u64>()) {
             let float = f64::from_bits(bits);
             if let Some(Ok(Scalar::Float(read))) = outcome(Ok(Scalar::Float(float))).into_result() {
                 prop_assert_eq!(read.to_bits(), if float.is_nan() { f64::NAN.to_bits() } else { bits });
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_are_made_from_the_line_alone() {
+    fn text_formats_derive_from_json_line() {
         let tuple = Scalar::Tuple(vec![
             Scalar::Int(1),
             Scalar::Float(2.0),
@@ -408,14 +408,14 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_contradict_themselves_are_shown_as_json() {
+    fn mistyped_value_is_shown_as_json() {
         let outcome: EvalOutcome = serde_json::from_str(r#"{"index":0,"type":"int","value":"x"}"#).unwrap();
         assert_eq!(plain_of(&outcome), "\"x\"");
         assert_eq!(csv_of(&outcome), "0,int,\"\"\"x\"\"\",,\n");
     }
 
     #[test]
-    fn tables_line_up_and_escape_controls() {
+    fn table_escapes_control_characters() {
         let outcomes = [
             outcome(Ok(Scalar::String("a\x1b[1m\nb".into()))),
             outcome(Err(failure(Some(1), Some(3)))),
@@ -429,7 +429,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn floats_and_ints_keep_every_bit(int in any::<i64>(), float in any::<f64>()) {
+        fn plain_numbers_keep_every_bit(int in any::<i64>(), float in any::<f64>()) {
             prop_assert_eq!(plain_of(&outcome(Ok(Scalar::Int(int)))), int.to_string());
             let plain: f64 = plain_of(&outcome(Ok(Scalar::Float(float)))).parse().unwrap();
             prop_assert_eq!(plain.is_nan(), float.is_nan());
@@ -437,7 +437,7 @@ mod tests {
         }
 
         #[test]
-        fn texts_survive(text in any::<String>()) {
+        fn plain_text_round_trips(text in any::<String>()) {
             prop_assert_eq!(plain_of(&outcome(Ok(Scalar::String(text.clone())))), text);
         }
     }

@@ -14,7 +14,7 @@ use quipu_spec::lookup::{JobLookup, LookupJoin, LookupTable};
 use std::collections::HashSet;
 
 impl CellGraph<'_> {
-    /// Adds a node for each call. False where nothing more can be said of the formulas.
+    /// Adds a node for each call. Returns false if an error prevents further analysis.
     pub(super) fn add_calls(&mut self) -> bool {
         let job = self.job_of_all_formulas();
         if let Err(error) = check_nesting(&job, self.limits) {
@@ -88,7 +88,7 @@ impl CellGraph<'_> {
         }
     }
 
-    /// Gives a `unique` without keys the columns of the rows, so that every pass drops the same rows.
+    /// Expands a `unique` without keys to all columns of the rows, so that every pass drops the same rows.
     fn complete_unique(&mut self, job: &JobSpec) {
         let book = self.book;
         let Some(place) = self.by_name.get(UNIQUE).copied() else { return };
@@ -107,7 +107,7 @@ impl CellGraph<'_> {
         node.texts = names.into_iter().map(|name| BookText { text: formula_of(name), at: node.at.clone() }).collect();
     }
 
-    /// Lets the window functions that depend on an order read `order_by`, except those that it reads itself.
+    /// Makes order-dependent window functions depend on `order_by`, except those that `order_by` itself reads.
     pub(super) fn order_windows(&mut self) {
         let Some(order) = self.by_name.get(ORDER).copied() else { return };
         let (mut is_read, mut open) = (vec![false; self.nodes.len()], vec![order]);
@@ -123,7 +123,7 @@ impl CellGraph<'_> {
         }
     }
 
-    /// Finds the type of a node that is a call, once its arguments have theirs.
+    /// Infers the type of a call node, after the types of its arguments are known.
     pub(super) fn check_call(&mut self, place: usize) {
         let node = &self.nodes[place];
         let Some(call) = &node.call else { return };

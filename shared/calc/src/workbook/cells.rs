@@ -15,10 +15,10 @@ use serde::Serialize;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Unknown names that are told of one formula, and the names among which the nearest is looked for.
+/// The maximum number of errors reported per formula. `CANDIDATES_MAX` bounds the search for a similar name.
 pub(super) const UNKNOWN_MAX: usize = 4;
 const CANDIDATES_MAX: usize = 1_000;
-/// Cells of a circle that its error names.
+/// The maximum number of cells that the error for a cycle lists.
 const CIRCLE_SHOWN_MAX: usize = 10;
 /// The name of the condition's cell, which no formula can write.
 pub(super) const WHERE: &str = "(where)";
@@ -85,34 +85,34 @@ quipu_spec::named!(BookCellKind {
 pub(super) struct CellNode<'b> {
     pub(super) cell: BookCell,
     pub(super) at: BookSpan,
-    /// The lookup or group that it belongs to.
+    /// The lookup or group that the cell belongs to.
     pub(super) owner: &'b str,
     /// Set for a value of a group, unless it is invalid.
     pub(super) value: Option<BookValue<'b>>,
     /// Set for a total or a window function.
     pub(super) call: Option<PassCall>,
-    /// Set for a call within a formula: the first cell that has it. Such a node is not among the cells of the plan.
+    /// For a call within a formula, the first cell that contains it. Such a node is not among the cells of the plan.
     pub(super) caller: Option<usize>,
     /// The formulas that are evaluated for each row.
     pub(super) texts: Vec<BookText>,
     formulas: Vec<Formula>,
-    /// What it counts toward the limit on the nodes of all passes.
+    /// The cell's contribution to the limit on the formula nodes of all passes.
     pub(super) size: usize,
     /// The type of each formula.
     pub(super) types: Vec<Option<ColumnType>>,
-    /// The cells that it reads in each row.
+    /// The cells that this cell reads in each row.
     pub(super) reads: Vec<usize>,
-    /// The values of its own group that a formula over aggregates reads. One pass makes them all.
+    /// The values of the same group that a formula over aggregates reads. One pass computes them all.
     pub(super) siblings: Vec<usize>,
-    /// The length of its longest chain of siblings.
+    /// The length of the cell's longest chain of siblings.
     pub(super) level: usize,
-    /// Reductions, one reading the other, that must have ended before it has a value.
+    /// The length of the longest chain of reductions that must finish before the cell has a value.
     pub(super) depth: usize,
-    /// Whether it is sound and yet has no one type, so that no formula can read it.
+    /// Whether the cell is valid but has no single type, so that no formula can read it.
     pub(super) is_untyped: bool,
 }
 
-/// The nodes that a variable counts as.
+/// Returns the number of formula nodes that a variable's value counts as.
 fn nodes_of(value: &Scalar) -> usize {
     match value {
         Scalar::String(text) => text.len() / size_of::<Scalar>(),
@@ -127,26 +127,26 @@ pub(super) struct CellGraph<'b> {
     pub(super) limits: &'b FormulaLimits,
     pub(super) nodes: Vec<CellNode<'b>>,
     pub(super) by_name: HashMap<String, usize>,
-    /// Each cell behind those that it reads.
+    /// The cells in topological order, each after those that it reads.
     pub(super) order: Vec<usize>,
     pub(super) errors: Vec<BookError>,
     /// The context of formulas over aggregates.
     pub(super) result_definitions: Arc<Definitions>,
-    /// The nodes of all formulas that have been parsed.
+    /// The total number of nodes in the formulas parsed so far.
     pub(super) size: usize,
 }
 
-/// The name of the cell that has the keys of a group.
+/// Returns the name of the cell that holds the keys of a group.
 pub(super) fn keys_name(group: &str) -> String {
     format!("(group {group})")
 }
 
-/// The name of the cell that has what `having` and `sort` of a result read.
+/// Returns the name of the cell that holds the dependencies of a result's `having` and `sort`.
 pub(super) fn edits_name(result: &str) -> String {
     format!("(output {result})")
 }
 
-/// The name by which formulas read a value of a group.
+/// Returns the name by which formulas read a value of a group.
 pub(super) fn value_name(group: &str, value: &str) -> String {
     if group == REDUCE { value.to_owned() } else { format!("{group}.{value}") }
 }
@@ -220,8 +220,10 @@ impl<'b> CellGraph<'b> {
         for column in schema.iter().flat_map(|schema| &schema.columns) {
             self.add(&column.variable, BookCellKind::Input, &book.input.at, &[]).cell.ty = Some(column.ty);
         }
-        for (name, ty) in book.input.options.types.iter().filter(|_| schema.is_none()) {
-            self.add(name, BookCellKind::Input, &book.input.at, &[]).cell.ty = Some(*ty);
+        if schema.is_none() {
+            for (name, ty) in &book.input.options.types {
+                self.add(name, BookCellKind::Input, &book.input.at, &[]).cell.ty = Some(*ty);
+            }
         }
         for (name, (at, value)) in &book.variables {
             self.add(name, BookCellKind::Var, at, &[]).cell.ty = value.column_type();
@@ -312,7 +314,7 @@ impl<'b> CellGraph<'b> {
         table
     }
 
-    /// Parses all formulas and finds what they read. False where nothing more can be said of them.
+    /// Parses all formulas and finds their dependencies. Returns false if an error prevents further analysis.
     fn parse(&mut self) -> bool {
         let book = self.book;
         let definitions = Definitions::of_policy(&book.symbols, self.limits, &[]);
@@ -324,7 +326,7 @@ impl<'b> CellGraph<'b> {
             for text in std::mem::take(&mut self.nodes[place].texts) {
                 let is_row_formula =
                     matches!(self.nodes[place].cell.kind, BookCellKind::Let | BookCellKind::Set | BookCellKind::Where);
-                let header = definitions.name_table().column_named(&text.text).filter(|_| !is_row_formula);
+                let header = if is_row_formula { None } else { definitions.name_table().column_named(&text.text) };
                 let source = header.map_or(&text.text, |column| &column.variable);
                 match Formula::parse_with(source, self.limits, &definitions) {
                     Ok(formula) => {
@@ -355,7 +357,7 @@ impl<'b> CellGraph<'b> {
         true
     }
 
-    /// Whether formulas of so many nodes are within the limit on a whole program.
+    /// Returns whether `size` nodes are within the limit on a whole program, and records an error if not.
     pub(super) fn fits(&mut self, size: usize, at: &BookSpan) -> bool {
         let max = self.limits.effective().job_nodes_max;
         if size > max {
@@ -366,12 +368,12 @@ impl<'b> CellGraph<'b> {
         size <= max
     }
 
-    /// Orders the cells depth first, and names each circle that is met on the way.
+    /// Sorts the cells topologically by depth-first search, and reports each cycle that it finds.
     fn sort(&mut self) {
         let mut is_seen = vec![false; self.nodes.len()];
         let mut on_path: Vec<Option<usize>> = vec![None; self.nodes.len()];
         for root in 0..self.nodes.len() {
-            // Cells, each with how many of its reads have been followed.
+            // The current path: each cell with the number of its dependencies that have been visited.
             let mut path = Vec::from_iter((!is_seen[root]).then_some((root, 0)));
             while let Some((place, followed)) = path.pop() {
                 (is_seen[place], on_path[place]) = (true, Some(path.len()));
@@ -398,7 +400,7 @@ impl<'b> CellGraph<'b> {
         self.refuse(&self.nodes[circle[0].0].at.clone(), Code::FormulaCycle, message);
     }
 
-    /// Checks a cell behind those that it reads.
+    /// Checks a cell whose dependencies are already checked.
     fn check(&mut self, place: usize) {
         if self.errors.len() >= ERRORS_MAX {
             return;
@@ -425,7 +427,7 @@ impl<'b> CellGraph<'b> {
         }
     }
 
-    /// The cells that a node reads, itself or through its calls.
+    /// Returns the names of the cells that a node reads, directly or through its calls.
     fn names_read_by(&self, node: &CellNode<'b>) -> Vec<String> {
         let (mut names, mut seen) = (Vec::new(), HashSet::new());
         for read in node.reads.iter().chain(&node.siblings).map(|read| &self.nodes[*read]) {
@@ -444,7 +446,8 @@ impl<'b> CellGraph<'b> {
         let node = &self.nodes[place];
         let (owner, at, join) = (node.owner, node.at.clone(), &self.book.lookups[node.owner].join);
         let types: Vec<ColumnType> = node.types.iter().flatten().copied().collect();
-        if let Some(schema) = self.schemas.lookups.get(owner).filter(|_| types.len() == join.compared().count())
+        if let Some(schema) = self.schemas.lookups.get(owner)
+            && types.len() == join.compared().count()
             && let Ok(columns) = JoinColumns::new(schema, join)
             && let Err(error) = check_keys(join, &columns.compared_types(schema), &types)
         {
@@ -459,7 +462,7 @@ impl<'b> CellGraph<'b> {
         self.schemas.input.is_none() || self.book.is_partial || is_unopened
     }
 
-    /// The type of a formula of a cell; none where it is wrong, or reads something whose type is not known.
+    /// Checks a formula of a cell and returns its type, or `None` if it is invalid or reads a value of unknown type.
     fn check_formula(&mut self, place: usize, at: usize) -> Option<ColumnType> {
         let (formula, text) = (self.nodes[place].formulas[at].clone(), self.nodes[place].texts[at].clone());
         let (mut columns, mut bindings, mut unsure) = (Vec::new(), Vec::new(), Vec::new());
@@ -502,7 +505,7 @@ impl<'b> CellGraph<'b> {
             None if is_by_group => plan.aggregated_type(),
             None => form.result_type,
         };
-        // A name alone, as most keys are, computes nothing.
+        // A bare name, like most keys, costs nothing to compute.
         if !self.by_name.contains_key(text.text.trim()) {
             self.nodes[place].cell.cost_ns += form.cost_ns;
         }

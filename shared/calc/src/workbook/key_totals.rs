@@ -1,7 +1,8 @@
 //! Keeps the keys of a group identical in the pass that makes it and in those that look it up.
 //!
-//! A total in such a key could differ between passes: `exact` applies only to those that reduce, and `on_error = "skip"` drops
-//! a row from all totals that are computed together. So the first pass that is read computes it for all later ones.
+//! A total in such a key could differ between passes: `exact` applies only to passes that reduce, and
+//! `on_error = "skip"` drops a row from all totals that are computed together. The first pass that is read therefore
+//! computes the total for all later ones.
 
 use super::BookPass;
 use super::cells::{CellGraph, keys_name};
@@ -11,7 +12,7 @@ use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, JobSpec, OnError, Scalar};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The totals in the keys of groups that one run of a workbook has computed. A null has its type.
+/// The totals in group keys that one run of a workbook has computed. A null total is stored with its type.
 #[derive(Debug, Default)]
 pub struct KeyTotals(BTreeMap<String, (Scalar, Option<ColumnType>)>);
 
@@ -23,7 +24,7 @@ impl KeyTotals {
         }
     }
 
-    /// Takes the totals of `pass` from its job, in which all are bound.
+    /// Records the totals of `pass` from its job, in which they are all bound.
     pub fn remember(&mut self, pass: &BookPass, spec: &JobSpec) {
         for (name, value) in spec.bindings.iter().filter(|(name, _)| pass.key_totals.contains(name)) {
             self.0.insert(name.clone(), (value.clone(), spec.null_types.get(name).copied()));
@@ -32,8 +33,8 @@ impl KeyTotals {
 }
 
 impl CellGraph<'_> {
-    /// Returns the totals that the keys of groups read, where one of `drafts` looks those groups up. Returns `None`, with an
-    /// error, if such a key has a window function whose values could differ between passes.
+    /// Returns the totals that are read by the keys of groups that any of `drafts` looks up. Records an error and
+    /// returns `None` if such a key has a window function whose values could differ between passes.
     pub(super) fn totals_in_keys<'d>(
         &mut self,
         drafts: impl Iterator<Item = &'d PassDraft>,

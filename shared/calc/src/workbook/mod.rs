@@ -1,8 +1,8 @@
-//! Workbooks: formulas, lookups and reductions that name each other, as a file of TOML.
+//! Workbooks: TOML files of formulas, lookups and reductions that refer to each other.
 //!
-//! Reading order: [`Workbook::read`] (the text, with the position of everything in it), [`Workbook::plan`] (cells, their order
-//! and their types; then the passes over the table), [`BookPass`] (each pass is a query, and what it has reduced is a lookup of
-//! later ones). Nothing here opens a file or runs a job.
+//! Start with [`Workbook::read`], which parses the text and records the span of each item. [`Workbook::plan`] orders
+//! and types the cells, and then plans the passes over the table. Each [`BookPass`] is a query, whose aggregates later
+//! passes read as a lookup. Nothing here opens a file or runs a job.
 
 mod calls;
 mod cells;
@@ -34,10 +34,10 @@ use std::ops::Range;
 pub const ROWS: &str = "rows";
 /// The name of the result that has the values of `[reduce]`.
 pub const REDUCE: &str = "reduce";
-/// Errors that are told together: nobody would read more.
+/// The maximum number of errors that are reported together. A longer list would not be read.
 const ERRORS_MAX: usize = 100;
 
-/// What a workbook says, with the files that it includes. All paths are relative to its folder.
+/// A parsed workbook, merged with the files that it includes. All paths are relative to its directory.
 #[derive(Clone, Debug, Default)]
 pub struct Workbook {
     /// `[input]`.
@@ -48,7 +48,7 @@ pub struct Workbook {
     pub outputs: BTreeMap<String, BookText>,
     /// `[test.NAME]`.
     pub tests: BTreeMap<String, BookTest>,
-    /// What its formulas may name, with the functions of `define`.
+    /// The names that formulas may use, including the functions of `define`.
     symbols: SymbolPolicy,
     variables: BTreeMap<String, (BookSpan, Scalar)>,
     lets: BTreeMap<String, BookText>,
@@ -56,7 +56,7 @@ pub struct Workbook {
     condition: Option<BookText>,
     unique: Option<(BookSpan, Vec<BookText>)>,
     order_by: Vec<BookSortKey>,
-    /// By the name of the result.
+    /// The edits of each result, by its name.
     edits: BTreeMap<String, BookEdits>,
     /// `[group.NAME]`, and `[reduce]` as a group without keys.
     groups: BTreeMap<String, BookGroup>,
@@ -67,11 +67,11 @@ pub struct Workbook {
     /// Name and text of each file, the workbook's own first.
     files: Vec<(String, String)>,
     errors: Vec<BookError>,
-    /// Whether a file is missing or no TOML, so that unknown names say nothing.
+    /// Whether a file is missing or is not valid TOML. Unknown names are then not reported.
     is_partial: bool,
 }
 
-/// Bytes of one of the files of a workbook.
+/// A byte range in one of the files of a workbook.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BookSpan {
     file: usize,
@@ -81,31 +81,31 @@ pub struct BookSpan {
 /// A string of a workbook.
 #[derive(Clone, Debug, Default)]
 pub struct BookText {
-    /// Its value.
+    /// The string's value.
     pub text: String,
-    /// Where it stands.
+    /// The span of the string in the source.
     pub at: BookSpan,
 }
 
 /// A table that a workbook reads.
 #[derive(Clone, Debug, Default)]
 pub struct BookTable {
-    /// Its files.
+    /// The paths of the table's files.
     pub paths: Vec<String>,
-    /// Its column types and dialect. The paths in it are not used.
+    /// The column types and the dialect. Its own paths are unused.
     pub options: TableSource,
-    /// Where it is described.
+    /// The span of the table's definition.
     pub at: BookSpan,
 }
 
 /// A lookup of a workbook.
 #[derive(Clone, Debug, Default)]
 pub struct BookLookup {
-    /// Its table.
+    /// The lookup's table.
     pub table: BookTable,
-    /// How a row of it is found.
+    /// The join that finds the matching row.
     pub join: LookupJoin,
-    /// The formulas of the join, with their places.
+    /// The key formulas of the join, with their spans.
     keys: Vec<BookText>,
 }
 
@@ -139,27 +139,27 @@ struct BookEdits {
     at: BookSpan,
 }
 
-/// A few rows, and what the workbook must make of them. Tables are CSV.
+/// A test case: input rows, and the results that the workbook must produce. Tables are CSV.
 #[derive(Clone, Debug, Default)]
 pub struct BookTest {
-    /// In place of the input.
+    /// The table that replaces the input.
     pub input: String,
-    /// In place of the files of lookups, by name.
+    /// The tables that replace the files of lookups, by name.
     pub lookups: BTreeMap<String, String>,
-    /// In place of the defaults of variables.
+    /// The values that replace the defaults of variables.
     pub variables: Vec<(String, Scalar)>,
-    /// By the name of a result: some or all of its columns.
+    /// The expected table for each result, with some or all of its columns.
     pub expected: BTreeMap<String, BookText>,
-    /// By how much a float may differ from the expected one, as a part of that.
+    /// The relative tolerance for comparing a float with its expected value.
     pub tolerance: f64,
 }
 
-/// The columns of a workbook's tables. Names that a table may have whose schema is not here are taken on trust.
+/// The schemas of a workbook's tables. If a schema is missing, any name that could be one of its columns is accepted.
 #[derive(Clone, Debug, Default)]
 pub struct BookSchemas {
-    /// Of the input.
+    /// The schema of the input.
     pub input: Option<TableSchema>,
-    /// Of lookups by name.
+    /// The schemas of the lookups, by name.
     pub lookups: BTreeMap<String, TableSchema>,
 }
 
@@ -195,25 +195,25 @@ impl BookSchemas {
 }
 
 impl BookTable {
-    /// The types as `--types` takes them.
+    /// Returns the column types in the syntax of `--types`.
     pub fn types_text(&self) -> String {
         self.options.types.iter().map(|(name, ty)| format!("{name}={}", ty.name())).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns whether it has options other than column types.
+    /// Returns whether the table has options other than column types.
     pub fn has_dialect(&self) -> bool {
         TableSource { types: Vec::new(), ..self.options.clone() } != TableSource::default()
     }
 }
 
 impl Workbook {
-    /// Its input, and the table of each lookup with that one's name.
+    /// Returns the input table, and each lookup's table with the lookup's name.
     pub fn tables(&self) -> Vec<(Option<String>, BookTable)> {
         let lookups = self.lookups.iter().map(|(name, lookup)| (Some(name.clone()), lookup.table.clone()));
         [(None, self.input.clone())].into_iter().chain(lookups).collect()
     }
 
-    /// Gives a variable of `[vars]` another value, of the type of its default.
+    /// Overrides a variable of `[vars]`. The value must convert to the type of the default.
     ///
     /// # Errors
     /// There is no such variable, or the value has another type.
@@ -231,14 +231,15 @@ impl Workbook {
         Ok(())
     }
 
-    /// Lets `complete` add the functions that its formulas call, and narrow what they may.
+    /// Calls `complete` with the symbol policy and the formulas, so that it can add the functions that they call and
+    /// restrict the policy.
     pub fn complete(&mut self, complete: impl FnOnce(&mut SymbolPolicy, std::vec::IntoIter<&str>)) {
         let mut symbols = std::mem::take(&mut self.symbols);
         complete(&mut symbols, self.formulas().collect::<Vec<_>>().into_iter());
         self.symbols = symbols;
     }
 
-    /// The text of each formula, reduction and selected column.
+    /// Returns the text of each formula, reduction and selected column.
     pub fn formulas(&self) -> impl Iterator<Item = &str> {
         let keys = self.lookups.values().flat_map(|lookup| &lookup.keys);
         let groups = self.groups.values();
@@ -250,7 +251,7 @@ impl Workbook {
         all.map(|formula| formula.text.as_str()).chain(sorted.map(|own| own.key.column.as_str()))
     }
 
-    /// The text of each key of its groups and of `unique`, and of each equal key of its lookups.
+    /// Returns the text of each key of the groups and of `unique`, and of each equality key of the lookups.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         let matched = self.lookups.values().flat_map(|lookup| &lookup.join.keys).map(|key| key.on.as_str());
         let grouped = self.groups.values().flat_map(|group| &group.by);
@@ -264,7 +265,7 @@ impl Workbook {
         self.select.is_empty() && self.unique.as_ref().is_some_and(|(_, keys)| keys.is_empty())
     }
 
-    /// The columns and formulas that its results are sorted by, under their names before `rename`.
+    /// Returns the columns and formulas that the results are sorted by, under their names before `rename`.
     pub fn sort_keys(&self) -> Vec<&str> {
         let mut keys = Vec::from_iter(self.order_by.iter().map(|own| own.key.column.as_str()));
         for edits in self.edits.values() {
@@ -293,7 +294,8 @@ impl Workbook {
         book
     }
 
-    /// The names of its results, the main one first: rows where it computes or selects columns, `[reduce]`, groups.
+    /// Returns the names of the results, the main one first: `rows` if the workbook computes or selects columns, then
+    /// `[reduce]`, then the groups.
     pub fn results(&self) -> Vec<String> {
         let has_columns = !(self.set.is_empty() && self.select.is_empty());
         let has_rows = has_columns || self.edits.contains_key(ROWS) || self.groups.is_empty();
@@ -302,22 +304,24 @@ impl Workbook {
         names
     }
 
-    /// The results that are made where none is asked for: those of `[output]`, or else the main one.
+    /// Returns the results to compute if none is requested: those of `[output]`, or else the main one.
     pub fn default_results(&self) -> Vec<String> {
-        match self.outputs.is_empty() {
-            true => self.results().into_iter().take(1).collect(),
-            false => self.outputs.keys().cloned().collect(),
+        if self.outputs.is_empty() {
+            self.results().into_iter().take(1).collect()
+        } else {
+            self.outputs.keys().cloned().collect()
         }
     }
 
-    /// Notes an error that its caller has found, such as a table that can't be opened. The plan has it among its own.
+    /// Records an error that the caller found, such as a table that can't be opened. The plan reports it with its own
+    /// errors.
     pub fn refuse(&mut self, at: &BookSpan, code: Code, message: impl Into<String>) {
         if self.errors.len() < ERRORS_MAX {
             self.errors.push(self.error(at, code, message));
         }
     }
 
-    /// An error at a place.
+    /// Creates an error at the span `at`.
     pub fn error(&self, at: &BookSpan, code: Code, message: impl Into<String>) -> BookError {
         let (file, text) = self.files.get(at.file).map_or(("", ""), |(name, text)| (&**name, &**text));
         let before = &text[..text.floor_char_boundary(at.bytes.start)];
@@ -327,14 +331,14 @@ impl Workbook {
         BookError { file: file.to_owned(), line, column, code: code.into(), message: message.into(), bytes }
     }
 
-    /// The position of `part` within a string; that of the whole string where this has escapes.
+    /// Returns the span of `part` within `string`, or that of the whole string if escapes prevent a match.
     fn span_within(&self, string: &BookText, part: &str) -> BookSpan {
         let BookSpan { file, bytes } = string.at.clone();
         let found = self.files[file].1.get(bytes.clone()).and_then(|written| written.find(part));
         BookSpan { file, bytes: found.map(|at| bytes.start + at).map_or(bytes, |start| start..start + part.len()) }
     }
 
-    /// The place of a formula's error in the file; that of its whole string where this has escapes.
+    /// Returns the span of a formula's error in the file, or that of the whole string if escapes prevent a match.
     fn span_of(&self, formula: &BookText, error: &FormulaError) -> BookSpan {
         let BookSpan { file, bytes } = formula.at.clone();
         let written = self.files[file].1.get(bytes.clone()).unwrap_or_default();

@@ -14,7 +14,8 @@ use quipu_spec::lookup::LookupTable;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The jobs of all passes may take so many times the bytes of a workbook: each has its own functions and schemas.
+/// The maximum total size of the jobs of all passes, as a multiple of the limit on a workbook's size. Each job repeats
+/// its functions and schemas.
 const JOBS_FACTOR: usize = 32;
 
 /// The plan of a workbook.
@@ -47,30 +48,31 @@ pub struct BookPass {
     pub after: Vec<usize>,
     /// Estimated nanoseconds per row of its formulas, with shared subexpressions counted once.
     pub cost_ns: f64,
-    /// The columns of its output as a table, where it reduces.
+    /// The schema of the pass's output as a table, if the pass reduces.
     #[serde(skip)]
     pub schema: TableSchema,
-    /// The most rows or groups of its result. Its job limits only groups.
+    /// The maximum number of rows or groups in the result. The pass's job limits only groups.
     #[serde(skip)]
     pub limit: Option<u64>,
-    /// The bytes of its job as JSON.
+    /// The size in bytes of the pass's job as JSON.
     #[serde(skip)]
     pub spec_bytes: usize,
-    /// The texts of its totals that the keys of groups read, where a pass looks those groups up.
+    /// The texts of the pass's totals that are read by the keys of groups that some pass looks up.
     #[serde(skip)]
     pub(super) key_totals: Vec<String>,
-    /// Its job, without the bytes of tables.
+    /// The pass's job, without the bytes of tables.
     #[serde(skip)]
     pub(super) spec: JobSpec,
 }
 
 impl BookPass {
-    /// The name of its output among the lookups of later passes.
+    /// Returns the name by which later passes look up this pass's output.
     pub fn lookup_name(&self) -> String {
         format!("{PASS_PREFIX}{}", self.number)
     }
 
-    /// Its job, with rows as JSON lines unless it was told otherwise. `tables` has the workbook's lookups and the outputs of earlier passes, by name.
+    /// Returns the job of the pass. Its rows are JSON lines unless [`Self::render_rows`] chose another format. `tables`
+    /// has the workbook's lookups and the outputs of earlier passes, by name.
     pub fn job(&self, table: &TableInput, tables: &BTreeMap<String, LookupTable>) -> JobSpec {
         let mut spec = self.spec.clone();
         if let JobKind::Map { input, .. } = &mut spec.kind {
@@ -84,14 +86,14 @@ impl BookPass {
         spec
     }
 
-    /// Has the rows rendered in this form, if this is the pass that makes them.
+    /// Sets the output format, if this pass produces the rows.
     pub fn render_rows(&mut self, format: RowFormat) {
         if self.result == ROWS {
             self.spec.format = format;
         }
     }
 
-    /// A job that copies its output, which is at `input`, for whoever wants that in another form.
+    /// Returns a job that copies this pass's output from `input`, in order to convert it to another format.
     pub fn copy_job(&self, input: TableInput) -> JobSpec {
         let (name, schema) = (self.result.clone(), self.schema.clone());
         let select = schema.columns.iter().map(|column| column.variable.clone()).collect();
@@ -99,10 +101,10 @@ impl BookPass {
         JobSpec { select, name: self.spec.name.clone(), ..JobSpec::new(kind) }
     }
 
-    /// The output of its job as JSON lines: the values of `[reduce]` are one row.
+    /// Converts the output of the pass's job to JSON lines. The values of `[reduce]` become one row.
     ///
     /// # Errors
-    /// The output is not that of this pass.
+    /// `output` is not the output of this pass.
     pub fn rows_of(&self, output: Vec<u8>) -> Result<Vec<u8>, serde_json::Error> {
         if self.result != REDUCE {
             return Ok(output);
@@ -117,7 +119,7 @@ impl Workbook {
         let book = self.with_selected_variables(schemas);
         let mut graph = CellGraph::new(&book, schemas, limits);
         graph.check_results(wanted);
-        let input = schemas.input.as_ref().filter(|_| graph.knows_tables() && graph.errors.is_empty());
+        let input = if graph.knows_tables() && graph.errors.is_empty() { schemas.input.as_ref() } else { None };
         let passes = input.and_then(|input| graph.passes(input, wanted)).unwrap_or_default();
         let CellGraph { nodes, order, mut errors, .. } = graph;
         errors.sort_by(|a, b| (&a.file, a.line, a.column).cmp(&(&b.file, b.line, b.column)));
@@ -128,7 +130,7 @@ impl Workbook {
 }
 
 impl CellGraph<'_> {
-    /// Refuses names of results and of selected columns that are none.
+    /// Reports references to results or selected columns that do not exist.
     fn check_results(&mut self, wanted: &[String]) {
         let (book, top) = (self.book, BookSpan::default());
         let named = book.outputs.iter().chain(book.tests.values().flat_map(|test| &test.expected));
@@ -188,7 +190,7 @@ impl CellGraph<'_> {
                 after: draft.reads.keys().map(|maker| passes[maker].number).collect(),
                 cost_ns: program.row_cost_ns(),
                 schema: self.output_schema(&spec, draft),
-                limit: self.book.edits.get(&result).filter(|_| draft.is_wanted).and_then(|edits| edits.limit),
+                limit: if draft.is_wanted { self.book.edits.get(&result).and_then(|edits| edits.limit) } else { None },
                 key_totals: own_totals.collect(),
                 result,
                 spec_bytes,

@@ -14,9 +14,9 @@ use quipu_spec::lookup::{JobLookup, LookupJoin, LookupKey, LookupTable};
 use quipu_spec::query::{Query, QueryFormula, QueryLookup, TableSource};
 use std::collections::BTreeMap;
 
-/// Begins the names under which passes read the outputs of earlier ones.
+/// The prefix of the names under which passes read the outputs of earlier ones.
 pub(super) const PASS_PREFIX: &str = "_pass";
-/// The most bytes of a job's name that are kept.
+/// The length in bytes to which a job's name is truncated.
 const NAME_BYTES_MAX: usize = 100;
 
 /// Returns the name of a value that a job reads from an earlier pass over the same table.
@@ -30,19 +30,20 @@ fn sort_keys(keys: &[BookSortKey]) -> Vec<SortKey> {
     keys.iter().map(|own| own.key.clone()).collect()
 }
 
-/// A lookup whose bytes are not known yet.
+/// Returns a lookup whose bytes are not known yet.
 fn lookup(schema: &TableSchema, join: LookupJoin) -> JobLookup {
     JobLookup { table: LookupTable { schema: schema.clone(), digest: String::new(), bytes: 0, path: None }, join }
 }
 
-/// The lookup of a query, with its name in place of a path.
+/// Returns the lookup for a query, with its name in place of a path.
 fn query_lookup(name: &str, join: &LookupJoin) -> QueryLookup {
     let LookupJoin { keys, as_of, to, missing, .. } = join.clone();
     QueryLookup { table: TableSource::new(name), keys, as_of, to, missing }
 }
 
 impl CellGraph<'_> {
-    /// Returns the job of a pass, without the limit of its rows. `earlier` has the values that it reads, by their passes.
+    /// Returns the job of a pass, without its row limit. `earlier` lists the earlier passes with the values that it
+    /// reads from each.
     pub(super) fn job(
         &self,
         input: &TableSchema,
@@ -122,7 +123,9 @@ impl CellGraph<'_> {
                 query.select = input.columns.iter().map(|column| column.variable.clone()).collect();
             }
         }
-        if let Some(edits) = book.edits.get(result).filter(|_| draft.is_wanted) {
+        if let Some(edits) = book.edits.get(result)
+            && draft.is_wanted
+        {
             query.having = edits.having.as_ref().map(|having| having.text.clone());
             (query.sort, query.limit) = (sort_keys(&edits.sort), edits.limit);
             (query.drop, query.rename) = (edits.drop.clone(), edits.rename.clone());
@@ -130,19 +133,19 @@ impl CellGraph<'_> {
         query
     }
 
-    /// The name of a value within its result.
+    /// Returns the name of a value within its result.
     fn column_of(&self, place: usize) -> String {
         self.nodes[place].value.as_ref().map(|value| value.name.to_owned()).unwrap_or_default()
     }
 
-    /// The values that a pass makes, by name, and each after those that it reads.
+    /// Returns the values that a pass computes, ordered by name except that each follows those that it reads.
     fn made_by(&self, draft: &PassDraft) -> Vec<usize> {
         let mut places = Vec::from_iter(draft.makes.iter().copied());
         places.sort_by_key(|place| self.nodes[*place].level);
         places
     }
 
-    /// The keys and values of a pass that reduces.
+    /// Returns the output schema of a pass that reduces: its keys, then its values.
     pub(super) fn output_schema(&self, spec: &JobSpec, draft: &PassDraft) -> TableSchema {
         let types = self.by_name.get(&keys_name(&draft.result)).map_or(&[][..], |place| &self.nodes[*place].types);
         let keys = key_names(spec).into_iter().zip(types).enumerate();

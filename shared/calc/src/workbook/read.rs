@@ -28,22 +28,22 @@ fn option_text(entry: &TomlEntry<'_>) -> Option<String> {
     value.as_str().map(str::to_owned).or_else(|| Some(value.as_integer()?.to_string()))
 }
 
-/// Files of one workbook. Reading recurses over them.
+/// The maximum number of files in a workbook, which bounds the recursion of `include`.
 const FILES_MAX: usize = 64;
-/// Keys of one `sort` or `order_by`. Each is compared with the name of every cell.
+/// The maximum number of keys in one `sort` or `order_by`. Each is compared with the name of every cell.
 const SORT_KEYS_MAX: usize = 100;
 
-/// Gives the text of a file by its path in the workbook's folder.
+/// Returns the text of a file, given its path relative to the workbook's directory.
 type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
 
 impl Workbook {
-    /// Reads the workbook of this name and text; `read` gives the files that it includes. What is wrong is told by
+    /// Parses the workbook `name` from `text`. `read` loads the files that it includes. Errors are reported by
     /// [`Self::plan`].
     pub fn read(name: &str, text: &str, limits: &FormulaLimits, read: ReadFile<'_>) -> Self {
         BookReader::new(limits, read).finish(name, text)
     }
 
-    /// The same for a cluster, which decides what may be read: the path of a table may be absolute.
+    /// Like [`Self::read`], but allows absolute table paths, because a cluster enforces its own access rules.
     pub fn read_for_cluster(name: &str, text: &str, limits: &FormulaLimits, read: ReadFile<'_>) -> Self {
         BookReader { allows_absolute: true, ..BookReader::new(limits, read) }.finish(name, text)
     }
@@ -51,9 +51,9 @@ impl Workbook {
 
 struct BookReader<'a> {
     book: Workbook,
-    /// The file that is being read, behind those that include it.
+    /// The stack of files that are being read. Each is included by the one before it.
     open: Vec<usize>,
-    /// The file in which each thing was given that can be given once.
+    /// For each key that may appear only once, the file that defined it.
     given: HashMap<String, usize>,
     bytes_max: usize,
     read: ReadFile<'a>,
@@ -82,12 +82,11 @@ impl<'a> BookReader<'a> {
     fn file(&mut self, name: &str, text: &str) {
         self.open.push(self.book.files.len());
         self.book.files.push((name.to_owned(), text.to_owned()));
-        let parsed = match self.book.files.iter().map(|(_, text)| text.len()).sum::<usize>() <= self.bytes_max {
-            true => ImDocument::parse(text).map_err(|error| (error.span(), error.message().replace('\n', ": "))),
-            false => {
-                let limit = "limits.formula.workbook_bytes_max";
-                Err((None, format!("a workbook and what it includes have at most {} bytes ({limit})", self.bytes_max)))
-            }
+        let parsed = if self.book.files.iter().map(|(_, text)| text.len()).sum::<usize>() <= self.bytes_max {
+            ImDocument::parse(text).map_err(|error| (error.span(), error.message().replace('\n', ": ")))
+        } else {
+            let limit = "limits.formula.workbook_bytes_max";
+            Err((None, format!("a workbook and what it includes have at most {} bytes ({limit})", self.bytes_max)))
         };
         match parsed {
             Ok(document) => self.entries_of(document.as_table()).iter().for_each(|entry| self.top(entry)),
@@ -139,7 +138,7 @@ impl<'a> BookReader<'a> {
         }
     }
 
-    /// An entry of a section whose keys are names.
+    /// Reads an entry of a section whose keys are user-chosen names.
     fn named(&mut self, section: &str, entry: &TomlEntry<'_>) {
         self.once(section, entry);
         let name = entry.key.to_owned();
@@ -200,7 +199,7 @@ impl<'a> BookReader<'a> {
         self.book.input = table;
     }
 
-    /// `others` are the keys that the section has beside those of a table.
+    /// Reads one option of a table. `others` lists the section's remaining keys, for the error on an unknown key.
     fn table_option(&mut self, entry: &TomlEntry<'_>, table: &mut BookTable, others: &str) {
         if entry.key == "types" {
             for column in self.entries(entry) {
@@ -301,7 +300,9 @@ impl<'a> BookReader<'a> {
                 group.by = self.texts(&entry);
             } else if is_edit(&entry) {
                 self.edit(section.key, &entry);
-            } else if let Some(text) = self.text(&entry).filter(|_| self.is_name(&entry)) {
+            } else if let Some(text) = self.text(&entry)
+                && self.is_name(&entry)
+            {
                 self.once(&format!("group.{}", section.key), &entry);
                 group.values.insert(entry.key.to_owned(), text);
             }
@@ -388,7 +389,7 @@ impl<'a> BookReader<'a> {
         }
     }
 
-    /// A path as it is from the workbook's folder, which it must not leave.
+    /// Resolves a path relative to the workbook's directory, and rejects one that leaves it.
     fn path(&mut self, written: &BookText) -> Option<String> {
         let mut parts: Vec<&str> = self.book.files[written.at.file].0.split('/').collect();
         parts.pop();
@@ -420,7 +421,7 @@ impl<'a> BookReader<'a> {
         false
     }
 
-    /// Refuses what another file has given already.
+    /// Rejects a key that another file has already defined.
     fn once(&mut self, section: &str, entry: &TomlEntry<'_>) {
         if let Some(file) = self.given.insert(format!("{section}.{}", entry.key), entry.at.file) {
             self.refuse(&entry.at, format!("{} is given in {} too", entry.key, self.book.files[file].0));
@@ -481,8 +482,8 @@ impl<'a> BookReader<'a> {
     }
 }
 
-/// Whether an entry of a group or of `[output]` changes a result. Values and groups may have the same names, so an entry that
-/// can be an aggregate or a file is none.
+/// Returns whether an entry of a group or of `[output]` edits a result. Values and groups may have the same names as
+/// edits, so an entry that could be an aggregate or a file is not an edit.
 fn is_edit(entry: &TomlEntry<'_>) -> bool {
     match entry.key {
         "having" => !entry.item.as_str().is_some_and(is_one_aggregate),

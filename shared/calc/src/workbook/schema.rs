@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-/// Options of `quipu map` that say how a table is written, with their types in JSON.
+/// The options of `quipu map` that describe an input table's dialect, with their JSON types.
 pub(super) const DIALECT: [(&str, &str); 20] = [
     ("input_format", "string"),
     ("delimiter", "string"),
@@ -34,7 +34,7 @@ fn texts(description: &str) -> Value {
     json!({ "type": ["string", "array"], "items": { "type": "string" }, "description": description })
 }
 
-/// A table with these keys, whose other keys are names of `others`.
+/// Returns the schema of a TOML table with these `keys`. Any other key must match `others`.
 fn section(keys: Value, others: Value) -> Value {
     json!({ "type": "object", "properties": keys, "additionalProperties": others })
 }
@@ -62,14 +62,14 @@ fn with_column_edits(mut keys: Value) -> Value {
     keys
 }
 
-/// Adds `sort` and `limit` too.
+/// Adds `sort` and `limit`, as well as `drop` and `rename`.
 fn with_row_edits(mut keys: Value) -> Value {
     keys["sort"] = texts("A list of columns or formulas to sort by: KEY or KEY:desc.");
     keys["limit"] = json!({ "type": ["integer", "string"], "minimum": 1, "description": "The most rows to write." });
     with_column_edits(keys)
 }
 
-/// The schema, in draft 7.
+/// Returns the JSON schema of workbooks, in draft 7.
 pub fn json_schema() -> Value {
     let variables = named(json!({ "type": ["number", "string", "boolean", "array"] }));
     let reduction = text("An aggregate such as sum(price * qty) or count, or a formula over aggregates.");

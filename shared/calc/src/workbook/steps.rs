@@ -1,8 +1,8 @@
 //! Orders the steps of a workbook by the dependencies between its cells. A step is one query, which users know as a pass.
 //!
-//! It has one result: the rows, or values of one group, where `[reduce]` is the group without keys. Ordering goes backwards
-//! from the results that are wanted. A value that a step reads is put into a step of its group that exists anyway and is
-//! early enough, and gets a new one only if there is none. Totals and window functions are left to the planner of jobs.
+//! A step has one result: the rows, or values of one group, where `[reduce]` is the group without keys. Ordering works
+//! backwards from the wanted results. A value that a step reads is assigned to an existing, early enough step of its
+//! group, and gets a new step only if there is none. Totals and window functions are left to the job planner.
 
 use super::cells::{CellGraph, ORDER, UNIQUE, WHERE, edits_name, keys_name, value_name};
 use super::{BookCellKind, BookSpan, ROWS};
@@ -11,16 +11,16 @@ use quipu_spec::job::TableSchema;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Passes of one workbook: the last may have a lookup for each of the others.
+/// The maximum number of passes per workbook. The last pass may have a lookup for each of the others.
 const PASSES_MAX: usize = crate::lookup::LOOKUPS_MAX;
 
 /// Identifies a pass. Passes run in this order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PassKey {
-    /// The depth of its deepest value.
+    /// The depth of the pass's deepest value.
     depth: usize,
     pub(super) result: String,
-    /// Whether it filters, sorts or renames its groups, so that other passes cannot look values up in them.
+    /// Whether the pass filters, sorts or renames its groups, so that other passes cannot look values up in them.
     is_edited: bool,
 }
 
@@ -29,9 +29,9 @@ pub(super) struct PassDraft {
     pub(super) result: String,
     pub(super) is_wanted: bool,
     pub(super) makes: BTreeSet<usize>,
-    /// The cells that it needs for each row.
+    /// The cells that the pass needs for each row.
     pub(super) needs: BTreeSet<usize>,
-    /// The reduced values that it reads, by the pass that makes them.
+    /// The reduced values that the pass reads, by the pass that computes them.
     pub(super) reads: BTreeMap<PassKey, Vec<usize>>,
 }
 
@@ -42,7 +42,8 @@ impl CellGraph<'_> {
         let (mut done, mut size) = (BTreeMap::new(), 0);
         while let Some((key, mut draft)) = open.pop_last() {
             draft.result.clone_from(&key.result);
-            let mut made = Vec::from_iter(draft.makes.iter().copied().filter(|_| key.result != ROWS));
+            let mut made: Vec<usize> =
+                if key.result == ROWS { Vec::new() } else { Vec::from_iter(draft.makes.iter().copied()) };
             while let Some(place) = made.pop() {
                 made.extend(self.nodes[place].siblings.iter().filter(|sibling| draft.makes.insert(**sibling)));
             }
@@ -78,7 +79,7 @@ impl CellGraph<'_> {
         self.nodes[place].cell.kind == BookCellKind::Reduce
     }
 
-    /// The pass that makes all of a result.
+    /// Returns the pass that computes a whole result.
     fn whole(&self, result: &str) -> (PassKey, PassDraft) {
         let names: Vec<String> = match self.book.groups.get(result) {
             Some(group) => group.values.keys().map(|value| value_name(result, value)).collect(),
@@ -87,20 +88,27 @@ impl CellGraph<'_> {
         };
         let makes: BTreeSet<usize> = names.iter().map(|name| self.by_name[name]).collect();
         let of_edits = self.by_name.get(&edits_name(result)).map(|place| self.nodes[*place].depth + 1);
-        let depth = makes.iter().map(|place| self.nodes[*place].depth).chain(of_edits).max().filter(|_| result != ROWS);
+        let depth = if result == ROWS {
+            None
+        } else {
+            makes.iter().map(|place| self.nodes[*place].depth).chain(of_edits).max()
+        };
         let is_edited = self.book.edits.contains_key(result);
         let key = PassKey { depth: depth.unwrap_or(usize::MAX), result: result.to_owned(), is_edited };
         (key, PassDraft { is_wanted: true, makes, ..PassDraft::default() })
     }
 
-    /// What a pass needs for each row. Of a reduced value it needs the keys, by which it is looked up.
+    /// Returns the cells that a pass needs for each row. For a reduced value, these are the keys by which it is looked
+    /// up.
     fn needs(&self, draft: &PassDraft) -> BTreeSet<usize> {
         let of_rows = [WHERE, UNIQUE, ORDER].into_iter().filter_map(|name| self.by_name.get(name));
         let mut open: Vec<usize> = match draft.result.as_str() {
             ROWS => draft.makes.iter().chain(of_rows).copied().collect(),
             _ => draft.makes.iter().flat_map(|place| &self.nodes[*place].reads).copied().collect(),
         };
-        open.extend(self.by_name.get(&edits_name(&draft.result)).filter(|_| draft.is_wanted));
+        if draft.is_wanted {
+            open.extend(self.by_name.get(&edits_name(&draft.result)));
+        }
         self.reachable_from(open)
     }
 

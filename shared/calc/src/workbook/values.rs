@@ -16,11 +16,11 @@ const USAGE: &str = "write one aggregate such as sum(price * qty), or a formula 
 /// A value of a group.
 #[derive(Clone)]
 pub(super) struct BookValue<'b> {
-    /// Its column in the result.
+    /// The name of the value's column in the result.
     pub(super) name: &'b str,
-    /// The aggregate that it is, or those that its formula reads.
+    /// The value's own aggregate, or the aggregates that its formula reads.
     aggregates: Vec<Aggregate>,
-    /// Set if it is a formula over aggregates.
+    /// Set if the value is a formula over aggregates.
     formula: Option<&'b BookText>,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct BookValue<'b> {
 pub(super) fn is_one_aggregate(text: &str) -> bool {
     let Ok(aggregates) = parse_aggregates(text) else { return false };
     let [one] = &aggregates[..] else { return false };
-    // A name with a parenthesis is none that was given: `avg(x)` is named as it is written.
+    // A name with a parenthesis was not given by the user: `avg(x)` is named after its text.
     one.name.as_ref().is_none_or(|name| name.contains('(')) && (one.of.is_some() || one.reduction == Reduction::Count)
 }
 
@@ -63,11 +63,11 @@ fn arguments(aggregates: &[Aggregate], text: &BookText) -> Vec<BookText> {
     aggregates.iter().flat_map(Aggregate::formulas).map(argument).collect()
 }
 
-/// The type of a reduction of values of a type; none for one that is more than a value.
+/// Returns the type of `aggregate` over values of type `of`, or `None` if its result is not a single value.
 fn reduced_type(aggregate: &Aggregate, of: Option<ColumnType>) -> Option<ColumnType> {
     let (reduction, of) =
         (&aggregate.reduction, if aggregate.formulas().next().is_none() { ColumnType::Int } else { of? });
-    // Those are JSON, which is text whatever was reduced.
+    // Compound results are JSON, so their type is string even for int inputs.
     (result_type(reduction, ColumnType::Int) != ColumnType::String).then(|| result_type(reduction, of))
 }
 
@@ -114,7 +114,7 @@ impl<'b> CellGraph<'b> {
         }
     }
 
-    /// The aggregates within formulas, which those read as variables.
+    /// Returns the names of the aggregates within formulas, which the formulas read as variables.
     pub(super) fn aggregate_names(&self) -> NameTable {
         let mut table = NameTable::default();
         let formulas = self.nodes.iter().flat_map(|node| &node.value).filter(|value| value.formula.is_some());
@@ -122,7 +122,7 @@ impl<'b> CellGraph<'b> {
         table
     }
 
-    /// Finds the type of a value, once its row formulas and its siblings have theirs.
+    /// Infers the type of a value, after the types of its row formulas and its siblings are known.
     pub(super) fn check_value(&mut self, place: usize) {
         let Some(value) = self.nodes[place].value.clone() else { return };
         let types = self.nodes[place].types.clone();
@@ -173,8 +173,10 @@ impl<'b> CellGraph<'b> {
         symbols.variables.extend(columns.iter().cloned());
         let errors = formula.errors(&symbols, UNKNOWN_MAX);
         errors.iter().for_each(|error| self.refuse_formula(place, text, error));
-        let typed: Option<Vec<_>> = columns.into_iter().map(|(name, ty)| Some((name, ty?))).collect();
-        let typed = typed.filter(|_| errors.is_empty())?;
+        if !errors.is_empty() {
+            return None;
+        }
+        let typed = columns.into_iter().map(|(name, ty)| Some((name, ty?))).collect::<Option<Vec<_>>>()?;
         Plan::new(&formula, &typed, &bindings, self.limits, TierChoice::Auto).value_type().in_groups()
     }
 }

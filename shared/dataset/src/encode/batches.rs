@@ -31,7 +31,7 @@ pub(super) trait BatchSink: Send {
     fn begin(&mut self, types: &SchemaRef, out: &mut dyn Write) -> io::Result<()>;
     fn batch(&mut self, batch: &RecordBatch, out: &mut dyn Write) -> io::Result<()>;
     fn end(&mut self, out: &mut dyn Write) -> io::Result<()>;
-    /// Whether it needs no more rows, so that the result may end anywhere.
+    /// Returns whether the sink needs no more rows, so that the input may end anywhere.
     fn is_full(&self) -> bool {
         false
     }
@@ -55,7 +55,7 @@ pub(super) fn types_of_arrow(header: &[u8]) -> Option<SchemaRef> {
 /// Decodes complete results in Arrow. The batches refer to the bytes where their alignment allows.
 ///
 /// # Errors
-/// The bytes are not such results.
+/// The bytes are not complete results in Arrow.
 pub fn decode_arrow(results: Vec<u8>) -> Result<(SchemaRef, Vec<RecordBatch>), ArrowError> {
     let mut decoder = StreamDecoder::new();
     let mut batches = Vec::new();
@@ -88,7 +88,9 @@ impl Encoder for ArrowMessages {
         let mut bytes = bytes.into();
         loop {
             let batch = self.decoder.decode(&mut bytes).map_err(damaged)?;
-            if let Some(types) = self.decoder.schema().filter(|_| !self.has_begun) {
+            if let Some(types) = self.decoder.schema()
+                && !self.has_begun
+            {
                 self.has_begun = true;
                 self.sink.begin(&types, out)?;
             }
@@ -142,12 +144,12 @@ impl Encoder for ParquetParts {
     }
 }
 
-/// The layout of an output that has every one of so many columns.
+/// Returns the layout of an output that has all `count` columns.
 pub(super) fn all_columns(count: usize) -> OutputLayout {
     OutputLayout::chosen((0..count).map(OutputCell::Input).collect(), Vec::new(), 0)
 }
 
-/// The values that tell a renderer to write every one of so many rows.
+/// Returns the values that make a renderer write all `count` rows.
 pub(super) fn all_rows(count: usize) -> [Values; 1] {
     [Values { states: vec![RowState::Valid; count], ..Values::default() }]
 }
@@ -217,12 +219,13 @@ pub(super) fn of_sortable(format: RowFormat) -> Box<dyn BatchSink> {
     if format.is_columnar() { Box::new(Rendered::new(format)) } else { Box::new(RowTexts) }
 }
 
-/// Returns the indexes of the columns that such a sink needs.
+/// Returns the indexes of the columns that the sink of [`of_sortable`] needs.
 pub(super) fn written_columns(types: &SchemaRef, format: RowFormat) -> Vec<usize> {
     let columns = types.fields().len();
-    match format.is_columnar() {
-        true => (0..columns).filter(|index| !is_sort_key(types.field(*index))).collect(),
-        false => (columns.saturating_sub(1)..columns).collect(),
+    if format.is_columnar() {
+        (0..columns).filter(|index| !is_sort_key(types.field(*index))).collect()
+    } else {
+        (columns.saturating_sub(1)..columns).collect()
     }
 }
 

@@ -19,7 +19,7 @@ use std::collections::HashSet;
 use std::io::{self, Write};
 use std::ops::Range;
 
-/// Stored text is parsed when this much has arrived.
+/// The number of bytes of stored text that are buffered before parsing.
 const READ_BYTES: usize = 1 << 20;
 
 /// Returns an encoder that turns the results of a job with rows, groups or outcomes into results in the format `to`.
@@ -60,7 +60,7 @@ fn of_text(format: TableFormat, delimiter: u8, columns: Vec<TableColumn>, to: Ro
     })
 }
 
-/// Converts CSV with commas that `first` writes.
+/// Chains `first`, which writes comma-separated CSV, with a conversion to `to`.
 fn through_csv(first: Box<dyn Encoder>, columns: Vec<TableColumn>, to: RowFormat) -> Box<dyn Encoder> {
     if to == RowFormat::Csv { first } else { chain(first, of_text(TableFormat::Csv, b',', columns, to)) }
 }
@@ -110,7 +110,7 @@ fn of_outcomes(to: RowFormat) -> Box<dyn Encoder> {
 
 /// Writes a header, and then each line rewritten.
 struct EachLine {
-    /// Empty once it is written.
+    /// The header. Empty once it is written.
     header: Vec<u8>,
     rewrite: fn(&[u8]) -> io::Result<Vec<u8>>,
 }
@@ -228,7 +228,10 @@ impl TextRows {
         let (mut block, mut records, mut taken) = (Block::default(), Vec::new(), 0);
         loop {
             let rows = reader.next_block(&mut block, &mut records).map_err(unconvertible)? as u64;
-            let Some(last) = records.last().filter(|_| is_last || rows == BLOCK_ROWS) else { break };
+            let Some(last) = records.last() else { break };
+            if !is_last && rows != BLOCK_ROWS {
+                break;
+            }
             if let Some(error) = block.bad_rows.first() {
                 return Err(unconvertible(error));
             }
@@ -278,7 +281,7 @@ mod tests {
         of_text(TableFormat::Csv, b',', columns, to)
     }
 
-    /// Several blocks, which are read in several steps.
+    /// Returns CSV of several blocks, which is parsed in several steps.
     fn long_csv() -> Vec<u8> {
         let text = "x".repeat(200);
         let rows: String = (0..3 * BLOCK_ROWS + 5).map(|n| format!("{n},\"a\n{text}\"\n")).collect();
@@ -286,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_do_not_change_the_output() {
+    fn chunking_does_not_change_output() {
         let csv = long_csv();
         assert!(encoded(of_csv(RowFormat::Arrow), &csv, 1_001) == encoded(of_csv(RowFormat::Arrow), &csv, csv.len()));
     }
@@ -302,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn cell_of_another_type_names_its_row() {
+    fn mistyped_cell_error_names_its_row() {
         let mut encoder = of_csv(RowFormat::Parquet);
         encoder.push(b"n,s\n1,a\nmany,b\n", &mut io::sink()).unwrap();
         let error = encoder.finish(&mut io::sink()).unwrap_err().to_string();

@@ -16,14 +16,14 @@ use std::os::unix::fs::FileExt;
 const HEADER_BYTES: usize = 8;
 /// The bytes of a key that are stored in its index entry.
 const PREFIX_BYTES: usize = 16;
-/// Records that are collected, beyond twice the limit, before the rest is dropped.
+/// The number of records beyond twice the limit that are collected before the excess is dropped.
 const SLACK_RECORDS: usize = 4_096;
-/// The buffer of the temporary file for writing, and of each run for reading.
+/// The buffer size for writing the temporary file, and for reading each run.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The memory and the disk space of a sort.
 pub trait SortSpace: Send {
-    /// Records beyond this size go to a file.
+    /// Returns the memory budget in bytes. Records beyond it are spilled to a file.
     fn memory_bytes(&self) -> usize {
         128 << 20
     }
@@ -31,7 +31,7 @@ pub trait SortSpace: Send {
     /// Creates an unnamed file.
     fn create_file(&mut self) -> io::Result<File>;
 
-    /// Is called before this many more bytes are written to that file. An error ends the sort.
+    /// Reserves disk space before more bytes are written to the spill file. An error ends the sort.
     fn reserve(&mut self, _bytes: u64) -> io::Result<()> {
         Ok(())
     }
@@ -259,14 +259,15 @@ fn merge(
 mod tests {
     use super::*;
 
-    /// Keys of one length with many duplicates, which differ only in their last two bytes; values number the records.
+    /// Returns records whose keys have one length, many duplicates, and differ only in their last two bytes. The values
+    /// number the records.
     fn records(count: u32, key_bytes: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
         let key = |n: u32| [vec![7; key_bytes - 2], ((n * 7919 % 1009) as u16).to_be_bytes().to_vec()].concat();
         (0..count).map(|n| (key(n), n.to_string().into_bytes())).collect()
     }
 
     #[test]
-    fn result_equals_a_stable_sort_for_any_memory_and_limit() {
+    fn matches_stable_sort_for_any_budget() {
         for (count, key_bytes) in [(0, 2), (1, 2), (10_000, 2), (10_000, 16), (10_000, 17), (10_000, 40)] {
             let records = records(count, key_bytes);
             let mut expected = records.clone();
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_disk_space_ends_the_sort() {
+    fn refused_disk_space_fails_sort() {
         struct NoSpace;
         impl SortSpace for NoSpace {
             fn memory_bytes(&self) -> usize {
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn small_limit_bounds_the_records_in_memory() {
+    fn small_limit_bounds_buffered_records() {
         let mut sort = ExternalSort::new(10, usize::MAX);
         for n in (0..50_000_u32).rev() {
             sort.push(&n.to_be_bytes(), b"value").unwrap();

@@ -34,7 +34,7 @@ impl<'de> Deserialize<'de> for Fields {
     }
 }
 
-/// The text of a value outside of JSON: strings without quotes, null as an empty text, everything else unchanged.
+/// Returns a value as plain text: strings without quotes, null as an empty string, and everything else unchanged.
 pub(super) fn text(value: &RawValue) -> String {
     let raw = value.get();
     match raw.as_bytes().first() {
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_and_numbers_are_kept() {
+    fn members_are_kept_verbatim_in_order() {
         let fields: Fields = serde_json::from_str(r#"{"z":1e300,"a":-0.0,"s":"x\"y","n":null,"t":[1,2]}"#).unwrap();
         let shown: Vec<_> = fields.0.iter().map(|(k, v)| format!("{k}={}", text(v))).collect();
         assert_eq!(shown, ["z=1e300", "a=-0.0", "s=x\"y", "n=", "t=[1,2]"]);

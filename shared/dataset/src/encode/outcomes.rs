@@ -5,7 +5,7 @@ use quipu_calc::render::{EVAL_CSV_HEADER, EvalFailure, EvalOutcome, EvalResult, 
 use std::collections::VecDeque;
 use std::io::{self, Write};
 
-/// Failed formulas that are reported in full; the rest are counted.
+/// The number of failed formulas that are reported in full. The rest are only counted.
 const FAILURES_REPORTED_MAX: u64 = 10;
 
 /// One line of the input of `eval`.
@@ -35,9 +35,9 @@ pub enum OutcomeFormat {
 /// A formula without a value.
 #[derive(Clone, Debug)]
 pub struct FailedFormula {
-    /// Its index, counted over all jobs.
+    /// The formula's index, counted over all jobs.
     pub index: u64,
-    /// Its text.
+    /// The formula's text.
     pub formula: String,
     /// The cause.
     pub error: EvalFailure,
@@ -57,14 +57,14 @@ pub struct OutcomeEncoder {
 }
 
 impl OutcomeEncoder {
-    /// `alone` says that there is only one formula. Otherwise `report` is called for the first failures in the plain
-    /// format, which cannot show them.
+    /// Creates an encoder. `alone` says that there is only one formula. Otherwise `report` is called for the first
+    /// failures in the plain format, which cannot show them.
     pub fn new(format: OutcomeFormat, alone: bool, report: Box<dyn FnMut(&FailedFormula) + Send>) -> Self {
         let table = (format == OutcomeFormat::Table).then(|| TextTable::new(["index", "formula", "type", "value"]));
         Self { format, alone, waiting: VecDeque::new(), written: 0, failed: 0, first: None, table, report }
     }
 
-    /// The next outcomes belong to these items.
+    /// Queues the items that the next outcomes belong to.
     pub fn expect(&mut self, items: Vec<EvalItem>) {
         self.waiting.extend(items);
     }
@@ -101,7 +101,7 @@ impl OutcomeEncoder {
         Ok(())
     }
 
-    /// `line` is the outcome as one line of JSON.
+    /// Writes one outcome. `line` is the outcome as one line of JSON.
     fn write(&mut self, outcome: &EvalOutcome, line: &[u8], formula: String, out: &mut dyn Write) -> io::Result<()> {
         let index = self.written;
         self.written += 1;

@@ -20,7 +20,7 @@ pub enum ReductionFormat {
     Plain,
     /// The columns `reduction` and `value`, with one record per number.
     Csv,
-    /// The same as a text table, with the number of rows.
+    /// The records of `Csv` as a text table, followed by the number of rows.
     Table,
 }
 
@@ -149,7 +149,7 @@ impl Encoder for Whole {
     }
 }
 
-/// One line for each number: `argmin.row`, `histogram(0,1,2) [0, 0.5)`.
+/// Appends one line for each number in `value`, named like `argmin.row` or `histogram(0,1,2) [0, 0.5)`.
 fn flatten(name: &str, value: &RawValue, lines: &mut Vec<(String, Box<RawValue>)>) -> io::Result<()> {
     if value.get().starts_with("[{") {
         let rows: Vec<Box<RawValue>> = serde_json::from_str(value.get())?;
@@ -194,12 +194,12 @@ mod tests {
     }
 
     #[test]
-    fn json_is_the_document_itself() {
+    fn json_passes_document_through() {
         assert_eq!(encoded(ReductionFormat::Json), format!("{DOCUMENT}\n"));
     }
 
     #[test]
-    fn plain_is_one_value_a_line_in_the_asked_order() {
+    fn plain_has_one_line_per_reduction() {
         let plain = encoded(ReductionFormat::Plain);
         assert_eq!(plain.lines().take(2).collect::<Vec<_>>(), ["285", "28.5"]);
         assert_eq!(plain.lines().last(), Some("NaN"));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn csv_and_table_have_one_line_a_number() {
+    fn tabular_formats_flatten_nested_results() {
         let csv = encoded(ReductionFormat::Csv);
         for line in [
             "reduction,value",

@@ -33,7 +33,7 @@ enum Cell<'a> {
     Number(f64),
     /// A number with its decimal places.
     Decimal(f64, usize),
-    /// A serial number, as are the next two.
+    /// A date as a spreadsheet serial number. `Seconds` and `Milliseconds` are serial numbers too.
     Date(f64),
     Seconds(f64),
     Milliseconds(f64),
@@ -51,9 +51,12 @@ impl<'a> Cell<'a> {
                 let (whole, significant) = (whole.trim_start_matches(['-', '0']), fraction.trim_end_matches('0'));
                 let significant = if whole.is_empty() { significant.trim_start_matches('0') } else { significant };
                 let fits = whole.len() + significant.len() <= DIGITS_MAX && fraction.len() <= PLACES_MAX;
+                if !fits {
+                    return None;
+                }
                 // The general format shows an exponent from 12 digits on.
                 let is_general = fraction.is_empty() && whole.len() < 12;
-                let value = text.parse().ok().filter(|_| fits)?;
+                let value = text.parse().ok()?;
                 Some(if is_general { Self::Number(value) } else { Self::Decimal(value, fraction.len()) })
             }
             ColumnType::Date => {
@@ -62,7 +65,10 @@ impl<'a> Cell<'a> {
             }
             ColumnType::Timestamp => {
                 let fraction = text.split_once('.').map_or("", |(_, digits)| digits.trim_end_matches(['Z', '0']));
-                let milliseconds = parse_timestamp(text.as_bytes()).filter(|_| fraction.len() <= 3)? / 1_000;
+                if fraction.len() > 3 {
+                    return None;
+                }
+                let milliseconds = parse_timestamp(text.as_bytes())? / 1_000;
                 if !DAYS.contains(&milliseconds.div_euclid(MILLISECONDS_A_DAY)) {
                     return None;
                 }
@@ -78,7 +84,7 @@ struct Formats {
     date: Format,
     seconds: Format,
     milliseconds: Format,
-    /// By the number of decimal places.
+    /// The decimal formats, indexed by the number of decimal places.
     decimals: Vec<Format>,
 }
 
@@ -161,7 +167,7 @@ impl SheetWriter {
                 self.as_text.1 = format!("{} in row {}, column {name:?}", excerpt(text), self.row);
             }
             self.as_text.0 += 1;
-            // The other times of its column have no zone either.
+            // Drop the zone, because the other timestamps in the column have none either.
             Cell::Text(if ty == ColumnType::Timestamp { text.trim_end_matches('Z') } else { text })
         });
         self.widths[column] = self.widths[column].max(text.len());
@@ -231,7 +237,7 @@ mod tests {
     const DECIMAL: ColumnType = ColumnType::Decimal(None);
 
     #[test]
-    fn values_within_the_limits_keep_their_type() {
+    fn values_within_limits_keep_their_type() {
         for (ty, text, cell) in [
             (ColumnType::Int, "-999999999999999", Cell::Decimal(-999_999_999_999_999.0, 0)),
             (ColumnType::Float, "1e300", Cell::Number(1e300)),
@@ -247,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn values_past_the_limits_have_no_typed_cell() {
+    fn values_past_limits_have_no_typed_cell() {
         for (ty, text) in [
             (ColumnType::Int, "1000000000000000"),
             (ColumnType::Float, "NaN"),
@@ -263,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn row_past_the_last_is_refused() {
+    fn row_past_sheet_limit_is_refused() {
         let mut sheet = SheetWriter::new(vec!["n".into()]).unwrap();
         sheet.row = ROWS_MAX - 2;
         let mut append = || sheet.row(&mut [Some((ColumnType::Int, &b"1"[..]))].into_iter());
@@ -272,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn column_past_the_last_is_refused() {
+    fn column_past_sheet_limit_is_refused() {
         let error = SheetWriter::new(vec![String::new(); COLUMNS_MAX + 1]).err().unwrap();
         assert!(matches!(EncodeError::within(&error), Some(EncodeError::SheetColumns(16_385))));
     }

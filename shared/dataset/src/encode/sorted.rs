@@ -34,8 +34,8 @@ pub(super) struct RowCodec {
 type RowSink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
 impl RowCodec {
-    /// For batches of `types`, whose `written` columns are sorted by `keys`. The numbers in the text columns `stringified`
-    /// sort by value.
+    /// Creates a codec for batches of `types`, whose `written` columns are sorted by `keys`. Numbers in the
+    /// `stringified` text columns sort by value.
     pub(super) fn new(types: &Schema, keys: &[SortKey], written: &[usize], stringified: &[String]) -> io::Result<Self> {
         let stringified = stringified.iter().filter_map(|name| types.index_of(name).ok()).collect();
         let names: Vec<&str> = types.fields().iter().map(|field| field.name().as_str()).collect();
@@ -54,7 +54,7 @@ impl RowCodec {
         Ok(Self { key_columns, keys, stringified, written: written.to_vec(), cells, types })
     }
 
-    /// The columns of the sorted batches.
+    /// Returns the schema of the sorted batches.
     pub(super) fn types(&self) -> &SchemaRef {
         &self.types
     }
@@ -102,7 +102,7 @@ impl RowCodec {
 }
 
 impl BatchSorter {
-    /// Keeps the first `limit` rows.
+    /// Creates a sorter that keeps the first `limit` rows.
     pub(super) fn new(codec: RowCodec, limit: usize, space: Box<dyn SortSpace>) -> Self {
         Self { codec, sort: ExternalSort::with_space(limit, space) }
     }
@@ -130,7 +130,7 @@ mod tests {
     use arrow_array::{DictionaryArray, Float64Array};
 
     #[test]
-    fn zeros_are_equal_and_nan_follows_all_numbers() {
+    fn floats_sort_in_canonical_order() {
         let values: ArrayRef = Arc::new(Float64Array::from(vec![0.0, -f64::NAN, -0.0, f64::INFINITY, f64::NAN, -1.0]));
         let batch = RecordBatch::try_from_iter([("v", values)]).unwrap();
         let codec = RowCodec::new(&batch.schema(), &[SortKey::parse("v")], &[0], &[]).unwrap();
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_with_their_own_dictionaries_sort_by_value_with_nulls_last() {
+    fn dictionary_batches_sort_by_value() {
         let batch = |names: [&str; 3], values: [Option<f64>; 3]| {
             let names: ArrayRef = Arc::new(DictionaryArray::<Int8Type>::from_iter(names));
             let values: ArrayRef = Arc::new(Float64Array::from(values.to_vec()));

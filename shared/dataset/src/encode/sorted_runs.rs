@@ -14,13 +14,13 @@ use quipu_calc::render::compacted;
 use quipu_spec::job::JobSpec;
 use std::io;
 
-/// The memory that sorting takes for each row, beside its bytes.
+/// The memory overhead of sorting, in bytes per row.
 const SORT_BYTES: usize = 56;
 
 /// Precedes the text of a row in a run. Runs of worker protocol 17 have typed cells instead, none of which begins with it.
 const TEXT_MARK: &[u8] = &[0xfe];
 
-/// Is told the bytes of memory that a step now needs, with its input. An error ends the step.
+/// A callback that receives a step's current memory need in bytes, including its input. An error ends the step.
 type Reserve<'a> = &'a mut dyn FnMut(usize) -> io::Result<()>;
 
 /// Sorts the rows of a job for which [`JobSpec::selects_rows`] holds.
@@ -31,7 +31,7 @@ pub struct RunSorter<'a> {
 }
 
 impl<'a> RunSorter<'a> {
-    /// `program` is compiled from [`JobSpec::of_shards`].
+    /// Creates the sorter for `spec`. `program` must be compiled from [`JobSpec::of_shards`].
     ///
     /// # Errors
     /// The output lacks a key, or has a type that can't be sorted.
@@ -129,7 +129,8 @@ impl<'a> RunSorter<'a> {
         row_file(entries, first_row).map_err(io::Error::other)
     }
 
-    /// Merges parts of those files, and returns their rows, up to the job's limit, as results in the job's format.
+    /// Merges parts of the files that [`Self::sort`] made. Returns their rows, up to the job's limit, in the job's
+    /// format.
     ///
     /// # Errors
     /// The rows can't be written in that format, or `reserve` fails.

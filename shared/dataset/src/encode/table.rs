@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_stand_right_and_text_left() {
+    fn only_numbers_are_right_aligned() {
         let mut table = TextTable::new(["name", "n"]);
         let mut out = Vec::new();
         for row in [["ab", "1"], ["数", "-20"], ["x\x1by\n", ""]] {

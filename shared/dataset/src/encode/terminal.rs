@@ -94,7 +94,7 @@ mod tests {
     const HOSTILE: &str = "a\u{202e}b\u{9b}2Jc\u{2066}\u{2069}\u{202a} é数→\u{2065}\u{7f}\u{200b}€ \u{a0}";
 
     #[test]
-    fn pieces_of_any_size_are_the_same_harmless_text() {
+    fn escaping_does_not_depend_on_chunking() {
         for size in 1..HOSTILE.len() {
             let mut out = Vec::new();
             let mut harmless = Harmless::new(&mut out);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_terminal_reads_is_as_it_was() {
+    fn non_terminal_output_is_unchanged() {
         let mut out = Vec::new();
         Harmless::only_if(false, &mut out).write_all(HOSTILE.as_bytes()).unwrap();
         assert_eq!(out, HOSTILE.as_bytes());

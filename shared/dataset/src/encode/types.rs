@@ -36,9 +36,12 @@ pub(super) fn result_columns(spec: &JobSpec, limits: &FormulaLimits) -> Result<V
         let (name, ty) = (field.name(), type_of_text(field.data_type()));
         let old = spec.old_name(name);
         let input = copied.iter().find(|input| input.name == old && input.ty == ty && !is_computed(&spec, name));
-        let input = input.map(|input| match old == name {
-            true => input.clone(),
-            false => TableColumn { name: name.clone(), variable: name.clone(), ..input.clone() },
+        let input = input.map(|input| {
+            if old == name {
+                input.clone()
+            } else {
+                TableColumn { name: name.clone(), variable: name.clone(), ..input.clone() }
+            }
         });
         input.unwrap_or_else(|| TableColumn { spelling, ..TableColumn::new(name, name, ty) })
     });

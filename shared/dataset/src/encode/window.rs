@@ -20,11 +20,11 @@ use std::sync::atomic::{self, AtomicBool};
 pub struct RowWindow {
     /// How many rows are kept; `u64::MAX` for all.
     pub limit: u64,
-    /// Columns of the output. Nulls come last, and ties keep their order.
+    /// The output columns to sort by. Nulls come last, and ties keep their order.
     pub sort: Vec<SortKey>,
 }
 
-/// Tells that no later row can be in a window, so that the job can stop.
+/// A flag that is set when no later row can enter a window, so that the job can stop.
 #[derive(Clone, Debug, Default)]
 pub struct WindowFull(Arc<AtomicBool>);
 
@@ -40,8 +40,8 @@ impl WindowFull {
 }
 
 impl RowWindow {
-    /// Returns an encoder that writes the window as results in the format of `spec`. Changes that format to the one which
-    /// the encoder reads.
+    /// Returns an encoder that writes the window as results in the format of `spec`. Changes `spec` to produce the
+    /// format that the encoder reads.
     pub fn encoder(&self, spec: &mut JobSpec, full: &WindowFull) -> Box<dyn Encoder> {
         let format = spec.format;
         if self.sort.is_empty() && matches!(format, RowFormat::Csv | RowFormat::Ndjson) {
@@ -112,7 +112,7 @@ struct FirstRows {
     keys: Vec<SortKey>,
     /// See [`JobProgram::stringified_columns`].
     stringified: Vec<String>,
-    /// The sorter takes it.
+    /// The sort space, until the sorter takes it.
     space: Option<Box<dyn SortSpace>>,
     /// Set once the columns are known, if there are keys.
     sorter: Option<BatchSorter>,

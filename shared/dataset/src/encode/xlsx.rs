@@ -19,7 +19,7 @@ pub fn xlsx(warn: Warn) -> Box<dyn Encoder> {
 /// The type of the cells in a column of CSV.
 #[derive(Clone, Copy, Debug)]
 pub enum CellType {
-    /// All have this type.
+    /// All cells of the column have this type.
     Fixed(ColumnType),
     /// The field at this index of the same record names the type; an unknown name means text.
     NamedBy(usize),
@@ -47,7 +47,7 @@ impl BatchSink for TypedRows {
         Ok(())
     }
 
-    /// Goes through CSV, which has one exact spelling for all Arrow types of the same kind.
+    /// Converts the batch through CSV, which has one exact spelling for all Arrow types of the same kind.
     fn batch(&mut self, batch: &RecordBatch, _out: &mut dyn Write) -> io::Result<()> {
         let Some((sheet, renderer, types)) = &mut self.begun else { return Ok(()) };
         let rows = all_rows(batch.num_rows());
@@ -75,7 +75,7 @@ fn cell_type(ty: &DataType) -> ColumnType {
 struct CsvRows {
     records: RecordBuffer,
     types: &'static [CellType],
-    /// Created by the header.
+    /// Created when the header record arrives.
     sheet: Option<SheetWriter>,
     warn: Warn,
 }

@@ -40,7 +40,7 @@ fn first_error(failures: FileFailures) -> Result<(), DatasetError> {
     failures.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
 }
 
-/// What [`DatasetFolder::clean`] removes.
+/// The files that [`DatasetFolder::clean`] removes.
 #[derive(Default)]
 struct AbandonedFiles {
     /// Relative paths.
@@ -91,7 +91,7 @@ impl DatasetFolder {
             if files[..private_files].iter().any(|file| file.run() == Some(run)) {
                 found.staged_runs.push(run.to_owned());
             } else if !others.has_any(own.iter().map(|file| self.at(&file.path)))? {
-                // It belongs to no dataset above or below this one.
+                // The run belongs to no dataset above or below this one.
                 found.other_runs.push(run.to_owned());
             }
         }
@@ -102,7 +102,8 @@ impl DatasetFolder {
         Ok(found)
     }
 
-    /// Makes sure that these runs are never committed, unless they already are. Returns a manifest that tells which.
+    /// Ensures that these runs are never committed, unless they already are. Returns a manifest that shows which of
+    /// them are.
     pub(crate) fn fence(&self, runs: &[String]) -> Result<Manifest, DatasetError> {
         let manifest = self.manifest()?.manifest;
         let ended = manifest.ended_runs();
@@ -159,11 +160,15 @@ impl DatasetFolder {
             return true;
         }
         // The owner takes its lock before it writes a second file.
-        let Some(path) = self.owner_path(run).filter(|_| files.len() > 1) else { return false };
+        if files.len() < 2 {
+            return false;
+        }
+        let Some(path) = self.owner_path(run) else { return false };
         self.on_disk(&path, |folders, path| folders.open_output(path)).is_ok_and(|file| file.try_lock_shared().is_ok())
     }
 
-    /// Takes a lock by which other processes of this machine know that a run lives. Returns `None` where that is impossible.
+    /// Takes a lock that shows other processes on this machine that a run is alive. Returns `None` if locking is
+    /// impossible.
     pub(crate) fn claim(&self, run: &str) -> Result<Option<File>, DatasetError> {
         if is_url(&self.root) {
             return Ok(None);
@@ -175,9 +180,13 @@ impl DatasetFolder {
         Ok(file.lock().is_ok().then_some(file))
     }
 
-    /// The name differs between machines and mounts, because a network file system may not share its locks among them.
+    /// Returns the path of a run's owner lock. It differs between machines and mounts, because a network file system
+    /// may not share its locks among them.
     pub(crate) fn owner_path(&self, run: &str) -> Option<String> {
-        let manifest = self.local_path(MANIFEST).ok().filter(|_| !is_url(&self.root))?;
+        if is_url(&self.root) {
+            return None;
+        }
+        let manifest = self.local_path(MANIFEST).ok()?;
         let device = fs::metadata(manifest.parent()?).ok()?.dev();
         let mount = blake3::hash(format!("{device} {}", fs::read_to_string(BOOT_ID).unwrap_or_default()).as_bytes());
         Some(private_path(run, &format!("owner-{}", &mount.to_hex()[..16])))

@@ -1,4 +1,4 @@
-//! What readers look up in manifests.
+//! Manifest lookups for readers: which files are committed, in which version, and with which types.
 
 use super::layout::{absolute, dataset_folders};
 use super::{DatasetFolder, Manifest};
@@ -81,7 +81,7 @@ impl CommittedFiles {
         Self::within(&SharedStorage { folders, output_folders, stores: Arc::clone(stores) })
     }
 
-    /// Finds no dataset outside `storage`.
+    /// Creates a lookup that ignores datasets outside `storage`.
     pub(crate) fn within(storage: &SharedStorage) -> Self {
         Self { storage: storage.clone(), by_folder: HashMap::new(), used: HashSet::new() }
     }
@@ -140,7 +140,7 @@ impl CommittedFiles {
         self.used().filter_map(version).collect()
     }
 
-    /// Returns the types of the columns in those datasets.
+    /// Returns the column types of the datasets in which [`Self::has`] has found files.
     pub(crate) fn types(&self) -> WrittenTypes {
         let runs = self.used().flat_map(|(_, known)| &known.manifest.runs);
         WrittenTypes { by_run: runs.map(|run| (run.id.clone(), run.columns.clone())).collect() }

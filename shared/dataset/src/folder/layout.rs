@@ -16,19 +16,19 @@ pub fn private_path(run: &str, name: &str) -> String {
     format!("{PRIVATE_FOLDER}quipu-{run}-{name}")
 }
 
-/// Returns where a file waits for the commit of its run. Both paths are relative to the dataset.
+/// Returns the path at which a file is staged until its run is committed. Both paths are relative to the dataset.
 pub fn staged_path(path: &str) -> String {
     // The files of a run have different names, whatever their partitions.
     let name = &path[directory_of(path).len()..];
     format!("{PRIVATE_FOLDER}{}.staged", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
 }
 
-/// An empty file that forbids the commit of a run, until the manifest does.
+/// Returns the path of the empty file that forbids a run's commit until the manifest records the abort.
 pub(crate) fn abort_marker(run: &str) -> String {
     private_path(run, "aborted")
 }
 
-/// An empty object that says that a write of the manifest may be under way.
+/// Returns the path of the empty object that signals that a run may be writing the manifest.
 pub(crate) fn commit_marker(run: &str) -> String {
     private_path(run, "committing")
 }
@@ -74,7 +74,10 @@ pub(crate) fn partition_key(directory: &str) -> Vec<(Vec<u8>, bool)> {
 
 /// Returns a URL unchanged, and a path as an absolute one.
 pub(crate) fn absolute(path: &str) -> String {
-    let whole = std::path::absolute(if path.is_empty() { "./" } else { path }).ok().filter(|_| !is_url(path));
+    if is_url(path) {
+        return path.to_owned();
+    }
+    let whole = std::path::absolute(if path.is_empty() { "./" } else { path }).ok();
     let Some(whole) = whole.map(|whole| whole.display().to_string()) else { return path.to_owned() };
     if path.is_empty() || path.ends_with('/') { format!("{}/", whole.trim_end_matches('/')) } else { whole }
 }
@@ -89,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_outside_the_dataset_belong_to_no_run() {
+    fn paths_outside_dataset_belong_to_no_run() {
         let name = format!("quipu-{:032}-0.csv", 7);
         let accepted =
             ["", "k=1/", "../", "/", "/k=1/", "k=1/../", "other/"].map(|at| is_run_path(&format!("{at}{name}")));
@@ -97,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_do_not_change_a_partition() {
+    fn escaping_does_not_change_partition_key() {
         assert_eq!(partition_key("city=Z%C3%BCrich/"), partition_key("city=Zürich/"));
         assert_ne!(partition_key("k=%5F_HIVE_DEFAULT_PARTITION__/"), partition_key("k=__HIVE_DEFAULT_PARTITION__/"));
     }

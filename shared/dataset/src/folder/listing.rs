@@ -47,12 +47,12 @@ impl Selection {
 }
 
 pub(crate) struct StoredFile {
-    /// Relative to the dataset.
+    /// The path relative to the dataset.
     pub(crate) path: String,
     pub(crate) bytes: u64,
-    /// By the storage's clock.
+    /// The modification time, by the storage's clock.
     pub(crate) modified: SystemTime,
-    /// Its version, if it is in an object store.
+    /// The file's version, if it is in an object store.
     pub(crate) object: Option<PinnedObject>,
 }
 

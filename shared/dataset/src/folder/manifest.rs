@@ -14,7 +14,7 @@ const ENDED_RUNS_MAX: usize = 1_000;
 pub(crate) struct Manifest {
     pub(crate) format: RowFormat,
     pub(crate) partition_by: Vec<String>,
-    /// In the order of their commits. Empty if the manifest was written only to abort a run.
+    /// The runs in commit order. Empty if the manifest was written only to abort a run.
     pub(crate) runs: Vec<DatasetRun>,
     /// The ids of the latest runs that were overwritten, so that a repeated commit cannot add one again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -36,10 +36,10 @@ pub(crate) struct DatasetRun {
     /// The type that formulas see in each output column, partitions included. Paths and text do not keep it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) columns: BTreeMap<String, String>,
-    /// Digests of its job and input, which tell a repeat from another job with the same idempotency key.
+    /// Digests of the run's job and input, which distinguish a repeat from another job with the same idempotency key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) fingerprint: BTreeMap<String, String>,
-    /// Those of its files that have not been replaced.
+    /// The run's files that have not been replaced.
     pub(crate) files: Vec<DatasetFile>,
 }
 
@@ -62,7 +62,7 @@ impl Manifest {
         self.runs.iter().map(|run| &run.id).chain(&self.replaced).any(|known| known == id)
     }
 
-    /// Returns the identities of the runs that were committed. No other run with one of them can be.
+    /// Returns the identities of the committed runs. No other run with one of these identities can be committed.
     pub(crate) fn identities(&self) -> HashSet<&str> {
         self.runs.iter().map(|run| &run.id).chain(&self.replaced).map(|id| identity_of(id)).collect()
     }
@@ -112,7 +112,7 @@ impl Manifest {
         self.aborted.extend(new);
     }
 
-    /// Returns how many overwritten runs it no longer has to remember, once their files are gone.
+    /// Returns the number of overwritten runs that the manifest may forget once their files are gone.
     pub(crate) fn excess_replaced(&self) -> usize {
         self.replaced.len().saturating_sub(ENDED_RUNS_MAX)
     }
@@ -123,7 +123,8 @@ impl Manifest {
         self.replaced.extract_if(..excess, |id| !has_files(id)).for_each(drop);
     }
 
-    /// Returns whether a commit has changed what a job has read. `is_replaced` tells the files that the job would remove.
+    /// Returns whether a commit has changed what a job has read. `is_replaced` selects the files that the job would
+    /// remove.
     pub(crate) fn has_changed(&self, read: &DatasetRead, is_replaced: impl Fn(&DatasetFile) -> bool) -> bool {
         let is_read = |run: &DatasetRun| read.runs.contains(&run.id);
         if self.runs.iter().filter(|run| is_read(run)).count() < read.runs.len() {

@@ -13,9 +13,9 @@ use quipu_spec::dataset::{DatasetFile, directory_of, run_of};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 
-/// Concurrent copies in an object store.
+/// The number of concurrent copies in an object store.
 const REQUESTS_AT_ONCE: usize = 32;
-/// Concurrent copies that hold their file in memory.
+/// The number of concurrent copies that hold their file in memory.
 const UPLOADS_AT_ONCE: usize = 4;
 
 /// The files that could not be published or removed, by their relative paths.
@@ -25,9 +25,9 @@ pub(crate) type FileFailures = Vec<(String, DatasetError)>;
 pub(super) struct Leftovers<'m> {
     /// The runs that the manifest knows.
     recorded: HashSet<&'m str>,
-    /// The identities of its committed runs, whose repeats count as recorded.
+    /// The identities of the committed runs, whose repeats count as recorded.
     identities: HashSet<&'m str>,
-    /// Aborted runs that it does not know yet.
+    /// Aborted runs that the manifest does not know yet.
     fenced: &'m [String],
     /// The listed files under their final and their staged paths.
     kept: HashSet<String>,
@@ -44,7 +44,10 @@ impl<'m> Leftovers<'m> {
     }
 
     pub(super) fn contains(&self, path: &str) -> bool {
-        let Some(run) = run_of(path).filter(|_| !self.kept.contains(path)) else { return false };
+        let Some(run) = run_of(path) else { return false };
+        if self.kept.contains(path) {
+            return false;
+        }
         self.is_recorded(run) || (self.fenced.iter().any(|id| id == run) && path != abort_marker(run))
     }
 
@@ -140,7 +143,7 @@ impl DatasetFolder {
         failures
     }
 
-    /// Takes one request for each file, and a listing and a batch of deletions for all.
+    /// Publishes files in an object store, with one request per file plus one listing and one batch of deletions.
     fn publish_objects(&self, files: &[&DatasetFile]) -> Result<FileFailures, DatasetError> {
         if files.is_empty() {
             return Ok(FileFailures::new());

@@ -1,4 +1,4 @@
-//! Writes the temporary copy of a file: within a limit, and on request while its job already runs.
+//! Writes the temporary copy of a file within a size limit, optionally in the background while its job already runs.
 
 use super::dialect::WriteCopy;
 use crate::cancel::Cancel;
@@ -11,18 +11,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// A copy of this length has more than any sample that types are inferred from.
+/// A length at which a copy exceeds any sample that types are inferred from.
 const SAMPLED_BYTES: u64 = INFER_BYTES_MAX as u64 + (4 << 20);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A temporary file that takes no more than is left of `limits.table_copy_bytes_max`.
+/// A temporary file whose writes fail once the table's copies exceed `limits.table_copy_bytes_max`.
 pub(super) struct BoundedCopy {
     pub(super) file: File,
     pub(super) cancel: Cancel,
     /// Bytes of all copies of the table so far.
     pub(super) copied: Arc<AtomicU64>,
     pub(super) bytes_max: u64,
-    /// Set if it is written in the background.
+    /// Set if the copy is written in the background.
     pub(super) growing: Option<Arc<GrowingFile>>,
 }
 
@@ -44,7 +44,7 @@ impl Write for BoundedCopy {
     }
 }
 
-/// Tells readers that the copy has failed, unless it is complete by then.
+/// Marks the copy as failed for its readers when dropped, unless it is complete by then.
 struct FailOnDrop(Arc<GrowingFile>);
 
 impl Drop for FailOnDrop {
@@ -76,7 +76,7 @@ impl BackgroundCopy {
         copy.finish().map(|()| None)
     }
 
-    /// Waits for the end.
+    /// Waits until the copy is complete.
     pub(super) fn finish(self) -> io::Result<()> {
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }

@@ -58,12 +58,13 @@ pub struct Dialect {
 
 /// What is known about a file besides its bytes and its dialect.
 pub(super) struct FileFacts<'a> {
-    /// Returns its format, given its first decoded bytes; `None` if it is no table.
+    /// Returns the file's format, given its first decoded bytes, or `None` if it is not a table.
     pub(super) format: &'a dyn Fn(&[u8]) -> Option<TableFormat>,
     pub(super) delimiter: Option<u8>,
-    /// Its lowercase extension.
+    /// The file's lowercase extension.
     pub(super) extension: &'a str,
-    /// Whether a copy is too costly or impossible, so that an unnamed empty column at the end is not worth one.
+    /// Whether a copy is too costly or impossible. An unnamed empty last column is then kept instead of being removed
+    /// by a copy.
     pub(super) avoids_copy: bool,
     pub(super) usage: &'a TableUse,
 }
@@ -71,7 +72,7 @@ pub(super) struct FileFacts<'a> {
 /// How the rows are arranged in a decoded file.
 #[derive(Debug)]
 pub(super) enum Arrangement {
-    /// As workers read them, and not in CSV.
+    /// A format other than CSV that workers read as it is.
     Native,
     Csv(TextLayout),
     Json(JsonRows),
@@ -82,7 +83,7 @@ impl Arrangement {
         if let Self::Csv(layout) = self { Some(layout.delimiter) } else { None }
     }
 
-    /// `head` is the start of the decoded file.
+    /// Returns the doubts about the detected layout. `head` is the start of the decoded file.
     pub(super) fn guesses(&self, head: &[u8]) -> LayoutGuesses {
         let head = head.strip_prefix(BOM).unwrap_or(head);
         if let Self::Csv(layout) = self { LayoutGuesses::new(layout, head) } else { LayoutGuesses::default() }
@@ -95,7 +96,7 @@ pub(super) type WriteCopy<'a> = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()>
 
 /// What was detected in a file that is copied.
 pub(super) struct MadeCopy {
-    /// Its delimiter, if it is CSV.
+    /// The delimiter, if the file is CSV.
     pub(super) delimiter: Option<u8>,
     pub(super) notes: Vec<String>,
     pub(super) guesses: LayoutGuesses,
@@ -233,7 +234,7 @@ impl Dialect {
         }))
     }
 
-    /// Looks at the first decoded bytes of a file.
+    /// Detects the arrangement from the first decoded bytes of a file.
     fn arrangement(&self, head: &[u8], is_whole: bool, facts: &FileFacts<'_>) -> io::Result<Arrangement> {
         let format = if is_json_array(head) { Some(TableFormat::Ndjson) } else { (facts.format)(head) };
         if format.is_some_and(|format| format != TableFormat::Csv)
@@ -284,8 +285,8 @@ impl Dialect {
         layout
     }
 
-    /// Reads the head of a table. Returns what it shows, and the work that copies the table into the format that
-    /// workers read.
+    /// Reads the head of a table. Returns what was detected in it, and a closure that copies the table into the format
+    /// that workers read.
     ///
     /// # Errors
     /// If the file is damaged or does not match the dialect.
@@ -307,7 +308,7 @@ impl Dialect {
             Vec::from_iter(compression.map(|kind| format!("it is compressed with {kind:?}").to_lowercase()));
         let guessed = Guessed::default();
         let (head, unpacked) = with_head(unpacked)?;
-        let unmarked = unmarked_utf16(&head).filter(|_| Encoding::for_bom(&head).is_none());
+        let unmarked = if Encoding::for_bom(&head).is_none() { unmarked_utf16(&head) } else { None };
         let (unpacked, encoding): (Box<dyn Read + Send + 'a>, _) = match (self.encoding, unmarked) {
             _ if head.starts_with(b"\xff\xfe\0\0") => {
                 return Err(io::Error::other("it is UTF-32, which is not supported; save it as UTF-8"));
@@ -520,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_records_are_an_error() {
+    fn endless_record_is_rejected() {
         let mut bytes = b"a,b\n1,\"2\n".to_vec();
         bytes.extend(b"x,y\n".repeat(RECORD_BYTES_MAX as usize / 2));
         assert!(copied("--null NA", &bytes).unwrap_err().contains("is a quote never closed?"));
@@ -538,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn an_encoding_is_guessed_at_the_first_byte_that_is_no_ascii() {
+    fn encoding_is_guessed_at_first_non_ascii_byte() {
         let utf_16: Vec<u8> = "\u{feff}é€".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(copied("--encoding auto", &utf_16).as_deref(), Ok("é€"));
         assert_eq!(copied("--encoding auto", b"caf\xe9").as_deref(), Ok("café"));
@@ -553,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn compressed_tables_are_known_by_their_first_bytes() {
+    fn compression_is_detected_by_magic_bytes() {
         let text = b"a,b\n1,2\n";
         let gzip = || {
             let mut out = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());

@@ -162,7 +162,8 @@ fn try_find(inputs: &[PathBuf], storage: &SharedStorage, files_max: usize) -> Re
     for (input, found) in inputs.iter().zip(listings) {
         match found {
             InputFiles::Named(file) => {
-                // It is read whatever the manifest says, which gives only its version and types.
+                // A named file is read even if no manifest lists it. The lookup only records its dataset's version and
+                // types.
                 let _ = snapshot.manifests.has(&file.name);
                 files.push(file);
             }

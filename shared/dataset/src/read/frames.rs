@@ -41,8 +41,10 @@ impl<'a> ZstdFrames<'a> {
         }
         let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
         let (mut rest, mut frames) = (&self.packed.get_ref()[self.packed.position() as usize..], Vec::new());
-        // Twice as many, because `pzstd` writes a skippable frame before each.
-        while let Some(len) = find_frame_compressed_size(rest).ok().filter(|_| frames.len() < 2 * threads) {
+        // Take two frames per thread, because `pzstd` writes a skippable frame before each real one.
+        while frames.len() < 2 * threads
+            && let Ok(len) = find_frame_compressed_size(rest)
+        {
             frames.extend(rest.split_off(..len));
         }
         let unpack = |frame: &&[u8]| {
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_any_length_come_in_their_order() {
+    fn frames_of_any_length_stay_in_order() {
         const SKIPPED: &[u8] = b"\x50\x2a\x4d\x18\x02\0\0\0ab";
         let long = FRAME_BYTES_MAX as usize + 1;
         for lengths in [vec![5], vec![0, 3, 0], (1..100).collect(), vec![1, 2, long, 3, 4]] {

@@ -2,19 +2,19 @@
 
 use quipu_calc::table::{HeaderDoubt, TextLayout, is_identifier};
 
-/// Characters of a line that a warning shows.
+/// The maximum number of characters of a line that a warning shows.
 const SHOWN_CHARS_MAX: usize = 40;
-/// Names that a suggested `--names` spells out.
+/// The maximum number of names that a suggested `--names` spells out.
 const SHOWN_NAMES_MAX: usize = 10;
 
-/// What is in doubt about the layout of one file.
+/// The uncertain guesses about the layout of one file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LayoutGuesses {
     /// The number of lines above the header.
     pub(super) lines_above: usize,
-    /// The first of them, if they were skipped as a title.
+    /// The first line above the header, if it was skipped as a title.
     pub(super) title: Option<String>,
-    /// All other doubts.
+    /// The warnings about all other guesses.
     pub(super) warnings: Vec<String>,
 }
 
@@ -36,7 +36,7 @@ fn shown(text: &[u8]) -> String {
 }
 
 impl LayoutGuesses {
-    /// `head` is the text in which `layout` was detected.
+    /// Collects the doubts about `layout`, which was detected in the text `head`.
     pub(super) fn new(layout: &TextLayout, head: &[u8]) -> Self {
         let (above, table) = head.split_at(layout.start);
         let blank = table.iter().take_while(|byte| b"\r\n".contains(byte)).count();

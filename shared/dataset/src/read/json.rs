@@ -2,9 +2,9 @@
 
 use std::io::{self, BufRead, Write};
 
-/// Bytes that are kept of a key; a longer one is no name of a column.
+/// The maximum number of bytes that are kept of a key. A longer key is not a column name.
 const KEY_BYTES_MAX: usize = 256;
-/// Keys with rows that a message lists.
+/// The maximum number of keys with rows that a message lists.
 const KEYS_LISTED_MAX: usize = 10;
 
 /// Where the rows of a JSON file are, if they are not its lines.
@@ -30,7 +30,7 @@ pub(super) fn is_json_array(head: &[u8]) -> bool {
     characters.next() == Some(&b'[') && matches!(characters.next(), Some(b'{' | b']'))
 }
 
-/// Returns whether the first object goes on below its first line.
+/// Returns whether the first object continues beyond its first line.
 fn is_indented(head: &[u8]) -> bool {
     let mut lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
     matches!(
@@ -50,8 +50,8 @@ fn as_line_feed(byte: u8) -> u8 {
 }
 
 impl JsonRows {
-    /// Looks at the start of a file of objects. `is_named` tells whether the job names a key; an object on one line is a
-    /// row itself if it has such a key, or if `is_lines` says that the file is JSON lines.
+    /// Detects where the rows are from the start of a file of objects. `is_named` returns whether the job names a key.
+    /// A one-line object is itself a row if it has such a key, or if `is_lines` says that the file is JSON lines.
     pub(super) fn of(head: &[u8], is_lines: bool, is_named: &dyn Fn(&str) -> bool) -> Option<Self> {
         if has_bare_returns(head) {
             let head: Vec<u8> = head.iter().map(|byte| as_line_feed(*byte)).collect();

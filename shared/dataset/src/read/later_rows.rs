@@ -9,7 +9,7 @@ use quipu_spec::dataset::PartPlace;
 use quipu_spec::job::{ColumnType, TableColumn};
 use std::collections::HashSet;
 
-/// What an object counts for at least, because each takes a request.
+/// The minimum number of bytes that an object is charged, because each takes a request.
 const OBJECT_BYTES_MIN: usize = 1 << 20;
 
 fn folded_name(column: &TableColumn) -> String {
@@ -17,7 +17,8 @@ fn folded_name(column: &TableColumn) -> String {
 }
 
 impl PartReader<'_> {
-    /// Reads the head of a file, and subtracts it from `bytes_left`. Returns it with whether it is the whole file.
+    /// Reads up to `bytes_left` from the start of a file, and subtracts what it read. Returns the bytes, and whether
+    /// they are the whole file.
     fn long_head(&self, ready: &ReadyPart, bytes_left: &mut usize) -> Result<(Bytes, bool), DatasetError> {
         let read = || -> Result<_, TableError> {
             let source = self.storage.open(&ready.part, None)?.source()?;

@@ -20,9 +20,9 @@ fn failed(error: ReduceError) -> DatasetError {
 /// A table that is read in this process. Its methods block.
 pub struct LocalTable {
     index: DatasetIndex,
-    /// The names and types of its columns.
+    /// The names and types of the table's columns.
     pub schema: TableSchema,
-    /// How many threads `memory` is meant for.
+    /// The number of threads that `memory` is sized for.
     threads: usize,
     /// The memory budget for decoding rows.
     pub memory: Arc<RunMemory>,
@@ -52,7 +52,7 @@ impl LocalTable {
         self.index.pieces(rows).map(Arc::new).map_err(DatasetError::Table)
     }
 
-    /// Returns the file and line of a row. Stops the index for good after that row's block.
+    /// Returns the file and line of a row. Stops indexing permanently after that row's block.
     pub fn place_of(&self, row: u64) -> Option<RowPlace> {
         let stop_behind = |known, _| {
             if known > row {
@@ -65,7 +65,7 @@ impl LocalTable {
         pieces.places(&self.schema, &[row - first]).ok()?.pop()
     }
 
-    /// Returns the number of rows in the first block, and whether there are no others. Stops the index for good.
+    /// Returns the number of rows in the first block, and whether it is the only block. Stops indexing permanently.
     pub(super) fn index_first_block(&self) -> Option<(u64, bool)> {
         let stop_behind = |known, _| {
             if known > BLOCK_ROWS {
@@ -82,8 +82,8 @@ impl LocalTable {
         self.summarise_into(rows, &mut [])
     }
 
-    /// The same, with the statistics of the columns that have a summary. For exact quartiles, a large table is read up to
-    /// four times.
+    /// Like [`Self::summarise`], but also returns the statistics of each column that has a summary. For exact
+    /// quartiles, a large table is read up to four times.
     pub fn describe(&self, rows: u64) -> Result<(TableSummary, Vec<Option<ColumnStatistics>>), DatasetError> {
         let readable = TableSummary::empty(&self.schema)?.columns;
         let types = self.schema.columns.iter().zip(&readable).filter(|(_, summary)| summary.is_some());
@@ -120,7 +120,8 @@ impl LocalTable {
     }
 
     /// Inserts the file and line into a message that begins with `row N: `, as workers do for tables of many files.
-    /// Indexing stops for good after that row, so call [`count_rows`](Self::count_rows) first if the count is needed.
+    /// Indexing stops permanently after that row, so call [`count_rows`](Self::count_rows) first if the count is
+    /// needed.
     pub fn locate_error(&self, message: &str) -> Option<String> {
         let (row, reason) = message.strip_prefix("row ")?.split_once(": ")?;
         let place = self.place_of(row.parse::<u64>().ok()?.checked_sub(1)?)?;

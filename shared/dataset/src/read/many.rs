@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Rows that are sampled from every file, in addition to the first rows of the table.
+/// The number of rows that are sampled from every file, in addition to the first rows of the table.
 const ROWS_OF_EACH: u64 = 100;
 /// The most rows, and the most files, that are searched for nanoseconds. A larger table is assumed to have some.
 const SEARCHED_ROWS_MAX: u64 = 1 << 20;
@@ -156,7 +156,9 @@ impl PartReader<'_> {
         let (words, types) = (&self.options.usage.words, self.options.types_text());
         for time in StoredTime::all(&table.schema, words)? {
             let (column, variable) = (&table.schema.columns[time.column], &time.variable);
-            if let Some(zone) = time.zone.as_ref().filter(|_| table.notes.len() < NOTES_MAX) {
+            if let Some(zone) = time.zone.as_ref()
+                && table.notes.len() < NOTES_MAX
+            {
                 table.notes.push(format!("column {variable:?} has the time zone {zone}"));
             }
             let is_nested = *variable != column.variable;
@@ -223,7 +225,7 @@ impl PartReader<'_> {
             let with_values = valued.iter().filter(|(_, own)| values.is_empty() || own[place].is_some());
             let mut recorded = with_values.filter_map(|(file, _)| written.get(&file.name, key));
             let agreed = recorded.next().filter(|first| recorded.all(|other| other == *first));
-            let restored = agreed.filter(|_| given_type(&types, key).is_none());
+            let restored = if given_type(&types, key).is_none() { agreed } else { None };
             let restored = restored.map(|ty| PathColumn(TableColumn { ty, ..inferred.0.clone() }));
             restored.filter(|column| values.iter().all(|text| column.value(Some(text)).is_ok())).unwrap_or(inferred)
         };

@@ -59,7 +59,7 @@ pub fn open(paths: &[PathBuf], options: &ReadOptions, cancel: &Cancel) -> Result
 /// Like [`open`], but lists and reads nothing outside `storage`. Set [`ReadOptions::shared`] to rule out temporary copies.
 ///
 /// # Errors
-/// Those of [`open`], and an input that `storage` does not allow.
+/// As [`open`], or `storage` does not allow an input.
 pub fn open_within(
     paths: &[PathBuf],
     options: &ReadOptions,
@@ -74,21 +74,21 @@ pub fn open_within(
 /// A table with a known schema, whose parts workers can read by path or URL.
 pub struct OpenDataset {
     parts: Vec<TablePart>,
-    /// The name of its file, or the number of its files, for messages.
+    /// The file's name, or the number of files, for messages.
     pub name: String,
-    /// Names and types of its columns.
+    /// The names and types of the table's columns.
     pub schema: TableSchema,
     /// Indexes of the columns that have no explicit type and no value in the sampled rows.
     pub empty: Vec<usize>,
     /// What was detected or guessed while the files were read.
     pub notes: Vec<String>,
-    /// Those of the notes that say why the job's result may not be what the user means.
+    /// The notes that warn that the job's result may not be what the user means.
     pub warnings: Vec<String>,
     /// A read option that the table seems to need, as a hint for a refused job.
     pub advice: Option<String>,
-    /// Whether all its files are spreadsheets.
+    /// Whether all files of the table are spreadsheets.
     pub is_spreadsheet: bool,
-    /// The variables of string columns that look like numbers or dates, each with the way to read it so.
+    /// The variables of string columns that look like numbers or dates, each with a hint on how to read it as such.
     hints: Vec<(String, String)>,
     /// The headers of the columns whose numbers are stored as text.
     stored_as_text: Vec<String>,
@@ -107,7 +107,7 @@ pub struct OpenDataset {
 pub struct UnfinishedCopy {
     ready: ReadyPart,
     options: ReadOptions,
-    /// The warnings of its head.
+    /// The warnings that the head of the file has already given.
     known: Vec<String>,
 }
 
@@ -171,14 +171,16 @@ impl OpenDataset {
             roles.into_iter().any(|role| usage.has(role, &schema.columns[*place]))
         };
         let has_unseen_rows = ready.iter().any(|ready| ready.may_have_later_values);
-        let undecided: Vec<usize> = empty.iter().copied().filter(|_| has_unseen_rows).filter(needs_type).collect();
+        let undecided: Vec<usize> =
+            if has_unseen_rows { empty.iter().copied().filter(needs_type).collect() } else { Vec::new() };
         let variables = undecided.iter().map(|place| &schema.columns[*place].variable);
         hints.extend(variables.map(|variable| (variable.clone(), undecided_warning(variable))));
         let other_sheets = || ready.iter().find_map(|ready| ready.sheet.as_ref()?.choice.clone());
         let advice = ready.iter().find_map(|ready| ready.advice.clone());
-        let advice = advice.or_else(|| other_sheets().filter(|_| !words.is_empty()));
-        // `surprise` says more about a column that the job does find.
-        let advice = advice.filter(|_| !hints.iter().any(|(variable, _)| words.contains(&variable.to_lowercase())));
+        let advice = advice.or_else(|| if words.is_empty() { None } else { other_sheets() });
+        // For a column that the job does find, `surprise` gives a better hint.
+        let has_hint = hints.iter().any(|(variable, _)| words.contains(&variable.to_lowercase()));
+        let advice = if has_hint { None } else { advice };
         let is_spreadsheet = ready.iter().all(|ready| ready.sheet.is_some());
         let parts = ready.iter().map(|ready| ready.part.clone()).collect();
         let copies = ready.iter_mut().filter_map(|ready| ready.copy.take()).collect();
@@ -256,12 +258,12 @@ impl OpenDataset {
         table::column_of(&self.schema, &name).or_else(|| table::similar_column(&self.schema, &name))
     }
 
-    /// Returns the versions of the datasets that its files belong to.
+    /// Returns the versions of the datasets that the table's files belong to.
     pub fn versions(&self) -> &[DatasetVersion] {
         &self.versions
     }
 
-    /// Returns its files and objects, in the order of their rows.
+    /// Returns the table's files and objects, in row order.
     pub fn parts(&self) -> &[TablePart] {
         &self.parts
     }
@@ -274,17 +276,17 @@ impl OpenDataset {
         }
     }
 
-    /// Returns whether any of its parts is a temporary copy.
+    /// Returns whether any part of the table is a temporary copy.
     pub fn has_copies(&self) -> bool {
         !self.copies.is_empty()
     }
 
-    /// Returns the number of its files and objects.
+    /// Returns the number of the table's files and objects.
     pub fn files(&self) -> usize {
         self.parts.len()
     }
 
-    /// Returns its path, if it is a single local file without columns from its path.
+    /// Returns the table's path, if it is a single local file with no columns derived from its path.
     pub fn local_file(&self) -> Option<&Path> {
         match &self.parts[..] {
             [TablePart { place: PartPlace::Shared { path, .. }, values, .. }] if values.is_empty() => {
@@ -304,13 +306,16 @@ impl OpenDataset {
     pub fn surprise(&self, words: &BTreeSet<String>) -> Option<String> {
         let is_named = |variable: &str| words.iter().any(|word| word.to_lowercase() == variable.to_lowercase());
         let hint = self.hints.iter().find(|(variable, _)| is_named(variable)).map(|(_, hint)| hint.clone());
-        let uncut = self.schema.columns.iter().filter(|_| self.schema.format == TableFormat::Csv).find_map(|column| {
+        if self.schema.format != TableFormat::Csv || self.schema.columns.len() != 1 {
+            return hint;
+        }
+        let uncut = self.schema.columns.iter().find_map(|column| {
             let cuts =
                 |sign: &char| column.name.contains(*sign) && column.name.split(*sign).any(|of| words.contains(of));
             let sign = ",;\t|: ".chars().find(cuts)?;
             Some(format!("{:?} is one column; if it is several, give --delimiter {sign:?}", column.name))
         });
-        hint.or(uncut.filter(|_| self.schema.columns.len() == 1))
+        hint.or(uncut)
     }
 
     /// Returns a hint on reading a column in `words` as text, if it was inferred as a date or timestamp.
@@ -321,7 +326,7 @@ impl OpenDataset {
         (!self.schema.format.is_columnar()).then(|| format!("{name} is a {ty}; --types {name}=string reads it as text"))
     }
 
-    /// Returns the names of its files and objects, as messages show them.
+    /// Returns the names of the table's files and objects, as messages show them.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().map(|part| part.name.as_str())
     }
@@ -345,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn endings_and_first_characters_tell_the_form() {
+    fn format_is_detected_from_name_or_content() {
         let folder = tempfile::tempdir().unwrap();
         for (name, text, format) in [
             ("a.csv", "x,y\n1,2.5\n", TableFormat::Csv),
@@ -367,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn types_and_delimiter_can_be_given() {
+    fn options_override_detection() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.csv");
         fs::write(&path, "x;y\n1;2\n").unwrap();
@@ -388,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_lives_as_long_as_the_dataset() {
+    fn copy_lives_as_long_as_its_dataset() {
         let directory = tempfile::tempdir().unwrap();
         let table = open(&[gzip_file(directory.path())], &ReadOptions::default(), &Cancel::default()).unwrap();
         assert_eq!(table.local(&Config::default()).count_rows().unwrap(), 2);

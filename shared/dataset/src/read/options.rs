@@ -42,7 +42,7 @@ impl ReadOptions {
 
     pub(super) fn infer_rules(&self, is_sheet: bool) -> InferRules {
         InferRules {
-            numbers: self.dialect.numbers().filter(|_| !is_sheet),
+            numbers: if is_sheet { None } else { self.dialect.numbers() },
             date_order: self.dialect.date_order,
             trim: self.dialect.trim,
             types: self.types_text(),
@@ -58,10 +58,10 @@ impl ReadOptions {
 pub struct TableUse {
     /// The names of computed columns.
     pub computed: Vec<String>,
-    /// The identifiers in its formulas. Nested JSON values that they name become columns.
+    /// The identifiers in the job's formulas. Nested JSON values that they name become columns.
     pub words: BTreeSet<String>,
-    /// Those of `words`, in lowercase, that are used as more than text or keys of groups; `None` if that is unknown.
-    /// Numbers that are stored as text are read as numbers only in such columns.
+    /// The lowercase `words` that are used as more than text or group keys, or `None` if that is unknown. Numbers that
+    /// are stored as text are read as numbers only in such columns.
     pub calculated: Option<BTreeSet<String>>,
     /// What the job does with its columns, as far as that is known.
     pub roles: ColumnRoles,
@@ -127,7 +127,7 @@ impl TableUse {
         self.types_all || self.has(ColumnRole::Key, column) || self.words.iter().any(is_named)
     }
 
-    /// Returns whether one of the words is this header or key, or leads into it, in any letter case.
+    /// Returns whether one of the words names this header or key, or a value nested in it, in any letter case.
     pub(super) fn names(&self, header: &str) -> bool {
         let is_gap = |c: char| !(c.is_alphanumeric() || c == '.');
         let plain = |name: &str| {
@@ -142,7 +142,7 @@ impl TableUse {
 
 /// Returns a superset of the names of the columns that a job reads or selects.
 pub fn words_of(spec: &JobSpec) -> BTreeSet<String> {
-    // These can be headers as they stand.
+    // Each of these texts may be a header verbatim.
     let headers = spec.by.iter().chain(&spec.select).chain(spec.aggregates.iter().flat_map(Aggregate::formulas));
     let headers = headers.chain(spec.unique.iter().flatten()).chain(spec.order_by.iter().map(|key| &key.column));
     let words = spec.formulas().chain(spec.select.iter().map(String::as_str)).flat_map(table::words);

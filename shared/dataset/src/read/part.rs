@@ -31,7 +31,7 @@ use tempfile::TempPath;
 const COPIED_AT_ONCE: usize = 8 * 1024 * 1024;
 /// The number of elements of a JSON array that become columns although no formula names them.
 const ELEMENTS_SHOWN: u32 = 3;
-/// Lines that are searched for a misplaced header.
+/// The number of lines that are searched for a misplaced header.
 const LINES_ADVISED: usize = 20;
 /// Bytes at the end of a file that are searched for a row of totals.
 const TAIL_BYTES: usize = 4096;
@@ -63,19 +63,20 @@ pub(super) struct ReadyPart {
     options: InferOptions,
     /// Notes on how the original was converted.
     pub(super) remarks: Vec<String>,
-    /// Doubts about that conversion.
+    /// Warnings about the conversion.
     warnings: Vec<String>,
-    /// Doubts about its header and delimiter.
+    /// Doubts about the file's header and delimiter.
     pub(super) guesses: LayoutGuesses,
-    /// What was found in it, if it is a spreadsheet.
+    /// What was found in the file, if it is a spreadsheet.
     pub(super) sheet: Option<SheetFacts>,
-    /// The option that its first lines seem to need.
+    /// A hint on the option that the file's first lines seem to need.
     pub(super) advice: Option<String>,
-    /// Whether a column that the job needs is empty as far as the file was read, and the file goes on.
+    /// Whether a column that the job needs is empty in the part of the file that was read, and more of the file
+    /// follows.
     pub(super) may_have_later_values: bool,
-    /// Keeps its temporary copy.
+    /// The temporary copy, which is removed on drop.
     pub(super) copy: Option<TempPath>,
-    /// Set while that copy is being written.
+    /// Set while the temporary copy is being written.
     pub(super) background: Option<BackgroundCopy>,
 }
 
@@ -86,7 +87,7 @@ pub(super) struct PartReader<'a> {
     pub(super) cancel: &'a Cancel,
     /// Bytes of all copies so far.
     pub(super) copied: Arc<AtomicU64>,
-    /// For text files, and for sheets.
+    /// The inference rules for text files, and those for sheets.
     rules: [Arc<InferRules>; 2],
 }
 
@@ -210,7 +211,8 @@ impl<'a> PartReader<'a> {
                 background: None,
             })
         };
-        if let Some(place) = place.filter(|_| !is_workbook)
+        if let Some(place) = place
+            && !is_workbook
             && let Some(arrangement) = self.options.dialect.in_place(&head, &facts).map_err(data)?
         {
             let ready = ready(TablePart { name, place, values, rewritten: false }, &head, arrangement.delimiter())?;
@@ -236,9 +238,10 @@ impl<'a> PartReader<'a> {
         let mut out = self.bounded(&out).map_err(no_copy)?;
         let dialect = if is_workbook { &self.options.dialect.for_workbook() } else { &self.options.dialect };
         let (made, write) = dialect.begin_copy(source, &facts).map_err(data)?;
-        let mut background = match may_overlap && !matches!(dialect.encoding, Some(TextEncoding::Auto)) {
-            true => BackgroundCopy::start(write, out).map_err(data)?,
-            false => write(&mut out).map(|()| None).map_err(data)?,
+        let mut background = if may_overlap && !matches!(dialect.encoding, Some(TextEncoding::Auto)) {
+            BackgroundCopy::start(write, out).map_err(data)?
+        } else {
+            write(&mut out).map(|()| None).map_err(data)?
         };
         let head = File::open(&copy).and_then(head_of).map_err(read)?;
         let part = TablePart { name, place, values, rewritten: is_workbook || !made.keeps_lines };
@@ -260,7 +263,7 @@ impl<'a> PartReader<'a> {
         })
     }
 
-    /// Looks for a line below the first that has the names which the job uses.
+    /// Returns a `--skip-lines` hint if a line below the first has the names that the job uses.
     fn header_advice(&self, head: &[u8]) -> Option<String> {
         let lines = head.split(|byte| *byte == b'\n').take(LINES_ADVISED).map(String::from_utf8_lossy);
         let mut lines = lines.enumerate().filter(|(_, line)| line.contains(char::is_alphanumeric));

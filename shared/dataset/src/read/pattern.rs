@@ -13,12 +13,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use walkdir::{DirEntry, WalkDir};
 
 pub(super) const WILDCARDS: [char; 4] = ['*', '?', '[', '{'];
-/// A listing for a tenant visits this many entries for each file that it may find, which bounds it in any tree.
+/// The number of entries that a tenant's listing may visit for each file that it may find. It bounds the work in any
+/// tree.
 const VISITED_FACTOR: usize = 2;
 
 #[derive(Clone, Debug)]
 pub(super) struct FoundFile {
-    /// As the user would write it.
+    /// The path or URL as the user would write it.
     pub(super) name: String,
     pub(super) origin: FileOrigin,
 }
@@ -39,7 +40,7 @@ impl FoundFile {
         Self { name: object.url.clone(), origin: FileOrigin::Object(object) }
     }
 
-    /// Returns the `key=value` directories in its path.
+    /// Returns the `key=value` directories in the file's path.
     pub(super) fn partitions(&self) -> Vec<(String, Option<String>)> {
         let decoded = |text: &str| percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Into::into);
         let folders = self.name.rsplit_once('/').unwrap_or_default().0.split('/');
@@ -47,7 +48,7 @@ impl FoundFile {
         pairs.map(|(key, value)| (decoded(key), (![NO_VALUE, ""].contains(&value)).then(|| decoded(value)))).collect()
     }
 
-    /// Returns whether its path has a partition directory with this key.
+    /// Returns whether the file's path has a partition directory with this key.
     pub(super) fn is_below(&self, key: &str) -> bool {
         self.partitions().iter().any(|(own, _)| own == key)
     }
@@ -57,11 +58,12 @@ impl FoundFile {
 #[derive(Default)]
 pub(super) struct Listing {
     pub(super) files: Vec<FoundFile>,
-    /// The directories with a `_quipu/`, relative to the pattern's. During an overwrite, they may have no other file.
+    /// The directories with a `_quipu/`, relative to the pattern's directory. During an overwrite, they may have no
+    /// other file.
     pub(super) datasets: BTreeSet<String>,
 }
 
-/// Returns the directory whose `_quipu/` a relative path is, or is in.
+/// If a relative path is a `_quipu/` directory or lies in one, returns the directory that contains that `_quipu/`.
 fn dataset_of(below: &str) -> Option<String> {
     let names = || below.split('/');
     let depth = names().position(|name| name == PRIVATE_FOLDER.trim_end_matches('/'))?;
@@ -71,7 +73,7 @@ fn dataset_of(below: &str) -> Option<String> {
 /// Selects files below a directory.
 #[derive(Clone)]
 pub(super) struct FilePattern {
-    /// With a trailing slash, or empty.
+    /// The directory, with a trailing slash, or empty.
     pub(super) folder: String,
     /// The pattern relative to the directory; `None` selects all files.
     glob: Option<GlobMatcher>,
@@ -91,7 +93,7 @@ impl FilePattern {
         Ok(Self { folder: folder.to_owned(), glob: Some(glob.compile_matcher()) })
     }
 
-    /// Returns whether it selects all files of its directory.
+    /// Returns whether the pattern selects all files of its directory.
     pub(super) fn is_folder(&self) -> bool {
         self.glob.is_none()
     }

@@ -11,8 +11,8 @@ use quipu_spec::lookup::OnMissing;
 use std::sync::Arc;
 
 impl LocalTable {
-    /// Returns a warning for each lookup in which none of the table's first rows finds a row. A job that cannot run has none.
-    /// No key may read a window function. Stops the index for good.
+    /// Returns a warning for each lookup that none of the table's first rows matches, or no warnings if the job cannot
+    /// run. No key may read a window function. Stops indexing permanently.
     pub fn unmatched_lookups(
         &self,
         spec: &JobSpec,
@@ -49,7 +49,7 @@ impl LocalTable {
         if let JobKind::Map { condition, .. } = &mut probe.kind {
             *condition = None;
         }
-        // Under `--on-missing error` the job itself says so.
+        // Under `--on-missing error` the job itself reports missing keys.
         for (name, lookup) in spec.lookups.iter().filter(|(_, lookup)| lookup.join.missing == OnMissing::Null) {
             let aggregate = |reduction, of, result| Aggregate {
                 reduction,
@@ -62,11 +62,13 @@ impl LocalTable {
                 .aggregates
                 .extend(lookup.join.compared().next().map(|key| aggregate(Reduction::First, key.on.clone(), "key")));
         }
-        let program =
-            JobProgram::compile(&probe, limits, TierChoice::Auto).ok().filter(|_| !probe.aggregates.is_empty())?;
+        if probe.aggregates.is_empty() {
+            return None;
+        }
+        let program = JobProgram::compile(&probe, limits, TierChoice::Auto).ok()?;
         let (rows, is_whole) = self.index_first_block()?;
         let input = ProgramInput::Pieces(self.pieces(&(0..rows)).ok()?);
-        // No key reads a window function, so these need no values.
+        // No key reads a window function, so the lookups of window functions need no values.
         let lookups = &LocalLookups::new(self, 0, &program, lookups).ok()?.of_rows(&(0..rows)).ok()?;
         let output = program.run_with(0..rows, &input, lookups, &Arc::new(RunControl::default()), &self.memory).ok()?;
         let document = JobReducers::from_bytes(&output.bytes).ok()?.finish(rows, 0).ok()?;

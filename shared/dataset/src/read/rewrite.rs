@@ -114,7 +114,7 @@ struct Syntax {
     delimiter: u8,
     quote: Option<u8>,
     comment: Option<u8>,
-    /// Whether spaces at the start of a field are dropped, so that a quote behind them opens it.
+    /// Whether spaces at the start of a field are dropped, so that a quote after them opens the field.
     skips_blanks: bool,
 }
 
@@ -123,7 +123,7 @@ enum State {
     FieldStart,
     Plain,
     Quoted,
-    /// Behind a quote that closes the field, unless another follows.
+    /// After a quote that closes the field, unless another quote follows.
     Closed,
     Comment,
 }

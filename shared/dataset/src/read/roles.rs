@@ -1,5 +1,5 @@
-//! Finds what a job does with each name in its formulas. It reads their text, because the types of the columns depend on the
-//! result, and so nothing can be compiled yet.
+//! Finds the role of each name in a job's formulas. This works on their text: the column types depend on the roles, so
+//! nothing can be compiled yet.
 
 use quipu_calc::calendar::parse_date;
 use quipu_calc::formula::call_sites;
@@ -23,7 +23,7 @@ type Roles = BTreeSet<ColumnRole>;
 #[derive(Clone, Copy)]
 struct ArgumentUse {
     roles: &'static [ColumnRole],
-    /// Whether its result is a value of the argument, which therefore has the roles of the result too.
+    /// Whether the function returns a value of the argument, which therefore also has the roles of the result.
     is_returned: bool,
 }
 
@@ -75,7 +75,11 @@ impl ArgumentUse {
     }
 
     fn with_result(self, result: &Roles) -> Roles {
-        self.roles.iter().chain(result.iter().filter(|_| self.is_returned)).copied().collect()
+        let mut roles: Roles = self.roles.iter().copied().collect();
+        if self.is_returned {
+            roles.extend(result);
+        }
+        roles
     }
 }
 
@@ -96,8 +100,7 @@ impl<'j> RoleFinder<'j> {
 
     fn of_complete_job(spec: &'j JobSpec, partitions: &[String], limits: &'j FormulaLimits) -> ColumnRoles {
         let JobKind::Map { formula, name, condition, .. } = &spec.kind else { return ColumnRoles::new() };
-        let computed: Vec<_> =
-            Some((name, formula)).filter(|_| !formula.is_empty()).into_iter().chain(&spec.set).collect();
+        let computed: Vec<_> = (!formula.is_empty()).then_some((name, formula)).into_iter().chain(&spec.set).collect();
         let named = computed.iter().copied().chain(&spec.lets);
         let named: BTreeMap<_, _> = named.map(|(name, text)| (bare(name), (text.as_str(), Roles::new()))).collect();
         let mut finder = Self { limits, pending: named.keys().cloned().collect(), named, columns: ColumnRoles::new() };
@@ -112,9 +115,10 @@ impl<'j> RoleFinder<'j> {
         }
         for key in spec.row_sort_keys().iter().chain(&spec.order_by) {
             // A key with a call or an operator is a formula, or a header that only looks like one.
-            match is_computation(&key.column) {
-                true => finder.read(&key.column, "", &[Sorted].into()),
-                false => finder.record(spec.old_name(&bare(&key.column)), "", &[Sorted].into()),
+            if is_computation(&key.column) {
+                finder.read(&key.column, "", &[Sorted].into());
+            } else {
+                finder.record(spec.old_name(&bare(&key.column)), "", &[Sorted].into());
             }
         }
         for lookup in spec.lookups.values() {
@@ -176,7 +180,8 @@ impl<'j> RoleFinder<'j> {
     /// that column.
     fn record(&mut self, name: &str, reader: &str, roles: &Roles) {
         let name = bare(name);
-        match self.named.get_mut(&name).filter(|_| name != reader) {
+        let named = if name == reader { None } else { self.named.get_mut(&name) };
+        match named {
             Some((_, own)) if own.is_superset(roles) => {}
             Some((_, own)) => {
                 own.extend(roles);
@@ -263,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_follow_the_enclosing_calls() {
+    fn roles_follow_enclosing_calls() {
         for (formula, expected) in [
             ("x", vec![]),
             ("len(`X`) + 1", vec![]),

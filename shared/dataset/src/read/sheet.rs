@@ -14,12 +14,12 @@ const SECONDS_A_DAY: f64 = 86_400.0;
 
 /// A row and a column, from 0.
 type Position = (u32, u32);
-/// Takes the position and the value of a cell, and whether it has a formula.
+/// A callback that receives the position and value of a cell, and whether it has a formula.
 type CellSink<'s> = &'s mut dyn FnMut(Position, &Data, bool) -> io::Result<()>;
 /// Yields the cells of a sheet in row order.
 type CellSource<'s> = &'s mut dyn FnMut(CellSink<'_>) -> io::Result<()>;
 
-/// What there is to say about the sheet that was read.
+/// The notes and warnings about the sheet that was read.
 #[derive(Default)]
 pub(super) struct SheetFacts {
     pub(super) notes: Vec<String>,
@@ -133,7 +133,7 @@ fn convert(
     let is_total =
         |(row, column): Position| total_rows.range(row..).next().is_some_and(|(_, area)| area.contains(row, column));
     let (mut left, mut right, mut last) = (u32::MAX, 0, None);
-    // How many there are, and the first: formulas without a value, and those with zero.
+    // The count and the first position of formulas without a value, and of formulas whose value is zero.
     let (mut missing, mut zeros, mut has_results) = ((0_u64, None), (0_u64, None), false);
     cells(&mut |position @ (row, column), value, has_formula| {
         let count =
@@ -259,7 +259,7 @@ fn has_separators(text: &str) -> bool {
 /// Returns a cell as a CSV field. A text that looks like a number is quoted, which tells inference that it is text.
 fn field_of(value: &Data) -> Vec<u8> {
     let text = match value {
-        // All digits of it would look like an exact whole number.
+        // Written out in full, such a float would look like an exact integer.
         Data::Float(number) if number.abs() >= 1e15 => format!("{number:?}"),
         Data::DateTime(moment) => moment_text(moment),
         Data::DurationIso(text) => duration_text(text).unwrap_or_else(|| text.clone()),
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_numeric_cell_below_decimal_commas_does_not_look_like_thousands() {
+    fn number_after_decimal_commas_is_padded() {
         let (text, number) = (Data::String("1,5".into()), Data::Float(1.125));
         let sheet = [((0, 0), &text), ((0, 1), &number), ((1, 0), &number), ((1, 1), &number)];
         let mut cells =

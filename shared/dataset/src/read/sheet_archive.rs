@@ -1,13 +1,13 @@
-//! Checks the archive of a spreadsheet, and reads from it what calamine does not tell.
+//! Checks the archive of a spreadsheet, and reads the facts from it that calamine does not expose.
 
 use calamine::Dimensions;
 use quick_xml::events::{BytesStart, Event};
 use std::io::{self, BufReader, Read, Seek};
 use zip::ZipArchive;
 
-/// Memory of a cell of an ods sheet, empty or not, while the sheet is read.
+/// The memory in bytes of one cell of an ods sheet, empty or not, while the sheet is read.
 const CELL_BYTES: u64 = 64;
-/// Bytes that are read of the small parts of an archive.
+/// The number of bytes that are inspected at the start of each archive entry.
 const SMALL_PART_BYTES: u64 = 1 << 20;
 
 /// What the archive says besides the values of cells.
@@ -15,7 +15,7 @@ const SMALL_PART_BYTES: u64 = 1 << 20;
 pub(super) struct ArchiveFacts {
     /// For ods, the facts of each sheet.
     pub(super) ods: Option<Vec<OdsSheet>>,
-    /// The names of the xlsx tables that end with totals, and the cells of those.
+    /// The name of each xlsx table that ends with totals, with the cell range of the totals.
     pub(super) totals: Vec<(String, Dimensions)>,
     /// Whether the writer of an xlsx file has left it to the reader to compute formulas.
     pub(super) wants_recalculation: bool,
@@ -119,7 +119,8 @@ fn survey_ods(content: impl Read) -> io::Result<(u64, Vec<OdsSheet>)> {
         None => Ok(1.0),
     };
     let (mut xml, mut buffer) = (quick_xml::Reader::from_reader(BufReader::new(content)), Vec::new());
-    // Floats don't overflow. The end of the cell at hand, how often it repeats, and the end of all cells with values.
+    // `row` and `column` are the end of the current cell, `down` and `across` its repeat counts, and `height` and
+    // `width` the extent of all cells with values. They are floats, which don't overflow.
     let ([mut row, mut column, mut down, mut across, mut height, mut width], mut bytes) = ([0.0_f64; 6], 0.0);
     loop {
         buffer.clear();

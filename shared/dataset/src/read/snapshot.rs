@@ -61,7 +61,7 @@ impl<'s> DatasetSnapshot<'s> {
         let mut located = Vec::new();
         for root in roots {
             let listed = match self.manifests.of(&root) {
-                // No file of a run was found there, or its manifest would be known.
+                // The listing found no file of a run there; otherwise the manifest would already be cached.
                 Err(error) if is_inaccessible(&error) => None,
                 listed => listed?,
             };

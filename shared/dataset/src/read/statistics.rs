@@ -11,11 +11,11 @@ const QUARTILES: [f64; 3] = [0.25, 0.5, 0.75];
 pub struct ColumnStatistics {
     /// The number of distinct values.
     pub distinct: u64,
-    /// Whether there are so many that `distinct` is an estimate.
+    /// Whether the count is so large that `distinct` is an estimate.
     pub is_estimate: bool,
-    /// The mean of its numbers, without NaN.
+    /// The mean of the column's numbers, ignoring NaN.
     pub mean: Option<f64>,
-    /// Their exact quartiles, interpolated linearly.
+    /// The exact quartiles of the column's numbers, interpolated linearly.
     pub quartiles: Option<[f64; 3]>,
 }
 
@@ -24,7 +24,7 @@ pub struct ColumnStatistics {
 pub(super) struct ColumnStates {
     ty: ColumnType,
     distinct: NumberedGroups,
-    /// The mean and the quartiles, if it has numbers.
+    /// The states of the mean and the quartiles, if the column is numeric.
     numbers: Option<(NumberedGroups, NumberedGroups)>,
     /// Whether the current pass over the rows is the first, and whether the quartiles need it.
     is_first_pass: bool,
@@ -50,7 +50,7 @@ impl ColumnStates {
         }
     }
 
-    /// Takes the column at `index` of a block.
+    /// Adds the values of the column at `index` of a block.
     pub(super) fn push(&mut self, block: &Block, index: usize) {
         if !(self.is_first_pass || self.wants_quartiles) {
             return;
@@ -79,12 +79,12 @@ impl ColumnStates {
         quartiles.push(&[&values], None);
     }
 
-    /// Returns the states that a shard of the current pass begins with. Call it before any is merged.
+    /// Returns the states that a shard of the current pass begins with. Call it before any shard is merged.
     pub(super) fn for_shard(&self) -> Self {
         let mut own =
             Self { is_first_pass: self.is_first_pass, wants_quartiles: self.wants_quartiles, ..Self::new(self.ty) };
-        if let Some(((_, own), (_, all))) =
-            own.numbers.as_mut().zip(self.numbers.as_ref()).filter(|_| self.wants_quartiles)
+        if let Some(((_, own), (_, all))) = own.numbers.as_mut().zip(self.numbers.as_ref())
+            && self.wants_quartiles
         {
             own.clone_from(all);
         }

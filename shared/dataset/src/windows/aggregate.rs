@@ -22,14 +22,15 @@ const DISTINCT_VALUE_BYTES: usize = 56;
 pub(super) enum AggregateState {
     /// The states of `--by`. `rows` counts the rows so far, which `first` and `last` compare.
     Reducing { groups: NumberedGroups, rows: u64 },
-    /// `--by` estimates a large count and warns. A row has no place for that warning, so every value is kept.
+    /// An exact distinct count. `--by` estimates a large count and warns, but a row cannot carry that warning, so every
+    /// value is kept.
     Distinct { seen: HashSet<Box<[u8]>, RandomState>, counts: Vec<i64>, bytes: usize },
     /// The value of each group.
     Complete(ArrayRef),
 }
 
 impl AggregateState {
-    /// For arguments of these types.
+    /// Creates the state for arguments of these `types`.
     pub(super) fn new(reduction: &Reduction, types: &[&DataType]) -> Self {
         if *reduction == Reduction::Distinct {
             return Self::Distinct { seen: HashSet::default(), counts: Vec::new(), bytes: 0 };
@@ -38,7 +39,7 @@ impl AggregateState {
         Self::Reducing { groups: NumberedGroups::new(std::slice::from_ref(reduction), &types), rows: 0 }
     }
 
-    /// Whether it takes its arguments as keys, which are equal for equal values.
+    /// Returns whether the arguments must be passed as keys, whose bytes are equal for equal values.
     pub(super) fn compares(&self) -> bool {
         matches!(self, Self::Distinct { .. })
     }
@@ -51,7 +52,7 @@ impl AggregateState {
         }
     }
 
-    /// Takes rows with these arguments, which are in the groups `members` of `count` in all.
+    /// Adds rows with these `arguments`. `members` holds each row's group, and `count` is the total number of groups.
     pub(super) fn push(&mut self, arguments: &[ArrayRef], members: &[u32], count: usize) -> Result<(), ArrowError> {
         match self {
             Self::Reducing { groups, rows } => {
@@ -83,7 +84,7 @@ impl AggregateState {
         Ok(())
     }
 
-    /// Ends a pass over the rows of `count` groups. Unless it needs another one, it then has their values, of type `ty`.
+    /// Ends a pass over the rows of `count` groups. Unless another pass is needed, computes their values, of type `ty`.
     pub(super) fn end_pass(&mut self, call: &str, count: usize, ty: &DataType) -> Result<(), WindowError> {
         let failed = |error: ReduceError| WindowError::Aggregate(call.to_owned(), error);
         let values: ArrayRef = match self {
@@ -105,7 +106,7 @@ impl AggregateState {
         Ok(())
     }
 
-    /// The value of each group, once no pass is left.
+    /// Returns the value of each group, once no pass is left.
     pub(super) fn values(&self) -> Option<&ArrayRef> {
         if let Self::Complete(values) = self { Some(values) } else { None }
     }

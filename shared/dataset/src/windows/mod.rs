@@ -38,7 +38,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The key of the chunk that lists the failed rows of a shard of arguments. It follows those of the partitions.
 pub const FAILURES_KEY: u64 = 1 << 32;
-/// The rows in a chunk of values, if groups are spread evenly. A shard reads whole chunks.
+/// The number of rows in a chunk of values, if groups are spread evenly. A shard reads whole chunks.
 const CHUNK_ROWS: u64 = 1024;
 
 /// Chunks with their keys, in the order in which a run stores them.
@@ -62,7 +62,7 @@ pub enum WindowError {
 }
 
 impl WindowError {
-    /// The code of an error that is caused by the values of the rows, and so fails the job.
+    /// Returns the code of an error that is caused by the values of the rows, and so fails the job.
     pub fn code(&self) -> Option<Code> {
         match self {
             Self::Overflow(..) => Some(Code::IntOverflow),
@@ -97,8 +97,10 @@ impl ChunkCodec {
 /// Returns a column of a scan's arguments in a form whose bytes are equal for equal values.
 fn key_column(scan: &WindowScan, batch: &RecordBatch, index: usize) -> ArrayRef {
     let column = batch.column(index);
-    let decimals = column.as_string_opt().filter(|_| scan.decimal_texts.contains(&index));
-    decimals.map_or_else(|| canonical_floats(column), numeric_keys)
+    match column.as_string_opt::<i32>() {
+        Some(decimals) if scan.decimal_texts.contains(&index) => numeric_keys(decimals),
+        _ => canonical_floats(column),
+    }
 }
 
 /// Returns bytes that compare as the rows do by these columns, each of which may descend. Nulls come last.
@@ -130,7 +132,8 @@ pub fn partition(pass: &WindowPass, output: &ProgramOutput) -> Result<KeyedChunk
     if let Some(is_readable) = all.column(0).nulls() {
         all = filter_record_batch(&all, &BooleanArray::from(is_readable.inner().clone()))?;
     }
-    for scan in pass.scans.iter().filter(|_| all.num_rows() > 0) {
+    let scans = if all.num_rows() > 0 { &pass.scans[..] } else { &[] };
+    for scan in scans {
         let batch = all.project(&scan.columns)?;
         let mut codec = ChunkCodec::new(batch.schema_ref())?;
         let Some(keys) = group_keys(scan, &batch)? else {
@@ -150,7 +153,7 @@ pub fn partition(pass: &WindowPass, output: &ProgramOutput) -> Result<KeyedChunk
     Ok(chunks)
 }
 
-/// The input rows whose values share a key.
+/// Returns the number of input rows whose values share a chunk key.
 fn span_rows(scan: &WindowScan) -> u64 {
     BLOCK_ROWS.max(CHUNK_ROWS * (scan.partitions.end - scan.partitions.start))
 }
@@ -163,7 +166,7 @@ pub fn value_keys(scan: &WindowScan, rows: &Range<u64>) -> Range<u64> {
 /// Decodes the chunks with [`FAILURES_KEY`] of consecutive shards.
 ///
 /// # Errors
-/// They are other chunks.
+/// A chunk is not a list of failed rows.
 pub fn failures_of(chunks: &[Bytes]) -> Result<Arc<[RowError]>, WindowError> {
     let mut failures = Vec::new();
     for chunk in chunks.iter().filter(|chunk| !chunk.is_empty()) {
@@ -182,7 +185,7 @@ pub fn values_of(
     failures: &Arc<[RowError]>,
 ) -> Result<Arc<LoadedLookup>, WindowError> {
     let mut table = StreamWriter::try_new(Vec::new(), &scan.types)?;
-    // The marker of the end has 8 bytes.
+    // The end-of-stream marker has 8 bytes.
     table.get_mut().reserve(chunks.iter().map(Bytes::len).sum::<usize>() + 8);
     chunks.iter().for_each(|chunk| table.get_mut().extend_from_slice(chunk));
     Ok(Arc::new(LoadedLookup::new(scan.lookup.clone(), table.into_inner()?.into()).with_failures(Arc::clone(failures))))

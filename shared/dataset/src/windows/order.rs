@@ -5,7 +5,7 @@ use arrow_row::Rows;
 use arrow_schema::ArrowError;
 use arrow_select::interleave::interleave_record_batch;
 
-/// The rows in a batch of the sorted partition.
+/// The number of rows in a batch of the sorted partition.
 const SORTED_BATCH_ROWS: usize = 16_384;
 /// The bytes of a key that are stored in its entry.
 const PREFIX_BYTES: usize = 16;
@@ -28,7 +28,7 @@ pub(super) struct UnsortedPartition {
 impl UnsortedPartition {
     /// Adds a batch that takes `bytes`.
     pub(super) fn push(&mut self, batch: RecordBatch, keys: Rows, bytes: usize) {
-        // What the sort will need is counted now, so that a partition fails before it is allocated.
+        // Count the sort's memory now, so that an oversized partition fails before that memory is allocated.
         self.bytes += bytes + keys.size() + batch.num_rows() * (size_of::<OrderEntry>() + size_of::<u64>());
         self.batches.push((batch, keys));
     }
@@ -88,12 +88,12 @@ impl SortedPartition {
         self.bytes
     }
 
-    /// The number of batches in input order.
+    /// Returns the number of batches in input order.
     pub(super) fn input_batches(&self) -> usize {
         self.batches.len()
     }
 
-    /// The number of batches in sorted order.
+    /// Returns the number of batches in sorted order.
     pub(super) fn sorted_batches(&self) -> usize {
         self.entries.len().div_ceil(SORTED_BATCH_ROWS)
     }

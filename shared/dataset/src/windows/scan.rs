@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The memory of a group in the hash table, beside its key.
 const GROUP_BYTES: usize = 64;
 
-/// Takes the next chunk of arguments.
+/// A callback that receives each chunk of arguments.
 pub type ChunkSink<'a, E> = &'a mut dyn FnMut(&[u8]) -> Result<(), E>;
 
 /// Computes the values of one partition.
@@ -31,7 +31,7 @@ pub struct PartitionScan<'a> {
     values: ChunkCodec,
     groups: HashMap<Box<[u8]>, usize, RandomState>,
     group_bytes: usize,
-    /// A scan has calls of only one of these two kinds.
+    /// The states of running calls. A scan has either these or `aggregates`, never both.
     running: Vec<CallState<'a>>,
     aggregates: Vec<AggregateState>,
 }
@@ -57,7 +57,7 @@ impl<'a> PartitionScan<'a> {
     /// After each step, `write` gets the new values, if any, and the approximate memory that is in use.
     ///
     /// # Errors
-    /// Those of `read` and `write`, a value overflows, or a chunk is not one of this scan.
+    /// `read` or `write` fails, a value overflows, or a chunk does not belong to this scan.
     pub fn run<E: From<WindowError>>(
         mut self,
         read: &dyn Fn(ChunkSink<'_, E>) -> Result<(), E>,
@@ -101,7 +101,7 @@ impl<'a> PartitionScan<'a> {
             .try_for_each(|index| write(self.restore(&rows, &values, index)?, self.memory_bytes() + held as u64))
     }
 
-    /// The approximate memory of its groups and their states.
+    /// Returns the approximate memory in bytes of the scan's groups and their states.
     pub fn memory_bytes(&self) -> u64 {
         let running = self.running.iter().map(CallState::memory_bytes);
         let states: usize = running.chain(self.aggregates.iter().map(AggregateState::memory_bytes)).sum();
@@ -157,7 +157,7 @@ impl<'a> PartitionScan<'a> {
         spans.iter().map(|(key, values)| Ok((*key, self.values.encode(values)?))).collect()
     }
 
-    /// Cuts a batch in input order into the rows whose values share a key.
+    /// Splits a batch in input order into spans of rows whose values share a chunk key.
     fn spans(&self, batch: &RecordBatch) -> Vec<(u64, RecordBatch)> {
         let (numbers, span) = (batch.column(0).as_primitive::<Int64Type>().values(), span_rows(self.scan));
         let key_of = |number: &i64| number.unsigned_abs().saturating_sub(1) / span;
@@ -177,9 +177,8 @@ impl<'a> PartitionScan<'a> {
     fn aggregate(&mut self, batch: &RecordBatch) -> Result<(), WindowError> {
         let members = Vec::from_iter(self.groups_of(batch)?.into_iter().map(|group| group as u32));
         for (state, values) in self.aggregates.iter_mut().zip(&self.scan.values) {
-            let argument = |index| match state.compares() {
-                true => key_column(self.scan, batch, index),
-                false => Arc::clone(batch.column(index)),
+            let argument = |index| {
+                if state.compares() { key_column(self.scan, batch, index) } else { Arc::clone(batch.column(index)) }
             };
             let arguments = Vec::from_iter(values.clone().map(argument));
             state.push(&arguments, &members, self.groups.len())?;
@@ -192,7 +191,7 @@ impl<'a> PartitionScan<'a> {
         calls.try_for_each(|(state, field)| state.end_pass(field.name(), self.groups.len(), field.data_type()))
     }
 
-    /// Returns the values of the next rows. `ties` are equal for rows that have the same place in the order.
+    /// Returns the values of the next rows. `ties` are equal for rows that tie in the sort order.
     fn compute(&mut self, batch: &RecordBatch, ties: &ArrayRef) -> Result<RecordBatch, WindowError> {
         let groups = self.groups_of(batch)?;
         let (mut columns, mut overflows) = (vec![Arc::clone(batch.column(0))], Vec::new());
@@ -206,7 +205,7 @@ impl<'a> PartitionScan<'a> {
                 Err(row) => overflows.push((row, &self.scan.calls[index].text)),
             }
         }
-        // The first row of any call, so that the error does not depend on where batches end.
+        // Report the first overflowing row of any call, so that the error does not depend on where batches end.
         if let Some((index, call)) = overflows.into_iter().min() {
             return Err(WindowError::Overflow(call.clone(), batch.column(0).as_primitive::<Int64Type>().value(index)));
         }

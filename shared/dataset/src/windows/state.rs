@@ -40,19 +40,20 @@ type Folded = (WindowValue, u64);
 #[derive(Default)]
 struct GroupWindow {
     prefix: Folded,
-    /// The values of this chunk up to `position`. Beyond it are the suffixes of the chunk before, or its values for a shift.
+    /// The values of the current chunk up to `position`. Beyond that are the suffixes of the previous chunk, or its
+    /// values for `lag` and `lead`.
     ring: Vec<Folded>,
-    /// For a rank, this is that of the last row instead.
+    /// The next index in `ring`. For a rank, the rank of the last row instead.
     position: usize,
 }
 
 pub(super) struct CallState<'a> {
     call: &'a WindowCall,
     groups: Vec<GroupWindow>,
-    /// The length of all rings, and their capacity.
+    /// The total length of all rings. `capacity` is their total capacity.
     held: usize,
     capacity: usize,
-    /// The number and the total length of all values so far, which estimate the length of those that are held.
+    /// The count and the total text length of all values so far, from which the size of the held values is estimated.
     seen: (usize, usize),
 }
 
@@ -154,7 +155,8 @@ impl<'a> CallState<'a> {
     }
 }
 
-/// NaN wins over other extremes, as it does in `min` and `max`. Of equal ones, the earlier wins.
+/// Combines two consecutive folds. NaN wins over other extremes, as it does in `min` and `max`. Among equal values, the
+/// earlier wins.
 #[inline]
 fn combine(function: WindowFunction, earlier: &Folded, later: &Folded) -> Folded {
     let value = match (function, &earlier.0, &later.0) {
@@ -193,7 +195,7 @@ fn values_in(array: &ArrayRef) -> Result<Vec<WindowValue>, ArrowError> {
     Ok(values)
 }
 
-/// The values must fit the type.
+/// Converts `values` to an Arrow array. They must all fit the type `ty`.
 fn array_of(values: &[WindowValue], ty: &DataType) -> ArrayRef {
     fn int(value: &WindowValue) -> Option<i128> {
         if let Int(value) = value { Some(*value) } else { None }

@@ -48,7 +48,7 @@ fn moving_windows_match_their_definition() {
 }
 
 #[test]
-fn fill_forward_gives_the_last_value_of_the_group() {
+fn fill_forward_repeats_last_group_value() {
     let expected = (0..ROWS).map(|last| rows_before(last).find_map(value));
     assert_eq!(computed(WindowFunction::FillForward, usize::MAX), Vec::from_iter(expected));
 }

@@ -32,7 +32,7 @@ impl DatasetWriter {
         let mut warnings = self.check_overlap(&manifest)?;
         warnings.extend(self.column_warning(&manifest));
         self.check_conditions()?;
-        // The run does not depend on it, and `quipu dataset clean` reports its errors.
+        // The run does not depend on reclaiming, and `quipu dataset clean` reports these errors.
         let _ = self.folder.reclaim();
         Ok(warnings)
     }
@@ -49,7 +49,8 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Warns if the run's columns or partition values differ from those of the latest run, beside which its rows will be.
+    /// Warns if the run's columns or partition values differ from those of the latest run, whose rows readers will get
+    /// together with the new ones.
     fn column_warning(&self, manifest: &Manifest) -> Option<String> {
         let keeps_rows = matches!(self.mode, CommitMode::Append | CommitMode::OverwritePartitions);
         if !keeps_rows || self.is_on_worker {
@@ -96,7 +97,7 @@ impl DatasetWriter {
             return Err(self.folder.aborted(&self.run.id));
         }
         let replaces = self.replaces();
-        let read = self.read.as_ref().filter(|_| self.mode.replaces_rows());
+        let read = if self.mode.replaces_rows() { self.read.as_ref() } else { None };
         if read.is_some_and(|read| old.has_changed(read, |file| replaces(&file.path))) {
             return Err(DatasetError::InvalidData {
                 message: format!("conflict: another commit has changed {} since this job read it", self.folder.root),
@@ -211,7 +212,8 @@ impl DatasetWriter {
     }
 
     pub(super) fn commit(&mut self) -> Result<(), DatasetError> {
-        // It precedes the manifest, which then explains the files that another attempt has published.
+        // List the files before reading the manifest, so that it accounts for any files that another attempt has
+        // published.
         let inventory = self.take_inventory()?;
         // The manifest that the last write was to replace, and the errors of writes that may have succeeded.
         let (mut replaced, mut errors) = (Manifest::default(), Vec::new());

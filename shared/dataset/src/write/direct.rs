@@ -52,7 +52,7 @@ impl DatasetWriter {
     pub fn set_sink(&self, spec: &mut JobSpec) {
         if self.options.direct {
             self.options.set_sink(spec, &self.folder.root, self.mode, Some(self.splitter.codec), &self.run.id);
-            spec.output_read = self.read.clone().filter(|_| self.mode.replaces_rows());
+            spec.output_read = if self.mode.replaces_rows() { self.read.clone() } else { None };
             spec.copied_group_rows = copied_group_rows(spec, &SharedFolders::Any, &self.limits);
         }
     }
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_attempt_does_not_undo_an_overwrite() {
+    fn late_attempt_does_not_undo_overwrite() {
         let directory = with_files(3);
         let root = directory.path();
         (0..3).for_each(|run| assert_eq!(commit(root, run, "overwrite").unwrap(), 1));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_runs_leave_the_dataset_unchanged() {
+    fn refused_runs_leave_dataset_unchanged() {
         let directory = with_files(2);
         let root = directory.path();
         assert_eq!([commit(root, 0, "create").unwrap(), commit(root, 0, "create").unwrap()], [1, 1]);

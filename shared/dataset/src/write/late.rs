@@ -8,10 +8,10 @@ use quipu_spec::dataset::DatasetSink;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A worker reads the manifest at most this often for the attempts of one job that seem to be wanted.
+/// The minimum interval between a worker's reads of the manifest for one job, unless an attempt was cancelled.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Tells a worker that a run has ended, without the master.
+/// Lets a worker detect that a run has ended, without asking the master.
 #[derive(Debug, Default)]
 pub struct RunWatch {
     /// When the run was last known to be open.

@@ -114,10 +114,11 @@ impl OutputTarget {
                 hint: Some("write to s3://, gs:// or az://"),
             });
         }
-        let location = match options.direct && !is_url(location) {
+        let location: &str = if options.direct && !is_url(location) {
             // Workers have another working directory.
-            true => &plain_directory(location).map_err(|error| DatasetError::write(location, error))?,
-            false => location,
+            &plain_directory(location).map_err(|error| DatasetError::write(location, error))?
+        } else {
+            location
         };
         if options.file_rows == Some(0) {
             return Err(DatasetError::options("--file-rows is at least 1"));
@@ -166,7 +167,7 @@ impl OutputTarget {
 
     /// Returns the version that the job has read, if it overwrites the dataset.
     fn overwritten_read(&self) -> Option<DatasetRead> {
-        self.read.as_ref().filter(|_| self.mode.replaces_rows()).map(DatasetVersion::as_read)
+        if self.mode.replaces_rows() { self.read.as_ref().map(DatasetVersion::as_read) } else { None }
     }
 
     /// Returns the path or URL.
@@ -217,14 +218,14 @@ pub struct DatasetWriter {
     splitter: Splitter,
     run: DatasetRun,
     warnings: Vec<String>,
-    /// The lock that tells other processes that the run lives.
+    /// The lock that shows other processes that the run is alive.
     owner: Option<File>,
-    /// Whether a manifest may list its files, in which case they must stay.
+    /// Whether a manifest may list the run's files, in which case they must stay.
     may_count: bool,
     /// Whether other attempts may commit the same files.
     is_on_worker: bool,
     is_repeat: bool,
-    /// Whether it is a local directory that did not exist before the run.
+    /// Whether the target is a local directory that did not exist before the run.
     is_new_directory: bool,
 }
 
@@ -273,7 +274,8 @@ impl DatasetWriter {
         &self.warnings
     }
 
-    /// Ties the run to this value. If its process is killed, the next writer on this machine removes the run's files. Blocks.
+    /// Ties the run's lifetime to this writer. If the process is killed, the next writer on this machine removes the
+    /// run's files. Blocks.
     pub fn claim(&mut self) -> Result<(), DatasetError> {
         if self.owner.is_none() && !self.is_on_worker {
             self.owner = self.folder.claim(&self.run.id)?;
@@ -281,8 +283,8 @@ impl DatasetWriter {
         Ok(())
     }
 
-    /// Reads the job's results to their end, and writes the files. If workers write them, the job has committed
-    /// when it succeeds, and what this returns has no effect. Blocks.
+    /// Reads the job's results to their end, and writes the files. If workers write them, the job commits when it
+    /// succeeds, and the returned commit does nothing. Blocks.
     pub fn stage(mut self, results: &mut dyn Read) -> Result<PendingCommit, DatasetError> {
         if !self.options.direct && !self.is_repeat {
             let Err(error) = self.write_results(results) else { return Ok(PendingCommit::new(move || self.commit())) };
@@ -315,7 +317,7 @@ impl DatasetWriter {
         let spec = JobSpec { format: RowFormat::Parquet, sink: None, ..self.spec.clone() };
         let program = JobProgram::compile(&spec, &self.limits, TierChoice::Auto).ok();
         let has_types = !self.spec.reduces() || self.spec.format == RowFormat::Parquet;
-        let header = program.filter(|_| has_types).and_then(|program| empty_results(&program).ok());
+        let header = if has_types { program.and_then(|program| empty_results(&program).ok()) } else { None };
         header.and_then(|header| column_types(&header).ok()).unwrap_or_default()
     }
 
@@ -348,9 +350,8 @@ impl Drop for DatasetWriter {
         // The job commits or aborts the files of its workers. The next writer or `quipu dataset clean` removes what is left.
         let owner = self.folder.owner_path(&self.run.id);
         let files = self.folder.list(Selection::Private).unwrap_or_default();
-        let own = files.iter().filter(|file| match self.options.direct {
-            true => Some(&file.path) == owner.as_ref(),
-            false => file.run() == Some(&self.run.id),
+        let own = files.iter().filter(|file| {
+            if self.options.direct { Some(&file.path) == owner.as_ref() } else { file.run() == Some(&self.run.id) }
         });
         self.folder.remove_all(&Vec::from_iter(own.map(|file| file.path.as_str())));
         if self.is_new_directory && self.options.direct {

@@ -11,9 +11,9 @@ use std::sync::Arc;
 /// How bad an overlap is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {
-    /// It may be intended.
+    /// The overlap may be intended.
     Warning,
-    /// It is probably a mistake. A worker refuses it, because it cannot warn the user.
+    /// The overlap is probably a mistake. A worker refuses it, because it cannot warn the user.
     Suspect,
     /// Rows that the run is to replace would stay.
     Error,
@@ -28,9 +28,10 @@ struct Overlap {
 /// Returns whether a file name looks like that of a table. Hive gives its files no extension.
 fn is_table(name: &str) -> bool {
     let is_known = |extension| format_of_extension(extension).is_some() || ["xlsx", "ods"].contains(&extension);
-    match name.contains('.') {
-        true => name.to_lowercase().split('.').skip(1).any(is_known),
-        false => name.starts_with("part-") || name.starts_with(|first: char| first.is_ascii_digit()),
+    if name.contains('.') {
+        name.to_lowercase().split('.').skip(1).any(is_known)
+    } else {
+        name.starts_with("part-") || name.starts_with(|first: char| first.is_ascii_digit())
     }
 }
 
@@ -60,7 +61,7 @@ impl DatasetWriter {
     pub(super) fn check_overlap(&self, manifest: &Manifest) -> Result<Vec<String>, DatasetError> {
         let is_worker = self.folder.is_confined();
         let mut overlaps = Vec::from_iter(self.enclosing_dataset(manifest));
-        // Other files give an append only warnings.
+        // Other files cause only warnings for an append, and a worker cannot show warnings.
         if !(is_worker && self.mode == CommitMode::Append) {
             overlaps.extend(self.other_files(manifest)?);
         }
@@ -109,7 +110,7 @@ impl DatasetWriter {
         if files.iter().all(|file| file.path == MANIFEST || is_own(file)) {
             return Ok(None);
         }
-        // It is read after the listing, so it has the runs of all published files.
+        // The manifest is read after the listing, so it has the runs of all published files.
         let manifest = self.folder.manifest()?.manifest;
         let mut known = manifest.ended_runs();
         known.insert(&self.run.id);

@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Hexadecimal digits of each digest in a fingerprint.
+/// The number of hexadecimal digits of each digest in a fingerprint.
 const DIGEST_DIGITS: usize = 16;
 
-/// Returns digests of what a job computes and of its input. They are the same in a client and on a worker, and one that
-/// cannot be compared between runs is left out.
+/// Returns digests of what a job computes and of its input. They are the same in a client and on a worker. A digest
+/// that cannot be compared between runs is left out.
 pub(super) fn fingerprint(spec: &JobSpec) -> BTreeMap<String, String> {
     let (kind, input, columns) = match &spec.kind {
         JobKind::Map { formula, condition, name, schema, input } => {
@@ -52,7 +52,7 @@ fn input_of(input: &TableInput) -> Option<(&'static str, Value)> {
             PartPlace::Uploaded { .. } => &part.name,
         })),
     };
-    // A temporary copy has a random name, and a worker is not told the parts of a dataset.
+    // A temporary copy has a random name, and a worker does not receive the parts of a dataset.
     let temporary = std::env::temp_dir().join("quipu-").display().to_string();
     let is_copy =
         |path: &&String| path.starts_with(&temporary) && Path::new(path).parent() == Path::new(&temporary).parent();

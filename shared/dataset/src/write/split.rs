@@ -230,7 +230,7 @@ impl Splitter {
             rows_of.entry(values).or_default().push(row as u32);
         }
         let kept = batch.project(others).map_err(io::Error::other)?;
-        // One too many is enough for the error.
+        // One partition beyond the limit is enough to trigger the error.
         for (values, rows) in rows_of.into_iter().take(PARTITIONS_MAX + 1) {
             let taken =
                 arrow_select::take::take_record_batch(&kept, &UInt32Array::from(rows)).map_err(io::Error::other)?;
@@ -285,7 +285,7 @@ pub(super) fn column_types(mut results: &[u8]) -> io::Result<BTreeMap<String, St
     Ok(typed.filter_map(|field| Some((field.name().clone(), default_type(field.data_type())?.name().into()))).collect())
 }
 
-/// Reads the part without rows that begins results in Parquet, with its length.
+/// Reads the header of results in Parquet, a part without rows, and returns it with its length prefix.
 pub(super) fn read_header(results: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let header = next_group(results)?.ok_or(io::ErrorKind::UnexpectedEof)?;
     Ok([&(header.len() as u64).to_le_bytes(), &header[..]].concat())

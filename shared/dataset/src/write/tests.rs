@@ -115,7 +115,7 @@ impl Scene {
         self.run(run, mode).commit(&self.stage(run, partitions)).unwrap();
     }
 
-    /// Leaves the dataset as an overwrite of run 1 by run 2 does that is killed right after its commit.
+    /// Returns a dataset in which run 2 overwrote run 1, and was killed right after its commit.
     fn interrupted() -> Self {
         let scene = Self::new();
         scene.commit(1, "create", &["a", "b"]);
@@ -163,7 +163,7 @@ fn staged_files_match_no_pattern() {
 }
 
 #[test]
-fn everyone_completes_an_interrupted_commit() {
+fn any_process_completes_interrupted_commit() {
     let completers: [fn(&Scene); 5] = [
         |scene| drop(scene.read("")),
         |scene| drop(scene.folder().clean(Duration::MAX).unwrap()),
@@ -179,14 +179,14 @@ fn everyone_completes_an_interrupted_commit() {
 }
 
 #[test]
-fn append_completes_an_interrupted_commit() {
+fn append_completes_interrupted_commit() {
     let scene = Scene::interrupted();
     scene.commit(3, "append", &["d"]);
     assert_eq!(scene.visible(), [path(2, "a"), path(2, "c"), path(3, "d")]);
 }
 
 #[test]
-fn overwrite_leaves_a_late_publisher_nothing() {
+fn overwrite_defeats_late_publisher() {
     let scene = Scene::interrupted();
     scene.commit(3, "overwrite", &["d"]);
     assert_eq!(scene.staged(), 0);
@@ -195,7 +195,7 @@ fn overwrite_leaves_a_late_publisher_nothing() {
 }
 
 #[test]
-fn patterns_read_an_interrupted_commit_whole() {
+fn patterns_read_interrupted_commit_whole() {
     for (pattern, partitions) in
         [("**/*.csv", &["a", "c"][..]), ("k=c", &["c"]), ("k=[bc]/*", &["c"]), ("k=a/*", &["a"])]
     {
@@ -205,7 +205,7 @@ fn patterns_read_an_interrupted_commit_whole() {
 }
 
 #[test]
-fn readers_see_one_commit_while_overwrites_race() {
+fn readers_see_one_commit_during_overwrites() {
     let scene = Scene::new();
     let partitions = ["a", "b", "c", "d"];
     scene.commit(1, "create", &partitions);
@@ -237,7 +237,7 @@ fn aborted_run_cannot_be_committed() {
 }
 
 #[test]
-fn abort_stops_a_commit_that_has_checked_its_files() {
+fn abort_stops_already_prepared_commit() {
     let (scene, run) = (Scene::new(), id(1));
     let (folder, seen) = (scene.folder(), scene.folder().manifest().unwrap());
     scene.run(1, "create").abort().unwrap();
@@ -245,7 +245,7 @@ fn abort_stops_a_commit_that_has_checked_its_files() {
 }
 
 #[test]
-fn racing_commit_and_abort_agree() {
+fn commit_racing_abort_has_one_outcome() {
     let scene = Scene::new();
     for run in 0..20 {
         let list = scene.stage(run, &["a"]);
@@ -275,7 +275,7 @@ fn late_worker_removes_its_files() {
 }
 
 #[test]
-fn writer_keeps_the_files_of_a_living_run() {
+fn writer_keeps_files_of_live_run() {
     let directory = tempfile::tempdir().unwrap();
     let append =
         || stage(directory.path(), WriteOptions { append: true, ..WriteOptions::default() }, "x\n1\n").unwrap();
@@ -286,7 +286,7 @@ fn writer_keeps_the_files_of_a_living_run() {
 }
 
 #[test]
-fn writer_removes_the_files_of_a_dead_or_idle_run() {
+fn writer_removes_files_of_abandoned_runs() {
     let scene = Scene::new();
     drop(scene.folder().claim(&id(1)).unwrap());
     (1..4).for_each(|run| drop(scene.stage(run, &["a"])));
@@ -296,14 +296,14 @@ fn writer_removes_the_files_of_a_dead_or_idle_run() {
 }
 
 #[test]
-fn overwrite_remembers_all_runs_whose_files_remain() {
+fn manifest_remembers_runs_with_files() {
     let mut manifest = Manifest { replaced: (0..1_002).map(id).collect(), ..Manifest::default() };
     manifest.forget_replaced(|run| run == id(1));
     assert_eq!([0, 1, 2].map(|run| manifest.has_committed(&id(run))), [false, true, true]);
 }
 
 #[test]
-fn rewrite_of_a_partition_conflicts_only_with_commits_there() {
+fn partition_rewrite_conflicts_only_locally() {
     let scene = Scene::new();
     scene.commit(1, "create", &["a", "b"]);
     scene.commit(2, "append", &["b"]);
@@ -314,7 +314,7 @@ fn rewrite_of_a_partition_conflicts_only_with_commits_there() {
 }
 
 #[test]
-fn directory_that_cannot_be_created_prevents_the_commit() {
+fn blocked_directory_prevents_commit() {
     let scene = Scene::new();
     scene.commit(1, "create", &["a"]);
     fs::write(scene.at("k=b"), "").unwrap();

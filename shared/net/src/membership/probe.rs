@@ -72,18 +72,26 @@ async fn refuses_datagrams(address: SocketAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::net::TcpListener;
+    use tokio::net::TcpSocket;
 
     #[tokio::test]
     async fn probe_classifies_unresponsive_seeds() {
-        let link = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let gossip = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let of = async |address: std::io::Result<SocketAddr>| probe_seed(&address.unwrap().to_string()).await;
-        assert_eq!(of(link.local_addr()).await, SeedFinding::NotGossip);
-        assert_eq!(of(gossip.local_addr()).await, SeedFinding::Silent);
-        let free = gossip.local_addr();
-        drop(gossip);
-        assert_eq!(of(free).await, SeedFinding::Closed);
+        // Hold one port number for both protocols throughout, so that no other process can take either.
+        let (tcp, udp) = loop {
+            let tcp = TcpSocket::new_v4().unwrap();
+            tcp.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+            if let Ok(udp) = UdpSocket::bind(tcp.local_addr().unwrap()).await {
+                break (tcp, udp);
+            }
+        };
+        let address = udp.local_addr().unwrap();
+        let seed = address.to_string();
+        assert_eq!(probe_seed(&seed).await, SeedFinding::Silent);
+        // A connected socket keeps its port, but datagrams from other senders are refused.
+        udp.connect(address).await.unwrap();
+        assert_eq!(probe_seed(&seed).await, SeedFinding::Closed);
+        let _link = tcp.listen(1).unwrap();
+        assert_eq!(probe_seed(&seed).await, SeedFinding::NotGossip);
         // A name with a NUL byte fails before it reaches the resolver, so no query is sent.
         assert!(matches!(probe_seed("no\0host:7400").await, SeedFinding::Unresolved(_)));
     }

@@ -6,12 +6,12 @@ use quipu_spec::access::Namespace;
 use std::collections::BTreeMap;
 
 impl Config {
-    /// The stores of a master, with the prefixes of namespaces that have none of their own.
+    /// Returns the stores of a master, with the default prefixes for namespaces that have none of their own.
     pub fn master_stores(&self) -> ObjectStores {
         self.stores_with(&BTreeMap::new())
     }
 
-    /// The stores of a worker, with the prefixes of all namespaces.
+    /// Returns the stores of a worker, with the prefixes of all namespaces.
     pub fn worker_stores(&self) -> ObjectStores {
         self.stores_with(&self.namespaces)
     }

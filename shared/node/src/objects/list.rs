@@ -6,21 +6,22 @@ use object_store::path::Path;
 use quipu_spec::dataset::PinnedObject;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The entries of a listing of S3 or Google, and of Azure: the element, its key, and its size.
+/// The XML entries in a listing of S3 or Google, and of Azure: the names of the element, its key and its size.
 const ENTRIES: [(&str, &str, &str); 4] = [
     ("Contents", "Key", "Size"),
     ("CommonPrefixes", "Prefix", "Size"),
     ("Blob", "Name", "Content-Length"),
     ("BlobPrefix", "Name", "Content-Length"),
 ];
-/// Matching directories that are listed one by one. If more match, one recursive listing takes fewer requests.
+/// The maximum number of matching directories that are listed one by one. If more match, one recursive listing takes
+/// fewer requests.
 const FOLDERS_MAX: usize = 16;
 
-/// An object as a listing has it.
+/// An entry of a listing.
 #[derive(Clone, Debug)]
 pub struct ListedObject {
     pub object: PinnedObject,
-    /// When it was written, in Unix time.
+    /// The modification time, in Unix milliseconds.
     pub modified_ms: i64,
 }
 
@@ -38,7 +39,8 @@ pub struct ListScope {
 pub(super) struct UnreadableKeys(Arc<Mutex<Vec<String>>>);
 
 impl UnreadableKeys {
-    /// Returns the page without those keys. Empty objects are markers of directories, and are not collected.
+    /// Removes the unreadable keys from `page`, and collects them. Empty objects are directory markers, and are not
+    /// collected.
     pub(super) fn take_from(&self, page: &str) -> String {
         let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut page = page.to_owned();
@@ -142,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadable_keys_are_taken_out_of_a_page() {
+    fn unreadable_keys_are_removed_from_page() {
         let blob = |name: &str, bytes: u8| {
             format!("<Blob><Name>{name}</Name><Properties><Content-Length>{bytes}</Content-Length></Properties></Blob>")
         };

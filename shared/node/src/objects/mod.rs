@@ -36,13 +36,13 @@ use std::{fmt, io};
 use tokio::runtime::Runtime;
 use transport::{Connector, ObjectRead};
 
-/// How long a server may be silent.
+/// The time for which a server may stay silent before a request fails.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this time without an answer the log says what is waited for.
+/// The time without a response after which a warning is logged.
 const WAIT_TOLD_AFTER: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Carries the requests of the process. It is one of its own, so that threads of any other may wait for it.
+/// The runtime for all requests of the process. It is separate, so that threads of any other runtime may block on it.
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("objects").enable_all().build()
 });
@@ -53,13 +53,13 @@ impl From<ObjectError> for io::Error {
     }
 }
 
-/// The stores as one process reaches them. Nothing is set up before the first request.
+/// The object store clients of one process. Nothing is set up before the first request.
 pub struct ObjectStores {
-    /// What its jobs may read.
+    /// The URLs that jobs may read.
     pub inputs: SharedUrls,
-    /// What they may write.
+    /// The URLs that jobs may write.
     pub outputs: SharedUrls,
-    /// Networks beside the public Internet in which web servers may be; none where all are allowed.
+    /// The private networks in which web servers may be, besides the public Internet. `None` allows all addresses.
     networks: Option<Vec<Network>>,
     retry_for: Duration,
     cache_bytes: u64,
@@ -94,14 +94,14 @@ impl Client {
     }
 }
 
-/// Without its clients, which hold credentials.
+/// Omits the clients, which hold credentials.
 impl fmt::Debug for ObjectStores {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ObjectStores").field("inputs", &self.inputs).finish_non_exhaustive()
     }
 }
 
-/// Those of a node that may use none.
+/// The stores of a node that may access no URL.
 impl Default for ObjectStores {
     fn default() -> Self {
         Self::of_node(&LimitsConfig::default(), Default::default(), Vec::new())
@@ -113,7 +113,7 @@ fn pinned(url: String, meta: ObjectMeta) -> PinnedObject {
 }
 
 impl ObjectStores {
-    /// For a command, and the cluster inside it: all that its user reaches.
+    /// Creates unrestricted stores, for a command and its embedded cluster, which act with the user's rights.
     pub fn of_user(limits: &LimitsConfig) -> Self {
         let (retry_for, cache_bytes) = (Duration::from_millis(limits.object_retry_ms), limits.object_cache_bytes_max);
         let (cache, clients) = Default::default();
@@ -128,7 +128,8 @@ impl ObjectStores {
         }
     }
 
-    /// For a node, which reads below some prefixes for others, and writes below some.
+    /// Creates the stores of a node, which acts for tenants. `prefixes` holds the prefixes that it may read, and those
+    /// that it may write.
     pub fn of_node(limits: &LimitsConfig, prefixes: [Vec<String>; 2], networks: Vec<Network>) -> Self {
         let [inputs, outputs] = prefixes.map(SharedUrls::Below);
         Self { inputs, outputs, networks: Some(networks), ..Self::of_user(limits) }
@@ -178,7 +179,8 @@ impl ObjectStores {
             }
             _ => {
                 let guard = self.networks.clone().map(web::GuardedWeb);
-                // An address in place of a name is never looked up; names are checked again at each connection.
+                // An IP address bypasses the guarded resolver, so check it here. Host names are checked again at each
+                // connection.
                 if let Some(guard) = &guard
                     && let Some(found) = reqwest::Url::parse(root).ok().and_then(|url| url.socket_addrs(|| None).ok())
                 {
@@ -198,7 +200,7 @@ impl ObjectStores {
         })
     }
 
-    /// Asks the store of a URL about its key, and waits.
+    /// Sends `request` for the key of `url` to its store, and blocks for the response.
     fn ask<T: Send + 'static, F: Future<Output = Result<T, ObjectError>> + Send + 'static>(
         &self,
         url: &str,

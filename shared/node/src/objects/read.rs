@@ -1,5 +1,5 @@
-//! Reads one version of an object, in blocks that are kept: decoders ask for a few bytes at a time, and shards for the same
-//! footer.
+//! Reads one version of an object through a block cache, because decoders read a few bytes at a time and shards read
+//! the same footer.
 
 use super::{ObjectError, ObjectStores, ObjectUrl, read_options, wait};
 use bytes::{Buf, Bytes};
@@ -13,14 +13,14 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// About what a store sends in the time of one more request.
+/// The block size: about what a store sends in the latency of one more request.
 const BLOCK_BYTES: u64 = 1024 * 1024;
 /// The first and the last block are short: headers and footers are all that is read of many objects.
 const EDGE_BYTES: u64 = 64 * 1024;
-/// Blocks that one request asks for, so that it ends within its time on a slow line.
+/// The maximum number of blocks per request, so that a request does not time out on a slow connection.
 const REQUEST_BLOCKS_MAX: usize = 10;
 
-/// By object and offset.
+/// The object and the offset of a block.
 type BlockKey = (Arc<PinnedObject>, u64);
 pub(super) type BlockCache = Cache<BlockKey, Bytes, BlockWeight>;
 
@@ -33,7 +33,7 @@ impl Weighter<BlockKey, Bytes> for BlockWeight {
     }
 }
 
-/// The block of an object of so many bytes that has this one.
+/// Returns the block that contains `offset` in an object of `bytes` bytes.
 fn block_around(offset: u64, bytes: u64) -> Range<u64> {
     let tail = if bytes > 2 * EDGE_BYTES { bytes - EDGE_BYTES } else { 0 };
     let start = offset / BLOCK_BYTES * BLOCK_BYTES;
@@ -45,12 +45,12 @@ fn block_around(offset: u64, bytes: u64) -> Range<u64> {
 }
 
 impl ObjectStores {
-    /// An object, to be read in any order. The caller has checked that it may.
+    /// Opens an object for random access. The caller must have checked that it may be read.
     pub fn open(self: &Arc<Self>, object: &PinnedObject) -> Arc<dyn ByteRanges> {
         Arc::new(OpenObject { stores: Arc::clone(self), object: Arc::new(object.clone()), failure: Mutex::default() })
     }
 
-    /// Fails unless the store has this version of an object. It reads one byte, past the cache.
+    /// Fails unless the store has this version of an object. Reads one byte, bypassing the cache.
     pub(crate) fn check_version(self: &Arc<Self>, object: &PinnedObject) -> Result<(), ObjectError> {
         if object.bytes == 0 {
             return self.head(&object.url).map(drop);
@@ -59,7 +59,7 @@ impl ObjectStores {
         open.fetch(0..1).map(drop)
     }
 
-    /// The bytes of an object, one after the other.
+    /// Returns a reader that streams the whole object.
     pub fn download(&self, url: &str) -> Result<impl Read + use<>, ObjectError> {
         let options = read_options(&ObjectUrl::parse(url)?);
         let stream =
@@ -106,7 +106,8 @@ impl OpenObject {
         fetched.inspect_err(|error| *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.clone()))
     }
 
-    /// The block at the start of a range with its offset. If it is fetched, so are the missing ones behind it.
+    /// Returns the offset and the bytes of the block at the start of `wanted`. On a cache miss, the uncached blocks
+    /// that follow it within `wanted` are fetched and returned too.
     fn blocks(&self, wanted: Range<u64>) -> Result<(u64, Bytes), ObjectError> {
         let (cache, bytes) = (self.stores.cache(), self.object.bytes);
         let key = |block: &Range<u64>| (Arc::clone(&self.object), block.start);
@@ -121,7 +122,7 @@ impl OpenObject {
         let blocks: Vec<_> = std::iter::successors(Some(first), next).take(REQUEST_BLOCKS_MAX).collect();
         let fetched = self.fetch(start..blocks.last().map_or(start, |last| last.end))?;
         for block in &blocks {
-            // A copy, as a slice would keep all of them in memory.
+            // Copy the block, because a slice would keep the whole response in memory.
             let own = &fetched[(block.start - start) as usize..(block.end - start) as usize];
             cache.insert(key(block), Bytes::copy_from_slice(own));
         }
@@ -161,7 +162,7 @@ impl ByteRanges for OpenObject {
 
 struct Download {
     url: String,
-    /// None at the end.
+    /// `None` at the end of the download.
     stream: Option<BoxStream<'static, object_store::Result<Bytes>>>,
     chunk: Bytes,
 }

@@ -3,7 +3,7 @@
 use super::{ObjectError, xml};
 use std::error::Error;
 
-/// Characters of a store's error that are passed on.
+/// The maximum number of characters of a store's error that are passed on.
 const REASON_CHARS_MAX: usize = 300;
 /// The paths of the clouds' metadata services, which are asked for credentials last, and the remedy if they give none.
 pub(super) const METADATA_PATHS: [(&str, &str); 4] = [
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_code_of_a_body_is_passed_on() {
+    fn only_error_code_of_body_is_reported() {
         let body = "<Error><Code>InvalidArgument</Code><Message>hush</Message><Token-0>hush</Token-0></Error>";
         let message = of_response("400 Bad Request", body).to_string();
         assert_eq!(message, "unexpected response from object storage: 400 Bad Request (InvalidArgument)");

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// The slowest uplink that an upload waits for, in bytes per second. Its progress cannot be observed.
 const UPLINK_RATE_MIN: usize = 16 * 1024;
-/// Bytes of a response that is read whole. A page of a listing has up to 5,000 keys of 1 KiB.
+/// The maximum size of a response that is read whole. A page of a listing has up to 5,000 keys of 1 KiB.
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// Attempts to reach a metadata service that has never answered. Most machines have none.
 const METADATA_ATTEMPTS: usize = 3;
@@ -78,7 +78,7 @@ struct Transport {
     /// Options without timeouts: reqwest's read timeout also runs while a request is being sent.
     upload_options: Option<ClientOptions>,
     uploader: OnceLock<Option<HttpClient>>,
-    /// Whether the metadata service exists.
+    /// Whether the metadata service has ever answered, which shows that it exists.
     has_answered: AtomicBool,
 }
 
@@ -116,12 +116,17 @@ impl HttpService for Transport {
             if word_of(&text, "Code").is_some_and(|code| TRANSIENT_CODES.contains(&code.as_str())) {
                 head.status = StatusCode::REQUEST_TIMEOUT;
             }
-            if let Some(region) = region.filter(|_| !text.is_empty() && xml::text_of(&text, "Region").is_none()) {
+            if let Some(region) = region
+                && !text.is_empty()
+                && xml::text_of(&text, "Region").is_none()
+            {
                 text.push_str(&format!("<Region>{region}</Region>"));
             }
             body = text.into();
-        } else if let Some(unreadable) = listing.filter(|_| head.status.is_success()) {
-            // Read here, a body that is cut off fails the request, which is then retried.
+        } else if let Some(unreadable) = listing
+            && head.status.is_success()
+        {
+            // Read the body here, so that a truncated one fails the request, which is then retried.
             body = unreadable.take_from(&read_text(body).await?).into();
         }
         if is_tentative && [StatusCode::BAD_REQUEST, StatusCode::NOT_IMPLEMENTED].contains(&head.status) {
@@ -154,11 +159,12 @@ impl Transport {
                 response => return response.inspect(|_| self.has_answered.store(true, Ordering::Relaxed)),
             }
         }
-        // This kind is not retried.
+        // `object_store` does not retry this kind of error.
         Err(HttpError::new(HttpErrorKind::Unknown, io::Error::from(io::ErrorKind::HostUnreachable)))
     }
 
-    /// `object_store` expects a WebDAV server, which implements HEAD and sends the length of every response.
+    /// Reads from a plain web server. `object_store` expects a WebDAV server, which implements HEAD and sends the
+    /// length of every response.
     async fn read_web(&self, mut request: HttpRequest, url: &Url) -> Result<HttpResponse, HttpError> {
         *request.uri_mut() = url.as_str().parse().map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
         let mut response = self.client.execute(request.clone()).await?;
@@ -180,7 +186,7 @@ impl Transport {
     }
 }
 
-/// `object_store` fails on a file name or other metadata that is not ASCII, none of which is needed.
+/// Removes headers that are not ASCII, such as file names. `object_store` fails on them, and none is needed.
 fn drop_unreadable_headers(headers: &mut HeaderMap) {
     let unreadable = headers.iter().filter(|(_, value)| value.to_str().is_err());
     for name in unreadable.map(|(name, _)| name.clone()).collect::<Vec<_>>() {

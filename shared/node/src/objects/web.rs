@@ -7,7 +7,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Connects to names only where they lead to public addresses or into these networks, and follows no redirect.
+/// A connector that resolves names only to public addresses or to these networks, and follows no redirects.
 #[derive(Clone, Debug)]
 pub(super) struct GuardedWeb(pub(super) Vec<Network>);
 

@@ -22,21 +22,21 @@ fn part_bytes(number: u64, needs_equal_parts: bool) -> u64 {
     if needs_equal_parts || number >= SMALL_PARTS { LARGE_PART_BYTES } else { SMALL_PART_BYTES }
 }
 
-/// What a store tells one version of an object from the next by.
+/// The ETag and version id by which a store distinguishes the versions of an object.
 #[derive(Clone, Debug)]
 pub struct ObjectVersion(UpdateVersion);
 
-/// An object that nobody sees before [`Self::finish`]. If it is dropped, the store forgets its parts.
+/// An upload that is invisible until [`Self::finish`]. Dropping it aborts the upload and discards its parts.
 pub struct StagedObject {
     stores: Arc<ObjectStores>,
     url: String,
     parts: Option<Box<dyn MultipartUpload>>,
-    /// All its bytes, where it has no parts.
+    /// The whole content, if the object is too small for a multipart upload.
     whole: Vec<u8>,
 }
 
 impl ObjectStores {
-    /// Sends all that `source` has, with one part in memory at a time.
+    /// Uploads all of `source` without publishing it, with one part in memory at a time.
     pub fn stage(self: &Arc<Self>, url: &str, mut source: impl Read) -> io::Result<StagedObject> {
         let mut staged = StagedObject { stores: Arc::clone(self), url: url.to_owned(), parts: None, whole: Vec::new() };
         let needs_equal_parts = self.client(&ObjectUrl::parse(url)?)?.needs_equal_parts;
@@ -78,7 +78,7 @@ impl ObjectStores {
         self.ask(url, |store, key| async move { Ok(store.put(&key, payload).await.map(drop)?) })
     }
 
-    /// A small object with its version.
+    /// Downloads a small object, and returns it with its version.
     pub fn get(&self, url: &str, bytes_max: u64) -> Result<(Vec<u8>, ObjectVersion), ObjectError> {
         self.ask(url, |store, key| async move {
             let answer = store.get(&key).await?;
@@ -90,7 +90,8 @@ impl ObjectStores {
         })
     }
 
-    /// Writes an object if it has this version, or is not there; fails with [`ObjectError::Changed`] otherwise.
+    /// Writes an object if it has `version`, or if it does not exist and `version` is `None`. Fails with
+    /// [`ObjectError::Changed`] otherwise.
     pub fn put_if(&self, url: &str, bytes: Vec<u8>, version: Option<ObjectVersion>) -> Result<(), ObjectError> {
         let mode = version.map_or(PutMode::Create, |ObjectVersion(version)| PutMode::Update(version));
         self.ask(url, |store, key| async move { Ok(store.put_opts(&key, bytes.into(), mode.into()).await.map(drop)?) })
@@ -185,7 +186,7 @@ impl ObjectStores {
 }
 
 impl StagedObject {
-    /// Makes it appear, in the place of what was there.
+    /// Publishes the object, replacing any existing one.
     pub fn finish(mut self) -> Result<(), ObjectError> {
         let (parts, whole) = (self.parts.take(), std::mem::take(&mut self.whole));
         self.stores.ask(&self.url, |store, key| async move {
@@ -201,7 +202,7 @@ impl StagedObject {
 impl Drop for StagedObject {
     fn drop(&mut self) {
         if let Some(mut parts) = self.parts.take() {
-            // What has ended the upload is the error that is told.
+            // Ignore a failed abort: the caller reports the error that ended the upload.
             let _ = wait(&self.url, async move { Ok(parts.abort().await?) });
         }
     }
@@ -212,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_equal_where_the_store_needs_it() {
+    fn parts_are_equal_if_store_needs_it() {
         assert!((0..10_000).all(|number| part_bytes(number, true) == part_bytes(0, true)));
     }
 

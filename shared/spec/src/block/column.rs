@@ -18,16 +18,16 @@ pub enum Column {
     String(Texts),
     /// Values of mixed types (results only).
     Mixed(Vec<Scalar>),
-    /// Dates, as [`Scalar::Date`] counts.
+    /// Dates, in the unit of [`Scalar::Date`].
     Date(Vec<i64>),
-    /// Moments, as [`Scalar::Timestamp`] counts.
+    /// Timestamps, in the unit of [`Scalar::Timestamp`].
     Timestamp(Vec<i64>),
     /// Decimals.
     Decimal(Decimals),
 }
 
 impl Column {
-    /// A column of this type without a value.
+    /// Returns an empty column of type `ty`.
     pub fn of_type(ty: ColumnType) -> Self {
         match ty {
             ColumnType::Int => Self::Int(Vec::new()),
@@ -40,7 +40,7 @@ impl Column {
         }
     }
 
-    /// Moves the values of another column to the end of this one, which is mixed afterwards if their types differ.
+    /// Moves the values of `other` to the end of this column, which becomes `Mixed` if the types differ.
     pub fn append(&mut self, other: &mut Self) {
         match (self, other) {
             (Self::Int(all), Self::Int(more))
@@ -58,7 +58,7 @@ impl Column {
         }
     }
 
-    /// Number of values.
+    /// Returns the number of values.
     #[inline]
     pub fn len(&self) -> usize {
         match self {
@@ -71,12 +71,12 @@ impl Column {
         }
     }
 
-    /// Whether there is no value.
+    /// Returns whether the column has no values.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The value at `index`, counted from the block's first row.
+    /// Returns the value at `index`, counted from the block's first row.
     #[inline]
     pub fn get(&self, index: usize) -> Scalar {
         match self {
@@ -91,7 +91,7 @@ impl Column {
         }
     }
 
-    /// Empties the column and makes it one of this type. It keeps its buffers if it has that type already.
+    /// Empties the column and sets its type to `ty`. Keeps the buffers if the type is unchanged.
     pub fn reset(&mut self, ty: ColumnType) {
         match (&mut *self, ty) {
             (Self::Int(values), ColumnType::Int)
@@ -120,7 +120,7 @@ impl Column {
         }
     }
 
-    /// The inverse of [`Self::keep`]: moves the values to `offsets` among `len` rows. The others get arbitrary values.
+    /// Undoes [`Self::keep`]: moves the values to `offsets` among `len` rows. The other rows get arbitrary values.
     pub fn spread(&mut self, offsets: &[u32], len: usize) {
         match self {
             Self::Int(values)

@@ -2,14 +2,14 @@
 
 use crate::decimal::Decimal;
 
-/// A column of decimals. Both forms mean the same; the first one is computed like a column of ints.
+/// A column of decimals. The variants are equivalent, but `Scaled` is computed like a column of ints.
 #[derive(Clone, Debug)]
 pub enum Decimals {
     /// Values that have one scale and fit in 64 bits.
     Scaled {
         /// Each value times `10^scale`.
         units: Vec<i64>,
-        /// At most [`crate::decimal::DIGITS_MAX`].
+        /// Decimal places; at most [`crate::decimal::DIGITS_MAX`].
         scale: u8,
     },
     /// Any values, each with its own scale.
@@ -23,17 +23,17 @@ impl Default for Decimals {
 }
 
 impl Decimals {
-    /// An empty column for values of this scale, if it is known.
+    /// Returns an empty column for values of this scale, if the scale is known.
     pub fn with_scale(scale: Option<u8>) -> Self {
         Self::Scaled { units: Vec::new(), scale: scale.unwrap_or(0) }
     }
 
-    /// Makes it like [`Self::with_scale`], and keeps its buffer if it can.
+    /// Resets the column to [`Self::with_scale`], keeping the buffer if possible.
     pub fn clear(&mut self, scale: Option<u8>) {
         self.units_mut(scale.unwrap_or(0)).clear();
     }
 
-    /// Makes it a column of this scale and returns its units, which the caller overwrites.
+    /// Makes the column `Scaled` with this scale and returns its units, which the caller overwrites.
     pub fn units_mut(&mut self, scale: u8) -> &mut Vec<i64> {
         let units = if let Self::Scaled { units, .. } = self { std::mem::take(units) } else { Vec::new() };
         *self = Self::Scaled { units, scale };
@@ -41,7 +41,7 @@ impl Decimals {
         units
     }
 
-    /// Converts the column to the general form and returns its values.
+    /// Converts the column to `Any` and returns its values.
     pub fn widen(&mut self) -> &mut Vec<Decimal> {
         if let Self::Scaled { .. } = self {
             *self = Self::Any(self.iter().collect());
@@ -50,7 +50,7 @@ impl Decimals {
         values
     }
 
-    /// The number of values.
+    /// Returns the number of values.
     #[inline]
     pub fn len(&self) -> usize {
         match self {
@@ -59,12 +59,12 @@ impl Decimals {
         }
     }
 
-    /// Whether there is no value.
+    /// Returns whether the column has no values.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The value of a row.
+    /// Returns the value of a row.
     #[inline]
     pub fn get(&self, row: usize) -> Decimal {
         match self {
@@ -73,7 +73,7 @@ impl Decimals {
         }
     }
 
-    /// The values in row order.
+    /// Returns the values in row order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Decimal> + '_ {
         (0..self.len()).map(|row| self.get(row))

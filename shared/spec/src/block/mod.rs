@@ -1,7 +1,7 @@
 //! Blocks: how rows travel through the engine.
 //!
-//! A block is up to [`crate::BLOCK_ROWS`] consecutive rows whose first row number is a multiple of it. Sources fill
-//! columns, the evaluator turns them into [`Values`], reducers and renderers take those.
+//! A block is up to [`crate::BLOCK_ROWS`] consecutive rows, starting at a multiple of that number. Sources fill
+//! columns, the evaluator turns them into [`Values`], and reducers and renderers consume the values.
 
 mod column;
 mod decimals;
@@ -14,7 +14,7 @@ pub use texts::{TextList, Texts};
 use crate::error::{Code, CodeText};
 use std::fmt;
 
-/// Input rows: one column a variable, in the order of the source's variables.
+/// Input rows: one column per variable, in the order of the source's variables.
 #[derive(Clone, Debug, Default)]
 pub struct Block {
     /// Global number of the first row; a multiple of [`crate::BLOCK_ROWS`].
@@ -23,14 +23,14 @@ pub struct Block {
     pub len: usize,
     /// The columns, each `len` long; a null has an arbitrary value.
     pub columns: Vec<Column>,
-    /// For each column, which rows are null; `None` where none is.
+    /// The null mask of each column; `None` for a column without nulls.
     pub nulls: Vec<Option<Vec<bool>>>,
-    /// Rows that could not be read as the schema says (`--types`), in row order. A cell that could not be read is null.
+    /// Rows that do not match the schema (`--types`), in row order. An unreadable cell is null.
     pub bad_rows: Vec<RowError>,
 }
 
 impl Block {
-    /// Restores the rows of a block that holds only those at `offsets`, of `len` rows. The others get arbitrary values.
+    /// Expands a block that holds only the rows at `offsets` back to `len` rows. The other rows get arbitrary values.
     pub fn spread(&mut self, offsets: &[u32], len: usize) {
         self.columns.iter_mut().for_each(|column| column.spread(offsets, len));
         self.nulls.iter_mut().flatten().for_each(|nulls| spread_rows(nulls, offsets, len, false));
@@ -41,11 +41,11 @@ impl Block {
 /// Outcome of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowState {
-    /// It has a value.
+    /// The row has a value.
     Valid,
-    /// Its value is null: an input was null, or it failed under `--on-error null`.
+    /// The row's value is null: an input was null, or the row failed under `--on-error null`.
     Null,
-    /// It is left out: filtered by `--where`, or failed under `--on-error skip` (or `fail`).
+    /// The row is left out: filtered by `--where`, or failed under `--on-error skip` (or `fail`).
     Hole,
 }
 
@@ -54,11 +54,11 @@ pub enum RowState {
 pub struct Values {
     /// Global number of the first row.
     pub first_row: u64,
-    /// One value a row; arbitrary where the state is not `Valid`.
+    /// One value per row; arbitrary where the state is not `Valid`.
     pub column: Column,
-    /// One state a row.
+    /// One state per row.
     pub states: Vec<RowState>,
-    /// Failed rows in row order, whatever `--on-error` made of them. After the first ones they may lack code and message.
+    /// Failed rows in row order, regardless of `--on-error`. Only the first few are sure to have a code and a message.
     pub errors: Vec<RowError>,
 }
 
@@ -69,7 +69,7 @@ impl Default for Values {
 }
 
 impl Values {
-    /// Like [`Block::spread`]. The other rows become holes.
+    /// Expands the values like [`Block::spread`]. The other rows become holes.
     pub fn spread(&mut self, offsets: &[u32], len: usize) {
         self.column.spread(offsets, len);
         spread_rows(&mut self.states, offsets, len, RowState::Hole);
@@ -90,18 +90,18 @@ pub struct RowError {
 }
 
 impl RowError {
-    /// The failure of a row.
+    /// Creates the error of a row.
     pub fn new(row: u64, code: Code, message: impl Into<String>) -> Self {
         Self { row, code: code.into(), message: message.into() }
     }
 }
 
-/// For people, who count rows from 1.
+/// Displays the row number counted from 1.
 impl fmt::Display for RowError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "row {}: {}", self.row.saturating_add(1), self.message)
     }
 }
 
-/// Failed rows that a shard and a job keep in full.
+/// Maximum number of row errors that a shard or a job keeps in full.
 pub const ERRORS_KEPT_MAX: usize = 10;

@@ -9,41 +9,41 @@ use std::sync::Arc;
 pub struct TextList {
     buffer: String,
     spans: Vec<(usize, usize)>,
-    /// No string is longer.
+    /// An upper bound on the length of the strings, in bytes.
     longest: usize,
 }
 
 impl TextList {
-    /// The number of strings.
+    /// Returns the number of strings.
     #[inline]
     pub fn len(&self) -> usize {
         self.spans.len()
     }
 
-    /// Whether there is no string.
+    /// Returns whether the list has no strings.
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// The string at an index.
+    /// Returns the string at an index.
     #[inline]
     pub fn get(&self, index: usize) -> &str {
         let (start, end) = self.spans[index];
         &self.buffer[start..end]
     }
 
-    /// The strings in order.
+    /// Returns the strings in order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &str> {
         self.spans.iter().map(|(start, end)| &self.buffer[*start..*end])
     }
 
-    /// The buffer, and the start and end of each string in it. Other bytes may lie between the strings.
+    /// Returns the buffer, and the start and end of each string in it. Other bytes may lie between the strings.
     pub fn parts(&self) -> (&str, &[(usize, usize)]) {
         (&self.buffer, &self.spans)
     }
 
-    /// The bytes that it uses.
+    /// Returns the memory in use, in bytes.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.buffer.len() + size_of_val(&*self.spans)
@@ -100,14 +100,14 @@ impl<S: AsRef<str>> FromIterator<S> for TextList {
     }
 }
 
-/// A column of strings. Both forms mean the same.
+/// A column of strings. The variants are equivalent.
 #[derive(Clone, Debug)]
 pub enum Texts {
     /// One string for each row.
     Plain(TextList),
     /// Dictionary-encoded strings.
     Coded {
-        /// Never empty. It may hold a string twice, and strings that no row has.
+        /// The strings; never empty. It may hold duplicates, and strings that no row uses.
         dictionary: Arc<TextList>,
         /// For each row, an index into the dictionary.
         codes: Vec<u32>,
@@ -121,7 +121,7 @@ impl Default for Texts {
 }
 
 impl Texts {
-    /// The number of rows.
+    /// Returns the number of rows.
     #[inline]
     pub fn len(&self) -> usize {
         match self {
@@ -130,24 +130,24 @@ impl Texts {
         }
     }
 
-    /// Whether there is no row.
+    /// Returns whether the column has no rows.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The string of a row, if there is that row.
+    /// Returns the string of a row, or `None` if the row is out of bounds.
     #[inline]
     pub fn get(&self, row: usize) -> Option<&str> {
         (row < self.len()).then(|| &self[row])
     }
 
-    /// The strings in row order.
+    /// Returns the strings in row order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &str> {
         (0..self.len()).map(|row| &self[row])
     }
 
-    /// An upper bound of the length of its strings, in bytes.
+    /// Returns an upper bound on the length of the strings, in bytes.
     pub fn longest(&self) -> usize {
         match self {
             Self::Plain(list) => list.longest,
@@ -155,7 +155,7 @@ impl Texts {
         }
     }
 
-    /// The bytes that it uses, without those of a dictionary that it shares.
+    /// Returns the memory in use, in bytes, excluding a shared dictionary.
     pub fn memory_bytes(&self) -> usize {
         match self {
             Self::Plain(list) => list.memory_bytes(),
@@ -172,7 +172,7 @@ impl Texts {
         }
     }
 
-    /// Converts the column to one string for each row, and returns those.
+    /// Converts the column to `Plain` and returns its strings.
     #[inline]
     pub fn plain(&mut self) -> &mut TextList {
         if let Self::Coded { .. } = self {
@@ -197,7 +197,7 @@ impl Texts {
         }
     }
 
-    /// Appends rows of a dictionary.
+    /// Appends dictionary-encoded rows.
     pub fn append_coded(&mut self, dictionary: &Arc<TextList>, more: &[u32]) {
         let coded = || Self::Coded { dictionary: Arc::clone(dictionary), codes: more.to_vec() };
         match self {
@@ -207,7 +207,7 @@ impl Texts {
         }
     }
 
-    /// Gives both columns one new dictionary.
+    /// Appends `other`, merging both columns into one new dictionary.
     fn merge(&mut self, other: &Self) {
         let (mut list, mut codes) = (TextList::default(), Vec::new());
         match self {
@@ -220,7 +220,8 @@ impl Texts {
         *self = if list.is_empty() { Self::default() } else { Self::Coded { dictionary: Arc::new(list), codes } };
     }
 
-    /// Appends its rows to a dictionary and its codes. Copies either its own dictionary or its rows, whichever is smaller.
+    /// Appends the rows to the dictionary `list` and to `codes`. Copies this column's dictionary or its rows, whichever
+    /// is smaller.
     fn copy_into(&self, list: &mut TextList, codes: &mut Vec<u32>) {
         let first = list.len() as u32;
         let row_bytes = || self.iter().map(|text| text.len() + size_of::<(usize, usize)>()).sum();
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn append_keeps_rows_of_any_two_forms() {
+    fn append_keeps_rows_across_encodings() {
         let forms =
             [Texts::default(), ["é", ""].iter().collect(), coded(&["a", "b"], &[1, 1, 0]), coded(&["c", "d"], &[1])];
         for (first, second) in forms.iter().flat_map(|first| forms.iter().map(move |second| (first, second))) {
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn append_copies_a_repeated_string_once() {
+    fn append_copies_repeated_string_once() {
         let long = "x".repeat(10_000);
         let mut texts = coded(&[&long], &[0; 100]);
         texts.append(&coded(&[&long], &[0; 100]));

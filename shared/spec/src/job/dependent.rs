@@ -22,18 +22,18 @@ pub struct DependentDistribution {
 }
 
 impl DependentDistribution {
-    /// The formulas of the parameters, then those of the bounds.
+    /// Returns the formulas of the parameters, then those of the bounds.
     pub fn formulas(&self) -> impl Iterator<Item = &String> {
         self.parameters.iter().chain(&self.lo).chain(&self.hi)
     }
 
-    /// Whether it has a bound.
+    /// Returns whether the distribution has a bound.
     pub fn is_truncated(&self) -> bool {
         self.lo.is_some() || self.hi.is_some()
     }
 }
 
-/// The syntax of `--draw`.
+/// Formats the distribution in the syntax of `--draw`.
 impl fmt::Display for DependentDistribution {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, parameters) = (self.family.name(), self.parameters.join(","));
@@ -105,7 +105,7 @@ impl DrawFamily {
         Self::Discrete,
     ];
 
-    /// Its name in `--draw` and in JSON.
+    /// Returns the family's name in `--draw` and in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
@@ -127,7 +127,7 @@ impl DrawFamily {
         }
     }
 
-    /// The type of its draws.
+    /// Returns the type of the drawn values.
     pub fn column_type(self) -> ColumnType {
         match self {
             Self::Bernoulli => ColumnType::Boolean,
@@ -136,7 +136,7 @@ impl DrawFamily {
         }
     }
 
-    /// Whether the parameter at `index` must be a whole number.
+    /// Returns whether the parameter at `index` must be a whole number.
     pub fn takes_int(self, index: usize) -> bool {
         matches!((self, index), (Self::Integer, 0 | 1) | (Self::Binomial, 0))
     }

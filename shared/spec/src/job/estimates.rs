@@ -19,7 +19,7 @@ pub struct ResultEstimates {
 impl Eq for ResultEstimates {}
 
 impl ResultEstimates {
-    /// Whether every result is exact.
+    /// Returns whether every result is exact.
     pub fn is_empty(&self) -> bool {
         self.quantiles.is_empty() && self.distinct_counts.is_empty()
     }

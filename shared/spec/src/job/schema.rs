@@ -1,4 +1,4 @@
-//! The schema of values, whose JSON is written by hand: it is told to clients.
+//! OpenAPI schemas of `Scalar` and `ColumnType`, whose custom serialisation rules out deriving them.
 
 use super::{ColumnType, Scalar};
 use std::borrow::Cow;
@@ -27,7 +27,7 @@ enum TaggedValue {
     /// A day: `2024-02-29`.
     #[schema(format = Date)]
     Date(String),
-    /// A moment of UTC: `2024-02-29T13:05:00Z`.
+    /// A UTC timestamp: `2024-02-29T13:05:00Z`.
     #[schema(format = DateTime)]
     Timestamp(String),
     /// A number of up to 38 digits that keeps its decimal places: `12.50`.

@@ -16,15 +16,15 @@ pub enum ColumnType {
     Boolean,
     /// UTF-8 text.
     String,
-    /// Days of the calendar.
+    /// Calendar dates.
     Date,
-    /// Moments, to the microsecond.
+    /// Timestamps, to the microsecond.
     Timestamp,
-    /// Decimals, with so many decimal places, or each with its own.
+    /// Decimals with this number of decimal places, or with `None` each with its own.
     Decimal(Option<u8>),
 }
 
-/// Names of decimals by their places.
+/// Names of the decimal types, indexed by decimal places.
 const DECIMALS: [&str; DIGITS_MAX as usize + 1] = [
     "decimal(0)",
     "decimal(1)",
@@ -68,11 +68,11 @@ const DECIMALS: [&str; DIGITS_MAX as usize + 1] = [
 ];
 
 impl ColumnType {
-    /// Every type; of decimals the one whose values have places of their own.
+    /// Every type. Decimals appear once, without fixed decimal places.
     pub const ALL: [Self; 7] =
         [Self::Int, Self::Float, Self::Boolean, Self::String, Self::Date, Self::Timestamp, Self::Decimal(None)];
 
-    /// Its name, as `--types` takes it.
+    /// Returns the type's name, as `--types` accepts it.
     pub fn name(self) -> &'static str {
         match self {
             Self::Int => "int",
@@ -87,14 +87,14 @@ impl ColumnType {
         }
     }
 
-    /// The type of this name.
+    /// Returns the type with this name.
     pub fn named(name: &str) -> Option<Self> {
         let places = || DECIMALS.iter().position(|known| *known == name).and_then(|places| u8::try_from(places).ok());
         let known = Self::ALL.into_iter().find(|ty| ty.name() == name);
         known.or_else(|| places().map(|places| Self::Decimal(Some(places))))
     }
 
-    /// Whether a value of another type may stand where this one is wanted: decimals with any places, if none are told.
+    /// Returns whether this type accepts a value of type `given`. A decimal without fixed places accepts every decimal.
     pub fn takes(self, given: Self) -> bool {
         self == given || matches!((self, given), (Self::Decimal(None), Self::Decimal(_)))
     }
@@ -137,7 +137,8 @@ pub enum TableFormat {
 }
 
 impl TableFormat {
-    /// Whether the file says itself what and where its columns are, and is not read as a stream of records.
+    /// Returns whether the file describes the types and offsets of its columns, as opposed to being a stream of
+    /// records.
     pub fn is_columnar(self) -> bool {
         match self {
             Self::Csv | Self::Ndjson => false,
@@ -166,20 +167,20 @@ pub struct TableSchema {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TableColumn {
-    /// The header as the file has it.
+    /// The column's header in the file.
     pub name: String,
     /// The name that a formula uses: the header where that is an identifier, else its replacement.
     pub variable: String,
-    /// Its type.
+    /// The column's type.
     pub ty: ColumnType,
-    /// For timestamps in text: whether a time without an offset fails its row. Otherwise it is one of UTC.
+    /// For timestamps in text: whether a time without an offset fails its row. Otherwise such a time is UTC.
     #[serde(default)]
     pub needs_offset: bool,
-    /// How a text file writes its values.
+    /// How the column's values are written in a text file.
     #[serde(default, skip_serializing_if = "Spelling::is_plain")]
     pub spelling: Spelling,
-    /// Whether the user gave its type. Unless `on_error` is `fail`, a cell of another type then fails its row in text
-    /// output too, even if no formula reads it.
+    /// Whether the user declared the column's type. Unless `on_error` is `fail`, a cell of another type then fails its
+    /// row in text output too, even if no formula reads it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_declared: bool,
 }
@@ -192,8 +193,8 @@ pub struct Spelling {
     /// The separators within numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub numbers: Option<NumberFormat>,
-    /// Dates and times may have other forms than ISO 8601, such as `31 Jan 2025 10:00 UTC`. This is the order of those
-    /// that consist of numbers only; a year of four digits may always come first.
+    /// Allows dates and times in formats other than ISO 8601, such as `31 Jan 2025 10:00 UTC`, and gives the order of
+    /// all-numeric dates. A four-digit year may always come first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dates: Option<DateOrder>,
     /// Years may have two digits, which stand for 1969 to 2068.
@@ -243,7 +244,7 @@ pub enum DateOrder {
 }
 
 impl TableColumn {
-    /// A column that takes every cell of its type.
+    /// Creates a column of an undeclared type, with plain spelling, that does not require time zone offsets.
     pub fn new(name: impl Into<String>, variable: impl Into<String>, ty: ColumnType) -> Self {
         let (name, variable) = (name.into(), variable.into());
         Self { name, variable, ty, needs_offset: false, spelling: Spelling::default(), is_declared: false }

@@ -1,4 +1,4 @@
-//! Histories that no master may make, each of which the checker must catch, and good ones that look like them.
+//! Invalid histories that the checker must reject, and similar valid ones that it must accept.
 
 use super::super::events::{Event, FailedRows, Moment, Sight};
 use super::{End, Expected, check};
@@ -13,7 +13,7 @@ fn acknowledged(key: &str, id: u64) -> Event {
     Event::Acknowledged { key: key.to_owned(), id }
 }
 
-/// Row 7, and no other.
+/// Returns failed rows that consist of row 7 only.
 fn seventh() -> FailedRows {
     FailedRows { count: 1, first: Some(7), digest: 7 }
 }
@@ -27,7 +27,7 @@ fn sight(key: &str, state: JobState) -> Sight {
     Sight { key: key.to_owned(), state, failed: if state == Failed { seventh() } else { FailedRows::default() }, code }
 }
 
-/// A look that was asked for at a moment.
+/// Returns an observation whose request was sent at `asked`.
 fn seen_since(asked: Moment, id: u64, sight: Sight) -> Event {
     Event::Seen { asked, id, sight }
 }
@@ -36,7 +36,7 @@ fn result(id: u64, bytes: &[u8]) -> Event {
     Event::Result { id, bytes: bytes.into() }
 }
 
-/// The events, with looks that were asked for right before their answer.
+/// Returns `events`, in which each request without a time is dated just before its response.
 fn history(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for (at, event) in events.iter_mut().enumerate() {
@@ -57,8 +57,8 @@ fn plain(end: End) -> Expected {
     Expected { end, may_be_cancelled: false, after: None, retried: false }
 }
 
-/// `a` succeeds with "5", `b` may be cancelled, `c` fails at row 7, `d` waits for the success of `a`, `e` for that of
-/// `c`, `f` may be tried again.
+/// Returns the expected jobs: `a` succeeds with "5", `b` may be cancelled, `c` fails at row 7, `d` depends on the
+/// success of `a`, `e` on that of `c`, and `f` may be retried.
 fn expected() -> BTreeMap<String, Expected> {
     let good = End::Succeeded { result: b"5"[..].into(), failed: FailedRows::default() };
     let bad = End::Failed { code: "division_by_zero".into(), failed: Some(seventh()) };
@@ -84,13 +84,13 @@ fn assert_good(events: &[Event]) {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// One thing is wrong, and it is this.
+/// Asserts that there is exactly one violation, and that it contains `what`.
 fn assert_caught(events: &[Event], what: &str) {
     let wrong = wrong(events);
     assert!(matches!(&wrong[..], [one] if one.contains(what)), "{what:?} in {wrong:#?}");
 }
 
-/// `a` as it should go.
+/// Returns a valid history of the job `a`.
 fn good() -> Vec<Event> {
     vec![submitted("a"), acknowledged("a", 1), seen(1, "a", Queued), seen(1, "a", Succeeded), result(1, b"5")]
 }
@@ -120,9 +120,9 @@ fn good_histories_pass() {
         result(1, b"5"),
     ];
     assert_good(&killed);
-    // Nobody knows of a job whose answer was lost but those who look.
+    // If an acknowledgement is lost, observers can see the job before its submitter does.
     assert_good(&[submitted("a"), seen(1, "a", Succeeded), result(1, b"5"), acknowledged("a", 1)]);
-    // An answer that was asked for before another one came may be older than that.
+    // A response may be stale if its request was sent before the newer response arrived.
     let late = [seen(1, "a", Succeeded), seen_since(2, 1, sight("a", Running)), result(1, b"5")];
     assert_good(&and(vec![submitted("a"), acknowledged("a", 1)], &late));
     let cancelled = [submitted("b"), acknowledged("b", 1), seen(1, "b", Running), seen(1, "b", Cancelled)];
@@ -132,7 +132,7 @@ fn good_histories_pass() {
 }
 
 #[test]
-fn forgotten_jobs_may_go_at_once_and_never_come_back() {
+fn forgotten_jobs_never_reappear() {
     let forgetting = || and(good(), &[Event::Forgetting { ids: [1].into() }]);
     let gone = [Event::Missing { asked: Moment::MAX, id: 1 }, Event::Listed { asked: Moment::MAX, ids: [].into() }];
     assert_good(&and(forgetting(), &gone));
@@ -148,16 +148,16 @@ fn lost_jobs_are_caught() {
     assert_caught(&and(good(), &[Event::Listed { asked: Moment::MAX, ids: [2].into() }]), "no list");
     assert_caught(&[submitted("a")], "never acknowledged");
     assert_caught(&[submitted("a"), acknowledged("a", 1), seen(1, "a", Running)], "never ended");
-    // Before the acknowledgement nothing is promised.
+    // A job may be missing until it is acknowledged.
     let early = [submitted("a"), Event::Missing { asked: Moment::MAX, id: 1 }];
     assert_good(&and(early.to_vec(), &good()[1..]));
 }
 
 #[test]
-fn keys_and_numbers_that_are_not_pairs_are_caught() {
+fn mismatched_keys_are_caught() {
     let twice = and(good(), &[acknowledged("a", 2), seen(2, "a", Succeeded), result(2, b"5")]);
     assert!(wrong(&twice).iter().any(|what| what.contains("a is job 2, and was job 1")));
-    // The second job need not be acknowledged to anyone.
+    // A duplicate job is a violation even if it was never acknowledged.
     let phantom = and(good(), &[seen(2, "a", Succeeded), result(2, b"5")]);
     assert!(wrong(&phantom).iter().any(|what| what.contains("a is job 2, and was job 1")));
     let shared = and(good(), &[submitted("b"), acknowledged("b", 1)]);
@@ -169,7 +169,7 @@ fn keys_and_numbers_that_are_not_pairs_are_caught() {
 }
 
 #[test]
-fn arrows_that_do_not_exist_are_caught() {
+fn illegal_transitions_are_caught() {
     let after = |more: &[Event]| and(vec![submitted("a"), acknowledged("a", 1)], more);
     let end = [seen(1, "a", Succeeded), result(1, b"5")];
     let steps = |states: &[JobState]| and(after(&states.iter().map(|s| seen(1, "a", *s)).collect::<Vec<_>>()), &end);
@@ -182,7 +182,7 @@ fn arrows_that_do_not_exist_are_caught() {
 }
 
 #[test]
-fn ends_that_change_are_caught() {
+fn changed_outcomes_are_caught() {
     assert!(wrong(&and(good(), &[seen(1, "a", Running)])).iter().any(|what| what.contains("was succeeded")));
     assert!(wrong(&and(good(), &[seen(1, "a", Failed)])).iter().any(|what| what.contains("ended twice")));
     let fails = vec![submitted("c"), acknowledged("c", 1), seen(1, "c", Failed)];
@@ -192,7 +192,7 @@ fn ends_that_change_are_caught() {
 }
 
 #[test]
-fn wrong_ends_are_caught() {
+fn wrong_outcomes_are_caught() {
     let ends = |key: &str, sight: Sight| vec![submitted(key), acknowledged(key, 1), seen_since(Moment::MAX, 1, sight)];
     assert_caught(&ends("a", sight("a", Cancelled)), "nobody asked");
     assert_caught(&ends("a", sight("a", Failed)), "should have succeeded");
@@ -211,7 +211,7 @@ fn wrong_ends_are_caught() {
 }
 
 #[test]
-fn wrong_and_changing_results_are_caught() {
+fn wrong_results_are_caught() {
     assert_caught(&and(good()[..4].to_vec(), &[result(1, b"6")]), "wrong result");
     let both = wrong(&and(good(), &[result(1, b"6")]));
     assert!(both.iter().any(|what| what.contains("different results")), "{both:#?}");
@@ -221,7 +221,7 @@ fn wrong_and_changing_results_are_caught() {
 }
 
 #[test]
-fn jobs_that_do_not_wait_are_caught() {
+fn ignored_dependencies_are_caught() {
     let both = [submitted("a"), acknowledged("a", 1), submitted("d"), acknowledged("d", 2)];
     let ends = [seen(1, "a", Succeeded), result(1, b"5"), seen(2, "d", Succeeded), result(2, b"5")];
     assert_good(&and(and(both.to_vec(), &[seen(2, "d", Waiting)]), &ends));

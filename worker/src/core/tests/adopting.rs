@@ -6,13 +6,13 @@ use quipu_spec::evaluation::EvalTier;
 const NEXT: Epoch = Epoch(EPOCH.0 + 1);
 const STORE: Uuid = Uuid::nil();
 
-/// The lease under which shard 0 of [`super::lease`] goes on.
+/// Returns the lease under which the next epoch adopts an attempt of [`super::lease`].
 fn renewed(attempt: u64) -> Lease {
     Lease { epoch: NEXT, job: JobId(1), shard: ShardId(40), attempt: AttemptId(attempt) }
 }
 
 impl Bench {
-    /// The link is lost and found; gives what `Hello` says.
+    /// Drops and restores the link, and returns the worker's `Hello`.
     fn reconnect(&mut self) -> Hello {
         self.step(CoreEvent::Disconnected);
         self.step(CoreEvent::Connected);
@@ -26,7 +26,7 @@ impl Bench {
         self.command(WorkerCommand::Welcome { epoch, lease_ttl_ms: 1000, store });
     }
 
-    /// One attempt is finished, one runs, and then the master is started again.
+    /// Returns a worker with one finished and one running attempt, after a restart of its master.
     fn restarted() -> Self {
         let mut bench = Self::new(2, 4);
         bench.lease(0, ShardInput::Generated);
@@ -40,7 +40,7 @@ impl Bench {
 }
 
 #[test]
-fn hello_names_the_store_and_what_is_held_finished_ones_first() {
+fn hello_lists_finished_attempts_first() {
     let mut bench = Bench::new(2, 4);
     for shard in 0..3 {
         let (first_row, rows, input) = (shard * 10, 10, ShardInput::Generated);
@@ -70,7 +70,7 @@ fn first_hello_names_no_store() {
 }
 
 #[test]
-fn finished_attempt_is_offered_under_its_new_lease_once_it_is_adopted() {
+fn adopted_output_is_offered_under_new_lease() {
     let mut bench = Bench::restarted();
     bench.command(WorkerCommand::AdoptShard { held: lease(0), lease: renewed(7) });
     let sent = bench.sent();
@@ -81,20 +81,20 @@ fn finished_attempt_is_offered_under_its_new_lease_once_it_is_adopted() {
 }
 
 #[test]
-fn running_attempt_goes_on_under_its_new_lease() {
+fn adopted_attempt_continues_under_new_lease() {
     let mut bench = Bench::restarted();
     bench.command(WorkerCommand::AdoptShard { held: lease(1), lease: renewed(8) });
     assert_eq!(bench.sent(), [WorkerEvent::ShardAccepted(renewed(8))]);
     bench.step(CoreEvent::ProgressDue);
     assert_eq!(bench.sent(), [WorkerEvent::ShardProgressed { lease: renewed(8), rows_done: 0 }]);
-    // The executor knows the lease with which it began.
+    // The executor still reports under the original lease.
     bench.finish(1, 1, b"y");
     assert!(matches!(&bench.sent()[..], [WorkerEvent::ShardCompleted { lease, .. }] if *lease == renewed(8)));
     assert!(!bench.executed[1].1.control.is_cancelled());
 }
 
 #[test]
-fn adopted_attempt_is_cancelled_and_fails_under_its_new_lease() {
+fn adopted_attempt_ends_under_new_lease() {
     let mut bench = Bench::restarted();
     bench.command(WorkerCommand::AdoptShard { held: lease(1), lease: renewed(8) });
     bench.command(WorkerCommand::CancelAttempt { lease: renewed(8) });
@@ -111,7 +111,7 @@ fn adopted_attempt_is_cancelled_and_fails_under_its_new_lease() {
 }
 
 #[test]
-fn adoption_of_what_is_not_here_is_rejected_and_a_repeated_one_is_answered_again() {
+fn every_adoption_is_answered() {
     let mut bench = Bench::restarted();
     bench.command(WorkerCommand::AdoptShard { held: lease(9), lease: renewed(9) });
     assert!(matches!(&bench.sent()[..], [WorkerEvent::ShardRejected { lease, .. }] if *lease == renewed(9)));
@@ -127,7 +127,7 @@ fn adoption_of_what_is_not_here_is_rejected_and_a_repeated_one_is_answered_again
 }
 
 #[test]
-fn attempts_that_are_not_wanted_are_dropped_and_stopped_under_their_old_leases() {
+fn unadopted_attempts_end_under_old_lease() {
     let mut bench = Bench::restarted();
     for shard in 0..2 {
         bench.command(WorkerCommand::AcknowledgeShard { lease: lease(shard) });
@@ -135,7 +135,7 @@ fn attempts_that_are_not_wanted_are_dropped_and_stopped_under_their_old_leases()
     }
     assert!(matches!(&bench.sent()[..], [WorkerEvent::ShardRejected { lease: first, .. }] if *first == lease(0)));
     assert!(bench.executed[1].1.control.is_cancelled());
-    // It came to its end all the same: the answer is its completion, for which nobody waits.
+    // The attempt finished despite its cancellation, so the answer is its completion.
     bench.finish(1, 1, b"y");
     assert!(is_completed(&bench.sent()[0], 1));
     bench.command(WorkerCommand::AcknowledgeShard { lease: lease(1) });
@@ -143,7 +143,7 @@ fn attempts_that_are_not_wanted_are_dropped_and_stopped_under_their_old_leases()
 }
 
 #[test]
-fn attempt_that_ends_before_the_welcome_waits_for_its_adoption() {
+fn output_before_welcome_awaits_adoption() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.reconnect();
@@ -155,10 +155,10 @@ fn attempt_that_ends_before_the_welcome_waits_for_its_adoption() {
 }
 
 #[test]
-fn rows_that_an_adopted_attempt_has_left_are_still_left() {
+fn adoption_preserves_rows_left() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
-    // The master that comes next hears of the whole shard, and gives all of its rows to the new lease.
+    // The next master is told of the whole shard, and assigns all of its rows to the new lease.
     bench.reconnect();
     let (tier, errors, bytes) = (EvalTier::Jit, vec![], Bytes::from_static(b"x"));
     let output = ProgramOutput { tier, rows: 1, failed: 0, errors, bytes, charge: None, rows_left: 1 };
@@ -170,7 +170,7 @@ fn rows_that_an_adopted_attempt_has_left_are_still_left() {
 }
 
 #[test]
-fn attempt_that_ends_before_the_welcome_of_the_same_master_is_offered_once() {
+fn output_before_same_epoch_is_offered_once() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.reconnect();
@@ -182,7 +182,7 @@ fn attempt_that_ends_before_the_welcome_of_the_same_master_is_offered_once() {
 }
 
 #[test]
-fn output_whose_adoption_was_lost_is_offered_after_a_while() {
+fn unadopted_output_is_eventually_offered() {
     let mut bench = Bench::restarted();
     bench.command(WorkerCommand::CancelAttempt { lease: lease(1) });
     for _ in 0..PERIODS_UNANSWERED_MAX {
@@ -192,14 +192,14 @@ fn output_whose_adoption_was_lost_is_offered_after_a_while() {
 }
 
 #[test]
-fn with_another_store_everything_is_stopped_and_nothing_is_said_of_it() {
+fn new_store_drops_attempts_silently() {
     let mut bench = Bench::new(2, 4);
     for shard in 0..3 {
         bench.lease(shard, ShardInput::Generated);
     }
     bench.finish(0, 0, b"x");
     bench.reconnect();
-    // The other master may be in the very same epoch, with attempts of the very same names.
+    // The other store's master may have the same epoch and the same attempt ids.
     bench.welcome(EPOCH, Uuid::from_u128(9));
     assert!(bench.executed[1..].iter().all(|(_, task)| task.control.is_cancelled()));
     assert!(bench.core.outputs.is_empty());
@@ -213,7 +213,7 @@ fn with_another_store_everything_is_stopped_and_nothing_is_said_of_it() {
 }
 
 #[test]
-fn leases_are_refused_while_too_much_waits_for_the_acknowledgement() {
+fn output_backlog_rejects_leases() {
     let mut bench = Bench::new(1, 2);
     let bytes = Bytes::from(vec![0; 64 * 1024 * 1024]);
     for shard in 0..4 {

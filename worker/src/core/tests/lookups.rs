@@ -29,7 +29,7 @@ fn deliver(bench: &mut Bench, shard: u64, offset: u64, bytes: &'static [u8]) {
     bench.command(WorkerCommand::DeliverLookup { lease: lease(shard), offset, bytes: Bytes::from_static(bytes) });
 }
 
-/// Shard and offset of the requests since the last look.
+/// Returns the shard and offset of each lookup request since the last call.
 fn wanted(bench: &mut Bench) -> Vec<(u64, u64)> {
     let request = |event| match event {
         WorkerEvent::LookupWanted { lease, offset } => Some((lease.shard.0, offset)),
@@ -39,7 +39,7 @@ fn wanted(bench: &mut Bench) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_table_is_fetched_once_for_all_shards_and_jobs_of_a_namespace() {
+fn table_is_fetched_once_per_namespace() {
     let mut bench = Bench::new(4, 4);
     open(&mut bench, "a", 0..2);
     deliver(&mut bench, 0, 0, &TABLE[..2]);
@@ -51,7 +51,7 @@ fn a_table_is_fetched_once_for_all_shards_and_jobs_of_a_namespace() {
 }
 
 #[test]
-fn another_shard_fetches_for_a_cancelled_one_and_other_bytes_are_refused() {
+fn restarted_fetch_rejects_wrong_digest() {
     let mut bench = Bench::new(2, 2);
     open(&mut bench, "a", 0..2);
     bench.command(WorkerCommand::CancelAttempt { lease: lease(0) });
@@ -63,7 +63,7 @@ fn another_shard_fetches_for_a_cancelled_one_and_other_bytes_are_refused() {
 }
 
 #[test]
-fn a_table_without_room_waits_until_no_shard_holds_the_others() {
+fn fetch_waits_for_cache_capacity() {
     let mut bench = Bench::new(4, 4);
     bench.core.lookups = LookupCache::new(TABLE.len() as u64 + 1, false);
     open(&mut bench, "a", 0..1);
@@ -81,7 +81,7 @@ fn a_table_without_room_waits_until_no_shard_holds_the_others() {
 }
 
 #[test]
-fn tables_that_never_have_room_fail_their_job() {
+fn oversized_table_fails_job() {
     let mut bench = Bench::new(1, 1);
     bench.core.lookups = LookupCache::new(TABLE.len() as u64 - 1, false);
     open(&mut bench, "a", 0..1);

@@ -29,7 +29,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// Connected, welcomed, job 1 open, every executor ready.
+    /// Returns a connected and welcomed worker, with job 1 open and every executor ready.
     fn new(slots: u32, credits: u32) -> Self {
         let identity = WorkerIdentity {
             node_id: NodeId::random(Role::Worker),
@@ -114,7 +114,7 @@ fn is_completed(event: &WorkerEvent, shard: u64) -> bool {
 }
 
 #[test]
-fn leases_run_as_slots_are_free_and_no_more_than_credits() {
+fn leases_beyond_credits_are_rejected() {
     let mut bench = Bench::new(1, 2);
     for shard in 0..3 {
         bench.lease(shard, ShardInput::Generated);
@@ -147,7 +147,7 @@ fn lease_of_another_epoch_is_refused() {
 }
 
 #[test]
-fn output_is_kept_until_acknowledged_and_offered_again_after_a_reconnect() {
+fn unacknowledged_output_survives_reconnect() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.finish(0, 0, b"x");
@@ -171,7 +171,7 @@ fn output_is_kept_until_acknowledged_and_offered_again_after_a_reconnect() {
 }
 
 #[test]
-fn output_that_nobody_acknowledges_is_offered_again_after_a_while() {
+fn unacknowledged_output_is_offered_again() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.finish(0, 0, b"x");
@@ -208,7 +208,7 @@ fn large_output_is_pulled_in_chunks() {
 }
 
 #[test]
-fn input_is_pulled_two_chunks_ahead_and_then_runs() {
+fn input_is_pulled_two_chunks_ahead() {
     let mut bench = Bench::new(1, 2);
     let chunk = CHUNK_BYTES as u64;
     let len = 2 * chunk + 1;
@@ -232,7 +232,7 @@ fn input_is_pulled_two_chunks_ahead_and_then_runs() {
 }
 
 #[test]
-fn chunks_of_input_may_overtake_each_other() {
+fn input_chunks_may_arrive_out_of_order() {
     let mut bench = Bench::new(1, 2);
     let chunk = CHUNK_BYTES;
     bench.lease(0, ShardInput::Pulled { len: 2 * chunk as u64 });
@@ -251,7 +251,7 @@ fn chunks_of_input_may_overtake_each_other() {
 }
 
 #[test]
-fn input_that_does_not_arrive_fails_the_attempt() {
+fn missing_input_fails_attempt() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Pulled { len: 10 });
     bench.sent();
@@ -262,7 +262,7 @@ fn input_that_does_not_arrive_fails_the_attempt() {
 }
 
 #[test]
-fn dead_executor_fails_its_attempt_and_its_slot_is_used_again() {
+fn executor_restart_fails_only_its_attempt() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.sent();
@@ -290,7 +290,7 @@ fn every_held_lease_is_renewed() {
 }
 
 #[test]
-fn cancelled_attempts_are_answered_wherever_they_are() {
+fn cancel_is_answered_in_every_state() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.lease(1, ShardInput::Generated);
@@ -307,7 +307,7 @@ fn cancelled_attempts_are_answered_wherever_they_are() {
 }
 
 #[test]
-fn failure_that_is_the_jobs_own_is_told_with_its_code() {
+fn shard_failure_carries_its_code() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.sent();
@@ -318,7 +318,7 @@ fn failure_that_is_the_jobs_own_is_told_with_its_code() {
 }
 
 #[test]
-fn draining_hands_back_the_queue_finishes_what_runs_and_leaves_when_acknowledged() {
+fn drain_finishes_only_running_shards() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.lease(1, ShardInput::Generated);
@@ -332,14 +332,14 @@ fn draining_hands_back_the_queue_finishes_what_runs_and_leaves_when_acknowledged
     assert!(!bench.left);
     bench.command(WorkerCommand::AcknowledgeShard { lease: lease(0) });
     assert_eq!(bench.sent(), []);
-    // Without the master's word it would count as lost.
+    // Without the master's confirmation, the worker would count as lost.
     assert!(!bench.left);
     bench.command(WorkerCommand::DrainWorker);
     assert!(bench.left);
 }
 
 #[test]
-fn worker_that_drains_tells_each_master_and_waits_for_none_that_is_silent() {
+fn unconfirmed_drain_times_out() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.step(CoreEvent::DrainRequested);
@@ -356,9 +356,9 @@ fn worker_that_drains_tells_each_master_and_waits_for_none_that_is_silent() {
     assert!(effects.iter().any(|effect| matches!(effect, CoreEffect::Leave)));
 }
 
-/// In a rolling upgrade each such worker took the whole time that a drain may take.
+/// Otherwise each refused worker would delay a rolling upgrade by the whole drain timeout.
 #[test]
-fn worker_that_is_refused_leaves_without_waiting_for_its_outputs_to_be_taken() {
+fn refused_worker_leaves_despite_outputs() {
     let mut bench = Bench::new(1, 2);
     bench.lease(0, ShardInput::Generated);
     bench.finish(0, 0, b"x");
@@ -371,7 +371,7 @@ fn worker_that_is_refused_leaves_without_waiting_for_its_outputs_to_be_taken() {
 }
 
 #[test]
-fn idle_worker_leaves_at_once_even_without_a_master() {
+fn idle_worker_drains_without_master() {
     let mut bench = Bench::new(1, 2);
     bench.step(CoreEvent::Disconnected);
     bench.step(CoreEvent::DrainRequested);
@@ -379,7 +379,7 @@ fn idle_worker_leaves_at_once_even_without_a_master() {
 }
 
 #[test]
-fn closing_a_job_drops_what_is_held_of_it() {
+fn close_job_drops_its_attempts() {
     let mut bench = Bench::new(1, 3);
     bench.lease(0, ShardInput::Generated);
     bench.finish(0, 0, b"x");
@@ -393,7 +393,7 @@ fn closing_a_job_drops_what_is_held_of_it() {
 }
 
 #[test]
-fn worker_leaves_by_itself_after_its_lifetime_or_without_work() {
+fn worker_retires_when_idle_or_expired() {
     let begun = Instant::now();
     let after = |seconds| begun + Duration::from_secs(seconds);
     let tick = |bench: &mut Bench, now| {
@@ -404,7 +404,7 @@ fn worker_leaves_by_itself_after_its_lifetime_or_without_work() {
     bench.core.retirement.idle = Some(Duration::from_secs(60));
     assert!(!tick(&mut bench, after(0)));
     bench.lease(0, ShardInput::Generated);
-    // A long shard is work; what follows it is not.
+    // The idle time starts only after the long shard has ended.
     assert!(!tick(&mut bench, after(100)));
     bench.finish(0, 0, b"x");
     bench.command(WorkerCommand::AcknowledgeShard { lease: lease(0) });
@@ -419,7 +419,7 @@ fn worker_leaves_by_itself_after_its_lifetime_or_without_work() {
 }
 
 #[test]
-fn a_namespace_with_nothing_running_does_not_wait_for_a_long_shard_of_another() {
+fn spare_slot_serves_waiting_namespace() {
     let mut bench = Bench::new(1, 2);
     bench.step(CoreEvent::ExecutorReady(1));
     let other = JobSpec {

@@ -117,7 +117,7 @@ fn concluding_edges() {
 }
 
 #[test]
-fn phases_that_await_the_store_defer_cancellation() {
+fn phases_awaiting_store_defer_cancellation() {
     let deferring = ["opening", "awaiting", "concluding", "concluding+opening"];
     assert_eq!(true_in(|phases| phases.defer_cancellation(JOB)), deferring);
 }

@@ -47,7 +47,8 @@ impl DispatcherState {
     /// Fetches and stores an output that the scheduler wants. The outcome returns as [`DispatcherMessage::Delivered`].
     fn deliver(&mut self, completed: Completed) {
         let Completed { worker, lease, busy_us, .. } = completed;
-        if let Some(abort) = self.aborts.get(&lease.job.owner()).filter(|_| Stage::of(lease.job) == Some(Stage::Abort))
+        if Stage::of(lease.job) == Some(Stage::Abort)
+            && let Some(abort) = self.aborts.get(&lease.job.owner())
         {
             let namespace = abort.spec.queue.namespace.clone();
             return self.fetch(completed, OutputDestination::Record, &namespace);
@@ -75,11 +76,14 @@ impl DispatcherState {
             return self.fail_job(lease.job, ServiceError::new(Code::OutputTooLarge, message));
         }
         // Every record needs disk space. Rows reserve theirs here, before they are fetched.
-        let (wanted, room) = match entry.admitted.has_row_results() {
-            _ if is_stage => (0, Ok(StorageRoom::default())),
-            true if entry.admitted.spec.sink.is_some() => (len, entry.results.room_for_file_list(len)),
-            true => (len, entry.results.room(len)),
-            false => (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageRoom::default())),
+        let (wanted, room) = if is_stage {
+            (0, Ok(StorageRoom::default()))
+        } else if !entry.admitted.has_row_results() {
+            (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageRoom::default()))
+        } else if entry.admitted.spec.sink.is_some() {
+            (len, entry.results.room_for_file_list(len))
+        } else {
+            (len, entry.results.room(len))
         };
         let room = match room {
             Ok(room) => room,
@@ -206,9 +210,10 @@ impl DispatcherState {
         while self.ctx.store().check_room().is_ok()
             && let Some(held_back) = self.recorder.next_held_back()
         {
-            match self.core.wants(&held_back.lease) {
-                true => self.deliver(held_back),
-                false => self.shard_completed(held_back),
+            if self.core.wants(&held_back.lease) {
+                self.deliver(held_back);
+            } else {
+                self.shard_completed(held_back);
             }
         }
     }

@@ -122,7 +122,7 @@ impl DispatcherState {
         let Some(entry) = self.ctx.job(lease.job) else { return };
         let is_stopped_stage = Stage::of(lease.job).is_some_and(|stage| !self.stages_of(entry.id).contains(&stage));
         if self.phases.is_concluding(entry.id) || is_stopped_stage {
-            // The scheduler is about to be told, and cancels the lease.
+            // The scheduler's next queued event stops the job or stage, and cancels this lease.
             return;
         }
         self.note_lease(lease);
@@ -164,7 +164,9 @@ impl DispatcherState {
         }
         self.attempt_ended(&lease, AttemptOutcome::Failed, Some(&reason));
         let reason = self.on_worker(worker, reason);
-        if let Some(abort) = self.aborts.get_mut(&job).filter(|_| Stage::of(lease.job) == Some(Stage::Abort)) {
+        if Stage::of(lease.job) == Some(Stage::Abort)
+            && let Some(abort) = self.aborts.get_mut(&job)
+        {
             abort.last_failure = Some(reason);
         } else if self.core.wants(&lease) {
             self.phases.attempt_failed(job, reason);

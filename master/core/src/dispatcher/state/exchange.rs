@@ -1,4 +1,4 @@
-//! Handles the messages of workers about runs: relays chunks, and has lost runs computed again.
+//! Handles workers' messages about runs: relays chunks, and schedules lost runs for recomputation.
 
 use super::DispatcherState;
 use quipu_api::detail::AttemptOutcome;
@@ -19,7 +19,8 @@ impl DispatcherState {
         let command = match event {
             ExchangeEvent::PortOpened { address, key } => return self.holders.open_port(worker, address, key),
             ExchangeEvent::RunWanted { lease, request, holder, part } => {
-                let relayed = match self.ctx.job(lease.job).filter(|_| self.core.wants(&lease)) {
+                let entry = if self.core.wants(&lease) { self.ctx.job(lease.job) } else { None };
+                let relayed = match entry {
                     None => Err(RunAnswer::Refused),
                     Some(_) if !self.holders.is_linked(&holder) && self.core.now() < RELINK_MS => {
                         Err(RunAnswer::Unreachable)
@@ -44,7 +45,8 @@ impl DispatcherState {
     /// Returns the attempt's shard to its queue without counting a failure. It waits there until the run exists again.
     pub(super) fn run_lost(&mut self, worker: WorkerId, lease: Lease, source: &RunSource) {
         self.attempt_ended(&lease, AttemptOutcome::Returned, Some("a run that it reads is lost"));
-        if let Some(entry) = self.ctx.job(lease.job).filter(|_| self.core.wants(&lease))
+        if self.core.wants(&lease)
+            && let Some(entry) = self.ctx.job(lease.job)
             && let Some(graph) = self.stages.get_mut(&entry.id)
         {
             match graph.lose(source, |node| !self.holders.is_linked(node)) {

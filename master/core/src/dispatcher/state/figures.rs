@@ -18,7 +18,7 @@ impl DispatcherState {
         self.show_progress(entry.id);
     }
 
-    /// `id` is that of a job, or of one of its stages.
+    /// Reports an event to the figures of a job. `id` identifies the job or one of its stages.
     fn report(&self, id: JobId, event: impl Fn(&mut JobFigures, StageKey)) {
         let key = StageKey::Own(Stage::of(id).unwrap_or(Stage::Rows));
         self.ctx.attempts().figures(id.owner(), |figures| event(figures, key));

@@ -109,7 +109,7 @@ impl DispatcherState {
         self.phases.resume(entry.id);
         self.plan_figures(entry);
         entry.is_held.store(false, Ordering::Relaxed);
-        // Its groups may have waited for disk space, or were just read from the job log.
+        // The job's groups may have waited for disk space, or were just read from the job log.
         let has_groups = entry.recorded().groups().is_some();
         if has_groups && let Err(error) = self.merging.follow(&self.ctx, entry, 0) {
             self.fail_job(entry.id, error);
@@ -131,14 +131,14 @@ impl DispatcherState {
         let (dispatcher, job) = (self.ctx.myself.clone(), entry.id);
         entry.results.on_window_moved(move || drop(dispatcher.cast(DispatcherMessage::ResultsTaken(job))));
         self.step(serving::submission(entry, self.core.now(), verified_permille, terms));
-        // A job that does not trust single workers must not depend on their indexes.
+        // A verified job does not trust a single worker, so it must not depend on an index that one worker builds.
         let by_workers = !self.ctx.args.shared_files && verified_permille == 0 && entry.recheck.is_none();
         serving::index_rows(&self.ctx, entry, by_workers);
         // A job over its quota fails later, when the size of its output is known.
         room.ok()
     }
 
-    /// Returns how many shards of a thousand of a job are verified.
+    /// Returns the share of a job's shards that are verified, in thousandths.
     pub(super) fn verified_permille(&self, entry: &JobEntry) -> u32 {
         let plan = &entry.admitted.plan;
         plan.verification.permille.max(self.core.verified_permille(&plan.group))

@@ -54,12 +54,12 @@ pub(crate) struct DispatcherState {
     phases: JobPhases,
     serving: Serving,
     merging: Merging,
-    /// Of the served jobs that have had a stage.
+    /// The stage graphs of the served jobs that have had a stage.
     stages: BTreeMap<JobId, StageGraph>,
     holders: RunHolders,
     storage: storage::CheckedStorage,
     outputs: DirectOutputs,
-    /// The abort stages that the scheduler has, by their jobs.
+    /// The abort stages that are in the scheduler, keyed by job.
     aborts: BTreeMap<JobId, AbortStage>,
     chores: Chores,
     spans: JobSpans,
@@ -167,9 +167,10 @@ impl DispatcherState {
     pub(super) fn chores_done(&mut self, forgotten: Vec<JobId>, more: bool) {
         self.chores.done(&self.ctx, forgotten);
         self.open_next();
-        match more {
-            true => self.chores.begin(&self.ctx),
-            false => self.chores.watch_clock(&self.ctx),
+        if more {
+            self.chores.begin(&self.ctx);
+        } else {
+            self.chores.watch_clock(&self.ctx);
         }
     }
 

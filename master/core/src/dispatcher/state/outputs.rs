@@ -51,17 +51,19 @@ impl DispatcherState {
         }
     }
 
-    /// Begins the abort of a job that has not succeeded. Returns true if its end is held back for that.
+    /// Begins the abort of a job that has not succeeded. Returns true if the job's end is held back for the abort.
     pub(super) fn abort_before(&mut self, job: JobId, ending: &Ending) -> bool {
         let Some(error) = ending.error.clone() else {
             self.outputs.succeeded(job);
             return false;
         };
-        let ends_at = match self.peers.has_workers() {
+        let ends_at = if !self.peers.has_workers() {
+            self.core.now()
+        } else if self.ctx.args.shared_files {
             // An embedded cluster stops after its job, so it cannot leave an abort for later.
-            true if self.ctx.args.shared_files => Millis::MAX,
-            true => self.core.now() + ABORT_WAIT_MS,
-            false => self.core.now(),
+            Millis::MAX
+        } else {
+            self.core.now() + ABORT_WAIT_MS
         };
         if !self.outputs.abort(job, error.into(), ends_at) {
             return false;
@@ -121,7 +123,7 @@ impl DispatcherState {
         let (opener, dispatcher) = (self.ctx.args.opener.clone(), self.ctx.myself.clone());
         tasks::spawn_blocking(move || {
             let stage = opener.spec(job).map(|spec| AbortStage::new(&spec));
-            // A dispatcher that is gone is restarted, and finds the abort in the job's record.
+            // If the dispatcher has stopped, its successor finds the abort in the job's record.
             let _ = dispatcher.cast(DispatcherMessage::AbortPrepared(job, Box::new(stage)));
         });
     }
@@ -210,7 +212,7 @@ impl DispatcherState {
 
     pub(super) fn explain_abort(&self, job: JobId) -> Option<Vec<String>> {
         let failure = self.aborts.get(&job).and_then(|stage| stage.last_failure.clone());
-        // The scheduler's first line counts rows.
+        // Skip the scheduler's first line, which counts rows.
         let details = self.core.explain(Stage::Abort.id(job)).into_iter().skip(1);
         Some(
             std::iter::once(self.outputs.explain(job)?.to_owned())

@@ -77,7 +77,7 @@ impl DispatcherState {
                 );
             }
             Err(error) => {
-                // Retry only when there is more disk space than this try has used.
+                // Retry only when there is more free disk space than this try used.
                 let wanted = entry.results.drop_pieces() + PIECE_BYTES as u64;
                 self.hold_or_fail(job, wanted, error);
             }

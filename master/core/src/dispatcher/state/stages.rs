@@ -1,4 +1,4 @@
-//! Gives the stages of a job's [`StageGraph`] to the scheduler, and their outputs and outcomes to the graph.
+//! Passes the stages of a job's [`StageGraph`] to the scheduler, and their outputs and outcomes to the graph.
 
 use super::DispatcherState;
 use crate::dispatcher::ending::Ending;
@@ -41,18 +41,23 @@ impl DispatcherState {
             || (stage == Stage::Commit && !self.outputs.may_commit(job))
     }
 
-    /// Has the workers index a job's table, unless the job was stopped meanwhile.
+    /// Starts the stage in which workers index a job's table, unless the job was stopped meanwhile.
     pub fn begin_index_stage(&mut self, job: JobId, assembly: IndexAssembly) {
-        if let Some(entry) = self.ctx.job(job).filter(|_| matches!(self.phases.get(job), Some(JobPhase::Running))) {
+        if matches!(self.phases.get(job), Some(JobPhase::Running))
+            && let Some(entry) = self.ctx.job(job)
+        {
             self.graph(&entry).begin_index(assembly);
             self.follow_stages(&entry);
         }
     }
 
-    /// Has the workers merge a job's runs or commit its files, unless the job was stopped meanwhile.
+    /// Starts the stage in which workers merge a job's runs or commit its files, unless the job was stopped meanwhile.
     pub fn begin_prepared_stage(&mut self, job: JobId, stage: Result<FinalStage, ServiceError>) {
         let is_due = matches!(self.phases.get(job), Some(JobPhase::Reducing)) && self.stages_of(job).is_empty();
-        let Some(entry) = self.ctx.job(job).filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
+        let Some(entry) = self.ctx.job(job) else { return };
         match stage {
             Ok(stage) => self.graph(&entry).begin_final(stage),
             Err(error) => self.fail_job(job, error),
@@ -60,7 +65,7 @@ impl DispatcherState {
         self.follow_stages(&entry);
     }
 
-    /// Tells the scheduler of the changes in a job's graph.
+    /// Reports the changes in a job's graph to the scheduler.
     pub(super) fn follow_stages(&mut self, entry: &JobEntry) {
         let Some(starts) = self.stages.get_mut(&entry.id).map(StageGraph::take_starts) else { return };
         self.sync_priority_and_pause(entry);
@@ -94,7 +99,7 @@ impl DispatcherState {
         if spec.commit.as_ref().is_some_and(|commit| commit.strict) {
             check_strict(&entry.recorded().progress, &estimates)?;
         }
-        // An abort that finds the run committed does not know them.
+        // Keep the estimates in the view: an abort that finds the run committed cannot compute them.
         entry.update(|view| view.estimates = estimates);
         self.outputs.begin_commit(entry.id);
         self.follow_outputs();
@@ -102,7 +107,7 @@ impl DispatcherState {
         Ok(())
     }
 
-    /// Has the files that a commit has not found written again, by workers that pass a new check of their storage.
+    /// Schedules the rewrite of files that a commit did not find, on workers that pass a new check of their storage.
     pub(super) fn files_lost(&mut self, worker: WorkerId, lease: Lease, positions: &[u64], reason: String) {
         let job = lease.job.owner();
         self.attempt_ended(&lease, AttemptOutcome::Returned, Some(&reason));
@@ -139,7 +144,7 @@ impl DispatcherState {
         self.peers.close_job(id);
     }
 
-    /// Takes an output that the scheduler has accepted.
+    /// Handles a stage's output that the scheduler has accepted.
     pub(super) fn stage_shard_done(&mut self, stage: Stage, lease: Lease, units: RowRange, output: CompletedOutput) {
         let CompletedOutput { counts, stored, made_by, .. } = output;
         if let (Stage::Abort, Some(abort), OutputRecord::Inline(bytes)) =
@@ -216,9 +221,11 @@ impl DispatcherState {
 
     pub(super) fn explain_stages(&self, job: JobId) -> Vec<String> {
         let explain = |stage: Stage| {
-            // The scheduler's first line counts rows. While the table is indexed, the job's own lines say the rest.
-            let details = self.core.explain(stage.id(job)).into_iter().skip(usize::from(!stage.reads_rows()));
-            std::iter::once(self.stages[&job].explain(stage)).chain(details.filter(move |_| stage != Stage::Index))
+            // Skip the scheduler's first line, which counts rows, unless the stage reads rows. The index stage needs no
+            // details, because the job's own lines have them.
+            let lines = if stage == Stage::Index { Vec::new() } else { self.core.explain(stage.id(job)) };
+            let details = lines.into_iter().skip(usize::from(!stage.reads_rows()));
+            std::iter::once(self.stages[&job].explain(stage)).chain(details)
         };
         self.stages_of(job).into_iter().filter(|stage| !self.is_waiting(job, *stage)).flat_map(explain).collect()
     }

@@ -1,4 +1,5 @@
-//! Steps the [`StorageChecks`], which admit workers to jobs with shared inputs or an output, and executes their effects.
+//! Steps the [`StorageChecks`], which admit workers to jobs with shared inputs or an output, and executes their
+//! effects.
 
 use super::DispatcherState;
 use crate::dispatcher::{Context, DispatcherMessage};
@@ -45,7 +46,7 @@ impl CheckedStorage {
 impl DispatcherState {
     /// Restricts a job, or one stage, to the workers that share its storage. Call it before the scheduler gets `id`.
     pub(super) fn require_storage(&mut self, id: JobId, spec: &JobSpec, writes: bool) {
-        // An embedded worker is this process.
+        // An embedded worker runs in this process, so it always shares the storage.
         if !self.ctx.args.shared_files {
             let mut needs = StorageNeeds::from_spec(spec);
             needs.output.take_if(|_| !writes);
@@ -67,7 +68,7 @@ impl DispatcherState {
         }
     }
 
-    /// Handles an attempt that its worker's storage has ended. That is not the shard's fault, and does not count against it.
+    /// Handles an attempt that failed because of its worker's storage. The failure does not count against the shard.
     pub(super) fn storage_failed(&mut self, worker: WorkerId, lease: Lease, fault: StorageFault) {
         let reason = match &fault {
             StorageFault::Input(input, problem) => format!("it cannot use {:.300}: {problem}", input.path()),
@@ -92,7 +93,7 @@ impl DispatcherState {
                 let dispatcher = self.ctx.myself.clone();
                 self.storage.prober.start(&self.own_storage(), probe, request, move |answer| {
                     let answered = Box::new(StorageEvent::Answered { from, probe, answer });
-                    // A dispatcher that is gone is started again, and asks again.
+                    // If the dispatcher has stopped, its successor probes again.
                     let _ = dispatcher.cast(DispatcherMessage::StorageProbed(answered));
                 });
             }
@@ -104,7 +105,8 @@ impl DispatcherState {
             }
             StorageEffect::RecordMounts(used) => {
                 let command = Command::RecordMounts(used.into_iter().map(Into::into).collect());
-                // It fails only beside an older master, or with all other commands. The next dataset records it again.
+                // Ignore errors: the command fails only if an older master is a member, or if all commands fail. The
+                // next dataset records the mounts again.
                 self.ctx.store().propose(vec![command], Box::new(drop));
             }
             StorageEffect::ShowFaults => {
@@ -118,7 +120,7 @@ impl DispatcherState {
         }
     }
 
-    /// The directories and stores of all namespaces, as this master reaches them.
+    /// Returns the directories and object stores of all namespaces, as this master reaches them.
     fn own_storage(&self) -> ProbedStorage {
         let admission = self.ctx.args.opener.admission.get();
         let (mut inputs, mut outputs) = (admission.folders.clone(), admission.output_folders.clone());

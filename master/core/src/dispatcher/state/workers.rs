@@ -77,7 +77,7 @@ impl DispatcherState {
                 self.step_storage(StorageEvent::Answered { from: ProbedNode::Worker(worker), probe, answer });
             }
             WorkerEvent::Exchange(event) => self.exchange_event(worker, event),
-            // Only followers answer it.
+            // Only followers answer this request.
             WorkerEvent::LeaderWanted => {}
             WorkerEvent::HostReported(host) => {
                 if let Some(hello) = self.peers.hello(worker) {
@@ -135,7 +135,8 @@ impl DispatcherState {
         if self.is_taken(worker, &hello) {
             return self.let_wait(worker, hello);
         }
-        // The same node on an older connection: it has not noticed the loss yet, or its agent was restarted.
+        // The node may still have an older connection: its loss was not noticed yet, or the worker's agent was
+        // restarted.
         match self.peers.of_node(&hello.node_id) {
             Some(older) if older != worker => self.worker_replaced(older),
             Some(_) => self.lose_attempts(worker),
@@ -214,7 +215,8 @@ impl DispatcherState {
     }
 
     pub fn worker_disconnected(&mut self, worker: WorkerId) {
-        // A draining worker leaves without a message once it has nothing to do. Leases may have been on their way to it.
+        // A draining worker leaves without a message once it has nothing to do. Leases may have been on their way to
+        // it.
         let has_drained =
             self.peers.get(worker).is_some_and(|peer| peer.draining) && !self.ctx.attempts().is_busy(worker);
         if has_drained {
@@ -279,7 +281,7 @@ impl DispatcherState {
         }
     }
 
-    /// Adds the worker's name to the reason of a failure, unless it is this process.
+    /// Prefixes the reason of a failure with the worker's name, unless the worker is embedded.
     pub(super) fn on_worker(&self, worker: WorkerId, reason: String) -> String {
         if self.ctx.args.shared_files { reason } else { format!("on worker {}: {reason}", self.name_of(worker)) }
     }

@@ -1,4 +1,4 @@
-//! Converts messages and statuses of gRPC from and to the types of the service.
+//! Converts between gRPC messages and statuses and the types of the job service.
 
 use super::proto::{
     self, EvaluateRequest, EvaluateResponse, Job, JobState, Problem, Tuple, Value, eval_outcome, eval_request,
@@ -23,17 +23,17 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-/// The metadata key for the code that problem+json has.
+/// The metadata key for the error code, which is the same as in problem+json.
 const CODE_KEY: &str = "quipu-code";
-/// The domain of these codes in a status.
+/// The domain of these error codes in a status's `ErrorInfo`.
 const DOMAIN: &str = "quipu";
-/// Depth of lists in a value; the limits on formulas are far lower.
+/// The maximum nesting depth of tuples in a value. The limits on formulas are far lower.
 const VALUE_DEPTH_MAX: usize = 64;
-/// Bytes of a status's message, and of its formula. Clients accept 8 KiB of metadata by default. That holds the message
-/// percent-encoded, and both texts again in base64.
+/// The maximum size of a status's message, and of its formula. Clients accept 8 KiB of metadata by default, which must
+/// hold the percent-encoded message, and both texts again in base64.
 const STATUS_TEXT_BYTES_MAX: usize = 1024;
 
-/// Cuts the middle out of a long text. A message ends with its remedy.
+/// Cuts the middle out of a long text. The end is kept because a message ends with its remedy.
 fn shortened(text: &str) -> String {
     if text.len() <= STATUS_TEXT_BYTES_MAX {
         return text.to_owned();
@@ -81,7 +81,7 @@ fn code_of(kind: ErrorKind) -> Code {
     }
 }
 
-/// The status for an answer that is not from our handlers, as the protocol maps them.
+/// Maps the HTTP status of a response that is not from our gRPC handlers, as the gRPC protocol specifies.
 pub(super) fn status_of_http(status: StatusCode) -> Status {
     let code = match status.as_u16() {
         400 => Code::Internal,
@@ -137,7 +137,7 @@ pub(super) fn problem(error: ServiceError) -> Problem {
     Problem { code: error.code.into(), message: error.message, line, column, retry_after_s, length: 0 }
 }
 
-/// A request's formula; its id stays with the caller.
+/// Converts one request of an `Evaluate` stream. The caller keeps the request's id.
 pub(super) fn evaluation(request: EvaluateRequest) -> Result<EvalRequest, Refusal> {
     let EvaluateRequest { id: _, formula, variables: given, cache, symbols: may_name, namespace: name, types, strict } =
         request;
@@ -152,7 +152,7 @@ pub(super) fn evaluation(request: EvaluateRequest) -> Result<EvalRequest, Refusa
     typed(request, types)
 }
 
-/// The request with variables of their declared types.
+/// Converts the request's variables to their declared types.
 fn typed(mut request: EvalRequest, types: BTreeMap<String, i32>) -> Result<EvalRequest, Refusal> {
     request
         .convert(Numbers::Written, &column_types(types))
@@ -164,7 +164,7 @@ fn column_types(types: BTreeMap<String, i32>) -> BTreeMap<String, ColumnType> {
     types.into_iter().filter_map(|(name, ty)| Some((name, column_type(ty)?))).collect()
 }
 
-/// A namespace by its name; that of who names none, where there is no name.
+/// Parses a namespace. An empty name means the default namespace.
 fn namespace(name: &str) -> Result<Namespace, Refusal> {
     if name.is_empty() {
         return Ok(Namespace::default());
@@ -210,7 +210,7 @@ pub(super) fn eval_response(mut done: Evaluated, has_many_formulas: bool) -> pro
             Ok(scalar) => eval_outcome::Outcome::Value(value(scalar)),
             Err(failure) => eval_outcome::Outcome::Error(failure_problem(failure)),
         };
-        let notes = done.notes_of(index).filter(|_| has_many_formulas).map(String::from).collect();
+        let notes = if has_many_formulas { done.notes_of(index).map(String::from).collect() } else { Vec::new() };
         proto::EvalOutcome { outcome: Some(outcome), notes }
     });
     proto::EvalResponse {
@@ -249,7 +249,7 @@ pub(super) fn check_response(answer: CheckAnswer) -> proto::CheckResponse {
     }
 }
 
-/// A type; `None` where it is missing, or not known to this version.
+/// Converts a column type. Returns `None` if it is unspecified, or unknown to this version.
 fn column_type(ty: i32) -> Option<ColumnType> {
     match proto::ColumnType::try_from(ty).ok()? {
         proto::ColumnType::Unspecified => None,
@@ -276,7 +276,7 @@ fn column_type_message(ty: Option<ColumnType>) -> proto::ColumnType {
     }
 }
 
-/// The allowed symbols. A set of functions that this version does not know allows none.
+/// Converts the allowed symbols. A function set that is unknown to this version allows no functions.
 fn symbols(symbols: Option<proto::Symbols>) -> SymbolPolicy {
     let Some(proto::Symbols { functions, vars_only, definitions, float_division }) = symbols else {
         return SymbolPolicy::default();
@@ -307,7 +307,7 @@ fn refused(code: quipu_api::service::Code, message: String) -> Refusal {
     Refusal::from(ServiceError::new(code, message).of_kind(ErrorKind::Usage))
 }
 
-/// A date or timestamp, if there is such a one.
+/// Checks that a date or timestamp is within `range`.
 fn within(range: &RangeInclusive<i64>, value: i64) -> Result<i64, Refusal> {
     if range.contains(&value) {
         return Ok(value);
@@ -395,7 +395,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_keep_their_types_and_bits() {
+    fn values_round_trip_exactly() {
         let nested =
             Scalar::Tuple(vec![Scalar::Int(i64::MIN), Scalar::Float(-0.0), Scalar::Tuple(vec![Scalar::Empty])]);
         let decimal = Scalar::Decimal(Decimal::parse(b"-12.50").expect("a decimal"));
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn job_has_the_progress_of_all_stages() {
+    fn job_carries_staged_progress() {
         let staged = StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
         let queued = JobView::queued(quipu_spec::ids::JobId(1), &quipu_test_master::eval_spec(), 0);
         let expected = proto::StagedProgress { stage: "merge".into(), number: 2, stages: 3, permille: 615 };
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn deep_values_are_refused_before_they_are_walked() {
+    fn values_beyond_limits_are_rejected() {
         let deep = (0..=VALUE_DEPTH_MAX).fold(Value { kind: None }, |value, _| Value {
             kind: Some(value::Kind::Tuple(Tuple { values: vec![value] })),
         });
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn long_status_fits_into_a_clients_metadata() {
+    fn long_status_fits_client_metadata_limit() {
         let long = "€".repeat(9000);
         let place = Some(Place { formula: long.clone(), line: 1, column: 3 });
         let error = ServiceError::new(quipu_api::service::Code::BadField, format!("field {long}; remove it")).at(place);
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_carry_the_code_the_place_and_the_pause() {
+    fn status_carries_error_details() {
         let place = Some(Place { formula: "1 +".into(), line: 1, column: 3 });
         let code = quipu_api::service::Code::TooManyRequests;
         let error = ServiceError::new(code, "wait").at(place).retry_after(3);

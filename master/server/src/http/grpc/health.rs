@@ -15,7 +15,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-/// How often the state is read for a watcher.
+/// Polling interval of the readiness for a watcher.
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) struct Probes {
@@ -36,7 +36,7 @@ fn status(api: &Api) -> ServingStatus {
     if readiness(api).is_ok() { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
-/// The server as a whole has the empty name.
+/// Returns whether `service` names the Quipu service or, if it is empty, the whole server.
 fn is_known(service: &str) -> bool {
     let ours = <quipu_server::QuipuServer<()> as NamedService>::NAME;
     service.is_empty() || service == ours

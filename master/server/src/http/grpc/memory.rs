@@ -18,12 +18,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Parsed size of a message with evaluations, as a multiple of its encoded size: an empty one grows from 2 bytes to 100.
 const EVALUATIONS_FACTOR: u64 = 64;
-/// Bytes before a message.
+/// Size of the length prefix before each gRPC message.
 const MESSAGE_HEAD_BYTES: usize = 5;
-/// Bytes of the next messages that may come with one of a stream.
+/// Allowance for bytes of later messages that arrive together with one message of a stream.
 const FRAME_BYTES: usize = 32 << 10;
 
-/// Charges the messages of a call of gRPC before they are read, until the call is over.
+/// Charges the messages of a gRPC call before they are decoded, until the call ends.
 pub(super) async fn charge_call(State(api): ApiState, mut request: Request, next: Next) -> Response {
     let budget = budget(&api, request.extensions().get());
     let charge = match budget.charge(0) {
@@ -46,20 +46,20 @@ pub(super) async fn charge_call(State(api): ApiState, mut request: Request, next
     }
 }
 
-/// The memory of a call.
+/// The memory charged to one call.
 #[derive(Clone)]
 pub(super) struct CallMemory(Arc<Mutex<CallCharge>>);
 
 struct CallCharge {
     budget: Arc<ByteBudget>,
     charge: Charge,
-    /// Bytes of a message with formulas that are evaluated at once.
+    /// Maximum size of a message, if the call is a synchronous evaluation.
     eval_bytes_max: Option<usize>,
-    /// Bytes that may come beside them.
+    /// Bytes that may arrive in addition to `eval_bytes_max`: the prefix, or the start of later messages.
     bytes_beside: usize,
-    /// Bytes that came since the last message was taken.
+    /// Bytes received since the last message was taken.
     message_bytes: usize,
-    /// Why nothing more is read.
+    /// The error that stopped the reading of the request.
     refused: Option<ServiceError>,
 }
 
@@ -83,7 +83,7 @@ impl CallMemory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Charges a piece of the request.
+    /// Charges a chunk of the request.
     fn receive(&self, piece: Bytes) -> Result<Bytes, axum::Error> {
         let mut call = self.lock();
         match call.receive(&piece) {
@@ -92,12 +92,12 @@ impl CallMemory {
         }
     }
 
-    /// Takes memory for the answer.
+    /// Charges memory for the response.
     pub(super) fn grow(&self, bytes: usize) -> Result<(), Refusal> {
         self.lock().charge.grow(bytes as u64).map_err(no_memory)
     }
 
-    /// The charge of what came since the last call of this: for one message of a stream, until that is answered.
+    /// Takes the charge for the bytes received since the last call. A stream holds it until that message is answered.
     pub(super) fn take(&self) -> Result<Charge, Refusal> {
         let mut call = self.lock();
         call.message_bytes = 0;
@@ -105,7 +105,7 @@ impl CallMemory {
         Ok(std::mem::replace(&mut call.charge, next))
     }
 
-    /// Why nothing more is read.
+    /// Returns the error that stopped the reading of the request, if any.
     pub(super) fn refused(&self) -> Option<ServiceError> {
         self.lock().refused.clone()
     }

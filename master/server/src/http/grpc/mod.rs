@@ -44,16 +44,15 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 use tonic::Status;
 use tonic_health::pb::health_server::HealthServer;
 
-/// The only call whose client may be silent for as long as it likes: it takes a permit for streams, and none for
-/// requests.
+/// The only call whose client may stay silent indefinitely. It takes a stream permit, and no request permit.
 const EVALUATE_PATH: &str = "/quipu.v1.Quipu/Evaluate";
 /// The one call that needs no token.
 const CHECK_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
-/// Bytes of a message that asks for health: it has the name of a service.
+/// Maximum size of a health check message, which holds only the name of a service.
 const HEALTH_BYTES_MAX: usize = 256;
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 
-/// The calls. Those that change nothing are not audited.
+/// Declares the calls. Those that change nothing are not audited.
 pub(super) fn endpoints() -> Vec<Endpoint<HttpState>> {
     vec![
         Endpoint::call("/quipu.v1.Quipu/Submit", Access::SUBMIT),
@@ -92,7 +91,7 @@ pub(super) fn router(api: &Arc<Api>) -> Router {
         // This can't happen: the descriptors are part of the binary.
         Err(error) => tracing::error!(%error, "no gRPC reflection"),
     }
-    // Unknown paths get the same answer as everywhere.
+    // Unknown paths get the same response as in the HTTP API.
     let router = routes.into_axum_router().reset_fallback();
     router.layer(middleware::from_fn_with_state(Arc::clone(api), charge_call))
 }
@@ -100,7 +99,7 @@ pub(super) fn router(api: &Arc<Api>) -> Router {
 #[derive(Clone, Copy, Debug)]
 struct CallDeadline(Instant);
 
-/// Turns every answer to a call into a status, whichever layer gave it, and ends calls at their deadline.
+/// Converts every response to a gRPC call into a status, whichever layer produced it, and enforces the call's deadline.
 pub(super) async fn translate(api: &Api, mut request: Request, next: impl NextStage) -> Response {
     if !is_call(request.headers()) {
         return next.run(request).await;
@@ -155,7 +154,7 @@ fn is_grpc(media_type: &[u8]) -> bool {
     media_type.strip_prefix(b"application/grpc").is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// The protocol allows at most eight digits and a unit.
+/// Parses a `grpc-timeout` header, which has at most eight digits and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let unit = text.chars().next_back().filter(char::is_ascii)?;
     let digits = &text[..text.len() - 1];
@@ -174,7 +173,7 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     })
 }
 
-/// A request's body that has to come in time.
+/// A request body that fails if it arrives too slowly.
 struct Timely {
     body: Body,
     arrival: Arrival,
@@ -224,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_digits_and_a_unit() {
+    fn grpc_timeout_is_parsed_strictly() {
         assert_eq!(parse_timeout("1S"), Some(Duration::from_secs(1)));
         assert_eq!(parse_timeout("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
         assert_eq!(parse_timeout("250m"), Some(Duration::from_millis(250)));
@@ -234,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_known_by_their_media_type() {
+    fn media_type_identifies_grpc_calls() {
         for (media_type, expected) in [
             ("application/grpc", true),
             ("application/grpc+proto", true),

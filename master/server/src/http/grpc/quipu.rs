@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-/// Bytes of a value for each byte of its request, where texts are put together.
+/// Estimated bytes of a result per byte of its request, for formulas that concatenate strings.
 const ANSWER_FACTOR: usize = 64;
 
 type Answers<T> = BoxStream<'static, Result<T, Status>>;
@@ -55,7 +55,7 @@ impl Calls {
     }
 }
 
-/// Answers until the deadline.
+/// Streams `answers` until the call's deadline, and then fails with `DEADLINE_EXCEEDED`.
 fn timely<T: Send + 'static>(
     answers: impl Stream<Item = Result<T, Status>> + Send + 'static,
     extensions: &Extensions,
@@ -167,8 +167,8 @@ impl Quipu for Calls {
 
     type EvaluateStream = Answers<EvaluateResponse>;
 
-    /// Takes requests as long as fewer than `evaluations_in_flight_max` are being evaluated and the client reads the
-    /// answers: a client that does not read fills its window, and its further requests wait.
+    /// Reads requests while fewer than `evaluations_in_flight_max` are being evaluated. A client that does not read its
+    /// responses fills its flow-control window, and its further requests wait.
     async fn evaluate(
         &self,
         request: Request<Streaming<EvaluateRequest>>,
@@ -185,7 +185,8 @@ impl Quipu for Calls {
                 request
             }
         });
-        // What was read before the master stops is answered; only a client that had no more to ask has all of it.
+        // Requests read before the master stops are answered. The stream then fails, unless the client had finished
+        // sending.
         let (stop, is_whole) = (self.api.stop.clone(), Arc::new(AtomicBool::new(false)));
         let whole = Arc::clone(&is_whole);
         let end = stream::poll_fn(move |_| {
@@ -224,12 +225,12 @@ async fn workbook(json: String) -> Result<WorkbookRequest, Status> {
     parse_apart(json.len(), move || parse_json(json.as_bytes())).await.map_err(refused)
 }
 
-/// About the most bytes that a formula's value has: it grows with the formula.
+/// Estimates the maximum size of a formula's value, which grows with the size of the request.
 fn answer_bytes(request: &EvaluateRequest) -> u64 {
     (request.encoded_len() * ANSWER_FACTOR) as u64
 }
 
-/// Lets a stream wait for its token's rate, which counts each formula.
+/// Throttles a stream to its token's rate limit. Each formula counts as a request.
 struct Pace {
     api: Arc<Api>,
     token: Option<TokenId>,
@@ -251,17 +252,17 @@ impl Pace {
     }
 }
 
-/// The caller, whom the guard has identified.
+/// Returns the caller that the guard has identified.
 fn caller(extensions: &Extensions) -> Result<Caller, Status> {
     extensions.get().cloned().ok_or_else(|| Status::unauthenticated("the call has no caller"))
 }
 
-/// The memory of the call, which `charge_call` counts.
+/// Returns the call's memory account, which `charge_call` maintains.
 fn memory(extensions: &Extensions) -> Result<CallMemory, Status> {
     extensions.get().cloned().ok_or_else(|| Status::internal("the call has no memory"))
 }
 
-/// A permit for a stream of the call's caller.
+/// Acquires a stream permit for the caller.
 pub(super) fn stream_permit(api: &Api, kind: StreamKind, extensions: &Extensions) -> Result<StreamPermit, Status> {
     let connection = extensions.get().cloned().unwrap_or_default();
     api.streams.enter(kind, &caller(extensions)?, &connection).map_err(refused)
@@ -271,7 +272,7 @@ fn refused(refusal: Refusal) -> Status {
     status_of(&refusal.into_error())
 }
 
-/// The caller's trace context, or that of this call's span.
+/// Returns the trace context in `metadata`: the caller's own, or that of this call's span if tracing has replaced it.
 fn traceparent(metadata: &MetadataMap) -> Option<String> {
     let text = metadata.get(TRACEPARENT_HEADER)?.to_str().ok()?;
     is_traceparent(text).then(|| text.to_owned())

@@ -91,8 +91,8 @@ fn replace_copies(value: &mut Value, originals: &[(String, Value)]) {
     }
 }
 
-/// Makes each object of a union a component of its own, named after the union and the object's only member, and all
-/// words of a union one enumeration.
+/// Makes each object of a union a separate component, named after the union and the object's only member. Merges the
+/// union's string variants into one enumeration.
 fn name_variants(schemas: &mut Map<String, Value>) {
     let mut named = Map::new();
     for (name, schema) in schemas.iter_mut() {
@@ -130,7 +130,7 @@ fn name_variants(schemas: &mut Map<String, Value>) {
     schemas.extend(named);
 }
 
-/// The tag of an object with one member, and that member's schema.
+/// Returns the tag of an object with one member, and that member's schema.
 fn tagged(variant: &mut Value) -> Option<(String, &mut Value)> {
     let properties = variant.get_mut("properties")?.as_object_mut()?;
     if properties.len() != 1 {
@@ -139,7 +139,7 @@ fn tagged(variant: &mut Value) -> Option<(String, &mut Value)> {
     properties.iter_mut().next().map(|(tag, inner)| (tag.clone(), inner))
 }
 
-/// Joins enumerations of one word into one, with the description of each word.
+/// Merges single-value enumerations into one, keeping the description of each value.
 fn enumeration(variants: &[Value]) -> Value {
     let words: Vec<&Value> = variants.iter().filter_map(|variant| variant["enum"].as_array()).flatten().collect();
     let meanings = variants.iter().filter_map(|variant| {

@@ -5,7 +5,7 @@ use crate::http::endpoints;
 use serde_json::{Value, json};
 
 #[test]
-fn links_to_the_source_become_code() {
+fn doc_links_become_plain_code() {
     for (text, plain) in [
         ("nothing", "nothing"),
         ("see [`quipu_master_core::calendar`].", "see `calendar`."),
@@ -16,9 +16,9 @@ fn links_to_the_source_become_code() {
     }
 }
 
-/// Each object of a union has a name, no tuple is closed by `items: false`, and no format is one that OpenAPI has not.
+/// Each object of a union has a name, no tuple is closed by `items: false`, and all integer formats are standard.
 #[test]
-fn generators_know_every_shape() {
+fn schemas_suit_client_generators() {
     let document = document_json(endpoints::all());
     let schemas = document["components"]["schemas"].as_object().unwrap();
     fn walk(value: &Value, visit: &mut impl FnMut(&Value)) {

@@ -60,14 +60,14 @@ impl Server {
     }
 }
 
-/// The access that an endpoint must declare, by a law of its own: to look takes `read`, to change something `submit`, and
-/// what concerns everybody `operate`.
+/// Returns the access that an endpoint must declare, by an independent rule: reading needs `read`, writing `submit`,
+/// and cluster-wide operations `operate`.
 fn lawful(method: &Method, path: &str) -> Access {
     let reads = *method == Method::GET;
     match path {
         "/healthz" | "/readyz" | "/grpc.health.v1.Health/Check" => Access::Probe,
         "/login" => Access::Anonymous,
-        // They change nothing, or what is the caller's own.
+        // These change nothing, or only the caller's own session.
         "/v1/check" | "/logout" => Access::READ,
         _ if path.starts_with("/grpc.") => Access::READ,
         "/quipu.v1.Quipu/GetJob" | "/quipu.v1.Quipu/Watch" | "/quipu.v1.Quipu/Results" | "/quipu.v1.Quipu/Check" => {
@@ -78,7 +78,7 @@ fn lawful(method: &Method, path: &str) -> Access {
         "/admin/tokens" | "/admin/audit" | "/admin/config" => Access::OPERATE,
         _ if path.starts_with("/debug/") => Access::OPERATE,
         "/v1/backup" => Access::OPERATE,
-        // A namespace may have an operator of its own.
+        // A namespace may have its own operator.
         _ if path.starts_with("/v1/library") && !reads => Access::OperateNamespace,
         _ if path.starts_with("/v1/nodes/") && !reads => Access::OPERATE,
         _ if path.starts_with("/v1/masters/") && !reads => Access::OPERATE,
@@ -88,7 +88,7 @@ fn lawful(method: &Method, path: &str) -> Access {
 }
 
 #[test]
-fn every_endpoint_declares_a_lawful_access_and_its_audit_class() {
+fn endpoint_declarations_follow_access_rules() {
     let endpoints = Endpoints::new(endpoints::all());
     assert!(endpoints.iter().count() > 50);
     for endpoint in endpoints.iter() {
@@ -105,7 +105,7 @@ fn every_endpoint_declares_a_lawful_access_and_its_audit_class() {
 }
 
 #[tokio::test]
-async fn a_role_opens_its_endpoints_and_no_others() {
+async fn role_allows_only_its_endpoints() {
     let tokens = [("qp_r", AccessRole::Read), ("qp_s", AccessRole::Submit), ("qp_o", AccessRole::Operate)];
     let server = start_with(tokens.iter().map(|(text, role)| record(text, *role, None)).collect()).await;
     server.master.add_succeeded(&eval_spec()).await;
@@ -123,7 +123,7 @@ async fn a_role_opens_its_endpoints_and_no_others() {
         let anonymous = server.ask(method, &path, &[("Authorization", "Bearer qp_x")], "").await;
         assert_eq!((anonymous.status, anonymous.problem().as_str()), (401, "wrong_token"), "{method} {path}");
         for (token, role) in tokens {
-            // These do not end, or take a second at least: tests of their own let them in.
+            // These requests never end, or take at least a second. Other tests cover their success.
             let is_long = path.starts_with("/live/") || path == "/v1/events" || path.ends_with("/profile");
             if is_long && role >= least {
                 continue;
@@ -139,7 +139,7 @@ async fn a_role_opens_its_endpoints_and_no_others() {
 }
 
 #[tokio::test]
-async fn what_nobody_declared_is_answered_by_nobody() {
+async fn undeclared_routes_are_refused() {
     let config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
     let state = state_of(config, TestMaster::start().await.spy, false, CancellationToken::new()).unwrap();
     let routes = Router::new().route("/v1/secrets", any(async || "a secret")).route("/healthz", any(async || "well"));
@@ -162,7 +162,7 @@ async fn what_nobody_declared_is_answered_by_nobody() {
 }
 
 #[tokio::test]
-async fn who_has_a_namespace_sees_and_makes_what_is_in_it() {
+async fn scoped_token_is_confined_to_its_namespace() {
     let records = ["a", "b"].map(|name| record(&format!("qp_{name}"), AccessRole::Operate, Some(name)));
     let server = start_with(records.into()).await;
     let body = serde_json::to_string(&eval_spec()).unwrap();
@@ -217,13 +217,13 @@ async fn who_has_a_namespace_sees_and_makes_what_is_in_it() {
     let answers: Vec<serde_json::Value> = batch.text().lines().map(|l| serde_json::from_str(l).unwrap()).collect();
     assert!(answers[0]["job"].is_u64(), "{answers:?}");
     assert_eq!(answers[1]["error"]["code"], "other_namespace");
-    // What concerns everybody is not for who is kept to a namespace.
+    // A token that is scoped to a namespace may not perform cluster-wide operations.
     let drain = server.with("qp_a", "POST", "/v1/nodes/worker-1:drain", "").await;
     assert_eq!((drain.status, drain.problem().as_str()), (403, "other_namespace"));
 }
 
 #[tokio::test]
-async fn formulas_at_once_stand_under_the_rules_of_a_namespace() {
+async fn evaluation_uses_callers_namespace() {
     let server = start_with(vec![record("qp_a", AccessRole::Submit, Some("a"))]).await;
     let body = |namespace: &str| format!(r#"{{"formula":"1"{namespace}}}"#);
     let (none, a, b) = (body(""), body(r#","namespace":"a""#), body(r#","namespace":"b""#));
@@ -241,7 +241,7 @@ async fn formulas_at_once_stand_under_the_rules_of_a_namespace() {
 }
 
 #[tokio::test]
-async fn schedules_of_other_namespaces_are_not_there() {
+async fn schedules_of_other_namespaces_are_hidden() {
     let records = ["a", "b"].map(|name| record(&format!("qp_{name}"), AccessRole::Submit, Some(name)));
     let server = start_on(JobLog::Disk, |config| config.token_table = token_table(records.into())).await;
     let spec = serde_json::json!({ "cron": "@daily", "job": eval_spec() }).to_string();
@@ -258,12 +258,12 @@ async fn schedules_of_other_namespaces_are_not_there() {
 }
 
 #[tokio::test]
-async fn a_token_is_good_for_its_rate_and_until_its_end() {
+async fn expired_or_throttled_token_is_refused() {
     let slow = TokenRecord { requests_per_s: Some(2), ..record("qp_slow", AccessRole::Read, None) };
     let old = TokenRecord { expires_at_ms: Some(2), ..record("qp_old", AccessRole::Read, None) };
     let server = start_with(vec![slow, old]).await;
     let mut answers = Vec::new();
-    // Two may come at once; that three take half a second is not to be feared.
+    // The burst is two, but the quota refills while the test runs, so send many more.
     for _ in 0..20 {
         answers.push(server.with("qp_slow", "GET", "/v1/version", "").await);
     }
@@ -276,7 +276,7 @@ async fn a_token_is_good_for_its_rate_and_until_its_end() {
 }
 
 #[tokio::test]
-async fn tokens_are_made_listed_and_revoked() {
+async fn token_endpoints_cover_lifecycle() {
     let server = start_on(JobLog::Disk, |_| {}).await;
     let made = server.with(TOKEN, "POST", "/v1/tokens", r#"{"name":"ci","role":"submit","namespace":"a"}"#).await;
     assert_eq!((made.status, made.header("location")), (201, Some("/v1/tokens/1")));
@@ -299,7 +299,7 @@ async fn tokens_are_made_listed_and_revoked() {
 }
 
 #[tokio::test]
-async fn a_browser_logs_in_with_a_token_and_out_again() {
+async fn session_lasts_from_login_to_logout() {
     let keys = Live::new(SessionKeys::new(&[[7; 32]]));
     let store = Arc::new(Opened::in_memory().start(Arc::new(|_| {})).unwrap());
     let master = || {
@@ -348,7 +348,7 @@ async fn a_browser_logs_in_with_a_token_and_out_again() {
 }
 
 #[tokio::test]
-async fn a_browser_that_is_used_gets_another_cookie_before_the_old_one_ends() {
+async fn active_session_renews_its_cookie() {
     let keys = Live::new(SessionKeys::new(&[[7; 32]]));
     let server = start(|config| config.session_keys = keys.clone()).await;
     let idle_ms = LimitsConfig::default().session_idle_ms;
@@ -367,7 +367,7 @@ async fn a_browser_that_is_used_gets_another_cookie_before_the_old_one_ends() {
 }
 
 #[tokio::test]
-async fn who_asks_for_a_page_without_a_token_gets_the_form() {
+async fn anonymous_page_request_gets_login_form() {
     let server = start(|_| {}).await;
     let page = server.ask("GET", "/", &[("NoToken", ""), ("Accept", "text/html,*/*")], "").await;
     assert_eq!(page.status, 401);
@@ -378,7 +378,7 @@ async fn who_asks_for_a_page_without_a_token_gets_the_form() {
 }
 
 #[tokio::test]
-async fn the_audit_log_has_what_was_changed_and_who_was_refused() {
+async fn audit_log_records_only_writes_or_denials() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("audit.ndjson");
     let log = AuditLog::open(&path, 1 << 20).unwrap();
@@ -415,7 +415,7 @@ async fn the_audit_log_has_what_was_changed_and_who_was_refused() {
 }
 
 #[tokio::test]
-async fn pages_of_other_origins_ask_only_where_that_is_configured() {
+async fn cors_allows_only_configured_origins() {
     const APP: &str = "https://app.example";
     let preflight = [("Origin", APP), ("Access-Control-Request-Method", "POST"), ("NoToken", "")];
     let closed = start(|_| {}).await;
@@ -434,7 +434,7 @@ async fn pages_of_other_origins_ask_only_where_that_is_configured() {
 }
 
 #[tokio::test]
-async fn every_page_and_part_of_one_has_a_policy() {
+async fn all_html_has_content_security_policy() {
     let server = start(|_| {}).await;
     server.master.add_succeeded(&eval_spec()).await;
     for path in [
@@ -459,7 +459,7 @@ async fn every_page_and_part_of_one_has_a_policy() {
 }
 
 #[tokio::test]
-async fn only_operators_are_told_where_files_are() {
+async fn only_operators_see_data_directory() {
     let records = vec![(TokenId(1), record("qp_r", AccessRole::Read, None))];
     let server = start(|config| {
         config.data_dir = Some("/var/lib/quipu".into());

@@ -23,7 +23,7 @@ fn lines(answer: &Answer) -> Vec<serde_json::Value> {
 }
 
 #[tokio::test]
-async fn answers_stand_in_the_order_of_the_lines() {
+async fn responses_follow_line_order() {
     let server = start(|_| {}).await;
     server.master.pause_queue(true).await;
     let body = (1..=300).map(|i| line(&format!("{i}"), &format!("k{i}")) + "\n").collect::<String>();
@@ -35,12 +35,12 @@ async fn answers_stand_in_the_order_of_the_lines() {
     assert_eq!(server.master.spy.calls().batches, [300]);
     let requests = server.master.spy.calls().submissions;
     assert_eq!(requests[299].idempotency_key.as_deref(), Some("k300"));
-    // The same lines are the same jobs.
+    // Resubmitting the same lines returns the same jobs.
     assert_eq!(lines(&post(&server, &body).await), answer);
 }
 
 #[tokio::test]
-async fn line_that_cannot_be_used_fails_alone_and_is_named() {
+async fn invalid_line_fails_alone() {
     let server = start(|_| {}).await;
     let long_key = "k".repeat(129);
     let body = [
@@ -82,7 +82,7 @@ async fn line_that_cannot_be_used_fails_alone_and_is_named() {
 }
 
 #[tokio::test]
-async fn batch_without_a_good_line_asks_nobody() {
+async fn batch_without_valid_line_skips_service() {
     let server = start(|_| {}).await;
     assert!(lines(&post(&server, "\n \n").await).is_empty());
     assert!(lines(&post(&server, "").await).is_empty());
@@ -91,7 +91,7 @@ async fn batch_without_a_good_line_asks_nobody() {
 }
 
 #[tokio::test]
-async fn trace_contexts_that_are_none_are_left_out() {
+async fn invalid_trace_contexts_are_dropped() {
     let server = start(|_| {}).await;
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     for (text, kept) in [(trace, Some(trace)), ("nonsense", None)] {
@@ -102,7 +102,7 @@ async fn trace_contexts_that_are_none_are_left_out() {
 }
 
 #[tokio::test]
-async fn only_ndjson_is_taken() {
+async fn only_ndjson_is_accepted() {
     let server = start(|_| {}).await;
     for media_type in ["application/json", "text/plain", "application/x-ndjsonx", ""] {
         let headers = [("Content-Type", media_type)];
@@ -114,7 +114,7 @@ async fn only_ndjson_is_taken() {
 }
 
 #[tokio::test]
-async fn batches_over_the_limits_are_refused_whole() {
+async fn oversized_batch_is_refused_whole() {
     let server = start(|config| {
         config.limits.batch_jobs_max = 3;
         config.limits.request_bytes_max = 4096;
@@ -130,15 +130,15 @@ async fn batches_over_the_limits_are_refused_whole() {
 }
 
 #[tokio::test]
-async fn line_of_a_gigabyte_is_refused_early() {
+async fn gigabyte_line_is_refused_early() {
     let server = start(|config| config.limits.request_bytes_max = 1 << 20).await;
-    // One that says so is refused before its first byte.
+    // A body that declares its size is refused before its first byte.
     let headers = [NDJSON[0], ("Content-Length", "1073741824")];
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     socket.write_all(request("POST", "/v1/jobs:batch", &headers, "").as_bytes()).await.unwrap();
     assert_eq!(read_answer(&mut socket).await.problem(), "request_too_large");
-    // One that does not say is refused once it is over the limit, while it is still being sent; what a client sends
-    // before it looks is thrown away up to 64 MiB.
+    // A chunked body is refused as soon as it exceeds the limit, while it is still being sent. The server then discards
+    // up to 64 MiB that the client sends before it reads the response.
     let headers = [NDJSON[0], ("Transfer-Encoding", "chunked")];
     let socket = TcpStream::connect(server.address).await.unwrap();
     let (mut read, mut write) = socket.into_split();
@@ -160,7 +160,7 @@ async fn line_of_a_gigabyte_is_refused_early() {
 }
 
 #[tokio::test]
-async fn half_a_batch_is_no_batch() {
+async fn truncated_batch_submits_nothing() {
     let server = start(|_| {}).await;
     let body = format!("{}\n{}", line("1", "a"), line("2", "b"));
     let half = &body[..body.len() - 10];
@@ -176,7 +176,7 @@ async fn half_a_batch_is_no_batch() {
 }
 
 #[tokio::test]
-async fn refusal_of_all_is_the_requests() {
+async fn full_queue_rejects_whole_batch() {
     let server = start(|_| {}).await;
     let busy = quipu_test_master::error(ErrorKind::Busy, "queue_full");
     server.master.spy.set_error(Some(quipu_api::service::ServiceError { retry_after_s: Some(3), ..busy }));
@@ -184,7 +184,7 @@ async fn refusal_of_all_is_the_requests() {
     assert_eq!((answer.status, answer.problem().as_str()), (429, "queue_full"));
     assert_eq!(answer.header("retry-after"), Some("3"));
     server.master.spy.set_error(None);
-    // Of one line, it is the line's.
+    // A refusal of a single job appears in that job's line.
     server.master.spy.set_busy(1);
     let answer = lines(&post(&server, &format!("{}\n{}", line("1", "a"), line("2", "b"))).await);
     assert_eq!((&answer[0]["error"]["kind"], &answer[0]["retry_after_s"]), (&"busy".into(), &0.into()));
@@ -192,7 +192,7 @@ async fn refusal_of_all_is_the_requests() {
 }
 
 #[tokio::test]
-async fn batches_need_a_token() {
+async fn batches_need_valid_token() {
     let server = start(|_| {}).await;
     let headers = [NDJSON[0], ("Authorization", "Bearer wrong")];
     let answer = exchange(server.address, &request("POST", "/v1/jobs:batch", &headers, &line("1", "a"))).await;

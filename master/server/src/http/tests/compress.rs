@@ -24,7 +24,7 @@ fn spec(format: RowFormat) -> JobSpec {
 }
 
 #[tokio::test]
-async fn text_is_compressed_for_those_who_take_it() {
+async fn text_is_compressed_if_accepted() {
     let server = start(|_| ()).await;
     // Only the views of ended jobs are the same in two responses.
     for _ in 0..50 {
@@ -46,7 +46,7 @@ async fn text_is_compressed_for_those_who_take_it() {
 }
 
 #[tokio::test]
-async fn columns_and_events_are_not_compressed() {
+async fn columnar_or_event_streams_stay_uncompressed() {
     let server = start(|_| ()).await;
     for format in [RowFormat::Arrow, RowFormat::Parquet] {
         let job = server.master.add_succeeded(&spec(format)).await;
@@ -62,7 +62,7 @@ async fn columns_and_events_are_not_compressed() {
 }
 
 #[tokio::test]
-async fn compressed_results_come_as_they_are_made() {
+async fn compressed_results_stream_incrementally() {
     let server = start(|_| ()).await;
     let job = server.master.add_running(&eval_spec_with_rows(4)).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
@@ -80,7 +80,7 @@ async fn compressed_results_come_as_they_are_made() {
                 let head = received.windows(4).position(|w| w == b"\r\n\r\n").map(|at| at + 4);
                 let Some(head) = head else { continue };
                 let at: &mut usize = taken.get_or_insert(head);
-                // Whole chunks alone.
+                // Decode only complete chunks.
                 while let Some(end) = received[*at..].windows(2).position(|w| w == b"\r\n") {
                     let size = usize::from_str_radix(std::str::from_utf8(&received[*at..*at + end]).unwrap(), 16);
                     let (from, size) = (*at + end + 2, size.unwrap());
@@ -99,7 +99,7 @@ async fn compressed_results_come_as_they_are_made() {
 }
 
 #[tokio::test]
-async fn where_many_read_compressed_results_the_others_read_them_as_they_are() {
+async fn compression_is_skipped_without_permit() {
     let server = start(|_| ()).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "1,piece\n").await;
@@ -126,7 +126,7 @@ async fn where_many_read_compressed_results_the_others_read_them_as_they_are() {
 }
 
 #[tokio::test]
-async fn compressed_results_that_break_off_have_no_end() {
+async fn aborted_compressed_stream_is_incomplete() {
     let server = start(|_| ()).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, &"x".repeat(5_000)).await;

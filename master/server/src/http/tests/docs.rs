@@ -8,7 +8,7 @@ use quipu_test_master::eval_spec;
 use std::collections::BTreeSet;
 
 #[tokio::test]
-async fn every_endpoint_of_the_api_is_documented() {
+async fn every_api_endpoint_is_documented() {
     let server = start(|_| ()).await;
     let document = server.get("/openapi.json").await.json();
     let mut documented = 0;
@@ -29,15 +29,15 @@ async fn every_endpoint_of_the_api_is_documented() {
     assert!(documented > 30, "{documented}");
 }
 
-/// Each pattern with its methods is asked as a client would: what is declared is answered by its handler.
+/// Requests each documented path with each of its methods, and expects that a handler answers.
 #[tokio::test]
-async fn what_is_documented_is_there() {
-    // A stream of the cluster's events would not end: it is refused, which is an answer, too.
+async fn documented_endpoints_exist() {
+    // The cluster's event stream would never end. Refusing it also shows that its handler exists.
     let server = start(|config| config.limits.watchers_max = 0).await;
     server.master.add_succeeded(&eval_spec()).await;
     for endpoint in Endpoints::new(endpoints::all()).iter().filter(|endpoint| endpoint.entry.is_some()) {
         let path: Vec<String> = endpoint.path.split('/').map(concrete).collect();
-        // A profile takes a second at least.
+        // A profile takes at least a second.
         if path.last().is_some_and(|last| last == "profile") {
             continue;
         }
@@ -48,7 +48,7 @@ async fn what_is_documented_is_there() {
     }
 }
 
-/// A segment of a path with an id in place of its name.
+/// Replaces the parameter in a path segment with an id.
 pub(super) fn concrete(segment: &str) -> String {
     match segment.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
         Some(("node", action)) => format!("worker-1{action}"),
@@ -68,7 +68,7 @@ fn walk<'v>(value: &'v serde_json::Value, visit: &mut impl FnMut(&'v serde_json:
 }
 
 #[tokio::test]
-async fn the_document_is_whole() {
+async fn openapi_document_is_consistent() {
     let server = start(|_| ()).await;
     let answer = server.get("/openapi.json").await;
     assert_eq!(answer.header("content-type"), Some("application/json"));
@@ -100,7 +100,7 @@ async fn the_document_is_whole() {
 }
 
 #[tokio::test]
-async fn the_page_loads_from_this_server_alone() {
+async fn docs_page_loads_only_local_assets() {
     let server = start(|_| ()).await;
     let page = server.get("/docs").await;
     assert_eq!((page.status, page.header("content-type")), (200, Some("text/html; charset=utf-8")));
@@ -122,7 +122,7 @@ async fn the_page_loads_from_this_server_alone() {
 }
 
 #[tokio::test]
-async fn nobody_reads_them_without_a_token() {
+async fn documentation_needs_token() {
     let server = start(|_| ()).await;
     for path in ["/openapi.json", "/docs", "/docs/"] {
         let asked = request("GET", path, &[], "").replace("Authorization", "X-Nothing");

@@ -14,7 +14,7 @@ impl Server {
 }
 
 #[tokio::test]
-async fn one_formula_gives_a_value() {
+async fn one_formula_returns_its_value() {
     let server = start(|_| ()).await;
     for (body, expected) in [
         (r#"{"formula":"10 + 2 * 3"}"#, r#"{"type":"int","value":16}"#),
@@ -43,7 +43,7 @@ async fn functions_are_listed_for_editors() {
 }
 
 #[tokio::test]
-async fn a_formula_without_a_value_is_a_problem_with_its_place() {
+async fn failed_formula_reports_its_position() {
     let server = start(|_| ()).await;
     for (body, code, kind, column) in [
         (r#"{"formula":"1 +"}"#, "unexpected_end", "invalid", 4),
@@ -60,7 +60,7 @@ async fn a_formula_without_a_value_is_a_problem_with_its_place() {
 }
 
 #[tokio::test]
-async fn several_formulas_fail_one_by_one() {
+async fn formulas_fail_independently() {
     let server = start(|_| ()).await;
     let answer = server
         .eval(r#"{"evaluations":[{"formula":"1 + 1"},{"formula":"k * a","variables":{"a":2}},{"formula":"1 / 0"}],"variables":{"k":0.5}}"#)
@@ -79,7 +79,7 @@ async fn several_formulas_fail_one_by_one() {
 }
 
 #[tokio::test]
-async fn requests_that_make_no_sense_are_refused() {
+async fn malformed_requests_are_refused() {
     let server = start(|config| config.limits.eval_bytes_max = 1_000).await;
     for (body, status, code) in [
         ("{", 400, "bad_json"),
@@ -100,7 +100,7 @@ async fn requests_that_make_no_sense_are_refused() {
 }
 
 #[tokio::test]
-async fn a_check_answers_whether_or_not_the_formula_is_good() {
+async fn check_succeeds_for_invalid_formula() {
     let server = start(|_| ()).await;
     let good = server.check(r#"{"formula":"n / 2","types":{"n":"int"}}"#).await;
     assert_eq!(good.status, 200);

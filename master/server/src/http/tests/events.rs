@@ -16,7 +16,7 @@ async fn watch(address: SocketAddr, path: &str) -> TcpStream {
 }
 
 #[tokio::test]
-async fn all_who_watch_are_told_by_one_look() {
+async fn watchers_share_one_snapshot() {
     const WATCHERS: usize = 40;
     let server = start(|config| config.protocol.keep_alive_interval = Duration::from_millis(50)).await;
     let mut sockets = Vec::new();
@@ -29,7 +29,7 @@ async fn all_who_watch_are_told_by_one_look() {
     }
     let looks = server.master.spy.calls().cluster_reads;
     assert!(looks < WATCHERS / 2, "{looks} looks for {WATCHERS} watchers");
-    // Nothing is new, so that comments are all that comes.
+    // Nothing has changed, so only keep-alive comments arrive.
     let quiet = read_until(&mut sockets[0], ":\n\n").await;
     assert!(!quiet.contains("data:"), "{quiet}");
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
@@ -38,7 +38,7 @@ async fn all_who_watch_are_told_by_one_look() {
         read_until(socket, "\"rows_done\":1").await;
     }
     drop(sockets);
-    // Another watcher is told too, whether or not anybody watched in between.
+    // A new watcher gets the snapshot too, whether or not the feed stopped in between.
     let mut again = watch(server.address, "/v1/events").await;
     read_until(&mut again, "\"rows_done\":1").await;
 }
@@ -54,7 +54,7 @@ async fn watchers_are_bounded() {
 }
 
 #[tokio::test]
-async fn dashboard_gets_the_same_as_html() {
+async fn dashboard_gets_snapshots_as_html() {
     let server = start(|_| {}).await;
     server.master.add_running(&eval_spec()).await;
     let mut socket = watch(server.address, "/live/overview").await;
@@ -64,7 +64,7 @@ async fn dashboard_gets_the_same_as_html() {
 }
 
 #[tokio::test]
-async fn details_of_jobs_and_nodes_are_told() {
+async fn detail_endpoints_describe_running_job() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec()).await;
     let attempt = server.master.service.job_attempts(job).await.unwrap().attempts[0].attempt;

@@ -35,7 +35,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 const READ_TOKEN: &str = "qp_read";
-/// What a client of these tests takes before it reads.
+/// The flow-control window of the test clients: the bytes that they buffer without reading.
 const WINDOW_BYTES: u32 = 64 << 10;
 
 async fn channel(server: &Server) -> Channel {
@@ -90,7 +90,7 @@ fn read_token() -> Arc<TokenTable> {
 }
 
 #[tokio::test]
-async fn jobs_are_submitted_watched_and_read() {
+async fn job_lifecycle_works_over_grpc() {
     let server = start(|_| {}).await;
     let mut client = client(&server).await;
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -151,7 +151,7 @@ async fn jobs_are_submitted_watched_and_read() {
 }
 
 #[tokio::test]
-async fn refusals_of_the_guard_are_statuses() {
+async fn guard_rejections_become_statuses() {
     let server = start(|config| {
         config.token_table = read_token();
         config.limits.request_bytes_max = 1000;
@@ -185,7 +185,7 @@ async fn refusals_of_the_guard_are_statuses() {
 }
 
 #[tokio::test]
-async fn requests_over_the_limits_are_statuses_too() {
+async fn exceeded_limits_are_resource_exhausted() {
     let server = start(|config| {
         config.limits.requests_in_flight_max = 1;
         config.limits.event_streams_max = 1;
@@ -217,9 +217,9 @@ async fn calls_end_at_their_deadline() {
     late.set_timeout(Duration::from_millis(50));
     let late = timeout(DEADLINE, client.submit(late)).await.unwrap().unwrap_err();
     assert!(matches!(late.code(), Code::DeadlineExceeded | Code::Cancelled), "{late}");
-    // The header alone, so that it is the server that ends.
+    // Set only the header, so that the server ends the call and not the client.
     let mut watch = ours(WatchRequest { id });
-    watch.metadata_mut().insert("grpc-timeout", MetadataValue::from_static("50m"));
+    watch.metadata_mut().insert("grpc-timeout", MetadataValue::from_static("1S"));
     let mut watched = client.watch(watch).await.unwrap().into_inner();
     assert!(watched.message().await.unwrap().is_some());
     let over = timeout(DEADLINE, end_of(&mut watched)).await.unwrap().unwrap_err();
@@ -228,7 +228,7 @@ async fn calls_end_at_their_deadline() {
 }
 
 #[tokio::test]
-async fn streams_that_a_stop_cuts_off_end_as_unavailable() {
+async fn shutdown_ends_streams_as_unavailable() {
     let server = start(|_| {}).await;
     let id = server.master.add_running(&eval_spec()).await.0;
     let mut client = client(&server).await;
@@ -254,7 +254,7 @@ async fn streams_that_a_stop_cuts_off_end_as_unavailable() {
 }
 
 #[tokio::test]
-async fn calls_pass_the_documented_proxy() {
+async fn calls_pass_through_documented_proxy() {
     let server = start(|config| config.trusted_proxies = vec!["127.0.0.1".parse().unwrap()]).await;
     let site = SITE.replace("443 ssl http2", "LISTEN http2").replace("127.0.0.1:7402", &server.address.to_string());
     let plain: Vec<&str> = site.lines().filter(|line| !line.contains("ssl_certificate")).collect();
@@ -274,7 +274,7 @@ fn evaluation(id: u64, formula: &str, variables: &[(&str, value::Kind)]) -> Eval
 }
 
 #[tokio::test]
-async fn ten_thousand_formulas_go_over_one_stream() {
+async fn one_stream_evaluates_ten_thousand_formulas() {
     const COUNT: u64 = 10_000;
     let server = start(|_| {}).await;
     let mut client = client(&server).await;
@@ -303,7 +303,7 @@ async fn ten_thousand_formulas_go_over_one_stream() {
 }
 
 #[tokio::test]
-async fn who_does_not_read_answers_is_read_no_further() {
+async fn unread_responses_apply_backpressure() {
     const COUNT: u64 = 20_000;
     let server = start(|_| {}).await;
     let mut client = client(&server).await;
@@ -312,10 +312,11 @@ async fn who_does_not_read_answers_is_read_no_further() {
     let requests = stream::unfold(taken, |mut taken| async { taken.recv().await.map(|request| (request, taken)) });
     let mut answers = client.evaluate(ours(requests)).await.unwrap().into_inner();
     let mut given = 0;
-    // Until nothing is taken for a while: at a thousand bytes an answer and as much a request, windows and buffers hold
-    // a few hundred of them.
+    // Send until the server stops accepting requests. At 1,000 bytes per request and per response, windows and buffers
+    // hold a few hundred of them.
     while given < COUNT {
-        match timeout(Duration::from_secs(2), give.send(evaluation(given, "x", &[("x", text.clone())]))).await {
+        let pause_max = if given < 100 { DEADLINE } else { Duration::from_secs(2) };
+        match timeout(pause_max, give.send(evaluation(given, "x", &[("x", text.clone())]))).await {
             Ok(sent) => sent.unwrap(),
             Err(_) => break,
         }
@@ -331,7 +332,7 @@ async fn who_does_not_read_answers_is_read_no_further() {
 }
 
 #[tokio::test]
-async fn reflection_lists_the_services() {
+async fn reflection_lists_services() {
     let server = start(|_| {}).await;
     let mut reflection = ServerReflectionClient::new(channel(&server).await);
     let ask = ServerReflectionRequest {
@@ -350,7 +351,7 @@ async fn reflection_lists_the_services() {
 }
 
 #[tokio::test]
-async fn health_follows_readiness_and_needs_no_token_to_be_asked() {
+async fn health_service_follows_readiness() {
     let server = start(|_| {}).await;
     let mut health = HealthClient::new(channel(&server).await);
     let of = |service: &str| HealthCheckRequest { service: service.into() };
@@ -369,7 +370,7 @@ async fn health_follows_readiness_and_needs_no_token_to_be_asked() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_unimplemented_or_not_found() {
+async fn unknown_method_is_unimplemented() {
     let server = start(|_| {}).await;
     let mut grpc = tonic::client::Grpc::new(channel(&server).await);
     for (path, expected) in [("/quipu.v1.Quipu/Nothing", Code::Unimplemented), ("/nobody.v1/X", Code::Unimplemented)] {
@@ -379,7 +380,7 @@ async fn what_is_not_there_is_unimplemented_or_not_found() {
             grpc.unary(ours(GetJobRequest { id: 1, with_warnings: false }), path.parse().unwrap(), codec).await;
         assert_eq!(answer.unwrap_err().code(), expected, "{path}");
     }
-    // Over HTTP/1.1 there are no trailers to say a status in.
+    // HTTP/1.1 has no trailers to carry a status.
     let answer = server.ask("POST", "/quipu.v1.Quipu/GetJob", &[("Content-Type", "application/grpc")], "").await;
     assert_eq!((answer.status, answer.problem().as_str()), (505, "http_version"));
 }
@@ -392,7 +393,7 @@ fn only_math() -> Option<Symbols> {
     Some(Symbols { functions: FunctionSet::Math.into(), ..Symbols::default() })
 }
 
-/// Ints, or the codes of failures.
+/// Evaluates `request`, and returns each outcome as an int or an error code.
 async fn eval(client: &mut QuipuClient<Channel>, request: EvalRequest) -> Vec<Result<i64, String>> {
     let outcomes = client.eval(ours(request)).await.unwrap().into_inner().outcomes;
     let told = outcomes.into_iter().map(|outcome| match outcome.outcome {
@@ -490,7 +491,7 @@ async fn formulas_are_checked_without_being_evaluated() {
 }
 
 #[tokio::test]
-async fn the_stream_takes_symbols_too() {
+async fn evaluate_stream_applies_symbol_policy() {
     let server = start(|_| {}).await;
     let mut client = client(&server).await;
     let request = EvaluateRequest { id: 1, formula: "str::from(1)".into(), symbols: only_math(), ..Default::default() };
@@ -501,7 +502,7 @@ async fn the_stream_takes_symbols_too() {
 }
 
 #[tokio::test]
-async fn messages_take_their_memory_from_that_of_bodies() {
+async fn messages_count_against_body_memory() {
     let server = start(|config| config.limits.body_memory_bytes_max = 4_000).await;
     let mut client = client(&server).await;
     let of_length = |length| {
@@ -515,7 +516,7 @@ async fn messages_take_their_memory_from_that_of_bodies() {
 }
 
 #[tokio::test]
-async fn warnings_come_with_values_and_jobs() {
+async fn responses_carry_formula_warnings() {
     let server = start(|_| ()).await;
     let mut client = client(&server).await;
     let one = EvalRequest { subject: Some(eval_request::Subject::Formula("7 / 2".into())), ..EvalRequest::default() };

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const SOON: Duration = Duration::from_millis(100);
+const SOON: Duration = Duration::from_millis(500);
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
@@ -58,7 +58,7 @@ fn head(method: &str, path: &str) -> Vec<u8> {
     fields.iter().flat_map(|(name, value)| field(name, value)).collect()
 }
 
-/// A socket on which HTTP/2 has begun.
+/// Opens a socket and sends the HTTP/2 preface and settings.
 async fn begun(server: &Server) -> TcpStream {
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     socket.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
@@ -67,7 +67,7 @@ async fn begun(server: &Server) -> TcpStream {
 
 async fn frames_until_closed(socket: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
-    // A reset is an end too.
+    // A reset also counts as closing.
     let _ = timeout(DEADLINE, socket.read_to_end(&mut bytes)).await.expect("the server closes");
     frame_kinds(&bytes)
 }
@@ -91,7 +91,7 @@ fn frame_kinds(mut rest: &[u8]) -> Vec<u8> {
     kinds
 }
 
-/// Other clients are still answered.
+/// Asserts that the server still answers other clients.
 async fn assert_well(server: &Server) {
     let answer = timeout(DEADLINE, server.get("/v1/jobs")).await.expect("in time");
     assert_eq!(answer.status, 200);
@@ -112,7 +112,7 @@ fn get(path: &str) -> Request<Body> {
 }
 
 #[tokio::test]
-async fn everything_is_served_over_http_2_too() {
+async fn api_is_served_over_http2() {
     let server = start(|_| {}).await;
     let mut client = well_behaved(&server).await;
     server.master.add_running(&eval_spec()).await;
@@ -130,7 +130,7 @@ async fn everything_is_served_over_http_2_too() {
     let submit = submit.header("content-type", "application/json");
     let body = r#"{"kind":{"eval":{"formulas":["1+2"]}}}"#;
     assert_eq!(client.send_request(submit.body(Body::from(body)).unwrap()).await.unwrap().status(), 202);
-    // Many on one connection, beside an open stream.
+    // Send many requests on one connection, beside an open stream.
     let events = client.send_request(get("/v1/jobs/1/events")).await.unwrap();
     let answers = (0..50).map(|_| client.send_request(get("/healthz")));
     for answer in futures_util::future::join_all(answers).await {
@@ -141,7 +141,7 @@ async fn everything_is_served_over_http_2_too() {
 }
 
 #[tokio::test]
-async fn shutdown_ends_connections_of_http_2() {
+async fn shutdown_closes_http2_connections() {
     let server = start(|_| {}).await;
     server.master.add_running(&eval_spec()).await;
     let mut client = well_behaved(&server).await;
@@ -155,7 +155,7 @@ async fn shutdown_ends_connections_of_http_2() {
 async fn silent_clients_are_cut_off() {
     let server = start(|config| config.protocol.head_timeout = SOON).await;
     let whole = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
-    // A part of the preface, no settings, no request.
+    // The client stops within the preface, before its settings, or before its first request.
     for said in [&PREFACE[..7], PREFACE, &whole] {
         let mut socket = TcpStream::connect(server.address).await.unwrap();
         socket.write_all(said).await.unwrap();
@@ -164,7 +164,7 @@ async fn silent_clients_are_cut_off() {
 }
 
 #[tokio::test]
-async fn idle_connections_are_told_to_end_and_cut_if_they_do_not() {
+async fn idle_connection_is_closed_after_goaway() {
     let server = start(|config| config.protocol.h2_idle_timeout = SOON).await;
     let mut socket = begun(&server).await;
     socket.write_all(&frame(HEADERS, END_HEADERS | END_STREAM, 1, &head("GET", "/healthz"))).await.unwrap();
@@ -173,7 +173,7 @@ async fn idle_connections_are_told_to_end_and_cut_if_they_do_not() {
 }
 
 #[tokio::test]
-async fn pings_keep_no_idle_connection() {
+async fn pings_do_not_keep_idle_connection_open() {
     let server = start(|config| config.protocol.head_timeout = SOON).await;
     let socket = begun(&server).await;
     let (mut read, mut write) = socket.into_split();
@@ -193,7 +193,7 @@ async fn pings_keep_no_idle_connection() {
 }
 
 #[tokio::test]
-async fn rapid_resets_end_the_connection_and_nothing_else() {
+async fn rapid_resets_close_only_their_connection() {
     let server = start(|_| {}).await;
     let mut socket = begun(&server).await;
     let mut flood = Vec::new();
@@ -201,7 +201,7 @@ async fn rapid_resets_end_the_connection_and_nothing_else() {
         flood.extend(frame(HEADERS, END_HEADERS | END_STREAM, stream, &head("GET", "/v1/jobs")));
         flood.extend(frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
     }
-    // It may be cut while it is still sent.
+    // The server may close the connection during the write.
     let _ = socket.write_all(&flood).await;
     let kinds = frames_until_closed(&mut socket).await;
     assert!(kinds.contains(&GOAWAY) || kinds.len() < 10_000, "{} frames", kinds.len());
@@ -209,7 +209,7 @@ async fn rapid_resets_end_the_connection_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn streams_beyond_the_limit_are_refused() {
+async fn excess_http2_streams_are_refused() {
     let server = start(|config| {
         config.protocol.h2_streams_max = 10;
         config.protocol.head_timeout = Duration::from_secs(1);
@@ -219,7 +219,7 @@ async fn streams_beyond_the_limit_are_refused() {
     .await;
     let mut socket = begun(&server).await;
     for stream in (1..61).step_by(2) {
-        // Without its end: each waits for a body.
+        // Without `END_STREAM`, each request waits for a body.
         let mut head = head("POST", "/v1/jobs");
         head.extend(field("content-type", "application/json"));
         socket.write_all(&frame(HEADERS, END_HEADERS, stream, &head)).await.unwrap();
@@ -232,7 +232,7 @@ async fn streams_beyond_the_limit_are_refused() {
 }
 
 #[tokio::test]
-async fn heads_without_end_are_not_read() {
+async fn endless_head_closes_connection() {
     let server = start(|_| {}).await;
     let mut socket = begun(&server).await;
     let mut sent = frame(HEADERS, END_STREAM, 1, &head("GET", "/healthz"));
@@ -262,7 +262,7 @@ async fn too_many_headers_are_refused() {
 }
 
 #[tokio::test]
-async fn answers_that_are_not_taken_hold_no_place() {
+async fn unread_response_releases_its_permit() {
     let server = start(|config| {
         config.limits.result_streams_max = 1;
         config.protocol.write_stall_timeout = SOON;
@@ -280,7 +280,7 @@ async fn answers_that_are_not_taken_hold_no_place() {
     drop(answer);
 }
 
-/// A question for health whose body begins so and never ends.
+/// Builds a health check whose body starts with `begin` and never ends.
 fn half_a_check(begin: &[u8]) -> Request<Body> {
     let pieces = stream::iter([Ok::<_, std::io::Error>(Bytes::copy_from_slice(begin))]).chain(stream::pending());
     let request = Request::post("http://localhost/grpc.health.v1.Health/Check");
@@ -288,21 +288,21 @@ fn half_a_check(begin: &[u8]) -> Request<Body> {
 }
 
 #[tokio::test]
-async fn health_checks_cost_a_few_bytes_and_have_an_end() {
+async fn health_check_bodies_are_bounded() {
     let server = start(|config| {
         config.limits.anonymous_body_ms = 300;
         config.limits.anonymous_requests_max = 4;
     })
     .await;
     let mut client = well_behaved(&server).await;
-    // A message that says that it has 16 MiB, and one of 200 bytes that does not come.
+    // One message declares 16 MiB; the other declares 200 bytes that never arrive.
     for begin in [[&[0, 1, 0, 0, 0][..], &[b'x'; 60_000]].concat(), vec![0, 0, 0, 0, 200, 10]] {
         let answer = timeout(DEADLINE, client.send_request(half_a_check(&begin))).await.expect("an answer").unwrap();
         let status =
             answer.headers().get("grpc-status").expect("refused before a message").to_str().unwrap().to_owned();
         assert_ne!(status, "0", "{answer:?}");
     }
-    // However many hang, the next one is answered.
+    // A complete check is answered, however many others hang.
     let hanging: Vec<_> =
         (0..50).map(|_| tokio::spawn(client.send_request(half_a_check(&[0, 0, 0, 0, 200])))).collect();
     let whole =

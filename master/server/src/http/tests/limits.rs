@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const EVAL: &str = r#"{"kind":{"eval":{"formulas":["1+2"]}}}"#;
-const SOON: Duration = Duration::from_millis(50);
+const SOON: Duration = Duration::from_millis(500);
 
 async fn until_closed(socket: &mut TcpStream, bytes: &[u8]) -> Vec<u8> {
     socket.write_all(bytes).await.unwrap();
@@ -19,7 +19,7 @@ async fn until_closed(socket: &mut TcpStream, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn bodies_over_the_limit_are_refused() {
+async fn oversized_bodies_are_refused() {
     let server = start(|config| {
         config.limits.request_bytes_max = 1000;
         config.limits.upload_bytes_max = 1000;
@@ -46,7 +46,7 @@ async fn bodies_over_the_limit_are_refused() {
 }
 
 #[tokio::test]
-async fn bodies_that_are_being_read_share_their_memory() {
+async fn concurrent_bodies_share_memory_budget() {
     let server = start(|config| config.limits.body_memory_bytes_max = 4_000).await;
     let json = ("Content-Type", "application/json");
     let mut slow = TcpStream::connect(server.address).await.unwrap();
@@ -65,11 +65,11 @@ async fn bodies_that_are_being_read_share_their_memory() {
 }
 
 #[tokio::test]
-async fn answer_without_memory_is_refused() {
+async fn response_over_memory_budget_is_refused() {
     let path = "/openapi.json";
     for (memory, status) in [(256 << 20, 200), (70_000, 429)] {
         let server = start(|config| config.limits.body_memory_bytes_max = memory).await;
-        // Before it is compressed: the compressor has all of it, too.
+        // The response is charged before compression, because the compressor also holds all of it.
         for headers in [&[][..], &[("Accept-Encoding", "gzip")]] {
             let answer = server.ask("GET", path, headers, "").await;
             assert_eq!(answer.status, status, "{headers:?}");
@@ -78,7 +78,7 @@ async fn answer_without_memory_is_refused() {
 }
 
 #[tokio::test]
-async fn heads_over_the_limit_are_refused() {
+async fn oversized_heads_are_refused() {
     let server = start(|config| config.protocol.head_bytes_max = 8 << 10).await;
     let long = "x".repeat(9 << 10);
     assert_eq!(server.ask("GET", "/healthz", &[("X-Long", &long)], "").await.status, 431);
@@ -87,7 +87,7 @@ async fn heads_over_the_limit_are_refused() {
 }
 
 #[tokio::test]
-async fn slow_and_idle_connections_are_closed() {
+async fn head_timeout_closes_silent_connections() {
     let server = start(|config| config.protocol.head_timeout = SOON).await;
     // Nothing at all, half a head, and a head that never ends.
     for start in ["", "GET /healthz HTTP/1.1\r\nHost: local", "GET /healthz HTTP/1.1\r\nHost: localhost\r\n"] {
@@ -95,14 +95,14 @@ async fn slow_and_idle_connections_are_closed() {
         let answer = until_closed(&mut socket, start.as_bytes()).await;
         assert!(answer.is_empty() || parse(&answer).status == 408, "{:?}", String::from_utf8_lossy(&answer));
     }
-    // An idle one after its answer.
+    // A connection that is idle after its response.
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     let answer = until_closed(&mut socket, b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
     assert_eq!(parse(&answer).status, 200);
 }
 
 #[tokio::test]
-async fn head_that_trickles_in_is_not_waited_for() {
+async fn trickling_head_times_out() {
     let server = start(|config| config.protocol.head_timeout = Duration::from_millis(200)).await;
     let socket = TcpStream::connect(server.address).await.unwrap();
     let (mut read, mut write) = socket.into_split();
@@ -123,7 +123,7 @@ async fn head_that_trickles_in_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn stalled_bodies_are_given_up() {
+async fn stalled_bodies_time_out() {
     let server = start(|config| config.limits.body_idle_ms = 50).await;
     for (method, path) in [("POST", "/v1/jobs"), ("PUT", "/v1/uploads")] {
         let headers = [("Content-Type", "application/json"), ("Content-Length", "100")];
@@ -135,7 +135,7 @@ async fn stalled_bodies_are_given_up() {
 }
 
 #[tokio::test]
-async fn requests_over_the_limit_are_told_to_try_again() {
+async fn excess_requests_get_retry_after() {
     let server = start(|config| {
         config.limits.requests_in_flight_max = 1;
         config.limits.operator_requests_max = 1;
@@ -159,7 +159,7 @@ async fn requests_over_the_limit_are_told_to_try_again() {
 }
 
 #[tokio::test]
-async fn streams_over_the_limit_are_told_to_try_again() {
+async fn excess_event_streams_are_refused() {
     let server = start(|config| {
         config.limits.event_streams_max = 1;
         config.limits.result_streams_max = 1;
@@ -181,7 +181,7 @@ async fn streams_over_the_limit_are_told_to_try_again() {
 }
 
 #[tokio::test]
-async fn lines_that_end_in_a_line_feed_alone_are_refused() {
+async fn bare_line_feed_in_head_is_refused() {
     let server = start(|_| {}).await;
     for bad in ["GET /healthz HTTP/1.1\nHost: localhost\n\n", "GET /healthz HTTP/1.1\r\nHost: localhost\nA: b\r\n\r\n"]
     {

@@ -15,7 +15,7 @@ fn value(text: &str, series: &str) -> Option<f64> {
 }
 
 #[tokio::test]
-async fn both_forms_are_given_as_the_client_takes_them() {
+async fn metrics_format_follows_accept_header() {
     let server = start(|_| {}).await;
     let open = server.ask("GET", "/metrics", &[OPENMETRICS], "").await;
     assert_eq!(open.status, 200);
@@ -32,7 +32,7 @@ async fn both_forms_are_given_as_the_client_takes_them() {
 }
 
 #[tokio::test]
-async fn requests_are_counted_by_pattern_and_no_path_makes_a_line() {
+async fn requests_are_counted_by_route_pattern() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec()).await;
     assert_eq!(server.get(&format!("/v1/jobs/{job}")).await.status, 200);
@@ -51,7 +51,7 @@ async fn requests_are_counted_by_pattern_and_no_path_makes_a_line() {
     }
     exchange(server.address, &request("BREW", "/v1/jobs", &[], "")).await;
     let (after, text) = lines().await;
-    // New are 401 on the list, and the odd method there, which the method's own latencies come with.
+    // The only new series are the 401 on the job list, and the unknown method with its latency histogram.
     assert!(after < before + 50, "{before} and then {after} lines:\n{text}");
     let count = |route: &str, method: &str, status: u16| {
         value(&text, &format!("quipu_http_requests_total{{route=\"{route}\",method=\"{method}\",status=\"{status}\"}}"))
@@ -67,7 +67,7 @@ async fn requests_are_counted_by_pattern_and_no_path_makes_a_line() {
 }
 
 #[tokio::test]
-async fn evaluations_at_once_and_watchers_are_counted() {
+async fn metrics_count_activity_outside_jobs() {
     let server = start(|_| {}).await;
     for formula in ["1 + 2", "1 + 2", "1 / 0"] {
         let body = format!(r#"{{"formula":"{formula}"}}"#);
@@ -87,7 +87,7 @@ async fn evaluations_at_once_and_watchers_are_counted() {
 }
 
 #[tokio::test]
-async fn open_streams_are_counted_until_they_are_closed() {
+async fn open_streams_are_counted_until_closed() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec()).await;
     let streams = async || value(server.get("/metrics").await.text(), "quipu_http_event_streams");
@@ -97,7 +97,7 @@ async fn open_streams_are_counted_until_they_are_closed() {
     socket.read_exact(&mut [0; 16]).await.unwrap();
     assert_eq!(streams().await, Some(1.0));
     drop(socket);
-    // The server notices when it writes to it.
+    // The server notices the closed socket only when it writes an event.
     let closed = timeout(DEADLINE, async {
         let mut priority = 0;
         while streams().await != Some(0.0) {
@@ -109,13 +109,13 @@ async fn open_streams_are_counted_until_they_are_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn profiles_come_one_at_a_time_and_within_bounds() {
+async fn invalid_or_concurrent_profile_is_refused() {
     let server = start(|_| {}).await;
     for bad in ["seconds=0", "seconds=100000", "frequency=5000", "nothing=1"] {
         let answer = server.get(&format!("/debug/pprof/profile?{bad}")).await;
         assert_eq!((answer.status, answer.problem().as_str()), (400, "bad_query"), "{bad}");
     }
-    // Both are there long before the first one is done.
+    // Both requests arrive long before the first one finishes.
     let path = "/debug/pprof/profile?seconds=2";
     let (one, other) = tokio::join!(server.get(path), server.get(path));
     let (made, refused) = if one.status == 200 { (one, other) } else { (other, one) };
@@ -125,7 +125,7 @@ async fn profiles_come_one_at_a_time_and_within_bounds() {
 }
 
 #[tokio::test]
-async fn heap_and_threads_are_json() {
+async fn debug_reports_are_json() {
     let server = start(|_| {}).await;
     let heap = server.get("/debug/pprof/heap").await.json();
     assert_eq!(heap["version"], 1);

@@ -45,7 +45,7 @@ async fn start_on(log: JobLog, configure: impl FnOnce(&mut HttpConfig)) -> Serve
     let master = TestMaster::start_with(log, Arc::clone(&config.eval)).await;
     let (stop, stopped) = oneshot::channel();
     let shutdown = async {
-        // Dropped is told, too.
+        // Dropping the sender also stops the server.
         let _ = stopped.await;
     };
     let (address, task) = serve(config, master.spy.clone(), shutdown).await.unwrap();

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// A master with a store on the disk and no worker, behind HTTP.
+/// Starts a master with an on-disk store and no worker, behind HTTP.
 async fn start(folder: &std::path::Path) -> (SocketAddr, LocalMaster) {
     let limits =
         LimitsConfig { rows_max: u64::MAX, tokens_max: 10_000, jobs_pending_max: 100_000, ..Default::default() };
@@ -40,8 +40,8 @@ async fn start(folder: &std::path::Path) -> (SocketAddr, LocalMaster) {
     (address, master)
 }
 
-/// Bodies that are taken. Each number of a schema stands in one of them at least, beside others with which its least and
-/// its greatest value make sense.
+/// Returns valid request bodies. Each integer of the schemas occurs in at least one, in a context that allows its
+/// minimum and its maximum.
 fn bodies() -> Vec<(&'static str, Value)> {
     let job = |kind: Value| json!({ "kind": kind });
     let eval = job(json!({ "eval": { "formulas": ["1"] } }));
@@ -63,7 +63,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
     let shared = json!({ "path": file, "version": { "bytes": 1, "modified_us": 1 } });
     let map = job(json!({ "map": { "formula": "a", "name": "y", "schema": table, "input": { "shared": shared } } }));
     let of_part = |place: Value| {
-        // No such object is allowed, which is no judgement on a number.
+        // This object is not allowed, but that refusal is unrelated to the numbers.
         let object = json!({ "object": { "url": "s3://lake/a", "bytes": 1, "etag": "1" } });
         let parts = json!([{ "name": "a", "place": place }, { "name": "b", "place": object }]);
         let input = json!({ "dataset": { "parts": parts, "upload": "d" } });
@@ -80,7 +80,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
             "bindings",
             json!([["k", { "int": 1 }]]),
         ),
-        // The axis goes up, and down.
+        // One ascending and one descending axis.
         axis(json!({ "int_range": { "start": 0, "stop": 10, "step": i64::MAX } })),
         axis(json!({ "int_range": { "start": 10, "stop": 0, "step": i64::MIN } })),
         with(
@@ -108,7 +108,7 @@ fn bodies() -> Vec<(&'static str, Value)> {
     ];
     let mut bodies: Vec<(&str, Value)> = jobs.iter().map(|job| ("/v1/jobs", job.clone())).collect();
     bodies.extend(jobs.into_iter().map(|mut job| {
-        // A recurring job waits for nothing but its time.
+        // A scheduled job may have neither dependencies nor a start time.
         if let Some(queue) = job.get_mut("queue").and_then(Value::as_object_mut) {
             queue.retain(|name, _| name != "after" && name != "not_before_ms");
         }
@@ -136,11 +136,11 @@ fn bodies() -> Vec<(&'static str, Value)> {
     bodies
 }
 
-/// A whole number within a body, and what its schema says of it.
+/// An integer within a body, with its schema.
 struct Number<'a> {
-    /// Where the schema is.
+    /// The JSON pointer of the schema in the document.
     schema: String,
-    /// Where the number is.
+    /// The JSON pointer of the integer in the body.
     pointer: String,
     bounds: &'a Map<String, Value>,
 }
@@ -155,7 +155,7 @@ impl Document {
         }
     }
 
-    /// Schemas of which a value fits one, if there are such.
+    /// Returns the alternatives (`oneOf`, `anyOf`) of a schema.
     fn forms<'a>(&'a self, schema: &'a Value, at: &str) -> Vec<(&'a Value, String)> {
         let of = |member: &str| {
             let forms = schema[member].as_array().into_iter().flatten().enumerate();
@@ -164,7 +164,7 @@ impl Document {
         [of("oneOf"), of("anyOf")].concat()
     }
 
-    /// Whether a value is of a schema's type, as far as it takes to tell forms apart.
+    /// Returns whether a value matches a schema, checked just far enough to distinguish alternatives.
     fn fits(&self, schema: &Value, value: &Value) -> bool {
         let forms = self.forms(schema, "");
         if !forms.is_empty() {
@@ -230,7 +230,7 @@ impl Document {
         }
     }
 
-    /// The places of all schemas of whole numbers that a schema leads to.
+    /// Collects the pointers of all integer schemas that are reachable from `schema`.
     fn schemas(&self, schema: &Value, at: &str, seen: &mut BTreeSet<String>, integers: &mut BTreeSet<String>) {
         let (schema, at) = self.resolve(schema, at);
         if !seen.insert(at.clone()) {
@@ -263,7 +263,7 @@ fn bound(bounds: &Map<String, Value>, name: &str) -> Option<i128> {
     Some(bound.as_i64().map(i128::from).or_else(|| bound.as_u64().map(i128::from)).expect("a whole number"))
 }
 
-/// A body with another number in one place; a number of JSON has any length.
+/// Returns `body` with `number` at `pointer`. The result is text, because the number may exceed 64 bits.
 fn body_with(body: &Value, pointer: &str, number: i128) -> String {
     let mut body = body.clone();
     *body.pointer_mut(pointer).unwrap() = "NUMBER".into();
@@ -271,7 +271,7 @@ fn body_with(body: &Value, pointer: &str, number: i128) -> String {
 }
 
 #[tokio::test]
-async fn numbers_are_taken_as_far_as_the_document_says() {
+async fn body_integers_match_documented_bounds() {
     let folder = tempfile::tempdir().unwrap();
     let (address, master) = start(folder.path()).await;
     let begun = Instant::now();
@@ -291,12 +291,12 @@ async fn numbers_are_taken_as_far_as_the_document_says() {
     }
     let ask = async |path: &str, body: &str| {
         let answer = exchange(address, &request("POST", path, &[("Content-Type", "application/json")], body)).await;
-        // Another limit, or a job that is not there, is no judgement on a number.
+        // Only these statuses refuse a number. Other limits and missing jobs do not count.
         let taken = !matches!(answer.status, 400 | 422);
         assert!(answer.status < 500 && answer.status != 429, "{path} {body}: {answer:?}");
         (taken, answer)
     };
-    // What was taken at least once, by the schema and the end of its range.
+    // The bounds that were accepted at least once, by schema and value.
     let (mut taken_ends, mut ends) = (BTreeSet::new(), BTreeMap::new());
     for (path, body) in bodies() {
         let (schema, at) = schema_of(path);
@@ -307,7 +307,7 @@ async fn numbers_are_taken_as_far_as_the_document_says() {
         for Number { schema, pointer, bounds } in numbers {
             integers.remove(&schema);
             let range = (bound(bounds, "minimum"), bound(bounds, "maximum"));
-            // A plain value of JSON is an int or a float, whatever its length.
+            // A plain JSON value has no bounds: it becomes an int or a float, whatever its size.
             let (inside, outside) = match range {
                 (Some(min), Some(max)) => ([min, max], vec![min - 1, max + 1]),
                 (None, None) => ([-(1 << 100), 1 << 100], vec![]),
@@ -336,7 +336,7 @@ async fn numbers_are_taken_as_far_as_the_document_says() {
 }
 
 #[tokio::test]
-async fn numbers_of_queries_and_paths_are_taken_as_far_as_the_document_says() {
+async fn url_integers_match_documented_bounds() {
     let server = super::start(|_| {}).await;
     server.master.add_cancelled(&quipu_test_master::eval_spec()).await;
     let document = Document(server.get("/openapi.json").await.json());
@@ -345,17 +345,21 @@ async fn numbers_of_queries_and_paths_are_taken_as_far_as_the_document_says() {
         for (method, operation) in item.as_object().unwrap() {
             for parameter in operation["parameters"].as_array().into_iter().flatten() {
                 let (schema, _) = document.resolve(&parameter["schema"], "");
-                let Some(bounds) = schema.as_object().filter(|_| is_integer(schema)) else { continue };
+                if !is_integer(schema) {
+                    continue;
+                }
+                let bounds = schema.as_object().unwrap();
                 let (min, max) = (bound(bounds, "minimum").unwrap(), bound(bounds, "maximum").unwrap());
                 for (number, inside) in [(min - 1, false), (min, true), (max, true), (max + 1, false)] {
-                    // To be let in there takes a second, or a minute.
+                    // An accepted profile would take from a second to minutes.
                     if inside && path.ends_with("/profile") {
                         continue;
                     }
                     let name = parameter["name"].as_str().unwrap();
-                    let (id, query) = match parameter["in"] == "path" {
-                        true => (number.to_string(), String::new()),
-                        false => ("1".to_owned(), format!("?{name}={number}")),
+                    let (id, query) = if parameter["in"] == "path" {
+                        (number.to_string(), String::new())
+                    } else {
+                        ("1".to_owned(), format!("?{name}={number}"))
                     };
                     let segments: Vec<String> = path
                         .split('/')

@@ -21,10 +21,11 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-/// The configuration that docs/CLUSTER.md#reverse-proxies is about.
+/// The configuration that docs/CLUSTER.md#reverse-proxies describes.
 pub(super) const SITE: &str = include_str!("../../../../../deploy/proxy/nginx.conf");
 
-/// Buffering is on unless an answer or the site says otherwise. One process, so that none is left behind.
+/// The main configuration. Buffering is on unless a response or the site disables it. nginx runs as a single process,
+/// so that none is left behind.
 const CONFIG: &str = "
 daemon off;
 master_process off;
@@ -53,7 +54,7 @@ fn write_config(folder: &Path, site: &str) {
     std::fs::write(folder.join("nginx.conf"), text).unwrap();
 }
 
-/// An nginx with this site, in which `LISTEN` stands for its own address; none where nginx is missing.
+/// Starts nginx with this site, in which `LISTEN` stands for its address. Returns `None` if nginx is not installed.
 pub(super) async fn proxy(site: &str) -> Option<Proxy> {
     let nginx =
         ["/usr/sbin/nginx", "/usr/bin/nginx", "/usr/local/sbin/nginx"].into_iter().find(|p| Path::new(p).exists());
@@ -86,14 +87,14 @@ pub(super) async fn proxy(site: &str) -> Option<Proxy> {
     panic!("nginx does not start");
 }
 
-/// As somebody writes it who has not heard of streams.
+/// Returns a naive site configuration, with no settings for streaming.
 fn plain_site(server: &Server) -> String {
     format!("server {{ listen LISTEN; location / {{ proxy_pass http://{}; }} }}", server.address)
 }
 
 #[tokio::test]
-async fn streams_arrive_piece_by_piece_through_a_proxy_that_buffers() {
-    // HTTP/1.0 is what such a site speaks to the master, and results need a version with chunks.
+async fn buffering_proxy_does_not_delay_streams() {
+    // A naive site speaks HTTP/1.0 to the master, but results need chunked encoding.
     let server = start(|_| {}).await;
     let site = plain_site(&server).replace("proxy_pass", "proxy_http_version 1.1; proxy_pass");
     let Some(proxy) = proxy(&site).await else { return };
@@ -113,14 +114,14 @@ async fn streams_arrive_piece_by_piece_through_a_proxy_that_buffers() {
     read_until(&mut socket, "first").await;
 }
 
-/// Every path in an attribute, those apart that are what somebody has written.
+/// Returns every path in an attribute, except in `value` attributes, which hold user input.
 fn links(markup: &str) -> Vec<&str> {
     let places = markup.match_indices("=\"/").filter(|(at, _)| !markup[..*at].ends_with(" value"));
     places.map(|(at, _)| markup[at + 2..].split('"').next().unwrap()).collect()
 }
 
 #[tokio::test]
-async fn all_that_leads_back_keeps_to_the_base_path() {
+async fn all_links_stay_under_base_path() {
     let server = start(|config| config.base_path = "/quipu".into()).await;
     server.master.add_succeeded(&eval_spec()).await;
     for path in ["/", "/jobs", "/jobs/1", "/nodes/worker-1", "/try", "/ui/jobs/1/results", "/login", "/docs"] {
@@ -134,7 +135,7 @@ async fn all_that_leads_back_keeps_to_the_base_path() {
     }
     let unknown = server.ask("GET", "/quipu/jobs", &[("NoToken", ""), ("Accept", "text/html")], "").await;
     assert_eq!((unknown.status, links(unknown.text())), (401, vec!["/quipu/login"]));
-    // Without the path, too: a proxy may have taken it off.
+    // Requests without the prefix work too, since a proxy may strip it.
     let made = server.submit(&serde_json::to_string(&eval_spec()).unwrap()).await;
     assert_eq!((made.status, made.header("location")), (202, Some("/quipu/v1/jobs/2")));
     let document = server.get("/quipu/openapi.json").await.json();
@@ -144,7 +145,7 @@ async fn all_that_leads_back_keeps_to_the_base_path() {
 }
 
 #[tokio::test]
-async fn a_path_of_the_master_is_refused_as_base_path() {
+async fn conflicting_base_path_fails_startup() {
     let mut config = super::HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|_| true));
     config.base_path = "/v1".into();
     let refused = super::serve(config, TestMaster::start().await.spy, std::future::pending()).await.unwrap_err();
@@ -152,7 +153,7 @@ async fn a_path_of_the_master_is_refused_as_base_path() {
 }
 
 #[tokio::test]
-async fn an_origin_that_does_not_fit_names_the_remedy() {
+async fn forwarded_origin_needs_trusted_proxy() {
     let server = start(|config| config.allowed_hosts = vec!["example.com".into()]).await;
     let origin = ("Origin", "https://example.com");
     let refused = server.ask("GET", "/v1/version", &[origin, ("X-Forwarded-Host", "example.com")], "").await;
@@ -165,7 +166,7 @@ async fn an_origin_that_does_not_fit_names_the_remedy() {
     .await;
     for (host, forwarded, status) in [
         ("localhost", "example.com", 200),
-        // The page of another site that leads its own name here.
+        // DNS rebinding: another site's page resolves its own name to this address.
         ("evil.example", "example.com", 403),
         ("localhost", "evil.example", 403),
     ] {
@@ -187,7 +188,7 @@ async fn browser(proxy: &Proxy, authority: &rcgen::Certificate) -> TlsStream<Tcp
 }
 
 #[tokio::test]
-async fn a_browser_works_through_the_documented_proxy() {
+async fn browser_works_through_documented_proxy() {
     // Another test of this process may have chosen the provider.
     let _ = tokio_rustls::rustls::crypto::aws_lc_rs::default_provider().install_default();
     let folder = tempfile::tempdir().unwrap();

@@ -8,7 +8,7 @@ use quipu_spec::job::Dependency;
 use quipu_test_master::{JobLog, error, eval_spec};
 
 #[tokio::test]
-async fn lists_are_filtered_and_turned_round() {
+async fn job_list_honours_query_parameters() {
     let server = start_on(JobLog::Disk, |_| {}).await;
     let master = &server.master;
     let mut specs = [0, 1, 2, 3, 4, 5].map(|i| {
@@ -55,7 +55,7 @@ async fn lists_are_filtered_and_turned_round() {
 }
 
 #[tokio::test]
-async fn retried_jobs_are_new_ones() {
+async fn retry_creates_one_new_job() {
     let server = start(|_| {}).await;
     server.master.add_failed(&eval_spec(), Code::RowFailed).await;
     let headers = [("Idempotency-Key", "again")];
@@ -69,7 +69,7 @@ async fn retried_jobs_are_new_ones() {
 }
 
 #[tokio::test]
-async fn jobs_are_explained_and_forgotten() {
+async fn finished_job_is_explained_then_deleted() {
     let server = start(|_| {}).await;
     server.master.add_succeeded(&eval_spec()).await;
     let lines = server.get("/v1/jobs/1/explain").await.json();
@@ -80,7 +80,7 @@ async fn jobs_are_explained_and_forgotten() {
 }
 
 #[tokio::test]
-async fn schedules_live_and_go() {
+async fn schedule_endpoints_cover_lifecycle() {
     let server = start_on(JobLog::Disk, |_| {}).await;
     let json = [("Content-Type", "application/json")];
     let body = r#"{"cron":"0 0 29 2 *","job":{"kind":{"eval":{"formulas":["1"]}}}}"#;
@@ -111,7 +111,7 @@ async fn schedules_live_and_go() {
 }
 
 #[tokio::test]
-async fn readiness_tells_why_it_is_red() {
+async fn readiness_failure_gives_reason() {
     let server = start(|_| {}).await;
     assert_eq!(server.get("/readyz").await.status, 200);
     server.master.spy.set_unready(Some(error(ErrorKind::Internal, "disk_full")));
@@ -124,7 +124,7 @@ async fn readiness_tells_why_it_is_red() {
 }
 
 #[tokio::test]
-async fn one_client_does_not_take_every_place() {
+async fn requests_are_limited_per_client() {
     let server = start(|config| {
         config.limits.requests_per_client_max = 2;
         config.limits.operator_requests_max = 0;

@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Long enough for a loaded machine; a test that waits for it fails.
+/// A timeout that is long enough for a loaded machine. A test that reaches it fails.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 pub const TOKEN: &str = "s3cret-token";
 
@@ -16,7 +16,7 @@ pub struct Answer {
     pub status: u16,
     head: String,
     pub body: Vec<u8>,
-    /// Whether the body ended as it said it would.
+    /// Whether the body had its declared length, or its final chunk.
     pub complete: bool,
 }
 
@@ -37,7 +37,7 @@ impl Answer {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {:?}", self.text()))
     }
 
-    /// The `code` of a problem, after checking that it is a whole one.
+    /// Returns the `code` of a problem document, after checking that the document is well-formed.
     pub fn problem(&self) -> String {
         assert_eq!(self.header("content-type"), Some("application/problem+json"), "{}", self.head);
         let json = self.json();
@@ -50,7 +50,7 @@ impl Answer {
     }
 }
 
-/// A request with a fitting Host, and with the token unless a header `NoToken` is there.
+/// Builds a request with a valid `Host`, and with the token unless `headers` has `NoToken`.
 pub fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> String {
     let mut text = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     let mut add = |name: &str, value: &str| text.push_str(&format!("{name}: {value}\r\n"));
@@ -69,14 +69,14 @@ pub fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -
     text + "\r\n" + body
 }
 
-/// Sends, and reads until the server closes.
+/// Sends a request, and reads until the server closes the connection.
 pub async fn exchange(address: SocketAddr, request: &str) -> Answer {
     let mut socket = TcpStream::connect(address).await.unwrap();
     socket.write_all(request.as_bytes()).await.unwrap();
     read_answer(&mut socket).await
 }
 
-/// What comes up to this text, and perhaps more.
+/// Reads until `text` has arrived. Returns everything that was read, which may go beyond it.
 pub async fn read_until(socket: &mut (impl AsyncRead + Unpin), text: &str) -> String {
     let mut bytes = Vec::new();
     while !String::from_utf8_lossy(&bytes).contains(text) {
@@ -88,7 +88,7 @@ pub async fn read_until(socket: &mut (impl AsyncRead + Unpin), text: &str) -> St
 
 pub async fn read_answer(socket: &mut TcpStream) -> Answer {
     let mut bytes = Vec::new();
-    // A reset ends the answer as a close does; what came before it counts.
+    // A reset ends the response as a close does; the bytes before it are kept.
     let _ = timeout(DEADLINE, socket.read_to_end(&mut bytes)).await.expect("the server closes");
     parse(&bytes)
 }

@@ -18,13 +18,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use uuid::Uuid;
 
-/// A master, and who leads as far as it knows.
+/// A master, and the sender that sets its view of the leadership.
 struct Master {
     server: Server,
     lead: watch::Sender<Lead>,
@@ -54,7 +54,7 @@ fn at(http: SocketAddr) -> Lead {
     Lead::Elsewhere(Leader { node_id: NodeId::try_from("elsewhere".to_owned()).unwrap(), http, rpc: None })
 }
 
-/// A leader, and a master that follows it.
+/// Starts a leader and a follower.
 async fn pair(at_leader: impl FnOnce(&mut HttpConfig), at_follower: impl FnOnce(&mut HttpConfig)) -> (Master, Master) {
     let secret = ClusterSecret::generate().unwrap();
     let leader = Master::start(&secret, Lead::Here { term: 1 }, at_leader).await;
@@ -73,7 +73,7 @@ fn spec() -> String {
 }
 
 #[tokio::test]
-async fn any_master_answers_for_the_one_that_leads() {
+async fn follower_relays_requests_to_leader() {
     let (leader, follower) = pair(|_| {}, |_| {}).await;
     let json = [("Content-Type", "application/json"), ("Idempotency-Key", "k1")];
     let made = follower.server.ask("POST", "/v1/jobs", &json, &spec()).await;
@@ -96,7 +96,7 @@ async fn any_master_answers_for_the_one_that_leads() {
 }
 
 #[tokio::test]
-async fn streams_come_piece_by_piece_and_end_with_their_client() {
+async fn streams_are_relayed_until_client_leaves() {
     let (leader, follower) = pair(|_| {}, |_| {}).await;
     let job = leader.server.master.add_running(&eval_spec_with_rows(2)).await;
     let mut events = open(&follower.server, "/v1/jobs/1/events").await;
@@ -117,7 +117,7 @@ async fn streams_come_piece_by_piece_and_end_with_their_client() {
 }
 
 #[tokio::test]
-async fn calls_of_grpc_are_passed_on_with_their_trailers() {
+async fn grpc_calls_are_relayed_with_trailers() {
     let (leader, follower) = pair(|_| {}, |_| {}).await;
     let mut client = QuipuClient::connect(format!("http://{}", follower.server.address)).await.unwrap();
     fn ours<T>(message: T) -> tonic::Request<T> {
@@ -144,7 +144,7 @@ async fn calls_of_grpc_are_passed_on_with_their_trailers() {
 }
 
 #[tokio::test]
-async fn without_a_leader_a_master_says_so_and_answers_what_it_can() {
+async fn leaderless_master_serves_only_local_routes() {
     let (_leader, follower) = pair(|_| {}, |_| {}).await;
     assert_eq!(follower.server.get("/readyz").await.status, 200);
     follower.lead.send_replace(Lead::Unknown);
@@ -168,7 +168,7 @@ async fn without_a_leader_a_master_says_so_and_answers_what_it_can() {
 }
 
 #[tokio::test]
-async fn who_takes_a_stale_answer_is_told_how_far_it_is() {
+async fn stale_read_reports_applied_index() {
     let store = Arc::new(Opened::in_memory().start(Arc::new(|_| {})).unwrap());
     store
         .decide(vec![Command::Submit(Box::new(new_job(None))), Command::Submit(Box::new(new_job(None)))])
@@ -181,14 +181,14 @@ async fn who_takes_a_stale_answer_is_told_how_far_it_is() {
     assert_eq!((count(&live), live.header("quipu-applied")), (1, None));
     let stale = follower.server.get("/v1/jobs?stale=1&limit=5").await;
     assert_eq!((count(&stale), stale.header("quipu-applied")), (0, Some("2")));
-    // The leader and a master alone take it, too.
+    // The leader and a standalone master accept `stale=1` too.
     assert_eq!(count(&leader.server.get("/v1/jobs?stale=1").await), 1);
     assert_eq!(start(|_| {}).await.get("/v1/jobs?stale=1").await.status, 200);
     assert_eq!(follower.server.get("/v1/jobs?stale=yes").await.problem(), "bad_query");
 }
 
 #[tokio::test]
-async fn the_leader_knows_who_asks_and_believes_nobody_else() {
+async fn leader_audits_real_client_address() {
     let folder = tempfile::tempdir().unwrap();
     let logs = ["leader", "follower"].map(|name| folder.path().join(name));
     let [at_leader, at_follower] = logs.each_ref().map(|path| AuditLog::open(path, 1 << 20).unwrap());
@@ -215,22 +215,23 @@ async fn the_leader_knows_who_asks_and_believes_nobody_else() {
 }
 
 #[tokio::test]
-async fn masters_that_point_at_each_other_end_it() {
+async fn relay_loop_fails_with_no_leader() {
     let secret = ClusterSecret::generate().unwrap();
     let one = Master::start(&secret, Lead::Unknown, |_| {}).await;
     let other = Master::start(&secret, at(one.server.address), |_| {}).await;
     one.lead.send_replace(at(other.server.address));
     assert_eq!(one.server.get("/v1/jobs").await.problem(), "no_leader");
-    // One that is sent to itself, and one that is sent to nobody.
+    // The supposed leader is the master itself, and then an address without a listener.
     one.lead.send_replace(at(one.server.address));
     assert_eq!(one.server.get("/v1/jobs").await.problem(), "no_leader");
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    one.lead.send_replace(at(nobody));
+    let closed = TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    one.lead.send_replace(at(closed.local_addr().unwrap()));
     assert_eq!(one.server.submit(&spec()).await.problem(), "no_leader");
 }
 
 #[tokio::test]
-async fn what_a_deposed_leader_was_asked_breaks_off() {
+async fn leadership_loss_aborts_open_requests() {
     let (leader, follower) = pair(|_| {}, |_| {}).await;
     leader.server.master.add_running(&eval_spec()).await;
     let mut streams = Vec::new();
@@ -251,7 +252,7 @@ async fn what_a_deposed_leader_was_asked_breaks_off() {
     for master in [&leader, &follower] {
         master.lead.send_replace(Lead::Unknown);
     }
-    // It may be done, or not.
+    // The submission may or may not have taken effect.
     let undecided = timeout(DEADLINE, submission).await.unwrap().unwrap();
     assert_eq!((undecided.status, undecided.problem().as_str()), (503, "undecided"));
     for (mut socket, mut bytes) in streams {
@@ -261,7 +262,7 @@ async fn what_a_deposed_leader_was_asked_breaks_off() {
 }
 
 #[tokio::test]
-async fn a_token_that_only_the_leader_knows_is_good_at_once() {
+async fn token_known_only_to_leader_is_accepted() {
     let (_leader, follower) =
         pair(|config| config.tokens = Arc::new(|token| token == TOKEN || token == "newer"), |_| {}).await;
     let ask = async |token: &str, method: &str, path: &str, body: &str| {
@@ -277,7 +278,7 @@ async fn a_token_that_only_the_leader_knows_is_good_at_once() {
 }
 
 #[tokio::test]
-async fn no_more_is_passed_on_than_may_be() {
+async fn concurrent_relays_are_limited() {
     let (leader, follower) = pair(|_| {}, |config| config.limits.passed_on_max = 1).await;
     leader.server.master.add_running(&eval_spec()).await;
     let mut events = open(&follower.server, "/v1/jobs/1/events").await;

@@ -62,7 +62,7 @@ async fn every_route_answers() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_a_problem() {
+async fn invalid_requests_return_problem_documents() {
     let server = start(|_| {}).await;
     server.master.add_running(&eval_spec()).await;
     for (method, path, status, code) in [
@@ -137,7 +137,7 @@ async fn what_is_not_there_is_a_problem() {
 }
 
 #[tokio::test]
-async fn backup_needs_a_data_directory() {
+async fn backup_needs_data_directory() {
     let admission = Admission::new(&Default::default(), &Default::default(), SharedFolders::Any);
     let (_master, service) = LocalMaster::start(LocalMasterArgs::in_memory(admission)).await.unwrap();
     let config = HttpConfig::new("127.0.0.1:0".parse().unwrap(), Arc::new(|token| token == TOKEN));
@@ -178,7 +178,7 @@ async fn every_kind_of_error_has_its_status() {
 }
 
 #[tokio::test]
-async fn submit_answers_the_job_and_its_place() {
+async fn submit_returns_job_with_location() {
     let server = start(|_| {}).await;
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let headers =
@@ -224,7 +224,7 @@ async fn jobs_come_in_pages() {
 }
 
 #[tokio::test]
-async fn body_errors_name_line_column_and_field() {
+async fn body_errors_name_their_position() {
     let server = start(|_| {}).await;
     for (body, code, parts) in [
         ("{\"kind\":\n {\"eval\"", "bad_json", vec!["line 2", "column"]),
@@ -250,7 +250,7 @@ async fn body_errors_name_line_column_and_field() {
 }
 
 #[tokio::test]
-async fn other_media_types_and_bad_keys_are_refused() {
+async fn invalid_submit_headers_are_refused() {
     let server = start(|_| {}).await;
     for media_type in ["text/plain", "application/x-www-form-urlencoded", "application/jsonp"] {
         let answer = server.ask("POST", "/v1/jobs", &[("Content-Type", media_type)], EVAL).await;
@@ -271,7 +271,7 @@ async fn other_media_types_and_bad_keys_are_refused() {
 }
 
 #[tokio::test]
-async fn everything_but_the_probes_needs_the_token() {
+async fn only_probes_work_without_token() {
     let server = start(|_| {}).await;
     let good = format!("bearer  {TOKEN}");
     assert_eq!(server.ask("GET", "/v1/version", &[("Authorization", &good)], "").await.status, 200);
@@ -315,7 +315,7 @@ async fn everything_but_the_probes_needs_the_token() {
 }
 
 #[tokio::test]
-async fn hosts_and_origins_of_other_sites_are_refused() {
+async fn foreign_host_or_origin_is_refused() {
     let server = start(|config| config.allowed_hosts = vec!["quipu.example".into()]).await;
     let own = server.address.to_string();
     for (headers, status, code) in [
@@ -344,13 +344,13 @@ async fn hosts_and_origins_of_other_sites_are_refused() {
     }
     let nameless = exchange(server.address, "GET /healthz HTTP/1.1\r\nConnection: close\r\n\r\n").await;
     assert_eq!((nameless.status, nameless.problem().as_str()), (400, "bad_host"));
-    // An absolute request line counts before the header.
+    // An absolute URL in the request line overrides the `Host` header.
     let absolute = "GET http://evil.example/healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     assert_eq!(exchange(server.address, absolute).await.problem(), "host_not_allowed");
 }
 
 #[tokio::test]
-async fn readiness_is_the_masters() {
+async fn readyz_follows_ready_probe() {
     let ready = Arc::new(AtomicBool::new(false));
     let probe = ready.clone();
     let server = start(|config| config.ready = Arc::new(move || probe.load(Ordering::Relaxed))).await;
@@ -362,7 +362,7 @@ async fn readiness_is_the_masters() {
 }
 
 #[tokio::test]
-async fn accepted_job_is_answered_so_whatever_becomes_of_it_then() {
+async fn submit_succeeds_despite_later_read_error() {
     let server = start(|_| {}).await;
     server.master.spy.set_job_error(Some(error(ErrorKind::Internal, "unreadable")));
     let answer = server.submit(EVAL).await;
@@ -372,7 +372,7 @@ async fn accepted_job_is_answered_so_whatever_becomes_of_it_then() {
 }
 
 #[tokio::test]
-async fn panic_costs_its_own_request_only() {
+async fn panic_fails_only_its_request() {
     let server = start(|_| {}).await;
     server.master.spy.panic_once();
     let answer = server.submit(EVAL).await;
@@ -392,7 +392,7 @@ async fn plain_http_stays_on_loopback() {
 }
 
 #[tokio::test]
-async fn taken_address_is_named() {
+async fn bind_error_names_address() {
     let server = start(|_| {}).await;
     let config = HttpConfig::new(server.address, Arc::new(|_| true));
     let refused = serve(config, server.master.spy.clone(), std::future::pending()).await.unwrap_err().to_string();
@@ -400,7 +400,7 @@ async fn taken_address_is_named() {
 }
 
 #[tokio::test]
-async fn shutdown_lets_requests_finish_and_ends_streams() {
+async fn shutdown_drains_requests_but_ends_streams() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec()).await;
     server.master.spy.hold_submissions(true);

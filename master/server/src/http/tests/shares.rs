@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-/// A connection from another address than the one that clients of tests have.
+/// Connects from a different address than the other test clients use.
 async fn from_elsewhere(server: &Server) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(SocketAddr::from((Ipv4Addr::new(127, 0, 0, 2), 0))).unwrap();
@@ -38,7 +38,7 @@ async fn open(mut socket: TcpStream, token: &str, path: &str) -> TcpStream {
 
 async fn is_closed(socket: &mut TcpStream) {
     let mut rest = Vec::new();
-    // A reset is an end too.
+    // A reset also counts as closing.
     let _ = timeout(DEADLINE, socket.read_to_end(&mut rest)).await.expect("the server ends it");
 }
 
@@ -52,21 +52,21 @@ fn two_tenants() -> Arc<TokenTable> {
 }
 
 #[tokio::test]
-async fn connections_of_one_address_keep_nobody_out() {
+async fn one_address_cannot_exhaust_connections() {
     let server = start(|config| config.limits.connections_max = 8).await;
     let mut held = Vec::new();
     for _ in 0..50 {
         let mut socket = from_elsewhere(&server).await;
         socket.write_all(b"GET /v1/jobs HTTP/1.1\r\nHost: local").await.unwrap();
         held.push(socket);
-        // Kept open between two requests: the others' are older, but they are more.
+        // The other address holds more connections, so one of its own is evicted for this request.
         assert_eq!(server.get("/v1/jobs").await.status, 200);
     }
     is_closed(&mut held[0]).await;
 }
 
 #[tokio::test]
-async fn connections_in_use_are_not_taken_and_operators_get_in_beyond_them() {
+async fn only_operators_exceed_connection_limit() {
     let server = start(|config| {
         config.limits.connections_max = 2;
         config.token_table = tokens(vec![record("qp_r", AccessRole::Read, None)]);
@@ -91,7 +91,7 @@ async fn connections_in_use_are_not_taken_and_operators_get_in_beyond_them() {
 }
 
 #[tokio::test]
-async fn streams_of_one_tenant_leave_others_their_part() {
+async fn tenants_get_fair_shares_of_streams() {
     let server = start(|config| {
         config.limits.event_streams_max = 4;
         config.limits.watchers_max = 4;
@@ -119,10 +119,10 @@ async fn streams_of_one_tenant_leave_others_their_part() {
         is_closed(&mut many[1]).await;
         let third = server.ask("GET", path_b, &[("Authorization", "Bearer qp_b")], "").await;
         assert_eq!(third.status, 429, "two and two");
-        // An operator has a place whatever others hold.
+        // An operator gets a permit regardless of what others hold.
         let _operator = open(connect().await, TOKEN, path_b).await;
     }
-    // Results have places of their own.
+    // Result streams have separate permits.
     server.master.succeed(JobId(2)).await;
     let results = server.ask("GET", "/v1/jobs/2/results", &[("Authorization", "Bearer qp_b")], "").await;
     assert_eq!(results.status, 200);
@@ -148,7 +148,7 @@ async fn streams_end_with_their_token() {
 }
 
 #[tokio::test]
-async fn strangers_with_half_a_body_keep_nobody_from_logging_in() {
+async fn stalled_anonymous_bodies_do_not_block_login() {
     let server = start(|config| {
         config.limits.anonymous_requests_max = 2;
         config.limits.requests_in_flight_max = 1;
@@ -170,7 +170,7 @@ async fn strangers_with_half_a_body_keep_nobody_from_logging_in() {
 }
 
 #[tokio::test]
-async fn bodies_without_a_token_are_small_and_have_an_end() {
+async fn anonymous_bodies_are_bounded() {
     let server = start(|config| config.limits.anonymous_body_ms = 200).await;
     let form = [("Content-Type", "application/x-www-form-urlencoded"), ("NoToken", "")];
     let large = server.ask("POST", "/login", &form, &format!("token={}", "x".repeat(600))).await;
@@ -179,7 +179,7 @@ async fn bodies_without_a_token_are_small_and_have_an_end() {
     let socket = TcpStream::connect(server.address).await.unwrap();
     let (mut read, mut write) = socket.into_split();
     write.write_all(request("POST", "/login", &headers, "").as_bytes()).await.unwrap();
-    // A byte now and then would keep a timer alive that begins anew with each.
+    // An occasional byte would defeat a timeout that restarts with each one.
     let trickle = tokio::spawn(async move {
         let mut tick = tokio::time::interval(Duration::from_millis(5));
         for _ in 0..499 {
@@ -198,7 +198,7 @@ async fn bodies_without_a_token_are_small_and_have_an_end() {
 }
 
 #[tokio::test]
-async fn logins_have_a_rate() {
+async fn logins_are_rate_limited() {
     let server = start(|config| config.limits.logins_per_minute_max = 3).await;
     let form = [("Content-Type", "application/x-www-form-urlencoded"), ("NoToken", "")];
     let body = format!("token={TOKEN}");

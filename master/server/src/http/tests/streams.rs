@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 #[tokio::test]
-async fn events_end_after_the_final_state() {
+async fn events_end_after_final_state() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
@@ -41,7 +41,7 @@ async fn events_end_after_the_final_state() {
 }
 
 #[tokio::test]
-async fn events_continue_after_the_last_one_seen() {
+async fn events_resume_from_last_event_id() {
     let server = start(|_| {}).await;
     server.master.add_failed(&eval_spec(), Code::RowFailed).await;
     let answer = server.ask("GET", "/v1/jobs/1/events", &[("Last-Event-ID", "41")], "").await;
@@ -60,7 +60,7 @@ async fn silent_event_streams_carry_comments() {
 }
 
 #[tokio::test]
-async fn watcher_that_leaves_is_forgotten() {
+async fn disconnect_drops_watch() {
     let server = start(|_| {}).await;
     server.master.add_running(&eval_spec()).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
@@ -72,7 +72,7 @@ async fn watcher_that_leaves_is_forgotten() {
 }
 
 #[tokio::test]
-async fn results_have_the_media_type_of_their_form() {
+async fn result_media_type_follows_format() {
     let server = start(|_| {}).await;
     let mut spec = eval_spec();
     server.master.add_succeeded(&spec).await;
@@ -100,7 +100,7 @@ async fn results_have_the_media_type_of_their_form() {
 }
 
 #[tokio::test]
-async fn results_that_fail_on_the_way_never_look_complete() {
+async fn failed_result_stream_is_incomplete() {
     let server = start(|_| {}).await;
     let job = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(job, "first\n").await;
@@ -115,7 +115,7 @@ async fn results_that_fail_on_the_way_never_look_complete() {
 }
 
 #[tokio::test]
-async fn streams_that_a_stop_cuts_off_never_look_complete() {
+async fn streams_cut_by_shutdown_are_incomplete() {
     let server = start(|_| {}).await;
     let running = server.master.add_running(&eval_spec_with_rows(2)).await;
     server.master.emit(running, "id: 1").await;
@@ -139,7 +139,7 @@ async fn streams_that_a_stop_cuts_off_never_look_complete() {
         let _ = timeout(DEADLINE, socket.read_to_end(&mut read)).await.expect("the stream ends");
         assert!(!parse(&read).complete, "{path}: {}", String::from_utf8_lossy(&read));
     }
-    // The results of a job that has ended are given to their end.
+    // The results of a finished job are streamed to their end.
     more.send(Bytes::from_static(b", all")).unwrap();
     timeout(DEADLINE, last.read_to_end(&mut whole)).await.unwrap().unwrap();
     let answer = parse(&whole);
@@ -147,7 +147,7 @@ async fn streams_that_a_stop_cuts_off_never_look_complete() {
 }
 
 #[tokio::test]
-async fn results_that_fail_at_once_are_a_problem() {
+async fn immediate_result_failure_returns_problem() {
     let server = start(|_| {}).await;
     server.master.add_running(&eval_spec()).await;
     let failure = || Err(error(ErrorKind::Evaluation, "int_overflow"));
@@ -163,7 +163,7 @@ async fn results_that_fail_at_once_are_a_problem() {
 }
 
 #[tokio::test]
-async fn results_need_a_version_with_chunks() {
+async fn results_refuse_http_1_0() {
     let server = start(|_| {}).await;
     server.master.add_running(&eval_spec()).await;
     let old = request("GET", "/v1/jobs/1/results", &[], "").replace("HTTP/1.1", "HTTP/1.0");
@@ -172,7 +172,7 @@ async fn results_need_a_version_with_chunks() {
 }
 
 #[tokio::test]
-async fn results_flow_no_faster_than_they_are_read() {
+async fn result_stream_applies_backpressure() {
     const PIECE: usize = 64 << 10;
     const PIECES: usize = 1000;
     let server = start(|config| config.protocol.write_stall_timeout = Duration::from_millis(300)).await;
@@ -186,7 +186,7 @@ async fn results_flow_no_faster_than_they_are_read() {
     server.master.spy.alter_results(|_| pieces.take(PIECES).boxed());
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     socket.write_all(request("GET", "/v1/jobs/1/results", &[], "").as_bytes()).await.unwrap();
-    // Nothing is read until the server has given up; then only what the sockets held is there.
+    // Nothing is read until the server has given up, so only the bytes in the socket buffers arrive.
     wait_until("the stalled stream is dropped", || Arc::strong_count(&taken) == 1).await;
     assert!(taken.load(Ordering::Relaxed) < PIECES, "all was taken though nothing was read");
     let answer = read_answer(&mut socket).await;
@@ -206,7 +206,7 @@ async fn uploads_arrive_whole() {
 }
 
 #[tokio::test]
-async fn upload_that_breaks_off_is_not_taken() {
+async fn truncated_upload_is_not_stored() {
     let server = start(|_| {}).await;
     let mut socket = TcpStream::connect(server.address).await.unwrap();
     let half = request("PUT", "/v1/uploads", &[("Content-Length", "100")], "");

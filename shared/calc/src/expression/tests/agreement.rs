@@ -1,4 +1,4 @@
-//! A row alone has the bits and the errors of every other tier.
+//! Checks that single-row evaluation is bit-identical to every other tier, errors included.
 
 use crate::{ColumnRef, ColumnType, Compiler, ErrorCode, Scalar, TierChoice, ValueRef};
 use proptest::collection::vec;
@@ -21,10 +21,10 @@ const FLOATS: [f64; 14] = [
     -7.25,
 ];
 const INTS: [i64; 12] = [i64::MIN, i64::MAX, -1, 0, 1, 2, 63, 64, -64, 3_037_000_500, 1 << 52, -4_503_599_627_370_497];
-/// Enough for the tiers of blocks.
+/// Enough rows to exercise the block-based tiers.
 const ROWS: usize = 24;
 
-/// Writes a formula of one type, chosen by bytes.
+/// Generates a formula of a given type from random bytes.
 struct Writer<'b>(std::slice::Iter<'b, u8>);
 
 impl Writer<'_> {
@@ -139,7 +139,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn one_row_agrees_with_evalexpr_and_with_blocks(
+    fn single_row_agrees_with_all_tiers(
         choices in vec(any::<u8>(), 40), ty in 0_usize..4, edges in vec((0_usize..14, 0_usize..14, 0_usize..12, 0_usize..12, any::<bool>()), ROWS),
     ) {
         let pattern = ["F", "I", "B", "i = I; x = F; if(B, x + F, F * i)"][ty];

@@ -1,4 +1,4 @@
-//! Slices and batches into columns and figures.
+//! Tests of evaluating and reducing slices and batches.
 
 use crate::{Column, ColumnError, ColumnRef, ColumnType, Compiler, Scalar};
 use arrow_array::cast::AsArray;
@@ -16,7 +16,7 @@ fn batch(columns: &[(&str, ArrayRef)]) -> RecordBatch {
 }
 
 #[test]
-fn slices_of_many_blocks_become_a_column_with_its_failures() {
+fn multi_block_slices_report_failed_rows() {
     let x: Vec<f64> = (0..10_000).map(f64::from).collect();
     let n: Vec<i64> = (0..10_000).collect();
     let nulls: Vec<bool> = n.iter().map(|n| n % 1000 == 1).collect();
@@ -31,7 +31,7 @@ fn slices_of_many_blocks_become_a_column_with_its_failures() {
 }
 
 #[test]
-fn batch_is_read_by_name_whatever_stores_its_numbers() {
+fn batch_columns_are_matched_by_name() {
     let keys: DictionaryArray<Int32Type> = vec![Some("a"), None, Some("b")].into_iter().collect();
     let batch = batch(&[
         ("unread", Arc::new(StringArray::from(vec!["", "", ""]))),
@@ -51,7 +51,7 @@ fn batch_is_read_by_name_whatever_stores_its_numbers() {
 }
 
 #[test]
-fn columns_that_do_not_fit_are_told_and_nothing_is_evaluated() {
+fn mismatched_columns_are_rejected() {
     let expression = compiler().compile("x + n").unwrap();
     let mut evaluator = expression.column_evaluator();
     let (x, n) = ([1.0, 2.0], [1_i64]);
@@ -69,14 +69,14 @@ fn columns_that_do_not_fit_are_told_and_nothing_is_evaluated() {
 }
 
 #[test]
-fn column_takes_the_type_of_its_values_and_several_types_stay_apart() {
+fn result_type_follows_valid_values() {
     let names: Vec<String> = (0..9000).map(|row| format!("n{row}")).collect();
     let n: Vec<i64> = (0..9000).collect();
     let evaluate = |text: &str, nulls: &[bool]| {
         let columns = [(&[0.0_f64; 9000]).into(), ColumnRef::from(&n).with_nulls(nulls), (&names).into()];
         compiler().compile(text).unwrap().column_evaluator().evaluate(&columns).unwrap()
     };
-    // The first block has no value, so that the second one says what the type is.
+    // The first block has no value, so the second one determines the type.
     let late: Vec<bool> = n.iter().map(|n| *n < 5000).collect();
     let result = evaluate("str::from(n)", &late);
     assert_eq!((result.get(4999), result.get(5000)), (None, Some(Scalar::String("5000".into()))));
@@ -92,7 +92,7 @@ fn column_takes_the_type_of_its_values_and_several_types_stay_apart() {
 }
 
 #[test]
-fn figures_do_not_depend_on_how_rows_are_cut() {
+fn aggregates_do_not_depend_on_chunking() {
     let x: Vec<f64> = (0..20_000).map(|row| f64::from(row).sin() * 1e3).collect();
     let n: Vec<i64> = (0..20_000).collect();
     let names = vec![""; 20_000];
@@ -102,7 +102,7 @@ fn figures_do_not_depend_on_how_rows_are_cut() {
         let mut reducer = expression.reducer("count,sum,mean,stddev,min,argmax,quantile(0.9)").unwrap();
         for start in (0..n.len()).step_by(piece) {
             let rows = start..n.len().min(start + piece);
-            // Pieces without a null have no flags at all.
+            // Chunks without nulls have no flags.
             let mut x = ColumnRef::from(&x[rows.clone()]);
             if nulls[rows.clone()].contains(&true) {
                 x = x.with_nulls(&nulls[rows.clone()]);
@@ -120,7 +120,7 @@ fn figures_do_not_depend_on_how_rows_are_cut() {
 }
 
 #[test]
-fn value_that_a_reduction_does_not_take_is_a_failed_row() {
+fn irreducible_value_fails_its_row() {
     let expression = compiler().compile("if(n == 2, name, n)").unwrap();
     let mut reducer = expression.reducer("sum").unwrap();
     let names = ["a"; 3];
@@ -132,14 +132,14 @@ fn value_that_a_reduction_does_not_take_is_a_failed_row() {
 }
 
 #[test]
-fn dates_of_columns_exist_or_fail() {
+fn out_of_range_date_fails_its_row() {
     let compiler = Compiler::new().column("d", ColumnType::Date).column("t", ColumnType::Timestamp);
     let (days, moments) = ([0, i64::MAX, 31, i64::MIN], [-1, 0, i64::MAX, 0]);
     let nulls = [false, false, false, true];
     let columns = [ColumnRef::dates(&days).with_nulls(&nulls), ColumnRef::timestamps(&moments)];
     let later = compiler.compile("date_add(d, 1, \"month\")").unwrap().column_evaluator().evaluate(&columns).unwrap();
     assert_eq!((later.get(0), later.get(2)), (Some(Scalar::Date(31)), Some(Scalar::Date(59))));
-    // A row with a bad value fails, as one of a table does; a null is none.
+    // An out-of-range value fails its row, as in a table, unless it is null.
     assert_eq!(later.errors.iter().map(|error| error.row).collect::<Vec<_>>(), [1]);
     let array = later.into_arrow().unwrap();
     assert_eq!((array.data_type(), array.null_count()), (&DataType::Date32, 2));

@@ -1,9 +1,9 @@
-//! What is wrong with a formula: all of it, with its place.
+//! Tests that all compile errors are reported, each with its span.
 
 use crate::{ColumnType, Compiler, ErrorCode, FunctionSet, SymbolPolicy};
 
 #[test]
-fn every_name_and_call_that_is_wrong_is_told_with_its_bytes() {
+fn every_bad_name_is_reported_with_span() {
     let text = "prise * qty\n + math::sqroot(é) + min(1) * flor(2.5)";
     let compiler = Compiler::new().column("price", ColumnType::Float).column("qty", ColumnType::Int);
     let errors = compiler.compile(text).unwrap_err();
@@ -26,7 +26,7 @@ fn every_name_and_call_that_is_wrong_is_told_with_its_bytes() {
 }
 
 #[test]
-fn policy_narrows_variables_and_functions() {
+fn policy_restricts_allowed_names() {
     let policy = SymbolPolicy {
         vars_only: Some(vec![("a".into(), None)]),
         functions: FunctionSet::None,
@@ -39,7 +39,7 @@ fn policy_narrows_variables_and_functions() {
 }
 
 #[test]
-fn text_that_does_not_parse_has_one_error_with_its_place() {
+fn syntax_error_is_reported_once_with_span() {
     for (text, code, place) in [
         ("1 + ", ErrorCode::UnexpectedEnd, ""),
         ("1 + \"abc", ErrorCode::UnmatchedQuote, "\""),

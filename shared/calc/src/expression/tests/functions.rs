@@ -1,4 +1,4 @@
-//! Functions of one's own: types, limits, names.
+//! Tests of user-defined functions: types, limits and names.
 
 use crate::{
     Arguments, ColumnRef, ColumnType, Compiler, CustomFunction, CustomFunctionError, ErrorCode, FormulaLimits,
@@ -22,7 +22,7 @@ fn code(compiler: &Compiler, text: &str) -> ErrorCode {
 }
 
 #[test]
-fn function_is_called_with_its_types_and_its_errors_have_a_place() {
+fn typed_function_checks_its_arguments() {
     let compiler = Compiler::new().function(tax());
     let value = |text| compiler.compile(text).unwrap().evaluate(&[]);
     assert_eq!(value("1.0 + shop::tax(2.0, \"NL\")"), Ok(Scalar::Float(1.5)));
@@ -40,7 +40,7 @@ fn function_is_called_with_its_types_and_its_errors_have_a_place() {
 }
 
 #[test]
-fn function_is_there_whatever_the_policy_says_of_built_in_ones() {
+fn policy_does_not_hide_custom_functions() {
     let policy = SymbolPolicy { functions: FunctionSet::None, ..SymbolPolicy::default() };
     let compiler = Compiler::new().function(tax()).policy(policy);
     assert!(compiler.compile("shop::tax(2.0, \"NL\")").is_ok());
@@ -48,7 +48,7 @@ fn function_is_there_whatever_the_policy_says_of_built_in_ones() {
 }
 
 #[test]
-fn results_and_calls_count_against_the_limits() {
+fn custom_functions_count_against_limits() {
     let limits = FormulaLimits { value_bytes_max: 100, fuel_max: 1_000, ..FormulaLimits::default() };
     let text = CustomFunction::new("text", Arguments::Exactly(1), |arguments| match arguments {
         [Scalar::Int(bytes)] => Ok(Scalar::String("x".repeat(*bytes as usize))),
@@ -67,7 +67,7 @@ fn results_and_calls_count_against_the_limits() {
 }
 
 #[test]
-fn names_that_shadow_or_cannot_be_called_are_refused() {
+fn invalid_function_names_are_rejected() {
     let of = |name| CustomFunction::new(name, Arguments::Any, |_| Ok(Scalar::Empty)).map(|_| ());
     assert_eq!(of("math::sin"), Err(CustomFunctionError::BuiltIn("math::sin".into())));
     for name in ["", "1a", "a b", "a-b", "a::", "true", "inf", "nan", "é", "a\u{0}"] {

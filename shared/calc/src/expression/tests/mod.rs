@@ -1,4 +1,4 @@
-//! The surface for programs, one file a promise.
+//! Tests of the library API.
 
 mod agreement;
 mod columns;

@@ -1,4 +1,4 @@
-//! Single rows: nulls, types, values that are fetched.
+//! Tests of single rows: nulls, types and lazily fetched values.
 
 use crate::{ColumnType, Compiler, ErrorCode, FormulaLimits, Scalar, ValueRef};
 
@@ -10,7 +10,7 @@ fn order() -> Compiler {
 }
 
 #[test]
-fn row_is_evaluated_in_the_order_of_the_columns() {
+fn row_values_follow_column_order() {
     let expression = order().compile("price * qty * (1.0 - discount) + shipping").unwrap();
     let row = [10.0.into(), 3.0.into(), 0.5.into(), 4.25.into()];
     assert_eq!(expression.evaluate(&row), Ok(Scalar::Float(19.25)));
@@ -19,7 +19,7 @@ fn row_is_evaluated_in_the_order_of_the_columns() {
 }
 
 #[test]
-fn text_is_evaluated_too_and_buffers_do_not_leak_between_rows() {
+fn text_does_not_leak_between_rows() {
     let expression = order().compile("country == \"NL\" && price > 5.0").unwrap();
     let mut rows = expression.row_evaluator();
     let mut evaluate = |price: f64, country| {
@@ -34,7 +34,7 @@ fn text_is_evaluated_too_and_buffers_do_not_leak_between_rows() {
 }
 
 #[test]
-fn null_that_is_read_makes_the_row_empty_even_where_its_value_is_of_no_use() {
+fn reading_unused_null_empties_row() {
     let expression = order().compile("price; qty").unwrap();
     let read = |price, qty| expression.evaluate(&[price, qty]);
     assert_eq!(read(ValueRef::Null, 1.0.into()), Ok(Scalar::Empty));
@@ -43,7 +43,7 @@ fn null_that_is_read_makes_the_row_empty_even_where_its_value_is_of_no_use() {
 }
 
 #[test]
-fn value_of_another_type_or_none_is_an_error_of_the_row() {
+fn mistyped_or_missing_value_fails_row() {
     for text in ["price + 1.0", "str::from(price)"] {
         let expression = order().compile(text).unwrap();
         for row in [&[ValueRef::Int(1)][..], &["1".into()]] {
@@ -57,7 +57,7 @@ fn value_of_another_type_or_none_is_an_error_of_the_row() {
 }
 
 #[test]
-fn values_are_fetched_once_in_the_order_of_their_use() {
+fn values_are_fetched_once_in_order_of_use() {
     for text in ["discount + price * discount", "str::from(discount + price * discount)"] {
         let expression = order().compile(text).unwrap();
         let mut rows = expression.row_evaluator();
@@ -82,7 +82,7 @@ fn values_are_fetched_once_in_the_order_of_their_use() {
 }
 
 #[test]
-fn variable_keeps_its_type_when_the_formula_only_assigns_it() {
+fn assigned_column_keeps_its_type() {
     let compiler = Compiler::new().column("n", ColumnType::Int);
     assert_eq!(compiler.compile("n = 1.5; n").unwrap_err().errors()[0].code, ErrorCode::WrongType);
     assert_eq!(compiler.compile("n = 2; n * 3").unwrap().evaluate(&[]), Ok(Scalar::Int(6)));
@@ -100,13 +100,13 @@ fn limits_hold_for_rows() {
 }
 
 #[test]
-fn constants_are_bound_and_hidden_by_columns() {
+fn column_shadows_constant() {
     let compiler = Compiler::new().constant("rate", 0.5).constant("n", 3).column("n", ColumnType::Int);
     assert_eq!(compiler.compile("rate * n").unwrap().evaluate(&[4.into()]), Ok(Scalar::Float(2.0)));
 }
 
 #[test]
-fn dates_of_rows_exist_or_fail() {
+fn out_of_range_date_fails_its_row() {
     let compiler = Compiler::new().column("d", ColumnType::Date).column("t", ColumnType::Timestamp);
     let next = compiler.compile("date(t) - d + 1").unwrap();
     assert_eq!(next.evaluate(&[ValueRef::Date(1), ValueRef::Timestamp(-1)]), Ok(Scalar::Int(-1)));

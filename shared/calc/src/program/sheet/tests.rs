@@ -1,4 +1,4 @@
-//! Several formulas of a job: the same bytes whoever evaluates them and however the job is cut.
+//! Tests that a job with several formulas gives the same bytes on every tier and with any sharding.
 
 use super::super::{CompileError, JobProgram, ProgramInput, RunControl};
 use quipu_kernel::budget::ByteBudget;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const TIERS: [TierChoice; 4] = [TierChoice::Auto, TierChoice::Evalexpr, TierChoice::Interpreter, TierChoice::Jit];
 
-/// A sweep over i, of ints, and x, of floats.
+/// Returns a sweep over the int `i` and the float `x`.
 fn sweep(set: &[(&str, &str)], rest: &str) -> JobSpec {
     let set: serde_json::Map<_, _> = set.iter().map(|(name, text)| ((*name).to_owned(), (*text).into())).collect();
     let axes = r#"[{"name":"i","values":{"int_range":{"start":-40,"stop":60,"step":1}}},
@@ -34,7 +34,7 @@ fn message(spec: &JobSpec) -> (Code, String) {
     }
 }
 
-/// The output in shards of so many blocks, and the failed rows.
+/// Runs `program` in shards of `blocks` blocks. Returns the output, the number of failed rows and their first errors.
 fn run(program: &JobProgram, input: &ProgramInput, rows: u64, blocks: u64) -> (String, u64, Vec<RowError>) {
     let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 1 << 30));
     let (mut text, mut failed, mut errors) = (String::new(), 0, Vec::new());
@@ -62,7 +62,7 @@ const FORMULAS: [(&str, &str); 9] = [
 ];
 
 #[test]
-fn tiers_shards_and_failing_rows_change_no_byte() {
+fn output_is_independent_of_tier_or_sharding() {
     for on_error in [OnError::Null, OnError::Skip] {
         // The share has rows that divide by 0.
         let spec = JobSpec { on_error, ..sweep(&FORMULAS, "") };
@@ -80,7 +80,7 @@ fn tiers_shards_and_failing_rows_change_no_byte() {
 }
 
 #[test]
-fn names_stand_for_what_their_formulas_give() {
+fn named_formula_equals_its_inlined_text() {
     let spec = sweep(&FORMULAS[..4], r#","select":["wave","whole"],"format":"plain""#);
     let found = run(&compile(&spec, TierChoice::Auto).unwrap(), &ProgramInput::Generated, 13_000, 4).0;
     let one = |formula: &str| {
@@ -98,7 +98,7 @@ fn names_stand_for_what_their_formulas_give() {
 }
 
 #[test]
-fn nulls_of_a_table_go_through_names() {
+fn nulls_propagate_through_named_formulas() {
     let mut table = String::new();
     for row in 0..6_000 {
         let price = if row % 7 == 0 { String::new() } else { format!("{row}.5") };
@@ -132,7 +132,7 @@ fn nulls_of_a_table_go_through_names() {
 }
 
 #[test]
-fn shared_parts_are_computed_once_and_unasked_ones_never() {
+fn plan_omits_duplicate_or_unused_work() {
     let set = [("a", "math::exp(x) + 1.0"), ("b", "math::exp(x) * 2.0"), ("c", "a + b"), ("d", "1 / (i - i)")];
     let spec = sweep(&set, r#","let":{"e":"i","f":"e"},"select":["c","b"]"#);
     let program = compile(&spec, TierChoice::Auto).unwrap();
@@ -145,7 +145,7 @@ fn shared_parts_are_computed_once_and_unasked_ones_never() {
 }
 
 #[test]
-fn what_is_wrong_is_named() {
+fn invalid_sheets_have_specific_errors() {
     let refused = |set: &[(&str, &str)], rest: &str| message(&sweep(set, rest));
     let (code, message) = refused(&[("a", "b + 1"), ("b", "c"), ("c", "a * 2"), ("d", "a")], "");
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Shards whose rows are longer than they seemed, within a small memory.
+//! Tests of shards with unexpectedly long rows under a small memory budget.
 
 #[cfg(feature = "wasm")]
 mod modules;
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 const MEGABYTE: u64 = 1_000_000;
 
-/// Rows of a text of 30 kB and a number.
+/// Returns a sweep whose rows have a 30 kB text and a number.
 fn long_rows(rows: i64, formula: &str, format: RowFormat, reductions: Vec<Reduction>) -> JobProgram {
     let axis = |name: &str, values| Axis { name: name.into(), values };
     let axes = vec![
@@ -47,7 +47,7 @@ fn run(program: &JobProgram, rows: std::ops::Range<u64>, memory: &Arc<RunMemory>
 }
 
 #[test]
-fn long_rows_end_their_shard_early_and_the_rest_goes_on() {
+fn long_output_splits_its_shard() {
     let (rows, memory) = (5_000, memory(160 * MEGABYTE));
     let program = long_rows(5_000, "n", RowFormat::Csv, Vec::new());
     let (mut next, mut lines, mut shards) = (0, 0, 0);
@@ -68,7 +68,7 @@ fn long_rows_end_their_shard_early_and_the_rest_goes_on() {
 }
 
 #[test]
-fn workers_are_told_whose_job_it_is_and_nothing_else_of_the_queue() {
+fn worker_spec_keeps_namespace_not_priority() {
     let namespace = "team-a".parse::<quipu_spec::access::Namespace>().unwrap();
     let queue = QueueOptions { namespace: namespace.clone(), priority: 7, ..QueueOptions::default() };
     let spec = JobSpec { queue, ..JobSpec::clone(long_rows(1, "n", RowFormat::Csv, Vec::new()).spec()) };
@@ -78,7 +78,7 @@ fn workers_are_told_whose_job_it_is_and_nothing_else_of_the_queue() {
 }
 
 #[test]
-fn rows_that_do_not_fit_fail_by_name() {
+fn out_of_memory_error_names_its_limit() {
     for (format, reductions) in [(RowFormat::Plain, vec![Reduction::Count]), (RowFormat::Arrow, Vec::new())] {
         let program = long_rows(5_000, "len(text)", format, reductions);
         let error = run(&program, 0..5_000, &memory(50 * MEGABYTE)).unwrap_err();
@@ -88,8 +88,8 @@ fn rows_that_do_not_fit_fail_by_name() {
 }
 
 #[test]
-fn texts_that_a_formula_makes_are_charged() {
-    // A function of the one text is computed once.
+fn computed_texts_are_charged() {
+    // A function of a single text value is computed only once.
     let program = long_rows(4_096, "str::to_uppercase(text)", RowFormat::Plain, vec![Reduction::Count]);
     assert_eq!(run(&program, 0..4_096, &memory(150 * MEGABYTE)).unwrap().rows, 4_096);
     let program = long_rows(4_096, "text + str::from(n)", RowFormat::Plain, vec![Reduction::Count]);
@@ -99,8 +99,8 @@ fn texts_that_a_formula_makes_are_charged() {
 }
 
 #[test]
-fn a_run_ends_within_a_block_of_expensive_rows() {
-    // All fuel of a row: a block of them takes half a minute, and minutes where nothing is optimised.
+fn deadline_interrupts_expensive_block() {
+    // Each row uses almost all its fuel, so a block takes half a minute, or minutes in an unoptimised build.
     let formula = format!("{}len(text)", "str::to_lowercase(text); ".repeat(60));
     let program = long_rows(4_096, &formula, RowFormat::Csv, vec![Reduction::Sum]);
     let start = Instant::now();

@@ -1,4 +1,4 @@
-//! Functions in WebAssembly: what they see, what they may cost, and what hostile ones can do.
+//! Tests of WebAssembly functions: isolation, cost limits and hostile modules.
 
 use crate::program::{JobProgram, ProgramInput, RunControl};
 use quipu_engine::{Engine, Plan};
@@ -28,7 +28,7 @@ fn value(formula: &str, definitions: &[String]) -> Result<Scalar, FormulaError> 
     Evaluator::new(&parsed(formula, definitions)?, &[], &[], &FormulaLimits::default()).evaluate_once()
 }
 
-/// A function with this body that takes and gives an int, in a module with a page of memory.
+/// Defines a function from int to int with this body, in a module with one page of memory.
 fn of_body(body: &str) -> String {
     define("f(int) -> int", &format!("(module (memory 1) (func (export \"f\") (param i64) (result i64) {body}))"))
 }
@@ -41,7 +41,7 @@ const COUNTER: &str = r#"(module (memory 1) (global $calls (mut i64) (i64.const 
         (i64.add (local.get 0) (i64.add (global.get $calls) (i64.load (i32.const 8))))))"#;
 
 #[test]
-fn functions_of_a_module_are_called_like_others() {
+fn wasm_functions_are_called_like_others() {
     let module = r#"(module
         (func (export "hypot") (param f64 f64) (result f64)
             (f64.sqrt (f64.add (f64.mul (local.get 0) (local.get 0)) (f64.mul (local.get 1) (local.get 1)))))
@@ -62,7 +62,7 @@ fn functions_of_a_module_are_called_like_others() {
 }
 
 #[test]
-fn a_call_sees_nothing_of_earlier_ones_however_rows_are_cut() {
+fn calls_share_no_state() {
     let definitions = [define("count(int) -> int", COUNTER)];
     assert_eq!(value("count(0) + count(0)", &definitions), Ok(Scalar::Int(22)));
     let spec = serde_json::json!({
@@ -83,7 +83,7 @@ fn a_call_sees_nothing_of_earlier_ones_however_rows_are_cut() {
 }
 
 #[test]
-fn what_a_call_may_cost_is_the_same_everywhere_and_an_error_of_the_row() {
+fn exhausted_fuel_fails_its_row() {
     for body in [
         "(loop $again (br $again)) (i64.const 0)",
         "(loop $again (drop (memory.grow (i32.const 1))) (br $again)) (i64.const 0)",
@@ -92,7 +92,7 @@ fn what_a_call_may_cost_is_the_same_everywhere_and_an_error_of_the_row() {
         let error = value("try(f(1), 0)", &[of_body(body)]).expect_err(body);
         assert!(error.code.as_str() == "too_much_work" && error.message.contains("fuel_max"), "{body}: {error}");
     }
-    // All calls of a row share its units.
+    // All calls in a row share the row's fuel.
     let some = "(local $n i64) (loop $again (local.set $n (i64.add (local.get $n) (i64.const 1)))
         (br_if $again (i64.lt_s (local.get $n) (i64.const 50000)))) (local.get $n)";
     assert_eq!(value("f(1)", &[of_body(some)]), Ok(Scalar::Int(50_000)));
@@ -101,8 +101,8 @@ fn what_a_call_may_cost_is_the_same_everywhere_and_an_error_of_the_row() {
 }
 
 #[test]
-fn rows_share_their_fuel_and_catch_their_traps_alike_on_every_tier() {
-    // Passes through a loop as often as its argument says, without end for 0; traps for 7.
+fn tiers_agree_on_failing_wasm_calls() {
+    // Loops as many times as its argument says, forever for 0. Traps for 7.
     let body = "(local $n i64) (loop $again (br_if $again (i64.ne (local.get 0) (local.tee $n (i64.add (local.get $n) (i64.const 1))))))
         (i64.div_s (i64.const 1000000) (i64.sub (local.get 0) (i64.const 7)))";
     let rows = vec![1, 7, 0, 50_000, 100_000, 130_000, 2, 7, 9];
@@ -132,7 +132,7 @@ fn rows_share_their_fuel_and_catch_their_traps_alike_on_every_tier() {
 }
 
 #[test]
-fn traps_are_errors_of_the_row_that_say_why() {
+fn trap_fails_row_with_its_reason() {
     for (body, why) in [
         ("(i64.div_s (i64.const 1) (i64.const 0))", "integer divide by zero"),
         ("unreachable", "unreachable"),
@@ -147,7 +147,7 @@ fn traps_are_errors_of_the_row_that_say_why() {
 }
 
 #[test]
-fn modules_that_could_do_more_are_refused_by_name() {
+fn invalid_module_is_rejected_with_reason() {
     let many: String = (0..12_000).map(|_| "(func)").collect();
     let export = "(func (export \"f\") (param i64) (result i64) (local.get 0))";
     for (module, why) in [
@@ -179,7 +179,7 @@ fn modules_that_could_do_more_are_refused_by_name() {
 }
 
 #[test]
-fn nans_have_the_same_bits_wherever_they_come_from() {
+fn wasm_nans_are_canonical() {
     let module = "(module (func (export \"bits\") (param f64) (result i64)
         (i64.reinterpret_f64 (f64.div (local.get 0) (f64.const 0)))))";
     let definitions = [define("bits(float) -> int", module)];

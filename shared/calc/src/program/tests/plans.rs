@@ -20,7 +20,7 @@ fn parse(text: &str, definitions: &[&str]) -> Result<Formula, FormulaError> {
 }
 
 #[test]
-fn a_call_is_computed_as_the_formula_would_be() {
+fn defined_function_is_inlined() {
     let columns = [("w", ColumnType::Float), ("h", ColumnType::Float), ("n", ColumnType::Int)];
     let columns = columns.map(|(name, ty)| (name.to_owned(), ty));
     for (call, written) in [
@@ -39,7 +39,7 @@ fn a_call_is_computed_as_the_formula_would_be() {
 }
 
 #[test]
-fn tables_of_numbers_have_a_typed_form() {
+fn numeric_tables_are_vectorised() {
     const SET: &str = "contains((0,2,4), x)";
     let columns = [("x".to_owned(), ColumnType::Int), ("y".to_owned(), ColumnType::Float)];
     let plan = |text: &str| {
@@ -49,6 +49,6 @@ fn tables_of_numbers_have_a_typed_form() {
     for text in [SET, "interpolate(y, (0, 1), (x, 2), (3, 4))", "lookup(x, (1, 2), (2, 2.5), 0)"] {
         assert_eq!(plan(text).form().because, None, "{text}");
     }
-    // As fast as comparisons: nothing else is in it.
+    // The plan has only comparisons, and costs no more than they do.
     assert!(plan(SET).form().cost_ns < 1.0, "{:?}", plan(SET).form());
 }

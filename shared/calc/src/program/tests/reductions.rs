@@ -1,4 +1,4 @@
-//! Whole jobs, shard by shard and pass by pass.
+//! Tests that run whole jobs, shard by shard and pass by pass.
 
 use crate::program::{JobProgram, ProgramInput};
 use quipu_kernel::budget::ByteBudget;
@@ -10,7 +10,7 @@ use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, RowFormat};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Reductions of `x`, which is a formula of the row's number `i`.
+/// Returns a job that reduces `x`, a formula of the row number `i`.
 fn job(rows: i64, x: &str, reductions: &str, by: &[&str]) -> JobSpec {
     let axes = vec![Axis { name: "i".into(), values: AxisValues::IntRange { start: 0, stop: rows, step: 1 } }];
     JobSpec {
@@ -20,7 +20,7 @@ fn job(rows: i64, x: &str, reductions: &str, by: &[&str]) -> JobSpec {
     }
 }
 
-/// The reducers of the last pass, of shards of so many blocks that are merged from the last to the first.
+/// Runs all passes in shards of `blocks` blocks, merging the partials in reverse order. Returns the final reducers.
 fn run(spec: &JobSpec, blocks: u64) -> JobReducers {
     let compile = || JobProgram::compile(spec, &FormulaLimits::default(), TierChoice::Interpreter).unwrap();
     let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 32 << 20));
@@ -43,7 +43,7 @@ fn run(spec: &JobSpec, blocks: u64) -> JobReducers {
     }
 }
 
-/// The result and the number of passes, which are the same for small shards and for one.
+/// Returns the result and the number of passes, and asserts that small shards and a single shard agree.
 fn bytes(spec: &JobSpec) -> (Vec<u8>, u8) {
     let [small, large] = [3, 1_000].map(|blocks| run(spec, blocks));
     assert!(small.to_bytes() == large.to_bytes(), "partials depend on shards");
@@ -64,14 +64,14 @@ fn text(spec: &JobSpec) -> String {
 }
 
 #[test]
-fn quantiles_have_the_definitions_of_numpy() {
+fn quantiles_match_numpy() {
     let all = "median,median(x,lower),median(x,higher),median(x,nearest),quantile(0.25),quantile(0),quantile(1,exact)";
     assert_eq!(values(4, "i * i", all), (json!([2.5, 1.0, 4.0, 4.0, 0.75, 0.0, 9.0]), 1));
     assert_eq!(values(2, "if(i == 0, -1.7e308, 1.7e308)", "median").0, json!([0.0]));
 }
 
 #[test]
-fn values_are_kept_up_to_their_limit_and_sketched_beyond() {
+fn median_is_sketched_above_kept_limit() {
     assert_eq!(values(65_536, "i", "median,median(exact),distinct"), (json!([32_767.5, 32_767.5, 65_536]), 1));
     let (found, passes) = values(65_537, "i", "median,median(exact),quantile(1)");
     let off = (found[0].as_f64().unwrap() / 32_768.0 - 1.0).abs();
@@ -90,20 +90,20 @@ fn exact_quantiles_take_at_most_four_passes() {
 }
 
 #[test]
-fn large_and_small_groups_have_exact_quantiles() {
+fn groups_of_any_size_have_exact_quantiles() {
     let spec = JobSpec { exact: true, ..job(140_004, "i", "m=median,count", &["i / 70000"]) };
     assert_eq!(text(&spec), "i / 70000,m,count\n0,34999.5,70000\n1,104999.5,70000\n2,140001.5,4\n");
 }
 
 #[test]
-fn histogram_finds_its_edges_in_a_pass_before() {
+fn histogram_finds_edges_in_extra_pass() {
     let (found, passes) = values(20_002, "if(i > 20000, inf, float(i))", "histogram(auto,2),histogram(7,auto,1)");
     let expected = json!({ "edges": [0.0, 1e4, 2e4], "counts": [10_000, 10_001], "under": 0, "over": 1, "nan": 0 });
     assert_eq!((&found[0], &found[1]["edges"], passes), (&expected, &json!([6.5, 7.5]), 2));
 }
 
 #[test]
-fn many_different_values_are_estimated_unless_that_is_forbidden() {
+fn large_distinct_count_is_only_estimated() {
     for rows in [66_000, 200_000] {
         let found = values(rows, "i", "distinct").0[0].as_f64().unwrap();
         assert!((found / rows as f64 - 1.0).abs() < 3.0 * 0.0041, "{found} of {rows}");
@@ -113,13 +113,13 @@ fn many_different_values_are_estimated_unless_that_is_forbidden() {
 }
 
 #[test]
-fn line_keeps_its_digits_far_from_zero() {
+fn regression_is_stable_far_from_zero() {
     let all = "slope(7.0 - 3.0 * x, x),intercept(7.0 - 3.0 * x, x),corr(-x, x),cov(x, i),corr(x, 1),mean(i, i == 5)";
     assert_eq!(values(12_299, "1e15 + float(i)", all).0, json!([-3.0, 7.0, -1.0, 12_606_475.0, null, 5.0]));
 }
 
 #[test]
-fn products_do_not_overflow_on_their_way() {
+fn products_avoid_intermediate_overflow() {
     assert_eq!(values(18, "i + 1", "product").0, json!([6_402_373_705_728_000.0]));
     assert_eq!(values(3, "i", "product(-3),geomean(0.1),geomean(-1),product").0, json!([-27.0, 0.1, "NaN", 0.0]));
     assert_eq!(
@@ -129,14 +129,14 @@ fn products_do_not_overflow_on_their_way() {
 }
 
 #[test]
-fn of_equal_values_the_lowest_rows_are_on_top() {
+fn top_breaks_ties_by_lowest_row() {
     let row = |value, row| json!({ "value": value, "row": row, "inputs": { "i": row } });
     let expected = json!([[row(6_999, 6_999), row(6_999, 13_999)], [row(0, 0)], 0, 1_999]);
     assert_eq!(values(30_000, "i % 7000", "top(2),bottom(1),first,last").0, expected);
 }
 
 #[test]
-fn shards_of_many_groups_end_early_and_merge_in_the_order_of_keys() {
+fn split_shards_merge_groups_in_key_order() {
     // In one shard these would take more than the memory that `run` gives.
     let found = text(&job(130_000, "i", "sum,c=cov(x,x)", &["60000 - i % 120000"]));
     let row = |i| match i {
@@ -147,7 +147,7 @@ fn shards_of_many_groups_end_early_and_merge_in_the_order_of_keys() {
 }
 
 #[test]
-fn long_keys_with_one_beginning_are_told_apart() {
+fn keys_with_long_common_prefix_differ() {
     let spec = job(30_000, "i", "count", &["\"one and the same beginning\"", "i % 10000"]);
     assert!(text(&spec).lines().skip(1).eq((0..10_000).map(|key| format!("one and the same beginning,{key},3"))));
     bytes(&JobSpec { format: RowFormat::Parquet, ..spec.clone() });

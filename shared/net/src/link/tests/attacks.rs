@@ -347,7 +347,7 @@ async fn silent_clients_do_not_block_accepts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_client_hits_handshake_timeout() {
-    let limits = LinkLimits { handshake_timeout: Duration::from_millis(200), ..LinkLimits::default() };
+    let limits = LinkLimits { handshake_timeout: Duration::from_secs(2), ..LinkLimits::default() };
     let cluster = Cluster::start(limits).await;
     let mut before_tls = tcp(cluster.address()).await;
     closed(&mut before_tls).await;

@@ -19,7 +19,7 @@ use profiles::{ProfileSection, Profiles};
 use std::sync::{Arc, OnceLock};
 use temporary::{Issuer, TemporaryCredentials, credential};
 
-/// Profiles in one chain of `source_profile`; a longer chain is a cycle.
+/// The maximum number of profiles in a chain of `source_profile`. A longer chain is treated as a cycle.
 const CHAIN_MAX: usize = 8;
 /// A profile with one of these keys defines an identity.
 const IDENTITY_KEYS: [&str; 7] = [
@@ -90,7 +90,9 @@ fn configure() -> Result<AmazonS3Builder, ObjectError> {
         if let Some(region) = profile.get("region") {
             builder = builder.with_config(Key::DefaultRegion, region);
         }
-        if let Some(url) = profiles.endpoint(profile, "s3").filter(|_| endpoint(&builder).is_none()) {
+        if let Some(url) = profiles.endpoint(profile, "s3")
+            && endpoint(&builder).is_none()
+        {
             builder = builder.with_endpoint(url).with_allow_http(url.starts_with("http://"));
         }
     }
@@ -144,7 +146,8 @@ struct Resolver<'a> {
 }
 
 impl Resolver<'_> {
-    /// `depth` counts the profiles that lead to this one through `source_profile`.
+    /// Returns the credentials of the profile `name`. `depth` counts the profiles that lead to it through
+    /// `source_profile`.
     fn credentials(&self, name: &str, depth: usize) -> Result<AwsCredentialProvider, ObjectError> {
         let origin = format!("AWS profile {name:?}");
         let refusal = |problem: &str| ObjectError::NoCredentials(format!("{origin} {problem}"));
@@ -157,7 +160,9 @@ impl Resolver<'_> {
         };
         let keys = profile.get("aws_access_key_id").zip(profile.get("aws_secret_access_key"));
         // As a source, a profile gives its keys rather than its role, so it can be its own source.
-        if let Some(role) = profile.get("role_arn").filter(|_| depth == 0 || keys.is_none()) {
+        if let Some(role) = profile.get("role_arn")
+            && (depth == 0 || keys.is_none())
+        {
             if profile.get("mfa_serial").is_some() {
                 return Err(unsupported("MFA"));
             }

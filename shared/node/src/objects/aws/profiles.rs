@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
-/// Bytes of a file. A profile for each of 10,000 accounts takes less.
+/// The maximum size of a profile file. A profile for each of 10,000 accounts takes less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The settings of one section. A nested key is joined to its parent's: `s3.endpoint_url`.
@@ -56,7 +56,7 @@ impl Profiles {
     /// Adds the sections of a file, whose values replace earlier ones.
     fn add(&mut self, text: &str, is_config: bool) {
         let mut section = None;
-        // A key without a value, and its indentation.
+        // The last key without a value, which opens a nested block, and its indentation.
         let mut parent: Option<(String, usize)> = None;
         for line in text.trim_start_matches('\u{feff}').lines() {
             let indent = line.len() - line.trim_start().len();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn config_file_needs_the_word_profile() {
+    fn config_sections_need_profile_prefix() {
         let profiles = parse("[default]\n[other]\n[sso-session third]", "");
         assert!(profiles.profile("default").is_some());
         assert!(profiles.profile("other").is_none());
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoint_of_a_service_overrides_the_general_one() {
+    fn service_endpoint_overrides_general_one() {
         let config = "[default]\ns3 =\n  region = x\nservices = own\nendpoint_url = http://all\n\
                       [services own]\ns3 =\n  endpoint_url = http://s3";
         let profiles = parse(config, "");

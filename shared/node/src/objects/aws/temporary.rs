@@ -89,7 +89,7 @@ pub(super) struct TemporaryCredentials {
     /// The profile or variable that names the issuer, for errors.
     origin: String,
     issuer: Issuer,
-    /// With the Unix time of its renewal, in seconds.
+    /// The cached credential, with the Unix time in seconds at which it is renewed.
     current: Mutex<Option<(Arc<AwsCredential>, i64)>>,
 }
 

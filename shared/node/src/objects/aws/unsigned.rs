@@ -19,8 +19,8 @@ pub(crate) struct UnsignedUploads {
 }
 
 impl UnsignedUploads {
-    /// Takes the bucket's usual client with its builder. Returns `None` if the connection is not protected, or the user has
-    /// chosen how bodies are checked.
+    /// Creates the uploader from the bucket's usual client and its builder. Returns `None` if the connection is not
+    /// protected, or the user has chosen how bodies are checked.
     pub(crate) fn new(builder: AmazonS3Builder, signed: &AmazonS3) -> Option<Self> {
         let has_choice = is_set("AWS_UNSIGNED_PAYLOAD") || is_set("AWS_CHECKSUM_ALGORITHM");
         if has_choice || is_true("AWS_SKIP_SIGNATURE") || !endpoint(&builder).is_none_or(|url| is_protected(&url)) {
@@ -41,7 +41,8 @@ impl UnsignedUploads {
         self.store.get_or_init(|| self.builder.clone().build().ok()).clone()
     }
 
-    /// Has all further bodies signed. A bucket's policy may require that, and some stores do not know the checksum.
+    /// Falls back to signing all further bodies. A bucket's policy may require that, and some stores do not know the
+    /// checksum.
     pub(crate) fn disable(&self) {
         self.is_refused.store(true, Ordering::Relaxed);
     }
@@ -61,14 +62,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tls_and_loopback_are_protected() {
+    fn tls_or_loopback_is_protected() {
         for url in ["https://s3.example.com", "http://127.0.0.1:9000", "http://[::1]:9000", "http://localhost"] {
             assert!(is_protected(url), "{url}");
         }
     }
 
     #[test]
-    fn plain_http_to_another_machine_is_not_protected() {
+    fn remote_plain_http_is_not_protected() {
         for url in ["http://minio:9000", "http://192.0.2.1", "http://localhost.example.com", "localhost:9000"] {
             assert!(!is_protected(url), "{url}");
         }

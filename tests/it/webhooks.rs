@@ -1,4 +1,4 @@
-//! Who hears of a job's end: a URL that an operator allows, and a command of who waits.
+//! Notifications of a job's end: webhooks to allowed hosts, and the `--on-end` command of a waiting client.
 
 use crate::support::{Cluster, START_PATIENCE};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-/// The headers of one call in small letters, and its body; answers that it was heard.
+/// Accepts one request, and responds with 204. Returns the lines of its head, and its body.
 fn call(listener: &TcpListener) -> (Vec<String>, Vec<u8>) {
     let (socket, _) = listener.accept().expect("a call");
     socket.set_read_timeout(Some(START_PATIENCE)).expect("a timeout");
@@ -26,7 +26,7 @@ fn header<'a>(head: &'a [String], name: &str) -> &'a str {
     values.filter(|(other, _)| other.eq_ignore_ascii_case(name)).map(|(_, value)| value).next().expect("the header")
 }
 
-/// As a receiver computes it, who has the key alone.
+/// Computes HMAC-SHA256 with openssl, as an independent receiver would.
 fn hmac(key: &str, text: &[u8]) -> String {
     let mut openssl = Command::new("openssl")
         .args(["dgst", "-sha256", "-r", "-hmac", key])
@@ -40,7 +40,7 @@ fn hmac(key: &str, text: &[u8]) -> String {
 }
 
 #[test]
-fn ends_of_jobs_are_told_to_urls_and_commands() {
+fn finished_job_sends_notifications() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
     let folder = tempfile::tempdir().expect("folder");
     let (config, told) = (folder.path().join("quipu.toml"), folder.path().join("told"));
