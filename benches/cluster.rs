@@ -21,7 +21,7 @@ use support::{Cluster, quipu, wait_for};
 const FORMULA: &str =
     "math::sin(x) * math::exp(-x * x / 50.0) + if(x > 3.0 && x < 4.0, math::sqrt(x), x / (x * x + 1.0))";
 const CHEAP: &str = "x * x + 1.0";
-const PATIENCE: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 
 fn sweep(formula: &str, points: u64, reduce: &str) -> Vec<String> {
     let over = format!("x=-20.0:20.0/{points}");
@@ -103,10 +103,10 @@ fn kill() {
     let (whole, expected) = timed(cluster.client(&refs(&args)));
     let start = Instant::now();
     let mut client = cluster.client(&refs(&args)).stdout(Stdio::piped()).spawn().expect("client");
-    wait_for("a third of the job", PATIENCE, || (start.elapsed().as_secs_f64() > whole / 3.0).then_some(()));
+    wait_for("a third of the job", TIMEOUT, || (start.elapsed().as_secs_f64() > whole / 3.0).then_some(()));
     cluster.workers[0].kill();
     let killed = start.elapsed().as_secs_f64();
-    wait_for("the end", PATIENCE, || client.try_wait().expect("waitable"));
+    wait_for("the end", TIMEOUT, || client.try_wait().expect("waitable"));
     let seconds = start.elapsed().as_secs_f64();
     let output = client.wait_with_output().expect("output");
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "the same bits");
@@ -172,7 +172,7 @@ fn bits() {
     cluster.wait_for_workers(4);
     check("four workers", cluster.client(&refs(&args)));
     let client = cluster.client(&refs(&args)).stdout(Stdio::piped()).spawn().expect("client");
-    wait_for("a part of the job", PATIENCE, || (cluster.rows_done() > 2_000_000_000).then_some(()));
+    wait_for("a part of the job", TIMEOUT, || (cluster.rows_done() > 2_000_000_000).then_some(()));
     cluster.workers[0].kill();
     let output = client.wait_with_output().expect("output");
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected);

@@ -19,7 +19,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use support::{Cluster, wait_for};
 
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn megabytes(bytes: u64) -> f64 {
     bytes as f64 / 1e6
@@ -101,7 +101,7 @@ fn half_done() {
         .expect("a job");
     let rate = queue(&cluster, 100_000);
     let total = job(&cluster, id)["rows_total"].as_u64().expect("rows");
-    wait_for("half of the job", PATIENCE, || {
+    wait_for("half of the job", TIMEOUT, || {
         let view = job(&cluster, id);
         (view["rows_done"].as_u64()? >= total / 2).then_some(())
     });
@@ -113,7 +113,7 @@ fn half_done() {
     let rejoined = rejoined.elapsed().as_secs_f64();
     let done = |view: &serde_json::Value| view["shards"]["done"].as_u64().expect("shards");
     assert!(done(&after) >= done(&before), "no finished shard is run again");
-    wait_for("the end of the job", PATIENCE, || (job(&cluster, id)["state"] == "succeeded").then_some(()));
+    wait_for("the end of the job", TIMEOUT, || (job(&cluster, id)["state"] == "succeeded").then_some(()));
     let end = job(&cluster, id);
     assert_eq!(end["rows_done"], end["rows_total"], "every row once");
     println!(

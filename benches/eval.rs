@@ -20,7 +20,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
-use support::{Cluster, START_PATIENCE, quipu, wait_for};
+use support::{Cluster, START_TIMEOUT, quipu, wait_for};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -266,7 +266,7 @@ fn free_port() -> anyhow::Result<SocketAddr> {
 /// Starts a peer and waits until it accepts connections.
 fn peer(name: &str, host: SocketAddr, command: &mut Command) -> anyhow::Result<(Peer, Target)> {
     let mut child = Peer(command.stdin(Stdio::null()).spawn().with_context(|| format!("start {name}"))?);
-    let started = wait_for(&format!("{name} at {host}"), START_PATIENCE, || {
+    let started = wait_for(&format!("{name} at {host}"), START_TIMEOUT, || {
         let ended = child.0.try_wait().ok().flatten().is_some();
         if ended { Some(false) } else { std::net::TcpStream::connect(host).ok().map(|_| true) }
     });

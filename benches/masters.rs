@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use support::environment::of_build;
 use support::http::Client;
 use support::masters::{Ensemble, MASTERS, Site};
-use support::{Node, START_PATIENCE, free_ports, quipu, wait_for};
+use support::{Node, START_TIMEOUT, free_ports, quipu, wait_for};
 
 const CLIENTS: usize = 64;
 const BATCH_JOBS: usize = 1_000;
@@ -114,7 +114,7 @@ impl EtcdNodes {
             command.args(["--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers]);
             *node = Some(Node::launch(command, self.folder.path().join(format!("{number}.log"))));
         }
-        (0..MASTERS).for_each(|node| wait_for("etcd", START_PATIENCE, || put(&mut self.client(node), 1).then_some(())));
+        (0..MASTERS).for_each(|node| wait_for("etcd", START_TIMEOUT, || put(&mut self.client(node), 1).then_some(())));
     }
 
     fn client(&self, node: usize) -> Client {
@@ -128,7 +128,7 @@ impl EtcdNodes {
                 self.client(*node).ask("POST", "/v3/maintenance/status", &[], b"{}").map(|answer| answer.json());
             status.is_ok_and(|status| status["leader"].is_string() && status["leader"] == status["header"]["member_id"])
         };
-        wait_for("etcd's leader", START_PATIENCE, || (0..MASTERS).find(leads))
+        wait_for("etcd's leader", START_TIMEOUT, || (0..MASTERS).find(leads))
     }
 }
 
@@ -180,7 +180,7 @@ fn load(subject: &str, client: &Client, write: Write, [clients, items]: [usize; 
 /// Returns the time from a kill until a write is acknowledged.
 fn first_write(killed: Instant, client: &Client, write: Write) -> Duration {
     let (acknowledged, first) = std::sync::mpsc::channel();
-    wait_for("a write", START_PATIENCE, || {
+    wait_for("a write", START_TIMEOUT, || {
         let (mut client, acknowledged) = (client.another(), acknowledged.clone());
         thread::spawn(move || write(&mut client, 1).then(|| acknowledged.send(killed.elapsed())));
         first.recv_timeout(PROBE_PERIOD).ok()
@@ -197,14 +197,14 @@ fn failover(rounds: usize) {
     for _ in 0..rounds {
         let leader = ensemble.leader();
         let mut client = ensemble.client_of([(leader + 1) % MASTERS]);
-        let before = wait_for("a job that runs", START_PATIENCE, || done(&mut client));
+        let before = wait_for("a job that runs", START_TIMEOUT, || done(&mut client));
         let killed = Instant::now();
         ensemble.kill(leader);
         accepted.push(first_write(killed, &client, submit));
-        let found = wait_for("the job", START_PATIENCE, || done(&mut client));
+        let found = wait_for("the job", START_TIMEOUT, || done(&mut client));
         repeated += before.saturating_sub(found);
         // The first two completions may be shards that the worker held across the failover.
-        wait_for("a new shard", START_PATIENCE, || done(&mut client).filter(|done| *done > found + 2));
+        wait_for("a new shard", START_TIMEOUT, || done(&mut client).filter(|done| *done > found + 2));
         busy.push(killed.elapsed());
         ensemble.start_all(1);
     }
@@ -253,7 +253,7 @@ fn join(state_mb: usize, time: Duration) {
     let (mut client, begun) = (ensemble.client_of([ensemble.leader()]), Instant::now());
     for _ in 0..state_mb * 10 {
         let mut ask = || client.ask("POST", "/v1/jobs", &[JSON], large_spec().as_bytes()).ok();
-        let answer = wait_for("room", START_PATIENCE, || ask().filter(|answer| !answer.is_busy()));
+        let answer = wait_for("room", START_TIMEOUT, || ask().filter(|answer| !answer.is_busy()));
         assert_eq!(answer.status, 202, "{}", answer.json());
     }
     println!("masters/join: {state_mb} MB of jobs were submitted in {:.1} s", begun.elapsed().as_secs_f64());

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const NODES: usize = 5;
 const ROUNDS: usize = 5;
 /// A wait this long means that something is broken, not slow.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// If set, this program runs as a node. The value is the node's name and its seed.
 const NODE_VARIABLE: &str = "QUIPU_BENCH_NODE";
 
@@ -131,8 +131,8 @@ fn hear(
 ) -> anyhow::Result<(Duration, Duration)> {
     let mut first = None;
     loop {
-        let left = PATIENCE.saturating_sub(since.elapsed());
-        let Ok((speaker, line, at)) = heard.recv_timeout(left) else { bail!("not heard in {PATIENCE:?}: {wanted:?}") };
+        let left = TIMEOUT.saturating_sub(since.elapsed());
+        let Ok((speaker, line, at)) = heard.recv_timeout(left) else { bail!("not heard in {TIMEOUT:?}: {wanted:?}") };
         if let Some(found) = wanted.iter().position(|(name, text)| *name == speaker && *text == line) {
             wanted.swap_remove(found);
             let took = at.saturating_duration_since(since);

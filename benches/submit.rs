@@ -18,7 +18,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use support::{Cluster, START_PATIENCE, quipu, wait_for};
+use support::{Cluster, START_TIMEOUT, quipu, wait_for};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -225,7 +225,7 @@ fn peer(program: &str, package: &str, host: SocketAddr, args: &[String], log: &P
             return Ok(None);
         }
     };
-    wait_for(&format!("{program} at {host}"), START_PATIENCE, || std::net::TcpStream::connect(host).ok());
+    wait_for(&format!("{program} at {host}"), START_TIMEOUT, || std::net::TcpStream::connect(host).ok());
     Ok(Some(child))
 }
 
@@ -256,7 +256,7 @@ fn etcd(folder: &Path) -> anyhow::Result<Option<(Peer, SocketAddr)>> {
     if peer.is_some() {
         // etcd listens before it has elected a leader.
         let health = || Command::new("etcdctl").args(["--endpoints", &host.to_string(), "endpoint", "health"]).output();
-        wait_for("etcd's health, by etcdctl of etcd-client", START_PATIENCE, || {
+        wait_for("etcd's health, by etcdctl of etcd-client", START_TIMEOUT, || {
             health().is_ok_and(|output| output.status.success()).then_some(())
         });
     }

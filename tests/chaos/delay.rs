@@ -1,6 +1,6 @@
 //! Adds delay and loss between a test's first hosts, using `delay.py`. The test must run in the router's namespace.
 
-use crate::support::{Node, START_PATIENCE, wait_for};
+use crate::support::{Node, START_TIMEOUT, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::path::Path;
@@ -21,7 +21,7 @@ impl DelayedNetwork {
         let mut command = Command::new("python3");
         command.args(["-c", include_str!("delay.py")]).args(args);
         let mut node = Node::launch(command, directory.join("delay"));
-        wait_for("the delay", START_PATIENCE, || {
+        wait_for("the delay", START_TIMEOUT, || {
             assert_eq!(node.last_words(), None);
             node.logged().contains("ready").then_some(())
         });
@@ -30,7 +30,7 @@ impl DelayedNetwork {
 
     pub fn stop(mut self) -> PacketCounts {
         self.0.signal(Signal::SIGTERM);
-        assert!(self.0.wait(START_PATIENCE).success(), "{}", self.0.logged());
+        assert!(self.0.wait(START_TIMEOUT).success(), "{}", self.0.logged());
         let counts: Value = serde_json::from_str(self.0.logged().lines().last().expect("a line")).expect("JSON");
         let count = |name: &str| counts[name].as_u64().expect("a count");
         PacketCounts { forwarded: count("forwarded"), dropped: count("dropped") }

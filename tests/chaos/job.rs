@@ -10,7 +10,7 @@ use std::{env, fs};
 /// Long enough that every fault starts during the job. `QUIPU_CHAOS_JOB_SECONDS` overrides it.
 const JOB_SECONDS: f64 = 6.0;
 /// Timeout for the job: ten times what the slowest scenario takes.
-pub const JOB_PATIENCE: Duration = Duration::from_secs(200);
+pub const JOB_TIMEOUT: Duration = Duration::from_secs(200);
 const FORMULA: &str =
     "math::sin(x) * math::exp(-x * x / 50.0) + if(x > 3.0 && x < 4.0, math::sqrt(x), x / (x * x + 1.0))";
 const REDUCE: &str = "count,sum,mean,min,max,argmax,variance,histogram(-10,10,20),quantile(0.9)";
@@ -70,13 +70,13 @@ impl Job {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let client = client(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("client");
         let job = Self { client, expected, started: Instant::now() };
-        wait_for("a part of the job", JOB_PATIENCE, || (cluster.rows_done() >= points / 10).then_some(()));
+        wait_for("a part of the job", JOB_TIMEOUT, || (cluster.rows_done() >= points / 10).then_some(()));
         job
     }
 
     /// Waits for the job, and asserts that its result is bit-identical and that each row was counted once.
     pub fn finish(mut self, cluster: &Cluster) {
-        wait_for("the end of the job", JOB_PATIENCE, || self.client.try_wait().expect("waitable"));
+        wait_for("the end of the job", JOB_TIMEOUT, || self.client.try_wait().expect("waitable"));
         let output = self.client.wait_with_output().expect("output");
         assert!(output.status.success(), "{output:?}\n{}", cluster.master.logged());
         assert_eq!(String::from_utf8_lossy(&output.stdout), self.expected, "the bits of a single-threaded run");

@@ -1,8 +1,8 @@
 //! Kills one, two or all replicated masters while `quipu up` restarts them.
 
 use crate::alone;
-use crate::job::{JOB_PATIENCE, Job};
-use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
+use crate::job::{JOB_TIMEOUT, Job};
+use crate::support::{Cluster, Node, START_TIMEOUT, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -37,7 +37,7 @@ fn process(cluster: &Cluster, name: &str) -> Pid {
 }
 
 fn leader(cluster: &Cluster) -> String {
-    wait_for("a leader", START_PATIENCE, || {
+    wait_for("a leader", START_TIMEOUT, || {
         let leads = cluster.nodes().into_iter().find(|node| node["leader"] == true)?;
         Some(leads["id"].as_str()?.to_owned())
     })
@@ -68,7 +68,7 @@ fn running_job_survives_leader_kill() {
     kill_masters(&cluster, std::slice::from_ref(&first));
     run_small_job(&cluster);
     job.finish(&cluster);
-    wait_for("the dead master to be back", JOB_PATIENCE, || {
+    wait_for("the dead master to be back", JOB_TIMEOUT, || {
         let masters: Value = serde_json::from_str(&cluster.output(&["master", "list", "-O", "json"])).expect("JSON");
         let masters = masters.as_array().cloned().unwrap_or_default();
         assert_eq!(masters.len(), 3, "{masters:?}");
@@ -86,7 +86,7 @@ fn killing_all_masters_loses_no_job() {
         let before = cluster.jobs().len();
         kill_masters(&cluster, killed);
         // A client fails immediately if no master is listening.
-        wait_for("a master", JOB_PATIENCE, || cluster.run(&["master", "list"]).status.success().then_some(()));
+        wait_for("a master", JOB_TIMEOUT, || cluster.run(&["master", "list"]).status.success().then_some(()));
         run_small_job(&cluster);
         assert_eq!(cluster.jobs().len(), before + 1, "after {killed:?}");
     }

@@ -2,7 +2,7 @@
 //! bit-identical to that of a single executor.
 
 use crate::alone;
-use crate::job::{JOB_PATIENCE, Job};
+use crate::job::{JOB_TIMEOUT, Job};
 use crate::support::{Cluster, wait_for};
 use nix::sys::signal::Signal;
 use std::time::Duration;
@@ -43,7 +43,7 @@ fn paused_worker_rejoins_after_losing_leases() {
     let job = start_job(&cluster);
     let paused = &cluster.workers[0];
     paused.signal(Signal::SIGSTOP);
-    wait_for("the loss of the paused worker", JOB_PATIENCE, || {
+    wait_for("the loss of the paused worker", JOB_TIMEOUT, || {
         cluster.master.logged().contains("worker lost").then_some(())
     });
     paused.signal(Signal::SIGCONT);

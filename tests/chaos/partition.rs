@@ -2,7 +2,7 @@
 //! skipped without root and iproute2.
 
 use crate::alone;
-use crate::job::{JOB_PATIENCE, Job};
+use crate::job::{JOB_TIMEOUT, Job};
 use crate::support::hosts::Hosts;
 use crate::support::{Cluster, Node, quipu, wait_for};
 use std::process::Command;
@@ -59,7 +59,7 @@ fn partitioned_worker_rejoins() {
     cluster.wait_for_workers(3);
     let job = Job::start(&cluster, |args| cluster.client(args));
     hosts.cable(2, "down");
-    wait_for("the loss of the partitioned worker", JOB_PATIENCE, || {
+    wait_for("the loss of the partitioned worker", JOB_TIMEOUT, || {
         cluster.master.logged().contains("worker lost").then_some(())
     });
     hosts.cable(2, "up");

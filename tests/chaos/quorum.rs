@@ -4,7 +4,7 @@
 use crate::alone;
 use crate::support::clock::Clock;
 use crate::support::masters::{Ensemble, MASTERS, Site, name};
-use crate::support::{Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Node, START_TIMEOUT, quipu, wait_for};
 use std::fs;
 use std::process::{Command, Output};
 
@@ -41,7 +41,7 @@ fn at(ensemble: &Ensemble, master: usize, args: &[&str]) -> Output {
 
 #[track_caller]
 fn wait_for_status(ensemble: &Ensemble, master: usize, code: i32, said: &str) {
-    wait_for(&format!("status {code} at {}: {said}", name(master)), START_PATIENCE, || {
+    wait_for(&format!("status {code} at {}: {said}", name(master)), START_TIMEOUT, || {
         let output = at(ensemble, master, &["master", "status"]);
         (output.status.code() == Some(code) && String::from_utf8_lossy(&output.stderr).contains(said)).then_some(())
     });
@@ -50,7 +50,7 @@ fn wait_for_status(ensemble: &Ensemble, master: usize, code: i32, said: &str) {
 #[track_caller]
 fn wait_until_unready(ensemble: &Ensemble, master: usize, said: &str) {
     let mut client = ensemble.client_of([master]);
-    wait_for(said, START_PATIENCE, || {
+    wait_for(said, START_TIMEOUT, || {
         client
             .get("/readyz")
             .ok()
@@ -61,7 +61,7 @@ fn wait_until_unready(ensemble: &Ensemble, master: usize, said: &str) {
 #[track_caller]
 fn assert_refused(ensemble: &mut Ensemble, master: usize, said: &str) {
     let mut node = ensemble.masters.remove(&master).expect("it was started");
-    assert_eq!(node.wait(START_PATIENCE).code(), Some(78), "{}", node.logged());
+    assert_eq!(node.wait(START_TIMEOUT).code(), Some(78), "{}", node.logged());
     assert!(node.logged().contains(said), "{}", node.logged());
 }
 
@@ -129,7 +129,7 @@ fn founder_waits_while_no_seed_resolves() {
     ]);
     command.arg("--data-dir").arg(&data);
     let node = Node::launch(command, folder.path().join("log"));
-    wait_for("the warning", START_PATIENCE, || node.logged().contains("no seed resolves").then_some(()));
+    wait_for("the warning", START_TIMEOUT, || node.logged().contains("no seed resolves").then_some(()));
     assert!(!data.join("store").exists());
 }
 
@@ -195,7 +195,7 @@ fn master_with_wrong_clock_does_not_lead() {
     ensemble.clocks[&leader].jump(1_800);
     let other = (leader + 1) % MASTERS;
     wait_for_status(&ensemble, other, 75, "its clock differs");
-    wait_for("another leader", START_PATIENCE, || (ensemble.leader() != leader).then_some(()));
+    wait_for("another leader", START_TIMEOUT, || (ensemble.leader() != leader).then_some(()));
     let refused = at(&ensemble, other, &["master", "transfer", &name(leader)]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("can't lead: its clock differs"), "{refused:?}");
     assert!(at(&ensemble, other, &["job", "result", "kept"]).status.success());
@@ -249,7 +249,7 @@ fn workers_find_leader_through_follower() {
     for next in [ensemble.leader(), (follower + 1) % MASTERS, follower] {
         ensemble.output(&["master", "transfer", &name(next)]);
         let mut client = ensemble.client_of([follower]);
-        wait_for("both workers", START_PATIENCE, || {
+        wait_for("both workers", START_TIMEOUT, || {
             let nodes = client.get("/v1/nodes?state=up").ok()?.json();
             (nodes["nodes"].as_array()?.iter().filter(|node| node["role"] == "worker").count() == 2).then_some(())
         });

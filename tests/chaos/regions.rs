@@ -4,7 +4,7 @@ use crate::alone;
 use crate::delay::DelayedNetwork;
 use crate::support::hosts::Hosts;
 use crate::support::masters::{Ensemble, MASTERS, Site, name};
-use crate::support::{Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Node, START_TIMEOUT, quipu, wait_for};
 use std::process::Command;
 use std::time::Instant;
 
@@ -38,7 +38,7 @@ fn start(hosts: Hosts) -> (Ensemble, Vec<Node>) {
 
 fn wait_for_preferred_leader(ensemble: &Ensemble) {
     ensemble.wait_until_well();
-    wait_for("the preferred leader", 2 * START_PATIENCE, || (ensemble.leader() == 2).then_some(()));
+    wait_for("the preferred leader", 2 * START_TIMEOUT, || (ensemble.leader() == 2).then_some(()));
     ensemble.output(&["sweep", "x", "--over", "x=0:9"]);
 }
 
@@ -84,7 +84,7 @@ fn running_job_survives_lost_region() {
 
     let job = ensemble.output(&[&["submit"], &JOB[..]].concat());
     let mut client = ensemble.client_of([0]);
-    wait_for("progress", START_PATIENCE, || {
+    wait_for("progress", START_TIMEOUT, || {
         client.get(&format!("/v1/jobs/{}", job.trim())).ok()?.json()["rows_done"].as_u64().filter(|rows| *rows > 0)
     });
     let hosts = Hosts::of(&router, MASTERS);

@@ -2,7 +2,7 @@
 
 use crate::alone;
 use crate::support::masters::{Ensemble, MASTERS, Site, name};
-use crate::support::{START_PATIENCE, quipu, wait_for};
+use crate::support::{START_TIMEOUT, quipu, wait_for};
 use std::fs;
 use std::path::PathBuf;
 
@@ -57,7 +57,7 @@ fn store(ensemble: &Ensemble, master: usize, args: &[&str]) {
 /// Waits until `quipu master status` exits with `code` and prints `said` to stderr.
 #[track_caller]
 fn status(ensemble: &Ensemble, code: i32, said: &str) {
-    wait_for(&format!("status {code}: {said}"), START_PATIENCE, || {
+    wait_for(&format!("status {code}: {said}"), START_TIMEOUT, || {
         let output = ensemble.run(&["master", "status"]);
         (output.status.code() == Some(code) && String::from_utf8_lossy(&output.stderr).contains(said)).then_some(())
     });
@@ -107,7 +107,7 @@ fn membership_changes_keep_all_data() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("would have no quorum"), "{refused:?}");
     // Reusing the name must not add a fourth voter, with which the next failure would cost the quorum.
     ensemble.start_with(0, &["--join"]);
-    wait_for("the refusal of its name", START_PATIENCE, || {
+    wait_for("the refusal of its name", START_TIMEOUT, || {
         ensemble.logged(|line| line.contains("m0 already exists")).pop()
     });
     status(&ensemble, 75, "--replace m0");
@@ -136,7 +136,7 @@ fn blob_replicas_converge_after_faults() {
     ensemble.settings.push(("QUIPU_MASTER__SCRUB_MS", "300"));
     ensemble.start_all(1);
     map(&ensemble, 0);
-    wait_for("a third copy", START_PATIENCE, || blobs(&ensemble, 2, 1).pop());
+    wait_for("a third copy", START_TIMEOUT, || blobs(&ensemble, 2, 1).pop());
     ensemble.kill(2);
     ensemble.output(&["job", "forget", "1"]);
     let result = map(&ensemble, 1);
@@ -147,16 +147,14 @@ fn blob_replicas_converge_after_faults() {
     ensemble.output(&["master", "transfer", "m2"]);
     assert_kept(&ensemble, "2", &result);
     let left = [1 - leader, 2];
-    wait_for("what was forgotten to go", START_PATIENCE, || {
+    wait_for("what was forgotten to go", START_TIMEOUT, || {
         left.iter().all(|&master| blobs(&ensemble, master, 1).is_empty()).then_some(())
     });
 
     let file = blobs(&ensemble, left[0], 2).pop().expect("a copy");
     let sound = fs::read(&file).expect("read");
     fs::write(&file, vec![b'?'; sound.len()]).expect("damaged");
-    wait_for("the repair of what nobody reads", START_PATIENCE, || {
-        fs::read(&file).ok().filter(|bytes| *bytes == sound)
-    });
+    wait_for("the repair of what nobody reads", START_TIMEOUT, || fs::read(&file).ok().filter(|bytes| *bytes == sound));
 
     assert_eq!(ensemble.output(&["job", "retry", "--lost", "all"]), "");
     left.into_iter().for_each(|master| ensemble.kill(master));
@@ -182,7 +180,7 @@ fn lost_quorum_is_recoverable() {
     let last = ensemble.leader();
     (0..MASTERS).filter(|master| *master != last).for_each(|master| destroy(&mut ensemble, master));
 
-    let mut client = ensemble.client().with_timeout(START_PATIENCE);
+    let mut client = ensemble.client().with_timeout(START_TIMEOUT);
     assert_eq!(
         client.get("/v1/jobs/1").expect("an answer").code(),
         "no_leader",
@@ -202,7 +200,7 @@ fn lost_quorum_is_recoverable() {
 
     ensemble.stop(last);
     ensemble.start_alone(last, &[]);
-    let refused = ensemble.masters.remove(&last).expect("started").wait(START_PATIENCE);
+    let refused = ensemble.masters.remove(&last).expect("started").wait(START_TIMEOUT);
     assert_eq!(refused.code(), Some(78), "to go on alone is a person's decision");
     store(&ensemble, last, &["recover"]);
     go_on_alone(&mut ensemble, last);

@@ -4,7 +4,7 @@ use crate::alone;
 use crate::support::command::{run, wait};
 use crate::support::masters::{Ensemble, Site};
 use crate::support::tables::dataset_digests;
-use crate::support::{START_PATIENCE, wait_for};
+use crate::support::{START_TIMEOUT, wait_for};
 use quipu_api::api::JOBS_PATH;
 
 const GROUPS: &str =
@@ -44,14 +44,14 @@ fn new_leader_repeats_interrupted_sort() {
     let (leader, mut client) = (cluster.leader(), cluster.client());
     cluster.output(&[&["submit"], &job[..]].concat());
     // The sort starts after the last shard and lasts for hundreds of polls, so the kill interrupts it.
-    wait_for("the last shard", 2 * START_PATIENCE, || {
+    wait_for("the last shard", 2 * START_TIMEOUT, || {
         (client.get(&format!("{JOBS_PATH}/1")).ok()?.json()["rows_done"] == ROWS).then_some(())
     });
     cluster.kill(leader);
 
     assert!(cluster.output(&["job", "result", "1", "-O", "csv"]) == expected);
     let has_concluded = || cluster.masters.values().any(|master| master.logged().contains("job succeeded"));
-    wait_for("the end of the job on the new leader", START_PATIENCE, || has_concluded().then_some(()));
+    wait_for("the end of the job on the new leader", START_TIMEOUT, || has_concluded().then_some(()));
 }
 
 fn survives_faults(job: &str, command: &[&str], options: &[&str]) {
@@ -68,7 +68,7 @@ fn survives_faults(job: &str, command: &[&str], options: &[&str]) {
     let mut client = cluster.command(&[command, &job(&remote), options].concat()).spawn().expect("the client starts");
     let explains = |cluster: &Ensemble, part: &str| {
         let has_part = || String::from_utf8_lossy(&cluster.run(&["job", "explain", "1"]).stdout).contains(part);
-        wait_for(part, 2 * START_PATIENCE, || has_part().then_some(()));
+        wait_for(part, 2 * START_TIMEOUT, || has_part().then_some(()));
     };
     explains(&cluster, "rows are done");
     cluster.workers.remove(&0);

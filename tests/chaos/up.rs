@@ -1,7 +1,7 @@
 //! Kills a worker repeatedly while `quipu up` restarts it.
 
 use crate::alone;
-use crate::job::{JOB_PATIENCE, Job};
+use crate::job::{JOB_TIMEOUT, Job};
 use crate::support::{Cluster, Node, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -38,11 +38,11 @@ fn repeatedly_killed_worker_is_restarted() {
     let job = Job::start(&cluster, |args| cluster.client(args));
     for round in 0..KILLS {
         let pid =
-            wait_for("a start of the worker", JOB_PATIENCE, || starts(&cluster.master, "worker-1").get(round).copied());
+            wait_for("a start of the worker", JOB_TIMEOUT, || starts(&cluster.master, "worker-1").get(round).copied());
         kill(Pid::from_raw(pid), Signal::SIGKILL).expect("the process is there");
     }
     job.finish(&cluster);
-    wait_for("the last start of the worker", JOB_PATIENCE, || starts(&cluster.master, "worker-1").get(KILLS).copied());
+    wait_for("the last start of the worker", JOB_TIMEOUT, || starts(&cluster.master, "worker-1").get(KILLS).copied());
     cluster.wait_for_workers(3);
     assert_eq!(starts(&cluster.master, "worker-1").len(), KILLS + 1);
 }

@@ -1,7 +1,7 @@
 //! Runs a node as PID 1 of a container, simulated by a pid namespace. Skipped if namespaces are unavailable.
 
 use crate::support::environment::{copy_environment, quipu};
-use crate::support::{Cluster, START_PATIENCE, wait_for};
+use crate::support::{Cluster, START_TIMEOUT, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs;
@@ -38,7 +38,7 @@ fn master_works_as_container_init() {
         contained
     });
     let first = children_of(cluster.master.pid())[0];
-    wait_for("the end of the orphan", START_PATIENCE, || (children_of(first).len() == 1).then_some(()));
+    wait_for("the end of the orphan", START_TIMEOUT, || (children_of(first).len() == 1).then_some(()));
     let health = |command: &mut Command| command.arg("health").output().expect("it runs").status.code();
     let mut inside = Command::new("nsenter");
     inside.args(["--pid", "--target", &first.to_string()]).arg(quipu().get_program());
@@ -51,6 +51,6 @@ fn master_works_as_container_init() {
         "another container"
     );
     kill(first, Signal::SIGTERM).expect("the process is there");
-    assert_eq!(cluster.master.wait(START_PATIENCE).code(), Some(0), "{}", cluster.master.logged());
+    assert_eq!(cluster.master.wait(START_TIMEOUT).code(), Some(0), "{}", cluster.master.logged());
     assert!(cluster.master.logged().contains("stopped"));
 }

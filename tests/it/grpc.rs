@@ -1,6 +1,6 @@
 //! gRPC against a real master: a job from submission to results, and backpressure on an unread evaluation stream.
 
-use crate::support::{Cluster, START_PATIENCE};
+use crate::support::{Cluster, START_TIMEOUT};
 use futures_util::{StreamExt, stream};
 use quipu_master_server::http::grpc::proto::evaluate_response::Outcome;
 use quipu_master_server::http::grpc::proto::quipu_client::QuipuClient;
@@ -48,7 +48,7 @@ async fn follow_a_job(mut client: QuipuClient<Channel>, token: &str) {
     assert_eq!(client.submit(with(token, submit)).await.expect("is known").into_inner().id, job.id);
     let mut watched = client.watch(with(token, WatchRequest { id: job.id })).await.expect("is watched").into_inner();
     let mut last = job;
-    while let Some(next) = timeout(START_PATIENCE, watched.message()).await.expect("in time").expect("no error") {
+    while let Some(next) = timeout(START_TIMEOUT, watched.message()).await.expect("in time").expect("no error") {
         last = next;
     }
     assert_eq!((last.state(), last.rows_done), (JobState::Succeeded, 2));
@@ -81,14 +81,14 @@ async fn ask_without_reading(mut client: QuipuClient<Channel>, token: &str) {
     };
     let mut given = 0;
     // Buffers hold the first 100 requests, so a pause before that is no backpressure.
-    let pause_max = |given: u64| if given < 100 { START_PATIENCE } else { Duration::from_secs(2) };
+    let pause_max = |given: u64| if given < 100 { START_TIMEOUT } else { Duration::from_secs(2) };
     while given < COUNT && timeout(pause_max(given), give.send(request(given))).await.is_ok() {
         given += 1;
     }
     assert!((100..100_000).contains(&given), "{given} were taken of a client that reads nothing");
     drop(give);
     let mut read = 0;
-    while let Some(answer) = timeout(START_PATIENCE, answers.message()).await.expect("in time").expect("no error") {
+    while let Some(answer) = timeout(START_TIMEOUT, answers.message()).await.expect("in time").expect("no error") {
         assert!(matches!(answer.outcome, Some(Outcome::Value(value)) if value == text), "{}", answer.id);
         read += 1;
     }

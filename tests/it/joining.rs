@@ -1,6 +1,6 @@
 //! Workers that join with a token instead of the cluster's secret, tested through the command line.
 
-use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Cluster, Node, START_TIMEOUT, quipu, wait_for};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ fn joined_worker_survives_pod_restart() {
     let (token, folder) = (join_token(&cluster, &["--uses", "2"]), cluster.folder.path().join("guest"));
     let restart = |node: Node, change: &dyn Fn(), log: &str| {
         drop(node);
-        wait_for("its loss", START_PATIENCE, || cluster.node_state("guest").filter(|state| state != "up"));
+        wait_for("its loss", START_TIMEOUT, || cluster.node_state("guest").filter(|state| state != "up"));
         change();
         start(&cluster, guest(&cluster, "guest", &token), log)
     };
@@ -94,14 +94,14 @@ fn joined_worker_works_until_revoked() {
     let endless = ["submit", "sweep", "math::sin(x)", "--over", "x=0:1000000000000:1", "--reduce", "count"];
     let job = cluster.output(&endless);
     let leased = |id: &str| cluster.nodes().iter().any(|node| node["id"] == id && node["leased"] != 0);
-    wait_for("a shard on the guest", START_PATIENCE, || leased("guest").then_some(()));
+    wait_for("a shard on the guest", START_TIMEOUT, || leased("guest").then_some(()));
     cluster.output(&["node", "revoke", "guest"]);
-    assert_eq!(node.wait(START_PATIENCE).code(), NOT_ALLOWED, "{}", node.logged());
+    assert_eq!(node.wait(START_TIMEOUT).code(), NOT_ALLOWED, "{}", node.logged());
     assert!(node.logged().contains("revoked"), "{}", node.logged());
     let seen = cluster.nodes().into_iter().find(|node| node["id"] == "guest").expect("the worker");
     assert_eq!((&seen["state"], &seen["note"]), (&"left".into(), &"it was revoked".into()));
     let again = || cluster.jobs().last()?["shards"]["retried"].as_u64().filter(|&retried| retried > 0);
-    wait_for("its shards to run elsewhere", START_PATIENCE, again);
+    wait_for("its shards to run elsewhere", START_TIMEOUT, again);
     cluster.output(&["job", "cancel", job.trim()]);
     count(&cluster);
 
@@ -110,7 +110,7 @@ fn joined_worker_works_until_revoked() {
     write_secret(&kept, &certificate);
     write_secret(&token, "qpj.1.");
     let mut node = Node::launch(guest(&cluster, "guest", &token), cluster.folder.path().join("guest-revoked.log"));
-    assert_eq!(node.wait(START_PATIENCE).code(), NOT_ALLOWED, "{}", node.logged());
+    assert_eq!(node.wait(START_TIMEOUT).code(), NOT_ALLOWED, "{}", node.logged());
 
     // A worker that holds the cluster's secret cannot be revoked.
     let own = cluster.workers[0].id();
@@ -154,7 +154,7 @@ fn duplicate_node_id_does_not_evict_worker() {
     cluster.wait_for_workers(1);
     let second = twin(&cluster, "second.log");
     let says = |node: &Node| node.logged().contains("another worker is connected as twin");
-    wait_for("the second to hear why", START_PATIENCE, || says(&second).then_some(()));
+    wait_for("the second to hear why", START_TIMEOUT, || says(&second).then_some(()));
     let count = |name: &str| cluster.output(&["sweep", "x", "--over", "x=0:1000000:1", "--reduce", name, "-O", "json"]);
     assert!(count("count").contains("1000000"));
     assert!(cluster.master.logged().contains("a second worker with this id waits"));

@@ -1,6 +1,6 @@
 //! A misconfiguration: two masters with separate stores in one cluster.
 
-use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Cluster, Node, START_TIMEOUT, quipu, wait_for};
 use std::process::Command;
 
 /// Returns the command of a master with the cluster's secret and a separate store.
@@ -29,13 +29,13 @@ fn masters_that_meet_later_warn() {
     let mut bridge = cluster.worker_command(&cluster.master.address("gossip"));
     bridge.args(["--seed", &second.address("gossip")]);
     let bridge = Node::start(bridge, cluster.folder.path().join("bridge.log"));
-    wait_for("the warning of both masters", START_PATIENCE, || {
+    wait_for("the warning of both masters", START_TIMEOUT, || {
         let warned = cluster.output(&["status"]).contains(&format!("WARNING  master {}", second.id()));
         (warned && second.logged().contains("another master with a separate store")).then_some(())
     });
     let worker = cluster.workers[0].id();
     cluster.restart_master();
-    wait_for("the worker's return to its master", START_PATIENCE, || {
+    wait_for("the worker's return to its master", START_TIMEOUT, || {
         (cluster.node_state(&worker)? == "up").then_some(())
     });
     drop(bridge);

@@ -1,7 +1,7 @@
 //! The Prometheus metrics of a running master: their values are right, the files in `deploy` use only existing metrics,
 //! and docs/MONITORING.md lists them all.
 
-use crate::support::{Cluster, START_PATIENCE, wait_for};
+use crate::support::{Cluster, START_TIMEOUT, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Timeout for a scrape: ten times what one takes with its check.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -27,7 +27,7 @@ fn get(cluster: &Cluster, path: &str, accept: &str) -> (u16, Vec<u8>) {
     let token = cluster.output(&["secret", "token"]);
     let address = cluster.master.address("http").trim_start_matches("http://").to_owned();
     let mut stream = TcpStream::connect(&address).expect("connects");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {}\r\nAccept: {accept}\r\nConnection: close\r\n\r\n",
         token.trim()
@@ -90,7 +90,7 @@ fn used() -> Cluster {
 fn metrics_match_work_done() {
     let cluster = used();
     // The gossip gauge is only updated periodically.
-    let text = wait_for("the members of gossip to be counted", START_PATIENCE, || {
+    let text = wait_for("the members of gossip to be counted", START_TIMEOUT, || {
         let text = scrape(&cluster, "text/plain");
         (sum(&text, "quipu_gossip_members", &["state=\"alive\""]) == 1.0).then_some(text)
     });
@@ -126,7 +126,7 @@ fn metrics_match_work_done() {
     assert!(total("process_resident_memory_bytes") > 1e6 && total("process_start_time_seconds") > 1.7e9);
 
     cluster.workers[0].signal(Signal::SIGKILL);
-    let text = wait_for("the worker's figures to go", START_PATIENCE, || {
+    let text = wait_for("the worker's figures to go", START_TIMEOUT, || {
         let text = scrape(&cluster, "text/plain");
         (!text.contains(&worker)).then_some(text)
     });

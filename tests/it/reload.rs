@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Timeout for a reload: ten times what it takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn only_valid_config_changes_are_applied() {
@@ -21,7 +21,7 @@ fn only_valid_config_changes_are_applied() {
         command
     });
     let logged = |what: &str| {
-        wait_for(what, PATIENCE, || cluster.master.logged().lines().find(|line| line.contains(what)).map(str::to_owned))
+        wait_for(what, TIMEOUT, || cluster.master.logged().lines().find(|line| line.contains(what)).map(str::to_owned))
     };
     let submit = |rows: u32| {
         let over = format!("x=0:{rows}:1");
@@ -35,7 +35,7 @@ fn only_valid_config_changes_are_applied() {
     assert!(line.contains("\"1000\"") && line.contains("\"5000\""), "{line}");
     assert!(logged("\"limits.tokens_max\"").contains("needs a restart"));
     logged("\"scheduler.placement\"");
-    wait_for("the new limit", PATIENCE, || submit(5_000).then_some(()));
+    wait_for("the new limit", TIMEOUT, || submit(5_000).then_some(()));
 
     // An invalid file leaves the previous configuration in force.
     write("[limits]\nrows_max = 0\n");
@@ -74,19 +74,19 @@ fn new_credentials_apply_without_restart() {
     };
     let first = token("first.token");
     assert_eq!(asked(&authority, &first), Some(0));
-    let logged = |what: &str| wait_for(what, PATIENCE, || cluster.master.logged().contains(what).then_some(()));
+    let logged = |what: &str| wait_for(what, TIMEOUT, || cluster.master.logged().contains(what).then_some(()));
     // The certificate is valid for only two days.
     logged("certificate expires soon");
 
     // The key and the certificate do not match until both are written.
     fs::copy(next_key, &key).expect("copied");
     fs::copy(next_certificate, &certificate).expect("copied");
-    wait_for("the new certificate", PATIENCE, || (asked(&next_authority, &first) == Some(0)).then_some(()));
+    wait_for("the new certificate", TIMEOUT, || (asked(&next_authority, &first) == Some(0)).then_some(()));
 
     let secret = quipu().args(["secret", "new"]).output().expect("secret");
     fs::write(cluster.secret(), secret.stdout).expect("written");
     let second = token("second.token");
-    wait_for("the new token", PATIENCE, || (asked(&next_authority, &second) == Some(0)).then_some(()));
+    wait_for("the new token", TIMEOUT, || (asked(&next_authority, &second) == Some(0)).then_some(()));
     assert_eq!(asked(&next_authority, &first), Some(77), "the old one is no longer good");
 }
 
@@ -102,6 +102,6 @@ fn sighup_reopens_rotated_log_file() {
     assert!(text(&file).contains("job log opened") && cluster.master.logged().is_empty());
     fs::rename(&file, &moved).expect("moved");
     cluster.master.signal(Signal::SIGHUP);
-    wait_for("the new file", PATIENCE, || text(&file).contains("reloaded on SIGHUP").then_some(()));
+    wait_for("the new file", TIMEOUT, || text(&file).contains("reloaded on SIGHUP").then_some(()));
     assert!(!text(&moved).contains("SIGHUP"));
 }

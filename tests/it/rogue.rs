@@ -2,7 +2,7 @@
 //! leases, which only `--verify` detects.
 
 use crate::support::http::Client;
-use crate::support::{Cluster, START_PATIENCE, wait_for};
+use crate::support::{Cluster, START_TIMEOUT, wait_for};
 use bytes::Bytes;
 use quipu_net::link::{LinkConfig, LinkEvent, PeerId, WorkerLink, join};
 use quipu_net::trust::{JoinToken, NodeTrust};
@@ -111,7 +111,7 @@ async fn rogue_worker_cannot_touch_foreign_leases() {
     let token = cluster.output(&["token", "new", "reader", "--role", "read"]);
     let address = cluster.master.address("http");
     let mut client = Client::new(address.trim_start_matches("http://").parse().expect("an address"), token.trim());
-    let (shard, attempt) = wait_for("its attempt", START_PATIENCE, || running(&mut client, job, &honest));
+    let (shard, attempt) = wait_for("its attempt", START_TIMEOUT, || running(&mut client, job, &honest));
 
     let rogue = Rogue::join(&cluster).await;
     let (mut peer, epoch) = rogue.connect(Vec::new()).await;

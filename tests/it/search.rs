@@ -1,6 +1,6 @@
 //! Workers and clients with a wrong address or cluster id get an error that explains it.
 
-use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Cluster, Node, START_TIMEOUT, quipu, wait_for};
 use std::process::Command;
 
 fn worker(cluster: &Cluster, args: &[&str]) -> Command {
@@ -42,7 +42,7 @@ fn wrong_cluster_id_is_diagnosed() {
         (&cluster.master, "\"cluster_id\":\"other\""),
         (&dials, "the peer has another cluster id"),
     ] {
-        wait_for(words, START_PATIENCE, || node.logged().contains(words).then_some(()));
+        wait_for(words, START_TIMEOUT, || node.logged().contains(words).then_some(()));
     }
     let mut client = quipu();
     client.args(["status", "--cluster-id", "other", "--cluster", &cluster.master.address("http"), "--secret-file"]);

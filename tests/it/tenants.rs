@@ -6,7 +6,7 @@ use crate::support::{Cluster, wait_for};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// JSON members that differ between runs: times, and the trace that a request starts.
 const TIMES: [&str; 8] = [
     "submitted_at_ms",
@@ -130,7 +130,7 @@ impl Tenant {
     }
 
     fn until(&mut self, job: u64, is_there: impl Fn(&str) -> bool) {
-        wait_for("the end of a job", PATIENCE, || {
+        wait_for("the end of a job", TIMEOUT, || {
             let view = self.client.get(&format!("/v1/jobs/{job}")).expect("an answer").json();
             is_there(view["state"].as_str().unwrap_or("forgotten")).then_some(())
         });
@@ -338,12 +338,12 @@ fn scheduled_runs_obey_namespace_quota() {
     assert_eq!(add("x + 1").expect("an answer").status, 201);
     // Without a worker, the first run stays pending, and each later run is refused.
     let mut schedule = || client.get("/v1/schedules/1").expect("an answer").json();
-    let view = wait_for("a refused run", PATIENCE, || Some(schedule()).filter(|view| view["refused"].is_object()));
+    let view = wait_for("a refused run", TIMEOUT, || Some(schedule()).filter(|view| view["refused"].is_object()));
     assert_eq!((view["runs"].as_u64(), view["refused"]["error"]["code"].as_str()), (Some(1), Some("namespace_jobs")));
     let shown = cluster.output(&["schedule", "show", "1"]);
     assert!(shown.contains("namespaces.b.jobs_pending_max"), "{shown}");
     cluster.output(&["job", "cancel", "1"]);
-    let next = wait_for("the next run", PATIENCE, || Some(schedule()).filter(|view| view["runs"] == 2));
+    let next = wait_for("the next run", TIMEOUT, || Some(schedule()).filter(|view| view["runs"] == 2));
     assert!(next["last_job"].as_u64() > Some(1), "{next}");
 }
 
@@ -386,5 +386,5 @@ fn namespace_limit_exempts_named_ones() {
     assert_eq!([submit(&mut third, "configured").0, submit(&mut third, "default").0], [202, 202]);
     // A namespace stops counting once its jobs have ended.
     cluster.output(&["job", "cancel", &opened[1].1.expect("a job").to_string()]);
-    wait_for("its place", PATIENCE, || (submit(&mut first, "n-3").0 == 202).then_some(()));
+    wait_for("its place", TIMEOUT, || (submit(&mut first, "n-3").0 == 202).then_some(()));
 }

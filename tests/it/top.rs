@@ -1,7 +1,7 @@
 //! Runs `quipu top` on a pseudo-terminal, and checks its display, its keys, and that it restores the terminal.
 
 use crate::support::environment::copy_environment;
-use crate::support::{Cluster, START_PATIENCE, quipu, wait_for};
+use crate::support::{Cluster, START_TIMEOUT, quipu, wait_for};
 use nix::pty::{Winsize, openpty};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::termios::{LocalFlags, tcgetattr};
@@ -16,7 +16,7 @@ use std::time::Duration;
 const ROWS: usize = 24;
 const COLUMNS: usize = 80;
 /// Timeout for the screen to show a change: ten times what that takes.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A terminal emulator with only what the view uses: cursor positioning, text and clearing.
 struct Screen {
@@ -145,7 +145,7 @@ impl Top {
     fn sees(&mut self, words: &[&str]) -> String {
         let mut last = Vec::new();
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            wait_for(&format!("{words:?} on the screen"), PATIENCE, || {
+            wait_for(&format!("{words:?} on the screen"), TIMEOUT, || {
                 last = self.look();
                 last.iter().find(|line| words.iter().all(|word| line.contains(word))).cloned()
             })
@@ -163,9 +163,9 @@ impl Top {
     }
 
     fn ended(&mut self) -> ExitStatus {
-        let status = wait_for("the end of top", PATIENCE, || self.child.try_wait().expect("waitable"));
+        let status = wait_for("the end of top", TIMEOUT, || self.child.try_wait().expect("waitable"));
         // The process's last output may still be in transit.
-        wait_for("the screen to be given back", PATIENCE, || {
+        wait_for("the screen to be given back", TIMEOUT, || {
             self.look();
             (!self.screen.alternate && self.screen.cursor_shown).then_some(())
         });
@@ -226,7 +226,7 @@ fn interactive_session_controls_cluster() {
     top.press("\tjd");
     top.sees(&["drain", &worker]);
     top.press("y");
-    assert!(cluster.workers[0].wait(START_PATIENCE).success(), "it has drained");
+    assert!(cluster.workers[0].wait(START_TIMEOUT).success(), "it has drained");
     top.sees(&[&worker, "left"]);
     top.press("q");
     assert!(top.ended().success());
@@ -263,7 +263,7 @@ fn missing_terminal_or_cluster_is_explained() {
         command.args(["top", "--cluster", "http://127.0.0.1:1"]);
         command
     });
-    let status = wait_for("the end of top", PATIENCE, || top.child.try_wait().expect("waitable"));
+    let status = wait_for("the end of top", TIMEOUT, || top.child.try_wait().expect("waitable"));
     assert_eq!(status.code(), Some(69), "{}", top.look().join("\n"));
     assert!(!top.screen.alternate, "the screen was never taken");
 }

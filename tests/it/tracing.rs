@@ -1,7 +1,7 @@
 //! A job is one trace from the command to the executor, and an unresponsive collector blocks no process.
 
 use crate::collector::{Collected, Collector};
-use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Cluster, Node, START_TIMEOUT, quipu, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -52,7 +52,7 @@ fn one_job_is_one_trace_of_three_processes() {
         .output()
         .expect("client runs");
     assert!(output.status.success(), "{output:?}");
-    let spans = wait_for("the whole trace", START_PATIENCE, || {
+    let spans = wait_for("the whole trace", START_TIMEOUT, || {
         let spans: Vec<Collected> = collector.spans().into_iter().filter(|span| span.trace_id == TRACE).collect();
         let named = |name: &str| spans.iter().filter(|span| span.name == name).count();
         let leases = named("lease shard");
@@ -122,7 +122,7 @@ fn otel_variables_control_export() {
         let output = command.env("OTEL_SERVICE_NAME", service).env(variable, value).output().expect("runs");
         assert!(output.status.success(), "{output:?}");
     }
-    wait_for("the last command's spans", START_PATIENCE, || collector.spans().pop());
+    wait_for("the last command's spans", START_TIMEOUT, || collector.spans().pop());
     let services: BTreeSet<String> = collector.spans().iter().map(|span| span.service().to_owned()).collect();
     assert_eq!(services, BTreeSet::from(["exported".to_owned()]));
 }
@@ -140,7 +140,7 @@ fn trace_root_decides_sampling() {
         assert!(output.status.success(), "{output:?}");
     }
     // Only the last job is sampled, and its span is exported after any span of the others would be.
-    wait_for("the sampled job", START_PATIENCE, || {
+    wait_for("the sampled job", START_TIMEOUT, || {
         collector.spans().iter().any(|span| span.name == "job sweep").then_some(())
     });
     let jobs: Vec<Collected> = collector.spans().into_iter().filter(|span| span.name == "job sweep").collect();
@@ -180,10 +180,10 @@ fn unresponsive_collector_blocks_nothing() {
     });
     assert!(exporting < Duration::from_secs(15), "{exporting:?}");
     let complaints = |cluster: &Cluster| cluster.master.logged().matches("spans not exported").count();
-    wait_for("the master's word", START_PATIENCE, || (complaints(&cluster) > 0).then_some(()));
+    wait_for("the master's word", START_TIMEOUT, || (complaints(&cluster) > 0).then_some(()));
     let begun = Instant::now();
     cluster.master.signal(Signal::SIGTERM);
-    let status = cluster.master.wait(START_PATIENCE);
+    let status = cluster.master.wait(START_TIMEOUT);
     assert!(status.success(), "{status}");
     assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
     assert_eq!(complaints(&cluster), 1, "told once");

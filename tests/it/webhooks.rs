@@ -1,6 +1,6 @@
 //! Notifications of a job's end: webhooks to allowed hosts, and the `--on-end` command of a waiting client.
 
-use crate::support::{Cluster, START_PATIENCE};
+use crate::support::{Cluster, START_TIMEOUT};
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 /// Accepts one request, and responds with 204. Returns the lines of its head, and its body.
 fn call(listener: &TcpListener) -> (Vec<String>, Vec<u8>) {
     let (socket, _) = listener.accept().expect("a call");
-    socket.set_read_timeout(Some(START_PATIENCE)).expect("a timeout");
+    socket.set_read_timeout(Some(START_TIMEOUT)).expect("a timeout");
     let mut reader = BufReader::new(socket);
     let lines = reader.by_ref().lines().map(|line| line.expect("a line"));
     let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();

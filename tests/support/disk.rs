@@ -1,6 +1,6 @@
 //! Small in-memory file systems that a test can fill. Mounting them needs root.
 
-use super::{START_PATIENCE, wait_for};
+use super::{START_TIMEOUT, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -36,7 +36,7 @@ impl SmallDisk {
     /// Resizes the file system so that `bytes` are free.
     pub fn leave(&self, bytes: u64) {
         // Retry, because a size below the used space is refused, and a master may write before the remount.
-        wait_for("a smaller disk", START_PATIENCE, || {
+        wait_for("a smaller disk", START_TIMEOUT, || {
             let disk = nix::sys::statvfs::statvfs(&self.path).expect("a disk");
             let used = (disk.blocks() - disk.blocks_free()) * disk.fragment_size();
             self.try_remount(&format!("size={}", used + bytes)).status.success().then_some(())

@@ -1,7 +1,7 @@
 //! A minimal HTTP client that distinguishes complete from truncated responses. The product's client is not used because
 //! it retries broken connections, and these tests must observe every attempt.
 
-use super::START_PATIENCE;
+use super::START_TIMEOUT;
 use quipu_net::trust::identity::http_client_config;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -73,7 +73,7 @@ pub struct Client {
 
 impl Client {
     pub fn new(address: SocketAddr, token: &str) -> Self {
-        Self::with(address, Token::new(token)).with_timeout(START_PATIENCE)
+        Self::with(address, Token::new(token)).with_timeout(START_TIMEOUT)
     }
 
     /// Sets the timeout of later connections, for a test that needs a response and will not retry.

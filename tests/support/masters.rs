@@ -4,7 +4,7 @@ use super::clock::Clock;
 use super::environment::{of_build, quipu};
 use super::hosts::Hosts;
 use super::http::{Client, Token};
-use super::{Node, START_PATIENCE, free_ports, wait_for};
+use super::{Node, START_TIMEOUT, free_ports, wait_for};
 use nix::sys::signal::Signal;
 use quipu_api::api::{MASTERS_PATH, MasterList, NODES_PATH};
 use quipu_api::service::MasterView;
@@ -183,7 +183,7 @@ impl Ensemble {
         strace.args(["-e", "inject=fsync,fdatasync:delay_enter=300s"]);
         Command::new("strace").arg("-V").output().ok()?;
         let mut node = Node::launch(strace, self.home(master).join("strace"));
-        let is_attached = wait_for("strace", START_PATIENCE, || {
+        let is_attached = wait_for("strace", START_TIMEOUT, || {
             node.logged().contains("attached").then_some(true).or_else(|| node.last_words().map(|_| false))
         });
         is_attached.then_some(node)
@@ -207,7 +207,7 @@ impl Ensemble {
     pub fn stop(&mut self, master: usize) {
         let mut node = self.masters.remove(&master).expect("it runs");
         node.signal(Signal::SIGTERM);
-        assert!(node.wait(START_PATIENCE).success(), "{}", node.logged());
+        assert!(node.wait(START_TIMEOUT).success(), "{}", node.logged());
     }
 
     /// Returns a client of `masters`, which tries the next one after a failure.
@@ -246,7 +246,7 @@ impl Ensemble {
     #[track_caller]
     pub fn wait_for_masters<T>(&self, what: &str, found: impl Fn(&[MasterView]) -> Option<T>) -> T {
         let mut client = self.client();
-        wait_for(what, 2 * START_PATIENCE, || {
+        wait_for(what, 2 * START_TIMEOUT, || {
             found(&serde_json::from_slice::<MasterList>(&client.get(MASTERS_PATH).ok()?.body).ok()?.masters)
         })
     }
@@ -261,7 +261,7 @@ impl Ensemble {
     pub fn wait_until_well(&self) {
         for &master in self.masters.keys() {
             let mut client = self.client_of([master]);
-            wait_for("a master that is ready", 2 * START_PATIENCE, || {
+            wait_for("a master that is ready", 2 * START_TIMEOUT, || {
                 client.get("/readyz").ok().filter(|answer| answer.status == 200)
             });
             let is_well = |view: &MasterView| {
@@ -281,7 +281,7 @@ impl Ensemble {
     pub fn wait_for_workers(&self) {
         let running: BTreeSet<&str> = self.workers.keys().map(|worker| self.names[worker].as_str()).collect();
         let mut client = self.client();
-        wait_for(&format!("the workers {running:?}"), START_PATIENCE, || {
+        wait_for(&format!("the workers {running:?}"), START_TIMEOUT, || {
             let answer = client.get(&format!("{NODES_PATH}?state=up")).ok()?.json();
             let workers = answer["nodes"].as_array()?.iter().filter(|node| node["role"] == "worker");
             (workers.filter_map(|node| node["id"].as_str()).collect::<BTreeSet<_>>() == running).then_some(())

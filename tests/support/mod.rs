@@ -28,19 +28,19 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 /// Timeout for the start of a node, and for similar waits. It only ends a test that hangs, so it allows for heavy load.
-pub const START_PATIENCE: Duration = Duration::from_secs(90);
+pub const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Polling interval for conditions.
 const POLL: Duration = Duration::from_millis(5);
 
-/// Polls `condition` until it returns a value. Panics after `patience`.
+/// Polls `condition` until it returns a value. Panics after `time_limit`.
 #[track_caller]
-pub fn wait_for<T>(what: &str, patience: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + patience;
+pub fn wait_for<T>(what: &str, time_limit: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + time_limit;
     loop {
         if let Some(found) = condition() {
             return found;
         }
-        assert!(Instant::now() < deadline, "waited {patience:?} for {what}");
+        assert!(Instant::now() < deadline, "waited {time_limit:?} for {what}");
         std::thread::park_timeout(POLL);
     }
 }
@@ -56,7 +56,7 @@ impl Node {
     /// Starts a node and waits for its `ready` line; a worker prints it once it is linked.
     pub fn start(command: Command, log: PathBuf) -> Self {
         let (mut node, receiver) = Self::spawn(command, log);
-        let line = receiver.recv_timeout(START_PATIENCE).unwrap_or_default();
+        let line = receiver.recv_timeout(START_TIMEOUT).unwrap_or_default();
         node.ready = serde_json::from_str(&line)
             .unwrap_or_else(|error| panic!("no ready line ({error}) but {line:?}; the log says:\n{}", node.logged()));
         node
@@ -107,8 +107,8 @@ impl Node {
         }
     }
 
-    pub fn wait(&mut self, patience: Duration) -> ExitStatus {
-        let status = wait_for("the end of a node", patience, || self.child.try_wait().expect("waitable"));
+    pub fn wait(&mut self, time_limit: Duration) -> ExitStatus {
+        let status = wait_for("the end of a node", time_limit, || self.child.try_wait().expect("waitable"));
         self.ended = Some(status);
         status
     }
@@ -268,7 +268,7 @@ impl Cluster {
     }
 
     pub fn wait_for_workers(&self, count: usize) {
-        wait_for(&format!("{count} workers"), START_PATIENCE, || {
+        wait_for(&format!("{count} workers"), START_TIMEOUT, || {
             let up = self.nodes().iter().filter(|node| node["role"] == "worker" && node["state"] == "up").count();
             (up == count).then_some(())
         });

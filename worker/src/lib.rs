@@ -2,17 +2,17 @@
 //! `quipu-dataset` and `quipu-table`.
 //!
 //! Reading order: [`core`] (the state machine), [`task`], [`executor`] (runs a shard), `sink` (writes its rows as
-//! files), [`agent`] (the actor around the core), [`message`], [`tree`] (supervision), [`allegiance`] and [`node`] (a
+//! files), [`agent`] (the actor around the core), [`message`], [`tree`] (supervision), [`master_selector`] and [`node`] (a
 //! worker in a cluster).
 
 pub mod agent;
-pub mod allegiance;
 pub mod cache;
 mod commit;
 pub mod core;
 pub mod exchange;
 pub mod executor;
 mod limit;
+pub mod master_selector;
 pub mod message;
 pub mod node;
 mod referral;

@@ -1,10 +1,10 @@
 //! A worker as a cluster node: it finds masters by gossip or configuration, receives leases over the link, and runs
 //! them in its supervision tree.
 
-use crate::allegiance::{Allegiance, Choice};
 use crate::cache::ShardCache;
 use crate::core::{CoreEvent, Retirement, WorkerIdentity};
 use crate::exchange::{RunExchange, RunStore};
+use crate::master_selector::{Choice, MasterSelector};
 use crate::message::{AgentMessage, SendToMaster};
 use crate::referral::{ASK_PERIOD, FollowerAction, Referral};
 use crate::search::{SearchPlace, warn_while_alone};
@@ -35,7 +35,7 @@ use tokio::task::JoinHandle;
 /// The interval at which the host names of masters are resolved again.
 const RESOLVE_PERIOD: Duration = Duration::from_secs(15);
 /// How long a leaving worker waits until its last messages are written.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct WorkerNodeConfig {
     pub identity: Identity,
@@ -44,9 +44,9 @@ pub struct WorkerNodeConfig {
     pub joined: Option<(WorkerCredentials, PathBuf)>,
     pub link: LinkConfig,
     /// How long to wait for the served store's master before serving a master of another store.
-    pub master_patience: Duration,
+    pub master_timeout: Duration,
     /// The drain timeout, after which the worker leaves in any case.
-    pub drain_patience: Duration,
+    pub drain_timeout: Duration,
     /// When the worker drains by itself.
     pub retirement: Retirement,
     pub tier: TierChoice,
@@ -101,8 +101,8 @@ pub struct WorkerNode {
     linked: Arc<watch::Sender<bool>>,
     /// Set if the worker dials fixed addresses.
     referral: Option<Referral>,
-    drain_patience: Duration,
-    master_patience: Duration,
+    drain_timeout: Duration,
+    master_timeout: Duration,
 }
 
 impl WorkerNode {
@@ -160,8 +160,8 @@ impl WorkerNode {
         };
         let tree = WorkerTree::start(args).await?;
         tasks::spawn(warn_while_alone(place, linked.subscribe()));
-        let (drain_patience, master_patience) = (config.drain_patience, config.master_patience);
-        Ok(Self { gossip, certificate, link, tree, node_id, linked, referral, drain_patience, master_patience })
+        let (drain_timeout, master_timeout) = (config.drain_timeout, config.master_timeout);
+        Ok(Self { gossip, certificate, link, tree, node_id, linked, referral, drain_timeout, master_timeout })
     }
 
     /// Returns the worker's gossip address, if it takes part in gossip.
@@ -180,10 +180,10 @@ impl WorkerNode {
     pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), WorkerNodeError> {
         let mut left = self.tree.left();
         let (master_sender, master) = watch::channel(None);
-        let allegiance = Allegiance::new(self.master_patience);
+        let selector = MasterSelector::new(self.master_timeout);
         let linked = Arc::clone(&self.linked);
         let (link, referral) = (Arc::clone(&self.link), self.referral.take());
-        let pump = tasks::spawn(pump(link, self.tree.agent(), master_sender, allegiance, linked, referral));
+        let pump = tasks::spawn(pump(link, self.tree.agent(), master_sender, selector, linked, referral));
         let outcome = tokio::select! {
             () = shutdown => {
                 tracing::info!(node_id = %self.node_id, "draining");
@@ -197,7 +197,7 @@ impl WorkerNode {
         let peer = *master.borrow();
         if let Some(peer) = peer {
             // Messages that are not written by then are lost, and their leases expire.
-            let _ = tokio::time::timeout(FLUSH_PATIENCE, self.link.flush(peer)).await;
+            let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.link.flush(peer)).await;
         }
         pump.abort();
         if let Some(gossip) = &self.gossip {
@@ -217,7 +217,7 @@ impl WorkerNode {
             // A stopped agent has no attempts to drain.
             let _ = agent.cast(AgentMessage::Core(CoreEvent::DrainRequested));
         }
-        if tokio::time::timeout(self.drain_patience, left.wait_for(|left| *left)).await.is_err() {
+        if tokio::time::timeout(self.drain_timeout, left.wait_for(|left| *left)).await.is_err() {
             tracing::warn!(node_id = %self.node_id, "drain timed out, leaving anyway");
         }
     }
@@ -305,12 +305,12 @@ fn masters_of(gossip: &GossipHandle) -> watch::Receiver<BTreeSet<SocketAddr>> {
     receiver
 }
 
-/// Carries messages between link and agent, and tells the agent its master, which [`Allegiance`] chooses.
+/// Carries messages between link and agent, and tells the agent its master, which [`MasterSelector`] chooses.
 async fn pump(
     link: Arc<WorkerLink>,
     mut agents: watch::Receiver<Option<ActorRef<AgentMessage>>>,
     current: watch::Sender<Option<PeerId>>,
-    mut allegiance: Allegiance,
+    mut selector: MasterSelector,
     is_linked: Arc<watch::Sender<bool>>,
     mut referral: Option<Referral>,
 ) {
@@ -321,7 +321,7 @@ async fn pump(
     // Mark the first agent as seen, so that only restarts count as changes.
     agents.borrow_and_update();
     loop {
-        let patience = async {
+        let time_limit = async {
             match waits_until {
                 Some(until) => tokio::time::sleep_until(until.into()).await,
                 None => std::future::pending().await,
@@ -354,7 +354,7 @@ async fn pump(
                 }
                 continue;
             }
-            () = patience => None,
+            () = time_limit => None,
         };
         match event {
             Some(LinkEvent::Connected { peer, node_name, master, .. }) => {
@@ -366,7 +366,7 @@ async fn pump(
                 linked.remove(&peer);
                 if *current.borrow() == Some(peer) {
                     tracing::warn!("the link to the master is closed");
-                    leave(&current, &is_linked, &mut allegiance, &agents);
+                    leave(&current, &is_linked, &mut selector, &agents);
                 }
             }
             Some(LinkEvent::Frame { message: WorkerCommand::DialLeader { address }, .. }) => {
@@ -388,15 +388,15 @@ async fn pump(
         }
         let serving = *current.borrow();
         if let Some(deposed) = serving {
-            if !allegiance.is_deposed(&linked) {
+            if !selector.is_deposed(&linked) {
                 continue;
             }
             tracing::info!("another master leads now");
             link.close(deposed);
-            leave(&current, &is_linked, &mut allegiance, &agents);
+            leave(&current, &is_linked, &mut selector, &agents);
         }
         let (now, was_waiting) = (Instant::now(), waits_until.take().is_some());
-        match allegiance.choose(now, &linked) {
+        match selector.choose(now, &linked) {
             Choice::Nobody => {}
             Choice::WaitUntil(until) => {
                 waits_until = Some(until);
@@ -411,13 +411,13 @@ async fn pump(
             Choice::Serve(peer) => {
                 let Some(master) = linked.get(&peer) else { continue };
                 let (address, store) = (master.address, master.store);
-                match allegiance.served() {
+                match selector.served() {
                     Some(before) if before.store != store => {
                         tracing::warn!(%address, %store, before = %before.store, "switched to a master with a different store");
                     }
                     _ => tracing::info!(%address, %store, "working for this master"),
                 }
-                allegiance.serves(*master);
+                selector.serves(*master);
                 referral.iter_mut().for_each(Referral::served);
                 current.send_replace(Some(peer));
                 tell(&agents, AgentMessage::Connected(sender(&link, peer)));
@@ -430,12 +430,12 @@ async fn pump(
 fn leave(
     current: &watch::Sender<Option<PeerId>>,
     is_linked: &watch::Sender<bool>,
-    allegiance: &mut Allegiance,
+    selector: &mut MasterSelector,
     agents: &watch::Receiver<Option<ActorRef<AgentMessage>>>,
 ) {
     current.send_replace(None);
     is_linked.send_replace(false);
-    allegiance.lost(Instant::now());
+    selector.lost(Instant::now());
     tell(agents, AgentMessage::Core(CoreEvent::Disconnected));
 }
 

@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long children may take to stop: long enough to finish a block of the slowest formula.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lookup files may take `worker.memory_bytes_max` divided by this, in addition to that limit. An embedded worker has
 /// no tenants, and allows the most that a job may have.
 const LOOKUPS_PART: u64 = 4;
@@ -119,7 +119,7 @@ impl WorkerTree {
     }
 
     pub async fn stop(&self) {
-        shut_down(&self.supervisor, STOP_PATIENCE).await;
+        shut_down(&self.supervisor, STOP_TIMEOUT).await;
     }
 }
 
@@ -176,10 +176,10 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use tokio::sync::mpsc;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     async fn next(events: &mut mpsc::UnboundedReceiver<WorkerEvent>) -> WorkerEvent {
-        tokio::time::timeout(PATIENCE, events.recv()).await.expect("an event in time").expect("the worker lives")
+        tokio::time::timeout(TIMEOUT, events.recv()).await.expect("an event in time").expect("the worker lives")
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 
 use crate::failure::{Exit, Failure};
 use crate::output::progress::ProgressMode;
-use quipu_node::config::{Config, ConfigError, ContextUse, Loaded, LogFormat, Overrides, Surroundings};
+use quipu_node::config::{Config, ConfigError, ConfigSources, ContextUse, Loaded, LogFormat, Overrides};
 use quipu_spec::access::Namespace;
 use std::path::PathBuf;
 
@@ -70,7 +70,7 @@ impl ClientOptions {
             .context(contexts, self.context.clone())
             .file(self.config.clone());
         of_command(&mut overrides);
-        let sources = Sources { surroundings: Surroundings::of_process(), overrides };
+        let sources = Sources { surroundings: ConfigSources::of_process(), overrides };
         let loaded = sources.load().map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
         Ok((sources, loaded))
     }
@@ -79,7 +79,7 @@ impl ClientOptions {
 /// The sources of a configuration, from which it can be loaded again.
 #[derive(Clone, Debug)]
 pub struct Sources {
-    pub surroundings: Surroundings,
+    pub surroundings: ConfigSources,
     pub overrides: Overrides,
 }
 

@@ -4,13 +4,13 @@
 use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use crate::output::encoder::Encoder;
-use crate::patience::Patience;
 use crate::runner::{self, JobOptions, OnInterrupt, Submission};
 use crate::signals::Signals;
+use crate::submit_retry::SubmitRetry;
 use crate::{Session, warnings};
 use quipu_api::service::{JobState, JobView};
 use quipu_calc::program::CompileError;
-use quipu_dataset::encode::{RowWindow, WindowFull};
+use quipu_dataset::encode::{LimitReached, SortLimit};
 use quipu_spec::job::{JobSpec, OnError};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
@@ -18,7 +18,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 /// Runs a job until `window` is full, and writes its rows through `encoder`.
 pub(crate) async fn run(
     session: &Session,
-    (mut spec, window, args): (JobSpec, &RowWindow, &JobOptions),
+    (mut spec, window, args): (JobSpec, &SortLimit, &JobOptions),
     encoder: &mut dyn Encoder,
     out: &mut Destination,
 ) -> Result<JobView, Failure> {
@@ -107,17 +107,17 @@ impl Attempt {
     async fn run(
         session: &Session,
         spec: &JobSpec,
-        window: &RowWindow,
+        window: &SortLimit,
         key: String,
         args: &JobOptions,
     ) -> Result<Self, Failure> {
-        let (mut spec, full) = (spec.clone(), WindowFull::default());
+        let (mut spec, full) = (spec.clone(), LimitReached::default());
         let file = tempfile::tempfile().map_err(|error| temporary_file_failure(&error))?;
         let spool = Spool { file, signals: session.signals.clone() };
         let mut spooled =
             Spooled { window: window.encoder(&mut spec, &full), full, spool, is_full: false, failure: None };
         let submission = Submission { spec, key, no_wait: args.no_wait };
-        let id = Patience::new(session, args.no_wait).submit(submission.request(session)).await?.id;
+        let id = SubmitRetry::new(session, args.no_wait).submit(submission.request(session)).await?.id;
         let (mut unused, progress) = (Destination::open(None)?, session.ui.progress(false));
         let followed = runner::follow(session, id, &mut spooled, &mut unused, progress, OnInterrupt::Cancel).await;
         let Spooled { is_full, spool, failure, .. } = spooled;
@@ -133,7 +133,7 @@ impl Attempt {
 /// Writes a window to a file. Fails once the window is full, which makes the runner cancel the job.
 struct Spooled {
     window: Box<dyn Encoder>,
-    full: WindowFull,
+    full: LimitReached,
     spool: Spool,
     is_full: bool,
     /// An error that the runner would wrongly attribute to the results or the output.

@@ -5,8 +5,8 @@ use crate::failure::{Exit, Failure};
 use crate::output::destination::Destination;
 use crate::output::encoder::Encoder;
 use crate::output::progress::ProgressDisplay;
-use crate::patience::Patience;
 use crate::profile_hint::hint_at_release;
+use crate::submit_retry::SubmitRetry;
 use crate::waiting::warn_without_workers;
 use crate::{Session, warnings};
 use futures_util::StreamExt;
@@ -70,11 +70,11 @@ pub async fn run(
     progress: ProgressDisplay,
 ) -> Result<JobView, Failure> {
     warnings::review(session, &mut submission.spec)?;
-    let mut patience = Patience::new(session, submission.no_wait);
+    let mut retry = SubmitRetry::new(session, submission.no_wait);
     let worker_commits = submission.spec.worker_commits();
     let request = submission.request(session);
     let repeat = (worker_commits && !session.signals.has_arrived()).then(|| request.clone());
-    let job = match (patience.submit(request).await, repeat) {
+    let job = match (retry.submit(request).await, repeat) {
         // The master may have accepted the job, which would then commit. Resubmitting with the same key returns its ID,
         // so that it can be cancelled.
         (Err(failure), Some(request)) if failure.exit == Exit::Interrupted => {
@@ -124,7 +124,7 @@ async fn unless_committed(session: &Session, job: JobId, interrupted: Failure) -
 
 /// Runs a job, and appends its results to `output`.
 pub async fn collect(session: &Session, submission: Submission, output: &mut Vec<u8>) -> Result<JobView, Failure> {
-    let job = Patience::new(session, submission.no_wait).submit(submission.request(session)).await?.id;
+    let job = SubmitRetry::new(session, submission.no_wait).submit(submission.request(session)).await?.id;
     let mut encoder = Copying { copy: Some(output), encoder: None, bytes: 0 };
     follow(session, job, &mut encoder, &mut Destination::open(None)?, session.ui.progress(false), OnInterrupt::Cancel)
         .await
@@ -178,8 +178,8 @@ pub(crate) async fn follow(
     shown.stop().await;
     match result {
         Ok(()) => Ok(service.job(job).await?),
-        Err(RunTrouble::Job(failure)) => Err(failure),
-        Err(RunTrouble::Write(error)) => {
+        Err(FollowError::Job(failure)) => Err(failure),
+        Err(FollowError::Write(error)) => {
             // The results can't be written, so cancel the job. A failure to cancel does not matter to the user.
             if on_interrupt == OnInterrupt::Cancel {
                 let _ = tokio::time::timeout(CANCEL_TIMEOUT, service.cancel(job)).await;
@@ -198,7 +198,7 @@ pub(crate) async fn follow(
     }
 }
 
-enum RunTrouble {
+enum FollowError {
     /// The job failed, or the service did.
     Job(Failure),
     Write(io::Error),
@@ -210,18 +210,18 @@ async fn copy(
     encoder: &mut dyn Encoder,
     out: &mut Destination,
     on_interrupt: OnInterrupt,
-) -> Result<(), RunTrouble> {
+) -> Result<(), FollowError> {
     let service = &session.service;
     let mut cancelled = false;
     let opened = tokio::select! {
         biased;
         () = session.signals.first() => {
             interrupt(session, job, on_interrupt).await?;
-            return Err(RunTrouble::Job(interrupted()));
+            return Err(FollowError::Job(interrupted()));
         }
         opened = service.results(job) => opened,
     };
-    let mut results = opened.map_err(|error| RunTrouble::Job(error.into()))?;
+    let mut results = opened.map_err(|error| FollowError::Job(error.into()))?;
     loop {
         let piece = tokio::select! {
             biased;
@@ -234,25 +234,25 @@ async fn copy(
         };
         match piece {
             // The job may have succeeded at the same moment, but the user asked to cancel it.
-            None | Some(Err(_)) if cancelled => return Err(RunTrouble::Job(interrupted())),
+            None | Some(Err(_)) if cancelled => return Err(FollowError::Job(interrupted())),
             Some(Ok(_)) if cancelled => {}
             Some(Ok(bytes)) => {
-                encoder.push(&bytes, out).map_err(RunTrouble::Write)?;
+                encoder.push(&bytes, out).map_err(FollowError::Write)?;
                 // Flush, so that a terminal or a pipe gets the rows without delay.
                 if out.is_stdout() {
-                    out.flush().map_err(RunTrouble::Write)?;
+                    out.flush().map_err(FollowError::Write)?;
                 }
             }
-            Some(Err(error)) => return Err(RunTrouble::Job(error.into())),
-            None => return encoder.finish(out).map_err(RunTrouble::Write),
+            Some(Err(error)) => return Err(FollowError::Job(error.into())),
+            None => return encoder.finish(out).map_err(FollowError::Write),
         }
     }
 }
 
 /// Cancels the job of an interrupted command. An error means that there is nothing more to wait for.
-async fn interrupt(session: &Session, job: JobId, on_interrupt: OnInterrupt) -> Result<(), RunTrouble> {
+async fn interrupt(session: &Session, job: JobId, on_interrupt: OnInterrupt) -> Result<(), FollowError> {
     if on_interrupt == OnInterrupt::Leave {
-        return Err(RunTrouble::Job(interrupted()));
+        return Err(FollowError::Job(interrupted()));
     }
     session.note(format_args!("cancelling job {job}; press Ctrl-C again to exit immediately"));
     // An embedded cluster must remove the job's files before the process ends.
@@ -263,9 +263,9 @@ async fn interrupt(session: &Session, job: JobId, on_interrupt: OnInterrupt) -> 
             let message =
                 format!("interrupted; the master does not answer, so job {job} is not cancelled and keeps running");
             let failure = Failure::new(Exit::Interrupted, message);
-            Err(RunTrouble::Job(failure.hint(format!("once the master is back: quipu job cancel {job}"))))
+            Err(FollowError::Job(failure.hint(format!("once the master is back: quipu job cancel {job}"))))
         }
-        Ok(Err(_)) => Err(RunTrouble::Job(interrupted())),
+        Ok(Err(_)) => Err(FollowError::Job(interrupted())),
     }
 }
 

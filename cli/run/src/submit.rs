@@ -1,9 +1,9 @@
 //! Submits a query without following its job.
 
 use crate::failure::Failure;
-use crate::patience::Patience;
 use crate::runner::{JobOptions, Submission};
 use crate::staged::apply_strict;
+use crate::submit_retry::SubmitRetry;
 use crate::{Context, DirectOutput, QueueRequest, Session, warnings};
 use quipu_api::service::JobView;
 use quipu_plan::{JobStart, PlanOptions};
@@ -56,6 +56,6 @@ impl QueueRequest {
     ) -> Result<JobView, Failure> {
         self.complete(session, &mut spec.queue).await?;
         warnings::review_submitted(session, &mut spec)?;
-        Patience::new(session, no_wait).submit(Submission { spec, key, no_wait }.request(session)).await
+        SubmitRetry::new(session, no_wait).submit(Submission { spec, key, no_wait }.request(session)).await
     }
 }

@@ -25,7 +25,7 @@ pub async fn warn_without_workers(session: &Session, job: JobId) -> Infallible {
         // An embedded cluster always has its worker.
         std::future::pending::<()>().await;
     }
-    let mut looks = Looks::default();
+    let mut looks = CheckSchedule::default();
     loop {
         tokio::time::sleep(looks.pause).await;
         // Ignore errors: the code that follows the job reports an unreachable master.
@@ -40,7 +40,7 @@ pub async fn warn_without_workers(session: &Session, job: JobId) -> Infallible {
 }
 
 /// The schedule of the checks.
-struct Looks {
+struct CheckSchedule {
     pause: Duration,
     /// Consecutive checks that found no worker.
     misses: u32,
@@ -48,13 +48,13 @@ struct Looks {
     hits: u32,
 }
 
-impl Default for Looks {
+impl Default for CheckSchedule {
     fn default() -> Self {
         Self { pause: FIRST_LOOK, misses: 0, hits: 0 }
     }
 }
 
-impl Looks {
+impl CheckSchedule {
     /// Records the result of a check, and returns whether to warn.
     fn take(&mut self, is_without_workers: bool) -> bool {
         let misses = std::mem::take(&mut self.misses);
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn warnings_back_off_after_second_miss() {
-        let mut looks = Looks::default();
+        let mut looks = CheckSchedule::default();
         let seen = [false, true, true, true, true, false, true].map(|is_without_workers| {
             let warns = looks.take(is_without_workers);
             (warns, looks.pause.as_millis())

@@ -8,7 +8,7 @@ use clap_complete::env::Shells;
 use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate, Shell};
 use quipu_api::service::{JobQuery, JobService, JobState, NodeState, ServiceError};
 use quipu_calc::formula::FUNCTIONS;
-use quipu_node::config::{Contexts, Surroundings};
+use quipu_node::config::{ConfigSources, Contexts};
 use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The environment variable that the completion script sets to the name of its shell.
 const VARIABLE: &str = "_QUIPU_COMPLETE";
 /// Timeout of a completion's query to the cluster.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of most recent jobs offered as candidates.
 const JOBS_MAX: usize = 30;
 
@@ -82,7 +82,7 @@ fn offer(option: Arg, family: &str) -> Arg {
         (_, _, "LEVEL") => || words(["off", "error", "warn", "info", "debug", "trace"]),
         (_, "profile", _) => || words(["dev", "prod"]),
         (_, "context", _) | ("context", "name", _) => {
-            || Contexts::of(&Surroundings::of_process()).map(|contexts| contexts.names()).unwrap_or_default()
+            || Contexts::of(&ConfigSources::of_process()).map(|contexts| contexts.names()).unwrap_or_default()
         }
         (_, "reduce", _) => {
             // The second paragraph of the option's help lists the reductions.
@@ -132,7 +132,7 @@ fn ask(question: impl AsyncFnOnce(&dyn JobService) -> Words) -> Vec<String> {
         config.client.cluster.as_ref()?;
         let trace = quipu_node::telemetry::new_trace(0.0);
         let cluster = cluster::open(&config, Terminal::detect(&cli.globals), trace).await.ok()?;
-        tokio::time::timeout(PATIENCE, question(&**cluster.service())).await.ok()?.ok()
+        tokio::time::timeout(TIMEOUT, question(&**cluster.service())).await.ok()?.ok()
     };
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
     let words = runtime.block_on(answer);

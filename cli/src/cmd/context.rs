@@ -6,7 +6,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::Format;
 use crate::output::harmless::write_json_line;
 use clap::{Subcommand, ValueHint};
-use quipu_node::config::{Config, Contexts, LOCAL_CONTEXT, Surroundings};
+use quipu_node::config::{Config, ConfigSources, Contexts, LOCAL_CONTEXT};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -117,7 +117,7 @@ impl ContextCommand {
 }
 
 fn contexts() -> Result<Contexts, Failure> {
-    Contexts::of(&Surroundings::of_process()).ok_or_else(|| {
+    Contexts::of(&ConfigSources::of_process()).ok_or_else(|| {
         Failure::new(Exit::Config, "there is no directory for contexts: neither XDG_CONFIG_HOME nor HOME is set")
     })
 }

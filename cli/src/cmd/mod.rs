@@ -37,7 +37,7 @@ use nix::sys::stat::{Mode, umask};
 use quipu_cli_jobs::cmd::common::{self, CommonCommand};
 use quipu_cli_jobs::cmd::{
     Context, Globals, Session, Sources, Terminal, argv, cluster, dataset, describe, eval, explain, flags, job, map,
-    parse, patience, plot, queue, sample, signals, submit, sweep, wants_colour, workbook,
+    parse, plot, queue, sample, signals, submit, submit_retry, sweep, wants_colour, workbook,
 };
 use quipu_node::config::{ContextUse, Loaded, LogFormat};
 use quipu_node::telemetry::{self};

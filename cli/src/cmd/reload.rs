@@ -19,14 +19,14 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 const PERIOD: Duration = Duration::from_secs(2);
 
 /// A file's modification time and size. Every editor changes at least one of them.
-type Look = Option<(SystemTime, u64)>;
+type FileStamp = Option<(SystemTime, u64)>;
 
-fn look(file: &Path) -> Look {
+fn look(file: &Path) -> FileStamp {
     let facts = std::fs::metadata(file).ok()?;
     Some((facts.modified().ok()?, facts.len()))
 }
 
-fn look_all(files: &[PathBuf]) -> Vec<Look> {
+fn look_all(files: &[PathBuf]) -> Vec<FileStamp> {
     files.iter().map(|file| look(file)).collect()
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Follower {
     role: Role,
     sources: Sources,
     current: Loaded,
-    looks: Vec<Look>,
+    looks: Vec<FileStamp>,
     watched: Vec<WatchedFiles>,
     in_force: Live<Vec<Shown>>,
 }
@@ -42,12 +42,12 @@ pub(crate) struct Follower {
 /// Files that the configuration names, with the callback that reloads them.
 struct WatchedFiles {
     files: Vec<PathBuf>,
-    looks: Vec<Look>,
+    looks: Vec<FileStamp>,
     read: Box<dyn FnMut() + Send>,
 }
 
 #[derive(Debug)]
-enum News {
+enum ReloadOutcome {
     Nothing,
     Changes(Vec<Change>),
     Refused(ConfigError),
@@ -106,7 +106,7 @@ impl Follower {
             tracing::error!(%error, "log file not reopened; still writing to the old one");
         }
         let news = self.look(is_asked);
-        if let (News::Changes(changes), true) = (&news, is_asked) {
+        if let (ReloadOutcome::Changes(changes), true) = (&news, is_asked) {
             tracing::info!(changes = changes.len(), "configuration reloaded on SIGHUP");
         }
         self.tell(news, apply);
@@ -114,29 +114,29 @@ impl Follower {
     }
 
     /// Reloads the configuration if a file has changed or `is_asked` is set.
-    fn look(&mut self, is_asked: bool) -> News {
+    fn look(&mut self, is_asked: bool) -> ReloadOutcome {
         let looks = look_all(&self.current.files);
         if std::mem::replace(&mut self.looks, looks) == self.looks && !is_asked {
-            return News::Nothing;
+            return ReloadOutcome::Nothing;
         }
         match self.sources.load() {
             Ok(new) => {
                 let changes = changes(self.role, &self.current.config, &new.config);
                 self.current = new;
-                News::Changes(changes)
+                ReloadOutcome::Changes(changes)
             }
-            Err(error) => News::Refused(error),
+            Err(error) => ReloadOutcome::Refused(error),
         }
     }
 
-    fn tell(&self, news: News, apply: &impl Fn(&Config)) {
+    fn tell(&self, news: ReloadOutcome, apply: &impl Fn(&Config)) {
         let changes = match news {
-            News::Nothing => return,
-            News::Refused(error) => {
+            ReloadOutcome::Nothing => return,
+            ReloadOutcome::Refused(error) => {
                 tracing::error!(%error, "configuration is invalid; keeping the previous one");
                 return;
             }
-            News::Changes(changes) => changes,
+            ReloadOutcome::Changes(changes) => changes,
         };
         for Change { key, before, after, is_live } in &changes {
             if *is_live {
@@ -165,13 +165,13 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quipu_node::config::{Overrides, Surroundings};
+    use quipu_node::config::{ConfigSources, Overrides};
     use std::cell::RefCell;
     use std::collections::BTreeMap;
     use std::fs;
 
     fn follower(folder: &Path) -> Follower {
-        let surroundings = Surroundings {
+        let surroundings = ConfigSources {
             working_folder: folder.to_owned(),
             environment: BTreeMap::new(),
             system_folder: folder.join("system"),

@@ -2,8 +2,8 @@
 
 use crate::cmd::flags::choice;
 use crate::cmd::job::print_list;
-use crate::cmd::patience::Patience;
 use crate::cmd::queue::{MISSED_RUNS, OVERLAPS, ms};
+use crate::cmd::submit_retry::SubmitRetry;
 use crate::cmd::{Context, Session, job, parse};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
@@ -146,9 +146,8 @@ impl ScheduleCommand {
             }
             Self::RunNow(args) => {
                 let (schedule, key) = (select::schedule(&session, &args.schedule).await?, Uuid::new_v4().to_string());
-                let mut patience = Patience::new(&session, false);
-                let job =
-                    patience.call(async |service| service.run_schedule(schedule, Some(key.clone())).await).await?.id;
+                let mut retry = SubmitRetry::new(&session, false);
+                let job = retry.call(async |service| service.run_schedule(schedule, Some(key.clone())).await).await?.id;
                 writeln!(io::stdout().lock(), "{job}").map_err(|error| Failure::write(&error, &"standard output"))?;
                 if args.wait { job::wait_all(&session, &[job], async |_| Ok(())).await } else { Ok(()) }
             }

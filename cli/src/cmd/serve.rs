@@ -29,7 +29,7 @@ use zeroize::Zeroizing;
 pub(crate) const STDIN: &str = "-";
 
 /// Timeout for resolving a seed's name. After it, the node starts without that address.
-const RESOLVE_PATIENCE: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The use of a node's standard input.
 #[derive(Debug, clap::Args)]
@@ -121,7 +121,7 @@ fn source_towards(target: SocketAddr) -> Option<IpAddr> {
 
 /// Resolves `HOST:PORT`. Returns `None` if the lookup fails or times out.
 async fn resolved(place: &str) -> Option<Vec<SocketAddr>> {
-    timeout(RESOLVE_PATIENCE, lookup_host(place)).await.ok()?.ok().map(Iterator::collect)
+    timeout(RESOLVE_TIMEOUT, lookup_host(place)).await.ok()?.ok().map(Iterator::collect)
 }
 
 /// Waits until the name of a seed resolves, if there are seeds. Before that, a master that would found a job log cannot

@@ -32,11 +32,11 @@ pub(crate) fn starting(status: &str) {
 pub(crate) fn ready(status: &str) {
     super::health::started();
     tell(&[NotifyState::Ready, NotifyState::Status(status)]);
-    if let Some(patience) = sd_notify::watchdog_enabled() {
+    if let Some(time_limit) = sd_notify::watchdog_enabled() {
         tasks::spawn(async move {
             loop {
                 tell(&[NotifyState::Watchdog]);
-                tokio::time::sleep(patience / 2).await;
+                tokio::time::sleep(time_limit / 2).await;
             }
         });
     }

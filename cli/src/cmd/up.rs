@@ -15,7 +15,7 @@ use quipu_master_store::FURTHER_MASTER;
 use quipu_net::tasks;
 use quipu_net::trust::ClusterSecret;
 use quipu_node::config::{
-    ClientSettings, Config, Contexts, GOSSIP_PORT, HTTP_PORT, LogFormat, Overrides, RPC_PORT, Surroundings,
+    ClientSettings, Config, ConfigSources, Contexts, GOSSIP_PORT, HTTP_PORT, LogFormat, Overrides, RPC_PORT,
 };
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -233,8 +233,8 @@ impl UpArgs {
             wanted,
             secret: Arc::new(secret.to_lines()),
             policy: RestartPolicy { restarts_max: self.restarts_max, ..RestartPolicy::default() },
-            start_patience: Duration::from_secs(self.start_timeout),
-            stop_patience: Duration::from_secs(self.stop_timeout),
+            start_timeout: Duration::from_secs(self.start_timeout),
+            stop_timeout: Duration::from_secs(self.stop_timeout),
             log,
             _temporary: temporary,
         })
@@ -419,7 +419,7 @@ fn hold_context(config: &Config, up: &Up, secret_file: &Path) -> Option<File> {
     let mut config = config.clone();
     config.client = ClientSettings { cluster: Some(up.http.clone()?), ..ClientSettings::default() };
     config.cluster.secret_file = Some(secret_file.to_owned());
-    let held = Contexts::of(&Surroundings::of_process())?.hold_local(&config);
+    let held = Contexts::of(&ConfigSources::of_process())?.hold_local(&config);
     held.inspect_err(|error| tracing::warn!(%error, "this cluster is not the context `local`")).ok()?
 }
 

@@ -197,8 +197,8 @@ impl WorkerArgs {
             masters,
             joined,
             link,
-            master_patience: Duration::from_millis(config.worker.master_wait_ms),
-            drain_patience: Duration::from_millis(config.worker.drain_ms),
+            master_timeout: Duration::from_millis(config.worker.master_wait_ms),
+            drain_timeout: Duration::from_millis(config.worker.drain_ms),
             retirement: Retirement {
                 idle: time(config.worker.idle_timeout_ms),
                 at: time(config.worker.lifetime_ms).and_then(|lifetime| begun.checked_add(lifetime)),

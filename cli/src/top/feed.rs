@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 /// Time between two snapshots.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Timeout after which the master counts as unreachable. The client's own timeout is longer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of newest jobs to fetch, and separately of unfinished jobs.
 const JOBS_MAX: usize = 200;
 
@@ -28,10 +28,10 @@ pub(super) async fn look(service: &dyn JobService) -> Result<Seen, ServiceError>
 pub(super) async fn follow(service: Arc<dyn JobService>, inputs: mpsc::Sender<AppInput>) {
     loop {
         tokio::time::sleep(PERIOD).await;
-        let input = match tokio::time::timeout(PATIENCE, look(&*service)).await {
+        let input = match tokio::time::timeout(TIMEOUT, look(&*service)).await {
             Ok(Ok(seen)) => AppInput::Seen(Box::new(seen)),
             Ok(Err(error)) => AppInput::Trouble(error.message),
-            Err(_) => AppInput::Trouble(format!("the master has not answered for {} s", PATIENCE.as_secs())),
+            Err(_) => AppInput::Trouble(format!("the master has not answered for {} s", TIMEOUT.as_secs())),
         };
         if inputs.send(input).await.is_err() {
             return;

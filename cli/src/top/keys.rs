@@ -6,13 +6,13 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Timeout of one poll for a key, which bounds how long the thread outlives its receiver.
-const PATIENCE: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Reads keys on a dedicated thread until the receiver or the terminal is gone.
 pub(super) fn read(inputs: mpsc::Sender<AppInput>) {
     std::thread::spawn(move || {
         while !inputs.is_closed() {
-            let input = match event::poll(PATIENCE) {
+            let input = match event::poll(TIMEOUT) {
                 Ok(false) => continue,
                 Ok(true) => match event::read() {
                     Ok(Event::Key(key)) => match key_of(key) {

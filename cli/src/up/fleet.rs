@@ -60,9 +60,9 @@ pub(crate) struct FleetPlan {
     pub(crate) secret: Arc<Zeroizing<String>>,
     pub(crate) policy: RestartPolicy,
     /// How long all nodes together may take to become ready.
-    pub(crate) start_patience: Duration,
+    pub(crate) start_timeout: Duration,
     /// Time limit for a node to drain and exit.
-    pub(crate) stop_patience: Duration,
+    pub(crate) stop_timeout: Duration,
     pub(crate) log: LogTarget,
     /// The masters' temporary data directory, which is removed on drop.
     pub(crate) _temporary: Option<tempfile::TempDir>,
@@ -81,8 +81,8 @@ pub(crate) enum FleetError {
     /// A node will not be started again.
     #[error("{node} {why}{}", said(.tail))]
     GaveUp { node: String, why: String, tail: Vec<String> },
-    #[error("{node} is not ready after {patience:?}{}{}", last_death(.death.as_deref()), said(.tail))]
-    NotUp { node: String, patience: Duration, death: Option<String>, tail: Vec<String> },
+    #[error("{node} is not ready after {time_limit:?}{}{}", last_death(.death.as_deref()), said(.tail))]
+    NotUp { node: String, time_limit: Duration, death: Option<String>, tail: Vec<String> },
 }
 
 fn said(tail: &[String]) -> String {
@@ -191,7 +191,7 @@ impl Fleet {
         interrupts: &mut watch::Receiver<u32>,
         on_up: impl FnOnce(&Up),
     ) -> Result<FleetEnd, FleetError> {
-        let deadline = Instant::now() + plan.start_patience;
+        let deadline = Instant::now() + plan.start_timeout;
         for (number, master) in plan.masters.iter().enumerate() {
             let (program, common) = (plan.program.clone(), plan.common.clone());
             let node = self.node(plan, number, Launch::Master { program, plan: Box::new(master.clone()), common });
@@ -255,7 +255,7 @@ impl Fleet {
             log: Arc::clone(&node.log),
             secret: Arc::clone(&plan.secret),
             policy: plan.policy,
-            stop_patience: plan.stop_patience,
+            stop_timeout: plan.stop_timeout,
             ever_ready: false,
         }
     }
@@ -277,7 +277,7 @@ impl Fleet {
                 () = sleep_until(deadline) => {
                     return Err(FleetError::NotUp {
                         node: waiting.name.clone(),
-                        patience: plan.start_patience,
+                        time_limit: plan.start_timeout,
                         death: waiting.death.clone(),
                         tail: waiting.log.tail(),
                     });

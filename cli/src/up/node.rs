@@ -3,7 +3,7 @@
 
 use crate::up::launch::{Common, Invocation, MasterPlan};
 use crate::up::logs::NodeLog;
-use crate::up::policy::{Circumstances, Death, ExitClass, RestartPolicy, Restarts, Verdict, classify_exit};
+use crate::up::policy::{Death, ExitClass, ExitContext, RestartPolicy, Restarts, Verdict, classify_exit};
 use crate::up::ready::Ready;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -24,11 +24,11 @@ use zeroize::Zeroizing;
 
 /// Timeout after which a start counts as failed: ten times what it takes on a busy machine, or over a slow ssh
 /// connection.
-const READY_PATIENCE: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the last output of a dead process. Another process that it has started may keep its pipes open.
-const LAST_WORDS_PATIENCE: Duration = Duration::from_secs(1);
+const LAST_WORDS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a process may take to die of SIGKILL; one that takes longer hangs in the kernel, and nothing more helps.
-const KILL_PATIENCE: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NodeOrder {
@@ -73,7 +73,7 @@ pub(crate) struct SupervisedNode {
     /// The cluster's secrets, one on each line.
     pub(crate) secret: Arc<Zeroizing<String>>,
     pub(crate) policy: RestartPolicy,
-    pub(crate) stop_patience: Duration,
+    pub(crate) stop_timeout: Duration,
     /// Whether any start of the node has become ready.
     pub(crate) ever_ready: bool,
 }
@@ -138,7 +138,7 @@ impl SupervisedNode {
         let (node, name) = (self.number, self.name.as_str());
         let class = classify_exit(
             death,
-            Circumstances { role: self.role(), over_ssh: self.over_ssh(), was_ready, ever_ready: self.ever_ready },
+            ExitContext { role: self.role(), over_ssh: self.over_ssh(), was_ready, ever_ready: self.ever_ready },
         );
         let how = match class {
             ExitClass::Transient(Some(hint)) | ExitClass::Fatal(hint) => format!("{death} ({hint})"),
@@ -230,8 +230,8 @@ impl SupervisedNode {
         orders: &mut watch::Receiver<NodeOrder>,
         events: &mpsc::Sender<NodeEvent>,
     ) -> ProcessEnd {
-        let patience = sleep(READY_PATIENCE);
-        tokio::pin!(patience);
+        let time_limit = sleep(READY_TIMEOUT);
+        tokio::pin!(time_limit);
         let (mut was_ready, mut listening) = (false, true);
         let death = loop {
             tokio::select! {
@@ -244,9 +244,9 @@ impl SupervisedNode {
                         self.became_ready(ready, events).await;
                     }
                 }
-                () = &mut patience, if !was_ready => {
+                () = &mut time_limit, if !was_ready => {
                     process.kill().await;
-                    break Death::NotReady(READY_PATIENCE);
+                    break Death::NotReady(READY_TIMEOUT);
                 }
                 () = at_least(orders, NodeOrder::Drain) => {
                     self.stop(&mut process, orders).await;
@@ -285,9 +285,9 @@ impl SupervisedNode {
             }
             tokio::select! {
                 _ = process.child.wait() => return,
-                () = sleep(self.stop_patience) => {
-                    let patience_ms = u64::try_from(self.stop_patience.as_millis()).unwrap_or(u64::MAX);
-                    tracing::warn!(node = self.name, pid = process.pid, patience_ms, "node did not exit, killing it");
+                () = sleep(self.stop_timeout) => {
+                    let timeout_ms = u64::try_from(self.stop_timeout.as_millis()).unwrap_or(u64::MAX);
+                    tracing::warn!(node = self.name, pid = process.pid, timeout_ms, "node did not exit, killing it");
                 }
                 () = at_least(orders, NodeOrder::Kill) => {}
             }
@@ -300,13 +300,13 @@ impl Process {
     async fn kill(&mut self) {
         // Fails only if the process has ended by itself.
         let _ = self.child.start_kill();
-        let _ = timeout(KILL_PATIENCE, self.child.wait()).await;
+        let _ = timeout(KILL_TIMEOUT, self.child.wait()).await;
     }
 
     async fn hear_last_words(&mut self) {
         self.stdin = None;
         for follower in &mut self.followers {
-            if timeout(LAST_WORDS_PATIENCE, &mut *follower).await.is_err() {
+            if timeout(LAST_WORDS_TIMEOUT, &mut *follower).await.is_err() {
                 follower.abort();
             }
         }

@@ -88,7 +88,7 @@ impl fmt::Display for Death {
                 Ok(name) => write!(f, "signal {signal} ({name})"),
                 Err(_) => write!(f, "signal {signal}"),
             },
-            Self::NotReady(patience) => write!(f, "not ready after {patience:?}"),
+            Self::NotReady(time_limit) => write!(f, "not ready after {time_limit:?}"),
             Self::NotStarted(why) => write!(f, "not started: {why}"),
         }
     }
@@ -96,7 +96,7 @@ impl fmt::Display for Death {
 
 /// The state of a node at the time of its death.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Circumstances {
+pub(crate) struct ExitContext {
     pub(crate) role: Role,
     pub(crate) over_ssh: bool,
     /// Whether this start had become ready.
@@ -123,7 +123,7 @@ const NOT_FOUND: i32 = 127;
 /// A shell's exit code if it may not run a command.
 const NOT_EXECUTABLE: i32 = 126;
 
-pub(crate) fn classify_exit(death: &Death, of: Circumstances) -> ExitClass {
+pub(crate) fn classify_exit(death: &Death, of: ExitContext) -> ExitClass {
     let Death::Exited(code) = death else { return ExitClass::Transient(None) };
     match *code {
         // A cluster needs its master, so it is always restarted.
@@ -148,8 +148,7 @@ mod tests {
     use super::*;
     use proptest::prelude::{any, prop, prop_assert, proptest};
 
-    const WORKER: Circumstances =
-        Circumstances { role: Role::Worker, over_ssh: false, was_ready: true, ever_ready: true };
+    const WORKER: ExitContext = ExitContext { role: Role::Worker, over_ssh: false, was_ready: true, ever_ready: true };
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -220,16 +219,16 @@ mod tests {
     #[test]
     fn clean_exit_is_final_only_for_workers() {
         assert_eq!(classify_exit(&Death::Exited(0), WORKER), ExitClass::Requested);
-        let master = Circumstances { role: Role::Master, ..WORKER };
+        let master = ExitContext { role: Role::Master, ..WORKER };
         assert_eq!(classify_exit(&Death::Exited(0), master), ExitClass::Transient(None));
-        let unready = Circumstances { was_ready: false, ..WORKER };
+        let unready = ExitContext { was_ready: false, ..WORKER };
         assert_eq!(classify_exit(&Death::Exited(0), unready), ExitClass::Transient(None));
     }
 
     #[test]
     fn exit_is_fatal_only_before_first_ready() {
-        let first = Circumstances { was_ready: false, ever_ready: false, ..WORKER };
-        let later = Circumstances { was_ready: false, ..WORKER };
+        let first = ExitContext { was_ready: false, ever_ready: false, ..WORKER };
+        let later = ExitContext { was_ready: false, ..WORKER };
         for code in [0, 2, 66, 70, 77, 78, 101] {
             assert!(matches!(classify_exit(&Death::Exited(code), first), ExitClass::Fatal(_)), "{code}");
             assert_eq!(classify_exit(&Death::Exited(code), later), ExitClass::Transient(None), "{code}");
@@ -241,11 +240,11 @@ mod tests {
 
     #[test]
     fn ssh_failures_get_their_own_hints() {
-        let ssh = Circumstances { over_ssh: true, was_ready: false, ever_ready: false, ..WORKER };
+        let ssh = ExitContext { over_ssh: true, was_ready: false, ever_ready: false, ..WORKER };
         assert!(
             matches!(classify_exit(&Death::Exited(255), ssh), ExitClass::Transient(Some(hint)) if hint.contains("log in"))
         );
-        let ready = Circumstances { was_ready: true, ever_ready: true, ..ssh };
+        let ready = ExitContext { was_ready: true, ever_ready: true, ..ssh };
         assert!(
             matches!(classify_exit(&Death::Exited(255), ready), ExitClass::Transient(Some(hint)) if hint.contains("lost"))
         );

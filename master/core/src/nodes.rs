@@ -5,7 +5,7 @@
 
 use crate::leadership::{Lead, Leadership};
 use crate::rivals::Rival;
-use quipu_api::detail::{NODES_TOLD_MAX, StorageFaultView};
+use quipu_api::detail::{NODES_REPORTED_MAX, StorageFaultView};
 use quipu_api::service::{BreakerState, Code, NodeState, NodeView, ServiceError};
 use quipu_master_store::sequencer::unix_ms;
 use quipu_net::host::HostLoad;
@@ -145,7 +145,7 @@ impl NodeTable {
     }
 
     pub fn set_storage_faults(&self, mut faults: Vec<StorageFaultView>) {
-        faults.truncate(NODES_TOLD_MAX);
+        faults.truncate(NODES_REPORTED_MAX);
         let mut shown = self.storage_faults.lock().unwrap_or_else(PoisonError::into_inner);
         for StorageFaultView { node_id, path, problem } in faults.iter().filter(|fault| !shown.contains(fault)) {
             tracing::warn!(%node_id, path, problem, "worker cannot use shared storage, and gets no shards that need it");

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 /// How long a master with seeds waits for one of them to answer, before it starts alone.
-const SEEDS_PATIENCE: Duration = Duration::from_secs(2);
+const SEEDS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rival {
@@ -55,14 +55,14 @@ fn among(members: &[Member], me: &Member, store: Uuid) -> BTreeSet<Rival> {
 }
 
 /// Watches gossip for the rivals of the master that leads `store`.
-pub struct Lookout {
+pub struct ConflictWatcher {
     pub gossip: GossipHandle,
     pub store: Arc<Store>,
     /// The time within which gossip detects a dead node.
     pub verdict: Duration,
 }
 
-impl Lookout {
+impl ConflictWatcher {
     fn rivals(&self) -> BTreeSet<Rival> {
         among(&self.gossip.members(), &self.gossip.me(), self.store.id())
     }
@@ -72,7 +72,7 @@ impl Lookout {
         let mut events = self.gossip.events();
         if self.gossip.members().is_empty() {
             // If no seed answers, this is the first node.
-            let _ = timeout(SEEDS_PATIENCE, events.recv()).await;
+            let _ = timeout(SEEDS_TIMEOUT, events.recv()).await;
         }
         let mut seen = self.rivals();
         if !seen.is_empty() {

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// How long the dispatcher may take to stop.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The delay before restarting a tree that failed to start or gave up. A new leader may still wait to hear from the
 /// other masters, and a deposed one may not know yet.
@@ -203,6 +203,6 @@ impl MasterTree {
 
     /// Stops the dispatcher; jobs that have not ended are cancelled.
     pub async fn stop(&self) {
-        shut_down(&self.supervisor, STOP_PATIENCE).await;
+        shut_down(&self.supervisor, STOP_TIMEOUT).await;
     }
 }

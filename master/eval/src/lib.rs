@@ -52,7 +52,7 @@ const INLINE_VARIABLES_MAX: usize = 32;
 /// The maximum bytes of definitions in an inline request, since they are hashed for each evaluation.
 const INLINE_DEFINED_BYTES_MAX: usize = 64 << 10;
 /// How long a request waits for its modules to compile before it yields to other requests.
-const COMPILER_PATIENCE: Duration = Duration::from_millis(1);
+const COMPILER_TIMEOUT: Duration = Duration::from_millis(1);
 /// How long to wait for an evaluation past its deadline. It can't be interrupted, and at the default limits the slowest
 /// takes 35 ms.
 const GRACE: Duration = Duration::from_millis(500);
@@ -441,7 +441,7 @@ impl EvalEngine {
             return Some((*cached).clone());
         }
         let (value, notes) = match parsed.unwrap_or_else(|| self.formula(text, names, request)) {
-            Ok((formula, _)) if !formula.is_compiled(request.namespace.as_str(), COMPILER_PATIENCE) => return None,
+            Ok((formula, _)) if !formula.is_compiled(request.namespace.as_str(), COMPILER_TIMEOUT) => return None,
             Ok((formula, notes)) => {
                 (Evaluator::new(&formula, &[], variables, &self.config.limits.formula).evaluate_once(), notes)
             }

@@ -2,7 +2,7 @@
 
 use super::assembly::IndexAssembly;
 use super::index_cache::{INDEXES, ROW_COUNTS, dataset_identity};
-use super::table_index::{IndexProgress, PulledShard, TableIndex, TablePlace, table_code};
+use super::table_index::{IndexProgress, PulledShard, TableIndex, TableLocation, table_code};
 use quipu_api::service::ServiceError;
 use quipu_calc::table::dataset::{DatasetIndex, PartBytes, PartOpener};
 use quipu_calc::table::{TableError, TableFile};
@@ -186,7 +186,7 @@ impl AdmittedParts {
     pub fn new(
         folders: SharedFolders,
         stores: Arc<ObjectStores>,
-        upload: Option<TablePlace>,
+        upload: Option<TableLocation>,
     ) -> Result<Self, ServiceError> {
         Ok(Self { folders, stores, upload: upload.map(|place| place.open().map(Arc::new)).transpose()? })
     }

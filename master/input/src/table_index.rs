@@ -3,7 +3,7 @@
 
 use super::assembly::IndexAssembly;
 use super::index_cache::file_identity;
-use super::uploads::EarlyTable;
+use super::uploads::ArrivingTable;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Packing, ShardColumns, Source};
 use quipu_calc::table::dataset::range_index::BlockStart;
@@ -35,7 +35,7 @@ pub struct IndexProgress {
 
 /// Where the master finds a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TablePlace {
+pub struct TableLocation {
     pub path: PathBuf,
     /// The directory that the path must not escape through a symbolic link.
     pub folder: Option<PathBuf>,
@@ -43,7 +43,7 @@ pub struct TablePlace {
     pub version: Option<FileVersion>,
 }
 
-impl TablePlace {
+impl TableLocation {
     /// Opens the file as it was when its job was submitted.
     pub fn open(&self) -> Result<TableFile, ServiceError> {
         let name = name_of(&self.path);
@@ -95,7 +95,7 @@ impl PulledShard {
 
 #[derive(Debug)]
 pub struct TableIndex {
-    place: TablePlace,
+    place: TableLocation,
     schema: TableSchema,
     blocks: RwLock<Blocks>,
     /// The open file of a columnar table. Its footer has the number of rows.
@@ -104,7 +104,7 @@ pub struct TableIndex {
     footer_bytes: AtomicU64,
     stopped: AtomicBool,
     /// The upload to read instead of the file, if the job started before the upload ended.
-    arriving: Option<EarlyTable>,
+    arriving: Option<ArrivingTable>,
 }
 
 #[derive(Debug, Default)]
@@ -122,7 +122,7 @@ fn exactly_at(offset: &u64) -> BlockStart {
 
 impl TableIndex {
     /// Creates an empty index; [`Self::build`] reads the file.
-    pub fn new(place: TablePlace, schema: TableSchema) -> Self {
+    pub fn new(place: TableLocation, schema: TableSchema) -> Self {
         let (blocks, file) = (RwLock::default(), OnceLock::new());
         Self {
             place,
@@ -136,12 +136,12 @@ impl TableIndex {
     }
 
     /// Creates an empty index for a text upload that is still arriving.
-    pub fn of_arriving(upload: EarlyTable, schema: TableSchema) -> Self {
+    pub fn of_arriving(upload: ArrivingTable, schema: TableSchema) -> Self {
         let path = upload.path.clone();
-        Self { arriving: Some(upload), ..Self::new(TablePlace { path, folder: None, version: None }, schema) }
+        Self { arriving: Some(upload), ..Self::new(TableLocation { path, folder: None, version: None }, schema) }
     }
 
-    pub fn place(&self) -> &TablePlace {
+    pub fn place(&self) -> &TableLocation {
         &self.place
     }
 
@@ -239,7 +239,7 @@ impl TableIndex {
         self.read_rows(read, report)
     }
 
-    fn follow(&self, upload: &EarlyTable, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
+    fn follow(&self, upload: &ArrivingTable, report: impl FnMut(IndexProgress)) -> Result<(), ServiceError> {
         let (mut offset, mut broken) = (0, None);
         let read = |buffer: &mut [u8]| {
             let len = upload.read_at(buffer, offset).map_err(|error| {
@@ -372,7 +372,7 @@ mod tests {
         std::fs::write(file.path(), "x\n".to_owned() + &"1\n".repeat(rows as usize)).expect("written");
         let column = TableColumn::new("x", "x", ColumnType::Int);
         let schema = TableSchema { format: TableFormat::Csv, delimiter: b',', columns: vec![column], arrow: None };
-        let place = TablePlace { path: file.path().to_owned(), folder: None, version: None };
+        let place = TableLocation { path: file.path().to_owned(), folder: None, version: None };
         let index = TableIndex::new(place, schema);
         let read = |meanwhile: &dyn Fn()| {
             let mut told = Vec::new();

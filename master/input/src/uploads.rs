@@ -56,14 +56,14 @@ struct ArrivingUpload {
 
 /// A job's handle on an upload that is still arriving.
 #[derive(Debug)]
-pub struct EarlyTable {
+pub struct ArrivingTable {
     upload: Arc<ArrivingUpload>,
     /// The path that the finished upload will have.
     pub path: PathBuf,
     mark: PathBuf,
 }
 
-impl EarlyTable {
+impl ArrivingTable {
     pub fn file(&self) -> &File {
         &self.upload.file
     }
@@ -135,7 +135,7 @@ impl Uploads {
         digest: &str,
         namespace: &Namespace,
         job: JobId,
-    ) -> Result<Option<EarlyTable>, ServiceError> {
+    ) -> Result<Option<ArrivingTable>, ServiceError> {
         let mark = self.folder.join(format!("early-{digest}-{job}"));
         if early_digest(&format!("early-{digest}-{job}")).is_some() && mark.exists() {
             let message =
@@ -151,7 +151,7 @@ impl Uploads {
         let marked = File::create(&mark).and_then(|_| files::sync_folder(&self.folder));
         marked
             .map_err(|error| ServiceError::new(Code::SpoolWrite, format!("mark job {job} as begun early: {error}")))?;
-        Ok(Some(EarlyTable { upload, path: self.folder.join(digest), mark }))
+        Ok(Some(ArrivingTable { upload, path: self.folder.join(digest), mark }))
     }
 
     /// Lets a job read this file while it is written, unless too many uploads are already arriving.

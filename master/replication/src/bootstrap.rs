@@ -6,7 +6,7 @@
 use crate::LogEnd;
 use crate::directory::entry;
 use crate::health::{self, ReplicaReport};
-use crate::members::{Candidate, JOIN_PATIENCE, Members};
+use crate::members::{Candidate, JOIN_TIMEOUT, Members};
 use crate::network::LogCall;
 use crate::raft::MemberId;
 use futures_util::future::join_all;
@@ -129,7 +129,7 @@ async fn look_around(members: &Members, gossip: &GossipHandle) -> Vec<SeenMaster
 
 /// Asks a leader to add this master to the log.
 pub(crate) async fn ask_to_join(members: &Members, leader: MemberId, me: &Candidate) -> std::io::Result<()> {
-    members.repair.replicas.network.ask(leader, LogCall::Join, me, JOIN_PATIENCE).await
+    members.repair.replicas.network.ask(leader, LogCall::Join, me, JOIN_TIMEOUT).await
 }
 
 /// Joins or founds a log, and returns once this master is a member.

@@ -57,7 +57,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 /// How long a stopping leader waits for another master to take over.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a master does if its data directory belongs to no log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -293,7 +293,7 @@ impl SharedLog {
         let lead = self.leadership.now();
         if lead.term().is_some() && self.members.hand_over().await.is_ok() {
             // Wait for the change, so that requests in flight are forwarded to the new leader.
-            let _ = timeout(HAND_OVER_PATIENCE, self.leadership.over(&lead)).await;
+            let _ = timeout(HAND_OVER_TIMEOUT, self.leadership.over(&lead)).await;
         }
     }
 

@@ -24,9 +24,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long a joining master may take to receive the state, before it asks again.
-pub(crate) const JOIN_PATIENCE: Duration = Duration::from_secs(600);
+pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the target of a leadership transfer may take to become the leader.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A master that asks to join the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -266,7 +266,7 @@ impl Members {
         let caught_up = if member == self.me() {
             self.catch_up(applied).await
         } else {
-            self.peer(member, LogCall::CatchUp).call(LogCall::CatchUp, &applied, JOIN_PATIENCE).await
+            self.peer(member, LogCall::CatchUp).call(LogCall::CatchUp, &applied, JOIN_TIMEOUT).await
         };
         caught_up.map_err(|error| ChangeError::Behind(name.to_owned(), error))
     }
@@ -274,7 +274,7 @@ impl Members {
     /// Waits until this master has applied entry `index`, and fetches its missing blobs. Serves [`LogCall::CatchUp`].
     pub async fn catch_up(&self, index: Option<u64>) -> io::Result<()> {
         self.raft()
-            .wait(Some(JOIN_PATIENCE))
+            .wait(Some(JOIN_TIMEOUT))
             .applied_index_at_least(index, "the leader's entries")
             .await
             .map_err(io::Error::other)?;
@@ -341,7 +341,7 @@ impl Members {
             return Err(ChangeError::Unfit(next.name.clone(), trouble));
         }
         self.raft().trigger().transfer_leader(next.member).await.map_err(refused)?;
-        let led = self.raft().wait(Some(TRANSFER_PATIENCE)).current_leader(next.member, "the next leader").await;
+        let led = self.raft().wait(Some(TRANSFER_TIMEOUT)).current_leader(next.member, "the next leader").await;
         led.map(drop).map_err(|_| refused(format!("{} has not been elected", next.name)))
     }
 

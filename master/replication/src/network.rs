@@ -40,14 +40,14 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// HTTP/2 flow-control window of a stream, and of a connection.
 pub const WINDOW_BYTES: u32 = 4 << 20;
 /// Timeout for appending entries, which includes the follower's disk sync.
-const APPEND_PATIENCE: Duration = Duration::from_secs(5);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the log keeps the entries after a snapshot, for the master that has installed it.
 const CATCH_UP: Duration = Duration::from_secs(10);
-const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Ping timeout, after which a connection is closed and dialled again.
-const PING_PATIENCE: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Ping timeout on connections where a ping may wait behind megabytes of a snapshot or of blobs.
-const BULK_PING_PATIENCE: Duration = Duration::from_secs(10);
+const BULK_PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The requests that a [`LogPort`](super::port::LogPort) answers, by their paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,9 +132,9 @@ impl LogNetwork {
         member: MemberId,
         call: LogCall,
         message: &impl Serialize,
-        patience: Duration,
+        time_limit: Duration,
     ) -> io::Result<A> {
-        self.peer(member, None, Purpose::States).call(call, message, patience).await
+        self.peer(member, None, Purpose::States).call(call, message, time_limit).await
     }
 }
 
@@ -180,7 +180,7 @@ impl LogPeer {
         let address = known.or(self.fallback).ok_or_else(|| io::Error::other("its address is not known"))?;
         let (channel, purpose) = (self.channel.clone(), self.purpose);
         let dialed = tasks::spawn(async move {
-            let opened = timeout(DIAL_PATIENCE, dial(&channel, address, purpose)).await;
+            let opened = timeout(DIAL_TIMEOUT, dial(&channel, address, purpose)).await;
             let opened = opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             *slot = opened.as_ref().ok().cloned();
             opened
@@ -218,10 +218,10 @@ impl LogPeer {
         &self,
         call: LogCall,
         message: &impl Serialize,
-        patience: Duration,
+        time_limit: Duration,
     ) -> io::Result<A> {
         let message = postcard::to_stdvec(message).map_err(io::Error::other)?;
-        let answer = timeout(patience, self.request(call, Body::from(message))).await;
+        let answer = timeout(time_limit, self.request(call, Body::from(message))).await;
         postcard::from_bytes(&answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??).map_err(io::Error::other)
     }
 
@@ -230,17 +230,17 @@ impl LogPeer {
         &self,
         call: LogCall,
         message: &impl Serialize,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<A, RPCError<Types>> {
-        self.call(call, message, patience).await.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
+        self.call(call, message, time_limit).await.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 }
 
 async fn dial(channel: &PeerChannel, address: SocketAddr, purpose: Purpose) -> io::Result<SendRequest<Body>> {
     let (stream, _) = channel.connect(address).await?;
     let ping_timeout = match purpose {
-        Purpose::Heartbeats | Purpose::Entries => PING_PATIENCE,
-        Purpose::States | Purpose::Blobs => BULK_PING_PATIENCE,
+        Purpose::Heartbeats | Purpose::Entries => PING_TIMEOUT,
+        Purpose::States | Purpose::Blobs => BULK_PING_TIMEOUT,
     };
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
@@ -271,8 +271,8 @@ impl RaftNetworkV2<Types> for LogPeer {
         if self.vitals.is_disk_hung() {
             return Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("this master's disk hangs"))));
         }
-        let patience = if request.entries.is_empty() { option.hard_ttl() } else { APPEND_PATIENCE };
-        let reply: AppendReply = self.tell(LogCall::Append, &request, patience).await?;
+        let time_limit = if request.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
+        let reply: AppendReply = self.tell(LogCall::Append, &request, time_limit).await?;
         reply.into_result(&request).map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 

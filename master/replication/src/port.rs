@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 const HANDSHAKES_MAX: usize = 32;
 /// Interval of the server's pings. It is longer than that of the client's pings, which make these unnecessary.
 const PING_PERIOD: Duration = Duration::from_secs(6);
-const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after a failed accept: the process has no free descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of received chunks that wait to be written.
@@ -111,7 +111,7 @@ async fn accept(listener: TcpListener, channel: PeerChannel, members: Arc<Member
         let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else { continue };
         let (channel, members) = (channel.clone(), Arc::clone(&members));
         tasks::spawn(async move {
-            let met = timeout(HANDSHAKE_PATIENCE, meet(stream, &channel)).await;
+            let met = timeout(HANDSHAKE_TIMEOUT, meet(stream, &channel)).await;
             drop(handshake);
             match met.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(stream) => serve(stream, members).await,

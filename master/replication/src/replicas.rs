@@ -27,14 +27,14 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long a failed transfer of a blob is retried. This is well within the lease of its shard.
-const RESEND_PATIENCE: Duration = Duration::from_secs(2);
+const RESEND_TIMEOUT: Duration = Duration::from_secs(2);
 const RESEND_PAUSE: Duration = Duration::from_millis(200);
 /// How long the slower masters may take once a quorum has a blob. After that they fetch it themselves.
-const STRAGGLER_PATIENCE: Duration = Duration::from_secs(2);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for asking a master which blobs it has.
-const ASK_PATIENCE: Duration = Duration::from_secs(3);
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Base timeout of a transfer, which gets one more second per MiB.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(30);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of blobs per query.
 pub const ASKED_MAX: usize = 1_024;
 
@@ -126,8 +126,8 @@ pub struct Replicas {
 
 quipu_spec::impl_send_sync!(Replicas { local, log, network });
 
-fn patience_for(len: u64) -> Duration {
-    TRANSFER_PATIENCE + Duration::from_secs(len >> 20)
+fn timeout_for(len: u64) -> Duration {
+    TRANSFER_TIMEOUT + Duration::from_secs(len >> 20)
 }
 
 fn too_few(message: String) -> ServiceError {
@@ -160,15 +160,15 @@ impl Replicas {
     pub(super) async fn send(&self, to: MemberId, head: &BlobHead, range: &BlobRange) -> io::Result<()> {
         let body = headed_body(head, range.open()?)?;
         let peer = self.network.member(&self.log, to, LogCall::PutBlob);
-        timeout(patience_for(range.len), peer.stream(LogCall::PutBlob, body)).await?.map(drop)
+        timeout(timeout_for(range.len), peer.stream(LogCall::PutBlob, body)).await?.map(drop)
     }
 
-    /// Sends a blob to one master, and retries for up to `RESEND_PATIENCE`.
+    /// Sends a blob to one master, and retries for up to `RESEND_TIMEOUT`.
     async fn insist(self, to: MemberId, head: BlobHead, range: BlobRange) -> io::Result<MemberId> {
         let begun = Instant::now();
         loop {
             match self.send(to, &head, &range).await {
-                Err(_) if begun.elapsed() < RESEND_PATIENCE => sleep(RESEND_PAUSE).await,
+                Err(_) if begun.elapsed() < RESEND_TIMEOUT => sleep(RESEND_PAUSE).await,
                 sent => return sent.map(|()| to),
             }
         }
@@ -179,8 +179,7 @@ impl Replicas {
         let mut answers = FuturesUnordered::new();
         for &member in self.log.others().difference(lacking) {
             let peer = self.network.member(&self.log, member, LogCall::HasBlobs);
-            answers
-                .push(async move { (member, peer.call::<Vec<bool>>(LogCall::HasBlobs, &blobs, ASK_PATIENCE).await) });
+            answers.push(async move { (member, peer.call::<Vec<bool>>(LogCall::HasBlobs, &blobs, ASK_TIMEOUT).await) });
         }
         let (mut of_blobs, mut answered) = (vec![None; blobs.len()], lacking.clone());
         answered.insert(self.log.id);
@@ -205,7 +204,7 @@ impl Replicas {
         let peer = self.network.member(&self.log, holder, LogCall::GetBlob);
         let asked = postcard::to_stdvec(blob).map_err(io::Error::other)?;
         let copy = async { self.local.write(blob, peer.stream(LogCall::GetBlob, asked.into()).await?).await };
-        timeout(patience_for(len), copy).await?
+        timeout(timeout_for(len), copy).await?
     }
 }
 
@@ -227,7 +226,7 @@ impl BlobReplicas for Replicas {
                 None => return Err(too_few(format!("a quorum of masters has not stored a copy: {problem}"))),
             }
         }
-        tasks::spawn(timeout(STRAGGLER_PATIENCE, async move { while sending.join_next().await.is_some() {} }));
+        tasks::spawn(timeout(STRAGGLER_TIMEOUT, async move { while sending.join_next().await.is_some() {} }));
         Ok(())
     }
 

@@ -5,7 +5,7 @@
 //! supervisor: if it ends early, the next watcher restarts it.
 
 use bytes::Bytes;
-use quipu_api::detail::{ClusterView, JobTally, RUNNING_TOLD_MAX, RunningJob, StorageView};
+use quipu_api::detail::{ClusterView, JobTally, RUNNING_REPORTED_MAX, RunningJob, StorageView};
 use quipu_api::service::{JobService, ServiceError};
 use quipu_net::tasks;
 use quipu_spec::access::Namespace;
@@ -177,7 +177,7 @@ pub(crate) async fn seen(
     scope: &Scope,
 ) -> Result<ClusterView, ServiceError> {
     let is_seen = |job: &&RunningJob| scope.as_ref().is_none_or(|namespace| job.view.namespace == *namespace);
-    let jobs: Vec<RunningJob> = view.jobs.iter().filter(is_seen).take(RUNNING_TOLD_MAX).cloned().collect();
+    let jobs: Vec<RunningJob> = view.jobs.iter().filter(is_seen).take(RUNNING_REPORTED_MAX).cloned().collect();
     let Some(namespace) = scope else { return Ok(ClusterView { jobs, ..view.clone() }) };
     // The number of other namespaces' jobs is hidden too.
     let JobTally { total, paused, .. } = service.count_jobs(Some(namespace)).await?;

@@ -179,7 +179,7 @@ fn relay_to_leader(log: &SharedLog, config: &MasterNodeConfig) -> Result<MasterP
         leadership: log.leadership.clone(),
         replica: log.replica(),
         channel,
-        patience: log.election() * 3,
+        time_limit: log.election() * 3,
     })
 }
 

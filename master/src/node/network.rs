@@ -7,7 +7,7 @@ use super::gossip::follow_gossip;
 use super::pump::pump;
 use super::tuner::MasterTuner;
 use quipu_master_core::metrics::cluster::{GossipCollector, LinkCollector};
-use quipu_master_core::rivals::{Lookout, Rival};
+use quipu_master_core::rivals::{ConflictWatcher, Rival};
 use quipu_master_core::tree::NodeTree;
 use quipu_master_replication::SharedLog;
 use quipu_master_server::http::{self, HttpConfig};
@@ -134,14 +134,14 @@ async fn start_gossip(
     mut config: GossipConfig,
     store: Arc<Store>,
     log: Option<&SharedLog>,
-) -> Result<(Lookout, Option<Rival>), MasterNodeError> {
+) -> Result<(ConflictWatcher, Option<Rival>), MasterNodeError> {
     config.identity.log = log.map(SharedLog::address);
     // A master that has not joined the replicated log yet has no jobs of its own to lose.
     let has_store = log.is_none_or(SharedLog::has_store);
     config.identity.store = has_store.then(|| store.id());
     let verdict = config.verdict_after();
     let has_seeds = !config.seeds.is_empty();
-    let lookout = Lookout { gossip: Gossip::start(config).await?, store, verdict };
+    let lookout = ConflictWatcher { gossip: Gossip::start(config).await?, store, verdict };
     let yields = has_store && has_seeds && !log.is_some_and(SharedLog::has_peers);
     let rival = if yields { lookout.first().await } else { None };
     Ok((lookout, rival))

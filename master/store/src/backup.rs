@@ -6,7 +6,7 @@
 //! for it.
 
 use super::blobs;
-use super::disk::FolderLock;
+use super::disk::DirLock;
 use super::files::{Hashing, sync_folder};
 use super::frames::{read_frame, write_frame};
 use super::kv::{LogKv, View, Writes};
@@ -224,7 +224,7 @@ fn is_file_name(name: &str) -> bool {
 /// another version, or the directory cannot be written, and then leaves nothing behind.
 pub fn import(source: &Path, data_dir: &Path) -> Result<Transferred, StoreError> {
     let is_new = !data_dir.exists();
-    let _lock = FolderLock::take(data_dir)?;
+    let _lock = DirLock::take(data_dir)?;
     let imported = import_locked(source, data_dir);
     if imported.is_err() && is_new {
         // The directory holds only the lock file, so a failure to remove it is harmless.

@@ -375,11 +375,11 @@ fn problem(error: &fjall::Error) -> String {
 
 /// The lock on a data directory. It is released on drop, or when the process ends.
 #[derive(Debug)]
-pub struct FolderLock {
+pub struct DirLock {
     _file: File,
 }
 
-impl FolderLock {
+impl DirLock {
     /// Takes the lock, creating the directory if necessary. Fails with [`StoreError::Locked`] if another process holds
     /// it.
     pub fn take(data_dir: &Path) -> Result<Self, StoreError> {

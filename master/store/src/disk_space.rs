@@ -43,12 +43,12 @@ pub struct Room {
 
 /// A reservation of disk space. Drop it once the bytes are written, since the free space then reflects them.
 #[derive(Debug, Default)]
-pub struct DiskPromise {
+pub struct DiskReservation {
     on: Option<Arc<Watched>>,
     bytes: u64,
 }
 
-impl Drop for DiskPromise {
+impl Drop for DiskReservation {
     fn drop(&mut self) {
         if let Some(disk) = &self.on {
             *disk.promised.lock().unwrap_or_else(PoisonError::into_inner) -= self.bytes;
@@ -90,8 +90,8 @@ impl DiskWatch {
 
     /// Reserves space for results or uploads of a namespace that already stores `held` bytes. Fails with
     /// [`Code::DiskFull`] until space is freed.
-    pub fn promise(&self, bytes: u64, held: u64) -> Result<DiskPromise, ServiceError> {
-        let Some(disk) = &self.watched else { return Ok(DiskPromise::default()) };
+    pub fn promise(&self, bytes: u64, held: u64) -> Result<DiskReservation, ServiceError> {
+        let Some(disk) = &self.watched else { return Ok(DiskReservation::default()) };
         let mut promised = disk.promised.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(Room { free_bytes, free_min_bytes }) = self.room() {
             let taken = promised.saturating_add(free_min_bytes).saturating_add(bytes);
@@ -108,14 +108,14 @@ impl DiskWatch {
             }
         }
         *promised += bytes;
-        Ok(DiskPromise { on: Some(Arc::clone(disk)), bytes })
+        Ok(DiskReservation { on: Some(Arc::clone(disk)), bytes })
     }
 
     /// Reserves `bytes` unconditionally, even if they are not free, so that results and uploads cannot use them.
-    pub fn set_aside(&self, bytes: u64) -> DiskPromise {
-        let Some(disk) = &self.watched else { return DiskPromise::default() };
+    pub fn set_aside(&self, bytes: u64) -> DiskReservation {
+        let Some(disk) = &self.watched else { return DiskReservation::default() };
         *disk.promised.lock().unwrap_or_else(PoisonError::into_inner) += bytes;
-        DiskPromise { on: Some(Arc::clone(disk)), bytes }
+        DiskReservation { on: Some(Arc::clone(disk)), bytes }
     }
 }
 

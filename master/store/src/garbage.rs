@@ -16,7 +16,7 @@ const RECORD_BYTES: u64 = 64;
 /// Size above which a write looks up the value that it replaces. A smaller value rarely replaces a large one, and
 /// checking would cost each commit a read.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
-const FLUSH_PATIENCE: Duration = Duration::from_secs(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// A key that no record has, since none is one byte long.
 const NO_KEY: [u8; 1] = [0xff];
 
@@ -76,7 +76,7 @@ fn flush(keyspace: &Keyspace) -> fjall::Result<()> {
     keyspace.rotate_memtable()?;
     // Poll with a timeout, because fjall's own wait never returns after a failed write.
     let begun = Instant::now();
-    while keyspace.sealed_memtable_count() > 0 && begun.elapsed() < FLUSH_PATIENCE {
+    while keyspace.sealed_memtable_count() > 0 && begun.elapsed() < FLUSH_TIMEOUT {
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(())

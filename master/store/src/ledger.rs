@@ -1,7 +1,7 @@
 //! Accounts stored bytes per namespace, so that no namespace can crowd out the others. Bytes are charged before they
 //! are written: first against the namespace's quota, then against the free disk space.
 
-use crate::disk_space::{DiskPromise, DiskWatch};
+use crate::disk_space::{DiskReservation, DiskWatch};
 use crate::memory::MemoryLedger;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::{ByteBudget, Charge};
@@ -62,7 +62,7 @@ struct LedgerState {
     /// Charges for the result files of jobs.
     results: BTreeMap<JobId, Charge>,
     /// Charges for large records in the job log: the partials of a reduction, and later its result.
-    documents: BTreeMap<JobId, StorageRoom>,
+    documents: BTreeMap<JobId, StorageReservation>,
     schedules: BTreeMap<ScheduleId, (Namespace, Charge)>,
 }
 
@@ -92,12 +92,12 @@ impl Account {
 
 /// A reservation of disk space and quota for bytes that are about to be written.
 #[derive(Debug, Default)]
-pub struct StorageRoom {
-    _promise: DiskPromise,
+pub struct StorageReservation {
+    _promise: DiskReservation,
     charge: Option<Charge>,
 }
 
-impl StorageRoom {
+impl StorageReservation {
     /// Returns whether the reservation is for a file. Output that goes into the job log has no charge.
     pub fn is_charged(&self) -> bool {
         self.charge.is_some()
@@ -170,7 +170,12 @@ impl ByteLedger {
     /// Reserves space for a namespace's bytes, before they are fetched and written. Fails with
     /// [`Code::NamespaceStorage`] over the quota, and with the transient [`Code::DiskFull`] if only the disk lacks
     /// space.
-    pub fn room(&self, namespace: &Namespace, kind: StoredKind, bytes: u64) -> Result<StorageRoom, ServiceError> {
+    pub fn room(
+        &self,
+        namespace: &Namespace,
+        kind: StoredKind,
+        bytes: u64,
+    ) -> Result<StorageReservation, ServiceError> {
         let mut inner = self.lock();
         let account = inner.account(namespace);
         let held = account.all.used();
@@ -184,9 +189,9 @@ impl ByteLedger {
         })?;
         let promise = match kind {
             StoredKind::Results | StoredKind::Uploads => self.disk.promise(bytes, held)?,
-            StoredKind::Schedules => DiskPromise::default(),
+            StoredKind::Schedules => DiskReservation::default(),
         };
-        Ok(StorageRoom { _promise: promise, charge: Some(charge) })
+        Ok(StorageReservation { _promise: promise, charge: Some(charge) })
     }
 
     /// Charges bytes that are already stored, such as those found at start-up, regardless of the quota.
@@ -239,7 +244,7 @@ impl ByteLedger {
     pub fn document_found(&self, job: JobId, namespace: &Namespace, bytes: u64) {
         self.document_removed(job);
         let charge = self.found(namespace, StoredKind::Results, bytes);
-        self.lock().documents.insert(job, StorageRoom { _promise: self.disk.set_aside(bytes), charge });
+        self.lock().documents.insert(job, StorageReservation { _promise: self.disk.set_aside(bytes), charge });
     }
 
     /// Returns the bytes charged for a job's records in the job log, or 0 if they are too small to count.

@@ -49,7 +49,7 @@ use crate::disk_space::DiskWatch;
 use crate::metrics::StoreMetrics;
 use blobs::BlobReplicas;
 use command::{Command, CommandOutcome};
-use disk::{DiskKv, FolderLock};
+use disk::{DirLock, DiskKv};
 use files::HighWater;
 use kv::{Kv, MemoryKv};
 use reads::Reads;
@@ -120,7 +120,7 @@ pub struct Store {
     replicas: OnceLock<Weak<dyn BlobReplicas>>,
     sequencer: Box<dyn Sequencer>,
     /// Declared last, so that the lock is released after the tables are closed.
-    _lock: Option<FolderLock>,
+    _lock: Option<DirLock>,
 }
 
 quipu_spec::impl_send_sync!(Store { kv, disk, id, is_alone, replicas, sequencer, _lock });
@@ -133,7 +133,7 @@ pub struct Opened {
     mark: Option<HighWater>,
     /// The number of acknowledged commands, according to the high-water mark.
     acknowledged: u64,
-    lock: Option<FolderLock>,
+    lock: Option<DirLock>,
     metrics: StoreMetrics,
     /// The disk's free space. Commits wait while the disk is full.
     room: DiskWatch,
@@ -183,7 +183,7 @@ impl Opened {
     /// Opens a store like [`Self::on_disk`], but without the check of [`Self::checked`].
     fn on_disk_unchecked(data_dir: &Path) -> Result<Self, StoreError> {
         let layout = Layout::new(data_dir);
-        let lock = FolderLock::take(data_dir)?;
+        let lock = DirLock::take(data_dir)?;
         backup::LiveBackup::remove_leftovers(data_dir)
             .map_err(|error| StoreError::io("remove what a backup has left", data_dir, error))?;
         for folder in [layout.store(), layout.results(), layout.uploads()] {

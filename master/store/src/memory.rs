@@ -64,7 +64,7 @@ pub struct MemoryLedger {
 
 /// A reservation of memory for an output, released on drop.
 #[derive(Debug)]
-pub struct OutputRoom {
+pub struct OutputReservation {
     _permits: Option<OwnedSemaphorePermit>,
     _charge: Option<Charge>,
 }
@@ -121,11 +121,11 @@ impl MemoryLedger {
     }
 
     /// Reserves memory for an output that is about to be fetched, after all earlier requests.
-    pub async fn output(&self, namespace: &Namespace, bytes: u64) -> OutputRoom {
+    pub async fn output(&self, namespace: &Namespace, bytes: u64) -> OutputReservation {
         let permits = u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX).min(self.output_permits);
         // The semaphore is never closed.
         let permits = Arc::clone(&self.outputs).acquire_many_owned(permits).await.ok();
-        OutputRoom { _permits: permits, _charge: self.charge(HeldKind::Outputs, Some(namespace), bytes).ok() }
+        OutputReservation { _permits: permits, _charge: self.charge(HeldKind::Outputs, Some(namespace), bytes).ok() }
     }
 
     /// Returns the bytes that each namespace holds, in the order of [`HeldKind::ALL`]. `None` stands for callers with

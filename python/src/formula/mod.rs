@@ -15,7 +15,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyMapping, PyString, PyTuple};
 use quipu_calc::engine::InputSlice;
 use quipu_calc::formula::{Definitions, Formula, Symbols, become_type, constant};
-use quipu_calc::program::{FormulaProgram, FormulaSurroundings};
+use quipu_calc::program::{FormulaContext, FormulaProgram};
 use quipu_calc::table::columnar::default_type;
 use quipu_calc::{ColumnType, Compiler, FormulaError, FormulaLimits, Scalar, SymbolPolicy, TierChoice, ValueRef};
 use quipu_run::explain;
@@ -321,13 +321,8 @@ impl NativeFormula {
 
     fn program(&self) -> PyResult<FormulaProgram> {
         let types: Vec<_> = self.variables.iter().filter_map(|own| Some((own.name.clone(), own.declared?))).collect();
-        let surroundings = FormulaSurroundings {
-            types: &types,
-            keeps_unread: false,
-            bindings: &[],
-            symbols: &self.policy,
-            must_be: None,
-        };
+        let surroundings =
+            FormulaContext { types: &types, keeps_unread: false, bindings: &[], symbols: &self.policy, must_be: None };
         FormulaProgram::compile(&self.text, surroundings, &self.limits, TierChoice::Auto)
             .map_err(|mut refused| of_formula(&self.text, refused.errors.swap_remove(0), Exit::Data))
     }

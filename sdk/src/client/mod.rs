@@ -71,7 +71,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Failed tries before [`OnAway`] is called. A single lost connection does not mean that the master is unreachable.
 const AWAY_TRIES: u32 = 2;
 /// The longest time that a leader election takes. [`OnAway`] is not called before it has passed.
-const ELECTION_PATIENCE: Duration = Duration::from_secs(5);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum factor by which [`ClientTimeouts::backoff`] grows, before jitter.
 const BACKOFF_GROWTH_MAX: u32 = 16;
 /// The longest pause between two tries, with jitter.
@@ -311,7 +311,7 @@ impl HttpClient {
             }
             self.masters.pass(turn);
             let is_one_of_several = masters > 1 || failure.error.known_code() == Some(Code::NoLeader);
-            let is_away = if is_one_of_several { elapsed >= ELECTION_PATIENCE } else { tries >= AWAY_TRIES };
+            let is_away = if is_one_of_several { elapsed >= ELECTION_TIMEOUT } else { tries >= AWAY_TRIES };
             if waits
                 && is_away
                 && !is_told

@@ -7,7 +7,7 @@ use futures_util::TryStreamExt;
 use quipu_api::driver::bind_totals;
 use quipu_api::service::{Code, JobState, JobView, ServiceError};
 use quipu_dataset::Cancel;
-use quipu_dataset::encode::{RowWindow, WindowFull};
+use quipu_dataset::encode::{LimitReached, SortLimit};
 use quipu_plan::{
     CollectedWarnings, JobStart, PlanOptions, Planner, PreparedJob, Resolution, TableOpener, job_warnings,
     stored_warnings, take_row_window,
@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     /// Runs a job until `window` is full. Unless the rows are sorted, a row past the limit cannot fail the job.
-    pub(super) async fn run_window(&self, mut spec: JobSpec, window: &RowWindow) -> Result<Output, Error> {
+    pub(super) async fn run_window(&self, mut spec: JobSpec, window: &SortLimit) -> Result<Output, Error> {
         let mut attempt = self.fill_window(spec.clone(), window).await?;
         let has_stopped = attempt.is_full || (attempt.failure.is_some() && spec.on_error == OnError::Fail);
         if has_stopped
@@ -87,8 +87,8 @@ impl Cluster {
         }
     }
 
-    async fn fill_window(&self, mut spec: JobSpec, window: &RowWindow) -> Result<WindowAttempt, Error> {
-        let (full, mut bytes) = (WindowFull::default(), Vec::new());
+    async fn fill_window(&self, mut spec: JobSpec, window: &SortLimit) -> Result<WindowAttempt, Error> {
+        let (full, mut bytes) = (LimitReached::default(), Vec::new());
         let mut encoder = window.encoder(&mut spec, &full);
         let unreadable = |error: io::Error| Error::Results(error.to_string());
         let running = self.submit(spec).await?;

@@ -8,7 +8,7 @@ use quipu_api::service::ServiceError;
 use quipu_api::workbook::{WorkbookRequest, WorkbookTables};
 use quipu_calc::formula::{FunctionLibrary, add_needed};
 use quipu_calc::workbook::{BookPass, BookPlan, Workbook};
-use quipu_plan::{BookFolder, JobTables, TableOpener, stored_warnings, take_row_window};
+use quipu_plan::{JobTables, TableOpener, WorkbookDir, stored_warnings, take_row_window};
 use quipu_spec::access::Namespace;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::ids::JobId;
@@ -37,7 +37,7 @@ impl Cluster {
         directory: impl Into<PathBuf>,
         request: WorkbookRequest,
     ) -> Result<BTreeMap<String, Output>, Error> {
-        let (folder, namespace) = (BookFolder(directory.into()), request.namespace.clone());
+        let (folder, namespace) = (WorkbookDir(directory.into()), request.namespace.clone());
         let library = self.function_library(&namespace).await?;
         let (planner, warnings) = self.planner();
         let open = move |opener: &TableOpener| {

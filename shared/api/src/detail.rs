@@ -13,12 +13,12 @@ use utoipa::ToSchema;
 pub const CELLS_MAX: u64 = 320;
 
 /// Maximum number of an `eval` job's formulas in a [`JobDetail`]. The job may have a hundred thousand.
-pub const FORMULAS_TOLD_MAX: usize = 100;
+pub const FORMULAS_REPORTED_MAX: usize = 100;
 
 /// The job as it was submitted, and how it is evaluated.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JobDetail {
-    /// The submitted spec; for an `eval`, only the first [`FORMULAS_TOLD_MAX`] formulas.
+    /// The submitted spec; for an `eval`, only the first [`FORMULAS_REPORTED_MAX`] formulas.
     pub spec: JobSpec,
     /// The total number of formulas in an `eval`; 1 for every other job.
     pub formulas: u64,
@@ -191,18 +191,18 @@ pub struct NodeAttemptList {
 }
 
 /// Maximum number of running jobs in a [`ClusterView`].
-pub const RUNNING_TOLD_MAX: usize = 100;
+pub const RUNNING_REPORTED_MAX: usize = 100;
 /// Maximum number of nodes in a [`ClusterView`]. Nodes that are down are left out first.
-pub const NODES_TOLD_MAX: usize = 500;
+pub const NODES_REPORTED_MAX: usize = 500;
 
 /// The cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterView {
-    /// The nodes, sorted by id; at most [`NODES_TOLD_MAX`].
+    /// The nodes, sorted by id; at most [`NODES_REPORTED_MAX`].
     pub nodes: Vec<NodeView>,
     /// The total number of nodes.
     pub nodes_total: u64,
-    /// Running jobs, oldest first; at most [`RUNNING_TOLD_MAX`].
+    /// Running jobs, oldest first; at most [`RUNNING_REPORTED_MAX`].
     pub jobs: Vec<RunningJob>,
     /// The total number of running jobs.
     pub jobs_running: u64,
@@ -240,14 +240,14 @@ impl std::fmt::Display for StorageFaultView {
 }
 
 /// Maximum number of namespaces in a [`JobTally`].
-pub const NAMESPACES_TOLD_MAX: usize = 100;
+pub const NAMESPACES_REPORTED_MAX: usize = 100;
 
 /// Job counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobTally {
     /// The counts over all namespaces that the caller may see.
     pub total: StateCounts,
-    /// The counts by namespace, for at most [`NAMESPACES_TOLD_MAX`] namespaces with the most unfinished jobs.
+    /// The counts by namespace, for at most [`NAMESPACES_REPORTED_MAX`] namespaces with the most unfinished jobs.
     pub namespaces: BTreeMap<Namespace, StateCounts>,
     /// What is paused.
     #[serde(default)]
@@ -304,14 +304,14 @@ impl StateCounts {
 }
 
 impl JobTally {
-    /// Sums the counts of all namespaces, and keeps the [`NAMESPACES_TOLD_MAX`] with the most unfinished jobs.
+    /// Sums the counts of all namespaces, and keeps the [`NAMESPACES_REPORTED_MAX`] with the most unfinished jobs.
     pub fn new(mut counts: Vec<(Namespace, StateCounts)>) -> Self {
         let mut total = StateCounts::default();
         for (_, counts) in &mut counts {
             JobState::ALL.into_iter().for_each(|state| *total.of(state) += *counts.of(state));
         }
         counts.sort_by(|(a, ours), (b, theirs)| theirs.pending().cmp(&ours.pending()).then(a.cmp(b)));
-        counts.truncate(NAMESPACES_TOLD_MAX);
+        counts.truncate(NAMESPACES_REPORTED_MAX);
         Self { total, namespaces: counts.into_iter().collect(), paused: PausedView::default() }
     }
 }
@@ -372,7 +372,7 @@ impl ShardMap {
 
 #[cfg(test)]
 mod tests {
-    use super::{CELLS_MAX, JobTally, NAMESPACES_TOLD_MAX, ShardCell, ShardMap, StateCounts};
+    use super::{CELLS_MAX, JobTally, NAMESPACES_REPORTED_MAX, ShardCell, ShardMap, StateCounts};
 
     #[test]
     fn tally_lists_only_busiest_namespaces() {
@@ -380,9 +380,9 @@ mod tests {
             let name = format!("ns-{number}").parse().unwrap();
             (name, StateCounts { queued: number, failed: 1, ..StateCounts::default() })
         };
-        let tally = JobTally::new((0..=NAMESPACES_TOLD_MAX as u64).map(counts).collect());
+        let tally = JobTally::new((0..=NAMESPACES_REPORTED_MAX as u64).map(counts).collect());
         assert_eq!((tally.total.queued, tally.total.failed), (5_050, 101));
-        assert_eq!(tally.namespaces.len(), NAMESPACES_TOLD_MAX);
+        assert_eq!(tally.namespaces.len(), NAMESPACES_REPORTED_MAX);
         assert!(!tally.namespaces.contains_key(&"ns-0".parse().unwrap()), "it has the fewest");
     }
 

@@ -14,7 +14,7 @@ const FORM: &str = "write a job's number, a range such as 3-9, last, last:5 or a
 /// Maximum size of a [`JobSelection`] as JSON, because the audit log records it in full.
 pub const SELECTION_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of refusals listed in a [`ChangedJobs`].
-pub const REFUSED_TOLD_MAX: usize = 1_000;
+pub const REFUSED_REPORTED_MAX: usize = 1_000;
 
 /// One part of a selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +159,7 @@ pub struct ChangedJobs {
     pub changed: u64,
     /// The number of jobs that were named by number and could not be changed.
     pub refused_total: u64,
-    /// The first of the refused jobs; at most [`REFUSED_TOLD_MAX`].
+    /// The first of the refused jobs; at most [`REFUSED_REPORTED_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedChange>,
 }
@@ -176,7 +176,7 @@ pub struct RefusedChange {
 impl ChangedJobs {
     pub fn refuse(&mut self, job: JobId, error: ServiceError) {
         self.refused_total += 1;
-        if self.refused.len() < REFUSED_TOLD_MAX {
+        if self.refused.len() < REFUSED_REPORTED_MAX {
             self.refused.push(RefusedChange { job, error });
         }
     }

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 /// Prefix of the signed bytes. The same key signs certificates, none of which begins with this prefix.
 const SIGNED_PREFIX: &[u8] = b"quipu statement 1\n";
 /// Maximum number of differing row ranges that a statement lists. It counts all of them.
-pub const DIFFERING_TOLD_MAX: usize = 100;
+pub const DIFFERING_REPORTED_MAX: usize = 100;
 
 /// What was computed, what came out, and how much of it was verified. Digests are BLAKE3, in hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -150,12 +150,12 @@ impl Formula {
     }
 
     /// Returns whether the WebAssembly modules that the formula calls are compiled, so that an evaluation will not
-    /// block. Starts their compilation, one at a time per `owner`, and waits for at most `patience`.
-    pub fn is_compiled(&self, owner: &str, patience: Duration) -> bool {
+    /// block. Starts their compilation, one at a time per `owner`, and waits for at most `time_limit`.
+    pub fn is_compiled(&self, owner: &str, time_limit: Duration) -> bool {
         let mut until = None;
         let mut called =
             self.custom_functions().iter().filter(|own| self.functions().iter().any(|name| name == own.name()));
-        called.all(|function| function.is_compiled(owner, *until.get_or_insert_with(|| Instant::now() + patience)))
+        called.all(|function| function.is_compiled(owner, *until.get_or_insert_with(|| Instant::now() + time_limit)))
     }
 
     /// Returns whether the formula assigns any variable.

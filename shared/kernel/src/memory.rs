@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use std::time::{Duration, Instant};
 
 /// How long an exclusive run waits for the master to fetch the outputs of earlier runs.
-const OUTPUTS_PATIENCE: Duration = Duration::from_secs(20);
+const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(20);
 /// The polling interval of that wait.
 const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
 
@@ -98,7 +98,7 @@ impl RunMemory {
         let alone = self.runs.write().unwrap_or_else(PoisonError::into_inner);
         self.drop_kept();
         let since = Instant::now();
-        while self.budget.used() > 0 && since.elapsed() < OUTPUTS_PATIENCE && !is_over() {
+        while self.budget.used() > 0 && since.elapsed() < OUTPUTS_TIMEOUT && !is_over() {
             std::thread::sleep(OUTPUTS_PERIOD);
         }
         (alone, self.budget.used() == 0)

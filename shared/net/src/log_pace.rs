@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// A limit on log lines per second.
 #[derive(Debug)]
-pub struct LogPace {
+pub struct LogRateLimiter {
     lines_per_s: u32,
     window: Mutex<Window>,
 }
@@ -17,7 +17,7 @@ struct Window {
     left_out: u64,
 }
 
-impl LogPace {
+impl LogRateLimiter {
     pub fn new(lines_per_s: u32) -> Self {
         Self { lines_per_s, window: Mutex::default() }
     }
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn next_line_counts_suppressed_lines() {
-        let pace = LogPace::new(2);
+        let pace = LogRateLimiter::new(2);
         let now = Instant::now();
         let passed: Vec<_> = (0..2_000).filter_map(|_| pace.pass(now)).collect();
         assert_eq!(passed, [0, 0]);

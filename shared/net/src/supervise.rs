@@ -93,16 +93,16 @@ impl SupervisorState {
     }
 }
 
-/// Stops a supervisor and its children, in reverse order of their start. Waits at most `patience` for the children, and
+/// Stops a supervisor and its children, in reverse order of their start. Waits at most `time_limit` for the children, and
 /// as long again for the supervisor.
-pub async fn shut_down(supervisor: &ActorRef<SupervisorMessage>, patience: Duration) {
+pub async fn shut_down(supervisor: &ActorRef<SupervisorMessage>, time_limit: Duration) {
     // A supervisor that is gone has stopped its children already.
     let _ = ractor::call_t!(
         supervisor,
         SupervisorMessage::Shutdown,
-        u64::try_from(patience.as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX)
     );
-    let _ = supervisor.wait(Some(patience)).await;
+    let _ = supervisor.wait(Some(time_limit)).await;
 }
 
 impl Actor for Supervisor {

@@ -27,7 +27,7 @@ pub use kept::{Decoded, KeptPages};
 pub use legacy::{decode_footer, without_bounds};
 pub use pages::{CheckedPages, PageCharges, check_chunk, general, value_bytes};
 pub use source::{SharedSource, Source, SourceRead};
-pub use thrift::{Trouble, check_footer, check_structure};
+pub use thrift::{ThriftError, check_footer, check_structure};
 
 /// Most nodes of a file's schema, counting columns and everything nested in them.
 pub const SCHEMA_NODES_MAX: usize = 65_536;

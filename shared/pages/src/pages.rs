@@ -12,7 +12,7 @@ use super::kept::{Decoded, KeptPages};
 use super::levels::{longest_record, longest_text};
 use super::literals::{LITERAL_BYTES_MIN, LiteralReader, TAG_BYTES_MAX};
 use super::source::{SharedSource, Source};
-use super::thrift::{PageHeader, Trouble};
+use super::thrift::{PageHeader, ThriftError};
 use bytes::Bytes;
 use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::page::{Page, PageMetadata, PageReader};
@@ -206,9 +206,9 @@ fn read_header(source: &SharedSource, at: u64, end: u64) -> Result<PageHeader> {
         let bytes = source.0.read(at, there).map_err(|error| general(error.to_string()))?;
         match PageHeader::read(&bytes) {
             Ok(header) => return Ok(header),
-            Err(Trouble::Short) if there == len && len < PAGE_HEADER_BYTES_MAX => len *= 4,
-            Err(Trouble::Short) => return Err(general("the header of a page is cut off or too long")),
-            Err(Trouble::Bad(reason)) => return Err(general(reason)),
+            Err(ThriftError::Short) if there == len && len < PAGE_HEADER_BYTES_MAX => len *= 4,
+            Err(ThriftError::Short) => return Err(general("the header of a page is cut off or too long")),
+            Err(ThriftError::Bad(reason)) => return Err(general(reason)),
         }
     }
 }

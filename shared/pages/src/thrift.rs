@@ -8,15 +8,15 @@ const DEPTH_MAX: usize = 64;
 
 /// The reason why a structure is rejected. Truncation is a separate case, since more bytes may fix it.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum ThriftError {
     /// The bytes end within the structure.
     Short,
     /// The structure is not valid.
     Bad(String),
 }
 
-fn bad(text: &str) -> Trouble {
-    Trouble::Bad(text.to_string())
+fn bad(text: &str) -> ThriftError {
+    ThriftError::Bad(text.to_string())
 }
 
 /// The header of a page.
@@ -47,7 +47,7 @@ impl PageHeader {
     }
 
     /// Reads a page's header from the start of `bytes`.
-    pub(super) fn read(bytes: &[u8]) -> Result<Self, Trouble> {
+    pub(super) fn read(bytes: &[u8]) -> Result<Self, ThriftError> {
         let mut input = Input { bytes, at: 0 };
         let mut page = Self { kind: -1, values: -1, ..Self::default() };
         let (mut encoding, mut level_encoding) = (-1, -1);
@@ -78,7 +78,7 @@ impl PageHeader {
             return Err(bad("a page is of no known kind"));
         }
         if !fits(page.compressed) || !fits(page.uncompressed) {
-            return Err(Trouble::Bad(format!("a page has {} bytes, over {limit}", page.uncompressed)));
+            return Err(ThriftError::Bad(format!("a page has {} bytes, over {limit}", page.uncompressed)));
         }
         if page.kind != 1 && !(0..=i64::from(i32::MAX)).contains(&page.values) {
             return Err(bad("a page does not say how many values it has"));
@@ -88,19 +88,19 @@ impl PageHeader {
 }
 
 /// Checks that a structure lies within `bytes`, and therefore has no more elements than there are bytes.
-pub fn check_structure(bytes: &[u8]) -> Result<(), Trouble> {
+pub fn check_structure(bytes: &[u8]) -> Result<(), ThriftError> {
     Input { bytes, at: 0 }.skip(12, 0)
 }
 
 /// Checks that a footer lies within `bytes`, and that its schema does not nest too deeply.
-pub fn check_footer(bytes: &[u8]) -> Result<(), Trouble> {
+pub fn check_footer(bytes: &[u8]) -> Result<(), ThriftError> {
     let mut input = Input { bytes, at: 0 };
     let mut children = Vec::new();
     input.fields(0, |input, id, ty| match (id, ty) {
         (2, 9) => {
             let (count, element) = input.list()?;
             if element != 12 || count > SCHEMA_NODES_MAX {
-                return Err(Trouble::Bad(format!("the schema has {count} nodes, over {SCHEMA_NODES_MAX}")));
+                return Err(ThriftError::Bad(format!("the schema has {count} nodes, over {SCHEMA_NODES_MAX}")));
             }
             for _ in 0..count {
                 let mut own = 0;
@@ -136,7 +136,7 @@ pub(super) fn without_foreign_fields(footer: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Checks a tree given as each node's number of children, in depth-first order.
-fn check_tree(children: &[i64]) -> Result<(), Trouble> {
+fn check_tree(children: &[i64]) -> Result<(), ThriftError> {
     // The number of children that each open node still expects.
     let mut open: Vec<i64> = Vec::new();
     for (at, count) in children.iter().enumerate() {
@@ -151,7 +151,7 @@ fn check_tree(children: &[i64]) -> Result<(), Trouble> {
         }
         open.push(*count);
         if open.len() > SCHEMA_DEPTH_MAX + 1 {
-            return Err(Trouble::Bad(format!("columns nest deeper than {SCHEMA_DEPTH_MAX} levels")));
+            return Err(ThriftError::Bad(format!("columns nest deeper than {SCHEMA_DEPTH_MAX} levels")));
         }
         while open.last() == Some(&0) {
             open.pop();
@@ -165,16 +165,16 @@ struct Input<'a> {
     at: usize,
 }
 
-type FieldReader<'f, 'a> = &'f mut dyn FnMut(&mut Input<'a>, i64, u8) -> Result<(), Trouble>;
+type FieldReader<'f, 'a> = &'f mut dyn FnMut(&mut Input<'a>, i64, u8) -> Result<(), ThriftError>;
 
 impl<'a> Input<'a> {
-    fn byte(&mut self) -> Result<u8, Trouble> {
-        let byte = *self.bytes.get(self.at).ok_or(Trouble::Short)?;
+    fn byte(&mut self) -> Result<u8, ThriftError> {
+        let byte = *self.bytes.get(self.at).ok_or(ThriftError::Short)?;
         self.at += 1;
         Ok(byte)
     }
 
-    fn varint(&mut self) -> Result<u64, Trouble> {
+    fn varint(&mut self) -> Result<u64, ThriftError> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -187,15 +187,15 @@ impl<'a> Input<'a> {
     }
 
     /// Reads a zigzag-encoded integer.
-    fn integer(&mut self) -> Result<i64, Trouble> {
+    fn integer(&mut self) -> Result<i64, ThriftError> {
         let value = self.varint()?;
         Ok((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
-    fn advance(&mut self, len: u64) -> Result<(), Trouble> {
+    fn advance(&mut self, len: u64) -> Result<(), ThriftError> {
         let left = (self.bytes.len() - self.at) as u64;
         if len > left {
-            return Err(Trouble::Short);
+            return Err(ThriftError::Short);
         }
         self.at += len as usize;
         Ok(())
@@ -205,8 +205,8 @@ impl<'a> Input<'a> {
     fn fields(
         &mut self,
         depth: usize,
-        mut field: impl FnMut(&mut Self, i64, u8) -> Result<(), Trouble>,
-    ) -> Result<(), Trouble> {
+        mut field: impl FnMut(&mut Self, i64, u8) -> Result<(), ThriftError>,
+    ) -> Result<(), ThriftError> {
         if depth > DEPTH_MAX {
             return Err(bad("structures nest too deep"));
         }
@@ -226,7 +226,7 @@ impl<'a> Input<'a> {
 
     /// Follows the field ids of `path` through structures and lists of them, and calls `field` as [`Self::fields`] does
     /// for each structure at its end.
-    fn descend(&mut self, path: &[i64], field: FieldReader<'_, 'a>) -> Result<(), Trouble> {
+    fn descend(&mut self, path: &[i64], field: FieldReader<'_, 'a>) -> Result<(), ThriftError> {
         let Some((wanted, rest)) = path.split_first() else { return self.fields(0, field) };
         self.fields(0, |input, id, ty| match ty {
             12 if id == *wanted => input.descend(rest, field),
@@ -236,19 +236,19 @@ impl<'a> Input<'a> {
     }
 
     /// Reads a list's header. Returns the count and type of its elements, each of which takes at least one byte.
-    fn list(&mut self) -> Result<(usize, u8), Trouble> {
+    fn list(&mut self) -> Result<(usize, u8), ThriftError> {
         let head = self.byte()?;
         let count = match head >> 4 {
             15 => self.varint()?,
             count => u64::from(count),
         };
         if count > (self.bytes.len() - self.at) as u64 {
-            return Err(Trouble::Short);
+            return Err(ThriftError::Short);
         }
         Ok((count as usize, head & 0x0f))
     }
 
-    fn skip(&mut self, ty: u8, depth: usize) -> Result<(), Trouble> {
+    fn skip(&mut self, ty: u8, depth: usize) -> Result<(), ThriftError> {
         match ty {
             // A boolean field holds its value in its type.
             1 | 2 => Ok(()),
@@ -273,7 +273,7 @@ impl<'a> Input<'a> {
                 }
                 let types = self.byte()?;
                 if count > (self.bytes.len() - self.at) as u64 {
-                    return Err(Trouble::Short);
+                    return Err(ThriftError::Short);
                 }
                 for _ in 0..count {
                     self.skip_element(types >> 4, depth + 1)?;
@@ -288,7 +288,7 @@ impl<'a> Input<'a> {
     }
 
     /// Skips an element of a list or map. Unlike a field, a boolean element takes a byte.
-    fn skip_element(&mut self, ty: u8, depth: usize) -> Result<(), Trouble> {
+    fn skip_element(&mut self, ty: u8, depth: usize) -> Result<(), ThriftError> {
         if depth > DEPTH_MAX {
             return Err(bad("structures nest too deep"));
         }
@@ -298,7 +298,7 @@ impl<'a> Input<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Trouble, check_footer, check_tree};
+    use super::{ThriftError, check_footer, check_tree};
 
     #[test]
     fn malformed_or_deep_trees_are_refused() {
@@ -310,18 +310,18 @@ mod tests {
         assert!(check_tree(&[1, -1]).is_err());
         let chain = |depth: usize| [vec![1; depth], vec![0]].concat();
         assert_eq!(check_tree(&chain(32)), Ok(()));
-        assert!(matches!(check_tree(&chain(33)), Err(Trouble::Bad(text)) if text.contains("32")));
+        assert!(matches!(check_tree(&chain(33)), Err(ThriftError::Bad(text)) if text.contains("32")));
     }
 
     #[test]
     fn unbounded_structures_are_refused() {
         // Lists of lists of lists.
-        assert!(matches!(check_footer(&[0x19; 100_000]), Err(Trouble::Bad(_))));
+        assert!(matches!(check_footer(&[0x19; 100_000]), Err(ThriftError::Bad(_))));
         // Structures within structures.
-        assert!(matches!(check_footer(&[0x1c; 100_000]), Err(Trouble::Bad(_))));
+        assert!(matches!(check_footer(&[0x1c; 100_000]), Err(ThriftError::Bad(_))));
         // A list of billions of elements in four bytes.
-        assert_eq!(check_footer(&[0x19, 0xfc, 0xff, 0xff, 0xff, 0xff, 0x0f]), Err(Trouble::Short));
-        assert_eq!(check_footer(&[]), Err(Trouble::Short));
+        assert_eq!(check_footer(&[0x19, 0xfc, 0xff, 0xff, 0xff, 0xff, 0x0f]), Err(ThriftError::Short));
+        assert_eq!(check_footer(&[]), Err(ThriftError::Short));
         assert_eq!(check_footer(&[0]), Ok(()));
     }
 }

@@ -12,7 +12,6 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod advice;
-mod book_folder;
 mod caveats;
 mod empty;
 mod error;
@@ -29,8 +28,8 @@ mod shared;
 mod upload;
 mod warnings;
 mod workbook;
+mod workbook_dir;
 
-pub use book_folder::{BookFolder, read_workbook_text};
 pub use caveats::{ColumnCaveat, column_warnings};
 pub use error::PlanError;
 pub use explain::{PlanOperation, PlanStage};
@@ -44,3 +43,4 @@ pub use shared::{TableAccess, check_sources, resolve_shared};
 pub use upload::UploadEnd;
 pub use warnings::{checkable_jobs, formula_warnings, job_warnings, stored_warnings};
 pub use workbook::{open_shared_tables, workbook_table_use};
+pub use workbook_dir::{WorkbookDir, read_workbook_text};

@@ -1,7 +1,7 @@
 //! Lowers a query to a job whose tables are unresolved, and decides where its rows are limited. Nothing here reads a file.
 
 use quipu_calc::lower::lower_without_row_limit;
-use quipu_dataset::encode::RowWindow;
+use quipu_dataset::encode::SortLimit;
 use quipu_spec::error::ServiceError;
 use quipu_spec::job::JobSpec;
 use quipu_spec::query::Query;
@@ -28,9 +28,9 @@ pub fn limit_rows(spec: &mut JobSpec, limit: Option<u64>) {
 
 /// Moves the sort order out of a job whose rows a client sorts and limits as they arrive. Returns `None` if the client
 /// has nothing to sort or limit.
-pub fn take_row_window(spec: &mut JobSpec, limit: Option<u64>) -> Option<RowWindow> {
+pub fn take_row_window(spec: &mut JobSpec, limit: Option<u64>) -> Option<SortLimit> {
     let is_needed = !spec.reduces() && (limit.is_some() || !spec.sort.is_empty());
-    is_needed.then(|| RowWindow { limit: limit.unwrap_or(u64::MAX), sort: std::mem::take(&mut spec.sort) })
+    is_needed.then(|| SortLimit { limit: limit.unwrap_or(u64::MAX), sort: std::mem::take(&mut spec.sort) })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::support::disk::SmallDisk;
 use crate::support::environment::of_build;
 use crate::support::hosts::Hosts;
 use crate::support::http::{Client, Token};
-use crate::support::{Node, START_PATIENCE, free_ports, logged_in, quipu, wait_for};
+use crate::support::{Node, START_TIMEOUT, free_ports, logged_in, quipu, wait_for};
 use nix::sys::signal::Signal;
 use quipu_api::api::TOKENS_PATH;
 use serde_json::json;
@@ -38,7 +38,7 @@ const CONFIGURATIONS: [&[(&str, &str)]; 3] = [
 ];
 
 /// Timeout for a drain: ten times the duration of the longest job's shard.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Exit code of a misconfigured node.
 const MISCONFIGURED: i32 = 78;
 
@@ -263,7 +263,7 @@ impl Arena {
     fn end(&mut self, mut node: Node, is_reachable: bool) {
         if is_reachable {
             node.signal(Signal::SIGTERM);
-            let status = node.wait(DRAIN_PATIENCE);
+            let status = node.wait(DRAIN_TIMEOUT);
             // A node that has logged nothing may not have installed its signal handlers yet.
             let has_begun = std::fs::metadata(&node.log).is_ok_and(|log| log.len() > 0);
             if !status.success() && has_begun {
@@ -369,7 +369,7 @@ impl Arena {
             return false;
         }
         let Some(node) = &mut self.workers[worker] else { return false };
-        let status = node.wait(DRAIN_PATIENCE);
+        let status = node.wait(DRAIN_TIMEOUT);
         if !status.success() {
             self.wrong.push(format!("a drained worker ended with {status}: {}", node.log.display()));
         }
@@ -415,7 +415,7 @@ impl Arena {
         let mut guest = Guest { mistake, child, said };
         if mistake == Mistake::SecondMaster {
             let status =
-                wait_for("the end of a second master", START_PATIENCE, || guest.child.try_wait().expect("waitable"));
+                wait_for("the end of a second master", START_TIMEOUT, || guest.child.try_wait().expect("waitable"));
             if status.code() != Some(MISCONFIGURED) {
                 self.wrong.push(format!("a second master ended with {status}: {}", guest.said.display()));
             }
@@ -567,7 +567,7 @@ impl Arena {
             self.start_worker(worker);
         }
         if self.is_queue_paused {
-            wait_for("a master that resumes the queue", START_PATIENCE, || self.pause_queue(false).then_some(()));
+            wait_for("a master that resumes the queue", START_TIMEOUT, || self.pause_queue(false).then_some(()));
         }
     }
 
@@ -598,7 +598,7 @@ impl Arena {
     }
 
     pub fn wait_for_workers(&self, up: impl Fn() -> Option<usize>) {
-        wait_for("all workers", START_PATIENCE, || (up()? == WORKERS).then_some(()));
+        wait_for("all workers", START_TIMEOUT, || (up()? == WORKERS).then_some(()));
     }
 }
 

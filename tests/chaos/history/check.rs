@@ -3,7 +3,7 @@
 //! The checker knows a job only from responses. Two responses are ordered only if one arrived before the other was
 //! requested, so a slow client cannot cause a false report.
 
-use super::events::{Event, FailedRows, Moment, Sight};
+use super::events::{Event, FailedRows, JobObservation, Moment};
 use quipu_api::service::JobState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,11 +32,11 @@ pub struct Expected {
 struct Look<'a> {
     asked: Moment,
     at: Moment,
-    sight: &'a Sight,
+    sight: &'a JobObservation,
 }
 
 #[derive(Default)]
-struct Story<'a> {
+struct JobHistory<'a> {
     acknowledged_at: Option<Moment>,
     /// When a client first asked to forget the job, after which it may be missing.
     forgetting_at: Option<Moment>,
@@ -45,13 +45,13 @@ struct Story<'a> {
     results: Vec<(Moment, &'a Arc<[u8]>)>,
 }
 
-impl<'a> Story<'a> {
+impl<'a> JobHistory<'a> {
     /// Returns whether a request sent at `asked` must find the job.
     fn must_be_there(&self, asked: Moment) -> bool {
         self.acknowledged_at.is_some_and(|then| then < asked) && self.forgetting_at.is_none()
     }
 
-    fn last(&self) -> Option<&'a Sight> {
+    fn last(&self) -> Option<&'a JobObservation> {
         self.looks.iter().map(|look| look.sight).find(|sight| sight.state.is_final())
     }
 }
@@ -60,7 +60,7 @@ impl<'a> Story<'a> {
 pub fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut names = Names::default();
-    let mut stories: BTreeMap<u64, Story<'_>> = BTreeMap::new();
+    let mut stories: BTreeMap<u64, JobHistory<'_>> = BTreeMap::new();
     let mut kills = Vec::new();
     for (at, event) in events.iter().enumerate() {
         match event {
@@ -172,7 +172,7 @@ fn may_become(from: JobState, to: JobState, retried: bool) -> bool {
     seen.contains(&to)
 }
 
-fn check_states(id: u64, story: &Story<'_>, expected: &Expected, kills: &[Moment], wrong: &mut Vec<String>) {
+fn check_states(id: u64, story: &JobHistory<'_>, expected: &Expected, kills: &[Moment], wrong: &mut Vec<String>) {
     let mut ended: Option<&Look<'_>> = None;
     for (number, look) in story.looks.iter().enumerate() {
         // A state is observed many times, so compare only with its latest observation.
@@ -219,10 +219,10 @@ fn check_states(id: u64, story: &Story<'_>, expected: &Expected, kills: &[Moment
 fn check_end(
     id: u64,
     key: &str,
-    story: &Story<'_>,
+    story: &JobHistory<'_>,
     expected: &Expected,
     names: &Names,
-    stories: &BTreeMap<u64, Story<'_>>,
+    stories: &BTreeMap<u64, JobHistory<'_>>,
     wrong: &mut Vec<String>,
 ) {
     let results: BTreeSet<&[u8]> = story.results.iter().map(|(_, bytes)| &***bytes).collect();
@@ -272,10 +272,10 @@ fn check_end(
 fn check_order(
     id: u64,
     key: &str,
-    story: &Story<'_>,
+    story: &JobHistory<'_>,
     expected: &Expected,
     names: &Names,
-    stories: &BTreeMap<u64, Story<'_>>,
+    stories: &BTreeMap<u64, JobHistory<'_>>,
     wrong: &mut Vec<String>,
 ) {
     let Some((other, _)) = &expected.after else { return };

@@ -2,7 +2,7 @@
 //! and leave the checks to other modules.
 
 use super::catalogue::Catalogue;
-use super::events::{Event, FailedRows, Moment, Recorder, Sight};
+use super::events::{Event, FailedRows, JobObservation, Moment, Recorder};
 use super::plan::{Chore, JobPlan, Submission};
 use crate::support::clock::Clock;
 use crate::support::http::{Answer, Client};
@@ -19,7 +19,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 /// Timeout for a request and its retries: ten times the longest planned fault.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 /// Pause before a request is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Pause between two polling rounds of an observer.
@@ -122,12 +122,12 @@ impl<'a> Clients<'a> {
         headers: &[(&str, &str)],
         body: &[u8],
     ) -> Option<Answer> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match client.ask(method, path, headers, body) {
                 Ok(answer) if !answer.is_busy() => return Some(answer),
                 _ if Instant::now() > deadline => {
-                    self.odd(format!("{method} {path} was not answered for {PATIENCE:?}"));
+                    self.odd(format!("{method} {path} was not answered for {TIMEOUT:?}"));
                     return None;
                 }
                 _ => std::thread::park_timeout(RETRY_PAUSE),
@@ -138,7 +138,7 @@ impl<'a> Clients<'a> {
     /// Uploads the table, and returns its digest.
     pub fn upload(mut client: Client, table: &[u8]) -> String {
         let headers = [("content-type", "application/octet-stream")];
-        let answer = wait_for("an upload", PATIENCE, || {
+        let answer = wait_for("an upload", TIMEOUT, || {
             client.ask("PUT", UPLOADS_PATH, &headers, table).ok().filter(|answer| !answer.is_busy())
         });
         answer.json()["digest"].as_str().unwrap_or_else(|| panic!("{answer:?}")).to_owned()
@@ -272,7 +272,7 @@ impl<'a> Clients<'a> {
     }
 
     fn seen(&self, asked: Moment, view: &JobView) {
-        let sight = Sight {
+        let sight = JobObservation {
             key: key_of(view),
             state: view.state,
             code: view.error.as_ref().map(|error| error.code.to_string()),

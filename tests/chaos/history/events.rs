@@ -9,7 +9,7 @@ pub type Moment = usize;
 
 /// The state of a job in one response.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Sight {
+pub struct JobObservation {
     /// The job's name, which equals its idempotency key.
     pub key: String,
     pub state: JobState,
@@ -50,7 +50,7 @@ pub enum Event {
     Seen {
         asked: Moment,
         id: u64,
-        sight: Sight,
+        sight: JobObservation,
     },
     Missing {
         asked: Moment,

@@ -102,7 +102,7 @@ pub fn check(events: &[Event]) -> Vec<String> {
 fn stale_reads_differ_from_slow_reads() {
     use JobState::{Cancelled, Queued, Succeeded};
     let seen = |asked, state| {
-        let sight = super::events::Sight { key: "k".into(), state, code: None, failed: Default::default() };
+        let sight = super::events::JobObservation { key: "k".into(), state, code: None, failed: Default::default() };
         Event::Seen { asked, id: 1, sight }
     };
     let (cancelling, cancelled) = (|| Event::Cancelling { id: 1 }, || Event::Cancelled { id: 1 });

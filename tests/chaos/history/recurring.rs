@@ -8,7 +8,7 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// Ten times what a running master needs to start or skip a day's run.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const HOUR_S: i64 = 3_600;
 const DAY_S: i64 = 24 * HOUR_S;
 /// First and last days of European daylight saving time in 2026 and 2027, as days since 1970.
@@ -46,7 +46,7 @@ impl Recurring {
 
     /// Waits for all due runs, and returns a violation on timeout. Runs may be refused while the disk is full.
     pub fn check(&mut self, clients: &Clients<'_>, was_disk_full: bool) -> Option<String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut client = clients.client();
         loop {
             let now_s = clients.clock.unix_s();

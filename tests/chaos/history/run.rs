@@ -21,7 +21,7 @@ const OBSERVERS: usize = 2;
 /// Number of open jobs at which a round waits before it ends, so that a slow machine does not fall ever further behind.
 pub const OPEN_MAX: usize = 150;
 /// Timeout for all open jobs to finish: ten times what they take on a busy machine.
-pub const END_PATIENCE: Duration = Duration::from_secs(200);
+pub const END_TIMEOUT: Duration = Duration::from_secs(200);
 /// Largest number of violations that a failure prints.
 pub const SHOWN_MAX: usize = 40;
 
@@ -89,7 +89,7 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
                 break;
             }
             clients.list();
-            wait_for("open jobs to become fewer", END_PATIENCE, || (clients.open().len() < OPEN_MAX).then_some(()));
+            wait_for("open jobs to become fewer", END_TIMEOUT, || (clients.open().len() < OPEN_MAX).then_some(()));
             let seconds = begun.elapsed().as_secs();
             eprintln!(
                 "round {number} ended at {seconds} s: {} acknowledged, {} open",
@@ -149,7 +149,7 @@ pub fn judge(clients: &Clients<'_>, mut expected: BTreeMap<String, Expected>) ->
         // Old results must also have survived the restarts.
         let mut client = clients.client();
         for (&id, _) in all.iter().filter(|(_, state)| **state == JobState::Succeeded) {
-            wait_for("a result", END_PATIENCE, || clients.read_result(&mut client, id).then_some(()));
+            wait_for("a result", END_TIMEOUT, || clients.read_result(&mut client, id).then_some(()));
         }
         let kept = expected.len() - clients.forgotten();
         if all.len() != kept {
@@ -209,7 +209,7 @@ fn play(round: &Round, actions: &[Step], arena: &mut Arena, clients: &Clients<'_
 }
 
 pub fn settle(clients: &Clients<'_>) -> Result<(), String> {
-    let deadline = Instant::now() + END_PATIENCE;
+    let deadline = Instant::now() + END_TIMEOUT;
     while !clients.open().is_empty() {
         if Instant::now() > deadline {
             let mut client = clients.client();

@@ -5,13 +5,13 @@ use super::catalogue::Catalogue;
 use super::clients::{Clients, wait_until};
 use super::events::Recorder;
 use super::plan::{self, Dice, LANES, Round};
-use super::run::{END_PATIENCE, OPEN_MAX, Part, SHOWN_MAX, Stop, expect, judge, settle, while_submitting};
+use super::run::{END_TIMEOUT, OPEN_MAX, Part, SHOWN_MAX, Stop, expect, judge, settle, while_submitting};
 use crate::delay::DelayedNetwork;
 use crate::support::clock::Clock;
 use crate::support::disk::SmallDisk;
 use crate::support::hosts::Hosts;
 use crate::support::masters::{Ensemble, MASTERS, Site, name};
-use crate::support::{Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Node, START_TIMEOUT, quipu, wait_for};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -87,7 +87,7 @@ fn fault_of(seed: u64, round: u64) -> MasterFault {
 }
 
 /// The nodes of a run.
-struct Victims {
+struct FaultCluster {
     /// Declared first, so that the disks are unmounted before the ensemble removes their directory.
     disks: Vec<SmallDisk>,
     ensemble: Ensemble,
@@ -99,7 +99,7 @@ fn let_pass(milliseconds: u64) {
     wait_until(Instant::now() + Duration::from_millis(milliseconds));
 }
 
-impl Victims {
+impl FaultCluster {
     fn new(hosts: Option<Hosts>) -> Self {
         let mut ensemble = Ensemble::new(hosts.map_or(Site::Loopback, Site::Hosts));
         // Never fail a shard because of injected faults.
@@ -190,13 +190,13 @@ impl Victims {
 
     /// Asserts that `master status` reports a degraded cluster, which the loss of another master would stop.
     fn assert_degraded(&self) {
-        wait_for("a degraded status", START_PATIENCE, || {
+        wait_for("a degraded status", START_TIMEOUT, || {
             (self.ensemble.run(&["master", "status"]).status.code() == Some(75)).then_some(())
         });
     }
 
     fn wait_for_other_leader(&self, master: usize) {
-        wait_for("another leader", START_PATIENCE, || (self.ensemble.leader() != master).then_some(()));
+        wait_for("another leader", START_TIMEOUT, || (self.ensemble.leader() != master).then_some(()));
     }
 
     fn fill_disk(&mut self, master: usize, left_bytes: u64, lasts_ms: u64) -> Option<()> {
@@ -220,7 +220,7 @@ impl Victims {
         self.ensemble.start(master);
         let mut refused = self.ensemble.masters.remove(&master)?;
         assert!(
-            !refused.wait(START_PATIENCE).success() && refused.logged().contains("Read-only"),
+            !refused.wait(START_TIMEOUT).success() && refused.logged().contains("Read-only"),
             "{}",
             refused.logged()
         );
@@ -279,7 +279,7 @@ impl Victims {
                 let round = adapt(plan::round(part.seed, number));
                 expect(&round, &catalogue, &mut expected);
                 while_submitting(&round, clients, |_| meanwhile(&mut self, number));
-                wait_for("open jobs to become fewer", END_PATIENCE, || (clients.open().len() < OPEN_MAX).then_some(()));
+                wait_for("open jobs to become fewer", END_TIMEOUT, || (clients.open().len() < OPEN_MAX).then_some(()));
                 clients.list();
                 let (seconds, jobs, open) = (begun.elapsed().as_secs(), clients.ids().len(), clients.open().len());
                 eprintln!("round {number} ended at {seconds} s: {jobs} acknowledged, {open} open");
@@ -326,7 +326,7 @@ pub fn faults_on_lossy_network(part: &Part, hosts: Hosts, clients: usize) {
 
 /// Returns the number of injected faults, which is below the number of rounds if this machine cannot inject some.
 fn inject_faults(part: &Part, hosts: Option<Hosts>, adapt: impl Fn(Round) -> Round) -> u64 {
-    let mut victims = Victims::new(hosts);
+    let mut victims = FaultCluster::new(hosts);
     victims.ensemble.expects = true;
     for master in 0..MASTERS {
         let home = victims.ensemble.home(master);
@@ -356,10 +356,10 @@ fn inject_faults(part: &Part, hosts: Option<Hosts>, adapt: impl Fn(Round) -> Rou
 pub fn upgrade(seed: u64, rounds: u64, old: &OsString) {
     let up: [&[usize]; 5] = [&[MASTERS, MASTERS + 1], &[0], &[1], &[2], &[MASTERS + 2, MASTERS + 3]];
     let steps: Vec<&[usize]> = up.into_iter().chain(up.into_iter().rev()).collect();
-    let mut victims = Victims { has_two_builds: true, ..Victims::new(None) };
+    let mut victims = FaultCluster { has_two_builds: true, ..FaultCluster::new(None) };
     victims.ensemble.builds = (0..HOSTS).map(|host| (host, old.clone())).collect();
     let part = Part { seed, first: 0, rounds: rounds * steps.len() as u64, without: Default::default() };
-    victims.play(&part, std::convert::identity, |Victims { ensemble, .. }, round| {
+    victims.play(&part, std::convert::identity, |FaultCluster { ensemble, .. }, round| {
         if round.is_multiple_of(rounds) {
             for &host in steps[(round / rounds) as usize] {
                 if ensemble.builds.remove(&host).is_none() {
@@ -401,6 +401,6 @@ fn restart(ensemble: &mut Ensemble, host: usize) {
     };
     let mut node = ensemble.workers.remove(&worker).expect("it runs");
     node.signal(Signal::SIGTERM);
-    assert!(node.wait(END_PATIENCE).success(), "{}", node.logged());
+    assert!(node.wait(END_TIMEOUT).success(), "{}", node.logged());
     ensemble.start_worker(worker);
 }

@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
 #[derive(Clone, Copy, PartialEq)]
-enum Manner {
+enum ServerBehaviour {
     Proper,
     /// Of every three requests, one is throttled and one is truncated.
     Flaky,
@@ -18,8 +18,8 @@ enum Manner {
 }
 
 /// Serves `files` until the process exits. Returns the port, and a handle to change the server's behaviour.
-fn serve(files: &Arc<Files>) -> (u16, Arc<Mutex<Manner>>) {
-    let (listener, manner) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(Manner::Proper)));
+fn serve(files: &Arc<Files>) -> (u16, Arc<Mutex<ServerBehaviour>>) {
+    let (listener, manner) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(Mutex::new(ServerBehaviour::Proper)));
     let (port, files, told) = (listener.local_addr().unwrap().port(), Arc::downgrade(files), Arc::clone(&manner));
     std::thread::spawn(move || {
         for (number, stream) in listener.incoming().flatten().enumerate() {
@@ -30,7 +30,7 @@ fn serve(files: &Arc<Files>) -> (u16, Arc<Mutex<Manner>>) {
     (port, manner)
 }
 
-fn answer(mut stream: TcpStream, files: &Files, manner: Manner, number: usize) -> Option<()> {
+fn answer(mut stream: TcpStream, files: &Files, manner: ServerBehaviour, number: usize) -> Option<()> {
     let head: Vec<_> =
         BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     let path = head.first()?.split(' ').nth(1)?;
@@ -38,18 +38,20 @@ fn answer(mut stream: TcpStream, files: &Files, manner: Manner, number: usize) -
     let all = files.read(name);
     let range = head.iter().find_map(|line| line.strip_prefix("range: bytes=")?.split_once('-'));
     let (status, mut body) = match (manner, range) {
-        (Manner::Flaky, _) if number.is_multiple_of(3) => ("503 Slow Down".to_owned(), &all[..0]),
-        (Manner::Redirecting, _) if path.starts_with("/open") => (format!("302 Found\r\nLocation: /{name}"), &all[..0]),
-        (Manner::WithoutRanges, _) | (_, None) => ("200 OK".to_owned(), &all[..]),
+        (ServerBehaviour::Flaky, _) if number.is_multiple_of(3) => ("503 Slow Down".to_owned(), &all[..0]),
+        (ServerBehaviour::Redirecting, _) if path.starts_with("/open") => {
+            (format!("302 Found\r\nLocation: /{name}"), &all[..0])
+        }
+        (ServerBehaviour::WithoutRanges, _) | (_, None) => ("200 OK".to_owned(), &all[..]),
         (_, Some((first, last))) => (
             format!("206 Partial Content\r\nContent-Range: bytes {first}-{last}/{}", all.len()),
             &all[first.parse().ok()?..=last.parse().ok()?],
         ),
     };
-    let (etag, len) = (manner == Manner::Changed && range.is_some(), body.len());
+    let (etag, len) = (manner == ServerBehaviour::Changed && range.is_some(), body.len());
     write!(stream, "HTTP/1.1 {status}\r\nETag: \"{etag}\"\r\nContent-Length: {len}\r\nConnection: close\r\n\r\n")
         .ok()?;
-    if manner == Manner::Flaky && number % 3 == 1 {
+    if manner == ServerBehaviour::Flaky && number % 3 == 1 {
         body = &body[..len / 2];
     }
     stream.write_all(if head[0].starts_with("HEAD") { &[] } else { body }).ok()
@@ -62,11 +64,16 @@ fn object_reads_never_mix_versions() {
     let (expected, (port, manner)) = (files.run("map x a.csv --reduce sum").ok(), serve(&files));
     for name in ["a.csv", "a.parquet"] {
         let line = format!("map x http://127.0.0.1:{port}/open/{name} --reduce sum");
-        for now in [Manner::Proper, Manner::Flaky, Manner::WithoutRanges, Manner::Redirecting] {
+        for now in [
+            ServerBehaviour::Proper,
+            ServerBehaviour::Flaky,
+            ServerBehaviour::WithoutRanges,
+            ServerBehaviour::Redirecting,
+        ] {
             *manner.lock().unwrap() = now;
             assert_eq!(files.run(&line).ok(), expected);
         }
-        *manner.lock().unwrap() = Manner::Changed;
+        *manner.lock().unwrap() = ServerBehaviour::Changed;
         says(files.run(&line).fails(65), &[name, "written to"]);
     }
     for url in ["http://me:hush@localhost/a.csv", "http://localhost/a.csv?key=hush", "s3://me:hush@lake/a.csv"] {
@@ -99,6 +106,6 @@ fn nodes_read_only_allowed_urls() {
     for refused in ["a.csv", "opened/a.csv", "open/../a.csv", "open/%2e%2e/a.csv", "open/a.csv --namespace b"] {
         says(map(refused).fails(77), &["cluster.shared_urls"]);
     }
-    *manner.lock().unwrap() = Manner::Redirecting;
+    *manner.lock().unwrap() = ServerBehaviour::Redirecting;
     says(map("open/c.csv").fails(65), &["302"]);
 }

@@ -1,6 +1,6 @@
 //! `quipu store` on real data directories: verification, backup, restore, and errors that say what to do.
 
-use crate::support::{Cluster, Node, START_PATIENCE, quipu};
+use crate::support::{Cluster, Node, START_TIMEOUT, quipu};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::fs;
@@ -36,7 +36,7 @@ fn data_dir(cluster: &Cluster) -> PathBuf {
 
 fn stop(master: &mut Node) {
     master.signal(Signal::SIGTERM);
-    assert!(master.wait(START_PATIENCE).success(), "{}", master.logged());
+    assert!(master.wait(START_TIMEOUT).success(), "{}", master.logged());
 }
 
 fn master_on(cluster: &Cluster, data_dir: &Path) -> std::process::Command {

@@ -2,7 +2,7 @@
 
 use crate::support::command::{interrupt, run, wait};
 use crate::support::disk::SmallDisk;
-use crate::support::{Cluster, Node, START_PATIENCE, wait_for};
+use crate::support::{Cluster, Node, START_TIMEOUT, wait_for};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -75,7 +75,7 @@ impl OutputCluster {
     fn kill_client_of(&self, job: &str) {
         self.cluster.output(&["queue", "pause"]);
         let mut client = self.spawn(&self.line(job));
-        wait_for("the job", START_PATIENCE, || self.cluster.jobs().pop());
+        wait_for("the job", START_TIMEOUT, || self.cluster.jobs().pop());
         client.kill().expect("killed");
         wait(&mut client);
         self.cluster.output(&["queue", "resume"]);
@@ -91,13 +91,13 @@ impl OutputCluster {
     }
 
     fn wait_for_files(&self, are_there: bool) {
-        wait_for("the job's files", START_PATIENCE, || (data_files(&self.out).is_empty() != are_there).then_some(()));
+        wait_for("the job's files", START_TIMEOUT, || (data_files(&self.out).is_empty() != are_there).then_some(()));
     }
 
     fn wait_until_explained(&self, part: &str) {
         let explanation =
             || String::from_utf8_lossy(&self.cluster.run(&["job", "explain", "last"]).stdout).into_owned();
-        wait_for(part, START_PATIENCE, || explanation().contains(part).then_some(()));
+        wait_for(part, START_TIMEOUT, || explanation().contains(part).then_some(()));
     }
 }
 
@@ -131,7 +131,7 @@ fn unsuccessful_jobs_leave_no_files() {
 fn next_leader_cleans_up_cancelled_job() {
     let mut site = OutputCluster::start(1);
     site.append(&format!("submit {ENDLESS} --direct"));
-    wait_for("a recorded shard", START_PATIENCE, || {
+    wait_for("a recorded shard", START_TIMEOUT, || {
         site.cluster.jobs()[0]["shards"]["done"].as_u64().filter(|done| *done > 0)
     });
     site.cluster.workers[0].kill();
@@ -154,7 +154,7 @@ fn paused_worker_leaves_no_file_after_cancel() {
     site.wait_for_files(false);
     site.cluster.workers[0].signal(Signal::SIGCONT);
     site.cluster.workers[0].signal(Signal::SIGTERM);
-    site.cluster.workers[0].wait(START_PATIENCE);
+    site.cluster.workers[0].wait(START_TIMEOUT);
     site.wait_for_files(false);
 }
 
@@ -166,9 +166,7 @@ fn cancel_during_commit_waits_for_fence() {
     lock.lock().expect("locked");
     site.append(&format!("submit {SMALL} --direct"));
     site.wait_until_explained("committing the files");
-    wait_for("the commit's lease", START_PATIENCE, || {
-        site.cluster.nodes().into_iter().find(|node| node["leased"] == 1)
-    });
+    wait_for("the commit's lease", START_TIMEOUT, || site.cluster.nodes().into_iter().find(|node| node["leased"] == 1));
     site.cluster.workers[0].signal(Signal::SIGSTOP);
     let mut cancel = site.spawn("job cancel 2");
     site.wait_until_explained("stopped during its commit");
@@ -178,7 +176,7 @@ fn cancel_during_commit_waits_for_fence() {
     wait(&mut cancel);
     site.cluster.workers[0].signal(Signal::SIGCONT);
     site.cluster.workers[0].signal(Signal::SIGTERM);
-    site.cluster.workers[0].wait(START_PATIENCE);
+    site.cluster.workers[0].wait(START_TIMEOUT);
     assert_eq!((site.state(), site.rows(), data_files(&site.out).len()), ("cancelled".into(), 3, 1));
     for _ in 0..2 {
         site.cluster.output(&["job", "retry", "2"]);

@@ -2,7 +2,7 @@
 //! tests mount a small tmpfs, and are skipped without root.
 
 use crate::support::disk::SmallDisk;
-use crate::support::{Cluster, START_PATIENCE, quipu, wait_for};
+use crate::support::{Cluster, START_TIMEOUT, quipu, wait_for};
 use std::fs;
 use std::process::Command;
 
@@ -81,7 +81,7 @@ fn fill(cluster: &Cluster) -> String {
 }
 
 fn until_held(cluster: &Cluster, job: &str) {
-    wait_for("a job that is held", START_PATIENCE, || {
+    wait_for("a job that is held", START_TIMEOUT, || {
         cluster.output(&["job", "explain", job]).contains("the job continues when space is available").then_some(())
     });
 }
@@ -115,10 +115,8 @@ fn only_job_that_fills_disk_is_held() {
         assert!(["queued", "running"].contains(&&*state(&cluster, &filler)));
     }
     cluster.output(&["job", "cancel", &filler]);
-    wait_for("the end of the cancelled job", START_PATIENCE, || {
-        (state(&cluster, &filler) == "cancelled").then_some(())
-    });
-    wait_for("the room of its results", START_PATIENCE, || {
+    wait_for("the end of the cancelled job", START_TIMEOUT, || (state(&cluster, &filler) == "cancelled").then_some(()));
+    wait_for("the room of its results", START_TIMEOUT, || {
         let free = nix::sys::statvfs::statvfs(&disk.path).expect("a disk");
         (free.blocks_available() * free.fragment_size() > 150 << 20).then_some(())
     });
@@ -148,7 +146,7 @@ fn held_job_resumes_or_times_out() {
     cluster.wait_for_workers(1);
     let endless = ["submit", "sweep", "x + 1", "--over", "x=1:1000000000:1", "--no-wait"];
     let job = cluster.output(&endless);
-    wait_for("the end of a job without room", START_PATIENCE, || {
+    wait_for("the end of a job without room", START_TIMEOUT, || {
         (state(&cluster, job.trim()) == "failed").then_some(())
     });
     let explained = cluster.output(&["job", "explain", job.trim()]);
@@ -162,12 +160,12 @@ fn job_log_waits_for_disk_space() {
     let cluster = master_on(&disk, FREE_MIN);
     assert!(submit(&cluster).status.success());
     cluster.output(&["job", "cancel", "1"]);
-    wait_for("the end of the job", START_PATIENCE, || (state(&cluster, "1") == "cancelled").then_some(()));
+    wait_for("the end of the job", START_TIMEOUT, || (state(&cluster, "1") == "cancelled").then_some(()));
     let foreign = disk.path.join("foreign");
     let full = std::io::copy(&mut std::io::repeat(1), &mut fs::File::create(&foreign).expect("file"));
     assert_eq!(full.expect_err("the disk is full").kind(), std::io::ErrorKind::StorageFull);
     let mut forget = cluster.client(&["job", "forget", "1"]).spawn().expect("runs");
-    wait_for("the job log to wait", START_PATIENCE, || {
+    wait_for("the job log to wait", START_TIMEOUT, || {
         cluster.master.logged().contains("the job log waits for space").then_some(())
     });
     let (status, answer) = readiness(&cluster);
@@ -190,7 +188,7 @@ fn result_quota_fails_only_its_own_job() {
     cluster.wait_for_workers(1);
     let sweep = ["submit", "sweep", "x + 1", "--over", "x=0:1000000:1", "--no-wait"];
     let [small, other] = ["small", "other"].map(|name| in_namespace(&cluster, name, &sweep).trim().to_owned());
-    wait_for("the end of the job over its quota", START_PATIENCE, || {
+    wait_for("the end of the job over its quota", START_TIMEOUT, || {
         (state(&cluster, &small) == "failed").then_some(())
     });
     let explained = cluster.output(&["job", "explain", &small]);
@@ -257,16 +255,16 @@ fn job_retries_outlast_result_write_errors() {
         serde_json::from_str(&cluster.output(&["job", "show", job, "-O", "json"])).expect("JSON")
     };
     for job in ["1", "3"] {
-        wait_for("a try that failed", START_PATIENCE, || {
+        wait_for("a try that failed", START_TIMEOUT, || {
             let view = show(job);
             (view["state"] == "scheduled" && view["retries"].as_u64()? >= 1).then_some(())
         });
     }
     let explained = cluster.output(&["job", "explain", "1"]);
     assert!(explained.contains("retried after this error") && explained.contains("file of results"), "{explained}");
-    wait_for("the end of the job without retries", START_PATIENCE, || (show("2")["state"] == "failed").then_some(()));
+    wait_for("the end of the job without retries", START_TIMEOUT, || (show("2")["state"] == "failed").then_some(()));
     cluster.output(&["job", "cancel", "3"]);
-    wait_for("the end of the cancelled job", START_PATIENCE, || (show("3")["state"] == "cancelled").then_some(()));
+    wait_for("the end of the cancelled job", START_TIMEOUT, || (show("3")["state"] == "cancelled").then_some(()));
     fs::remove_file(&results).expect("removed");
     fs::rename(&away, &results).expect("moved back");
     cluster.output(&["job", "wait", "1"]);

@@ -1,6 +1,6 @@
 //! A cluster of processes gives the same results as an embedded cluster, and rejects peers without its secret.
 
-use crate::support::{Cluster, Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Cluster, Node, START_TIMEOUT, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quipu_calc::formula::hostile;
@@ -128,7 +128,7 @@ fn peers_with_wrong_secret_are_rejected() {
     cluster.wait_for_workers(2);
     assert_eq!(cluster.node_state("stranger"), None);
     let word = "a node gossips with another cluster secret";
-    wait_for("a warning", START_PATIENCE, || cluster.master.logged().contains(word).then_some(()));
+    wait_for("a warning", START_TIMEOUT, || cluster.master.logged().contains(word).then_some(()));
     assert_eq!(cluster.output(&["eval", "--name", "job", "6 * 7"]), "42\n");
 }
 
@@ -136,7 +136,7 @@ fn status_of(cluster: &Cluster, path: &str) -> String {
     let url = cluster.master.address("http");
     let address = url.strip_prefix("http://").expect("plain HTTP on loopback");
     let mut stream = TcpStream::connect(address).expect("connects");
-    stream.set_read_timeout(Some(START_PATIENCE)).expect("timeout");
+    stream.set_read_timeout(Some(START_TIMEOUT)).expect("timeout");
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").expect("request");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("answer");
@@ -161,9 +161,9 @@ fn interrupted_client_cancels_its_job() {
         .stderr(Stdio::null())
         .spawn()
         .expect("client");
-    wait_for("rows of the job", START_PATIENCE, || (cluster.rows_done() > 0).then_some(()));
+    wait_for("rows of the job", START_TIMEOUT, || (cluster.rows_done() > 0).then_some(()));
     kill(Pid::from_raw(i32::try_from(client.id()).expect("a process id")), Signal::SIGINT).expect("signal");
-    let status = wait_for("the end of the client", START_PATIENCE, || client.try_wait().expect("waitable"));
+    let status = wait_for("the end of the client", START_TIMEOUT, || client.try_wait().expect("waitable"));
     assert_eq!(status.code(), Some(130));
     assert_eq!(cluster.jobs().pop().expect("the job")["state"], "cancelled");
     assert_eq!(cluster.output(&["eval", "--name", "job", "6 * 7"]), "42\n");
@@ -184,7 +184,7 @@ fn worker_rejoins_with_worker_as_seed() {
     cluster.workers[1].kill();
     let again = start(&cluster, "again.log");
     cluster.workers.push(again);
-    wait_for("the worker under its old name", START_PATIENCE, || {
+    wait_for("the worker under its old name", START_TIMEOUT, || {
         let is_up = cluster.node_state("worker-second").as_deref() == Some("up");
         (is_up && cluster.workers[2].logged().contains("linked to a master")).then_some(())
     });

@@ -4,7 +4,7 @@ use crate::metrics::{scrape, sum};
 use crate::support::command::{run, wait};
 use crate::support::disk::SmallDisk;
 use crate::support::tables::dataset_digests;
-use crate::support::{Cluster, Node, START_PATIENCE, wait_for};
+use crate::support::{Cluster, Node, START_TIMEOUT, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Child;
@@ -70,7 +70,7 @@ impl ExchangeCluster {
     /// Pauses the first job in its merge stage.
     fn pause_merge(&self) {
         let explained = || String::from_utf8_lossy(&self.cluster.run(&["job", "explain", "1"]).stdout).into_owned();
-        wait_for("a stage", 2 * START_PATIENCE, || explained().contains("workers are merging").then_some(()));
+        wait_for("a stage", 2 * START_TIMEOUT, || explained().contains("workers are merging").then_some(()));
         self.cluster.output(&["job", "pause", "1"]);
     }
 
@@ -152,7 +152,7 @@ fn spilled_runs_outlive_master_but_not_job() {
     own.cluster.output(&["job", "resume", "1"]);
     own.finish(WIDE, client);
     assert_eq!(own.counter("quipu_runs_lost_total"), 0.0);
-    wait_for("freed runs", START_PATIENCE, || (!has_file_below(&own.cluster.workers[0], spill.path())).then_some(()));
+    wait_for("freed runs", START_TIMEOUT, || (!has_file_below(&own.cluster.workers[0], spill.path())).then_some(()));
 }
 
 #[test]

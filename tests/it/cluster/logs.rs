@@ -1,6 +1,6 @@
 //! The logs of nodes at the default level.
 
-use crate::support::{Cluster, Node, START_PATIENCE};
+use crate::support::{Cluster, Node, START_TIMEOUT};
 
 /// Most lines that one job may log on the master, and on a worker.
 const JOB_LINES_MAX: [usize; 2] = [6, 2];
@@ -30,12 +30,12 @@ fn normal_operation_logs_few_lines() {
 
     let id = cluster.workers[0].id();
     cluster.output(&["node", "drain", &id]);
-    assert!(cluster.workers[0].wait(START_PATIENCE).success());
+    assert!(cluster.workers[0].wait(START_TIMEOUT).success());
     let mut idle = cluster.worker_command(&cluster.master.address("gossip"));
     idle.args(["--idle-timeout", "3s"]);
     cluster.workers.push(Node::start(idle, cluster.folder.path().join("idle.log")));
-    assert!(cluster.workers[1].wait(START_PATIENCE).success());
-    crate::support::wait_for("both to have left", START_PATIENCE, || {
+    assert!(cluster.workers[1].wait(START_TIMEOUT).success());
+    crate::support::wait_for("both to have left", START_TIMEOUT, || {
         (cluster.master.logged().matches("worker has drained and left").count() == 2).then_some(())
     });
     for node in cluster.workers.iter().chain([&cluster.master]) {

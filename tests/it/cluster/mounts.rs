@@ -3,7 +3,7 @@
 use super::http::client;
 use crate::support::command::{names, run};
 use crate::support::environment::copy_environment;
-use crate::support::{Cluster, Node, START_PATIENCE, wait_for};
+use crate::support::{Cluster, Node, START_TIMEOUT, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
@@ -110,7 +110,7 @@ impl Site {
 
     /// Waits until the cluster's status lists storage faults for exactly `workers`, and returns the status.
     fn wait_for_faults(&self, workers: &[&str]) -> Value {
-        wait_for(&format!("faults of {workers:?}"), START_PATIENCE, || {
+        wait_for(&format!("faults of {workers:?}"), START_TIMEOUT, || {
             let status: Value = serde_json::from_str(&self.output("status -O json")).expect("JSON");
             let faults = status["storage_faults"].as_array().expect("an array").iter();
             let mut named = Vec::from_iter(faults.filter_map(|fault| fault["node_id"].as_str()));
@@ -125,7 +125,7 @@ impl Site {
         assert_eq!(self.rows(), 5);
         assert_eq!(self.shards_done("bad"), 0);
         self.wait_for_faults(&["bad"]);
-        wait_for("other work on the worker", START_PATIENCE, || {
+        wait_for("other work on the worker", START_TIMEOUT, || {
             self.output("sweep x --over x=0:50000 --reduce sum");
             (self.shards_done("bad") > 0).then_some(())
         });
@@ -230,7 +230,7 @@ fn mount_lost_mid_job_loses_no_rows() {
     let Some(site) = Site::start(HEALTHY, &[("bad", HEALTHY), ("good", HEALTHY)]) else { return };
     let dataset = site.path("out/large/");
     let job = site.output(&format!("submit sweep x --over x=0:1000000 --file-rows 4096 --direct -o {dataset}"));
-    wait_for("a shard on the worker", START_PATIENCE, || (site.shards_done("bad") > 0).then_some(()));
+    wait_for("a shard on the worker", START_TIMEOUT, || (site.shards_done("bad") > 0).then_some(()));
     site.output(&format!("job pause {}", job.trim()));
     site.change(0, NO_OUTPUT);
     site.output(&format!("job resume {}", job.trim()));

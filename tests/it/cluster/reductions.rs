@@ -4,7 +4,7 @@ use crate::support::command::run;
 use crate::support::{Cluster, wait_for};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const ROWS: [&str; 7] =
     ["sweep", "--over", "i=0:150000:1", "--let", "y=math::sin(float(i))", "--set", "x=1.0 + y * 1e-13"];
 /// The values are so close that their median takes four passes.
@@ -35,7 +35,7 @@ fn multi_pass_job_survives_killed_nodes() {
     let mut cluster = Cluster::start(2);
     let id = cluster.output(&[&["submit"], &job[..]].concat());
     let passes = || cluster.master.logged().matches("rows are read again").count();
-    wait_for("the third pass", PATIENCE, || (passes() >= 2).then_some(()));
+    wait_for("the third pass", TIMEOUT, || (passes() >= 2).then_some(()));
     cluster.master.kill();
     cluster.workers[0].kill();
     cluster.restart_master();
@@ -60,7 +60,7 @@ fn large_group_partials_survive_restart() {
     let job = [&rows[..], &["--reduce", "sum(i),last(t)"]].concat();
     let mut cluster = Cluster::start(1);
     let id = cluster.output(&[&["submit"], &job[..]].concat());
-    wait_for("most rows", PATIENCE, || (cluster.rows_done() >= 32_768).then_some(()));
+    wait_for("most rows", TIMEOUT, || (cluster.rows_done() >= 32_768).then_some(()));
     cluster.master.kill();
     cluster.restart_master();
     assert!(cluster.output(&["job", "result", id.trim()]) == run(&job).ok());
@@ -78,7 +78,7 @@ fn spilled_groups_survive_restart() {
     let mut cluster = Cluster::master_on("127.0.0.1:0", small);
     cluster.add_worker();
     let id = cluster.output(&[&["submit"], &job[..]].concat());
-    wait_for("half of the rows", PATIENCE, || (cluster.rows_done() >= 600_000).then_some(()));
+    wait_for("half of the rows", TIMEOUT, || (cluster.rows_done() >= 600_000).then_some(()));
     cluster.restart_master_with(small);
     let expected = run(&job).ok();
     assert!(cluster.output(&["job", "result", id.trim()]) == expected);

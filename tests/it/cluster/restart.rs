@@ -1,6 +1,6 @@
 //! Commands that keep following their job while the master is killed and restarted.
 
-use crate::support::{Cluster, START_PATIENCE, quipu, wait_for};
+use crate::support::{Cluster, START_TIMEOUT, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};
@@ -15,7 +15,7 @@ const TERMS: usize = 200;
 /// Start of the warning. "(the job continues)" follows, unless the request for the number of workers fails first.
 const AWAY: &str = "the master is unreachable; waiting for it";
 /// Timeout for the command: ten times what its job takes.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn formula() -> String {
     let terms: Vec<String> = (0..TERMS).map(|term| format!("math::sin(x * {term}.5)")).collect();
@@ -44,7 +44,7 @@ impl Following {
     }
 
     fn wait(&mut self) -> ExitStatus {
-        wait_for("the end of the command", PATIENCE, || self.child.try_wait().expect("waitable"))
+        wait_for("the end of the command", TIMEOUT, || self.child.try_wait().expect("waitable"))
     }
 }
 
@@ -57,12 +57,12 @@ impl Drop for Following {
 
 /// Kills the master in the middle of the job, and waits until the command has noticed.
 fn lose_master(cluster: &mut Cluster, command: &mut Following) {
-    wait_for("the first rows", START_PATIENCE, || {
+    wait_for("the first rows", START_TIMEOUT, || {
         assert!(!command.has_ended(), "{}", command.said());
         (cluster.rows_done() > 0).then_some(())
     });
     cluster.master.kill();
-    wait_for("the warning about the master", START_PATIENCE, || {
+    wait_for("the warning about the master", START_TIMEOUT, || {
         assert!(!command.has_ended(), "{}", command.said());
         command.said().contains(AWAY).then_some(())
     });
@@ -121,7 +121,7 @@ fn quiet_command_waits_silently() {
     let out = cluster.folder.path().join("out.csv");
     let args = ["sweep", &formula(), "--over", ROWS, "--quiet", "-o", out.to_str().expect("a path")];
     let mut command = Following::start(&cluster, &args);
-    wait_for("the first rows", START_PATIENCE, || {
+    wait_for("the first rows", START_TIMEOUT, || {
         assert!(!command.has_ended(), "{}", command.said());
         (cluster.rows_done() > 0).then_some(())
     });
@@ -137,7 +137,7 @@ fn inactive_job_shows_recorded_progress() {
     let mut cluster = Cluster::start(1);
     cluster.output(&["submit", "sweep", "x % 7", "--over", "x=0:1000000000000", "--reduce", "sum"]);
     let shards_done = |cluster: &Cluster| cluster.jobs()[0]["shards"]["done"].as_u64().expect("a count");
-    let before = wait_for("a shard", START_PATIENCE, || Some(shards_done(&cluster)).filter(|done| *done > 0));
+    let before = wait_for("a shard", START_TIMEOUT, || Some(shards_done(&cluster)).filter(|done| *done > 0));
     cluster.output(&["job", "pause", "1"]);
     cluster.restart_master();
     assert!(shards_done(&cluster) >= before && cluster.rows_done() > 0, "{:?}", cluster.jobs());

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 
 fn table(rows: std::ops::Range<u64>) -> String {
@@ -44,19 +44,19 @@ fn pipelined_job_needs_matching_upload() {
         let mut upload = begin_upload(&cluster, sent, &named);
         let mut submit =
             |namespace| client.ask("POST", "/v1/jobs", &JSON, &sum_of(&named, namespace)).expect("an answer");
-        let job = wait_for("the upload", PATIENCE, || {
+        let job = wait_for("the upload", TIMEOUT, || {
             let answer = submit("default");
             assert!(answer.status == 202 || answer.code() == "unknown_upload", "{answer:?}");
             (answer.status == 202).then(|| format!("/v1/jobs/{}", answer.json()["id"]))
         });
         assert_eq!(submit("other").code(), "unknown_upload");
-        wait_for("rows", PATIENCE, || (client.get(&job).ok()?.json()["rows_done"].as_u64()? >= 40_000).then_some(()));
+        wait_for("rows", TIMEOUT, || (client.get(&job).ok()?.json()["rows_done"].as_u64()? >= 40_000).then_some(()));
         if is_finished {
             upload.write_all(&sent.as_bytes()[sent.len() / 2..]).expect("sent");
         } else {
             drop(upload);
         }
-        let view = wait_for("the end", PATIENCE, || {
+        let view = wait_for("the end", TIMEOUT, || {
             Some(client.get(&job).ok()?.json()).filter(|view| view["state"] != "running")
         });
         assert_eq!(view["error"]["code"].as_str().unwrap_or_default(), code, "{view}");
@@ -73,8 +73,8 @@ fn restart_fails_job_with_unverified_upload() {
     let (mut before, named) = (client(&cluster), table(100_000..200_000));
     let _upload = begin_upload(&cluster, &table(200_000..300_000), &named);
     let mut submit = || before.ask("POST", "/v1/jobs", &JSON, &sum_of(&named, "default")).ok();
-    wait_for("the upload", PATIENCE, || submit().filter(|answer| answer.status == 202));
-    wait_for("rows", PATIENCE, || (cluster.rows_done() >= 40_000).then_some(()));
+    wait_for("the upload", TIMEOUT, || submit().filter(|answer| answer.status == 202));
+    wait_for("rows", TIMEOUT, || (cluster.rows_done() >= 40_000).then_some(()));
     assert_eq!(before.ask("PUT", "/v1/uploads", &[], named.as_bytes()).expect("an answer").status, 200);
     cluster.restart_master();
     let ended = cluster.run(&["job", "wait", "1"]);

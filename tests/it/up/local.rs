@@ -1,6 +1,6 @@
 //! `quipu up` on one machine: it starts nodes, restarts those that die, and leaves no process behind.
 
-use crate::support::{Node, START_PATIENCE, quipu, wait_for};
+use crate::support::{Node, START_TIMEOUT, quipu, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Timeout for a restart or an exit: ten times what it takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SWEEP: [&str; 6] = ["sweep", "math::sin(x) * x", "--over", "x=-3.0:3.0/200001", "--reduce", "count,sum,argmax"];
 
 struct Up {
@@ -50,11 +50,11 @@ impl Up {
     }
 
     fn wait_for_start(&self, name: &str, number: usize) -> i32 {
-        wait_for(&format!("start {number} of {name}"), PATIENCE, || self.starts(name).get(number - 1).copied())
+        wait_for(&format!("start {number} of {name}"), TIMEOUT, || self.starts(name).get(number - 1).copied())
     }
 
     fn wait_for_message(&self, message: &str) {
-        wait_for(message, PATIENCE, || self.events().iter().any(|event| event["message"] == message).then_some(()));
+        wait_for(message, TIMEOUT, || self.events().iter().any(|event| event["message"] == message).then_some(()));
     }
 
     fn client(&self, args: &[&str]) -> Command {
@@ -65,7 +65,7 @@ impl Up {
     }
 
     fn wait_for_workers(&self, count: usize) {
-        wait_for(&format!("{count} workers"), START_PATIENCE, || {
+        wait_for(&format!("{count} workers"), START_TIMEOUT, || {
             let output = self.client(&["node", "list", "-O", "json"]).output().expect("client runs");
             let nodes: Value = serde_json::from_slice(&output.stdout).ok()?;
             let nodes = nodes.as_array().or_else(|| nodes["nodes"].as_array())?;
@@ -84,7 +84,7 @@ impl Up {
     fn assert_all_gone(&self) {
         let pids = self.all_pids();
         assert!(!pids.is_empty(), "{}", self.node.logged());
-        wait_for("the end of all nodes", PATIENCE, || pids.iter().all(|pid| !lives(*pid)).then_some(()));
+        wait_for("the end of all nodes", TIMEOUT, || pids.iter().all(|pid| !lives(*pid)).then_some(()));
     }
 }
 
@@ -107,7 +107,7 @@ fn local_context_exists_while_up_runs() {
     assert_eq!(client(&["context", "use", "local"]).0, Some(0));
     assert_eq!(client(&["context", "list"]).1, "* local\n");
     up.signal(Signal::SIGTERM);
-    up.wait(PATIENCE);
+    up.wait(TIMEOUT);
     assert_eq!(client(&["eval", "1"]).0, Some(78), "the context in use has gone");
     assert_eq!(client(&["context", "use", "--none"]).0, Some(0));
     assert_eq!(client(&["eval", "1"]), (Some(0), "1\n".into()));
@@ -194,7 +194,7 @@ fn exceeded_restart_limit_stops_cluster() {
     let mut up = Up::start(&["--workers", "2", "--restarts-max", "1"]);
     send(up.wait_for_start("worker-2", 1), Signal::SIGKILL);
     send(up.wait_for_start("worker-2", 2), Signal::SIGKILL);
-    assert_eq!(up.node.wait(PATIENCE).code(), Some(70));
+    assert_eq!(up.node.wait(TIMEOUT).code(), Some(70));
     let log = up.node.logged();
     let error = log.split("error: ").last().expect("an error");
     assert!(error.starts_with("worker-2 died again after 1 restarts within 60s"), "{log}");
@@ -206,7 +206,7 @@ fn exceeded_restart_limit_stops_cluster() {
 fn sigterm_stops_cluster_cleanly() {
     let mut up = Up::start(&["--workers", "2"]);
     up.node.signal(Signal::SIGTERM);
-    assert_eq!(up.node.wait(PATIENCE).code(), Some(0), "{}", up.node.logged());
+    assert_eq!(up.node.wait(TIMEOUT).code(), Some(0), "{}", up.node.logged());
     assert_eq!(up.all_pids().len(), 3, "nothing was started again");
     assert!(up.all_pids().iter().all(|pid| !lives(*pid)), "{}", up.node.logged());
     assert!(!up.events().iter().any(|event| event["message"] == "node did not exit, killing it"));
@@ -220,11 +220,11 @@ fn second_interrupt_kills_hung_worker() {
     // Two signals in quick succession, as `timeout` sends them, count as one request.
     up.node.signal(Signal::SIGTERM);
     up.wait_for_message("draining the workers, then stopping the masters");
-    wait_for("its end after another request", PATIENCE, || {
+    wait_for("its end after another request", TIMEOUT, || {
         up.node.signal(Signal::SIGINT);
         up.node.last_words()
     });
-    assert_eq!(up.node.wait(PATIENCE).code(), Some(130), "{}", up.node.logged());
+    assert_eq!(up.node.wait(TIMEOUT).code(), Some(130), "{}", up.node.logged());
     assert!(up.all_pids().iter().all(|pid| !lives(*pid)), "{}", up.node.logged());
 }
 
@@ -251,7 +251,7 @@ fn drained_worker_is_not_restarted() {
 fn log_dir_gets_one_file_per_node() {
     let mut up = Up::start(&["--workers", "1", "--log-dir", "logs"]);
     up.node.signal(Signal::SIGTERM);
-    assert_eq!(up.node.wait(PATIENCE).code(), Some(0));
+    assert_eq!(up.node.wait(TIMEOUT).code(), Some(0));
     for node in ["master", "worker-1"] {
         let log = fs::read_to_string(up.folder.path().join(format!("logs/{node}.log"))).expect("a log");
         assert!(log.lines().count() > 0 && log.lines().all(|line| line.starts_with('{')), "{log}");
@@ -300,9 +300,9 @@ fn signal_during_start_exits_with_130() {
     let mut command = up_command(folder.path(), &unreachable_host(folder.path()));
     command.args(["--restarts-max", "1000", "--start-timeout", "3600"]);
     let mut up = command.stderr(fs::File::create(&log).expect("log")).spawn().expect("up starts");
-    wait_for("the first death", PATIENCE, || crate::support::text(&log).contains("starting it again").then_some(()));
+    wait_for("the first death", TIMEOUT, || crate::support::text(&log).contains("starting it again").then_some(()));
     send(i32::try_from(up.id()).expect("a process id"), Signal::SIGTERM);
-    let status = wait_for("the end", PATIENCE, || up.try_wait().expect("waitable"));
+    let status = wait_for("the end", TIMEOUT, || up.try_wait().expect("waitable"));
     assert_eq!(status.code(), Some(130), "{}", crate::support::text(&log));
 }
 
@@ -349,9 +349,9 @@ fn worker_range_scales_with_backlog() {
     assert_eq!(workers(), 0);
     for _ in 0..2 {
         let job = client(&["submit", "sweep", "math::sin(x)", "--over", "x=0.0:1.0/100000000000", "--reduce", "sum"]);
-        wait_for("two workers", PATIENCE, || (workers() == 2).then_some(()));
+        wait_for("two workers", TIMEOUT, || (workers() == 2).then_some(()));
         client(&["job", "cancel", job.trim()]);
-        wait_for("no worker", PATIENCE, || (workers() == 0).then_some(()));
+        wait_for("no worker", TIMEOUT, || (workers() == 0).then_some(()));
     }
     assert!(!up.node.logged().contains("node died"), "{}", up.node.logged());
 }

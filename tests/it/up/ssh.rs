@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Timeout for a login, a restart or an exit: ten times what it takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An sshd that accepts the key in `folder`.
 struct Sshd {
@@ -71,7 +71,7 @@ impl Sshd {
             .spawn()
             .expect("sshd starts");
         let sshd = Self { child, port, folder };
-        wait_for("sshd's greeting", PATIENCE, || {
+        wait_for("sshd's greeting", TIMEOUT, || {
             let mut greeting = String::new();
             BufReader::new(TcpStream::connect(("127.0.0.1", port)).ok()?).read_line(&mut greeting).ok()?;
             greeting.starts_with("SSH-2.0-").then_some(())
@@ -137,7 +137,7 @@ fn lives(pid: i32) -> bool {
 }
 
 fn wait_for_end(pids: &[i32]) {
-    wait_for("the end of the nodes", PATIENCE, || pids.iter().all(|pid| !lives(*pid)).then_some(()));
+    wait_for("the end of the nodes", TIMEOUT, || pids.iter().all(|pid| !lives(*pid)).then_some(()));
 }
 
 const QUIPU: &str = env!("CARGO_BIN_EXE_quipu");
@@ -171,12 +171,12 @@ fn worker_over_ssh_is_supervised() {
     assert!(!String::from_utf8_lossy(&command_line).contains(secret.trim()));
 
     kill(Pid::from_raw(first), Signal::SIGKILL).expect("the worker is there");
-    let second = wait_for("a second start", PATIENCE, || starts(&up, WORKER).get(1).copied());
+    let second = wait_for("a second start", TIMEOUT, || starts(&up, WORKER).get(1).copied());
     let far = client(&sweep);
     assert_eq!(String::from_utf8_lossy(&far.stdout), String::from_utf8_lossy(&near.stdout), "{}", up.logged());
 
     up.signal(Signal::SIGTERM);
-    assert_eq!(up.wait(PATIENCE).code(), Some(0), "{}", up.logged());
+    assert_eq!(up.wait(TIMEOUT).code(), Some(0), "{}", up.logged());
     wait_for_end(&[second]);
     assert!(!events(&up).iter().any(|event| event["message"] == "node did not exit, killing it"), "{}", up.logged());
 }

@@ -1,6 +1,6 @@
 //! Verifies the service files in `scripts/systemd`, and the notifications that nodes send to a service manager.
 
-use crate::support::{Cluster, START_PATIENCE};
+use crate::support::{Cluster, START_TIMEOUT};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -35,7 +35,7 @@ fn master_notifies_service_manager() {
     let folder = tempfile::tempdir().expect("folder");
     let path = folder.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("socket");
-    socket.set_read_timeout(Some(START_PATIENCE)).expect("timeout");
+    socket.set_read_timeout(Some(START_TIMEOUT)).expect("timeout");
     let hear = |what: &str| loop {
         let mut bytes = [0; 4096];
         let len = socket.recv(&mut bytes).unwrap_or_else(|error| panic!("{what} was not heard: {error}"));
@@ -55,5 +55,5 @@ fn master_notifies_service_manager() {
     hear("READY=1");
     cluster.master.signal(Signal::SIGTERM);
     hear("STOPPING=1");
-    assert!(cluster.master.wait(START_PATIENCE).success());
+    assert!(cluster.master.wait(START_TIMEOUT).success());
 }

@@ -5,7 +5,7 @@
 //! from the durable one, under new inode numbers, so that earlier handles stay invalid.
 
 use crate::chance::Chance;
-use crate::file::{Contents, Dirt};
+use crate::file::{Contents, DirtyPages};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::time::SystemTime;
@@ -17,7 +17,7 @@ pub const ROOT: Inode = 1;
 
 /// The error of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum FsError {
     /// The power is off, or the handle predates a power cut.
     Dead,
     /// No entry has this name.
@@ -120,7 +120,7 @@ pub struct Disk {
     chance: Chance,
     seen: BTreeMap<Inode, Node>,
     durable: BTreeMap<Inode, Node>,
-    dirt: BTreeMap<Inode, Dirt>,
+    dirt: BTreeMap<Inode, DirtyPages>,
     unsynced: Vec<Change>,
     last: Inode,
     powered: bool,
@@ -165,44 +165,44 @@ impl Disk {
     }
 
     /// Returns the visible state of a node.
-    pub fn node(&self, inode: Inode) -> Result<&Node, Trouble> {
+    pub fn node(&self, inode: Inode) -> Result<&Node, FsError> {
         if !self.powered {
-            return Err(Trouble::Dead);
+            return Err(FsError::Dead);
         }
-        self.seen.get(&inode).ok_or(Trouble::Dead)
+        self.seen.get(&inode).ok_or(FsError::Dead)
     }
 
     /// Returns the entries of a directory.
-    pub fn entries(&self, folder: Inode) -> Result<&BTreeMap<OsString, Inode>, Trouble> {
+    pub fn entries(&self, folder: Inode) -> Result<&BTreeMap<OsString, Inode>, FsError> {
         match &self.node(folder)?.body {
             Body::Folder(entries) => Ok(entries),
-            _ => Err(Trouble::NotAFolder),
+            _ => Err(FsError::NotAFolder),
         }
     }
 
     /// Returns the inode that `name` refers to in a directory.
-    pub fn lookup(&self, folder: Inode, name: &OsStr) -> Result<Inode, Trouble> {
-        self.entries(folder)?.get(name).copied().ok_or(Trouble::Missing)
+    pub fn lookup(&self, folder: Inode, name: &OsStr) -> Result<Inode, FsError> {
+        self.entries(folder)?.get(name).copied().ok_or(FsError::Missing)
     }
 
     /// Reads up to `count` bytes of a file from `offset`.
-    pub fn read(&self, file: Inode, offset: u64, count: usize) -> Result<Vec<u8>, Trouble> {
+    pub fn read(&self, file: Inode, offset: u64, count: usize) -> Result<Vec<u8>, FsError> {
         match &self.node(file)?.body {
             Body::File(contents) => Ok(contents.read(offset, count)),
-            _ => Err(Trouble::IsAFolder),
+            _ => Err(FsError::IsAFolder),
         }
     }
 
     /// Counts a request that changes something. If the countdown has run out, cuts the power and fails.
-    fn change(&mut self) -> Result<(), Trouble> {
+    fn change(&mut self) -> Result<(), FsError> {
         if !self.powered {
-            return Err(Trouble::Dead);
+            return Err(FsError::Dead);
         }
         self.counts.changes += 1;
         match self.countdown {
             Some(0) => {
                 self.cut();
-                Err(Trouble::Dead)
+                Err(FsError::Dead)
             }
             Some(left) => {
                 self.countdown = Some(left - 1);
@@ -212,16 +212,16 @@ impl Disk {
         }
     }
 
-    fn contents(&mut self, file: Inode) -> Result<(&mut Contents, &mut Dirt, &mut Attributes), Trouble> {
-        let node = self.seen.get_mut(&file).ok_or(Trouble::Dead)?;
+    fn contents(&mut self, file: Inode) -> Result<(&mut Contents, &mut DirtyPages, &mut Attributes), FsError> {
+        let node = self.seen.get_mut(&file).ok_or(FsError::Dead)?;
         match &mut node.body {
             Body::File(contents) => Ok((contents, self.dirt.entry(file).or_default(), &mut node.attributes)),
-            _ => Err(Trouble::IsAFolder),
+            _ => Err(FsError::IsAFolder),
         }
     }
 
     /// Writes `bytes` to a file at `offset`.
-    pub fn write(&mut self, file: Inode, offset: u64, bytes: &[u8], now: SystemTime) -> Result<(), Trouble> {
+    pub fn write(&mut self, file: Inode, offset: u64, bytes: &[u8], now: SystemTime) -> Result<(), FsError> {
         self.change()?;
         let (contents, dirt, attributes) = self.contents(file)?;
         contents.write(offset, bytes, dirt);
@@ -230,7 +230,7 @@ impl Disk {
     }
 
     /// Truncates or extends a file.
-    pub fn resize(&mut self, file: Inode, size: u64, now: SystemTime) -> Result<(), Trouble> {
+    pub fn resize(&mut self, file: Inode, size: u64, now: SystemTime) -> Result<(), FsError> {
         self.change()?;
         let (contents, dirt, attributes) = self.contents(file)?;
         contents.resize(size, dirt);
@@ -239,7 +239,7 @@ impl Disk {
     }
 
     /// Changes owner, permissions or time.
-    pub fn set_attributes(&mut self, inode: Inode, set: impl Fn(&mut Attributes)) -> Result<(), Trouble> {
+    pub fn set_attributes(&mut self, inode: Inode, set: impl Fn(&mut Attributes)) -> Result<(), FsError> {
         self.node(inode)?;
         for nodes in [&mut self.seen, &mut self.durable] {
             if let Some(node) = nodes.get_mut(&inode) {
@@ -284,10 +284,10 @@ impl Disk {
         name: &OsStr,
         body: Body,
         attributes: Attributes,
-    ) -> Result<Inode, Trouble> {
+    ) -> Result<Inode, FsError> {
         self.change()?;
         if self.entries(folder)?.contains_key(name) {
-            return Err(Trouble::Exists);
+            return Err(FsError::Exists);
         }
         self.last += 1;
         let node = Node { attributes, body, links: 0, opens: 0 };
@@ -298,34 +298,34 @@ impl Disk {
     }
 
     /// Creates a hard link to a file.
-    pub fn link(&mut self, inode: Inode, folder: Inode, name: &OsStr) -> Result<(), Trouble> {
+    pub fn link(&mut self, inode: Inode, folder: Inode, name: &OsStr) -> Result<(), FsError> {
         self.change()?;
         if matches!(self.node(inode)?.body, Body::Folder(_)) {
-            return Err(Trouble::IsAFolder);
+            return Err(FsError::IsAFolder);
         }
         if self.entries(folder)?.contains_key(name) {
-            return Err(Trouble::Exists);
+            return Err(FsError::Exists);
         }
         self.name(folder, name, Some(inode));
         Ok(())
     }
 
     /// Removes a file's directory entry.
-    pub fn unlink(&mut self, folder: Inode, name: &OsStr) -> Result<(), Trouble> {
+    pub fn unlink(&mut self, folder: Inode, name: &OsStr) -> Result<(), FsError> {
         self.change()?;
         let inode = self.lookup(folder, name)?;
         if matches!(self.node(inode)?.body, Body::Folder(_)) {
-            return Err(Trouble::IsAFolder);
+            return Err(FsError::IsAFolder);
         }
         self.name(folder, name, None);
         Ok(())
     }
 
     /// Removes an empty directory.
-    pub fn remove_folder(&mut self, folder: Inode, name: &OsStr) -> Result<(), Trouble> {
+    pub fn remove_folder(&mut self, folder: Inode, name: &OsStr) -> Result<(), FsError> {
         self.change()?;
         if !self.entries(self.lookup(folder, name)?)?.is_empty() {
-            return Err(Trouble::NotEmpty);
+            return Err(FsError::NotEmpty);
         }
         self.name(folder, name, None);
         Ok(())
@@ -337,20 +337,20 @@ impl Disk {
         (folder, name): (Inode, &OsStr),
         (new_folder, new_name): (Inode, &OsStr),
         keep: bool,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), FsError> {
         self.change()?;
         let inode = self.lookup(folder, name)?;
         let is_folder = |body: &Body| matches!(body, Body::Folder(_));
         match self.lookup(new_folder, new_name) {
-            Ok(_) if keep => return Err(Trouble::Exists),
+            Ok(_) if keep => return Err(FsError::Exists),
             Ok(there) if there == inode => return Ok(()),
             Ok(there) => match (is_folder(&self.node(inode)?.body), is_folder(&self.node(there)?.body)) {
-                (true, false) => return Err(Trouble::NotAFolder),
-                (false, true) => return Err(Trouble::IsAFolder),
-                (true, true) if !self.entries(there)?.is_empty() => return Err(Trouble::NotEmpty),
+                (true, false) => return Err(FsError::NotAFolder),
+                (false, true) => return Err(FsError::IsAFolder),
+                (true, true) if !self.entries(there)?.is_empty() => return Err(FsError::NotEmpty),
                 _ => {}
             },
-            Err(Trouble::Missing) => {}
+            Err(FsError::Missing) => {}
             Err(trouble) => return Err(trouble),
         }
         self.name(new_folder, new_name, Some(inode));
@@ -359,7 +359,7 @@ impl Disk {
     }
 
     /// Counts an open handle, which keeps the node alive after its last name is removed.
-    pub fn opened(&mut self, inode: Inode) -> Result<(), Trouble> {
+    pub fn opened(&mut self, inode: Inode) -> Result<(), FsError> {
         self.node(inode)?;
         if let Some(node) = self.seen.get_mut(&inode) {
             node.opens += 1;
@@ -376,7 +376,7 @@ impl Disk {
     }
 
     /// Makes a file's bytes or a directory's entries durable.
-    pub fn sync(&mut self, inode: Inode) -> Result<(), Trouble> {
+    pub fn sync(&mut self, inode: Inode) -> Result<(), FsError> {
         self.change()?;
         self.node(inode)?;
         self.counts.syncs += 1;
@@ -440,7 +440,7 @@ impl Disk {
     }
 
     /// Makes a random part of the unsynced changes durable. What remains in `dirt` and `unsynced` is lost.
-    fn tear(&mut self, dirt: &mut BTreeMap<Inode, Dirt>) {
+    fn tear(&mut self, dirt: &mut BTreeMap<Inode, DirtyPages>) {
         for (file, dirt) in dirt {
             let seen = self.seen.get(file).map(|node| &node.body);
             let durable = self.durable.get_mut(file).map(|node| &mut node.body);

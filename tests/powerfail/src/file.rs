@@ -18,7 +18,7 @@ pub struct Contents {
 
 /// The changes to a file since its last sync.
 #[derive(Clone, Debug, Default)]
-pub struct Dirt {
+pub struct DirtyPages {
     /// Pages that were written.
     pub pages: BTreeSet<u64>,
     /// The smallest size to which the file was truncated.
@@ -59,7 +59,7 @@ impl Contents {
     }
 
     /// Writes `bytes` at `offset`, and records the changed pages in `dirt`.
-    pub fn write(&mut self, offset: u64, mut bytes: &[u8], dirt: &mut Dirt) {
+    pub fn write(&mut self, offset: u64, mut bytes: &[u8], dirt: &mut DirtyPages) {
         let mut at = offset;
         while !bytes.is_empty() {
             let from = within(at);
@@ -75,7 +75,7 @@ impl Contents {
     }
 
     /// Truncates the file, or extends it with zeros.
-    pub fn resize(&mut self, size: u64, dirt: &mut Dirt) {
+    pub fn resize(&mut self, size: u64, dirt: &mut DirtyPages) {
         if size < self.size {
             self.cut(size);
             dirt.pages.retain(|page| page * PAGE_BYTES < size);
@@ -93,7 +93,7 @@ impl Contents {
     }
 
     /// Makes these durable contents the same as `seen`.
-    pub fn sync(&mut self, seen: &Self, dirt: &mut Dirt) {
+    pub fn sync(&mut self, seen: &Self, dirt: &mut DirtyPages) {
         self.sync_cut(dirt);
         self.take(seen, &dirt.pages);
         dirt.pages.clear();
@@ -101,7 +101,7 @@ impl Contents {
     }
 
     /// Makes only the truncation durable, as a metadata journal does.
-    pub fn sync_cut(&mut self, dirt: &mut Dirt) {
+    pub fn sync_cut(&mut self, dirt: &mut DirtyPages) {
         if let Some(size) = dirt.cut_to.take() {
             self.cut(size);
         }
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn reads_span_pages_with_holes() {
-        let (mut contents, mut dirt) = (Contents::default(), Dirt::default());
+        let (mut contents, mut dirt) = (Contents::default(), DirtyPages::default());
         contents.write(4090, b"over the edge", &mut dirt);
         contents.write(3 * PAGE_BYTES, b"!", &mut dirt);
         assert_eq!(contents.read(4088, 17), b"\0\0over the edge\0\0");
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn truncated_bytes_stay_zero_after_growth() {
-        let (mut contents, mut dirt) = (Contents::default(), Dirt::default());
+        let (mut contents, mut dirt) = (Contents::default(), DirtyPages::default());
         contents.write(0, &[7; 9000], &mut dirt);
         contents.resize(5000, &mut dirt);
         contents.resize(9000, &mut dirt);

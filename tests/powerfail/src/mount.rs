@@ -1,7 +1,7 @@
 //! The file system as FUSE shows it to programs. Nothing is cached in the kernel, so that a power cut is seen at once;
 //! shared writable memory maps, which need the kernel's cache, are refused (`ENODEV`).
 
-use crate::disk::{Attributes, Body, Disk, Inode, Node, Trouble};
+use crate::disk::{Attributes, Body, Disk, Inode, Node, FsError};
 use crate::file::{Contents, PAGE_BYTES};
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, OpenFlags,
@@ -36,16 +36,16 @@ impl Mounted {
     }
 }
 
-impl From<Trouble> for Errno {
-    fn from(trouble: Trouble) -> Self {
+impl From<FsError> for Errno {
+    fn from(trouble: FsError) -> Self {
         match trouble {
-            Trouble::Dead => Errno::EIO,
-            Trouble::Missing => Errno::ENOENT,
-            Trouble::Exists => Errno::EEXIST,
-            Trouble::NotAFolder => Errno::ENOTDIR,
-            Trouble::IsAFolder => Errno::EISDIR,
-            Trouble::NotEmpty => Errno::ENOTEMPTY,
-            Trouble::Unknown => Errno::EINVAL,
+            FsError::Dead => Errno::EIO,
+            FsError::Missing => Errno::ENOENT,
+            FsError::Exists => Errno::EEXIST,
+            FsError::NotAFolder => Errno::ENOTDIR,
+            FsError::IsAFolder => Errno::EISDIR,
+            FsError::NotEmpty => Errno::ENOTEMPTY,
+            FsError::Unknown => Errno::EINVAL,
         }
     }
 }
@@ -89,21 +89,21 @@ fn fresh(request: &Request, mode: u32, umask: u32) -> Attributes {
     Attributes { mode, uid: request.uid(), gid: request.gid(), changed: SystemTime::now() }
 }
 
-fn answer(reply: ReplyEmpty, result: Result<(), Trouble>) {
+fn answer(reply: ReplyEmpty, result: Result<(), FsError>) {
     match result {
         Ok(()) => reply.ok(),
         Err(trouble) => reply.error(trouble.into()),
     }
 }
 
-fn answer_entry(reply: ReplyEntry, result: Result<FileAttr, Trouble>) {
+fn answer_entry(reply: ReplyEntry, result: Result<FileAttr, FsError>) {
     match result {
         Ok(attributes) => reply.entry(&TTL, &attributes, GENERATION),
         Err(trouble) => reply.error(trouble.into()),
     }
 }
 
-fn create(disk: &mut Disk, parent: INodeNo, name: &OsStr, body: Body, new: Attributes) -> Result<FileAttr, Trouble> {
+fn create(disk: &mut Disk, parent: INodeNo, name: &OsStr, body: Body, new: Attributes) -> Result<FileAttr, FsError> {
     let inode = disk.create(parent.0, name, body, new)?;
     Ok(attributes(inode, disk.node(inode)?))
 }
@@ -161,7 +161,7 @@ impl Filesystem for Mounted {
         };
         match set() {
             Ok(attributes) => reply.attr(&TTL, &attributes),
-            Err(trouble) => reply.error(Trouble::into(trouble)),
+            Err(trouble) => reply.error(FsError::into(trouble)),
         }
     }
 
@@ -211,7 +211,7 @@ impl Filesystem for Mounted {
             let keep = flags.contains(RenameFlags::RENAME_NOREPLACE);
             self.disk().rename((parent.0, name), (new_parent.0, new_name), keep)
         } else {
-            Err(Trouble::Unknown)
+            Err(FsError::Unknown)
         };
         answer(reply, result);
     }

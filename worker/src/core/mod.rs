@@ -45,7 +45,7 @@ const INPUT_RESERVED_BYTES_MAX: u64 = 64 << 20;
 const LONG_SHARD: Duration = Duration::from_millis(250);
 
 /// How long a drained worker waits for the master to confirm the drain.
-const FAREWELL_PATIENCE: Duration = Duration::from_secs(2);
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The index of an executor. Indexes from the worker's slot count on are spare; see [`SPARE_SLOTS`].
 pub type Slot = usize;
@@ -249,7 +249,7 @@ impl WorkerCore {
         let owes = self.connected && !self.is_refused && !self.outputs.is_empty();
         if self.draining && !self.left && self.busy_slots() == 0 && !owes && self.queue.is_empty() {
             let waited = now.saturating_duration_since(*self.drained_at.get_or_insert(now));
-            if self.drain_is_known || !self.welcomed || waited >= FAREWELL_PATIENCE {
+            if self.drain_is_known || !self.welcomed || waited >= FAREWELL_TIMEOUT {
                 self.left = true;
                 effects.push(CoreEffect::Leave);
             }

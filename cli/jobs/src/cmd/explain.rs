@@ -9,7 +9,7 @@ use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::{Exit, Failure, sanitise};
 use clap::{Args, Subcommand, ValueEnum};
 use quipu_calc::formula::add_needed;
-use quipu_calc::program::{FormulaProgram, FormulaSurroundings, RefusedFormula};
+use quipu_calc::program::{FormulaContext, FormulaProgram, RefusedFormula};
 use quipu_run::explain::plain;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, SymbolPolicy};
@@ -185,7 +185,7 @@ impl ExplainArgs {
         let config = context.config();
         let (bindings, types) = (self.common.bindings()?, self.types()?);
         let surroundings =
-            FormulaSurroundings { types: &types, keeps_unread: true, bindings: &bindings, symbols, must_be: None };
+            FormulaContext { types: &types, keeps_unread: true, bindings: &bindings, symbols, must_be: None };
         Ok(FormulaProgram::compile(self.formula(), surroundings, &config.limits.formula, config.worker.tier))
     }
 

@@ -28,6 +28,6 @@ pub mod workbook;
 
 pub use globals::Globals;
 pub use quipu_run::{
-    Context, Session, Sources, Terminal, cluster, parse, patience, secret_file, signals, wants_colour,
+    Context, Session, Sources, Terminal, cluster, parse, secret_file, signals, submit_retry, wants_colour,
 };
 use quipu_run::{runner, select, waiting, warnings};

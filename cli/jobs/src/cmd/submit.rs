@@ -4,11 +4,11 @@ use crate::cmd::args::{JobArgs, QueryArgs};
 use crate::cmd::eval::{Batch, EvalJob};
 use crate::cmd::map::MapJob;
 use crate::cmd::output_args::DirectOutputArgs;
-use crate::cmd::patience::Patience;
 use crate::cmd::queue::{OnEnd, QueueArgs};
 use crate::cmd::runner;
 use crate::cmd::sample::SampleJob;
 use crate::cmd::submit_many::{self, BatchArgs};
+use crate::cmd::submit_retry::SubmitRetry;
 use crate::cmd::sweep::SweepJob;
 use crate::cmd::{Context, Session, job, warnings};
 use crate::failure::{Exit, Failure};
@@ -277,9 +277,9 @@ async fn submit_one(
                 schedule.after.push(quipu_run::select::schedule(session, earlier).await?);
             }
             let key = args.key(1);
-            let mut patience = Patience::new(session, args.no_wait);
+            let mut retry = SubmitRetry::new(session, args.no_wait);
             let view =
-                patience.call(async |service| service.add_schedule(schedule.clone(), Some(key.clone())).await).await?;
+                retry.call(async |service| service.add_schedule(schedule.clone(), Some(key.clone())).await).await?;
             return print(answer.format, &view.id.to_string(), &view);
         }
     };

@@ -2,8 +2,8 @@
 
 use crate::cmd::args::JobArgs;
 use crate::cmd::eval::Batch;
-use crate::cmd::patience::Patience;
 use crate::cmd::submit::AnswerForm;
+use crate::cmd::submit_retry::SubmitRetry;
 use crate::cmd::{Context, Session, parse};
 use crate::failure::{Exit, Failure};
 use crate::output::eval::Item;
@@ -30,7 +30,7 @@ const BYTES_AT_ONCE: usize = 16 << 20;
 /// Maximum length of a line. No valid job is longer.
 const LINE_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of refusals printed to standard error. `-O json` lists all of them.
-const REFUSALS_TOLD_MAX: u64 = 10;
+const REFUSALS_REPORTED_MAX: u64 = 10;
 /// Time between lines of progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
@@ -204,7 +204,7 @@ pub(crate) async fn each(
 /// Submits a long list of jobs in batches, prints each outcome, and keeps the worst failure.
 struct Many<'a> {
     session: &'a Session,
-    patience: Patience<'a>,
+    retry: SubmitRetry<'a>,
     form: AnswerForm,
     accepted: u64,
     refused: u64,
@@ -215,8 +215,8 @@ struct Many<'a> {
 
 impl<'a> Many<'a> {
     fn new(session: &'a Session, no_wait: bool, form: AnswerForm) -> Self {
-        let (patience, now) = (Patience::new(session, no_wait), Instant::now());
-        Self { session, patience, form, accepted: 0, refused: 0, worst: None, begun: now, told: now }
+        let (retry, now) = (SubmitRetry::new(session, no_wait), Instant::now());
+        Self { session, retry, form, accepted: 0, refused: 0, worst: None, begun: now, told: now }
     }
 
     async fn submit(&mut self, jobs: Vec<Result<SubmitRequest, ServiceError>>) -> Result<(), Failure> {
@@ -234,7 +234,7 @@ impl<'a> Many<'a> {
                 Err(error) => refused.push(Some(error)),
             }
         }
-        let answers = if requests.is_empty() { Vec::new() } else { self.patience.submit_batch(requests).await? };
+        let answers = if requests.is_empty() { Vec::new() } else { self.retry.submit_batch(requests).await? };
         let mut answers = answers.into_iter();
         let mut out = Vec::new();
         for error in refused {
@@ -270,7 +270,7 @@ impl<'a> Many<'a> {
                 self.refused += 1;
                 let number = self.accepted + self.refused;
                 let failure = Failure::from(error);
-                if self.form == AnswerForm::Plain && self.refused <= REFUSALS_TOLD_MAX {
+                if self.form == AnswerForm::Plain && self.refused <= REFUSALS_REPORTED_MAX {
                     self.session.ui.say(format_args!("error: job {number} of the input: {}", failure.message));
                 }
                 if self.worst.as_ref().is_none_or(|worst| (worst.exit as u8) < failure.exit as u8) {

@@ -3,7 +3,7 @@
 use crate::failure::{Exit, Failure};
 use crate::output::capture::Capture;
 use crate::output::encoder::Encoder;
-use crate::output::harmless::Harmless;
+use crate::output::harmless::EscapingWriter;
 use quipu_dataset::encode::EncodeError;
 use quipu_dataset::{OutputFile, is_folder};
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
@@ -15,7 +15,7 @@ const BUFFER_BYTES: usize = 128 * 1024;
 /// The destination of a command's output. If it is dropped without [`Destination::commit`], no new file remains and an
 /// existing file is unchanged.
 pub enum Destination {
-    Stdout(BufWriter<Harmless<Stdout>>),
+    Stdout(BufWriter<EscapingWriter<Stdout>>),
     File(OutputFile),
     Captured(Vec<u8>, Capture),
     /// Passes what is written through an encoder.
@@ -26,7 +26,7 @@ impl Destination {
     /// Opens `path`; `None` or `-` is standard output.
     pub fn open(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path.filter(|p| *p != Path::new("-")) else {
-            let stdout = Harmless::only_if(io::stdout().is_terminal(), io::stdout());
+            let stdout = EscapingWriter::only_if(io::stdout().is_terminal(), io::stdout());
             return Ok(Self::Stdout(BufWriter::with_capacity(BUFFER_BYTES, stdout)));
         };
         Self::refuse_directory(path)?;

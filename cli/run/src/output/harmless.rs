@@ -1,19 +1,19 @@
 //! JSON that is safe to print to a terminal.
 
-pub use quipu_dataset::encode::{Harmless, is_harmful};
+pub use quipu_dataset::encode::{EscapingWriter, is_harmful};
 
 use serde::Serialize;
 use std::io::{self, Write};
 
 /// Writes a value as JSON with indentation.
 pub fn write_pretty_json(out: &mut dyn Write, value: &(impl Serialize + ?Sized)) -> io::Result<()> {
-    serde_json::to_writer_pretty(Harmless::new(&mut *out), value)?;
+    serde_json::to_writer_pretty(EscapingWriter::new(&mut *out), value)?;
     writeln!(out)
 }
 
 /// Writes a value as one line of JSON.
 pub fn write_json_line(out: &mut dyn Write, value: &(impl Serialize + ?Sized)) -> io::Result<()> {
-    serde_json::to_writer(Harmless::new(&mut *out), value)?;
+    serde_json::to_writer(EscapingWriter::new(&mut *out), value)?;
     writeln!(out)
 }
 

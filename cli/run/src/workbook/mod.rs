@@ -3,7 +3,7 @@
 mod run;
 mod trial;
 
-pub use quipu_plan::BookFolder;
+pub use quipu_plan::WorkbookDir;
 pub use run::WorkbookCommand;
 
 use crate::failure::{Exit, Failure};
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 /// A workbook, and the tables opened for it so far.
 pub struct OpenBook {
     pub book: Workbook,
-    folder: BookFolder,
+    folder: WorkbookDir,
     tables: JobTables,
     /// The columns by which the output is partitioned.
     partition_by: Vec<String>,
@@ -36,7 +36,7 @@ impl OpenBook {
     ) -> Result<Self, Failure> {
         let limits = &session.formula_limits;
         let text = read_workbook_text(path, limits).map_err(|error| Failure::read(&error, &path.display()))?;
-        let folder = BookFolder(path.parent().map(Path::to_owned).unwrap_or_default());
+        let folder = WorkbookDir(path.parent().map(Path::to_owned).unwrap_or_default());
         let mut book = folder.read(&path.file_name().unwrap_or_default().to_string_lossy(), &text, limits);
         let of_cluster = session.cluster_functions(context).await?;
         let own = FunctionLibrary::read(&context.config().functions.define);

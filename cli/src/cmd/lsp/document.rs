@@ -1,7 +1,7 @@
 //! Analyses a file of formulas for an editor: diagnostics, hover text and completions.
 
 use crate::cmd::parse;
-use crate::cmd::workbook::BookFolder;
+use crate::cmd::workbook::WorkbookDir;
 use quipu_calc::formula::{
     CONSTANTS, Definitions, ErrorCode, FUNCTIONS, Formula, FormulaError, Symbols, defined_name, function_named,
     module_file, shown_definition,
@@ -77,7 +77,7 @@ impl Document {
     pub(super) fn new(uri: &str, text: &str, limits: &FormulaLimits) -> Self {
         let text = if text.len() > TEXT_BYTES_MAX { "" } else { text };
         if let Some(name) = uri.rsplit('/').next().filter(|name| name.ends_with(".toml")) {
-            let plan = Some(super::workbook::plan(&BookFolder(folder_of(uri)), name, text, limits));
+            let plan = Some(super::workbook::plan(&WorkbookDir(folder_of(uri)), name, text, limits));
             return Self { text: text.to_owned(), pieces: Vec::new(), plan, definitions: Ok(Arc::default()) };
         }
         let lines = lines(text);

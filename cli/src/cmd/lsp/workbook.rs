@@ -1,6 +1,6 @@
 //! Analyses a workbook for an editor. Schemas come only from the heads of plain files, so that typing never blocks.
 
-use crate::cmd::workbook::BookFolder;
+use crate::cmd::workbook::WorkbookDir;
 use quipu_calc::table::columnar::Source;
 use quipu_calc::table::{InferOptions, delimiter_of, infer, infer_columnar};
 use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable};
@@ -13,7 +13,7 @@ use std::io::Read;
 const HEAD_BYTES: u64 = 64 * 1024;
 
 /// Returns the plan of a workbook. Errors in included files are reported at the workbook's start.
-pub(super) fn plan(folder: &BookFolder, name: &str, text: &str, limits: &FormulaLimits) -> BookPlan {
+pub(super) fn plan(folder: &WorkbookDir, name: &str, text: &str, limits: &FormulaLimits) -> BookPlan {
     let (book, mut schemas) = (folder.read(name, text, limits), BookSchemas::default());
     for (lookup, table) in book.tables() {
         if let Some(schema) = schema_of(folder, &table) {
@@ -27,7 +27,7 @@ pub(super) fn plan(folder: &BookFolder, name: &str, text: &str, limits: &Formula
     plan
 }
 
-fn schema_of(folder: &BookFolder, table: &BookTable) -> Option<TableSchema> {
+fn schema_of(folder: &WorkbookDir, table: &BookTable) -> Option<TableSchema> {
     let ([path], false) = (&table.paths[..], table.has_dialect()) else { return None };
     let path = folder.resolve(path).ok().filter(|path| path.is_file())?;
     let file = File::open(&path).ok()?;

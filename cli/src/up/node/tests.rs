@@ -5,7 +5,7 @@ use crate::up::logs::{LogForm, SharedStderr};
 use std::path::Path;
 
 /// Timeout of every wait: ten times the longest one on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// A shell command that prints a ready line.
 const READY: &str = r#"echo '{"event":"ready","role":"worker","node_id":"w","gossip":"127.0.0.1:1","pid":'$$'}';"#;
 
@@ -16,7 +16,7 @@ struct Tended {
     log: Arc<NodeLog>,
 }
 
-fn tend(script: &str, over_ssh: bool, policy: RestartPolicy, stop_patience: Duration) -> Tended {
+fn tend(script: &str, over_ssh: bool, policy: RestartPolicy, stop_timeout: Duration) -> Tended {
     let log = Arc::new(NodeLog::to_stderr("w", SharedStderr::new(), LogForm::Text { width: 1 }));
     let invocation = Invocation { program: "sh".into(), args: vec!["-c".into(), script.into()] };
     let node = SupervisedNode {
@@ -26,7 +26,7 @@ fn tend(script: &str, over_ssh: bool, policy: RestartPolicy, stop_patience: Dura
         log: Arc::clone(&log),
         secret: Arc::new(Zeroizing::new("one\ntwo\n".to_owned())),
         policy,
-        stop_patience,
+        stop_timeout,
         ever_ready: false,
     };
     let (orders, receiver) = watch::channel(NodeOrder::Run);
@@ -41,7 +41,7 @@ fn quick(restarts_max: u32) -> RestartPolicy {
 
 impl Tended {
     async fn event(&mut self) -> NodeEvent {
-        timeout(PATIENCE, self.events.recv()).await.expect("an event in time").expect("a node")
+        timeout(TIMEOUT, self.events.recv()).await.expect("an event in time").expect("a node")
     }
 
     async fn pid(&mut self) -> u32 {
@@ -52,7 +52,7 @@ impl Tended {
     }
 
     async fn ended(self) {
-        timeout(PATIENCE, self.task).await.expect("an end in time").expect("no panic");
+        timeout(TIMEOUT, self.task).await.expect("an end in time").expect("no panic");
     }
 }
 
@@ -66,7 +66,7 @@ fn kill_9(pid: u32) {
 
 #[tokio::test]
 async fn killed_process_restarts_up_to_limit() {
-    let mut node = tend(&format!("{READY} exec cat >&2"), false, quick(2), PATIENCE);
+    let mut node = tend(&format!("{READY} exec cat >&2"), false, quick(2), TIMEOUT);
     let mut pids = Vec::new();
     for _ in 0..2 {
         pids.push(node.pid().await);
@@ -85,7 +85,7 @@ async fn killed_process_restarts_up_to_limit() {
 #[tokio::test]
 async fn secret_arrives_on_standard_input() {
     let script = "while read line; do echo \"got [$line]\" >&2; test -n \"$line\" || exit 70; done";
-    let mut node = tend(script, false, quick(0), PATIENCE);
+    let mut node = tend(script, false, quick(0), TIMEOUT);
     assert!(matches!(node.event().await, NodeEvent::GaveUp { why, .. } if why.contains("exit code 70")));
     assert_eq!(node.log.tail(), ["got [one]", "got [two]", "got []"]);
     node.ended().await;
@@ -93,7 +93,7 @@ async fn secret_arrives_on_standard_input() {
 
 #[tokio::test]
 async fn fatal_exit_is_not_restarted() {
-    let mut node = tend("echo no such option >&2; exit 2", false, quick(10), PATIENCE);
+    let mut node = tend("echo no such option >&2; exit 2", false, quick(10), TIMEOUT);
     assert!(matches!(node.event().await, NodeEvent::GaveUp { why, .. } if why.starts_with("ended with exit code 2")));
     assert_eq!(node.log.tail(), ["no such option"]);
     node.ended().await;
@@ -105,9 +105,9 @@ async fn missing_program_counts_as_death() {
     let invocation = Invocation { program: "/nowhere/ssh".into(), args: Vec::new() };
     let launch = Launch::Worker { invocation, over_ssh: true };
     let secret = Arc::new(Zeroizing::new(String::new()));
-    let (policy, stop_patience) = (quick(0), PATIENCE);
+    let (policy, stop_timeout) = (quick(0), TIMEOUT);
     let node =
-        SupervisedNode { number: 0, name: "w".into(), launch, log, secret, policy, stop_patience, ever_ready: false };
+        SupervisedNode { number: 0, name: "w".into(), launch, log, secret, policy, stop_timeout, ever_ready: false };
     let (_orders, receiver) = watch::channel(NodeOrder::Run);
     let (sender, mut events) = mpsc::channel(16);
     node.tend(receiver, sender).await;
@@ -117,7 +117,7 @@ async fn missing_program_counts_as_death() {
 
 #[tokio::test]
 async fn drained_worker_is_not_restarted() {
-    let mut node = tend(&format!("{READY} exit 0"), false, quick(10), PATIENCE);
+    let mut node = tend(&format!("{READY} exit 0"), false, quick(10), TIMEOUT);
     node.pid().await;
     assert!(matches!(node.event().await, NodeEvent::Left { node: 3 }));
     node.ended().await;
@@ -125,7 +125,7 @@ async fn drained_worker_is_not_restarted() {
 
 #[tokio::test]
 async fn output_before_ready_line_is_logged() {
-    let mut node = tend(&format!("echo welcome; {READY} exec cat >&2"), false, quick(0), PATIENCE);
+    let mut node = tend(&format!("echo welcome; {READY} exec cat >&2"), false, quick(0), TIMEOUT);
     let pid = node.pid().await;
     assert!(node.log.tail().contains(&"welcome".to_owned()));
     node.orders.send_replace(NodeOrder::Kill);
@@ -136,7 +136,7 @@ async fn output_before_ready_line_is_logged() {
 #[tokio::test]
 async fn drain_waits_for_exit_after_sigterm() {
     let script = format!("trap 'echo draining >&2; exit 0' TERM; {READY} while :; do read line || exit 9; done");
-    let mut node = tend(&script, false, quick(0), PATIENCE);
+    let mut node = tend(&script, false, quick(0), TIMEOUT);
     let pid = node.pid().await;
     node.orders.send_replace(NodeOrder::Drain);
     let log = Arc::clone(&node.log);
@@ -148,7 +148,7 @@ async fn drain_waits_for_exit_after_sigterm() {
 #[tokio::test]
 async fn drain_over_ssh_closes_standard_input() {
     let script = format!("trap 'echo signal >&2' TERM; {READY} cat >&2; echo drained >&2");
-    let mut node = tend(&script, true, quick(0), PATIENCE);
+    let mut node = tend(&script, true, quick(0), TIMEOUT);
     node.pid().await;
     node.orders.send_replace(NodeOrder::Drain);
     let log = Arc::clone(&node.log);
@@ -179,10 +179,10 @@ async fn kill_order_interrupts_draining() {
 
 #[tokio::test]
 async fn node_stops_when_fleet_is_dropped() {
-    let mut node = tend(&format!("{READY} exec cat >&2"), false, quick(10), PATIENCE);
+    let mut node = tend(&format!("{READY} exec cat >&2"), false, quick(10), TIMEOUT);
     let pid = node.pid().await;
     let Tended { orders, task, .. } = node;
     drop(orders);
-    timeout(PATIENCE, task).await.expect("an end in time").expect("no panic");
+    timeout(TIMEOUT, task).await.expect("an end in time").expect("no panic");
     assert!(!lives(pid));
 }

@@ -71,7 +71,7 @@ pub struct DueRead {
 }
 
 /// The reservations of a scheduled run: its share of the job limits, and the memory of the functions that it calls.
-type RunRoom = (ArrivingJobs, Option<Charge>);
+type RunReservation = (ArrivingJobs, Option<Charge>);
 
 /// The commands of schedules that are due, at most one for each schedule.
 #[derive(Default)]
@@ -80,7 +80,7 @@ struct DueRuns {
     /// For each command, the earlier runs that its job replaces.
     replaced: Vec<Vec<JobId>>,
     /// The reservations of the commands that submit a job.
-    arriving: Vec<RunRoom>,
+    arriving: Vec<RunReservation>,
     next_due_ms: Option<u64>,
 }
 
@@ -317,7 +317,7 @@ fn run(
     schedule: &Recurring,
     due_ms: u64,
     after: Option<JobId>,
-) -> Result<(Command, RunRoom), ServiceError> {
+) -> Result<(Command, RunReservation), ServiceError> {
     let (mut spec, opener) = (schedule.spec.job.clone(), &args.opener);
     spec.queue.after = opener.unfinished_runs_of(&schedule.spec.after, &args.jobs)?;
     spec.queue.after.extend(after.map(|job| Dependency { job, on: DependencyEnd::Any }));

@@ -9,7 +9,7 @@ use crate::jobs::entry::JobEntry;
 use bytes::Bytes;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_input::dataset::RowIndex;
-use quipu_master_input::table_index::{PulledShard, TablePlace};
+use quipu_master_input::table_index::{PulledShard, TableLocation};
 use quipu_master_stages::graph::{StageGraph, bytes_of};
 use quipu_master_stages::holders::RunHolders;
 use quipu_master_stages::outputs::AbortStage;
@@ -253,7 +253,7 @@ fn pulled_shard(entry: &JobEntry, id: JobId, RowRange { first_row, rows }: RowRa
     PulledShard::new(first_row, rows, columns)
 }
 
-fn file_range(place: &TablePlace, bytes: Range<u64>, records_after: [u8; 2]) -> Option<FileRange> {
+fn file_range(place: &TableLocation, bytes: Range<u64>, records_after: [u8; 2]) -> Option<FileRange> {
     let text = |path: &PathBuf| path.to_str().map(str::to_owned);
     let (path, folder) = (text(&place.path)?, place.folder.as_ref().and_then(text));
     let (offset, len) = (bytes.start, bytes.end - bytes.start);

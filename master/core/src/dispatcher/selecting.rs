@@ -15,7 +15,7 @@ use crate::jobs::entry::JobEntry;
 use crate::jobs::pieces::PieceWriter;
 use crate::jobs::spill::SortSpill;
 use quipu_api::service::{Code, JobState, ServiceError};
-use quipu_dataset::encode::{RowSelector, SortSpace, TemporarySpace, WindowFull};
+use quipu_dataset::encode::{LimitReached, RowSelector, SortSpace, TemporarySpace};
 use quipu_master_access::permits::NamespacePermits;
 use quipu_master_store::record::ResultHead;
 use quipu_net::tasks;
@@ -123,7 +123,7 @@ fn write_rows(
     space: Box<dyn SortSpace>,
     out: &mut dyn Write,
 ) -> io::Result<Option<u64>> {
-    let full = WindowFull::default();
+    let full = LimitReached::default();
     let mut encoder = selector.begin(space, &full, out)?;
     let rows_done = entry.recorded().progress.rows();
     let (mut row, end) = (0, stop_row.map_or(rows_done, |stop_row| stop_row + 1));

@@ -9,8 +9,8 @@ use crate::jobs::results::{ResultLog, StoredRows};
 use bytes::{Bytes, BytesMut};
 use quipu_api::service::ServiceError;
 use quipu_dataset::encode::count_arrow_rows;
-use quipu_master_store::ledger::StorageRoom;
-use quipu_master_store::memory::{MemoryLedger, OutputRoom};
+use quipu_master_store::ledger::StorageReservation;
+use quipu_master_store::memory::{MemoryLedger, OutputReservation};
 use quipu_master_store::record::OutputRecord;
 use quipu_net::tasks;
 use quipu_net::wire::{CHUNK_BYTES, CHUNKS_IN_FLIGHT, Lease, ShardOutput, WorkerCommand};
@@ -63,7 +63,7 @@ pub(super) enum OutputDestination {
     /// The output is discarded: it has a failed row that fails the job, so no result includes it.
     Nowhere,
     /// The job's result rows, with the space reserved for the output.
-    Rows(Arc<ResultLog>, StorageRoom),
+    Rows(Arc<ResultLog>, StorageReservation),
 }
 
 impl OutputDestination {
@@ -304,7 +304,7 @@ impl Transfers {
             let is_wanted =
                 |transfers: &OpenTransfers| transfers.pulls.get(&lease).is_some_and(|pull| pull.number == number);
             let mut room = pin!(memory.output(&namespace, len));
-            let room: OutputRoom = loop {
+            let room: OutputReservation = loop {
                 match timeout(renew_every.max(RENEWAL_PERIOD_MIN), &mut room).await {
                     Ok(room) => break room,
                     Err(_) => match transfers.upgrade() {

@@ -20,7 +20,7 @@ use quipu_calc::table::dataset::DatasetIndex;
 use quipu_calc::totals::bound_total;
 use quipu_calc::workbook::value_of_earlier_pass;
 use quipu_master_input::dataset::{AdmittedParts, RowIndex};
-use quipu_master_input::table_index::{TableIndex, TablePlace};
+use quipu_master_input::table_index::{TableIndex, TableLocation};
 use quipu_master_input::uploads::Uploads;
 use quipu_master_stages::partials::Recorded;
 use quipu_master_store::blobs;
@@ -465,15 +465,15 @@ impl JobOpener {
     }
 
     /// Returns the location of a shared file. Fails if the namespace may not read the path.
-    fn shared_place(&self, namespace: &Namespace, path: &str) -> Result<TablePlace, ServiceError> {
+    fn shared_place(&self, namespace: &Namespace, path: &str) -> Result<TableLocation, ServiceError> {
         let folder = self.admission.get().folder_of(namespace, path)?;
-        Ok(TablePlace { path: PathBuf::from(path), folder, version: None })
+        Ok(TableLocation { path: PathBuf::from(path), folder, version: None })
     }
 
     /// Returns the location of an upload. Fails if this master does not have it.
-    fn upload_place(&self, digest: &str) -> Result<TablePlace, ServiceError> {
+    fn upload_place(&self, digest: &str) -> Result<TableLocation, ServiceError> {
         let path = self.uploads.as_ref().ok_or_else(no_uploads)?.path(digest).ok_or_else(|| unknown_upload(digest))?;
-        Ok(TablePlace { path, folder: None, version: None })
+        Ok(TableLocation { path, folder: None, version: None })
     }
 
     fn row_index(
@@ -484,7 +484,7 @@ impl JobOpener {
     ) -> Result<RowIndex, ServiceError> {
         let place = match input {
             TableInput::Shared { path, version } => {
-                TablePlace { version: *version, ..self.shared_place(namespace, path)? }
+                TableLocation { version: *version, ..self.shared_place(namespace, path)? }
             }
             TableInput::Uploaded { digest } => self.upload_place(digest)?,
             TableInput::Dataset(dataset) => {

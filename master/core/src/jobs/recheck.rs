@@ -9,7 +9,7 @@ use crate::jobs::opening::JobOpener;
 use crate::jobs::results::ResultLog;
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ServiceError};
-use quipu_api::statement::{DIFFERING_TOLD_MAX, DifferingRows, SignedStatement, Statement, VerifiedShards};
+use quipu_api::statement::{DIFFERING_REPORTED_MAX, DifferingRows, SignedStatement, Statement, VerifiedShards};
 use quipu_master_store::command::VerifiedCounts;
 use quipu_master_store::progress::Progress;
 use quipu_master_store::reads::Reads;
@@ -159,7 +159,7 @@ impl Recheck {
         found.alone += u64::from(made_by.is_some() && made_by == again_by);
         if !is_same {
             found.differ += 1;
-            if found.differing.len() < DIFFERING_TOLD_MAX {
+            if found.differing.len() < DIFFERING_REPORTED_MAX {
                 let (made_by, again_by) = (made_by.cloned(), again_by.cloned());
                 found.differing.push(DifferingRows { first_row, rows, made_by, again_by });
             }

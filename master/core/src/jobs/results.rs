@@ -15,7 +15,7 @@ use quipu_api::service::{Code, ServiceError};
 use quipu_master_store::apply::UNMERGED_BYTES_MAX;
 use quipu_master_store::blobs;
 use quipu_master_store::blobs::{Blob, BlobRange, OutputBlob};
-use quipu_master_store::ledger::{ByteLedger, StorageRoom, StoredKind};
+use quipu_master_store::ledger::{ByteLedger, StorageReservation, StoredKind};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{OutputRecord, PlaceRecord, ResultHead, ResultPiece};
 use quipu_master_store::{Store, StoreError, files};
@@ -251,22 +251,22 @@ impl ResultLog {
 
     /// Reserves disk space for `len` bytes of a shard's output, before they are fetched. Fails with [`Code::DiskFull`]
     /// if the disk is full, and with [`Code::NamespaceStorage`] over the quota of the job's namespace.
-    pub fn room(&self, len: u64) -> Result<StorageRoom, ServiceError> {
+    pub fn room(&self, len: u64) -> Result<StorageReservation, ServiceError> {
         self.room_beyond(len, RECORD_BYTES_MAX)
     }
 
     /// Like [`Self::room`], for the list of files that a shard has written.
-    pub fn room_for_file_list(&self, len: u64) -> Result<StorageRoom, ServiceError> {
+    pub fn room_for_file_list(&self, len: u64) -> Result<StorageReservation, ServiceError> {
         self.room_beyond(len, FILE_LIST_RECORD_BYTES_MAX)
     }
 
     /// Reserves disk space for an output. One of up to `record_bytes` goes into its shard's record, and needs no
     /// reservation.
-    fn room_beyond(&self, len: u64, record_bytes: usize) -> Result<StorageRoom, ServiceError> {
+    fn room_beyond(&self, len: u64, record_bytes: usize) -> Result<StorageReservation, ServiceError> {
         match &self.storage {
-            Storage::Memory(_) => Ok(StorageRoom::default()),
+            Storage::Memory(_) => Ok(StorageReservation::default()),
             Storage::Disk(place) if len <= record_bytes as u64 && self.lock().recorded_bytes <= RECORDED_BYTES_MAX => {
-                place.ledger.disk().check().map(|()| StorageRoom::default())
+                place.ledger.disk().check().map(|()| StorageReservation::default())
             }
             Storage::Disk(place) => place.ledger.room(&place.namespace, StoredKind::Results, len),
         }
@@ -323,7 +323,7 @@ impl ResultLog {
     /// Stores a shard's output, durably if it goes to the disk; [`Self::commit`] makes it part of the results. Returns
     /// its location, and its entry for the shard's record. Fails if the file is at its limit or can't be written, and
     /// with [`Code::DiskFull`] if the disk has filled up since the reservation.
-    pub fn put(&self, bytes: Bytes, room: StorageRoom) -> Result<(StoredRows, OutputRecord), ServiceError> {
+    pub fn put(&self, bytes: Bytes, room: StorageReservation) -> Result<(StoredRows, OutputRecord), ServiceError> {
         self.put_as(bytes, room, false)
     }
 
@@ -331,7 +331,7 @@ impl ResultLog {
     fn put_as(
         &self,
         bytes: Bytes,
-        room: StorageRoom,
+        room: StorageReservation,
         is_blob: bool,
     ) -> Result<(StoredRows, OutputRecord), ServiceError> {
         let len = bytes.len() as u64;
@@ -912,7 +912,7 @@ mod tests {
     }
 
     fn put(log: &ResultLog, first_row: u64, text: &'static str) {
-        let (stored, _) = log.put(Bytes::from_static(text.as_bytes()), StorageRoom::default()).expect("room");
+        let (stored, _) = log.put(Bytes::from_static(text.as_bytes()), StorageReservation::default()).expect("room");
         log.commit(first_row, text.len() as u64, stored);
     }
 

@@ -4,8 +4,8 @@ use super::MasterService;
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::view::view_of;
 use quipu_api::detail::{
-    AttemptList, ClusterView, FORMULAS_TOLD_MAX, FormulaForm, JobDetail, JobTally, NODES_TOLD_MAX, NodeAttempt,
-    PausedView, RUNNING_TOLD_MAX, RunningJob, ShardMap, StateCounts, StorageView,
+    AttemptList, ClusterView, FORMULAS_REPORTED_MAX, FormulaForm, JobDetail, JobTally, NODES_REPORTED_MAX, NodeAttempt,
+    PausedView, RUNNING_REPORTED_MAX, RunningJob, ShardMap, StateCounts, StorageView,
 };
 use quipu_api::service::{JobService as _, JobState, JobView, ServiceError, StagedProgress};
 use quipu_calc::estimates::estimate_warnings;
@@ -50,7 +50,7 @@ impl MasterService {
         let formulas = match &mut spec.kind {
             JobKind::Eval { formulas } => {
                 let count = formulas.len() as u64;
-                formulas.truncate(FORMULAS_TOLD_MAX);
+                formulas.truncate(FORMULAS_REPORTED_MAX);
                 count
             }
             _ => 1,
@@ -88,9 +88,9 @@ impl MasterService {
     pub(super) fn cluster_view(&self) -> ClusterView {
         let mut nodes = self.nodes.all();
         let nodes_total = nodes.len() as u64;
-        if nodes.len() > NODES_TOLD_MAX {
+        if nodes.len() > NODES_REPORTED_MAX {
             nodes.sort_by_key(|node| node.state.is_gone());
-            nodes.truncate(NODES_TOLD_MAX);
+            nodes.truncate(NODES_REPORTED_MAX);
             nodes.sort_by(|a, b| a.id.cmp(&b.id));
         }
         let (jobs, jobs_running) = running(self.jobs.active().into_iter().map(|entry| entry.view()));
@@ -148,7 +148,7 @@ impl MasterService {
     }
 }
 
-/// Returns the running jobs among `views`, and their total number. The cap of [`RUNNING_TOLD_MAX`] applies per
+/// Returns the running jobs among `views`, and their total number. The cap of [`RUNNING_REPORTED_MAX`] applies per
 /// namespace, since a watcher may see only one namespace.
 fn running(views: impl Iterator<Item = JobView>) -> (Vec<RunningJob>, u64) {
     let (mut jobs, mut count) = (Vec::new(), 0);
@@ -156,7 +156,7 @@ fn running(views: impl Iterator<Item = JobView>) -> (Vec<RunningJob>, u64) {
     for view in views.filter(|view| view.state == JobState::Running) {
         count += 1;
         let told = told.entry(view.namespace.clone()).or_default();
-        if *told < RUNNING_TOLD_MAX {
+        if *told < RUNNING_REPORTED_MAX {
             *told += 1;
             let rows_per_s = view.rows_done as f64 * 1000.0 / view.elapsed_ms.max(1) as f64;
             jobs.push(RunningJob { view, rows_per_s });
@@ -179,7 +179,7 @@ fn form(program: &JobProgram) -> Option<FormulaForm> {
 
 #[cfg(test)]
 mod tests {
-    use super::{JobState, JobView, RUNNING_TOLD_MAX, form, running};
+    use super::{JobState, JobView, RUNNING_REPORTED_MAX, form, running};
     use quipu_calc::program::JobProgram;
     use quipu_spec::evaluation::TierChoice;
     use quipu_spec::ids::JobId;
@@ -195,7 +195,7 @@ mod tests {
         let mut jobs: Vec<JobView> = (0..500).map(|id| job(id, "many")).collect();
         jobs.push(job(500, "one"));
         let (told, count) = running(jobs.into_iter());
-        assert_eq!((told.len(), count), (RUNNING_TOLD_MAX + 1, 501));
+        assert_eq!((told.len(), count), (RUNNING_REPORTED_MAX + 1, 501));
         assert_eq!(told.last().map(|job| job.view.id), Some(JobId(500)));
     }
 

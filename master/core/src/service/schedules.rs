@@ -11,7 +11,7 @@ use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::totals::bound_total;
 use quipu_master_store::command::{Command, CommandOutcome};
 use quipu_master_store::keys::{KeyOwner, is_of_another_version, scoped_key};
-use quipu_master_store::ledger::{StorageRoom, StoredKind};
+use quipu_master_store::ledger::{StorageReservation, StoredKind};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{RunEnd, ScheduleRecord, Table};
 use quipu_master_store::sequencer::unix_ms;
@@ -44,7 +44,7 @@ pub(super) async fn add(
         || key.as_ref().is_some_and(|(key, _)| matches!(store.kv().get(Table::Keys, key.as_bytes()), Ok(Some(_))));
     let room = match room(service, namespace, json.len() as u64) {
         // A repeated request needs no reservation: the store returns the existing schedule.
-        Err(_) if is_known() => StorageRoom::default(),
+        Err(_) if is_known() => StorageReservation::default(),
         room => room?,
     };
     let command = Command::AddSchedule { spec: json.into(), key };
@@ -174,7 +174,7 @@ pub(super) async fn edit(
 }
 
 /// Checks the limits on schedules, and reserves storage for one more in a namespace.
-fn room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<StorageRoom, ServiceError> {
+fn room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<StorageReservation, ServiceError> {
     let ledger = &service.opener.ledger;
     let limits = &service.opener.admission.get().limits;
     let (own, own_max) = (ledger.schedules(Some(namespace)).len(), limits.namespace_schedules_max);
@@ -199,7 +199,7 @@ fn too_many(limits: &LimitsConfig) -> ServiceError {
     ServiceError::new(Code::TooManySchedules, message)
 }
 
-fn bytes_room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<StorageRoom, ServiceError> {
+fn bytes_room(service: &MasterService, namespace: &Namespace, bytes: u64) -> Result<StorageReservation, ServiceError> {
     let ledger = &service.opener.ledger;
     let limits = &service.opener.admission.get().limits;
     let stored: u64 = ledger.stored().iter().map(|(_, bytes)| bytes[StoredKind::Schedules as usize]).sum();

@@ -137,13 +137,13 @@ impl Notifier {
     }
 
     fn client(&self) -> reqwest::Result<reqwest::Client> {
-        let patience = Duration::from_millis(self.limits.webhook_ms);
+        let time_limit = Duration::from_millis(self.limits.webhook_ms);
         reqwest::Client::builder()
             .user_agent(concat!("quipu/", env!("CARGO_PKG_VERSION")))
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
             .no_proxy()
-            .timeout(patience)
+            .timeout(time_limit)
             .dns_resolver(Arc::clone(&self.hosts))
             .build()
     }

@@ -36,7 +36,7 @@ const ENTRIES_MAX: usize = 8;
 /// tasks.
 const THREADS: usize = 3;
 /// Timeout for a leader to confirm its leadership and apply the committed entries.
-const CONFIRM_PATIENCE: Duration = Duration::from_secs(5);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest silence of the followers, in leases, that counts as a stall. After it, they may have elected another leader.
 const STALL_LEASES: u32 = 4;
 /// How long a shutdown waits for the outcomes of pending proposals.
@@ -195,7 +195,7 @@ fn proposal(commands: Vec<Command>) -> Proposal {
 }
 
 async fn confirm_lead(raft: &Raft) -> Result<(), StoreError> {
-    let confirmed = tokio::time::timeout(CONFIRM_PATIENCE, raft.ensure_linearizable(ReadPolicy::ReadIndex)).await;
+    let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, raft.ensure_linearizable(ReadPolicy::ReadIndex)).await;
     confirmed.ok().and_then(Result::ok).map(drop).ok_or(StoreError::NotLeader { leader: None })
 }
 

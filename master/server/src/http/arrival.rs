@@ -27,7 +27,7 @@ impl Arrival {
         let window = Duration::from_millis(limits.body_idle_ms);
         let window_bytes_min = u128::from(limits.body_bytes_per_s_min) * u128::from(limits.body_idle_ms) / 1_000;
         Self {
-            deadline: whole_within.map(|patience| (now + patience, patience)),
+            deadline: whole_within.map(|time_limit| (now + time_limit, time_limit)),
             window,
             window_bytes_min: u64::try_from(window_bytes_min).unwrap_or(u64::MAX).max(1),
             window_ends: now + window,
@@ -47,10 +47,10 @@ impl Arrival {
 
     /// Checks the body's progress, and refuses the body if it is too slow.
     pub(super) fn look(&mut self, now: Instant) -> Result<(), Refusal> {
-        if let Some((deadline, patience)) = self.deadline
+        if let Some((deadline, time_limit)) = self.deadline
             && now >= deadline
         {
-            let message = format!("the body was incomplete after {} ms", patience.as_millis());
+            let message = format!("the body was incomplete after {} ms", time_limit.as_millis());
             return Err(Refusal::new(Code::BodyStalled, message));
         }
         if now < self.window_ends {

@@ -59,8 +59,8 @@ async fn whole(request: Request, api: &Api) -> Result<(Bytes, Charge), Refusal> 
         Some(BodyLimit::None | BodyLimit::Upload) | None => 0,
     };
     let (head, body) = request.into_parts();
-    let (budget, patience) = (budget(api, head.extensions.get()), Duration::from_millis(api.limits.body_ms));
-    read_within(api, &head.headers, body, max, patience, &budget).await
+    let (budget, time_limit) = (budget(api, head.extensions.get()), Duration::from_millis(api.limits.body_ms));
+    read_within(api, &head.headers, body, max, time_limit, &budget).await
 }
 
 pub(super) fn require_media_type(headers: &HeaderMap, wanted: &str, code: Code) -> Result<(), Refusal> {
@@ -83,7 +83,7 @@ pub(super) async fn read_within(
     headers: &HeaderMap,
     body: Body,
     max: usize,
-    patience: Duration,
+    time_limit: Duration,
     budget: &Arc<ByteBudget>,
 ) -> Result<(Bytes, Charge), Refusal> {
     let too_large = || Refusal::new(Code::RequestTooLarge, format!("the body is larger than {max} bytes"));
@@ -93,7 +93,7 @@ pub(super) async fn read_within(
     let mut pieces = body.into_data_stream();
     let mut whole = BytesMut::new();
     let mut memory = budget.charge(0).map_err(no_memory)?;
-    let mut arrival = Arrival::new(&api.limits, Some(patience), Instant::now());
+    let mut arrival = Arrival::new(&api.limits, Some(time_limit), Instant::now());
     while let Some(piece) = arrival.next(&mut pieces).await {
         let piece = piece?;
         if whole.len() + piece.len() > max {

@@ -190,7 +190,7 @@ pub struct ProtocolLimits {
     pub write_stall_timeout: Duration,
     /// How long to wait for the first results of an unfinished job before its stream begins. A failure in this time is
     /// returned as an error response. Most small jobs finish in it. It is short, because the request keeps its permit.
-    pub small_job_patience: Duration,
+    pub small_job_timeout: Duration,
     /// How long requests in flight may continue after shutdown begins.
     pub drain_timeout: Duration,
     /// Interval between comments on a silent event stream, so that both sides notice a broken connection.
@@ -207,7 +207,7 @@ impl Default for ProtocolLimits {
             handshake_timeout: Duration::from_secs(10),
             head_timeout: Duration::from_secs(30),
             write_stall_timeout: Duration::from_secs(600),
-            small_job_patience: Duration::from_millis(50),
+            small_job_timeout: Duration::from_millis(50),
             drain_timeout: Duration::from_secs(10),
             keep_alive_interval: Duration::from_secs(15),
         }

@@ -58,7 +58,7 @@ const DIAL_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum attempts to send a request over connections that turn out to be closed.
 const TRIES_MAX: u32 = 3;
 /// How long a deposed leader may take to finish a response, such as that to the request which deposed it.
-const LAST_ANSWER_PATIENCE: Duration = Duration::from_millis(500);
+const LAST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -86,7 +86,7 @@ pub struct MasterPeers {
     /// The channel that speaks [`PROTOCOL`].
     pub channel: PeerChannel,
     /// How long requests wait for a leader: longer than an election takes.
-    pub patience: Duration,
+    pub time_limit: Duration,
 }
 
 /// Marks a response relayed from the leader. The leader's guard has processed it, so it is returned unchanged.
@@ -264,7 +264,7 @@ impl Relay {
                     (Answerer::Leader(leader), is_there)
                 }
             };
-            if !self.may_be_electing(is_there) || begun.elapsed() >= self.peers.patience {
+            if !self.may_be_electing(is_there) || begun.elapsed() >= self.peers.time_limit {
                 return (lead, answerer);
             }
             // Check again after the pause or a change of leader, whichever comes first.
@@ -276,18 +276,18 @@ impl Relay {
     /// for longer than an election takes, requests stop waiting: they would use up the permits of those that need no
     /// leader.
     fn may_be_electing(&self, has_leader: bool) -> bool {
-        let (now, patience) = (Instant::now(), self.peers.patience);
+        let (now, time_limit) = (Instant::now(), self.peers.time_limit);
         let mut leaderless = self.leaderless.lock().unwrap_or_else(PoisonError::into_inner);
-        let since = leaderless.filter(|(_, last)| now - *last < patience).map_or(now, |(since, _)| since);
+        let since = leaderless.filter(|(_, last)| now - *last < time_limit).map_or(now, |(since, _)| since);
         *leaderless = (!has_leader).then_some((since, now));
-        !has_leader && now - since < patience
+        !has_leader && now - since < time_limit
     }
 
     /// Answers as the leader, and gives up when deposed. A partitioned leader would otherwise wait for the log until
     /// the network heals.
     async fn answer(&self, lead: Lead, request: Request, next: Next) -> Response {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        let deposed = self.peers.leadership.over(&lead).then(|()| sleep(LAST_ANSWER_PATIENCE));
+        let deposed = self.peers.leadership.over(&lead).then(|()| sleep(LAST_ANSWER_TIMEOUT));
         let response = tokio::select! {
             biased;
             response = next.run(request) => Some(response),

@@ -20,7 +20,7 @@ use quipu_master_access::sessions::Sessions;
 use quipu_master_access::shares::Claim;
 use quipu_master_core::metrics::EvalCollector;
 use quipu_master_store::memory::MemoryLedger;
-use quipu_net::log_pace::LogPace;
+use quipu_net::log_pace::LogRateLimiter;
 use quipu_net::tasks;
 use quipu_node::live::Live;
 use std::future::Future;
@@ -85,8 +85,8 @@ pub async fn serve(
         tls.alpn_protocols = ALPN.map(<[u8]>::to_vec).to_vec();
         TlsAcceptor::from(Arc::new(tls))
     });
-    let places = ConnectionPlaces::new(config.limits.connections_max);
-    let refusals = LogPace::new(config.limits.stranger_logs_per_s_max);
+    let places = ConnectionLimiter::new(config.limits.connections_max);
+    let refusals = LogRateLimiter::new(config.limits.stranger_logs_per_s_max);
     let (stop, protocol, metrics) = (CancellationToken::new(), config.protocol.clone(), Arc::clone(&config.metrics));
     let masters = config.peers.as_ref().map(|peers| peers.channel.clone());
     let router = CompressingRouter::new(router(state_of(config, service, acceptor.is_some(), stop.clone())?));
@@ -191,8 +191,8 @@ fn listen(bind: SocketAddr) -> io::Result<TcpListener> {
 
 async fn accept(
     listener: TcpListener,
-    places: ConnectionPlaces,
-    refusals: LogPace,
+    places: ConnectionLimiter,
+    refusals: LogRateLimiter,
     context: ConnectionContext,
     shutdown: impl Future<Output = ()>,
 ) {
@@ -236,12 +236,12 @@ async fn accept(
 
 /// Permits for connections, shared fairly among addresses. While every regular connection has a request in progress,
 /// new ones get overflow permits, and are only told to retry.
-struct ConnectionPlaces {
+struct ConnectionLimiter {
     usual: Arc<PermitPool<IpAddr, ()>>,
     overflow: Arc<PermitPool<IpAddr, ()>>,
 }
 
-impl ConnectionPlaces {
+impl ConnectionLimiter {
     fn new(connections_max: usize) -> Self {
         Self { usual: PermitPool::new(connections_max), overflow: PermitPool::new(OVERFLOW_MAX) }
     }

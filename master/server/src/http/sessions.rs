@@ -65,8 +65,8 @@ async fn log_in(
     require_media_type(&headers, FORM, Code::NotAForm)?;
     let client = connection.peer.map(client_of);
     api.logins.count(LoginKey::Client(client))?;
-    let (patience, budget) = (Duration::from_millis(api.limits.anonymous_body_ms), budget(&api, None));
-    let (form, _memory) = read_within(&api, &headers, body, FORM_BYTES_MAX, patience, &budget).await?;
+    let (time_limit, budget) = (Duration::from_millis(api.limits.anonymous_body_ms), budget(&api, None));
+    let (form, _memory) = read_within(&api, &headers, body, FORM_BYTES_MAX, time_limit, &budget).await?;
     let token = form_urlencoded::parse(&form).find(|(name, _)| name == "token").map(|(_, value)| value);
     let Some(holder) = token.and_then(|token| holder_of(&api, token.trim())) else {
         let error = "That token is not one of this cluster's, or is no longer valid.";

@@ -207,11 +207,11 @@ async fn results(
     let mut rows = permit.hold(rows, results_interrupted(&api, job), |error| error).fuse();
     // Wait briefly for the first chunk, so that a job that fails immediately gets a problem document and not a broken
     // stream.
-    let patience = if view.state.is_final() { FIRST_PIECE_TIMEOUT } else { api.protocol.small_job_patience };
+    let time_limit = if view.state.is_final() { FIRST_PIECE_TIMEOUT } else { api.protocol.small_job_timeout };
     // Timers have a resolution of a millisecond.
-    let first = match patience {
+    let first = match time_limit {
         Duration::ZERO => rows.next().now_or_never(),
-        patience => timeout(patience, rows.next()).await.ok(),
+        time_limit => timeout(time_limit, rows.next()).await.ok(),
     };
     let first = match first {
         Some(Some(Err(error))) => return Err(error.into()),

@@ -1,7 +1,7 @@
 //! Tests of failover between masters.
 
 use super::{DEADLINE, Lose, TOKEN, closed_port, lossy_proxy, start, submit_request, timeouts};
-use crate::client::{ClientConfig, ClientTimeouts, ELECTION_PATIENCE, HttpClient};
+use crate::client::{ClientConfig, ClientTimeouts, ELECTION_TIMEOUT, HttpClient};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quipu_api::service::{Code, ErrorKind, JobService, ServiceError};
@@ -90,7 +90,7 @@ async fn election_is_awaited_silently() {
         }
     };
     timeout(DEADLINE, asked_often).await.unwrap();
-    assert!(!told.load(Ordering::Relaxed) || begun.elapsed() >= ELECTION_PATIENCE);
+    assert!(!told.load(Ordering::Relaxed) || begun.elapsed() >= ELECTION_TIMEOUT);
     other.master.spy.set_error(None);
     assert_eq!(timeout(DEADLINE, submission).await.unwrap().unwrap().unwrap().id, JobId(1));
     let asked = [&one, &other].map(|server| server.master.spy.calls().submissions).concat();

@@ -29,7 +29,7 @@ fn patient(address: SocketAddr, restart_patience: Duration) -> (HttpClient, Arc<
 
 /// Makes the server start its response immediately, so that even a stream that breaks early has begun.
 fn begin_at_once(config: &mut HttpConfig) {
-    config.protocol.small_job_patience = Duration::ZERO;
+    config.protocol.small_job_timeout = Duration::ZERO;
 }
 
 fn rows(text: &'static str) -> Result<Bytes, ServiceError> {

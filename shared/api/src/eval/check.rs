@@ -2,7 +2,7 @@
 
 use super::Variables;
 use quipu_calc::formula::{FUNCTIONS, FormulaError, FunctionHelp, FunctionInfo};
-use quipu_calc::program::{FormulaProgram, FormulaSurroundings, RefusedFormula};
+use quipu_calc::program::{FormulaContext, FormulaProgram, RefusedFormula};
 use quipu_spec::access::Namespace;
 use quipu_spec::error::CodeText;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -107,7 +107,7 @@ impl CheckAnswer {
     /// Checks a formula.
     pub fn of(request: &CheckRequest, limits: &FormulaLimits) -> Self {
         let types: Vec<_> = request.types.iter().map(|(name, ty)| (name.clone(), *ty)).collect();
-        let surroundings = FormulaSurroundings {
+        let surroundings = FormulaContext {
             types: &types,
             keeps_unread: false,
             bindings: &request.variables.0,

@@ -761,7 +761,7 @@ impl JobProgram {
 
 /// The context for compiling a formula outside a job.
 #[derive(Clone, Copy, Debug)]
-pub struct FormulaSurroundings<'a> {
+pub struct FormulaContext<'a> {
     /// The declared column types. Any other column that the formula reads is a float.
     pub types: &'a [(String, ColumnType)],
     /// Whether all columns in `types` are inputs, or only those that the formula reads.
@@ -774,7 +774,7 @@ pub struct FormulaSurroundings<'a> {
     pub must_be: Option<ColumnType>,
 }
 
-impl FormulaSurroundings<'_> {
+impl FormulaContext<'_> {
     /// Returns the formula's input columns: the declared ones if `keeps_unread` is set, then the rest in order of first
     /// use.
     fn columns(&self, formula: &Formula) -> Vec<(String, ColumnType)> {
@@ -817,7 +817,7 @@ impl FormulaProgram {
     /// The formula does not parse, or uses a name that is not allowed.
     pub fn compile(
         text: &str,
-        surroundings: FormulaSurroundings<'_>,
+        surroundings: FormulaContext<'_>,
         limits: &FormulaLimits,
         tier: TierChoice,
     ) -> Result<Self, RefusedFormula> {

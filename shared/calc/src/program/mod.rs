@@ -29,8 +29,10 @@ mod window_call;
 pub mod windows;
 
 pub use crate::error::{CompileError, RunError};
+#[doc(hidden)]
+pub use compile::FormulaContext as FormulaSurroundings;
 pub(crate) use compile::result_column;
-pub use compile::{FormulaProgram, FormulaSurroundings, JobProgram, RefusedFormula, is_stringified, stringified_note};
+pub use compile::{FormulaContext, FormulaProgram, JobProgram, RefusedFormula, is_stringified, stringified_note};
 pub use fingerprint::Fingerprints;
 pub use key_encoding::{KeyEncoder, canonical_floats, numeric_keys};
 pub use metadata::lost_metadata;

@@ -52,7 +52,7 @@ pub(super) struct SheetFormula {
 }
 
 /// The variables and functions that formulas of a job may name.
-pub(super) struct SheetSurroundings<'a> {
+pub(super) struct SheetContext<'a> {
     pub(super) inputs: &'a [(String, ColumnType)],
     pub(super) bindings: &'a [(String, Scalar)],
     pub(super) policy: &'a SymbolPolicy,
@@ -64,7 +64,7 @@ pub(super) struct SheetSurroundings<'a> {
     pub(super) supplied: &'a HashMap<String, Arc<Supplied>>,
 }
 
-impl SheetSurroundings<'_> {
+impl SheetContext<'_> {
     /// Returns the names that a formula reads.
     fn reads<'f>(&'f self, name: &str, formula: &'f Formula) -> &'f [String] {
         self.supplied.get(name).map_or(formula.variables(), |supplied| &supplied.reads)
@@ -73,12 +73,7 @@ impl SheetSurroundings<'_> {
 
 /// Returns the index of the formula that the name `read` refers to within the formula `reader`. In the formula of a
 /// draw, its own name is the drawn value. In a formula that replaces a column, its own name is that column.
-fn place_of(
-    formulas: &HashMap<String, usize>,
-    around: &SheetSurroundings<'_>,
-    reader: &str,
-    read: &str,
-) -> Option<usize> {
+fn place_of(formulas: &HashMap<String, usize>, around: &SheetContext<'_>, reader: &str, read: &str) -> Option<usize> {
     if reader != read {
         return formulas.get(read).copied();
     }
@@ -106,7 +101,7 @@ impl Sheet {
     ///
     /// # Errors
     /// A formula is invalid, or the formulas form a cycle.
-    pub(super) fn new(formulas: &[(&str, &str)], around: &SheetSurroundings<'_>) -> Result<Self, CompileError> {
+    pub(super) fn new(formulas: &[(&str, &str)], around: &SheetContext<'_>) -> Result<Self, CompileError> {
         let mut by_name = HashMap::with_capacity(formulas.len());
         for (place, (name, _)) in formulas.iter().enumerate() {
             if by_name.insert((*name).to_owned(), place).is_some() {
@@ -149,7 +144,7 @@ impl Sheet {
     }
 
     /// Checks an extra formula that may read the sheet's formulas, but that none of them reads.
-    pub(super) fn check(&self, text: &str, around: &SheetSurroundings<'_>) -> Result<SheetFormula, CompileError> {
+    pub(super) fn check(&self, text: &str, around: &SheetContext<'_>) -> Result<SheetFormula, CompileError> {
         let formula = Formula::parse_with(text, around.limits, around.definitions)
             .map_err(|error| CompileError::Formula { text: text.to_owned(), error })?;
         let inputs = around.inputs.iter().enumerate().map(|(place, (name, _))| (name.as_str(), place)).collect();
@@ -216,7 +211,7 @@ impl JobProgram {
         let own: BTreeMap<String, String> = own.map(|text| (own_name(&text), text)).collect();
         formulas.extend(own.iter().map(|(name, text)| (name.as_str(), text.as_str())));
         formulas.sort_unstable();
-        let around = SheetSurroundings {
+        let around = SheetContext {
             inputs: &self.variables,
             bindings: &spec.bindings,
             policy: &spec.symbols,
@@ -607,7 +602,7 @@ fn cycle(formulas: &[Parsed<'_>], waiting: &[usize], first: usize) -> CompileErr
 fn check(
     name: &str,
     formula: &Formula,
-    around: &SheetSurroundings<'_>,
+    around: &SheetContext<'_>,
     inputs: &HashMap<&str, usize>,
     formulas: &HashMap<String, usize>,
     type_of: impl Fn(usize) -> Option<ColumnType>,
@@ -653,7 +648,7 @@ fn check(
     formula.check(&symbols).map_err(refused)?;
     let plan = Plan::new(formula, &variables, &bindings, around.limits, around.tier).for_rows(around.rows);
     let supplied = around.supplied.get(name).cloned();
-    let SheetSurroundings { limits, tier, rows, .. } = *around;
+    let SheetContext { limits, tier, rows, .. } = *around;
     let scope = ParameterScope { columns: &variables, bindings: &bindings, symbols: &symbols, limits, tier, rows };
     supplied.iter().try_for_each(|supplied| supplied.check(name, &scope))?;
     let ty = supplied.as_ref().map_or(plan.value_type().one(), |supplied| Some(supplied.ty));

@@ -39,9 +39,13 @@ pub use reductions::{ReductionFormat, reductions, reductions_as_xlsx};
 pub use selection::{RowSelector, count_arrow_rows};
 pub use sorted_runs::RunSorter;
 pub use table::{TextTable, text_table};
-pub use terminal::{Harmless, is_harmful, sanitise};
+pub use terminal::{EscapingWriter, is_harmful, sanitise};
 pub use types::reduction_columns;
-pub use window::{RowWindow, WindowFull};
+pub use window::{LimitReached, SortLimit};
+// Released names.
+#[doc(hidden)]
+pub use {terminal::EscapingWriter as Harmless, window::LimitReached as WindowFull, window::SortLimit as RowWindow};
+
 pub use xlsx::{CellType, OUTCOME_CELLS, xlsx, xlsx_of_csv};
 
 /// Receives the warnings of an encoder when it finishes.

@@ -2,7 +2,7 @@
 
 use super::Encoder;
 use super::external_sort::SortSpace;
-use super::window::{RowWindow, WindowFull};
+use super::window::{LimitReached, SortLimit};
 use quipu_calc::program::JobProgram;
 use quipu_spec::job::{JobSpec, RowFormat};
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use std::io::{self, Write};
 /// Turns the outputs of a job's shards into its results, if [`JobSpec::selects_rows`] holds.
 #[derive(Clone, Debug)]
 pub struct RowSelector {
-    window: RowWindow,
+    window: SortLimit,
     format: RowFormat,
     /// The bytes that precede the outputs.
     header: Vec<u8>,
@@ -21,7 +21,7 @@ pub struct RowSelector {
 impl RowSelector {
     /// Creates the selector for `spec`. `program` must be compiled from [`JobSpec::of_shards`].
     pub fn new(spec: &JobSpec, program: &JobProgram) -> Self {
-        let window = RowWindow { limit: spec.limit.unwrap_or(u64::MAX), sort: spec.sort.clone() };
+        let window = SortLimit { limit: spec.limit.unwrap_or(u64::MAX), sort: spec.sort.clone() };
         let (header, stringified) = (program.header().to_vec(), program.stringified_columns());
         Self { window, format: spec.format, header, stringified }
     }
@@ -34,7 +34,7 @@ impl RowSelector {
     pub fn begin(
         &self,
         space: Box<dyn SortSpace>,
-        full: &WindowFull,
+        full: &LimitReached,
         out: &mut dyn Write,
     ) -> io::Result<Box<dyn Encoder>> {
         let mut encoder = self.window.arrow_encoder(self.format, self.stringified.clone(), space, full);

@@ -21,14 +21,14 @@ pub fn sanitise(text: &str) -> Cow<'_, str> {
 }
 
 /// Writes harmful characters as `\uXXXX`, which is the same text within JSON.
-pub struct Harmless<W> {
+pub struct EscapingWriter<W> {
     out: W,
     /// An incomplete character at the end of the last write; at most two bytes.
     partial: Vec<u8>,
     is_on: bool,
 }
 
-impl<W: Write> Harmless<W> {
+impl<W: Write> EscapingWriter<W> {
     /// Wraps `out`.
     pub fn new(out: W) -> Self {
         Self { out, partial: Vec::new(), is_on: true }
@@ -40,7 +40,7 @@ impl<W: Write> Harmless<W> {
     }
 }
 
-impl<W: Write> Write for Harmless<W> {
+impl<W: Write> Write for EscapingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !self.is_on {
             return self.out.write(bytes);
@@ -97,7 +97,7 @@ mod tests {
     fn escaping_does_not_depend_on_chunking() {
         for size in 1..HOSTILE.len() {
             let mut out = Vec::new();
-            let mut harmless = Harmless::new(&mut out);
+            let mut harmless = EscapingWriter::new(&mut out);
             for piece in HOSTILE.as_bytes().chunks(size) {
                 harmless.write_all(piece).unwrap();
             }
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn non_terminal_output_is_unchanged() {
         let mut out = Vec::new();
-        Harmless::only_if(false, &mut out).write_all(HOSTILE.as_bytes()).unwrap();
+        EscapingWriter::only_if(false, &mut out).write_all(HOSTILE.as_bytes()).unwrap();
         assert_eq!(out, HOSTILE.as_bytes());
     }
 }

@@ -17,7 +17,7 @@ use std::sync::atomic::{self, AtomicBool};
 
 /// The first `limit` rows of a job, in the order of `sort` or else in their own.
 #[derive(Clone, Debug)]
-pub struct RowWindow {
+pub struct SortLimit {
     /// How many rows are kept; `u64::MAX` for all.
     pub limit: u64,
     /// The output columns to sort by. Nulls come last, and ties keep their order.
@@ -26,9 +26,9 @@ pub struct RowWindow {
 
 /// A flag that is set when no later row can enter a window, so that the job can stop.
 #[derive(Clone, Debug, Default)]
-pub struct WindowFull(Arc<AtomicBool>);
+pub struct LimitReached(Arc<AtomicBool>);
 
-impl WindowFull {
+impl LimitReached {
     /// Whether the window is full.
     pub fn is_set(&self) -> bool {
         self.0.load(atomic::Ordering::Relaxed)
@@ -39,10 +39,10 @@ impl WindowFull {
     }
 }
 
-impl RowWindow {
+impl SortLimit {
     /// Returns an encoder that writes the window as results in the format of `spec`. Changes `spec` to produce the
     /// format that the encoder reads.
-    pub fn encoder(&self, spec: &mut JobSpec, full: &WindowFull) -> Box<dyn Encoder> {
+    pub fn encoder(&self, spec: &mut JobSpec, full: &LimitReached) -> Box<dyn Encoder> {
         let format = spec.format;
         if self.sort.is_empty() && matches!(format, RowFormat::Csv | RowFormat::Ndjson) {
             let delimiter = (format == RowFormat::Csv).then(|| csv_delimiter(spec));
@@ -63,7 +63,7 @@ impl RowWindow {
         format: RowFormat,
         stringified: Vec<String>,
         space: Box<dyn SortSpace>,
-        full: &WindowFull,
+        full: &LimitReached,
     ) -> Box<dyn Encoder> {
         let (keys, sink, full) = (self.sort.clone(), of_sortable(format), full.clone());
         let (space, rows_left) = (Some(space), self.rows_max());
@@ -80,7 +80,7 @@ struct FirstRecords {
     records: RecordBuffer,
     delimiter: Option<u8>,
     records_left: usize,
-    full: WindowFull,
+    full: LimitReached,
 }
 
 impl Encoder for FirstRecords {
@@ -119,7 +119,7 @@ struct FirstRows {
     rows_left: usize,
     format: RowFormat,
     sink: Box<dyn BatchSink>,
-    full: WindowFull,
+    full: LimitReached,
 }
 
 impl BatchSink for FirstRows {
@@ -176,9 +176,9 @@ mod tests {
         writer.write(&batch).unwrap();
         writer.write(&batch).unwrap();
         let stream = writer.get_ref();
-        let window = RowWindow { limit, sort: Vec::new() };
+        let window = SortLimit { limit, sort: Vec::new() };
         let mut encoder =
-            window.arrow_encoder(RowFormat::Csv, Vec::new(), Box::new(TemporarySpace), &WindowFull::default());
+            window.arrow_encoder(RowFormat::Csv, Vec::new(), Box::new(TemporarySpace), &LimitReached::default());
         let mut out = Vec::new();
         encoder.push(&stream[..stream.len() - 20], &mut out)?;
         encoder.finish(&mut out)?;

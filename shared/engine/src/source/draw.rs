@@ -2,7 +2,7 @@
 
 use super::error::SourceError;
 use super::parameters::{DrawNumber, NOT_NUMERIC, check_signature, usage, with_parameters};
-use super::sample::Law;
+use super::sample::Sampler;
 use super::text::{check_name, list, literal, split, split_name};
 use quipu_formula::{Formula, FormulaLimits};
 use quipu_kernel::syntax::split_with_blanks;
@@ -25,7 +25,7 @@ pub fn parse_draw(text: &str) -> Result<Draw, SourceError> {
     check_name(name)?;
     let (distribution, [lo, hi]) = parse_distribution(name, rest).map_err(fail)?;
     let draw = Draw { name: name.to_owned(), distribution, lo, hi, formula: None };
-    Law::new(&draw).map_err(fail)?;
+    Sampler::new(&draw).map_err(fail)?;
     Ok(draw)
 }
 

@@ -4,7 +4,7 @@
 
 use super::parameters::{DrawNumber, bounds, check, only_value};
 use super::quantile::{Bounds, DIFFERENCE_MIN, Quantile};
-use super::sample::{Law, SPACING_53, fraction};
+use super::sample::{SPACING_53, Sampler, fraction};
 use quipu_kernel::math::{DistributionFamily, DistributionFunction, Function1, Function2, higher, lower};
 use quipu_spec::job::{ColumnType, Distribution};
 use std::sync::OnceLock;
@@ -48,7 +48,7 @@ enum Method {
         bounds: Bounds,
     },
     /// The sampler used for literal parameters. It is slower to set up, but stays precise in far tails and wide ranges.
-    Literal(Box<Law>),
+    Literal(Box<Sampler>),
 }
 
 /// The cumulative probabilities of the counts from `first` on, each computed when it is first needed.
@@ -188,7 +188,7 @@ impl Method {
                 return Ok(Self::Rescaled { below, kept, bounds });
             }
         }
-        Law::from_parts(distribution, ty, range, Quantile::direct).map(Box::new).map(Self::Literal)
+        Sampler::from_parts(distribution, ty, range, Quantile::direct).map(Box::new).map(Self::Literal)
     }
 }
 

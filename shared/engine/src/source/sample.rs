@@ -52,12 +52,12 @@ struct Variable {
     /// The variable's index in alphabetical order, so that the order of the draws does not affect them.
     rank: usize,
     stream: Stream,
-    law: Law,
+    law: Sampler,
 }
 
 /// The sampler of a distribution, with its precomputed state.
 #[derive(Clone, Debug)]
-pub(super) enum Law {
+pub(super) enum Sampler {
     Uniform {
         a: f64,
         b: f64,
@@ -83,7 +83,7 @@ pub(super) enum Law {
     Int(Quantile, Option<Truncation>),
 }
 
-impl Law {
+impl Sampler {
     /// Validates a draw. Returns its sampler and the type of the sampler's values.
     pub(super) fn new(draw: &Draw) -> Result<(Self, ColumnType), String> {
         let ty = check(&draw.distribution)?;
@@ -179,8 +179,8 @@ impl SampleSource {
         let mut tabled = 0;
         for draw in draws {
             let (law, ty) =
-                Law::new(draw).map_err(|problem| SourceError::Draw { input: draw.name.clone(), problem })?;
-            if let Law::Int(quantile, _) = &law {
+                Sampler::new(draw).map_err(|problem| SourceError::Draw { input: draw.name.clone(), problem })?;
+            if let Sampler::Int(quantile, _) = &law {
                 tabled += quantile.table_len();
             }
             if tabled > TABLED_MAX {
@@ -239,7 +239,7 @@ impl RowSource for SampleSource {
 
     fn text_bytes_max(&self) -> u64 {
         let choices = self.draws.iter().filter_map(|draw| match &draw.law {
-            Law::Choice(values) => Some(longest_text(values)),
+            Sampler::Choice(values) => Some(longest_text(values)),
             _ => None,
         });
         choices.sum()
@@ -250,7 +250,7 @@ impl RowSource for SampleSource {
         let scores = self.mixture.scores(&self.spreads, first_row, len);
         for (draw, column) in self.draws.iter().zip(&mut block.columns) {
             let scores = scores.get(&draw.rank).map(Vec::as_slice);
-            if let (Law::Normal { mean, sd }, Some(scores)) = (&draw.law, scores) {
+            if let (Sampler::Normal { mean, sd }, Some(scores)) = (&draw.law, scores) {
                 let out = floats(column);
                 out.clear();
                 out.extend(scores.iter().map(|z| mean + sd * z));
@@ -280,31 +280,33 @@ impl Words<'_> {
     }
 }
 
-fn fill(law: &Law, stream: Stream, words: Words<'_>, len: usize, column: &mut Column) {
+fn fill(law: &Sampler, stream: Stream, words: Words<'_>, len: usize, column: &mut Column) {
     match law {
-        Law::Uniform { a, b } => pieces(words, len, floats(column), |_, words, piece| uniform(words, piece, *a, *b)),
-        Law::Normal { mean, sd } => {
+        Sampler::Uniform { a, b } => {
+            pieces(words, len, floats(column), |_, words, piece| uniform(words, piece, *a, *b))
+        }
+        Sampler::Normal { mean, sd } => {
             pieces(words, len, floats(column), |_, words, piece| normal::quantiles(words, piece, *mean, *sd));
         }
-        Law::Exponential { rate } => exponential(words, len, *rate, floats(column)),
-        Law::Bernoulli { p } => pieces(words, len, booleans(column), |_, words, piece| bernoulli(words, piece, *p)),
-        Law::Integer { lo, span } => {
+        Sampler::Exponential { rate } => exponential(words, len, *rate, floats(column)),
+        Sampler::Bernoulli { p } => pieces(words, len, booleans(column), |_, words, piece| bernoulli(words, piece, *p)),
+        Sampler::Integer { lo, span } => {
             each(words, len, ints(column), |i, word| lo.wrapping_add(below(stream, *span, i, word) as i64));
         }
-        Law::Choice(Column::Int(values)) => choose(stream, words, len, ints(column), values),
-        Law::Choice(Column::Float(values)) => choose(stream, words, len, floats(column), values),
-        Law::Choice(Column::Boolean(values)) => choose(stream, words, len, booleans(column), values),
-        Law::Choice(Column::String(values)) => {
+        Sampler::Choice(Column::Int(values)) => choose(stream, words, len, ints(column), values),
+        Sampler::Choice(Column::Float(values)) => choose(stream, words, len, floats(column), values),
+        Sampler::Choice(Column::Boolean(values)) => choose(stream, words, len, booleans(column), values),
+        Sampler::Choice(Column::String(values)) => {
             let span = values.len() as u64;
             each(words, len, codes(column, values), |i, word| below(stream, span, i, word) as u32);
         }
-        Law::Choice(Column::Mixed(_) | Column::Date(_) | Column::Timestamp(_) | Column::Decimal(_)) => {
+        Sampler::Choice(Column::Mixed(_) | Column::Date(_) | Column::Timestamp(_) | Column::Decimal(_)) => {
             unreachable!("a choice has values of one type, no dates and no decimals")
         }
-        Law::Float(quantile, truncation) => {
+        Sampler::Float(quantile, truncation) => {
             pieces(words, len, floats(column), |_, words, piece| quantiles(words, piece, quantile, truncation));
         }
-        Law::Int(quantile, truncation) => {
+        Sampler::Int(quantile, truncation) => {
             let mut values = [0.0; CHUNK];
             pieces(words, len, ints(column), |_, words, piece| {
                 let values = &mut values[..piece.len()];

@@ -63,9 +63,9 @@ impl WasmFunction {
         self.module.memory_bytes()
     }
 
-    /// Returns whether the module is compiled. Starts compilation for `owner` and waits for at most `patience`.
-    pub(crate) fn is_compiled(&self, owner: &str, patience: Duration) -> bool {
-        self.module.compiled_within(owner, patience).is_some()
+    /// Returns whether the module is compiled. Starts compilation for `owner` and waits for at most `time_limit`.
+    pub(crate) fn is_compiled(&self, owner: &str, time_limit: Duration) -> bool {
+        self.module.compiled_within(owner, time_limit).is_some()
     }
 
     pub(crate) fn parameters(&self) -> &[ColumnType] {

@@ -195,9 +195,13 @@ impl PreparedModule {
         self.is_compiled.notify_all();
     }
 
-    /// Starts compilation if `owner` gets a permit, and waits for at most `patience`. Nothing is queued, so no module
+    /// Starts compilation if `owner` gets a permit, and waits for at most `time_limit`. Nothing is queued, so no module
     /// is compiled for a caller that has given up.
-    pub(super) fn compiled_within(self: &Arc<Self>, owner: &str, patience: Duration) -> Option<Result<Module, String>> {
+    pub(super) fn compiled_within(
+        self: &Arc<Self>,
+        owner: &str,
+        time_limit: Duration,
+    ) -> Option<Result<Module, String>> {
         let mut compilation = self.compilation.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(*compilation, Compilation::NotBegun)
             && let Some(permit) = CompilerPermit::take(owner)
@@ -209,7 +213,7 @@ impl PreparedModule {
             *compilation = Compilation::Begun;
         }
         let is_open = |compilation: &mut Compilation| !matches!(compilation, Compilation::Done(_));
-        let waited = self.is_compiled.wait_timeout_while(compilation, patience, is_open);
+        let waited = self.is_compiled.wait_timeout_while(compilation, time_limit, is_open);
         let (compilation, _) = waited.unwrap_or_else(PoisonError::into_inner);
         if let Compilation::Done(compiled) = &*compilation { Some(compiled.clone()) } else { None }
     }

@@ -6,7 +6,7 @@ use super::hub::{self, Hub};
 use super::join::{self, WorkerRegistry};
 use super::node::Node;
 use super::{LinkError, MasterLink};
-use crate::log_pace::LogPace;
+use crate::log_pace::LogRateLimiter;
 use crate::tasks;
 use crate::trust::identity::JOIN_PROTOCOL;
 use crate::trust::proof::Side;
@@ -45,7 +45,7 @@ impl MasterLink {
             trust: config.trust,
             status: config.status,
             leader: config.leader,
-            refusals: LogPace::new(config.limits.refusals_logged_per_s_max),
+            refusals: LogRateLimiter::new(config.limits.refusals_logged_per_s_max),
             limits: config.limits,
             hub: hub.clone(),
             node: node.clone(),
@@ -75,7 +75,7 @@ struct Acceptance {
     hub: Arc<MasterHub>,
     node: Arc<Node>,
     /// Rate limit for logging refusals, which any client can cause without limit.
-    refusals: LogPace,
+    refusals: LogRateLimiter,
 }
 
 /// The handshakes in progress. They are aborted when the accept loop ends.

@@ -8,7 +8,7 @@ use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
 /// Timeout for each step of a probe: several round trips around the world.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeedFinding {
@@ -41,7 +41,7 @@ impl fmt::Display for SeedFinding {
 
 /// Probes a seed given as `HOST:PORT`. Takes a few seconds at most.
 pub async fn probe_seed(seed: &str) -> SeedFinding {
-    let address = match timeout(PATIENCE, lookup_host(seed)).await {
+    let address = match timeout(TIMEOUT, lookup_host(seed)).await {
         Ok(Ok(mut addresses)) => addresses.next().ok_or("it has no address".to_owned()),
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err("the name server does not answer".to_owned()),
@@ -49,7 +49,7 @@ pub async fn probe_seed(seed: &str) -> SeedFinding {
     match address {
         Err(problem) => SeedFinding::Unresolved(problem),
         Ok(address) if !refuses_datagrams(address).await => SeedFinding::Silent,
-        Ok(address) => match timeout(PATIENCE, TcpStream::connect(address)).await {
+        Ok(address) => match timeout(TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => SeedFinding::NotGossip,
             _ => SeedFinding::Closed,
         },
@@ -66,7 +66,7 @@ async fn refuses_datagrams(address: SocketAddr) -> bool {
         socket.send(&[0]).await?;
         socket.recv(&mut [0]).await
     };
-    matches!(timeout(PATIENCE, asked).await, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+    matches!(timeout(TIMEOUT, asked).await, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! A context is a configuration file in the user's directory, and a file beside it names the current one. `quipu up`
 //! provides the context [`LOCAL`], and holds a lock on its file while it runs.
 
-use super::{Config, ConfigError, Surroundings};
+use super::{Config, ConfigError, ConfigSources};
 use crate::private::own_folder;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -26,7 +26,7 @@ pub struct Contexts {
 
 impl Contexts {
     /// Returns the user's contexts, or `None` if the user has no home directory.
-    pub fn of(surroundings: &Surroundings) -> Option<Self> {
+    pub fn of(surroundings: &ConfigSources) -> Option<Self> {
         surroundings.user_folder().map(|folder| Self { folder: folder.join("contexts") })
     }
 

@@ -184,14 +184,14 @@ impl Overrides {
 
 /// The sources of the layers.
 #[derive(Clone, Debug)]
-pub struct Surroundings {
+pub struct ConfigSources {
     /// The directory of `./quipu.toml`.
     pub working_folder: PathBuf,
     pub environment: BTreeMap<String, String>,
     pub system_folder: PathBuf,
 }
 
-impl Surroundings {
+impl ConfigSources {
     /// Returns the sources of the current process.
     pub fn of_process() -> Self {
         let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
@@ -267,7 +267,7 @@ impl Loaded {
 impl Config {
     /// Reads all layers and validates the result. Fails if a file can't be read, a key is unknown or a value is
     /// invalid; the exit code is 78 in each case.
-    pub fn load(surroundings: &Surroundings, overrides: &Overrides) -> Result<Loaded, ConfigError> {
+    pub fn load(surroundings: &ConfigSources, overrides: &Overrides) -> Result<Loaded, ConfigError> {
         let mut figment = Figment::new();
         let of_variable = || surroundings.variable(PROFILE_VARIABLE).map(|name| (name.to_owned(), PROFILE_VARIABLE));
         let chosen = overrides.profile.clone().map(|name| (name, "--profile")).or_else(of_variable);
@@ -366,7 +366,7 @@ struct Chosen {
 /// Selects the context from the flag, the variable, the current context or the local one, in that order. An explicitly
 /// given cluster overrides all but the flag, because the context's token is not meant for that cluster.
 fn chosen_context(
-    surroundings: &Surroundings,
+    surroundings: &ConfigSources,
     overrides: &Overrides,
     is_given: bool,
     has_cluster: bool,
@@ -501,7 +501,7 @@ fn refuse_unknown(layer: &Layer) -> Result<(), ConfigError> {
 
 /// Returns the settings in the environment as (variable, key, text).
 fn variables(
-    surroundings: &Surroundings,
+    surroundings: &ConfigSources,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<(String, String, String)>, ConfigError> {
     for (variable, instead) in SECRET_VARIABLES {

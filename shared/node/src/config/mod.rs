@@ -20,7 +20,7 @@ pub use profile::BUILT_IN as PROFILES_BUILT_IN;
 pub use reload::{Change, LIVE_KEYS, changes, is_live};
 pub use validate::{SLOTS_MAX, WEIGHT_MAX};
 
-pub use layers::{ConfigError, ContextUse, Loaded, Overrides, Shown, Surroundings};
+pub use layers::{ConfigError, ConfigSources, ContextUse, Loaded, Overrides, Shown};
 
 use crate::files::SharedFolders;
 use address::{listen_address, optional_address};

@@ -2,7 +2,7 @@
 //!
 //! They are often set for a whole host, so a value that Quipu cannot honour gives a warning, never an error.
 
-use super::layers::Surroundings;
+use super::layers::ConfigSources;
 use super::validate::is_collector_url;
 use super::{Loaded, TelemetryConfig};
 
@@ -12,7 +12,7 @@ const SAMPLER: &str = "OTEL_TRACES_SAMPLER";
 const EXPORTER: &str = "OTEL_TRACES_EXPORTER";
 
 /// Applies the variables. They override files, and yield to flags and to Quipu's own variables.
-pub(super) fn apply(surroundings: &Surroundings, loaded: &mut Loaded) {
+pub(super) fn apply(surroundings: &ConfigSources, loaded: &mut Loaded) {
     let Loaded { config, sources, warnings, .. } = loaded;
     let is_own = |key: &str| sources.get(key).is_some_and(|from| from.starts_with("QUIPU_") || from.starts_with("--"));
     let (has_own_endpoint, has_own_ratio) = (is_own(ENDPOINT), is_own(RATIO));
@@ -28,7 +28,7 @@ pub(super) fn apply(surroundings: &Surroundings, loaded: &mut Loaded) {
 }
 
 struct Variables<'a> {
-    surroundings: &'a Surroundings,
+    surroundings: &'a ConfigSources,
     warnings: &'a mut Vec<String>,
 }
 

@@ -1,5 +1,5 @@
 use super::context::Contexts;
-use super::layers::{ConfigError, ContextUse, Loaded, Overrides, Surroundings};
+use super::layers::{ConfigError, ConfigSources, ContextUse, Loaded, Overrides};
 use super::{Config, LogFormat, OutputFormat, WorkerConfig};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,8 +34,8 @@ impl Place {
         self
     }
 
-    fn surroundings(&self) -> Surroundings {
-        Surroundings {
+    fn surroundings(&self) -> ConfigSources {
+        ConfigSources {
             working_folder: self.path("project"),
             environment: self.environment.clone(),
             system_folder: self.path("system"),

@@ -26,7 +26,7 @@ const EXPORT_PERIOD: Duration = Duration::from_secs(1);
 /// Maximum number of spans per request.
 const BATCH_SPANS_MAX: usize = 512;
 /// How long an exiting process waits for its last spans to be sent.
-const STOP_PATIENCE: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of attributes, and of events, per span. Ours have about a dozen.
 const PER_SPAN_MAX: u32 = 32;
 
@@ -119,7 +119,7 @@ pub fn start(
 /// Sends the remaining spans, blocking for up to a second. The runtime must still exist.
 pub fn stop() {
     if let Some((provider, _)) = EXPORT.get()
-        && let Err(error) = provider.shutdown_with_timeout(STOP_PATIENCE)
+        && let Err(error) = provider.shutdown_with_timeout(STOP_TIMEOUT)
     {
         tracing::debug!(%error, "the last spans were not exported");
     }

@@ -24,10 +24,10 @@ const WINDOW_VALUES_MAX: usize = 16_384;
 const BITS_PER_PASS: u32 = 15;
 
 /// A quantile's probability and interpolation method.
-type Question = (f64, QuantileMethod);
+type QuantileSpec = (f64, QuantileMethod);
 
 /// Returns the two ranks among `count` values that enclose a quantile, and its fractional distance from the first.
-fn ranks((p, method): Question, count: u64) -> ([u64; 2], f64) {
+fn ranks((p, method): QuantileSpec, count: u64) -> ([u64; 2], f64) {
     let last = count.saturating_sub(1);
     let place = p * last as f64;
     let place = match method {
@@ -148,7 +148,7 @@ impl RankWindow {
 #[derive(Clone, Debug)]
 pub(super) struct QuantileAggregator {
     pub(super) exact: bool,
-    pub(super) questions: Vec<Question>,
+    pub(super) questions: Vec<QuantileSpec>,
 }
 
 #[derive(Clone, Debug, Default)]

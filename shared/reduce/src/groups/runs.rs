@@ -145,14 +145,14 @@ impl RunIndex {
 }
 
 #[derive(Debug)]
-enum RunPlace {
+enum RunLocation {
     Memory(Bytes),
     File(Box<dyn RunFile>),
 }
 
 #[derive(Debug)]
 pub(super) struct SortedRun {
-    place: RunPlace,
+    place: RunLocation,
     index: RunIndex,
 }
 
@@ -161,7 +161,7 @@ impl SortedRun {
     pub(super) fn new(bytes: Bytes) -> Result<Arc<Self>, ReduceError> {
         let mut index = RunIndex::default();
         index.extend(&bytes)?;
-        Ok(Arc::new(Self { place: RunPlace::Memory(bytes), index }))
+        Ok(Arc::new(Self { place: RunLocation::Memory(bytes), index }))
     }
 
     pub(super) fn groups(&self) -> usize {
@@ -173,7 +173,7 @@ impl SortedRun {
     }
 
     pub(super) fn is_in_memory(&self) -> bool {
-        matches!(self.place, RunPlace::Memory(_))
+        matches!(self.place, RunLocation::Memory(_))
     }
 
     /// Returns the memory that the run needs. For a file, that is its index and its largest span, the unit of reading.
@@ -189,8 +189,8 @@ impl SortedRun {
     fn read(&self, spans: Range<usize>) -> Result<Cow<'_, [u8]>, ReduceError> {
         let (start, end) = (self.index.start(spans.start), self.index.start(spans.end));
         let bytes = match &self.place {
-            RunPlace::Memory(bytes) => return Ok(bytes[start..end].into()),
-            RunPlace::File(file) => file.read(start..end)?,
+            RunLocation::Memory(bytes) => return Ok(bytes[start..end].into()),
+            RunLocation::File(file) => file.read(start..end)?,
         };
         let is_intact = |span: usize| {
             let own = bytes.get(self.index.start(span) - start..self.index.spans[span].end - start);
@@ -253,7 +253,7 @@ impl<'a> RunWriter<'a> {
 
     pub(super) fn finish(self) -> Arc<SortedRun> {
         let Self { bytes, file, index, .. } = self;
-        let place = file.map_or_else(|| RunPlace::Memory(bytes.into_boxed_slice().into()), RunPlace::File);
+        let place = file.map_or_else(|| RunLocation::Memory(bytes.into_boxed_slice().into()), RunLocation::File);
         Arc::new(SortedRun { place, index })
     }
 }

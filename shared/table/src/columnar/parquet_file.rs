@@ -25,7 +25,7 @@ use parquet::schema::types::Type as SchemaType;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_pages::{
-    CheckedPages, PageCharges, SharedSource, Source, Trouble, check_footer, decode_footer, general, value_bytes,
+    CheckedPages, PageCharges, SharedSource, Source, ThriftError, check_footer, decode_footer, general, value_bytes,
 };
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::TableFormat;
@@ -76,8 +76,8 @@ impl ParquetFile {
         let footer = read(footer_at, footer_bytes as usize)?;
         let metadata = super::footers::decoded(&footer, footer_at, || {
             check_footer(&footer).map_err(|trouble| match trouble {
-                Trouble::Short => bad("its footer is cut off".into()),
-                Trouble::Bad(reason) => bad(format!("its footer: {reason}")),
+                ThriftError::Short => bad("its footer is cut off".into()),
+                ThriftError::Bad(reason) => bad(format!("its footer: {reason}")),
             })?;
             guarded(FORMAT, || decode_footer(&footer, footer_at))
         })?;

@@ -1,6 +1,6 @@
 //! Invalid histories that the checker must reject, and similar valid ones that it must accept.
 
-use super::super::events::{Event, FailedRows, Moment, Sight};
+use super::super::events::{Event, FailedRows, JobObservation, Moment};
 use super::{End, Expected, check};
 use quipu_api::service::JobState::{self, Cancelled, Failed, Queued, Running, Scheduled, Succeeded, Waiting};
 use std::collections::BTreeMap;
@@ -18,17 +18,22 @@ fn seventh() -> FailedRows {
     FailedRows { count: 1, first: Some(7), digest: 7 }
 }
 
-fn sight(key: &str, state: JobState) -> Sight {
+fn sight(key: &str, state: JobState) -> JobObservation {
     let code = match state {
         Failed => Some("division_by_zero".to_owned()),
         Cancelled => Some("cancelled".to_owned()),
         _ => None,
     };
-    Sight { key: key.to_owned(), state, failed: if state == Failed { seventh() } else { FailedRows::default() }, code }
+    JobObservation {
+        key: key.to_owned(),
+        state,
+        failed: if state == Failed { seventh() } else { FailedRows::default() },
+        code,
+    }
 }
 
 /// Returns an observation whose request was sent at `asked`.
-fn seen_since(asked: Moment, id: u64, sight: Sight) -> Event {
+fn seen_since(asked: Moment, id: u64, sight: JobObservation) -> Event {
     Event::Seen { asked, id, sight }
 }
 
@@ -187,23 +192,25 @@ fn changed_outcomes_are_caught() {
     assert!(wrong(&and(good(), &[seen(1, "a", Failed)])).iter().any(|what| what.contains("ended twice")));
     let fails = vec![submitted("c"), acknowledged("c", 1), seen(1, "c", Failed)];
     assert_good(&fails);
-    let other = Sight { failed: FailedRows { first: Some(8), ..seventh() }, ..sight("c", Failed) };
+    let other = JobObservation { failed: FailedRows { first: Some(8), ..seventh() }, ..sight("c", Failed) };
     assert_caught(&and(fails, &[seen_since(Moment::MAX, 1, other)]), "ended twice");
 }
 
 #[test]
 fn wrong_outcomes_are_caught() {
-    let ends = |key: &str, sight: Sight| vec![submitted(key), acknowledged(key, 1), seen_since(Moment::MAX, 1, sight)];
+    let ends = |key: &str, sight: JobObservation| {
+        vec![submitted(key), acknowledged(key, 1), seen_since(Moment::MAX, 1, sight)]
+    };
     assert_caught(&ends("a", sight("a", Cancelled)), "nobody asked");
     assert_caught(&ends("a", sight("a", Failed)), "should have succeeded");
     assert_caught(&ends("a", sight("a", Succeeded)), "never read");
-    let skipped = Sight { failed: seventh(), ..sight("a", Succeeded) };
+    let skipped = JobObservation { failed: seventh(), ..sight("a", Succeeded) };
     assert_caught(&and(ends("a", skipped), &[result(1, b"5")]), "should have succeeded");
     for told in [
-        Sight { failed: FailedRows { first: Some(8), ..seventh() }, ..sight("c", Failed) },
-        Sight { failed: FailedRows { digest: 8, ..seventh() }, ..sight("c", Failed) },
-        Sight { failed: FailedRows::default(), ..sight("c", Failed) },
-        Sight { code: Some("internal".into()), ..sight("c", Failed) },
+        JobObservation { failed: FailedRows { first: Some(8), ..seventh() }, ..sight("c", Failed) },
+        JobObservation { failed: FailedRows { digest: 8, ..seventh() }, ..sight("c", Failed) },
+        JobObservation { failed: FailedRows::default(), ..sight("c", Failed) },
+        JobObservation { code: Some("internal".into()), ..sight("c", Failed) },
     ] {
         assert_caught(&ends("c", told), "should have failed");
     }
@@ -228,9 +235,10 @@ fn ignored_dependencies_are_caught() {
     let early = [seen(2, "d", Running), seen(1, "a", Queued)];
     assert_caught(&and(and(both.to_vec(), &early), &ends), "which it waits for, was queued");
     let broken = [submitted("c"), acknowledged("c", 1), submitted("e"), acknowledged("e", 2), seen(1, "c", Failed)];
-    let told = Sight { code: Some("dependency_failed".into()), failed: FailedRows::default(), ..sight("e", Failed) };
+    let told =
+        JobObservation { code: Some("dependency_failed".into()), failed: FailedRows::default(), ..sight("e", Failed) };
     assert_good(&and(broken.to_vec(), &[seen_since(Moment::MAX, 2, told.clone())]));
     assert_caught(&and(broken.to_vec(), &[seen(2, "e", Succeeded), result(2, b"5")]), "should have failed");
-    let told = seen_since(Moment::MAX, 2, Sight { key: "d".into(), ..told });
+    let told = seen_since(Moment::MAX, 2, JobObservation { key: "d".into(), ..told });
     assert_caught(&and(and(both.to_vec(), &ends[..2]), &[told]), "should have succeeded");
 }

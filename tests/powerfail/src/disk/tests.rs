@@ -83,7 +83,7 @@ fn moved_directory_keeps_its_contents() {
     let inode = disk.create(folder, OsStr::new("a"), Body::File(Contents::default()), ATTRIBUTES).unwrap();
     disk.write(inode, 0, b"kept", NOW).unwrap();
     disk.rename((ROOT, OsStr::new("d")), (ROOT, OsStr::new("e")), false).unwrap();
-    assert_eq!(disk.remove_folder(ROOT, OsStr::new("e")), Err(Trouble::NotEmpty));
+    assert_eq!(disk.remove_folder(ROOT, OsStr::new("e")), Err(FsError::NotEmpty));
     disk.sync(inode).unwrap();
     power_cycle(&mut disk);
     let folder = disk.lookup(ROOT, OsStr::new("e")).unwrap();
@@ -122,11 +122,11 @@ fn power_cut_invalidates_handles() {
     let inode = file(&mut disk, "a");
     disk.sync(ROOT).unwrap();
     disk.cut();
-    assert_eq!(disk.lookup(ROOT, OsStr::new("a")), Err(Trouble::Dead));
-    assert_eq!(disk.write(inode, 0, b"x", NOW), Err(Trouble::Dead));
+    assert_eq!(disk.lookup(ROOT, OsStr::new("a")), Err(FsError::Dead));
+    assert_eq!(disk.write(inode, 0, b"x", NOW), Err(FsError::Dead));
     disk.restore();
-    assert_eq!(disk.write(inode, 0, b"x", NOW), Err(Trouble::Dead));
-    assert_eq!(disk.sync(inode), Err(Trouble::Dead));
+    assert_eq!(disk.write(inode, 0, b"x", NOW), Err(FsError::Dead));
+    assert_eq!(disk.sync(inode), Err(FsError::Dead));
     let again = disk.lookup(ROOT, OsStr::new("a")).unwrap();
     disk.write(again, 0, b"x", NOW).unwrap();
 }
@@ -138,7 +138,7 @@ fn armed_cut_fails_its_request() {
     disk.sync(ROOT).unwrap();
     disk.arm(1);
     disk.write(inode, 0, b"x", NOW).unwrap();
-    assert_eq!(disk.sync(inode), Err(Trouble::Dead));
+    assert_eq!(disk.sync(inode), Err(FsError::Dead));
     disk.restore();
     assert_eq!(found(&disk), expected(&[("a", b"")]));
 }

@@ -352,7 +352,7 @@ fn unconfirmed_drain_times_out() {
     bench.command(WorkerCommand::AcknowledgeShard { lease: lease(0) });
     assert!(!bench.left);
     let mut effects = vec![];
-    bench.core.step(Instant::now() + FAREWELL_PATIENCE, CoreEvent::ProgressDue, &mut effects);
+    bench.core.step(Instant::now() + FAREWELL_TIMEOUT, CoreEvent::ProgressDue, &mut effects);
     assert!(effects.iter().any(|effect| matches!(effect, CoreEffect::Leave)));
 }
 

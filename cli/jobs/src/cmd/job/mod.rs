@@ -8,10 +8,10 @@ pub use print::print_list;
 
 use crate::cmd::filter::FilterArgs;
 use crate::cmd::flags::choice;
-use crate::cmd::patience::Patience;
 use crate::cmd::queue::OnEnd;
 use crate::cmd::runner;
 use crate::cmd::select::{self, JobChoice, JobFilter, Selector, Selectors, resolve, resolve_one};
+use crate::cmd::submit_retry::SubmitRetry;
 use crate::cmd::waiting::warn_without_workers;
 use crate::cmd::{Context, Session};
 use crate::failure::{Exit, Failure, sanitise};
@@ -312,13 +312,13 @@ async fn lost(session: &Session, jobs: Vec<JobId>) -> Result<Vec<JobId>, Failure
 async fn retry(session: &Session, selected: Selected) -> Result<(), Failure> {
     let Selected { mut jobs, several } = selected;
     jobs.sort_unstable();
-    let mut patience = Patience::new(session, false);
+    let mut retry = SubmitRetry::new(session, false);
     let (mut count, mut worst) = (0_u64, None);
     while !jobs.is_empty() {
         let mut refused = Vec::new();
         for &job in &jobs {
             let key = uuid::Uuid::new_v4().to_string();
-            let answer = patience.call(async |service| match service.retry(job, Some(key.clone())).await {
+            let answer = retry.call(async |service| match service.retry(job, Some(key.clone())).await {
                 Err(error) if error.known_code() == Some(Code::DependencyFailed) => Ok(Err(error)),
                 answer => answer.map(Ok),
             });

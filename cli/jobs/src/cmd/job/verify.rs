@@ -2,9 +2,9 @@
 
 use super::wait;
 use crate::cmd::flags::choice;
-use crate::cmd::patience::Patience;
 use crate::cmd::runner::verdict;
 use crate::cmd::select::{self, Selectors, resolve_one};
+use crate::cmd::submit_retry::SubmitRetry;
 use crate::cmd::{Session, cluster, parse};
 use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
@@ -54,8 +54,8 @@ impl VerifyJobArgs {
         let Some(job) = &self.job else { return Err(Failure::usage("no job is given")) };
         let job = resolve_one(session, job).await?;
         let key = uuid::Uuid::new_v4().to_string();
-        let mut patience = Patience::new(session, false);
-        let verify = patience.call(async |service| service.verify(job, self.share, Some(key.clone())).await);
+        let mut retry = SubmitRetry::new(session, false);
+        let verify = retry.call(async |service| service.verify(job, self.share, Some(key.clone())).await);
         let again = verify.await?;
         let again = wait(session, again.id).await?;
         if again.state != JobState::Succeeded {

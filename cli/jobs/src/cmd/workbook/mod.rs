@@ -5,7 +5,7 @@ mod explain;
 
 pub use check::CheckArgs;
 pub(crate) use explain::{as_dot, as_table};
-pub use quipu_run::workbook::BookFolder;
+pub use quipu_run::workbook::WorkbookDir;
 pub(crate) use quipu_run::workbook::{OpenBook, require_sound};
 
 use crate::cmd::args::{JobArgs, OutputArgs};

@@ -15,7 +15,7 @@ use quipu_api::service::{Code, ServiceError};
 use quipu_calc::reduce::JobReducers;
 use quipu_master_store::StoreError;
 use quipu_master_store::command::CommandOutcome;
-use quipu_master_store::ledger::{RECORD_COPIES, StorageRoom};
+use quipu_master_store::ledger::{RECORD_COPIES, StorageReservation};
 use quipu_master_store::record::OutputRecord;
 use quipu_net::wire::{Lease, Payload, WorkerCommand};
 use quipu_scheduler::{ResultDigest, SchedulerEvent};
@@ -77,9 +77,9 @@ impl DispatcherState {
         }
         // Every record needs disk space. Rows reserve theirs here, before they are fetched.
         let (wanted, room) = if is_stage {
-            (0, Ok(StorageRoom::default()))
+            (0, Ok(StorageReservation::default()))
         } else if !entry.admitted.has_row_results() {
-            (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageRoom::default()))
+            (RECORD_COPIES * len, entry.results.check_partial(len).map(|()| StorageReservation::default()))
         } else if entry.admitted.spec.sink.is_some() {
             (len, entry.results.room_for_file_list(len))
         } else {

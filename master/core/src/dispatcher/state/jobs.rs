@@ -8,7 +8,7 @@ use crate::jobs::entry::JobEntry;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_input::table_index::IndexProgress;
 use quipu_master_store::index::Index;
-use quipu_master_store::ledger::StorageRoom;
+use quipu_master_store::ledger::StorageReservation;
 use quipu_scheduler::SchedulerEvent;
 use quipu_scheduler::storage::StorageEvent;
 use quipu_spec::ids::JobId;
@@ -93,7 +93,7 @@ impl DispatcherState {
 
     /// Submits a job to the scheduler, or holds it if its results do not fit on the disk. Returns the reserved space,
     /// which the caller keeps while it schedules other jobs.
-    pub(super) fn schedule(&mut self, entry: &Arc<JobEntry>) -> Option<StorageRoom> {
+    pub(super) fn schedule(&mut self, entry: &Arc<JobEntry>) -> Option<StorageReservation> {
         if entry.admitted.spec.worker_commits() && entry.recorded().progress.shards > 0 {
             self.outputs.resume(entry.id);
             self.follow_outputs();

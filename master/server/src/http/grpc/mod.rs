@@ -109,17 +109,17 @@ pub(super) async fn translate(api: &Api, mut request: Request, next: impl NextSt
         return refusal.into_response();
     }
     let deadline = request.headers().get(TIMEOUT_HEADER).and_then(|value| parse_timeout(value.to_str().ok()?));
-    let deadline = deadline.and_then(|patience| Instant::now().checked_add(patience)).map(CallDeadline);
+    let deadline = deadline.and_then(|time_limit| Instant::now().checked_add(time_limit)).map(CallDeadline);
     if let Some(deadline) = deadline {
         request.extensions_mut().insert(deadline);
     }
-    let patience = match request.uri().path() {
+    let time_limit = match request.uri().path() {
         EVALUATE_PATH => None,
         CHECK_HEALTH_PATH => Some(Duration::from_millis(api.limits.anonymous_body_ms)),
         _ => Some(Duration::from_millis(api.limits.body_ms)),
     };
-    if let Some(patience) = patience {
-        let arrival = Arrival::new(&api.limits, Some(patience), Instant::now());
+    if let Some(time_limit) = time_limit {
+        let arrival = Arrival::new(&api.limits, Some(time_limit), Instant::now());
         request = request.map(|body| Body::new(Timely { body, arrival, alarm: None }));
     }
     let response = match deadline {

@@ -41,7 +41,7 @@ impl Master {
                 leadership: Leadership::following(leads),
                 replica: watch::channel(quipu_master_core::leadership::ReplicaState::Current).1,
                 channel,
-                patience: std::time::Duration::ZERO,
+                time_limit: std::time::Duration::ZERO,
             });
             configure(config);
         })

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 
 /// The directory of a workbook, which none of its paths may leave. Its methods block.
 #[derive(Clone)]
-pub struct BookFolder(pub PathBuf);
+pub struct WorkbookDir(pub PathBuf);
 
-impl BookFolder {
+impl WorkbookDir {
     /// Returns the location of a path of the workbook, whose text was checked when the workbook was read.
     ///
     /// # Errors

@@ -20,16 +20,16 @@ pub enum Choice {
 }
 
 #[derive(Debug)]
-pub struct Allegiance {
+pub struct MasterSelector {
     /// How long to wait for a master of the served store before switching to another store.
-    patience: Duration,
+    time_limit: Duration,
     served: Option<LinkedMaster>,
     left_at: Option<Instant>,
 }
 
-impl Allegiance {
-    pub fn new(patience: Duration) -> Self {
-        Self { patience, served: None, left_at: None }
+impl MasterSelector {
+    pub fn new(time_limit: Duration) -> Self {
+        Self { time_limit, served: None, left_at: None }
     }
 
     /// Returns the master that is served, or was served last.
@@ -63,7 +63,7 @@ impl Allegiance {
         let is_current = |master: &LinkedMaster| master.leads >= served.leads || master.leads == Some(0);
         let own = leading(&|master| master.store == served.store && is_current(master))
             .or_else(|| leading(&|master| master.store != served.store && master.address == served.address));
-        let deadline = self.left_at.map_or(now, |left_at| left_at + self.patience);
+        let deadline = self.left_at.map_or(now, |left_at| left_at + self.time_limit);
         match (own, leading(&|master| master.store != served.store)) {
             (Some(own), _) => Choice::Serve(own),
             (None, Some(other)) if now >= deadline => Choice::Serve(other),
@@ -79,7 +79,7 @@ mod tests {
     use std::net::SocketAddr;
     use uuid::Uuid;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn master(store: u128, port: u16) -> LinkedMaster {
         of_several(store, port, Some(0))
@@ -92,59 +92,59 @@ mod tests {
     #[test]
     fn own_store_is_awaited_until_timeout() {
         let begun = Instant::now();
-        let mut allegiance = Allegiance::new(PATIENCE);
+        let mut selector = MasterSelector::new(TIMEOUT);
         let stranger = (PeerId(1), master(2, 9));
-        assert_eq!(allegiance.choose(begun, &BTreeMap::new()), Choice::Nobody);
-        assert_eq!(allegiance.choose(begun, &[stranger].into()), Choice::Serve(PeerId(1)), "it has served nobody");
+        assert_eq!(selector.choose(begun, &BTreeMap::new()), Choice::Nobody);
+        assert_eq!(selector.choose(begun, &[stranger].into()), Choice::Serve(PeerId(1)), "it has served nobody");
 
-        allegiance.serves(master(1, 1));
-        allegiance.lost(begun);
-        assert_eq!(allegiance.choose(begun, &[stranger].into()), Choice::WaitUntil(begun + PATIENCE));
+        selector.serves(master(1, 1));
+        selector.lost(begun);
+        assert_eq!(selector.choose(begun, &[stranger].into()), Choice::WaitUntil(begun + TIMEOUT));
         let back_elsewhere = (PeerId(2), master(1, 5));
-        assert_eq!(allegiance.choose(begun, &[stranger, back_elsewhere].into()), Choice::Serve(PeerId(2)));
-        assert_eq!(allegiance.choose(begun + PATIENCE, &[stranger].into()), Choice::Serve(PeerId(1)));
+        assert_eq!(selector.choose(begun, &[stranger, back_elsewhere].into()), Choice::Serve(PeerId(2)));
+        assert_eq!(selector.choose(begun + TIMEOUT, &[stranger].into()), Choice::Serve(PeerId(1)));
     }
 
     #[test]
     fn new_store_at_same_address_is_served() {
         let begun = Instant::now();
-        let mut allegiance = Allegiance::new(PATIENCE);
-        allegiance.serves(master(1, 1));
-        allegiance.lost(begun);
+        let mut selector = MasterSelector::new(TIMEOUT);
+        selector.serves(master(1, 1));
+        selector.lost(begun);
         let linked = [(PeerId(1), master(2, 9)), (PeerId(2), master(3, 1))].into();
-        assert_eq!(allegiance.choose(begun, &linked), Choice::Serve(PeerId(2)));
+        assert_eq!(selector.choose(begun, &linked), Choice::Serve(PeerId(2)));
     }
 
     #[test]
     fn only_leader_of_highest_term_is_served() {
         let begun = Instant::now();
-        let mut allegiance = Allegiance::new(PATIENCE);
+        let mut selector = MasterSelector::new(TIMEOUT);
         let [follower, deposed, leader] = [(1, None), (2, Some(5)), (3, Some(6))]
             .map(|(port, leads)| (PeerId(port), of_several(1, port as u16, leads)));
-        assert_eq!(allegiance.choose(begun, &[follower].into()), Choice::Nobody);
-        assert_eq!(allegiance.choose(begun, &[follower, deposed, leader].into()), Choice::Serve(PeerId(3)));
+        assert_eq!(selector.choose(begun, &[follower].into()), Choice::Nobody);
+        assert_eq!(selector.choose(begun, &[follower, deposed, leader].into()), Choice::Serve(PeerId(3)));
 
-        allegiance.serves(deposed.1);
-        assert!(!allegiance.is_deposed(&[follower, deposed].into()));
-        assert!(allegiance.is_deposed(&[follower, deposed, leader].into()));
+        selector.serves(deposed.1);
+        assert!(!selector.is_deposed(&[follower, deposed].into()));
+        assert!(selector.is_deposed(&[follower, deposed, leader].into()));
 
         // The worker never returns to a deposed leader, however long the new one is unreachable.
-        allegiance.serves(leader.1);
-        allegiance.lost(begun);
-        assert_eq!(allegiance.choose(begun + 2 * PATIENCE, &[follower, deposed].into()), Choice::Nobody);
+        selector.serves(leader.1);
+        selector.lost(begun);
+        assert_eq!(selector.choose(begun + 2 * TIMEOUT, &[follower, deposed].into()), Choice::Nobody);
         let elected = (PeerId(9), of_several(1, 1, Some(7)));
-        assert_eq!(allegiance.choose(begun, &[elected, deposed].into()), Choice::Serve(PeerId(9)));
+        assert_eq!(selector.choose(begun, &[elected, deposed].into()), Choice::Serve(PeerId(9)));
     }
 
     #[test]
     fn sole_master_is_served_without_term() {
         let begun = Instant::now();
-        let mut allegiance = Allegiance::new(PATIENCE);
-        allegiance.serves(of_several(1, 1, Some(6)));
-        allegiance.lost(begun);
-        assert_eq!(allegiance.choose(begun, &[(PeerId(2), master(1, 2))].into()), Choice::Serve(PeerId(2)));
+        let mut selector = MasterSelector::new(TIMEOUT);
+        selector.serves(of_several(1, 1, Some(6)));
+        selector.lost(begun);
+        assert_eq!(selector.choose(begun, &[(PeerId(2), master(1, 2))].into()), Choice::Serve(PeerId(2)));
         assert!(
-            !Allegiance { served: Some(master(1, 2)), ..allegiance }.is_deposed(&[(PeerId(2), master(1, 2))].into())
+            !MasterSelector { served: Some(master(1, 2)), ..selector }.is_deposed(&[(PeerId(2), master(1, 2))].into())
         );
     }
 }

@@ -13,13 +13,13 @@ const PAUSE_S: u64 = 1;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// Waits for a busy cluster, and prints each reason once.
-pub struct Patience<'a> {
+pub struct SubmitRetry<'a> {
     session: &'a Session,
     no_wait: bool,
     told: BTreeSet<CodeText>,
 }
 
-impl<'a> Patience<'a> {
+impl<'a> SubmitRetry<'a> {
     /// Creates the retry state. With `no_wait`, a busy cluster is an immediate failure.
     pub fn new(session: &'a Session, no_wait: bool) -> Self {
         Self { session, no_wait, told: BTreeSet::new() }
@@ -117,7 +117,7 @@ mod tests {
         let master = TestMaster::start().await;
         master.spy.set_busy(2);
         let (_interrupt, session) = session(&master.spy);
-        let job = Patience::new(&session, false).submit(request("k")).await.unwrap();
+        let job = SubmitRetry::new(&session, false).submit(request("k")).await.unwrap();
         assert_eq!((job.id, master.spy.busy_left()), (JobId(1), 0));
         let submitted = master.spy.calls().submissions;
         assert_eq!(submitted.len(), 3);
@@ -130,7 +130,7 @@ mod tests {
         master.spy.set_busy(2);
         let (_interrupt, session) = session(&master.spy);
         let requests = ["a", "b", "c"].map(request).to_vec();
-        let answers = Patience::new(&session, false).submit_batch(requests).await.unwrap();
+        let answers = SubmitRetry::new(&session, false).submit_batch(requests).await.unwrap();
         assert_eq!(answers, [Ok(JobId(2)), Ok(JobId(3)), Ok(JobId(1))]);
         assert_eq!(master.spy.calls().submissions.len(), 5);
     }
@@ -140,9 +140,9 @@ mod tests {
         let master = TestMaster::start().await;
         master.spy.set_busy(9);
         let (_interrupt, session) = session(&master.spy);
-        let mut patience = Patience::new(&session, true);
-        assert_eq!(patience.submit(request("k")).await.unwrap_err().exit, Exit::TryAgain);
-        let answers = patience.submit_batch(vec![request("k")]).await.unwrap();
+        let mut retry = SubmitRetry::new(&session, true);
+        assert_eq!(retry.submit(request("k")).await.unwrap_err().exit, Exit::TryAgain);
+        let answers = retry.submit_batch(vec![request("k")]).await.unwrap();
         assert_eq!(answers[0].as_ref().unwrap_err().kind, ErrorKind::Busy);
         assert_eq!(master.spy.busy_left(), 7);
     }
@@ -152,10 +152,10 @@ mod tests {
         let master = TestMaster::start().await;
         master.spy.set_error(Some(error(ErrorKind::Invalid, "no")));
         let (_interrupt, refused) = session(&master.spy);
-        assert_eq!(Patience::new(&refused, false).submit(request("k")).await.unwrap_err().exit, Exit::Data);
+        assert_eq!(SubmitRetry::new(&refused, false).submit(request("k")).await.unwrap_err().exit, Exit::Data);
         master.spy.set_error(Some(error(ErrorKind::Busy, "full")));
         let (interrupt, busy) = session(&master.spy);
         interrupt.send_replace(true);
-        assert_eq!(Patience::new(&busy, false).submit(request("k")).await.unwrap_err().exit, Exit::Interrupted);
+        assert_eq!(SubmitRetry::new(&busy, false).submit(request("k")).await.unwrap_err().exit, Exit::Interrupted);
     }
 }
