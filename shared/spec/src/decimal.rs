@@ -101,7 +101,7 @@ impl Decimal {
             [b'e' | b'E', exponent @ ..] => std::str::from_utf8(exponent).ok()?.parse::<i64>().ok()?,
             _ => return None,
         };
-        if digits == 0 || exponent.abs() > EXPONENT_MAX {
+        if digits == 0 || !(-EXPONENT_MAX..=EXPONENT_MAX).contains(&exponent) {
             return None;
         }
         let scale = places - exponent;
@@ -199,6 +199,11 @@ mod tests {
 
     fn read(text: &str) -> Option<String> {
         Decimal::parse(text.as_bytes()).map(|decimal| decimal.to_string())
+    }
+
+    #[test]
+    fn smallest_exponent_is_refused() {
+        assert_eq!(read("1e-9223372036854775808"), None);
     }
 
     #[test]
