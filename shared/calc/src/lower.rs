@@ -3,7 +3,7 @@
 use crate::column_list::parse_key;
 use crate::error::CompileError;
 use crate::estimates::has_default_quantiles;
-use crate::ordering::{bare_key, position_of};
+use crate::program::order_checks::{check_first_and_last, check_results_as_order, is_among};
 use crate::program::windows::has_window_call;
 use crate::result_list::{key_names, query_results, result_names, set_results};
 use crate::totals::check_nesting;
@@ -65,9 +65,14 @@ pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
     let results = query_results(&query.reduce).map_err(|error| invalid(error.code(), error.to_string()))?;
     set_results(&mut spec, &results);
     check_nesting(&spec, &FormulaLimits::CEILING)?;
-    apply_order_by(&mut spec);
+    apply_order_by(&mut spec)?;
     if spec.reduces() && spec.by.is_empty() && (query.limit.is_some() || !spec.sort.is_empty()) {
-        let message = "--sort and --limit need rows or groups, and --reduce without --by has one result";
+        let message = if query.limit.is_none() && query.sort.is_empty() {
+            "--order-by has nothing to order: there is no window function or --unique, and --reduce without --by has one \
+             result"
+        } else {
+            "--sort and --limit need rows or groups, and --reduce without --by has one result"
+        };
         return Err(invalid(Code::BadField, message));
     }
     // The master recognises a sweep by its kind, but the points of a table make a `map`.
@@ -167,24 +172,23 @@ fn set_output(spec: &mut JobSpec, output: &QueryOutput) {
 
 /// Applies the rule that `order_by` also sorts the output unless `sort` is set. The job must already have its formulas,
 /// keys and results.
-fn apply_order_by(spec: &mut JobSpec) {
+fn apply_order_by(spec: &mut JobSpec) -> Result<(), CompileError> {
     if spec.order_by.is_empty() {
-        return;
+        return Ok(());
     }
+    check_first_and_last(spec, &spec.order_by)?;
     if !has_window_call(spec) {
         spec.sort.append(&mut spec.order_by);
     } else if spec.sort.is_empty() && !spec.reduces() {
         spec.sort.clone_from(&spec.order_by);
     } else if spec.sort.is_empty() && !spec.by.is_empty() {
+        check_results_as_order(spec)?;
         // Only groups have results, and only rows have the columns that are not keys.
         let (keys, results) = (key_names(spec), result_names(spec));
-        let is_among = |names: &[String], key: &SortKey| {
-            let name = bare_key(&key.column);
-            position_of(&Vec::from_iter(names.iter().map(String::as_str)), spec.old_name(&name)).is_some()
-        };
-        let is_of_groups = |key: &&SortKey| is_among(&keys, key) || is_among(&results, key);
+        let is_of_groups = |key: &&SortKey| is_among(spec, &keys, key) || is_among(spec, &results, key);
         let sort = spec.order_by.iter().filter(is_of_groups).cloned().collect();
-        let order_by = spec.order_by.iter().filter(|key| !is_among(&results, key)).cloned().collect();
+        let order_by = spec.order_by.iter().filter(|key| !is_among(spec, &results, key)).cloned().collect();
         (spec.sort, spec.order_by) = (sort, order_by);
     }
+    Ok(())
 }

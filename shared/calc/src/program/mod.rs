@@ -15,6 +15,7 @@ mod keyed;
 mod metadata;
 mod nesting;
 mod nulls;
+pub(crate) mod order_checks;
 mod output;
 mod results;
 mod run;

@@ -6,6 +6,7 @@ use super::{BookCellKind, BookPass, BookSortKey, ROWS};
 use crate::error::CompileError;
 use crate::lookup::GROUP_KEY;
 use crate::lower::lower_without_row_limit;
+use crate::program::order_checks::check_first_and_last;
 use crate::result_list::key_names;
 use quipu_spec::job::{
     ColumnType, JobKind, JobSpec, RowFormat, SortKey, SymbolPolicy, TableColumn, TableFormat, TableSchema,
@@ -73,6 +74,7 @@ impl CellGraph<'_> {
         if let JobKind::Map { schema, .. } = &mut spec.kind {
             schema.clone_from(input);
         }
+        check_first_and_last(&spec, &sort_keys(&book.order_by))?;
         // In a query, `order_by` may sort the groups instead. Here it must mean the same in every pass.
         if draft.result != ROWS && self.by_name.get(ORDER).is_some_and(|order| draft.needs.contains(order)) {
             spec.order_by = sort_keys(&book.order_by);

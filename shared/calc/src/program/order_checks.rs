@@ -1,0 +1,84 @@
+//! Refuses the uses of `order_by` in which a call that depends on the row order would not get that order.
+
+use super::compile::refuse;
+use super::totals::candidate;
+use super::windows::{WindowCall, WindowFunction};
+use crate::error::CompileError;
+use crate::ordering::{bare_key, position_of};
+use crate::result_list::{key_names, result_names};
+use quipu_formula::{FormulaLimits, call_sites, defined_name};
+use quipu_spec::error::Code;
+use quipu_spec::job::{JobSpec, Reduction, SortKey};
+
+/// Returns whether a key is one of `names`, which are columns of the groups.
+pub(crate) fn is_among(spec: &JobSpec, names: &[String], key: &SortKey) -> bool {
+    let name = bare_key(&key.column);
+    position_of(&Vec::from_iter(names.iter().map(String::as_str)), spec.old_name(&name)).is_some()
+}
+
+/// Returns the name and the text of each call in a job's formulas, except for user-defined functions and the aggregate
+/// of `over`.
+fn calls(spec: &JobSpec) -> Vec<(String, &str)> {
+    let is_defined = |name: &str| spec.symbols.definitions.iter().any(|own| defined_name(own) == name);
+    let mut calls = Vec::new();
+    for text in spec.formulas().filter(|text| text.contains('(')) {
+        let mut follows_over = false;
+        for site in call_sites(text, &FormulaLimits::CEILING).into_iter().filter(|site| !is_defined(&site.name)) {
+            if !std::mem::replace(&mut follows_over, site.name == "over") {
+                calls.push((site.name, &text[site.range]));
+            }
+        }
+    }
+    calls
+}
+
+/// Refuses `first` and `last` outside `over` in a job whose rows are ordered by `order`. They take the input order.
+pub(crate) fn check_first_and_last(spec: &JobSpec, order: &[SortKey]) -> Result<(), CompileError> {
+    let keys = key_names(spec);
+    // The rows of a group tie on its keys, and ties keep the input order.
+    if order.iter().all(|key| is_among(spec, &keys, key)) {
+        return Ok(());
+    }
+    let totals = Vec::from_iter(calls(spec).into_iter().filter_map(|(name, call)| candidate(&name, call)));
+    let aggregates = spec.aggregates.iter().chain(&totals).map(|own| (&own.reduction, own.of.as_deref()));
+    for (reduction, of) in aggregates.chain(spec.reductions.iter().map(|reduction| (reduction, None))) {
+        let name = match reduction {
+            Reduction::First => "first",
+            Reduction::Last => "last",
+            _ => continue,
+        };
+        let call = format!("{name}({:.80})", of.unwrap_or("X"));
+        let by = String::from_iter(spec.by.iter().flat_map(|key| [", ", key.trim()]));
+        let ordered = if spec.reduces() { format!("max(over({call}{by:.200}))") } else { format!("over({call})") };
+        return Err(refuse(Code::BadReduction)(&format!(
+            "{call} reads the rows in input order, whatever --order-by says; write {ordered} for that order, or use \
+             --sort to order only the output"
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a key of `order_by` that is a result of the groups, if `unique` or a window function needs an order. Both run
+/// before the rows are grouped.
+pub(crate) fn check_results_as_order(spec: &JobSpec) -> Result<(), CompileError> {
+    let (keys, results) = (key_names(spec), result_names(spec));
+    let is_aggregate = |text: &str| text.split_once('(').is_some_and(|(name, _)| candidate(name, text).is_some());
+    let is_result = |key: &&SortKey| {
+        is_among(spec, &results, key) || (is_aggregate(key.column.trim()) && !is_among(spec, &keys, key))
+    };
+    let Some(key) = spec.order_by.iter().find(is_result) else { return Ok(()) };
+    let needs_order = |name: &str, call: &str| {
+        WindowFunction::of_call(name, call).is_some_and(|function| {
+            WindowCall::parse(call, function, &spec.bindings).is_ok_and(|own| own.needs_order())
+        })
+    };
+    let window = calls(spec).into_iter().find(|(name, call)| needs_order(name, call)).map(|(_, call)| call);
+    let has_unique_keys = spec.unique.as_ref().is_some_and(|own| !own.is_empty());
+    let Some(reader) = has_unique_keys.then_some("--unique").or(window) else { return Ok(()) };
+    Err(refuse(Code::BadField)(&format!(
+        "--order-by {:.80} names a result of the groups, but {reader:.80} reads the rows before they are grouped; sort \
+         the groups with --sort, and --order-by then names columns of the rows; to pick among the groups, pipe them to a \
+         second quipu map",
+        key.column
+    )))
+}
