@@ -134,6 +134,14 @@ fn describe(table: &LocalTable, mut notes: Vec<String>, files: usize) -> Result<
             "a distinct count above {DISTINCT_EXACT_MAX} is an estimate, typically 0.4 % off: {estimated:.400}"
         ));
     }
+    let with_nans = schema.columns.iter().zip(&statistics).filter_map(|(column, own)| {
+        let nans = own.as_ref()?.nans;
+        (nans > 0).then(|| format!("{nans} in {}", column.variable))
+    });
+    let with_nans = Vec::from_iter(with_nans).join(", ");
+    if !with_nans.is_empty() {
+        notes.push(format!("min, max, mean and quartiles leave out NaN, unlike --reduce: {with_nans:.400}"));
+    }
     Ok(Description {
         format: schema.format,
         spreadsheet: false,

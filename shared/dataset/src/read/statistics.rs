@@ -13,6 +13,8 @@ pub struct ColumnStatistics {
     pub distinct: u64,
     /// Whether the count is so large that `distinct` is an estimate.
     pub is_estimate: bool,
+    /// The number of values that are NaN.
+    pub nans: u64,
     /// The mean of the column's numbers, ignoring NaN.
     pub mean: Option<f64>,
     /// The exact quartiles of the column's numbers, interpolated linearly.
@@ -24,6 +26,7 @@ pub struct ColumnStatistics {
 pub(super) struct ColumnStates {
     ty: ColumnType,
     distinct: NumberedGroups,
+    nans: u64,
     /// The states of the mean and the quartiles, if the column is numeric.
     numbers: Option<(NumberedGroups, NumberedGroups)>,
     /// Whether the current pass over the rows is the first, and whether the quartiles need it.
@@ -44,6 +47,7 @@ impl ColumnStates {
             ty,
             // The count caps an estimate.
             distinct: states(&[Reduction::Distinct, Reduction::Count]),
+            nans: 0,
             numbers: is_number.then(|| (states(&[Reduction::Mean]), states(&quartiles))),
             is_first_pass: true,
             wants_quartiles: true,
@@ -66,12 +70,12 @@ impl ColumnStates {
         }
         let Some((mean, quartiles)) = &mut self.numbers else { return };
         if let Column::Float(floats) = &values.column {
-            values
-                .states
-                .iter_mut()
-                .zip(floats)
-                .filter(|(_, x)| x.is_nan())
-                .for_each(|(state, _)| *state = RowState::Null);
+            for (state, x) in values.states.iter_mut().zip(floats) {
+                if x.is_nan() && matches!(state, RowState::Valid) {
+                    *state = RowState::Null;
+                    self.nans += u64::from(self.is_first_pass);
+                }
+            }
         }
         if self.is_first_pass {
             mean.push(&[&values], None);
@@ -93,6 +97,7 @@ impl ColumnStates {
 
     pub(super) fn merge(&mut self, shard: &Self) -> Result<(), ReduceError> {
         self.distinct.merge(&shard.distinct)?;
+        self.nans += shard.nans;
         let Some((own, more)) = self.numbers.as_mut().zip(shard.numbers.as_ref()) else { return Ok(()) };
         own.0.merge(&more.0)?;
         if self.wants_quartiles { own.1.merge(&more.1) } else { Ok(()) }
@@ -113,6 +118,7 @@ impl ColumnStates {
         let distinct = if let Scalar::Int(count) = self.distinct.result(0, 0)? { count.unsigned_abs() } else { 0 };
         let mut statistics = ColumnStatistics {
             distinct,
+            nans: self.nans,
             is_estimate: distinct > DISTINCT_EXACT_MAX as u64,
             ..ColumnStatistics::default()
         };
