@@ -3,6 +3,7 @@
 use crate::lookups::OpenLookups;
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_calc::table::words;
+use quipu_calc::totals::{has_earlier_pass, with_placeholders};
 use quipu_dataset::words_of;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{ColumnType, JobKind, JobSpec, TableColumn};
@@ -35,13 +36,22 @@ pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &O
         let is_text = |place: &&usize| table.schema.columns[**place].ty == ColumnType::String;
         columns.extend(table.empty.iter().filter(is_text).map(|place| (Some(name.clone()), *place)));
     }
-    if columns.is_empty() || compile(spec).is_ok() {
+    if columns.is_empty() || fit(spec, &columns, &compile) || !has_earlier_pass(spec, limits) {
         return;
+    }
+    // Some jobs compile only once their totals are bound, such as one that also has a window function.
+    fit(spec, &columns, &|spec: &JobSpec| compile(&with_placeholders(spec, limits)?.0));
+}
+
+/// Gives `columns` types with which `compile` succeeds, and returns whether there are any.
+fn fit(spec: &mut JobSpec, columns: &[EmptyColumn], compile: &dyn Fn(&JobSpec) -> Result<(), CompileError>) -> bool {
+    if compile(spec).is_ok() {
+        return true;
     }
     let (job_words, mut other) = (words_of(spec), spec.clone());
     let is_word = |name: &str| job_words.iter().any(|word| word.eq_ignore_ascii_case(name));
     let has_null_value = |name: &str| spec.bindings.iter().any(|(own, _)| own == name);
-    let mut used = columns.clone();
+    let mut used = columns.to_vec();
     used.retain(|column| match (&column.0, column_mut(&mut other, column)) {
         (None, Some(own)) => is_word(&own.variable) || has_null_value(&own.variable),
         (Some(name), Some(own)) => {
@@ -74,6 +84,7 @@ pub(crate) fn fit_empty_columns(spec: &mut JobSpec, empty: &[usize], lookups: &O
     if is_found {
         *spec = other;
     }
+    is_found
 }
 
 /// Calls `attempt` with an index into [`TYPES`] for each column until it succeeds, and returns whether it did.
