@@ -52,7 +52,7 @@ pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
         select: query.select.clone(),
         drop: query.drop.clone(),
         rename: query.rename.clone(),
-        unique: query.unique.clone(),
+        unique: unique_keys(query),
         by,
         by_names: if by_names.iter().any(Option::is_some) { by_names } else { Vec::new() },
         having: query.having.clone(),
@@ -102,12 +102,19 @@ fn check(query: &Query) -> Result<(), CompileError> {
         "draws need a table, or a number of rows"
     } else if query.rows.is_none() && has_design {
         "correlations and method apply only to a sample, which has a number of rows"
+    } else if unique_keys(query).is_some_and(|keys| keys.iter().any(|key| key == "*")) {
+        "unique takes either keys or the whole row"
     } else if query.limit == Some(0) {
         "a limit is at least 1"
     } else {
         return Ok(());
     };
     Err(invalid(Code::BadField, problem))
+}
+
+/// Returns the keys of `unique`. The key `*` stands for the whole row, as no keys do.
+fn unique_keys(query: &Query) -> Option<Vec<String>> {
+    query.unique.as_ref().map(|keys| if keys.iter().all(|key| key == "*") { Vec::new() } else { keys.clone() })
 }
 
 fn kind(query: &Query) -> JobKind {

@@ -5,14 +5,24 @@ use super::{CompileError, JobProgram};
 use crate::ordering::position_of;
 use quipu_spec::error::Code;
 use quipu_spec::job::{JobKind, RowFormat, TableFormat};
-use quipu_table::check_name;
 use quipu_table::render::{OutputCell, OutputLayout, own_names};
+use quipu_table::{TableError, check_name};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The changes to a list of columns, by their indexes.
 pub(super) struct ColumnEdits {
     pub(super) kept: Vec<usize>,
     pub(super) new_names: BTreeMap<usize, String>,
+}
+
+/// Checks a name that is given to a formula, a group key or a renamed column.
+pub(super) fn check_column_name(name: &str) -> Result<(), CompileError> {
+    check_name(name).map_err(|error| match error {
+        TableError::OutputName { reason, .. } => {
+            refuse(Code::BadName)(&format!("{name:?} can't name a column: {reason}"))
+        }
+        other => refuse(Code::BadName)(&other),
+    })
 }
 
 impl JobProgram {
@@ -35,7 +45,7 @@ impl JobProgram {
         let mut new_names = BTreeMap::new();
         for (old, new) in &self.spec.rename {
             let index = find(old, "rename")?;
-            check_name(new).map_err(|error| bad_name(&error))?;
+            check_column_name(new)?;
             if dropped.contains(&index) {
                 return Err(bad_name(&format!("{old:.80} is both dropped and renamed")));
             }

@@ -2,6 +2,7 @@
 
 use super::compile::refuse;
 use super::draws::ParameterScope;
+use super::edits::check_column_name;
 use super::formulas::{FormulaSet, Reduced};
 use super::supplied::{Supplied, Supplies, drawn_name};
 use super::{CompileError, JobProgram};
@@ -12,13 +13,13 @@ use quipu_engine::Plan;
 use quipu_formula::{Definitions, Formula, FormulaError, FormulaLimits, Symbols, constant};
 use quipu_reduce::{
     ColumnReducers, GroupPlan, GroupReducers, JobReducers, NamedResult, ReduceError, aggregate_name, check_aggregates,
-    median_option, result_type,
+    median_option, result_type, split_list,
 };
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{Aggregate, ColumnType, FunctionSet, JobSpec, Reduction, RowFormat, Scalar, SymbolPolicy};
+use quipu_table::is_identifier;
 use quipu_table::render::{OutputCell, OutputLayout};
-use quipu_table::{check_name, is_identifier};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -164,6 +165,14 @@ impl Sheet {
     }
 }
 
+/// Returns the error for a group key that is a list of several, with or without parentheses.
+fn tuple_key(text: &str) -> Option<CompileError> {
+    let inner = text.trim().strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+    let is_list = |list: &str| split_list(list).is_ok_and(|items| items.len() > 1);
+    let message = format!("the group key {text:.80} is a tuple; give each key as an item of its own");
+    (is_list(text) || inner.is_some_and(is_list)).then(|| refuse(Code::WrongType)(&message))
+}
+
 impl JobProgram {
     /// Compiles the job's named formulas, including its main formula `one` unless the text of that is empty. The
     /// results depend neither on the order of the formulas nor on unused ones.
@@ -185,7 +194,7 @@ impl JobProgram {
         let mut formulas = set.clone();
         formulas.extend(spec.lets.iter().map(|(name, text)| (&**name, &**text)));
         for (name, _) in &formulas {
-            check_name(name).map_err(|error| refuse(Code::BadName)(&error))?;
+            check_column_name(name)?;
             if spec.set.contains_key(*name) && self.definitions.name_table().column(name).is_some() {
                 continue;
             }
@@ -380,7 +389,7 @@ impl JobProgram {
         for (text, name) in self.spec.by.iter().zip(key_names(&self.spec)) {
             let (key, name) = (self.key(text), name.as_str());
             if self.spec.by_names.get(keys.len()).is_some_and(Option::is_some) {
-                check_name(name).map_err(|error| refuse(Code::BadName)(&error))?;
+                check_column_name(name)?;
             }
             if keys.iter().any(|(known, ..)| known == name) || results.iter().any(|result| result.name == name) {
                 return Err(refuse(Code::RepeatedVariable)(&format!(
@@ -397,7 +406,7 @@ impl JobProgram {
                     (
                         name.to_owned(),
                         ValueSource::Formula(formula),
-                        sheet.formulas[formula].ty.ok_or_else(|| untyped(name))?,
+                        sheet.formulas[formula].ty.ok_or_else(|| tuple_key(text).unwrap_or_else(|| untyped(name)))?,
                     )
                 }
             });

@@ -7,6 +7,7 @@ use crate::ordering::{bare_key, is_computation, position_of, row_variable};
 use quipu_reduce::REDUCTIONS_MAX;
 use quipu_spec::error::Code;
 use quipu_spec::job::SortKey;
+use std::collections::BTreeSet;
 
 /// A sort key that is not a column of the output.
 #[derive(Clone, Debug)]
@@ -48,6 +49,18 @@ impl JobProgram {
         position_of(names, &name).filter(is_same)
     }
 
+    /// Returns the error for an unknown sort key of rows. It also lists the input columns that the output omits.
+    fn no_row_sort_column(&self, key: &SortKey, names: &[&str]) -> CompileError {
+        let (error, shown) = (no_sort_column(key, names), BTreeSet::from_iter(self.layout.inputs()));
+        let inputs = self.variables[..self.own_columns()].iter().map(|(name, _)| name.as_str()).enumerate();
+        let omitted = inputs.filter(|(index, name)| !shown.contains(index) && !names.contains(name));
+        let omitted = Vec::from_iter(omitted.map(|(_, name)| name)).join(", ");
+        if omitted.is_empty() {
+            return error;
+        }
+        refuse(Code::BadName)(&format!("{error}, and the input also has {omitted:.400}"))
+    }
+
     /// Returns the sort keys that the output lacks. Their formulas have no indexes yet.
     pub(super) fn find_hidden_keys(&self) -> Result<Vec<HiddenKey>, CompileError> {
         let (spec, mut hidden) = (&*self.spec, Vec::<HiddenKey>::new());
@@ -65,7 +78,7 @@ impl JobProgram {
             let text = match row_variable(spec, &key.column) {
                 Some(variable) => variable.to_owned(),
                 None if is_computation(&key.column) || is_variable(&key.column) => self.argument(&key.column),
-                None => return Err(no_sort_column(key, &names)),
+                None => return Err(self.no_row_sort_column(key, &names)),
             };
             let name = bare_key(&key.column);
             if hidden.iter().all(|known| known.name != name) {
