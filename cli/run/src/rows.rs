@@ -8,15 +8,18 @@ use crate::output::encoder::{Encoder, Verbatim};
 use crate::output_options::{OutputOptions, Results, refuse_binary};
 use crate::rejects::RejectOptions;
 use crate::runner::{self, JobOptions, Submission};
-use crate::staged::{DatasetOptions, StagedOutput};
+use crate::staged::{DatasetOptions, DirectOutput, StagedOutput};
 use crate::{Context, Session, totals, warnings};
 use quipu_api::service::JobView;
 use quipu_calc::table::columnar::drop_row_metadata;
 use quipu_dataset::encode::csv_delimiter;
-use quipu_plan::{JobStart, JobTables, PlanOptions, PreparedJob, limit_rows, take_row_window};
+use quipu_plan::{
+    JobStart, JobTables, PlanOperation, PlanOptions, PlanStage, PreparedJob, limit_rows, take_row_window,
+};
 use quipu_spec::access::Namespace;
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use quipu_spec::query::Query;
+use std::path::Path;
 
 /// A `map`, `sweep` or `sample` that this process follows to its end.
 #[derive(Debug, Default)]
@@ -34,6 +37,23 @@ pub struct QueryRun {
 }
 
 impl QueryRun {
+    /// Checks the options and returns the stages of the query. It runs no job and writes no output.
+    pub async fn explain(self, context: &Context) -> Result<Vec<PlanStage>, Failure> {
+        let Self { query, output, dataset, rejects, .. } = self;
+        rejects.check(query.on_error)?;
+        let file = output.file().map(Path::to_path_buf);
+        let plan = RowsPlan::of(context, !query.reduce.is_empty(), !query.by.is_empty(), output)?;
+        let (format, is_direct) = (plan.staged(context, dataset.clone())?.rows(), dataset.direct);
+        let direct = DirectOutput { output: file.clone(), compression: None, dataset };
+        let output = if is_direct { direct.output(format, &context.config().limits)? } else { None };
+        let query = Query { format, output, ..query };
+        let mut stages = Session::open(context).await?.explain(&query).await?;
+        if let Some((stage, file)) = stages.last_mut().zip(file).filter(|_| !is_direct) {
+            stage.steps.push(PlanOperation { operation: "write", detail: file.display().to_string() });
+        }
+        Ok(stages)
+    }
+
     /// Plans the query, computes its totals, runs it, and writes its results.
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self { query, job, output, dataset, rejects, is_pipelined, is_verbose } = self;

@@ -1,5 +1,6 @@
 //! Describes the plan of a query without running it.
 
+use crate::lower::limit_rows;
 use crate::prepare::add_definitions;
 use crate::resolve::ResolveHints;
 use crate::{JobTables, PlanError, Planner, job_warnings};
@@ -8,15 +9,16 @@ use quipu_calc::lower::lower_without_row_limit;
 use quipu_calc::program::JobProgram;
 use quipu_calc::totals::with_placeholders;
 use quipu_calc::windows::{WindowCall, WindowFunction};
+use quipu_spec::dataset::CommitMode;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, SortKey};
 use quipu_spec::query::{Query, QueryFormula};
 use serde::Serialize;
 
-/// One pass over the rows of a query. It waits for the stages before it.
+/// One stage of a query. It waits for the stages before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlanStage {
-    /// The kind of stage: `window`, `totals` or `result`.
+    /// The kind of stage: `window`, `totals`, `result`, `merge` or `commit`.
     pub kind: &'static str,
     /// The stage's operations, in order.
     pub steps: Vec<PlanOperation>,
@@ -84,13 +86,33 @@ fn stages(
         |own: &QueryFormula| own.name.as_ref().map_or(own.formula.clone(), |name| format!("{name} = {}", own.formula));
     stage.push("group", query.by.iter().map(named));
     stage.push("reduce", query.reduce.iter().map(named));
+    let mut limited = spec.clone();
+    limit_rows(&mut limited, query.limit);
+    if query.output.is_some() && (limited.reduces() || limited.selects_rows()) {
+        stages.push(std::mem::replace(&mut stage, PlanStage::new("merge")));
+        let items = if limited.reduces() { "groups" } else { "rows" };
+        let manner = if limited.merges_serially() { "on one worker" } else { "by key range" };
+        stage.push("merge", [format!("{items} {manner}")]);
+    }
     stage.push("having", query.having.clone());
     stage.push("sort", spec.sort.iter().map(ordered));
     stage.push("limit", query.limit.map(|rows| rows.to_string()));
     stage.push("select", query.select.clone());
     stage.push("drop", query.drop.clone());
     stage.push("rename", query.rename.iter().map(|(old, new)| format!("{old} to {new}")));
+    stage.push("write", query.output.as_ref().map(|output| output.directory.clone()));
     stages.push(stage);
+    if let Some(output) = &query.output {
+        let mode = match output.mode {
+            CommitMode::Create => "create",
+            CommitMode::Append => "append to",
+            CommitMode::Overwrite => "overwrite",
+            CommitMode::OverwritePartitions => "overwrite partitions of",
+        };
+        let mut commit = PlanStage::new("commit");
+        commit.push("commit", [format!("{mode} {}", output.directory)]);
+        stages.push(commit);
+    }
     Ok(stages)
 }
 
@@ -147,7 +169,7 @@ fn rows(job: &JobSpec, program: &JobProgram, tables: &JobTables) -> String {
     let (JobKind::Map { schema, .. }, Some(table)) = (&job.kind, &tables.table) else {
         return format!("{} rows of a {}", program.rows().unwrap_or(0), job.kind.name());
     };
-    let parsed = program.source_columns().iter().filter_map(|index| schema.columns.get(*index));
+    let parsed = program.formula_columns().filter_map(|index| schema.columns.get(index));
     let parsed = Vec::from_iter(parsed.map(|column| format!("{} {}", column.variable, column.ty.name())));
     let columns = if parsed.is_empty() { String::new() } else { format!(": {}", parsed.join(", ")) };
     format!("{}, {} of {} columns in formulas{columns}", table.name, parsed.len(), schema.columns.len())

@@ -1,19 +1,20 @@
 //! `quipu explain`: shows how a formula, a workbook or a query is evaluated, without running a job.
 
-use crate::cmd::args::{FormulaArgs, QueryArgs};
-use crate::cmd::map::MapJob;
-use crate::cmd::sample::SampleJob;
-use crate::cmd::sweep::SweepJob;
+use crate::cmd::args::FormulaArgs;
+use crate::cmd::map::MapArgs;
+use crate::cmd::sample::SampleArgs;
+use crate::cmd::sweep::SweepArgs;
 use crate::cmd::workbook::{self, OpenBook};
 use crate::cmd::{Context, Session, argv, parse};
 use crate::failure::{Exit, Failure, sanitise};
+use crate::output::Format;
 use clap::{Args, Subcommand, ValueEnum};
 use quipu_calc::formula::add_needed;
 use quipu_calc::program::{FormulaContext, FormulaProgram, RefusedFormula};
+use quipu_run::QueryRun;
 use quipu_run::explain::plain;
 use quipu_spec::error::Code;
 use quipu_spec::job::{ColumnType, SymbolPolicy};
-use quipu_spec::query::Query;
 use serde_json::json;
 use std::io::{self, Write as _};
 
@@ -21,7 +22,7 @@ use std::io::{self, Write as _};
 ///
 /// Prints the formula's type, its execution tier (JIT, vectorised interpreter, or evalexpr row by row, with the
 /// reason), the estimated cost per row on one core, and its intermediate representation. With map, sweep or sample and
-/// their options, prints the plan of that job without running it.
+/// their options, prints the plan of that job, as text or with -O json, and neither runs it nor writes its output.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true, disable_help_subcommand = true)]
 #[command(after_long_help = "\
@@ -61,44 +62,27 @@ pub struct ExplainArgs {
 #[allow(clippy::large_enum_variant, reason = "a process has one value of it")]
 enum ExplainedJob {
     /// Show the stages of `quipu map`
-    Map(PlanArgs<MapJob>),
+    Map(MapArgs),
     /// Show the stages of `quipu sweep`
-    Sweep(PlanArgs<SweepJob>),
+    Sweep(SweepArgs),
     /// Show the stages of `quipu sample`
-    Sample(PlanArgs<SampleJob>),
+    Sample(SampleArgs),
 }
 
-#[derive(Debug, Args)]
-struct PlanArgs<J: Args> {
-    #[command(flatten)]
-    job: J,
-
-    /// Keep only the first N rows or groups
-    #[arg(long, value_name = "N", value_parser = parse::count, help_heading = "Rows")]
-    limit: Option<u64>,
-
-    /// Output format
-    #[arg(short = 'O', long, value_name = "FORMAT", default_value = "plain", value_parser = ["plain", "json"], help_heading = "Output")]
-    format: String,
-}
-
-impl<J: Args + QueryArgs> PlanArgs<J> {
-    async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let query = Query { limit: self.limit, ..self.job.query()? };
-        let stages = Session::open(context).await?.explain(&query).await?;
-        let mut lines = Vec::new();
-        if self.format == "json" {
-            lines.push(json!({ "version": 1, "stages": stages }).to_string());
-        } else {
-            for (index, stage) in stages.iter().enumerate() {
-                lines.push(format!("stage {}: {}", index + 1, stage.kind));
-                lines.extend(
-                    stage.steps.iter().map(|step| format!("  {:<8} {}", step.operation, sanitise(&step.detail))),
-                );
-            }
+/// Prints the stages of a command. `-O json` is the format of the plan, and any other format is that of the job's output.
+async fn print_plan(mut command: QueryRun, context: &Context) -> Result<(), Failure> {
+    let is_json = command.output.format.take_if(|format| *format == Format::Json).is_some();
+    let stages = command.explain(context).await?;
+    let mut lines = Vec::new();
+    if is_json {
+        lines.push(json!({ "version": 1, "stages": stages }).to_string());
+    } else {
+        for (index, stage) in stages.iter().enumerate() {
+            lines.push(format!("stage {}: {}", index + 1, stage.kind));
+            lines.extend(stage.steps.iter().map(|step| format!("  {:<8} {}", step.operation, sanitise(&step.detail))));
         }
-        writeln!(io::stdout(), "{}", lines.join("\n")).map_err(|error| Failure::write(&error, &"standard output"))
     }
+    writeln!(io::stdout(), "{}", lines.join("\n")).map_err(|error| Failure::write(&error, &"standard output"))
 }
 
 /// The output formats of `quipu explain`.
@@ -115,15 +99,13 @@ enum ExplainFormat {
 
 impl ExplainArgs {
     pub async fn run(mut self, context: &Context) -> Result<(), Failure> {
-        match self.job.take().map(|job| *job) {
-            Some(ExplainedJob::Map(mut args)) => {
-                args.job.settle_arguments()?;
-                args.run(context).await
-            }
-            Some(ExplainedJob::Sweep(args)) => args.run(context).await,
-            Some(ExplainedJob::Sample(args)) => args.run(context).await,
-            None => self.of_formula(context).await,
-        }
+        let command = match self.job.take().map(|job| *job) {
+            Some(ExplainedJob::Map(args)) => args.into_command()?,
+            Some(ExplainedJob::Sweep(args)) => args.into_command()?,
+            Some(ExplainedJob::Sample(args)) => args.into_command()?,
+            None => return self.of_formula(context).await,
+        };
+        print_plan(command, context).await
     }
 
     fn formula(&self) -> &str {

@@ -81,10 +81,14 @@ impl MapArgs {
         !self.job.common.lookups.is_empty()
     }
 
-    pub async fn run(mut self, context: &Context) -> Result<(), Failure> {
+    pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        self.into_command()?.run(context).await
+    }
+
+    pub(crate) fn into_command(mut self) -> Result<QueryRun, Failure> {
         self.job.settle_arguments()?;
         let command = self.job.command(self.limit, self.output, self.dataset)?;
-        QueryRun { rejects: self.rejects.0, is_pipelined: self.pipelined, ..command }.run(context).await
+        Ok(QueryRun { rejects: self.rejects.0, is_pipelined: self.pipelined, ..command })
     }
 }
 

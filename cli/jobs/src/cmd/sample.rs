@@ -5,6 +5,7 @@ use crate::cmd::output_args::{DatasetArgs, LimitArgs};
 use crate::cmd::{Context, argv, parse};
 use crate::failure::Failure;
 use clap::{Args, ValueEnum};
+use quipu_run::QueryRun;
 use quipu_spec::job::{Axis, Correlation, Draw, SampleMethod};
 use quipu_spec::query::Query;
 
@@ -114,7 +115,11 @@ impl SampleArgs {
     }
 
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        self.job.command(self.limit, self.output, self.dataset)?.run(context).await
+        self.into_command()?.run(context).await
+    }
+
+    pub(crate) fn into_command(self) -> Result<QueryRun, Failure> {
+        self.job.command(self.limit, self.output, self.dataset)
     }
 }
 

@@ -5,6 +5,7 @@ use crate::cmd::output_args::{DatasetArgs, LimitArgs};
 use crate::cmd::{Context, argv, parse};
 use crate::failure::Failure;
 use clap::Args;
+use quipu_run::QueryRun;
 use quipu_spec::job::Axis;
 use quipu_spec::query::{Query, TableSource};
 use std::path::PathBuf;
@@ -66,7 +67,11 @@ impl SweepArgs {
     }
 
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        self.job.command(self.limit, self.output, self.dataset)?.run(context).await
+        self.into_command()?.run(context).await
+    }
+
+    pub(crate) fn into_command(self) -> Result<QueryRun, Failure> {
+        self.job.command(self.limit, self.output, self.dataset)
     }
 }
 

@@ -584,6 +584,12 @@ impl JobProgram {
         &self.wanted_columns
     }
 
+    /// Returns the [source columns](Self::source_columns) without those that only the output needs.
+    pub fn formula_columns(&self) -> impl Iterator<Item = usize> {
+        let columns = self.wanted_columns.iter().enumerate();
+        columns.filter(|(slot, _)| !self.copied.contains(slot)).map(|(_, column)| *column)
+    }
+
     /// Returns the types of the computed output columns, in order.
     pub(crate) fn computed_types(&self) -> Vec<FormulaType> {
         let types = |set: &FormulaSet| self.layout.formulas().map(|index| set.formulas[index].value_type()).collect();
