@@ -8,7 +8,7 @@ use crate::runner::{self, JobOptions, OnInterrupt, Submission};
 use crate::signals::Signals;
 use crate::submit_retry::SubmitRetry;
 use crate::{Session, warnings};
-use quipu_api::service::{JobState, JobView};
+use quipu_api::service::{JobState, JobView, set_client_limit};
 use quipu_calc::program::CompileError;
 use quipu_dataset::encode::{LimitReached, SortLimit};
 use quipu_spec::job::{JobSpec, OnError};
@@ -112,6 +112,7 @@ impl Attempt {
         args: &JobOptions,
     ) -> Result<Self, Failure> {
         let (mut spec, full) = (spec.clone(), LimitReached::default());
+        set_client_limit(&mut spec, window.limit);
         let file = tempfile::tempfile().map_err(|error| temporary_file_failure(&error))?;
         let spool = Spool { file, signals: session.signals.clone() };
         let mut spooled =

@@ -6,14 +6,20 @@ use crate::output::Format;
 use crate::output::encoder::Encoder;
 use crate::output_options::{OutputOptions, Results};
 use crate::runner::{self, OnInterrupt};
-use quipu_dataset::encode::{self, OUTCOME_CELLS};
+use quipu_dataset::encode::{self, LimitReached, OUTCOME_CELLS, SortLimit};
 use quipu_spec::ids::JobId;
-use quipu_spec::job::{JobKind, ResultFormat, RowFormat};
+use quipu_spec::job::{JobKind, JobSpec, ResultFormat, RowFormat};
 
 impl OutputOptions {
     /// Waits for a job, and writes its result.
     pub async fn write_result(&self, session: &Session, id: JobId) -> Result<(), Failure> {
-        let stored = match session.service.job(id).await?.format {
+        let view = session.service.job(id).await?;
+        let selection = match view.client_limit() {
+            Some(limit) => client_selection(session.service.job_detail(id).await?.spec, limit),
+            None => None,
+        };
+        let (selector, spec) = selection.unzip();
+        let stored = match spec.as_ref().map_or(view.format, JobSpec::result_format) {
             ResultFormat::Csv => Format::Csv,
             ResultFormat::Ndjson => Format::Ndjson,
             ResultFormat::Plain => Format::Plain,
@@ -22,7 +28,10 @@ impl OutputOptions {
             ResultFormat::Arrow => Format::Arrow,
         };
         let format = self.format_of_values(stored != Format::Json).unwrap_or(self.format_or_rendered(stored)?);
-        let mut encoder = self.result_encoder(session, id, stored, format).await?;
+        let mut encoder = self.result_encoder(session, id, spec, stored, format).await?;
+        if let Some(selector) = selector {
+            encoder = encode::chain(selector, encoder);
+        }
         let mut out = self.open(format)?;
         session.signals.leftover(out.temporary());
         let progress = session.ui.progress(out.is_stdout());
@@ -31,10 +40,12 @@ impl OutputOptions {
         runner::verdict(session, &job)
     }
 
+    /// Returns the encoder of results in the format `stored`. They fit `spec`, or else the job's own spec.
     async fn result_encoder(
         &self,
         session: &Session,
         id: JobId,
+        spec: Option<JobSpec>,
         stored: Format,
         format: Format,
     ) -> Result<Box<dyn Encoder>, Failure> {
@@ -52,7 +63,10 @@ impl OutputOptions {
         {
             return self.encoder(session, format, results);
         }
-        let spec = session.service.job_detail(id).await?.spec;
+        let spec = match spec {
+            Some(spec) => spec,
+            None => session.service.job_detail(id).await?.spec,
+        };
         results.spec = Some(&spec);
         if stored == Format::Csv {
             results.delimiter = encode::csv_delimiter(&spec);
@@ -68,4 +82,16 @@ impl OutputOptions {
             _ => encoder,
         })
     }
+}
+
+/// Returns an encoder that sorts and limits the rows of a stored job as its client does, and the spec that describes
+/// the encoder's output. Returns `None` for a job without such rows.
+fn client_selection(stored: JobSpec, limit: u64) -> Option<(Box<dyn Encoder>, JobSpec)> {
+    if stored.reduces() || stored.selects_rows() || stored.sink.is_some() {
+        return None;
+    }
+    let window = SortLimit { limit, sort: stored.row_sort_keys().to_vec() };
+    let spec = JobSpec { format: stored.cell_format(), keyed_text: None, sort_columns: Vec::new(), ..stored };
+    let selector = window.encoder(&mut spec.clone(), &LimitReached::default());
+    Some((selector, spec))
 }

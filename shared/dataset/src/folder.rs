@@ -232,6 +232,20 @@ impl DatasetFolder {
         }
     }
 
+    /// Opens a file of a run by its path relative to `root`. Returns `None` if it cannot be read, and for paths that no
+    /// run would write, because a manifest is untrusted.
+    pub(crate) fn open_run_file(&self, path: &str) -> Option<Box<dyn Read>> {
+        if !is_run_path(path) {
+            return None;
+        }
+        if is_url(&self.root) {
+            return Some(Box::new(self.stores.download(&self.at(path)).ok()?));
+        }
+        let path = self.local_path(path).ok()?;
+        let file = if self.is_confined() { self.folders.open_output(&path).ok()? } else { File::open(&path).ok()? };
+        Some(Box::new(file))
+    }
+
     /// Locks a local manifest. Returns `None` if a worker has to try again: it never blocks, because a tenant could hold the
     /// lock for ever.
     fn lock(&self) -> Result<Option<File>, DatasetError> {

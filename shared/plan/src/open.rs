@@ -26,6 +26,8 @@ pub struct OpenTable {
     dataset: OpenDataset,
     /// Whether the nodes open the table's files by path, so that nothing is uploaded.
     pub(crate) shared: bool,
+    /// Whether it was named by a directory or a pattern, which may have more files later.
+    pub(crate) is_listed: bool,
 }
 
 impl Deref for OpenTable {
@@ -55,7 +57,7 @@ impl TableOpener {
     pub fn open(&self, source: &TableSource, usage: TableUse) -> Result<OpenTable, PlanError> {
         let options = read_options(source, usage, &self.limits)?;
         let dataset = quipu_dataset::open_within(&source.paths, &options, self.storage.clone(), &self.cancel)?;
-        Ok(OpenTable { dataset, shared: source.shared })
+        Ok(OpenTable { dataset, shared: source.shared, is_listed: !source.paths.iter().all(|path| path.is_file()) })
     }
 
     /// Opens a table other than the input of a `map`, and reports its warnings with its name.

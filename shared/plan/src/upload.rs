@@ -50,9 +50,10 @@ impl Planner {
         let mut parts = table.parts().to_vec();
         let upload = if self.uploads(table) { self.upload_parts(&table.name, &mut parts).await? } else { None };
         Ok(match (table.local_file(), upload) {
-            (_, None) => table.input(),
+            // Even a list of one file stays a list, so that the master can tell that a retry misses new files.
+            (_, None) if !(self.is_remote && table.is_listed) => table.input(),
             (Some(_), Some(digest)) => TableInput::Uploaded { digest },
-            (None, upload) => TableInput::Dataset(Dataset { parts, upload }),
+            (_, upload) => TableInput::Dataset(Dataset { parts, upload }),
         })
     }
 

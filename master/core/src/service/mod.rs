@@ -56,7 +56,7 @@ use quipu_spec::access::{
     Caller, IssuedJoinToken, IssuedToken, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView,
 };
 use quipu_spec::ids::{JobId, NodeId, ScheduleId, TokenId};
-use quipu_spec::job::{AxisValues, Draw, FunctionSet, JobKind, JobSpec, ScheduleSpec};
+use quipu_spec::job::{AxisValues, Draw, FunctionSet, JobKind, JobSpec, ScheduleSpec, TableInput};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -565,9 +565,11 @@ impl JobService for MasterService {
             }
         }
         self.jobs.index(|index| index.move_to_last_tries(&mut spec.queue.after));
+        let snapshot = snapshot_warning(job, &spec);
         let request = SubmitRequest { spec, traceparent: view.traceparent, idempotency_key, token: None };
         let service = self.clone();
-        let again = to_its_end(async move { service.accept_one(request, JobOrigin::Retry(job)).await }).await?;
+        let mut again = to_its_end(async move { service.accept_one(request, JobOrigin::Retry(job)).await }).await?;
+        again.warnings.extend(snapshot);
         Ok(JobView { retry_of: Some(job), ..again })
     }
 
@@ -584,6 +586,11 @@ impl JobService for MasterService {
         if view.state == JobState::Waiting
             && let Some(totals) = self.jobs.index(|index| index.awaited_totals(job))
         {
+            // The job of the totals is paused and resumed with this one.
+            if !lines.is_empty() {
+                lines.push("its totals are not computed yet".to_owned());
+                return Ok(lines);
+            }
             lines.push(format!("workers are computing its totals, as job {totals}"));
             lines.extend(self.explain(totals).await.unwrap_or_default());
             return Ok(lines);
@@ -950,6 +957,22 @@ impl MasterService {
             }
         }
     }
+}
+
+/// Returns a warning if a retry of `job`, which was submitted as `spec`, does not see new files or changed lookups.
+fn snapshot_warning(job: JobId, spec: &JobSpec) -> Option<String> {
+    let has_file_list = matches!(spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
+    let kept = match (has_file_list, spec.lookups.is_empty()) {
+        _ if spec.sources.is_some() => return None,
+        (false, true) => return None,
+        (false, false) => "lookups",
+        (true, true) => "list of files",
+        (true, false) => "list of files and the lookups",
+    };
+    Some(format!(
+        "job {job} is a snapshot, so its retry keeps the {kept} of the first run; for current data, repeat the command, or \
+         use `quipu submit` with --shared"
+    ))
 }
 
 /// The state of a stream of a job's views. The job has an entry only while it is served.

@@ -13,7 +13,7 @@ use crate::web::limiter::{Connection, StreamKind, StreamPermit, stopped, stoppin
 use crate::web::refusal::{Refusal, bad_query};
 use axum::body::Body;
 use axum::extract::{Query, State};
-use axum::http::{HeaderMap, HeaderName, StatusCode, Version, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
@@ -221,16 +221,22 @@ async fn results(
         let _open = &open;
         piece
     });
-    if headers.contains_key(header::ACCEPT_ENCODING) {
+    let mut response = if headers.contains_key(header::ACCEPT_ENCODING) {
         let rows = rows.flat_map(|piece| stream::iter(turns(piece))).then(|part| async move {
             if part.as_ref().is_ok_and(|part| part.len() == TURN_BYTES) {
                 tokio::task::yield_now().await;
             }
             part
         });
-        return Ok(streamed(media_type, rows));
+        streamed(media_type, rows)
+    } else {
+        streamed(media_type, rows)
+    };
+    // The job's own client reads these rows, so they cannot be refused.
+    if let Some(warning) = view.stored_result_warning().and_then(|text| HeaderValue::from_str(&text).ok()) {
+        response.headers_mut().insert(HeaderName::from_static("quipu-warning"), warning);
     }
-    Ok(streamed(media_type, rows))
+    Ok(response)
 }
 
 /// Refuses HTTP/1.0. Without chunked encoding, a broken connection would look like the end of the results.

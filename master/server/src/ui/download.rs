@@ -37,6 +37,9 @@ pub(super) async fn csv(
     if view.format != ResultFormat::Csv || !view.has_results() {
         return Err(Refusal::new(Code::NotAcceptable, format!("job {} has no results in CSV", view.id)));
     }
+    if let Some(warning) = view.stored_result_warning() {
+        return Err(Refusal::new(Code::NotAcceptable, warning));
+    }
     let permit = ui.streams.enter(StreamKind::Results, &caller, &connection)?;
     let delimiter = csv_delimiter(&ui.service.job_detail(view.id).await?.spec);
     let mut rewriter = CsvRewriter::new(delimiter, delimiter, FormulaCells::Escape);

@@ -84,6 +84,9 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
     if !view.has_results() {
         return html! { p.note { "There are no results: the job is " (view.state.name()) "." } };
     }
+    if let Some(warning) = view.stored_result_warning() {
+        return html! { p.note { strong { "Warning: " } (warning) } };
+    }
     // An eval job has neither charts nor reductions, and its spec can be large.
     let detail = if view.kind == "eval" { None } else { ui.service.job_detail(view.id).await.ok() };
     let plan = detail.map(|detail| PreviewPlan::of(view, &detail.spec)).unwrap_or_default();

@@ -54,7 +54,7 @@ pub enum PausedBy {
 pub struct Usage {
     pub pending: usize,
     pub pending_bytes: u64,
-    /// Jobs that are paused individually.
+    /// Jobs that are paused individually, without those that compute the totals of others.
     pub paused: usize,
 }
 
@@ -399,7 +399,7 @@ impl Index {
         let usage = &mut self.namespaces[indexed.namespace as usize].usage;
         usage.pending += 1;
         usage.pending_bytes += u64::from(indexed.spec_bytes);
-        usage.paused += usize::from(indexed.is_paused);
+        usage.paused += usize::from(indexed.is_paused && !indexed.is_stage);
         if let Some(at_ms) = indexed.deadline_at_ms {
             self.deadlines.insert((at_ms, job));
         }
@@ -432,7 +432,7 @@ impl Index {
             let usage = &mut self.namespaces[old.namespace as usize].usage;
             usage.pending -= 1;
             usage.pending_bytes -= u64::from(old.spec_bytes);
-            usage.paused -= usize::from(old.is_paused);
+            usage.paused -= usize::from(old.is_paused && !old.is_stage);
         }
     }
 

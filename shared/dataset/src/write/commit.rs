@@ -153,12 +153,15 @@ impl DatasetWriter {
         for (name, old) in of_runs {
             let respelled = || self.run.types.iter().find(|(own, _)| same_name(own, name)).map(|(_, new)| new);
             if let Some(new) = self.run.types.get(name).or_else(respelled).filter(|new| !are_read_together(old, new)) {
-                let hint =
-                    "nothing was appended; --types, or a conversion in the formula, gives the column the same type";
-                return Err(self.refusal(&format!("whose column {name:?} is {old}, and not {new}"), hint));
+                return Err(self.type_conflict(name, old, new));
             }
         }
         Ok(())
+    }
+
+    pub(super) fn type_conflict(&self, column: &str, old: &str, new: &str) -> DatasetError {
+        let hint = "nothing was appended; --types, or a conversion in the formula, gives the column the same type";
+        self.refusal(&format!("whose column {column:?} is {old}, and not {new}"), hint)
     }
 
     /// Announces the commit to a concurrent abort, and then lists the files.
@@ -233,6 +236,7 @@ impl DatasetWriter {
                 return Err(self.in_doubt(error));
             }
             let mut new = self.manifest_after(&seen.manifest)?;
+            self.check_text_types(&new)?;
             if tries == 0 {
                 self.prepare(&inventory, &seen.manifest)?;
             }

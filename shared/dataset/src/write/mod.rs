@@ -9,6 +9,7 @@ mod late;
 mod overlap;
 mod repeat;
 pub mod split;
+mod text_types;
 
 pub use direct::{WorkerRun, copied_group_rows};
 pub use late::RunWatch;

@@ -24,7 +24,7 @@ pub use records::{CsvLayout, respell_keys, respelled_keys};
 pub use schema::{PathColumn, check_dataset};
 pub use summary::{ColumnSummary, TableSummary};
 pub use text::PieceRecords;
-pub use union::{UnionOptions, declare_type, unite};
+pub use union::{UnionOptions, common_text_type, declare_type, unite};
 
 pub use batches::OpenParts;
 

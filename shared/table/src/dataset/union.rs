@@ -97,7 +97,8 @@ impl<'p> United<'p> {
     }
 }
 
-fn common_text_type(one: ColumnType, other: ColumnType) -> Option<ColumnType> {
+/// Returns the type of a column that has these types in two text files, if they can be read together.
+pub fn common_text_type(one: ColumnType, other: ColumnType) -> Option<ColumnType> {
     use ColumnType as T;
     Some(match (one, other) {
         _ if one == other => one,

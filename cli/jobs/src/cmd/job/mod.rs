@@ -325,6 +325,7 @@ async fn retry(session: &Session, selected: Selected) -> Result<(), Failure> {
             match answer.await {
                 Ok(Ok(new)) => {
                     write(&format!("{}\n", new.id))?;
+                    new.warnings.iter().for_each(|warning| session.ui.alert(&sanitise(warning)));
                     count += 1;
                 }
                 Ok(Err(error)) => refused.push((job, error)),

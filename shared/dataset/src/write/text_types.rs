@@ -1,0 +1,74 @@
+//! Refuses a run of CSV or JSON lines that would leave a column without a type that readers can use.
+//!
+//! The manifest has the types of each run. A column without values fits any type, which only its files show, so they
+//! are read if the types conflict.
+
+use super::DatasetWriter;
+use crate::error::DatasetError;
+use crate::folder::layout::staged_path;
+use crate::folder::{DatasetRun, Manifest};
+use quipu_calc::table::columnar::same_name;
+use quipu_calc::table::dataset::common_text_type;
+use quipu_calc::table::{InferOptions, infer};
+use quipu_spec::job::{ColumnType, RowFormat, TableFormat};
+
+/// The maximum number of a run's files whose first rows are searched for a value.
+const FILES_READ_MAX: usize = 8;
+
+impl DatasetWriter {
+    /// Fails if the values of a column in the last run of `manifest` fit those of none of the earlier runs.
+    pub(super) fn check_text_types(&self, manifest: &Manifest) -> Result<(), DatasetError> {
+        let format = match self.splitter.format {
+            RowFormat::Csv => TableFormat::Csv,
+            RowFormat::Ndjson => TableFormat::Ndjson,
+            _ => return Ok(()),
+        };
+        let options = InferOptions { format, delimiter: self.splitter.delimiter };
+        let Some((own, earlier)) = manifest.runs.split_last() else { return Ok(()) };
+        for (name, new) in &own.columns {
+            let (mut fitting, mut conflicting) = (Vec::new(), Vec::new());
+            for run in earlier.iter().rev() {
+                match type_in(run, name) {
+                    Some(old) if have_common_type(old, new) => fitting.push(run),
+                    Some(old) => conflicting.push((run, old)),
+                    None => {}
+                }
+            }
+            let has_values = |run: &DatasetRun| self.has_values(run, name, options);
+            if conflicting.is_empty() || !has_values(own) || fitting.into_iter().any(has_values) {
+                continue;
+            }
+            if let Some((_, old)) = conflicting.into_iter().find(|(run, _)| has_values(run)) {
+                return Err(self.type_conflict(name, old, new));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the first rows of a run's files, staged or published, are seen to have a value in `column`.
+    fn has_values(&self, run: &DatasetRun, column: &str, options: InferOptions) -> bool {
+        for file in run.files.iter().filter(|file| file.rows > 0).take(FILES_READ_MAX) {
+            let read = |path: &str| infer(self.folder.open_run_file(path)?, options).ok();
+            let Some(head) = read(&staged_path(&file.path)).or_else(|| read(&file.path)) else { continue };
+            let index = head.schema.columns.iter().position(|own| same_name(&own.name, column));
+            if index.is_some_and(|index| !head.empty.contains(&index)) {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Returns the name of a column's type in a run.
+fn type_in<'r>(run: &'r DatasetRun, column: &str) -> Option<&'r str> {
+    let respelled = || run.columns.iter().find(|(own, _)| same_name(own, column)).map(|(_, ty)| ty);
+    run.columns.get(column).or_else(respelled).map(String::as_str)
+}
+
+/// Returns whether readers unite the types with these names. An unknown type is assumed to fit.
+fn have_common_type(one: &str, other: &str) -> bool {
+    one == other
+        || ColumnType::named(one)
+            .zip(ColumnType::named(other))
+            .is_none_or(|(one, other)| common_text_type(one, other).is_some())
+}
