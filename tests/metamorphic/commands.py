@@ -27,7 +27,8 @@ TERMS = {
     # It fails where the quantity is 0.
     "--on-error": "12 % {qty}",
 }
-COLUMNS = ["{qty} > 3", 'if({qty} > 5, "many", "few")', "if({qty} > 5, 1, 2.5)", '{g} + "!"', "-{qty}"]
+MIXED_COLUMN = "if({qty} > 5, 1, 2.5)"
+COLUMNS = ["{qty} > 3", 'if({qty} > 5, "many", "few")', MIXED_COLUMN, '{g} + "!"', "-{qty}"]
 TABLE_COLUMNS = ["{day} + {qty}", "{amount} * 2", "if({paid}, {amount}, -{amount})", "{at}", "is_null({weight})"]
 AGGREGATES = [
     "sum({qty})", "mean({price})", "count({price})", "max({g})", "median({price})", "distinct({qty})", "first({g})",
@@ -181,7 +182,9 @@ def output_names_of(job: Job) -> dict[str, str]:
 
 
 def unique_keys_of(job: Job) -> list[str]:
-    return job.random("--unique").choice([["g"], ["g", "qty"], ["price"], ["*"]])
+    keys = job.random("--unique").choice([["g"], ["g", "qty"], ["price"], ["*"]])
+    # A column whose type depends on the row is refused as a key.
+    return ["g"] if keys == ["*"] and MIXED_COLUMN in computed_of(job).values() else keys
 
 
 def selected_of(job: Job) -> list[str]:
@@ -324,7 +327,7 @@ def command_of(job: Job) -> Command:
             case "--rejects":
                 add(option, "rejects.csv")
             case "--vars-only":
-                add(option, ",".join([*map(variable_of, headers.values()), "k", "z"]))
+                add(option, ",".join([*map(variable_of, headers.values()), "k", "z", "point"]))
             case "--functions-from":
                 add_file(option, "functions.txt", "thrice(n) = n * 3\n")
             case "--idempotency-key":

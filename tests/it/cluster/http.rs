@@ -1,8 +1,9 @@
 //! The HTTP API of a real master with a real worker: result formats, and the examples in docs/HTTP.md.
 
 use crate::support::http::Client;
-use crate::support::{Cluster, quipu};
+use crate::support::{Cluster, Node, quipu};
 use quipu_calc::render::IpcJoiner;
+use std::fs;
 use std::process::{Command, Stdio};
 
 pub fn token(cluster: &Cluster) -> String {
@@ -166,9 +167,20 @@ fn examples(document: &str, language: &str) -> Vec<String> {
 
 #[test]
 fn shell_examples_work() {
-    let cluster = Cluster::start(1);
-    let document = include_str!("../../../docs/HTTP.md");
-    let blocks = examples(document, "sh");
+    let files = tempfile::tempdir().expect("a directory");
+    let [tables, config] = ["tables", "quipu.toml"].map(|name| files.path().join(name));
+    fs::create_dir(&tables).expect("a directory");
+    fs::write(tables.join("sales.csv"), "region,price\nnorth,1.0\nsouth,3.0\n").expect("written");
+    fs::write(&config, format!("[cluster]\nshared_paths = [{tables:?}]\n")).expect("written");
+    let configured = |mut command: Command| {
+        command.env("QUIPU_CONFIG", &config);
+        command
+    };
+    let cluster = Cluster::master_on("127.0.0.1:0", configured);
+    let worker = configured(cluster.worker_command(&cluster.master.address("gossip")));
+    let _worker = Node::start(worker, files.path().join("worker.log"));
+    let document = include_str!("../../../docs/HTTP.md").replace("/srv/tables", tables.to_str().expect("a path"));
+    let blocks = examples(&document, "sh");
     let ([begin, examples @ ..], true) = (&blocks[..], blocks.len() > 4) else { panic!("{blocks:?}") };
     let settings: String = begin.lines().filter(|line| line.starts_with("api()")).collect();
     let mut scripts = 0;

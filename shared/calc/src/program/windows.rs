@@ -111,8 +111,12 @@ impl WindowPass {
             alike.entry(shape).or_default().push((call, values));
         }
         let mut arguments = JobProgram::compile_bound(&job, limits, tier);
-        if let Err(CompileError::Formula { error, .. }) = &mut arguments {
-            name_call(&mut error.message, &job, alike.values().flatten().map(|(call, _)| call));
+        if let Err(error) = &mut arguments {
+            let message = match error {
+                CompileError::Formula { error, .. } => &mut error.message,
+                CompileError::Spec { message, .. } => message,
+            };
+            name_call(message, &job, alike.values().flatten().map(|(call, _)| call));
         }
         let mut pass = Self { arguments: arguments?, scans: Vec::new() };
         let names = (1..).map(|number| format!("_window{number}")).filter(|name| !job.lookups.contains_key(name));

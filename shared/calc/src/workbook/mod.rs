@@ -67,7 +67,7 @@ pub struct Workbook {
     /// Name and text of each file, the workbook's own first.
     files: Vec<(String, String)>,
     errors: Vec<BookError>,
-    /// Whether a file is missing or is not valid TOML. Unknown names are then not reported.
+    /// Whether a file is missing or is not valid TOML, or a group was refused. Unknown names are then not reported.
     is_partial: bool,
 }
 

@@ -309,6 +309,7 @@ impl<'a> BookReader<'a> {
         }
         if has_keys && (group.values.is_empty() || group.by.is_empty()) {
             self.refuse(&section.at, "a group needs a key and a reduction, such as rows = 'count'".into());
+            self.book.is_partial = true;
         } else if !group.values.is_empty() {
             self.book.groups.insert(section.key.to_owned(), group);
         }

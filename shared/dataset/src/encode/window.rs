@@ -178,7 +178,7 @@ mod tests {
         let stream = writer.get_ref();
         let window = SortLimit { limit, sort: Vec::new() };
         let mut encoder =
-            window.arrow_encoder(RowFormat::Csv, Vec::new(), Box::new(TemporarySpace), &LimitReached::default());
+            window.arrow_encoder(RowFormat::Arrow, Vec::new(), Box::new(TemporarySpace), &LimitReached::default());
         let mut out = Vec::new();
         encoder.push(&stream[..stream.len() - 20], &mut out)?;
         encoder.finish(&mut out)?;
@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn full_window_ignores_partial_batch() {
-        assert_eq!(limit_partial_stream(2).unwrap(), b"x\n1\n2\n");
+        let (_, batches) = crate::encode::decode_arrow(limit_partial_stream(2).unwrap()).unwrap();
+        assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), 2);
     }
 
     #[test]

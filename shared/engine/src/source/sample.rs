@@ -283,7 +283,7 @@ impl Words<'_> {
 fn fill(law: &Sampler, stream: Stream, words: Words<'_>, len: usize, column: &mut Column) {
     match law {
         Sampler::Uniform { a, b } => {
-            pieces(words, len, floats(column), |_, words, piece| uniform(words, piece, *a, *b))
+            pieces(words, len, floats(column), |_, words, piece| uniform(words, piece, *a, *b));
         }
         Sampler::Normal { mean, sd } => {
             pieces(words, len, floats(column), |_, words, piece| normal::quantiles(words, piece, *mean, *sd));

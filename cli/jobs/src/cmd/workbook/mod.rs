@@ -26,7 +26,7 @@ use std::path::PathBuf;
 Examples:
   quipu run sales.toml
   quipu run sales.toml march.csv -v vat=0.11 --show region -O table
-  quipu run sales.toml /srv/in/days/ --shared -o /srv/out/sales/ --direct
+  quipu run sales.toml s3://lake/days/ -o s3://lake/sales/ --direct
   quipu run sales.toml --test
 
 A workbook (docs/WORKBOOKS.md):
