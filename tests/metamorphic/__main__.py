@@ -67,7 +67,7 @@ def properties_of(job: Job, only_fronts: list[str] | None) -> list[Property]:
     is_sampled = not job.may_be_refused and job.random("fronts").random() < FRONTS_SHARE
     if only_fronts:
         return [update_wrapper(partial(fronts, names=only_fronts), fronts)] * is_sampled
-    return [*PROPERTIES, *[strict] * ("--strict" in job), *[fronts] * is_sampled]
+    return [*PROPERTIES, *[strict] * ("--strict" in job), *[fronts] * (is_sampled and only_fronts is None)]
 
 
 def check_job(tested: Product, job: Job, checks: list[Property], shrinks: bool) -> list[Verdict]:
@@ -121,8 +121,9 @@ def cases(
             for name in (f"{seed}/{check.__name__}/{n}" for n in range(number)):
                 yield name, partial(check_case, tested, check, name)
     refused = update_wrapper(partial(refusals, names=only_fronts or FRONTS), refusals)
-    for name in (f"{seed}/refusals/{n}" for n in range(len(CASES))):
-        yield name, partial(check_case, tested, refused, name)
+    if only_fronts != []:
+        for name in (f"{seed}/refusals/{n}" for n in range(len(CASES))):
+            yield name, partial(check_case, tested, refused, name)
     for command in COMMANDS:
         for job in chain(covering_jobs(command, seed), format_jobs(command, seed)):
             if checks := properties_of(job, only_fronts):
@@ -130,10 +131,14 @@ def cases(
 
 
 def main() -> int:
+    installed = [name for name in FRONTS if not name.startswith("python") or find_spec("quipu")]
     parser = argparse.ArgumentParser(prog="scripts/metamorphic", description="Metamorphic tests of the binary.")
     parser.add_argument("--seed", type=int, default=1, help="the first seed (default: 1)")
     parser.add_argument("--minutes", type=float, default=0, help="go on with the next seeds for this long")
-    parser.add_argument("--front", action="append", choices=FRONTS, help="only compare this front end; repeatable")
+    part = parser.add_mutually_exclusive_group()
+    part.add_argument("--front", action="append", choices=FRONTS, help="only compare this front end; repeatable")
+    part.add_argument("--fronts", dest="front", action="store_const", const=installed, help="only compare front ends")
+    part.add_argument("--no-fronts", dest="front", action="store_const", const=[], help="compare no front ends")
     parser.add_argument("case", nargs="?", help="only this case of a report, or those below it, such as 1/map")
     args = parser.parse_args()
     if any(name.startswith("python") for name in args.front or []) and not find_spec("quipu"):
