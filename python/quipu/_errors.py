@@ -9,7 +9,8 @@ class Error(Exception):
     """The base of all errors.
 
     Attributes:
-        code: A stable name, such as "division_by_zero". That of an `InputError` also equals its kind, such as "usage".
+        code: A stable name, such as "division_by_zero". For a bad argument or table it may be a kind, such as "usage".
+        specific_code: The code that every front end gives this error, such as "bad_field". Defaults to `code`.
         position: The line and character in the formula, both from 1, if they are known.
         row: The index of the failed row, from 0. Messages count rows from 1.
     """
@@ -21,6 +22,7 @@ class Error(Exception):
     ) -> None:
         super().__init__(message)
         self.code = code
+        self.specific_code = code
         self.position = position
         self.row = row
 
@@ -76,43 +78,27 @@ _EXITS: dict[int, tuple[type[Error], str]] = {
 }
 
 
-# A table in an object store can be forbidden or unreachable, which is no `InputError`.
-_CODES_OF_TABLES = ("unreadable_table", "url_not_allowed")
+def from_failure(
+    text: str, exit_code: int, code: str | None, is_of_client: bool, position: tuple[int, int] | None
+) -> Error:
+    """Returns the exception for a failure of the extension. The `code` of a client's own check is its kind.
 
-
-class _CodeWithKind(str):
-    """A code that also equals its kind, since programs compare `Error.code` with either."""
-
-    kind = ""
-
-    def __eq__(self, other: object) -> bool:
-        return other in (str(self), self.kind)
-
-    def __ne__(self, other: object) -> bool:
-        return not self == other
-
-    __hash__ = str.__hash__
-
-
-def from_failure(text: str, exit_code: int, code: str | None, position: tuple[int, int] | None) -> Error:
-    """Returns the exception for a failure of the extension.
-
-    >>> code = from_failure("read a.csv", 66, "unreadable_table", None).code
-    >>> code, code == "unreadable_table", code == "not_found", code != "not_found", code == "usage"
-    ('unreadable_table', True, True, False, False)
+    >>> error = from_failure("read a.csv", 66, "unreadable_table", True, None)
+    >>> error.code, error.specific_code
+    ('not_found', 'unreadable_table')
     """
     exception, kind = _EXITS.get(exit_code, (Error, "internal"))
     message = text.removeprefix("error: ").rstrip()
     if position and exception is InputError:
         exception = FormulaError
-    if code and (exception is InputError or code in _CODES_OF_TABLES):
-        code = _CodeWithKind(code)
-        code.kind = kind
     # A cluster reports a failed row as text.
     row = re.match(r"row (\d+): ", message)
     if row and not position and (at := re.search(r"\(at (?:line (\d+), )?character (\d+)\)", message)):
         position = (int(at[1] or 1), int(at[2]))
-    return exception(in_python_terms(message), code or kind, position, int(row[1]) - 1 if row else None)
+    index = int(row[1]) - 1 if row else None
+    error = exception(in_python_terms(message), code if code and not is_of_client else kind, position, index)
+    error.specific_code = code or kind
+    return error
 
 
 def in_python_terms(message: str) -> str:

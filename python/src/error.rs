@@ -11,7 +11,8 @@ pub(crate) fn raised(failure: impl Into<Failure>) -> PyErr {
     let mut text = Vec::new();
     failure::print(&failure, &mut text, false);
     let position = failure.place.as_ref().map(|place| (place.line, place.column));
-    let arguments = (String::from_utf8_lossy(&text), failure.exit as u8, failure.code.as_deref(), position);
+    let arguments =
+        (String::from_utf8_lossy(&text), failure.exit as u8, failure.code.as_deref(), failure.is_of_client, position);
     Python::attach(|py| {
         let error = py.import("quipu._errors").and_then(|errors| errors.call_method1("from_failure", arguments));
         error.map_or_else(|other| other, PyErr::from_value)

@@ -3,6 +3,7 @@
 use crate::keywords::{KeywordValue, Keywords};
 use quipu_calc::formula::defined_name;
 use quipu_calc::reduce::split_name;
+use quipu_calc::result_list::query_results;
 use quipu_run::failure::Failure;
 use quipu_run::parse;
 use quipu_run::queue::ms;
@@ -223,6 +224,9 @@ fn read_results(query: &mut Query, keywords: &mut Keywords) {
     let order =
         |text: &str| parse::formulas(text).map(|keys| Vec::from_iter(keys.iter().map(|key| SortKey::parse(key))));
     query.reduce = keywords.entries("reduce", results).concat();
+    if let Err(error) = query_results(&query.reduce) {
+        keywords.refuse_as(error.code(), error.to_string());
+    }
     query.by = keywords.entries("by", keys).concat();
     query.sort = keywords.all("sort", order).concat();
     query.order_by = keywords.all("order_by", order).concat();

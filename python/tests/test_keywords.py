@@ -70,20 +70,29 @@ def test_keywords_that_do_not_fit_are_refused(command, options, message):
 
 
 @pytest.mark.parametrize(
-    ("table", "options", "code", "kind"),
+    ("table", "options", "code", "specific_code"),
     [
-        ("missing.csv", {}, "unreadable_table", "not_found"),
-        (DATA, {"sort": "y"}, "bad_name", "usage"),
-        (DATA, {"by": "k"}, "bad_reduction", "usage"),
-        (DATA, {"zzz": 1}, "bad_field", "usage"),
+        ("missing.csv", {}, "not_found", "unreadable_table"),
+        (DATA, {"sort": "y"}, "bad_name", "bad_name"),
+        (DATA, {"by": "k"}, "usage", "bad_reduction"),
+        (DATA, {"reduce": "zork"}, "usage", "bad_reduction"),
+        (DATA, {"reduce": "count", "limit": 1}, "usage", "bad_field"),
+        (DATA, {"zzz": 1}, "usage", "bad_field"),
+        (DATA, {"where": "y > 1"}, "unknown_variable", "unknown_variable"),
     ],
 )
-def test_input_error_has_the_code_of_http_and_equals_its_kind(table, options, code, kind):
-    with pytest.raises(quipu.InputError) as refused:
+def test_error_has_a_plain_code_and_the_code_of_http(table, options, code, specific_code):
+    with pytest.raises(quipu.Error) as refused:
         quipu.map(table, "v", **options)
     for error in (refused.value, pickle.loads(pickle.dumps(refused.value))):
-        assert str(error.code) == code
-        assert error.code == kind
+        assert type(error.code) is str
+        assert (error.code, error.specific_code) == (code, specific_code)
+
+
+def test_unknown_sort_key_of_a_sweep_is_a_usage_error():
+    with pytest.raises(quipu.InputError) as refused:
+        quipu.sweep("x", over="x=1,2", sort="y")
+    assert (refused.value.code, refused.value.specific_code) == ("usage", "bad_name")
 
 
 @pytest.mark.parametrize("kind", [dict, pd.DataFrame, pl.DataFrame, pa.table])

@@ -193,7 +193,7 @@ def python(case: Case, on_cluster: bool = False) -> Answer | None:
         try:
             output = getattr(api, call.command)(*arguments, format=case.output, **keywords_of(call))
         except quipu.Error as error:
-            return Refusal(None, str(error.code), str(error))
+            return Refusal(None, error.specific_code, str(error))
     return case.result(output, [str(own.message) for own in given if own.category is quipu.QuipuWarning])
 
 

@@ -3,7 +3,7 @@
 pub use quipu_dataset::encode::sanitise;
 
 use crate::output::harmless::is_harmful;
-use quipu_api::service::{Code, CodeText, ErrorKind, Place, ServiceError};
+use quipu_api::service::{CodeText, ErrorKind, Place, ServiceError};
 use quipu_dataset::DatasetError;
 use quipu_plan::PlanError;
 use std::fmt;
@@ -60,13 +60,15 @@ pub struct Failure {
     pub message: String,
     /// The error code, which is the same in every front end. Client-only errors may lack one.
     pub code: Option<CodeText>,
+    /// Whether `code` comes from a client's own check of arguments or tables, and not from the compiler or the cluster.
+    pub is_of_client: bool,
     pub place: Option<Place>,
     pub hint: Option<String>,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), code: None, place: None, hint: None }
+        Self { exit, message: message.into(), code: None, is_of_client: false, place: None, hint: None }
     }
 
     /// Returns a failure that prints no message.
@@ -83,8 +85,9 @@ impl Failure {
         self
     }
 
-    pub fn with_code(self, code: Code) -> Self {
-        Self { code: Some(code.into()), ..self }
+    /// Gives the failure of a client's own check the code that a master gives the same error.
+    pub fn with_code(self, code: impl Into<CodeText>) -> Self {
+        Self { code: Some(code.into()), is_of_client: true, ..self }
     }
 
     /// Returns the failure for an error in writing the output. A broken pipe gets no message.
@@ -117,7 +120,14 @@ impl From<ServiceError> for Failure {
             (ErrorKind::Unauthenticated, None) => Some("give --token-file or --secret-file of that cluster".into()),
             _ => None,
         };
-        Self { exit: error.kind.into(), message: error.message, code: Some(error.code), place: error.place, hint }
+        Self {
+            exit: error.kind.into(),
+            message: error.message,
+            code: Some(error.code),
+            is_of_client: false,
+            place: error.place,
+            hint,
+        }
     }
 }
 
@@ -136,7 +146,7 @@ impl From<PlanError> for Failure {
         match error {
             PlanError::Service(error) => error.into(),
             PlanError::Input { error, hint } => {
-                Self { hint: hint.map(str::to_owned), place: None, ..Self::from(error) }
+                Self { hint: hint.map(str::to_owned), is_of_client: true, place: None, ..Self::from(error) }
             }
         }
     }
@@ -262,6 +272,7 @@ mod tests {
         let error = DatasetError::Read { path: "a.csv".into(), error: io::ErrorKind::NotFound.into() };
         let failure = Failure::from(error);
         assert_eq!((failure.exit, failure.code.as_deref()), (Exit::NoInput, Some("unreadable_table")));
+        assert!(failure.is_of_client);
     }
 
     #[test]

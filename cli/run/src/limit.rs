@@ -9,8 +9,9 @@ use crate::signals::Signals;
 use crate::submit_retry::SubmitRetry;
 use crate::{Session, warnings};
 use quipu_api::service::{JobState, JobView, set_client_limit};
-use quipu_calc::program::CompileError;
+use quipu_calc::program::{CompileError, JobProgram};
 use quipu_dataset::encode::{LimitReached, SortLimit};
+use quipu_spec::evaluation::TierChoice;
 use quipu_spec::job::{JobSpec, OnError};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
@@ -27,7 +28,8 @@ pub(crate) async fn run(
     let mut reviewed = if window.sort.is_empty() { spec.clone() } else { spec.sortable_by(&window.sort) };
     warnings::review(session, &mut reviewed)?;
     spec.warnings = reviewed.warnings;
-    let mut attempt = Attempt::run(session, &spec, window, args.key(1), args).await?;
+    let first = Attempt::run(session, &spec, window, args.key(1), args).await;
+    let mut attempt = first.map_err(|failure| attribute_sort_key(session, &spec, failure))?;
     // The first failed row may be past the limit, so rerun the job on the rows before it.
     let has_stopped = attempt.is_full || (attempt.failure.is_some() && spec.on_error == OnError::Fail);
     let may_be_past_limit = has_stopped && window.sort.is_empty();
@@ -50,6 +52,15 @@ pub(crate) async fn run(
     replayed.map_err(|error| out.failure(&error))?;
     // The encoder may have warned.
     session.ui.check_strict().map(|()| job)
+}
+
+/// Attributes an unknown sort key to the client, which sorts the rows. `spec` is the job without its order. The keys of a
+/// host's own table are part of the job's columns, so their errors stay those of the compiler.
+fn attribute_sort_key(session: &Session, spec: &JobSpec, failure: Failure) -> Failure {
+    let is_of_sort_key = failure.code.as_deref() == Some("bad_name")
+        && session.ui.host.as_ref().is_none_or(|host| host.layout.get().is_none())
+        && JobProgram::compile(spec, &session.formula_limits, TierChoice::Auto).is_ok();
+    Failure { is_of_client: failure.is_of_client || is_of_sort_key, ..failure }
 }
 
 /// A temporary file whose reads and writes fail after Ctrl-C, which interrupts a long merge or copy.

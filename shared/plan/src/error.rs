@@ -34,6 +34,11 @@ impl PlanError {
         DatasetError::Read { path: path.to_string(), error }.into()
     }
 
+    /// Converts an error of lowering a query. Fields that do not fit together are invalid input, and not a compiler error.
+    pub(crate) fn from_lowering(error: CompileError) -> Self {
+        if error.code() == Code::BadField { Self::Input { error: error.into(), hint: None } } else { error.into() }
+    }
+
     pub(crate) fn with_hint(self, hint: &'static str) -> Self {
         let (Self::Input { error, .. } | Self::Service(error)) = self;
         Self::Input { error, hint: Some(hint) }

@@ -98,7 +98,7 @@ impl Planner {
     /// # Errors
     /// The query is invalid, a table is missing or malformed, or an upload fails.
     pub async fn prepare(&self, query: &Query, options: &PlanOptions) -> Result<PreparedJob, PlanError> {
-        let mut spec = lower_without_row_limit(query)?;
+        let mut spec = lower_without_row_limit(query).map_err(PlanError::from_lowering)?;
         add_definitions(&mut spec, &FunctionLibrary::read(&self.config.functions.define));
         let sources = spec.sources.take().map(|sources| *sources).unwrap_or_default();
         let shared = match options.resolution {

@@ -122,9 +122,7 @@ impl OpenBook {
 /// Prints the errors of a plan, one per line, and fails with the code of the first.
 pub fn require_sound(session: &Session, plan: &BookPlan) -> Result<(), Failure> {
     plan.errors.iter().for_each(|error| session.ui.say(format_args!("{error}")));
-    plan.errors
-        .first()
-        .map_or(Ok(()), |first| Err(Failure { code: Some(first.code.clone()), ..Failure::silent(Exit::Data) }))
+    plan.errors.first().map_or(Ok(()), |first| Err(Failure::silent(Exit::Data).with_code(first.code.clone())))
 }
 
 /// Prints a line on standard output.
