@@ -6,7 +6,7 @@ use crate::estimates::has_default_quantiles;
 use crate::program::order_checks::{check_first_and_last, check_results_as_order, is_among};
 use crate::program::windows::has_window_call;
 use crate::result_list::{key_names, query_results, result_names, set_results};
-use crate::totals::check_nesting;
+use crate::totals::{check_nesting, may_call_in_lookup_key};
 use quipu_spec::dataset::{DatasetCommit, DatasetSink};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::FormulaLimits;
@@ -64,6 +64,7 @@ pub fn lower_without_row_limit(query: &Query) -> Result<JobSpec, CompileError> {
     };
     let results = query_results(&query.reduce).map_err(|error| invalid(error.code(), error.to_string()))?;
     set_results(&mut spec, &results);
+    spec.totals_in_lookup_keys = may_call_in_lookup_key(&spec);
     check_nesting(&spec, &FormulaLimits::CEILING)?;
     apply_order_by(&mut spec)?;
     if spec.reduces() && spec.by.is_empty() && (query.limit.is_some() || !spec.sort.is_empty()) {

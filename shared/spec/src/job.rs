@@ -77,6 +77,10 @@ pub struct JobSpec {
     /// Small tables by name, whose columns formulas read as `NAME.column`.
     #[serde(default)]
     pub lookups: BTreeMap<String, JobLookup>,
+    /// Whether the keys of `lookups` may call totals and window functions. Without it, `sum(x)` in a key is the row's own
+    /// value, unless another formula has that total. A query sets it if a key has such a call.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub totals_in_lookup_keys: bool,
     /// For a `sample`: axes, at each point of which the same draws are made.
     #[serde(default)]
     pub over: Vec<Axis>,
@@ -382,6 +386,7 @@ impl JobSpec {
             set: BTreeMap::new(),
             lets: BTreeMap::new(),
             lookups: BTreeMap::new(),
+            totals_in_lookup_keys: false,
             over: Vec::new(),
             draws: None,
             select: Vec::new(),

@@ -925,6 +925,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         set: spec.set.clone(),
         lets: spec.lets.clone(),
         lookups: spec.lookups.clone(),
+        totals_in_lookup_keys: spec.totals_in_lookup_keys,
         over: spec.over.clone(),
         draws: spec.draws.clone(),
         select: spec.select.clone(),

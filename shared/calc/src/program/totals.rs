@@ -4,7 +4,7 @@
 //! name is the text of the call. Rows are filtered by the condition, and then by `unique`. A total covers the rows that reach the
 //! first filter that reads it, or else those that pass both.
 //! [Window functions](crate::windows) are found and ordered in the same way, but are stages of their job. A formula that reads
-//! a lookup also reads its keys, which may have either.
+//! a lookup also reads its keys, which may have either if [`JobSpec::totals_in_lookup_keys`] is set.
 
 pub use super::nesting::check_nesting;
 use super::nesting::windows_too_deep;
@@ -69,6 +69,18 @@ pub fn has_earlier_pass(spec: &JobSpec, limits: &FormulaLimits) -> bool {
 /// Whether the key of a lookup reads a window function or a total that is not bound.
 pub fn has_call_in_lookup_key(spec: &JobSpec, limits: &FormulaLimits) -> bool {
     Finder::new(spec, limits).is_some_and(|finder| !finder.reach_of_keys(spec.lookups.values()).totals.is_empty())
+}
+
+/// Whether [`JobSpec::totals_in_lookup_keys`] may change the meaning of a job, judging only by the text of its keys.
+pub(crate) fn may_call_in_lookup_key(spec: &JobSpec) -> bool {
+    let keys = spec.lookups.values().flat_map(|lookup| lookup.join.compared());
+    keys.filter(|key| key.on.contains('(')).any(|key| {
+        call_sites(&key.on, &FormulaLimits::CEILING).into_iter().any(|site| {
+            let call = &key.on[site.range];
+            WindowFunction::of_call(&site.name, call).is_some()
+                || (quipu_reduce::is_reduction(&site.name) && candidate(&site.name, call).is_some())
+        })
+    })
 }
 
 /// A job that computes totals for another job.
@@ -173,8 +185,13 @@ fn condition_of(spec: &JobSpec) -> Option<&str> {
     if let JobKind::Map { condition, .. } = &spec.kind { condition.as_deref() } else { None }
 }
 
+/// Returns the keys of lookups whose calls are totals and window functions.
 fn lookup_keys(spec: &JobSpec) -> impl Iterator<Item = &str> {
-    spec.lookups.values().flat_map(|lookup| lookup.join.compared()).map(|key| key.on.as_str())
+    spec.lookups
+        .values()
+        .filter(|_| spec.totals_in_lookup_keys)
+        .flat_map(|lookup| lookup.join.compared())
+        .map(|key| key.on.as_str())
 }
 
 /// Returns the aggregate for a call of `name` in a row formula, judging only by its text.
@@ -418,13 +435,19 @@ impl<'a> Finder<'a> {
     }
 
     fn reach(&self, roots: impl IntoIterator<Item = (&'a str, String)>) -> Reach<'a> {
-        let (mut reach, mut pending) = (Reach::default(), Vec::from_iter(roots));
-        let mut seen = BTreeSet::new();
-        while let Some((owner, text)) = pending.pop() {
-            if !seen.insert((owner, text.clone())) {
+        self.reach_from(roots.into_iter().map(|(owner, text)| (owner, text, true)).collect())
+    }
+
+    /// Follows the `pending` formulas. Each has its name, its text, and whether its own calls count.
+    fn reach_from(&self, mut pending: Vec<(&'a str, String, bool)>) -> Reach<'a> {
+        let (mut reach, mut seen) = (Reach::default(), BTreeSet::new());
+        while let Some((owner, text, has_calls)) = pending.pop() {
+            if !seen.insert((owner, text.clone(), has_calls)) {
                 continue;
             }
-            reach.totals.extend(self.totals_in(&text).into_iter().map(|total| (owner, total)));
+            if has_calls {
+                reach.totals.extend(self.totals_in(&text).into_iter().map(|total| (owner, total)));
+            }
             let header = self.definitions.name_table().column_named(&text).map(|column| column.variable.clone());
             let variables = self.parse(&text).map(|formula| formula.variables().to_vec()).unwrap_or_default();
             // A window function that reads as a variable still needs the formulas that its arguments read.
@@ -433,7 +456,7 @@ impl<'a> Finder<'a> {
                 WindowCall::parse(call, function, &self.spec.bindings).ok()
             });
             for window in windows {
-                pending.extend(window.formulas().map(|text| (owner, text.clone())));
+                pending.extend(window.formulas().map(|text| (owner, text.clone(), has_calls)));
             }
             // In the formula that replaces a column, its name is that column.
             let is_input = |name: &String| name == owner && self.definitions.name_table().column(name).is_some();
@@ -441,10 +464,12 @@ impl<'a> Finder<'a> {
                 if let Some((name, text)) = self.named.get_key_value(variable.as_str())
                     && reach.named.insert(name)
                 {
-                    pending.push((name, (*text).to_owned()));
+                    pending.push((name, (*text).to_owned(), true));
                 }
                 if let Some(lookup) = self.lookup_of(&variable) {
-                    pending.extend(lookup.join.compared().map(|key| ("", key.on.clone())));
+                    pending.extend(
+                        lookup.join.compared().map(|key| ("", key.on.clone(), self.spec.totals_in_lookup_keys)),
+                    );
                 }
             }
         }
@@ -467,7 +492,8 @@ impl<'a> Finder<'a> {
     }
 
     fn reach_of_keys<'l>(&self, lookups: impl IntoIterator<Item = &'l JobLookup>) -> Reach<'a> {
-        self.reach(lookups.into_iter().flat_map(|lookup| lookup.join.compared()).map(|key| ("", key.on.clone())))
+        let keys = lookups.into_iter().flat_map(|lookup| lookup.join.compared());
+        self.reach_from(keys.map(|key| ("", key.on.clone(), self.spec.totals_in_lookup_keys)).collect())
     }
 
     fn next_pass(&self) -> Result<Option<EarlierPass>, CompileError> {
@@ -593,6 +619,7 @@ impl<'a> Finder<'a> {
         JobSpec {
             set: kept.map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect(),
             aggregates: totals,
+            totals_in_lookup_keys: spec.totals_in_lookup_keys,
             unique: if filters == AppliedFilters::ConditionAndUnique { self.unique_keys() } else { None },
             order_by,
             bindings: spec.bindings.clone(),
