@@ -8,10 +8,11 @@ use crate::runner::{self, JobOptions, OnInterrupt, Submission};
 use crate::signals::Signals;
 use crate::submit_retry::SubmitRetry;
 use crate::{Session, warnings};
-use quipu_api::service::{JobState, JobView, set_client_limit};
+use quipu_api::service::{JobState, JobView};
 use quipu_calc::program::{CompileError, JobProgram};
 use quipu_dataset::encode::{LimitReached, SortLimit};
 use quipu_spec::evaluation::TierChoice;
+use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobSpec, OnError};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
@@ -106,6 +107,24 @@ fn replay(mut spool: Spool, encoder: &mut dyn Encoder, out: &mut Destination) ->
     encoder.finish(out)
 }
 
+/// Submits a job whose rows this client sorts or limits.
+async fn submit(session: &Session, spec: JobSpec, key: String, args: &JobOptions) -> Result<JobId, Failure> {
+    let mut retry = SubmitRetry::new(session, args.no_wait);
+    let request = |spec: JobSpec, key: String| Submission { spec, key, no_wait: args.no_wait }.request(session);
+    let has_keys = spec.keyed_text.is_some() || !spec.sort_columns.is_empty();
+    if args.idempotency_key.is_none() || !has_keys {
+        return Ok(retry.submit(request(spec, key)).await?.id);
+    }
+    let id = retry.submit(request(spec.clone(), key.clone())).await?.id;
+    let stored = session.service.job_detail(id).await?.spec;
+    if stored.keyed_text == spec.keyed_text && stored.sort_columns == spec.sort_columns {
+        return Ok(id);
+    }
+    // The key names the job of an older client, whose rows lack their sort keys and their text. The job writes nothing, so
+    // it can run again.
+    Ok(retry.submit(request(spec, format!("{key}-keyed"))).await?.id)
+}
+
 /// One run of a job, and the rows of the window that it produced.
 struct Attempt {
     job: JobView,
@@ -123,13 +142,12 @@ impl Attempt {
         args: &JobOptions,
     ) -> Result<Self, Failure> {
         let (mut spec, full) = (spec.clone(), LimitReached::default());
-        set_client_limit(&mut spec, window.limit);
+        spec.client_limit = window.row_limit();
         let file = tempfile::tempfile().map_err(|error| temporary_file_failure(&error))?;
         let spool = Spool { file, signals: session.signals.clone() };
         let mut spooled =
             Spooled { window: window.encoder(&mut spec, &full), full, spool, is_full: false, failure: None };
-        let submission = Submission { spec, key, no_wait: args.no_wait };
-        let id = SubmitRetry::new(session, args.no_wait).submit(submission.request(session)).await?.id;
+        let id = submit(session, spec, key, args).await?;
         let (mut unused, progress) = (Destination::open(None)?, session.ui.progress(false));
         let followed = runner::follow(session, id, &mut spooled, &mut unused, progress, OnInterrupt::Cancel).await;
         let Spooled { is_full, spool, failure, .. } = spooled;

@@ -6,6 +6,7 @@ use crate::output::Format;
 use crate::output::encoder::Encoder;
 use crate::output_options::{OutputOptions, Results};
 use crate::runner::{self, OnInterrupt};
+use quipu_api::client_rows::selecting_spec;
 use quipu_dataset::encode::{self, LimitReached, OUTCOME_CELLS, SortLimit};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::{JobKind, JobSpec, ResultFormat, RowFormat};
@@ -14,11 +15,7 @@ impl OutputOptions {
     /// Waits for a job, and writes its result.
     pub async fn write_result(&self, session: &Session, id: JobId) -> Result<(), Failure> {
         let view = session.service.job(id).await?;
-        let selection = match view.client_limit() {
-            Some(limit) => client_selection(session.service.job_detail(id).await?.spec, limit),
-            None => None,
-        };
-        let (selector, spec) = selection.unzip();
+        let (selector, spec) = selecting_spec(&*session.service, &view).await?.map(client_selection).unzip();
         let stored = match spec.as_ref().map_or(view.format, JobSpec::result_format) {
             ResultFormat::Csv => Format::Csv,
             ResultFormat::Ndjson => Format::Ndjson,
@@ -85,13 +82,11 @@ impl OutputOptions {
 }
 
 /// Returns an encoder that sorts and limits the rows of a stored job as its client does, and the spec that describes
-/// the encoder's output. Returns `None` for a job without such rows.
-fn client_selection(stored: JobSpec, limit: u64) -> Option<(Box<dyn Encoder>, JobSpec)> {
-    if stored.reduces() || stored.selects_rows() || stored.sink.is_some() {
-        return None;
-    }
+/// the encoder's output.
+fn client_selection(stored: JobSpec) -> (Box<dyn Encoder>, JobSpec) {
+    let limit = stored.client_limit.unwrap_or(u64::MAX);
     let window = SortLimit { limit, sort: stored.row_sort_keys().to_vec() };
     let spec = JobSpec { format: stored.cell_format(), keyed_text: None, sort_columns: Vec::new(), ..stored };
     let selector = window.encoder(&mut spec.clone(), &LimitReached::default());
-    Some((selector, spec))
+    (selector, spec)
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quipu_net::spec_json::SpecJson;
+use quipu_spec::job::{JobKind, JobSpec, WARNING_BYTES_MAX, WARNINGS_MAX};
 use std::fmt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,9 +68,73 @@ pub fn is_of_another_version<T: SpecJson>(
     stored_bytes <= 2 * json.len() as u64 && read().filter(|stored| *stored != json).and_then(as_now) == Some(json)
 }
 
+/// Returns whether the stored job is what a client of an earlier release submits for the same command as `request`. Such a
+/// client records neither its sort and limit, nor declared types, nor the sources of its files. It binds totals itself, and
+/// has other warnings. A stored job that has any of those records does not match. The other arguments are those of
+/// [`is_of_another_version`].
+pub fn is_of_older_client(request: &JobSpec, stored_bytes: u64, read: impl FnOnce() -> Option<Bytes>) -> bool {
+    let mut older = request.clone();
+    (older.client_limit, older.keyed_text) = (None, None);
+    older.sort_columns.clear();
+    older.warnings.clear();
+    older.sources.take_if(|sources| sources.is_resolved);
+    let table = if let JobKind::Map { schema, .. } = &mut older.kind { Some(schema) } else { None };
+    let schemas = table.into_iter().chain(older.lookups.values_mut().map(|lookup| &mut lookup.table.schema));
+    for column in schemas.flat_map(|schema| &mut schema.columns) {
+        column.is_declared = false;
+    }
+    let Ok(json) = older.to_json() else { return false };
+    if stored_bytes > (2 * json.len() + WARNINGS_MAX * WARNING_BYTES_MAX) as u64 {
+        return false;
+    }
+    let Some(mut stored) = read().and_then(|stored| JobSpec::from_json(&stored).ok()) else { return false };
+    // A total is bound under the text of its call.
+    let is_requested = |name: &str| !name.ends_with(')') || request.bindings.iter().any(|(own, _)| own == name);
+    stored.bindings.retain(|(name, _)| is_requested(name));
+    if let Some(allowed) = &mut stored.symbols.vars_only {
+        allowed.retain(|(name, _)| is_requested(name));
+    }
+    stored.warnings.clear();
+    stored.to_json().is_ok_and(|stored| stored == json)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quipu_spec::job::{RowFormat, Scalar, SortKey};
+
+    fn job(formula: &str) -> JobSpec {
+        JobSpec::new(JobKind::Sweep { formula: formula.into(), name: "y".into(), axes: Vec::new() })
+    }
+
+    fn repeats(request: &JobSpec, stored: &JobSpec) -> bool {
+        let json = stored.to_json().unwrap();
+        is_of_older_client(request, json.len() as u64, || Some(Bytes::from(json)))
+    }
+
+    #[test]
+    fn limit_matches_only_a_job_without_one() {
+        let limited = |rows| JobSpec { client_limit: Some(rows), ..job("x") };
+        assert!(repeats(&limited(2), &job("x")));
+        assert!(!repeats(&limited(2), &job("x + 1")));
+        assert!(!repeats(&limited(2), &limited(3)));
+        assert!(!repeats(&job("x"), &limited(3)));
+    }
+
+    #[test]
+    fn sort_matches_only_a_job_without_keys() {
+        let sorted = |key| job("x").sortable_by(&[SortKey::parse(key)]);
+        assert!(repeats(&sorted("x"), &JobSpec { format: RowFormat::Arrow, ..job("x") }));
+        assert!(!repeats(&sorted("x"), &sorted("x:desc")));
+    }
+
+    #[test]
+    fn unbound_total_matches_a_bound_one() {
+        let bound = |name: &str, value| JobSpec { bindings: vec![(name.into(), Scalar::Int(value))], ..job("sum(x)") };
+        assert!(repeats(&job("sum(x)"), &bound("sum(x)", 1)));
+        assert!(!repeats(&bound("sum(x)", 2), &bound("sum(x)", 1)));
+        assert!(!repeats(&job("sum(x)"), &bound("a", 1)));
+    }
 
     #[test]
     fn scoped_keys_round_trip_without_collisions() {

@@ -5,7 +5,7 @@ use crate::library::error::Error;
 use crate::library::output::Output;
 use futures_util::TryStreamExt;
 use quipu_api::driver::bind_totals;
-use quipu_api::service::{Code, JobState, JobView, ServiceError, set_client_limit};
+use quipu_api::service::{Code, JobState, JobView, ServiceError};
 use quipu_dataset::Cancel;
 use quipu_dataset::encode::{LimitReached, SortLimit};
 use quipu_plan::{
@@ -90,7 +90,7 @@ impl Cluster {
     async fn fill_window(&self, mut spec: JobSpec, window: &SortLimit) -> Result<WindowAttempt, Error> {
         let (full, mut bytes) = (LimitReached::default(), Vec::new());
         let mut encoder = window.encoder(&mut spec, &full);
-        set_client_limit(&mut spec, window.limit);
+        spec.client_limit = window.row_limit();
         let unreadable = |error: io::Error| Error::Results(error.to_string());
         let running = self.submit(spec).await?;
         let mut chunks = running.stream().await?;

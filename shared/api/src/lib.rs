@@ -1,6 +1,7 @@
 //! The client API of a Quipu cluster: requests, responses and the service trait.
 //!
 //! Reading order: [`service`] (the trait and its main types), [`detail`] (job and cluster details), [`stages`],
+//! [`client_rows`] (results that a client sorts or limits),
 //! [`selection`] (bulk changes to jobs), [`eval`] (synchronous evaluation), [`workbook`] (workbook requests), [`library`]
 //! (user-defined functions), [`statement`] (signed verification results), [`api`] (the HTTP mapping), [`driver`] (procedures
 //! of several calls).
@@ -10,6 +11,7 @@
 //! (`quipu-net`).
 
 pub mod api;
+pub mod client_rows;
 pub mod detail;
 pub mod driver;
 pub mod eval;

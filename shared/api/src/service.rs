@@ -498,24 +498,6 @@ impl JobView {
             || self.state == JobState::Failed && self.error.as_ref().is_some_and(formulas_failed)
     }
 
-    /// Returns the value of [`CLIENT_LIMIT_LABEL`], if the job's client sorts or limits its rows; `u64::MAX` for all rows.
-    pub fn client_limit(&self) -> Option<u64> {
-        match self.labels.get(CLIENT_LIMIT_LABEL)?.as_str() {
-            ALL_ROWS => Some(u64::MAX),
-            rows => rows.parse().ok(),
-        }
-    }
-
-    /// Returns a warning for readers of the job's stored result, if its client sorts or limits the rows.
-    pub fn stored_result_warning(&self) -> Option<String> {
-        self.client_limit()?;
-        Some(format!(
-            "the stored rows are not sorted or limited, and may be in an internal format, because the job's client does \
-             that; `quipu job result {}` gives its output",
-            self.id
-        ))
-    }
-
     /// Creates the view of a newly queued job from its spec and its submission time.
     pub fn queued(id: JobId, spec: &JobSpec, submitted_at_ms: u64) -> Self {
         Self {
@@ -549,17 +531,6 @@ impl JobView {
             progress: None,
         }
     }
-}
-
-/// The label of a job whose client sorts or limits its rows. Its value is the number of rows that are kept, or `all`.
-/// The keys are in [`JobSpec::row_sort_keys`]. A label is in every view, and masters of every release store it.
-pub const CLIENT_LIMIT_LABEL: &str = "quipu.client-limit";
-const ALL_ROWS: &str = "all";
-
-/// Records that the client of a job sorts its rows or keeps `limit` of them; `u64::MAX` for all.
-pub fn set_client_limit(spec: &mut JobSpec, limit: u64) {
-    let value = if limit == u64::MAX { ALL_ROWS.to_owned() } else { limit.to_string() };
-    spec.queue.labels.insert(CLIENT_LIMIT_LABEL.to_owned(), value);
 }
 
 /// State of a node.

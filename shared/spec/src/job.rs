@@ -153,6 +153,10 @@ pub struct JobSpec {
     /// the output follow its columns, with the field metadata `quipu:sort_key`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sort_columns: Vec<SortKey>,
+    /// The number of rows that the job's client keeps, after sorting them by the keys of `keyed_text` or `sort_columns`.
+    /// The cluster only records it; `limit` makes the cluster limit the rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_limit: Option<u64>,
     /// The types of the totals among `bindings` that are null, such as the maximum of no rows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub null_types: BTreeMap<String, ColumnType>,
@@ -410,6 +414,7 @@ impl JobSpec {
             copied_group_rows: None,
             keyed_text: None,
             sort_columns: Vec::new(),
+            client_limit: None,
             null_types: BTreeMap::new(),
             warnings: Vec::new(),
         }
@@ -449,6 +454,12 @@ impl JobSpec {
     /// Returns whether the job sorts or limits rows, which takes a step after its shards.
     pub fn selects_rows(&self) -> bool {
         (!self.sort.is_empty() || self.limit.is_some()) && !self.reduces()
+    }
+
+    /// Returns whether the job's client sorts or limits the rows, so that the stored result is not the final one.
+    pub fn client_selects_rows(&self) -> bool {
+        let is_selected = self.client_limit.is_some() || !self.row_sort_keys().is_empty();
+        is_selected && !self.reduces() && !self.selects_rows() && self.sink.is_none()
     }
 
     /// Returns whether, with a `sink`, one shard must see all rows or groups to apply the limit or to sort the groups.

@@ -2,7 +2,7 @@
 
 use crate::webhooks::WebhookHosts;
 use quipu_api::eval::VARIABLES_MAX;
-use quipu_api::service::{CLIENT_LIMIT_LABEL, Code, NamespaceStorage, ServiceError};
+use quipu_api::service::{Code, NamespaceStorage, ServiceError};
 use quipu_calc::program::{JobProgram, ResultShape, sort_column};
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::columnar::Codec;
@@ -202,7 +202,7 @@ impl Admission {
     fn check_queue_options(&self, queue: &QueueOptions) -> Result<(), ServiceError> {
         let long = |text: &String| text.is_empty() || text.len() > LABEL_BYTES_MAX;
         let LimitsConfig { labels_max, dependencies_max, .. } = self.limits;
-        if queue.labels.keys().filter(|key| *key != CLIENT_LIMIT_LABEL).count() > labels_max
+        if queue.labels.len() > labels_max
             || queue.labels.iter().any(|(key, value)| long(key) || value.len() > LABEL_BYTES_MAX)
         {
             let message = format!(

@@ -47,7 +47,7 @@ impl MasterService {
         let (program, mut warnings) = self.review(&spec);
         let form = program.as_ref().and_then(form);
         warnings.extend(estimate_warnings(&view.estimates));
-        warnings.extend(view.stored_result_warning());
+        warnings.extend(quipu_api::client_rows::warning(view, &spec));
         let formulas = match &mut spec.kind {
             JobKind::Eval { formulas } => {
                 let count = formulas.len() as u64;

@@ -44,7 +44,7 @@ use quipu_master_store::Store;
 use quipu_master_store::blobs::Blob;
 use quipu_master_store::command::CommandOutcome;
 use quipu_master_store::index::{Index, Opener};
-use quipu_master_store::keys::is_of_another_version;
+use quipu_master_store::keys::{is_of_another_version, is_of_older_client};
 use quipu_master_store::memory::{HeldKind, charged_bytes};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::ResultHead;
@@ -276,12 +276,14 @@ impl MasterService {
         Ok(answers.into_iter().map(|answer| answer.and_then(with_job)).collect())
     }
 
-    /// Turns `KeyReused` into `Known` if a master of another version accepted the same spec under that key. Reads the
-    /// store.
+    /// Turns `KeyReused` into `Known` if a master of another version accepted the same spec under that key, or an older
+    /// client submitted the same command. Reads the store.
     fn recognise(&self, outcome: &mut CommandOutcome, spec: &JobSpec) {
-        if let CommandOutcome::KeyReused(id) = *outcome
-            && let Ok(Some(record)) = self.store().job(JobId(id))
-            && is_of_another_version(spec, record.fixed.spec_bytes, || self.store().spec(JobId(id)).ok()?)
+        let CommandOutcome::KeyReused(id) = *outcome else { return };
+        let Ok(Some(record)) = self.store().job(JobId(id)) else { return };
+        let (bytes, read) = (record.fixed.spec_bytes, || self.store().spec(JobId(id)).ok().flatten());
+        if is_of_another_version(spec, bytes, read)
+            || (record.fixed.retry_of.is_none() && is_of_older_client(spec, bytes, read))
         {
             *outcome = CommandOutcome::Known(id);
         }

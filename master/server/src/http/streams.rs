@@ -21,6 +21,7 @@ use futures_util::future::{BoxFuture, pending};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use quipu_api::api::{UPLOADS_PATH, result_media_type};
+use quipu_api::client_rows;
 use quipu_api::service::{Code, JobView, ServiceError, Upload};
 use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::ids::JobId;
@@ -201,6 +202,7 @@ async fn results(
         return Err(refusal);
     }
     let permit = api.streams.enter(StreamKind::Results, &caller, &connection)?;
+    let warning = client_rows::read_warning(&*api.service, &view).await?;
     let (open, budget) = (api.metrics.http.result_stream(), memory::budget(&api, Some(&caller)));
     let rows = api.service.results_from(job, offset).await?;
     let rows = rows.map(move |piece| piece.and_then(|piece| memory::charge_piece(&budget, piece))).boxed();
@@ -233,7 +235,7 @@ async fn results(
         streamed(media_type, rows)
     };
     // The job's own client reads these rows, so they cannot be refused.
-    if let Some(warning) = view.stored_result_warning().and_then(|text| HeaderValue::from_str(&text).ok()) {
+    if let Some(warning) = warning.and_then(|text| HeaderValue::from_str(&text).ok()) {
         response.headers_mut().insert(HeaderName::from_static("quipu-warning"), warning);
     }
     Ok(response)

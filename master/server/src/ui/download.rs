@@ -37,11 +37,12 @@ pub(super) async fn csv(
     if view.format != ResultFormat::Csv || !view.has_results() {
         return Err(Refusal::new(Code::NotAcceptable, format!("job {} has no results in CSV", view.id)));
     }
-    if let Some(warning) = view.stored_result_warning() {
+    let spec = ui.service.job_detail(view.id).await?.spec;
+    if let Some(warning) = quipu_api::client_rows::warning(&view, &spec) {
         return Err(Refusal::new(Code::NotAcceptable, warning));
     }
     let permit = ui.streams.enter(StreamKind::Results, &caller, &connection)?;
-    let delimiter = csv_delimiter(&ui.service.job_detail(view.id).await?.spec);
+    let delimiter = csv_delimiter(&spec);
     let mut rewriter = CsvRewriter::new(delimiter, delimiter, FormulaCells::Escape);
     let chunks = ui.service.results(view.id).await?.map(Some).chain(stream::iter([None]));
     let escaped = chunks.map(move |chunk| -> Result<Bytes, ServiceError> {

@@ -84,11 +84,11 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
     if !view.has_results() {
         return html! { p.note { "There are no results: the job is " (view.state.name()) "." } };
     }
-    if let Some(warning) = view.stored_result_warning() {
-        return html! { p.note { strong { "Warning: " } (warning) } };
-    }
     // An eval job has neither charts nor reductions, and its spec can be large.
     let detail = if view.kind == "eval" { None } else { ui.service.job_detail(view.id).await.ok() };
+    if let Some(warning) = detail.as_ref().and_then(|detail| quipu_api::client_rows::warning(view, &detail.spec)) {
+        return html! { p.note { strong { "Warning: " } (warning) } };
+    }
     let plan = detail.map(|detail| PreviewPlan::of(view, &detail.spec)).unwrap_or_default();
     let max = match view.format {
         ResultFormat::Parquet | ResultFormat::Arrow => {

@@ -949,6 +949,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         copied_group_rows: None,
         keyed_text: spec.keyed_text.clone(),
         sort_columns: spec.sort_columns.clone(),
+        client_limit: None,
         null_types: spec.null_types.clone(),
         warnings: Vec::new(),
     }

@@ -40,6 +40,11 @@ impl LimitReached {
 }
 
 impl SortLimit {
+    /// Returns the number of rows that are kept, or `None` for all.
+    pub fn row_limit(&self) -> Option<u64> {
+        (self.limit != u64::MAX).then_some(self.limit)
+    }
+
     /// Returns an encoder that writes the window as results in the format of `spec`. Changes `spec` to produce the
     /// format that the encoder reads.
     pub fn encoder(&self, spec: &mut JobSpec, full: &LimitReached) -> Box<dyn Encoder> {

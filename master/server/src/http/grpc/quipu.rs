@@ -22,6 +22,7 @@ use futures_util::future::{Either, FutureExt, pending};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use prost::Message;
 use quipu_api::api::{TRACEPARENT_HEADER, check_idempotency_key, is_traceparent};
+use quipu_api::client_rows;
 use quipu_api::eval::EvalSubject;
 use quipu_api::service::{self, JobView};
 use quipu_api::workbook::WorkbookRequest;
@@ -111,8 +112,12 @@ impl Quipu for Calls {
 
     async fn results(&self, request: Request<ResultsRequest>) -> Result<Response<Self::ResultsStream>, Status> {
         let ResultsRequest { id, offset } = *request.get_ref();
-        self.view(id, request.extensions()).await?;
+        let view = self.view(id, request.extensions()).await?;
         let permit = stream_permit(&self.api, StreamKind::Results, request.extensions())?;
+        let warning = client_rows::read_warning(&*self.api.service, &view).await.map_err(|error| status_of(&error))?;
+        if let Some(warning) = warning {
+            return Err(status_of(&service::ServiceError::new(service::Code::NotAcceptable, warning)));
+        }
         let pieces = self.api.service.results_from(JobId(id), offset).await.map_err(|error| status_of(&error))?;
         let pieces = permit.hold(pieces, results_interrupted(&self.api, JobId(id)), |error| error);
         let chunks = pieces.map(|piece| match piece {
