@@ -7,8 +7,6 @@ from typing import Any, Literal
 from ._errors import InputError
 from ._native import NativeFormula
 
-TYPE_NAMES = {"bool": "boolean", "str": "string", "datetime": "timestamp", "Decimal": "decimal"}
-
 
 class Formula(NativeFormula):
     """A formula from `compile`. It is called like `eval`, from any thread, and can be pickled."""
@@ -77,7 +75,7 @@ def compile(
     try:
         names = {name: ty.__name__ if isinstance(ty, type) else str(ty) for name, ty in dict(types or {}).items()}
         policy = {
-            "vars_only": None if types is None else [(name, TYPE_NAMES.get(ty, ty)) for name, ty in names.items()],
+            "vars_only": None if types is None else list(names.items()),
             "functions": functions,
             "definitions": [define] if isinstance(define, str) else list(define),
             "division": division,

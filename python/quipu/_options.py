@@ -9,7 +9,6 @@ from typing import Any
 import numpy as np
 
 from ._errors import InputError
-from ._formula import TYPE_NAMES
 
 # The values of a keyword as text, each with its name if it is an entry of a dict. None stands for True.
 Values = list[tuple[str | None, str]] | None
@@ -56,7 +55,7 @@ def text(keyword: str, value: object) -> str:
         case timedelta():
             return f"{value // timedelta(milliseconds=1)}ms"
         case type():
-            return TYPE_NAMES.get(value.__name__, value.__name__)
+            return value.__name__
     raise InputError(f"{keyword} takes text or numbers, not {type(value).__name__}")
 
 

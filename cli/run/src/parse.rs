@@ -252,8 +252,7 @@ pub fn types(text: &str) -> Result<Types, String> {
 
 /// Parses the name of a type, such as `float`.
 pub fn column_type(text: &str) -> Result<ColumnType, String> {
-    let name = if text == "bool" { "boolean" } else { text };
-    ColumnType::named(name).ok_or_else(|| {
+    ColumnType::named(text).ok_or_else(|| {
         format!("{text:?} is not a type; use int, float, boolean, string, date, timestamp, decimal or decimal(2)")
     })
 }

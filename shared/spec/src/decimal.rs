@@ -260,6 +260,14 @@ mod tests {
     }
 
     #[test]
+    fn python_names_are_aliases_of_column_types() {
+        for (alias, name) in [("bool", "boolean"), ("str", "string"), ("datetime", "timestamp"), ("Decimal", "decimal")]
+        {
+            assert_eq!(ColumnType::named(alias).map(ColumnType::name), Some(name));
+        }
+    }
+
+    #[test]
     fn column_types_round_trip_through_serde() {
         for ty in ColumnType::ALL.into_iter().chain([ColumnType::Decimal(Some(0)), ColumnType::Decimal(Some(38))]) {
             let json = serde_json::to_string(&ty).unwrap();

@@ -87,8 +87,15 @@ impl ColumnType {
         }
     }
 
-    /// Returns the type with this name.
+    /// Returns the type with this name. Python's `bool`, `str`, `datetime` and `Decimal` are aliases.
     pub fn named(name: &str) -> Option<Self> {
+        let name = match name {
+            "bool" => "boolean",
+            "str" => "string",
+            "datetime" => "timestamp",
+            "Decimal" => "decimal",
+            name => name,
+        };
         let places = || DECIMALS.iter().position(|known| *known == name).and_then(|places| u8::try_from(places).ok());
         let known = Self::ALL.into_iter().find(|ty| ty.name() == name);
         known.or_else(|| places().map(|places| Self::Decimal(Some(places))))
