@@ -86,6 +86,9 @@ async fn shown(ui: &Ui, view: &JobView) -> Markup {
     }
     // An eval job has neither charts nor reductions, and its spec can be large.
     let detail = if view.kind == "eval" { None } else { ui.service.job_detail(view.id).await.ok() };
+    if detail.is_none() && view.kind != "eval" {
+        return html! { p.note { "The preview is unavailable. Reload the page to try again." } };
+    }
     if let Some(warning) = detail.as_ref().and_then(|detail| quipu_api::client_rows::warning(view, &detail.spec)) {
         return html! { p.note { strong { "Warning: " } (warning) } };
     }

@@ -16,6 +16,7 @@ use quipu_master_access::tokens::{TokenTable, digest_of};
 use quipu_master_store::record::TokenRecord;
 use quipu_spec::access::AccessRole;
 use quipu_spec::ids::TokenId;
+use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, RowFormat};
 use quipu_test_master::{error, eval_spec, eval_spec_with_rows};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -225,6 +226,16 @@ async fn calls_end_at_their_deadline() {
     let over = timeout(DEADLINE, end_of(&mut watched)).await.unwrap().unwrap_err();
     assert_eq!(over.code(), Code::DeadlineExceeded);
     wait_until("the watch is dropped", || server.master.spy.open_watches() == 0).await;
+}
+
+#[tokio::test]
+async fn rows_that_a_client_limits_are_refused() {
+    let server = start(|_| {}).await;
+    let axes = vec![Axis { name: "x".into(), values: AxisValues::IntRange { start: 0, stop: 3, step: 1 } }];
+    let sweep = JobSpec::new(JobKind::Sweep { formula: "x".into(), name: "y".into(), axes });
+    let id = server.master.add_running(&JobSpec { format: RowFormat::Csv, client_limit: Some(1), ..sweep }).await.0;
+    let refused = client(&server).await.results(ours(ResultsRequest { id, offset: 0 })).await.unwrap_err();
+    assert_eq!(code(&refused), "not_acceptable");
 }
 
 #[tokio::test]
