@@ -5,7 +5,7 @@ use crate::library::cluster::{Cluster, Running};
 use crate::library::error::Error;
 use crate::library::output::Output;
 use quipu_calc::result_list::parse_results;
-use quipu_spec::job::{Division, FunctionSet, JobSpec, OnError, RowFormat, SampleMethod, Scalar, SortKey};
+use quipu_spec::job::{ColumnType, Division, FunctionSet, JobSpec, OnError, RowFormat, SampleMethod, Scalar, SortKey};
 use quipu_spec::lookup::LookupKey;
 use quipu_spec::query::{Query, QueryFormula, QueryLookup, TableSource};
 use std::fmt::Display;
@@ -95,10 +95,13 @@ impl Sweep {
     }
 
     /// Adds an axis, in the syntax of `--over`: `x=0:10:1`, `x=0.0:1.0/5`, `x=1,2,3`. The last axis varies fastest.
-    pub fn over(mut self, axis: impl AsRef<str>) -> Self {
-        if let Some(axis) = self.read("axis", axis.as_ref(), quipu_calc::source::parse_axis) {
-            self.query.over.push(axis);
-        }
+    pub fn over(self, axis: impl AsRef<str>) -> Self {
+        self.with_axis(axis.as_ref())
+    }
+
+    /// Takes the points from the rows of a table, as `--from` does, in place of axes.
+    pub fn points(mut self, table: TableSource) -> Self {
+        self.query.points = Some(table);
         self
     }
 }
@@ -117,6 +120,11 @@ impl Sample {
     /// Adds a random variable, in the syntax of `--draw`: `u=uniform(0,1)`.
     pub fn draw(self, draw: impl AsRef<str>) -> Self {
         self.with_draw(draw.as_ref())
+    }
+
+    /// Repeats the draws at each point of an axis, in the syntax of `--over`: `k=1,2,3`.
+    pub fn over(self, axis: impl AsRef<str>) -> Self {
+        self.with_axis(axis.as_ref())
     }
 
     /// Correlates two random variables, in the syntax of `--correlate`: `x,y=0.7`.
@@ -145,6 +153,12 @@ impl<R> Job<R> {
     fn with(formula: String, query: Query) -> Self {
         let formula = Some(formula).filter(|formula| !formula.is_empty());
         Self { query: Query { formula, format: RowFormat::Ndjson, ..query }, error: None, rows: PhantomData }
+    }
+
+    fn with_axis(mut self, axis: &str) -> Self {
+        let axis = self.read("axis", axis, quipu_calc::source::parse_axis);
+        self.query.over.extend(axis);
+        self
     }
 
     fn with_draw(mut self, draw: &str) -> Self {
@@ -275,6 +289,12 @@ impl<R> Job<R> {
         self
     }
 
+    /// Allows formulas to read a variable, of one type or of any, as `--vars-only` does. They may then read no other.
+    pub fn allow_var(mut self, name: impl Into<String>, ty: Option<ColumnType>) -> Self {
+        self.query.vars_only.get_or_insert_default().push((name.into(), ty));
+        self
+    }
+
     /// Defines a function that the formula may call, such as `bmi(kg, m) = kg / (m * m)`.
     pub fn define(mut self, definition: impl Into<String>) -> Self {
         self.query.define.push(definition.into());
@@ -290,6 +310,24 @@ impl<R> Job<R> {
     /// Sets the job's display name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.query.name = Some(name.into());
+        self
+    }
+
+    /// Adds a label, by which jobs can be selected.
+    pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.query.queue.labels.insert(key.into(), value.into());
+        self
+    }
+
+    /// Sets the job's priority within its namespace, from -100 to 100. The default is 0.
+    pub fn priority(mut self, priority: i8) -> Self {
+        self.query.queue.priority = priority;
+        self
+    }
+
+    /// Sets the format of the rows or groups. The default is JSON lines, which [`Output::rows`] needs.
+    pub fn format(mut self, format: RowFormat) -> Self {
+        self.query.format = format;
         self
     }
 
@@ -311,7 +349,7 @@ impl<R> Job<R> {
         self
     }
 
-    /// Returns the query as plain data. Its row format is JSON lines.
+    /// Returns the query as plain data.
     pub fn query(self) -> Result<Query, Error> {
         match self.error {
             Some((what, text, problem)) => Err(Error::Argument { what, text, problem }),
