@@ -1,6 +1,7 @@
 //! Reads the keyword arguments of a call, by name and with their types.
 
 use quipu_run::failure::Failure;
+use quipu_run::parse::option_code;
 use quipu_spec::error::Code;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -25,20 +26,6 @@ pub(crate) struct Keywords {
 
 fn flag_of(keyword: &str) -> String {
     format!("--{}", keyword.replace('_', "-"))
-}
-
-/// Returns the error code with which a master rejects an invalid value for this query field.
-fn code_of(keyword: &str) -> Code {
-    match keyword {
-        "over" => Code::BadAxis,
-        "draw" | "correlate" => Code::BadDraw,
-        "reduce" | "by" | "exact" => Code::BadReduction,
-        "priority" => Code::BadPriority,
-        "label" => Code::BadLabel,
-        "verify" => Code::BadVerify,
-        "idempotency_key" => Code::BadIdempotencyKey,
-        _ => Code::BadField,
-    }
 }
 
 impl Keywords {
@@ -74,7 +61,7 @@ impl Keywords {
     /// Rejects `keyword` without `other`. Call this before either keyword is taken.
     pub(crate) fn require(&mut self, keyword: &str, other: &str) {
         if self.has(keyword) && !self.has(other) {
-            self.refuse_as(code_of(keyword), format!("{} needs {}", flag_of(keyword), flag_of(other)));
+            self.refuse_as(option_code(keyword), format!("{} needs {}", flag_of(keyword), flag_of(other)));
         }
     }
 
@@ -114,7 +101,7 @@ impl Keywords {
                 Ok(value) => parsed.push(value),
                 Err(error) => {
                     let message = format!("invalid value '{}' for {}: {error}", value.display(), flag_of(keyword));
-                    self.refuse_as(code_of(keyword), message);
+                    self.refuse_as(option_code(keyword), message);
                 }
             }
         }

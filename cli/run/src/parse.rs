@@ -31,6 +31,20 @@ pub type Reductions = Arc<[(QueryFormula, ResultEntry)]>;
 /// A list of formulas or names, such as the value of one `--by`.
 pub type Formulas = Arc<[String]>;
 
+/// Returns the error code with which a master rejects an invalid value for an option. Its name has underscores.
+pub fn option_code(option: &str) -> Code {
+    match option {
+        "over" => Code::BadAxis,
+        "draw" | "correlate" => Code::BadDraw,
+        "reduce" | "by" | "exact" => Code::BadReduction,
+        "priority" => Code::BadPriority,
+        "label" => Code::BadLabel,
+        "verify" => Code::BadVerify,
+        "idempotency_key" => Code::BadIdempotencyKey,
+        _ => Code::BadField,
+    }
+}
+
 /// Returns the value in `choices` that is named `text`.
 pub fn choice<T: Copy>(choices: &[(&str, T, &str)], text: &str) -> Result<T, String> {
     let names = || Vec::from_iter(choices.iter().map(|(name, ..)| *name)).join(", ");

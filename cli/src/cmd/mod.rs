@@ -16,6 +16,7 @@ mod lsp;
 mod master;
 mod node;
 mod pause;
+mod refusal;
 mod reload;
 mod schedule;
 mod secret;
@@ -304,6 +305,9 @@ pub(crate) fn main() -> ExitCode {
     {
         Ok(cli) => cli,
         Err(error) => {
+            if error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+                refusal::log(&arguments, &error);
+            }
             // clap also reports help and version as errors. A write error, such as a closed pipe, is ignored.
             let _ = match error.kind() {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help::print(arguments),
@@ -359,8 +363,7 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
     let logs_failure = loaded.config.log.format == LogFormat::Json && !cli.command.is_node();
     let log = |failure: &Failure| {
         if logs_failure {
-            let (code, exit_code) = (failure.code.as_deref(), failure.exit as u8);
-            tracing::error!(code, exit_code, error = failure.message.as_str(), "command failed");
+            log_failure(failure);
         }
     };
     let context = Context::new(loaded, sources, ui, &cli.globals);
@@ -372,6 +375,11 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
         return result.inspect_err(log);
     }
     run_async(cli, context, ui).inspect_err(log)
+}
+
+fn log_failure(failure: &Failure) {
+    let (code, exit_code) = (failure.code.as_deref(), failure.exit as u8);
+    tracing::error!(code, exit_code, error = failure.message.as_str(), "command failed");
 }
 
 // The command's future takes tens of kilobytes of stack, which a direct `eval` would otherwise fault in.
