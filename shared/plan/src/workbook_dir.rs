@@ -82,7 +82,10 @@ impl WorkbookDir {
                     schemas.input = Some(opened.schema.clone());
                     tables.table = Some(opened);
                 }
-                (Err(error), _) => book.refuse(&table.at, Code::UnreadableTable, ServiceError::from(error).message),
+                (Err(error), _) => {
+                    let ServiceError { code, message, .. } = error.into();
+                    book.refuse_as(&table.at, Code::UnreadableTable, code, message);
+                }
             }
         }
         tables

@@ -89,6 +89,14 @@ fn outputs_appear_together_or_not_at_all() {
 }
 
 #[test]
+fn check_gives_query_code_beside_its_own() {
+    let desk = Desk::new("[reduce]\nu = 'mode(x)'\n");
+    let found: Value = serde_json::from_str(&desk.run("check b.toml -O json").ends(65).0).unwrap();
+    assert_eq!(found["errors"][0]["code"], "bad_reduction");
+    assert_eq!(found["errors"][0]["query_code"], "unknown_reduction");
+}
+
+#[test]
 fn check_reports_all_errors_with_positions() {
     let book = "include = 'lib/more.toml'\ncolour = 1\n[set]\na = 'x + dayy'\nb = '''\nx +\n  * 2'''\nx = '1'\nc = 'd'\nd = 'c'\n\
                 fine = 'a + b + c'\n[reduce]\nt = 'sum(x + nope)'\nu = 'summ(x)'\n[lookup.l]\nfile = 't.csv'\nkey = 'k'\n";

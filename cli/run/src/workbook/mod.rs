@@ -77,7 +77,10 @@ impl OpenBook {
                     }
                 }
                 Err(failure) if failure.exit == Exit::Interrupted || !given.is_empty() => return Err(failure),
-                Err(failure) => self.book.refuse(&table.at, Code::UnreadableTable, failure.message),
+                Err(Failure { code, message, .. }) => {
+                    let query_code = code.unwrap_or_else(|| Code::UnreadableTable.into());
+                    self.book.refuse_as(&table.at, Code::UnreadableTable, query_code, message);
+                }
             }
         }
         Ok(())
@@ -119,12 +122,12 @@ impl OpenBook {
     }
 }
 
-/// Prints the errors of a plan, one per line, and fails with the code of the first.
+/// Prints the errors of a plan, one per line, and fails with the query code of the first.
 pub fn require_sound(session: &Session, plan: &BookPlan) -> Result<(), Failure> {
     plan.errors.iter().for_each(|error| session.ui.say(format_args!("{error}")));
     plan.errors
         .first()
-        .map_or(Ok(()), |first| Err(Failure { code: Some(first.code.clone()), ..Failure::silent(Exit::Data) }))
+        .map_or(Ok(()), |first| Err(Failure { code: Some(first.query_code.clone()), ..Failure::silent(Exit::Data) }))
 }
 
 /// Prints a line on standard output.

@@ -170,8 +170,13 @@ impl<'b> CellGraph<'b> {
     }
 
     pub(super) fn refuse(&mut self, at: &BookSpan, code: Code, message: String) {
+        self.refuse_as(at, code, code, message);
+    }
+
+    /// Like [`Self::refuse`], for a mistake that has another code in a query.
+    pub(super) fn refuse_as(&mut self, at: &BookSpan, code: Code, query_code: Code, message: String) {
         if self.errors.len() < ERRORS_MAX {
-            self.errors.push(self.book.error(at, code, message));
+            self.errors.push(BookError { query_code: query_code.into(), ..self.book.error(at, code, message) });
         }
     }
 
@@ -190,8 +195,10 @@ impl<'b> CellGraph<'b> {
         let place = self.nodes.len();
         let first = *self.by_name.entry(name.to_owned()).or_insert(place);
         if first != place {
-            let other = self.nodes[first].cell.kind.name();
-            self.refuse(at, Code::BadName, format!("{name} is a name of [{other}] already; rename one of them"));
+            let other = self.nodes[first].cell.kind;
+            let query_code = if [kind, other].contains(&BookCellKind::Var) { Code::BoundTwice } else { Code::BadName };
+            let message = format!("{name} is a name of [{}] already; rename one of them", other.name());
+            self.refuse_as(at, Code::BadName, query_code, message);
         }
         let formula = texts.iter().map(|text| text.text.trim()).collect::<Vec<_>>().join(", ");
         let (name, reads, passes) = (name.to_owned(), Vec::new(), Vec::new());
@@ -417,7 +424,8 @@ impl<'b> CellGraph<'b> {
         match node.cell.kind {
             BookCellKind::Where if first.is_some_and(|ty| ty != ColumnType::Boolean) => {
                 let at = node.at.clone();
-                self.refuse(&at, Code::WrongType, "where must be true or false; compare something".into());
+                let message = "where must be true or false; compare something";
+                self.refuse_as(&at, Code::WrongType, Code::ConditionNotBoolean, message.into());
             }
             BookCellKind::Let | BookCellKind::Set | BookCellKind::Where => node.cell.ty = first,
             BookCellKind::Reduce => self.check_value(place),

@@ -177,6 +177,9 @@ pub struct BookError {
     /// Stable error code.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub code: CodeText,
+    /// The code that the same mistake has in a query. It equals `code` unless that is broader.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub query_code: CodeText,
     /// Human-readable message.
     pub message: String,
     /// The bytes of the file that it is about.
@@ -316,8 +319,13 @@ impl Workbook {
     /// Records an error that the caller found, such as a table that can't be opened. The plan reports it with its own
     /// errors.
     pub fn refuse(&mut self, at: &BookSpan, code: Code, message: impl Into<String>) {
+        self.refuse_as(at, code, code.into(), message);
+    }
+
+    /// Like [`Self::refuse`], for a mistake that has another code in a query.
+    pub fn refuse_as(&mut self, at: &BookSpan, code: Code, query_code: CodeText, message: impl Into<String>) {
         if self.errors.len() < ERRORS_MAX {
-            self.errors.push(self.error(at, code, message));
+            self.errors.push(BookError { query_code, ..self.error(at, code, message) });
         }
     }
 
@@ -328,7 +336,8 @@ impl Workbook {
         let line = before.bytes().filter(|byte| *byte == b'\n').count() + 1;
         let column = before.chars().rev().take_while(|letter| *letter != '\n').count() + 1;
         let bytes = before.len()..text.floor_char_boundary(at.bytes.end.max(before.len()));
-        BookError { file: file.to_owned(), line, column, code: code.into(), message: message.into(), bytes }
+        let (code, query_code) = (code.into(), code.into());
+        BookError { file: file.to_owned(), line, column, code, query_code, message: message.into(), bytes }
     }
 
     /// Returns the span of `part` within `string`, or that of the whole string if escapes prevent a match.

@@ -308,7 +308,8 @@ impl<'a> BookReader<'a> {
             }
         }
         if has_keys && (group.values.is_empty() || group.by.is_empty()) {
-            self.refuse(&section.at, "a group needs a key and a reduction, such as rows = 'count'".into());
+            let message = "a group needs a key and a reduction, such as rows = 'count'";
+            self.book.refuse_as(&section.at, Code::BadWorkbook, Code::BadReduction.into(), message);
             self.book.is_partial = true;
         } else if !group.values.is_empty() {
             self.book.groups.insert(section.key.to_owned(), group);
@@ -465,13 +466,17 @@ impl<'a> BookReader<'a> {
 
     fn expect<T>(&mut self, entry: &TomlEntry<'_>, found: Option<T>, what: &str) -> Option<T> {
         if found.is_none() {
-            self.refuse(&entry.at, format!("{:.80} must be {what}", entry.key));
+            self.refuse_field(entry, format!("{:.80} must be {what}", entry.key));
         }
         found
     }
 
     fn unknown(&mut self, entry: &TomlEntry<'_>, known: &str) {
-        self.refuse(&entry.at, format!("unknown key {:.80}; known here: {known}", entry.key));
+        self.refuse_field(entry, format!("unknown key {:.80}; known here: {known}", entry.key));
+    }
+
+    fn refuse_field(&mut self, entry: &TomlEntry<'_>, message: String) {
+        self.book.refuse_as(&entry.at, Code::BadWorkbook, Code::BadField.into(), message);
     }
 
     fn span(&self, bytes: Option<std::ops::Range<usize>>) -> BookSpan {

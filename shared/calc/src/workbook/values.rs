@@ -32,18 +32,19 @@ pub(super) fn is_one_aggregate(text: &str) -> bool {
     one.name.as_ref().is_none_or(|name| name.contains('(')) && (one.of.is_some() || one.reduction == Reduction::Count)
 }
 
-/// Returns a value with the variables that it reads outside of its aggregates, or why it is invalid.
+/// Returns a value with the variables that it reads outside of its aggregates, or the code and the message of its
+/// error.
 fn parse_value<'b>(
     name: &'b str,
     text: &'b BookText,
     group: &BookGroup,
-) -> Result<(BookValue<'b>, Vec<String>), String> {
+) -> Result<(BookValue<'b>, Vec<String>), (Code, String)> {
     let error = match parse_aggregates(&text.text) {
         Ok(aggregates) if is_one_aggregate(&text.text) => {
             return Ok((BookValue { name, aggregates, formula: None }, Vec::new()));
         }
         Err(error) if split_name(&text.text).0.is_none() => error,
-        _ => return Err(USAGE.to_owned()),
+        _ => return Err((Code::BadReduction, USAGE.to_owned())),
     };
     let is_sibling = |other: &str| other != name && group.values.contains_key(other);
     let (aggregates, mut variables) = aggregates_in(text.text.trim(), is_sibling);
@@ -51,10 +52,11 @@ fn parse_value<'b>(
     if !aggregates.is_empty() || variables.iter().any(|variable| is_sibling(variable)) {
         return Ok((BookValue { name, aggregates, formula: Some(text) }, variables));
     }
-    Err(match name {
+    let message = match name {
         "sort" | "drop" => format!("write a list, such as {name} = ['{:.80}']", text.text),
         _ => error.to_string(),
-    })
+    };
+    Err((error.code(), message))
 }
 
 /// Returns the row formulas within the aggregates of a text.
@@ -77,7 +79,9 @@ impl<'b> CellGraph<'b> {
         let (first, names) = (self.nodes.len(), Vec::from_iter(group.values.keys()));
         for (name, text) in &group.values {
             let parsed = parse_value(name, text, group);
-            let parsed = parsed.map_err(|error| self.refuse(&text.at, Code::BadReduction, format!("{name}: {error}")));
+            let parsed = parsed.map_err(|(code, message)| {
+                self.refuse_as(&text.at, Code::BadReduction, code, format!("{name}: {message}"));
+            });
             let (value, variables) = parsed.ok().unzip();
             let variables = variables.unwrap_or_default();
             let reads = [reads, &self.variable_cells(&variables)].concat();
