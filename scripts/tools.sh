@@ -10,3 +10,9 @@ need() {
         exit 69
     done
 }
+
+# Builds tests with these arguments of `cargo test`, and prints the path of the binary `it`.
+it_binary() {
+    cargo test --locked --quiet --no-run --message-format=json-render-diagnostics "$@" |
+        sed -n 's|.*"executable":"\([^"]*/it-[0-9a-f]*\)".*|\1|p' | grep .
+}

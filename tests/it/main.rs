@@ -26,6 +26,7 @@ mod permissions;
 mod releases;
 mod reload;
 mod rogue;
+mod sdk_driver;
 mod search;
 #[path = "../support/mod.rs"]
 mod support;

@@ -11,12 +11,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial, update_wrapper
-from importlib.util import find_spec
 from itertools import chain, count
 from pathlib import Path
 
 from . import constants, services
-from .fronts import FRONTS, fronts
+from .fronts import FRONTS, fronts, unavailable
 from .options import ALWAYS, COMMANDS, EXEMPT, Job, covering_jobs, format_jobs, formats, options_in_help, options_of
 from .properties import PROPERTIES, Property, strict
 from .refusals import CASES, refusals
@@ -131,7 +130,8 @@ def cases(
 
 
 def main() -> int:
-    installed = [name for name in FRONTS if not name.startswith("python") or find_spec("quipu")]
+    lacking = unavailable()
+    installed = [name for name in FRONTS if name not in lacking]
     parser = argparse.ArgumentParser(prog="scripts/metamorphic", description="Metamorphic tests of the binary.")
     parser.add_argument("--seed", type=int, default=1, help="the first seed (default: 1)")
     parser.add_argument("--minutes", type=float, default=0, help="go on with the next seeds for this long")
@@ -141,8 +141,11 @@ def main() -> int:
     part.add_argument("--no-fronts", dest="front", action="store_const", const=[], help="compare no front ends")
     parser.add_argument("case", nargs="?", help="only this case of a report, or those below it, such as 1/map")
     args = parser.parse_args()
-    if any(name.startswith("python") for name in args.front or []) and not find_spec("quipu"):
-        parser.error("the Python package is not installed; scripts/python-test installs it")
+    for name, reason in lacking.items():
+        if name in (args.front or []):
+            parser.error(reason)
+        if args.front is None or args.front is installed:
+            print(f"skipped {name}: {reason}", flush=True)
     passed, failed, end = Counter[str](), Counter[str](), time.monotonic() + 60 * args.minutes
     for seed in count(int(args.case.split("/")[0]) if args.case else args.seed):
         with product(Path(os.environ["QUIPU_BIN"])) as tested, ThreadPoolExecutor(os.cpu_count()) as pool:

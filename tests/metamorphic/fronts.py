@@ -16,10 +16,11 @@ from typing import Any
 
 from tests.releases import grpc
 
+from . import library
 from .commands import Command, command_of, has_table
 from .options import OPTIONS, Job
 from .queries import Call, Json, call_of, keywords_of, query_of
-from .running import EXIT_DATA, EXIT_USAGE, Outcome, Trial, Violation, require, write_files
+from .running import EXIT_DATA, Outcome, Trial, Violation, require, write_files
 from .workbooks import workbook_of
 
 # Options that say how a client runs a job and delivers its result. A query has no field for them.
@@ -43,15 +44,10 @@ PYTHON_LOCK = threading.Lock()
 
 @dataclass(frozen=True)
 class Refusal:
-    # The exit code, or that of the error's kind. Python and gRPC do not have all kinds.
+    # The exit code, or that of the error's kind. Python, Rust and gRPC do not have all kinds.
     exit: int | None
     code: str | None
     message: str
-
-    @property
-    def is_of_parser(self) -> bool:
-        """Whether the parser of the command line has refused an argument, which it does without a code."""
-        return self.exit == EXIT_USAGE and "try '--help'" in self.message
 
 
 @dataclass(frozen=True)
@@ -197,6 +193,28 @@ def python(case: Case, on_cluster: bool = False) -> Answer | None:
     return case.result(output, [str(own.message) for own in given if own.category is quipu.QuipuWarning])
 
 
+def sdk(case: Case, on_cluster: bool = False) -> Answer | None:
+    if not library.DRIVER:
+        return None
+    product = case.trial.product
+    cluster = {"cluster": product.master.ready()["http"], "token": product.master.token} if on_cluster else {}
+    answer = library.answer_to(product.box, library.request_of(case.call, case.rows_as) | cluster)
+    if "text" not in answer:
+        return Refusal(answer["exit"], answer["code"], answer["message"])
+    return case.result(answer["text"].encode(), answer["warnings"], answer["rows_failed"])
+
+
+def unavailable() -> dict[str, str]:
+    """Returns the front ends that cannot run here, each with the reason."""
+    reasons = {
+        "python": None
+        if find_spec("quipu")
+        else "the Python package is not installed; scripts/python-test installs it",
+        "sdk": None if library.DRIVER else "QUIPU_SDK_DRIVER does not name the test binary `it`",
+    }
+    return {name: reason for name in FRONTS if (reason := reasons.get(name.removesuffix("-cluster")))}
+
+
 # Each is compared with the command in one process. It returns None for a job that it cannot express.
 FRONTS: dict[str, Callable[[Case], Answer | None]] = {
     "cluster": partial(command, on_cluster=True),
@@ -206,6 +224,8 @@ FRONTS: dict[str, Callable[[Case], Answer | None]] = {
     "grpc": over_grpc,
     "workbook": workbook,
     "workbook-cluster": partial(workbook, on_cluster=True),
+    "sdk": sdk,
+    "sdk-cluster": partial(sdk, on_cluster=True),
     "python": python,
     "python-cluster": partial(python, on_cluster=True),
 }
@@ -229,7 +249,7 @@ def fronts(trial: Trial, job: Job, names: Iterable[str] = FRONTS) -> None:
     answers = answers_of(trial, command_of(job), job.output, is_plain or not has_table(job), names)
     for name, answer in answers.items():
         require_same(name, answers["command"], answer)
-    codes = {name: own.code for name, own in answers.items() if isinstance(own, Refusal) and not own.is_of_parser}
+    codes = {name: own.code for name, own in answers.items() if isinstance(own, Refusal)}
     require(all(codes.values()) and len(set(codes.values())) <= 1, f"the error codes differ: {codes}")
 
 

@@ -19,7 +19,7 @@ TABLE_TEXTS = {
     "file_column", "sheet", "delimiter", "comment", "quote", "decimal", "thousands", "date_order", "json_key",
     "encoding",
 }  # fmt: skip
-SCALAR_TAGS = {int: "int", float: "float", str: "string"}
+SCALAR_TAGS = {int: "int", float: "float", str: "string", bool: "boolean"}
 
 
 @dataclass(frozen=True)

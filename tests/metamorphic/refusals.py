@@ -46,31 +46,30 @@ CODES = {
     "sample 1 --rows=5": "bad_draw",
     "sample u --rows=5 --draw u=normal(0,-1)": "bad_draw",
     "sample u --rows=5 --draw u=normal(0,1) --correlate=u,v=0.5": "bad_draw",
+    "map x t.csv --types=y=int": "bad_schema",
+    "map x t.csv --encoding=klingon": "bad_field",
+    "map x t.csv --where=x+1": "condition_not_boolean",
+    "map x t.csv --var=x=2": "bound_twice",
+    "map t.csv --reduce=n=mode(x)": "unknown_reduction",
+    "map t.csv --by=k": "bad_reduction",
+    "map x t.csv --limit=0": "bad_field",
 }
-# The second code is the stable one of the check of a workbook; None if workbooks have no such option or check.
-WITH_CODES_OF_WORKBOOKS = {
-    "map x t.csv --types=y=int": ("bad_schema", "unreadable_table"),
-    "map x t.csv --encoding=klingon": ("bad_field", "unreadable_table"),
-    "map x t.csv --where=x+1": ("condition_not_boolean", "wrong_type"),
-    "map x t.csv --var=x=2": ("bound_twice", "bad_name"),
-    "map t.csv --reduce=n=mode(x)": ("unknown_reduction", "bad_reduction"),
-    "map t.csv --by=k": ("bad_reduction", "bad_workbook"),
-    "map x t.csv --limit=0": ("bad_field", "bad_workbook"),
-    "map x t.csv --exact": ("bad_reduction", None),
-    "map x t.csv --priority=101": ("bad_priority", None),
-    "map abs(x) t.csv --functions=none": ("function_not_allowed", None),
+# Workbooks have no such option, or ignore it where it has no effect.
+NOT_IN_WORKBOOKS = {
+    "map x t.csv --exact": "bad_reduction",
+    "map x t.csv --priority=101": "bad_priority",
+    "map abs(x) t.csv --functions=none": "function_not_allowed",
 }
-CASES = list(({text: (code, code) for text, code in CODES.items()} | WITH_CODES_OF_WORKBOOKS).items())
+CASES = list((CODES | NOT_IN_WORKBOOKS).items())
 
 
 def refusals(trial: Trial, seed: str, names: Iterable[str] = FRONTS) -> None:
     """Every front end refuses a bad command with its code."""
-    text, (code, of_workbook) = CASES[int(seed.rsplit("/", 1)[1])]
+    text, code = CASES[int(seed.rsplit("/", 1)[1])]
     output = "json" if "--reduce" in text and "--by" not in text else "csv"
-    names = [name for name in names if of_workbook or not name.startswith("workbook")]
+    names = [name for name in names if text in CODES or not name.startswith("workbook")]
     answers = answers_of(trial, Command(shlex.split(text), FILES), output, True, names)
     for name, answer in answers.items():
         require_same(name, answers["command"], answer)
-        wanted = of_workbook if name.startswith("workbook") else code
-        holds = isinstance(answer, Refusal) and (answer.code == wanted or answer.is_of_parser)
-        require(holds, f"{name} has {answer!s:.400}, and not the code {wanted}")
+        holds = isinstance(answer, Refusal) and answer.code == code
+        require(holds, f"{name} has {answer!s:.400}, and not the code {code}")
