@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial, update_wrapper
-from itertools import chain, count
+from itertools import count
 from pathlib import Path
 
 from . import constants, services
 from .fronts import FRONTS, fronts, unavailable
-from .options import ALWAYS, COMMANDS, EXEMPT, Job, covering_jobs, format_jobs, formats, options_in_help, options_of
+from .options import ALWAYS, COMMANDS, EXEMPT, Job, formats, jobs_of, options_in_help, options_of
 from .properties import PROPERTIES, Property, strict
 from .refusals import CASES, refusals
 from .running import EXIT_DATA, EXIT_USAGE, Product, Trial, Violation, product, require
@@ -24,6 +24,8 @@ from .running import EXIT_DATA, EXIT_USAGE, Product, Trial, Violation, product, 
 REPORTS_MAX = 3
 # The share of jobs that go through every front end, which takes about ten commands and requests.
 FRONTS_SHARE = 0.2
+# A job on the cluster mostly waits for the worker and for the master's disk.
+THREADS = 2 * (os.cpu_count() or 1)
 
 
 @dataclass(frozen=True)
@@ -124,7 +126,7 @@ def cases(
         for name in (f"{seed}/refusals/{n}" for n in range(len(CASES))):
             yield name, partial(check_case, tested, refused, name)
     for command in COMMANDS:
-        for job in chain(covering_jobs(command, seed), format_jobs(command, seed)):
+        for job in jobs_of(command, seed):
             if checks := properties_of(job, only_fronts):
                 yield job.seed, partial(check_job, tested, job, checks, shrinks)
 
@@ -148,7 +150,7 @@ def main() -> int:
             print(f"skipped {name}: {reason}", flush=True)
     passed, failed, end = Counter[str](), Counter[str](), time.monotonic() + 60 * args.minutes
     for seed in count(int(args.case.split("/")[0]) if args.case else args.seed):
-        with product(Path(os.environ["QUIPU_BIN"])) as tested, ThreadPoolExecutor(os.cpu_count()) as pool:
+        with product(Path(os.environ["QUIPU_BIN"])) as tested, ThreadPoolExecutor(THREADS) as pool:
             # A single case is reduced to the options that it needs to fail.
             named = cases(tested, seed, bool(args.case) and args.case.count("/") == 2, args.front)
             runs = (run for name, run in named if not args.case or f"{name}/".startswith(f"{args.case}/"))

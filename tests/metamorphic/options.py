@@ -276,3 +276,14 @@ def format_jobs(command: str, seed: int) -> Iterator[Job]:
                 options = larger
         way = rng.choice([way for way in formats(options) if way[:2] == (source, output)])
         yield Job(command, f"{seed}/{command}/{source}-{output}", options, *way)
+
+
+def jobs_of(command: str, seed: int) -> list[Job]:
+    """Returns the covering jobs, and a format job unless one of those has its formats and its kind of result."""
+
+    def way_of(job: Job) -> tuple[str, str, bool]:
+        return (job.input, job.output, "--reduce" in job)
+
+    jobs = list(covering_jobs(command, seed))
+    covered = {way_of(job) for job in jobs if not job.may_be_refused}
+    return jobs + [job for job in format_jobs(command, seed) if way_of(job) not in covered]
