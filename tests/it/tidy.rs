@@ -238,7 +238,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("formula", &["kernel"]),
     ("engine", &["formula"]),
     ("pages", &["kernel"]),
-    ("table", &["pages"]),
+    ("table-base", &["kernel"]),
+    ("columnar", &["pages", "table-base"]),
+    ("table", &["columnar"]),
     ("reduce", &["table"]),
     ("calc", &["engine", "reduce"]),
     ("api", &["calc"]),
@@ -444,7 +446,7 @@ fn mentioned_config_keys_exist() {
     let mut unknown = offences(
         |source| {
             !source.is_test
-                && !["calc", "engine", "formula", "kernel", "pages", "reduce", "table"]
+                && !["calc", "columnar", "engine", "formula", "kernel", "pages", "reduce", "table", "table-base"]
                     .iter()
                     .any(|name| source.name().starts_with(&format!("shared/{name}/")))
         },

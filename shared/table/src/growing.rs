@@ -3,7 +3,7 @@
 //! A job names its table by path. A [`TableFile`](crate::TableFile) looks its file up in this registry, so that it does
 //! not report the growth as a modification, and can tell when the file is complete.
 
-use crate::registry::FileRegistry;
+use quipu_table_base::FileRegistry;
 use std::fs::File;
 use std::io;
 use std::sync::{Arc, OnceLock};

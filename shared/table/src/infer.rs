@@ -14,9 +14,10 @@ use super::cell::{MomentKind, trim};
 use super::fields::walk;
 use super::{
     BOM, COLUMNS_MAX, CsvCursor, Field, HEADER_BYTES_MAX, INFER_BYTES_MAX, INFER_ROWS_MAX, JsonCursor, KeySink,
-    NOTES_MAX, RecordIndexer, TableError, check_delimiter, columnar, names, scan_object, shorten,
+    NOTES_MAX, RecordIndexer, TableError, TableWarning, check_delimiter, names, scan_object, shorten,
 };
 use evidence::Evidence;
+use quipu_columnar::format_name;
 use quipu_kernel::syntax::is_identifier;
 use quipu_spec::job::{TableFormat, TableSchema};
 use reading::{ColumnReading, read_columns};
@@ -42,15 +43,6 @@ impl Default for InferOptions {
     fn default() -> Self {
         Self { format: TableFormat::Csv, delimiter: b',' }
     }
-}
-
-/// A property of a table that may make a result differ from what the user means.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TableWarning {
-    /// The header of a column: the warning applies only to jobs that read it. `None` for the whole table.
-    pub column: Option<String>,
-    /// The cause and the remedy.
-    pub text: String,
 }
 
 /// An inferred schema, with its notes and warnings.
@@ -206,7 +198,7 @@ pub fn infer_with(
     match options.format {
         TableFormat::Csv => infer_csv(body, complete, options.delimiter, rules),
         TableFormat::Ndjson => infer_json(body, complete, rules),
-        other => Err(TableError::NotText { format: columnar::format_name(other) }),
+        other => Err(TableError::NotText { format: format_name(other) }),
     }
 }
 

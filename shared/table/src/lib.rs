@@ -8,7 +8,8 @@
 //! record. Lines of only blanks and delimiters are skipped. In JSON lines every line that is not blank is a record. [`cell`] defines the syntax
 //! of values.
 //!
-//! Formulas, finding files and object stores do not belong here.
+//! Reading one Parquet or Arrow file belongs in `quipu-columnar`, and what all formats share in `quipu-table-base`; this
+//! crate re-exports what other crates need of both. Formulas, finding files and object stores do not belong here.
 
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
@@ -18,7 +19,6 @@ pub mod columnar;
 mod csv_marks;
 mod csv_record;
 pub mod dataset;
-mod error;
 mod fields;
 mod file;
 mod growing;
@@ -26,11 +26,9 @@ mod index;
 mod infer;
 mod json_record;
 mod layout;
-mod names;
 mod projection;
 mod quotes;
 mod read;
-mod registry;
 pub mod render;
 mod scan;
 mod spelling;
@@ -38,18 +36,21 @@ mod totals;
 mod types;
 
 pub use columnar::{arrow_schema, check_formula_inputs, check_text_output, infer_columnar};
-pub use error::TableError;
 pub use file::TableFile;
 pub use growing::GrowingFile;
 pub use index::{RecordIndex, RecordIndexer};
 pub use infer::{
-    ColumnRole, ColumnRoles, InferOptions, InferRules, Inferred, SpellingSearch, TableWarning, infer, infer_bytes,
-    infer_with, read_sample,
+    ColumnRole, ColumnRoles, InferOptions, InferRules, Inferred, SpellingSearch, infer, infer_bytes, infer_with,
+    read_sample,
 };
 pub use layout::{HeaderDoubt, TextLayout, delimiter_of};
-pub use names::{variable_of, words};
 pub use projection::TableProjection;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
+pub use quipu_table_base::names::{variable_of, words};
+pub use quipu_table_base::{
+    BLOCK_BYTES_MAX, COLUMNS_MAX, HEADER_BYTES_MAX, NOTES_MAX, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError,
+    TableWarning,
+};
 pub use quotes::{joins_rows, quote_warning};
 pub use read::TableReader;
 pub use spelling::decimal_separator;
@@ -57,30 +58,17 @@ pub use totals::totals_warning;
 pub use types::{apply_types, check_name, check_output_name, check_schema, column_of, similar_column};
 
 pub(crate) use csv_record::{CsvCursor, Field};
-pub(crate) use error::shorten;
 pub(crate) use fields::NestedNames;
 pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
+pub(crate) use quipu_table_base::{names, shorten};
 
+use quipu_columnar::format_name;
 use quipu_spec::job::{TableFormat, TableSchema};
 
-/// Maximum length of a record, which must fit in memory. A longer one means an unclosed quote, or a file that is not a
-/// table.
-pub const RECORD_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Maximum size of one block's records, since a worker holds whole blocks in memory: 64 KiB per row on average.
-pub const BLOCK_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum number of records that inference samples.
 pub const INFER_ROWS_MAX: u64 = 10_000;
 /// Maximum bytes that inference buffers. It exceeds [`RECORD_BYTES_MAX`], so that at least one whole record is seen.
 pub const INFER_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum number of columns of a table, because every job carries the schema.
-pub const COLUMNS_MAX: usize = 16_384;
-/// Maximum total length of all column names. A JSON object made from a CSV row repeats them, however short the row is,
-/// so this limit bounds a rendered block to 512 MiB.
-pub const HEADER_BYTES_MAX: usize = 128 * 1024;
-/// Maximum length of a text cell that a formula may read, because formulas also limit the strings that they build.
-pub const STRING_CELL_BYTES_MAX: usize = 32 * 1024;
-/// Maximum number of notes from inference, so that thousands of odd columns do not print thousands of lines.
-pub const NOTES_MAX: usize = 50;
 
 /// The UTF-8 byte order mark that some programs write at the start of a file.
 pub(crate) const BOM: &[u8] = b"\xef\xbb\xbf";
@@ -92,7 +80,7 @@ pub fn variables(schema: &TableSchema) -> impl Iterator<Item = &str> {
 
 /// Fails for a columnar format.
 pub(crate) fn not_columnar(format: TableFormat) -> Result<(), TableError> {
-    if format.is_columnar() { Err(TableError::NotText { format: columnar::format_name(format) }) } else { Ok(()) }
+    if format.is_columnar() { Err(TableError::NotText { format: format_name(format) }) } else { Ok(()) }
 }
 
 /// Fails for a delimiter that is not ASCII, or is a quote, a line end or NUL.

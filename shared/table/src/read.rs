@@ -1,12 +1,12 @@
 //! Parses a shard's text into blocks of rows, on a worker.
 
 use super::cell::{is_long_int, null_hint, parse_flag, plain_float, plain_int, trim, type_that_reads};
-use super::columnar::format_name;
 use super::spelling::{self, option_hint};
 use super::{
     CsvCursor, Field, JsonCursor, KeySink, NestedNames, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError,
     check_delimiter, scan_object, shorten,
 };
+use quipu_columnar::format_name;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError};
 use quipu_spec::calendar::parse_date;

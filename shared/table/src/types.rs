@@ -1,7 +1,7 @@
 //! Overrides the types of a schema, and validates untrusted schemas.
 
-use super::columnar::check_columnar;
 use super::{COLUMNS_MAX, HEADER_BYTES_MAX, Inferred, TableError, check_delimiter};
+use quipu_columnar::check_columnar;
 use quipu_kernel::syntax::is_identifier;
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
 use std::collections::HashSet;

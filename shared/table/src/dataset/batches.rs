@@ -3,10 +3,6 @@
 use super::pieces::Piece;
 use super::schema::{places_in_part, stored_type};
 use super::{PartBytes, Pieces};
-use crate::columnar::{
-    BatchSource, ColumnBound, ColumnarFile, ColumnarReader, Decode, KeptPages, PIECE_BYTES, RowsRequest, converted,
-    default_type, infer_file, null_bytes, unfolded_bytes, unpack,
-};
 use crate::read::scalar_of;
 use crate::{TableError, arrow_schema};
 use arrow_array::{
@@ -16,6 +12,10 @@ use arrow_array::{
 use arrow_schema::{ArrowError, DataType, SchemaRef};
 use arrow_select::concat::concat_batches;
 use bytes::Bytes;
+use quipu_columnar::{
+    BatchSource, ColumnBound, ColumnarFile, ColumnarReader, ColumnarSchema, DatasetParts, Decode, KeptPages,
+    PIECE_BYTES, RowsRequest, converted, default_type, null_bytes, unfolded_bytes, unpack,
+};
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::BLOCK_ROWS;
@@ -85,19 +85,17 @@ fn misfit(error: ArrowError) -> TableError {
     TableError::BadSchema { reason: error.to_string() }
 }
 
-impl ColumnarReader {
-    /// Reads the rows of a shard of a dataset.
-    pub fn of_parts(
-        parts: (Arc<Pieces>, Arc<OpenParts>),
+impl DatasetParts for Pieces {
+    type Open = OpenParts;
+
+    fn batches(
+        parts: (Arc<Self>, Arc<OpenParts>),
         schema: &TableSchema,
-        request: RowsRequest<'_>,
+        columns: Vec<usize>,
+        bounds: &[ColumnBound],
         memory: &Arc<RunMemory>,
-    ) -> Result<Self, TableError> {
-        let source: Option<Box<dyn BatchSource>> = match request.columns(schema) {
-            columns if columns.is_empty() => None,
-            columns => Some(Box::new(PartBatches::new(parts, schema, columns, request.bounds, memory)?)),
-        };
-        Self::from_source(source, schema, request, memory)
+    ) -> Result<Box<dyn BatchSource>, TableError> {
+        Ok(Box::new(PartBatches::new(parts, schema, columns, bounds, memory)?))
     }
 }
 
@@ -182,7 +180,7 @@ impl PartBatches {
     fn open(&self, piece: &Piece, sent: Option<&Bytes>) -> Result<Arc<OpenPart>, TableError> {
         let (format, number) = (self.schema.format, piece.number);
         let part = |file: ColumnarFile, bytes| -> Result<_, TableError> {
-            let schema = infer_file(format, &file)?.schema;
+            let schema = ColumnarSchema::new(format, file.types())?.schema;
             Ok(Arc::new(OpenPart { number, bytes, file, schema, kept: Arc::default() }))
         };
         if let Some(sent) = sent {

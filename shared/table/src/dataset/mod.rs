@@ -6,7 +6,6 @@
 //! dataset.
 
 mod batches;
-mod common_type;
 mod index;
 mod pieces;
 pub mod range_index;
@@ -16,10 +15,10 @@ mod summary;
 mod text;
 mod union;
 
-pub use crate::names::given_type;
-pub use common_type::may_append;
 pub use index::{DatasetIndex, JoinedPart};
 pub use pieces::{Pieces, RowPlace};
+pub use quipu_columnar::may_append;
+pub use quipu_table_base::names::given_type;
 pub use records::{CsvLayout, respell_keys, respelled_keys};
 pub use schema::{PathColumn, check_dataset};
 pub use summary::{ColumnSummary, TableSummary};
@@ -28,8 +27,8 @@ pub use union::{UnionOptions, common_text_type, declare_type, unite};
 
 pub use batches::OpenParts;
 
-use super::columnar::Source;
 use super::{TableError, TableFile};
+use quipu_columnar::Source;
 use quipu_spec::dataset::{ByteRanges, TablePart};
 use quipu_spec::job::FileVersion;
 use std::fmt::Debug;

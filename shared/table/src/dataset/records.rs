@@ -2,13 +2,13 @@
 
 use super::pieces::Piece;
 use super::schema::places_in_part;
-use crate::columnar::Spellings;
 use crate::infer::csv_headers;
 use crate::json_record::each_member;
 use crate::read::scalar_of;
 use crate::render::{end_csv_record, write_csv_field, write_json};
 use crate::{BOM, CsvCursor, JsonCursor, TableError};
 use quipu_spec::job::{Scalar, TableColumn, TableFormat, TableSchema};
+use quipu_table_base::Spellings;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ops::Range;

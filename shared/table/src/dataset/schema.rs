@@ -1,13 +1,13 @@
 //! The columns of a dataset: partition columns from paths, each column's index in a part, and validation.
 
 use crate::cell::{CellKind, MomentKind, classify};
-use crate::columnar::Spellings;
 use crate::read::scalar_of;
 use crate::{STRING_CELL_BYTES_MAX, TableError, names};
 use arrow_schema::{DataType, TimeUnit};
 use quipu_spec::dataset::{Dataset, PartPlace};
 use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{ColumnType, Scalar, TableColumn, TableSchema};
+use quipu_table_base::Spellings;
 use std::collections::{BTreeSet, HashMap};
 
 /// Maximum length of a part's name, equal to that of a path.

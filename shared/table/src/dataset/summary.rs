@@ -2,8 +2,8 @@
 
 use super::Pieces;
 use crate::cell::{CellKind, classify, is_null_word};
-use crate::columnar::{ColumnarReader, Decode, RowsRequest, default_type};
 use crate::{TableError, TableReader, arrow_schema};
+use quipu_columnar::{ColumnarReader, Decode, RowsRequest, default_type};
 use quipu_kernel::calendar::{parse_date, parse_timestamp};
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, RowError};

@@ -1,13 +1,13 @@
 //! Unites the schemas of a dataset's files. Columns are matched by name.
 
-use super::common_type::{caveat, common_field};
 use super::schema::{PathColumn, numbered, stored_type};
 use crate::cell::MomentKind;
-use crate::columnar::{Spellings, conflict_in, default_type, encode_types, united_types};
 use crate::infer::unite_spellings;
 use crate::{Inferred, NOTES_MAX, TableError, TableWarning, arrow_schema, check_schema, names};
 use arrow_schema::{DataType, Field, TimeUnit};
+use quipu_columnar::{caveat, common_field, conflict_in, default_type, encode_types, format_name, united_types};
 use quipu_spec::job::{ColumnType, TableColumn, TableFormat, TableSchema};
+use quipu_table_base::Spellings;
 use std::collections::{BTreeSet, HashMap};
 
 /// How a job reads a dataset.
@@ -129,7 +129,7 @@ pub fn declare_type(part: &mut Inferred, index: usize, ty: ColumnType) {
 fn check_same_form((first, one): (&str, &TableSchema), (second, two): (&str, &TableSchema)) -> Result<(), TableError> {
     let form = |schema: &TableSchema| match schema.format {
         TableFormat::Csv => format!("CSV with {:?} between its columns", char::from(schema.delimiter)),
-        format => crate::columnar::format_name(format).to_owned(),
+        format => format_name(format).to_owned(),
     };
     if (one.format, one.delimiter) == (two.format, two.delimiter) {
         return Ok(());

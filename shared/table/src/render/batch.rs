@@ -7,7 +7,6 @@
 
 use super::layout::own_names;
 use super::{Cell, OutputCell, OutputLayout};
-use crate::columnar::output_types;
 use crate::{TableError, arrow_schema};
 use arrow_array::{
     Array, ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, RecordBatch, StringArray,
@@ -16,6 +15,7 @@ use arrow_array::{
 use arrow_buffer::NullBuffer;
 use arrow_schema::{ArrowError, DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
 use arrow_select::filter::FilterBuilder;
+use quipu_columnar::output_types;
 use quipu_kernel::calendar::{date_text, timestamp_text};
 use quipu_kernel::decimal::with_places;
 use quipu_spec::block::{Block, Column, Decimals, RowState, Values};

@@ -3,13 +3,13 @@
 use super::parquet::{append_chunk, end_part, in_parquet_units, properties, writer};
 use super::{OutputColumns, parquet::begin_part};
 use crate::TableError;
-use crate::columnar::{ChunkCopy, Codec, parquet_schemas};
 use arrow_array::RecordBatch;
 use arrow_schema::Schema;
 use bytes::Bytes;
 use parquet::arrow::{ArrowWriter, add_encoded_arrow_schema_to_metadata};
 use parquet::errors::ParquetError;
 use parquet::file::writer::SerializedFileWriter;
+use quipu_columnar::{ChunkCopy, Codec, parquet_schemas};
 use quipu_spec::block::Values;
 use std::collections::VecDeque;
 use std::ops::Range;

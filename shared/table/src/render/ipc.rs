@@ -3,13 +3,13 @@
 
 use super::compacted;
 use super::parquet::Written;
-use crate::columnar::Codec;
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::CompressionType;
 use arrow_ipc::reader::StreamDecoder;
 use arrow_ipc::writer::{FileWriter, IpcWriteOptions, StreamWriter};
 use arrow_schema::{ArrowError, SchemaRef};
+use quipu_columnar::Codec;
 use std::io;
 
 /// The last bytes of a stream.

@@ -5,9 +5,6 @@
 //! without rows comes first, and names the columns.
 
 use crate::TableError;
-use crate::columnar::{
-    Codec, closed_chunk, converted, encode_types, output_types, parquet_schemas, with_categoricals, with_parquet_units,
-};
 use arrow_array::RecordBatch;
 use arrow_schema::{Metadata, Schema, SchemaRef};
 use bytes::{Bytes, BytesMut};
@@ -21,6 +18,9 @@ use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::file::statistics::{Statistics, ValueStatistics};
 use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, SerializedRowGroupWriter, TrackedWrite};
 use parquet::schema::types::ColumnDescPtr;
+use quipu_columnar::{
+    Codec, closed_chunk, converted, encode_types, output_types, parquet_schemas, with_categoricals, with_parquet_units,
+};
 use quipu_pages::without_bounds;
 use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};

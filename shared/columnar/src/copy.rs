@@ -1,0 +1,145 @@
+//! Copies the column chunks of a Parquet file into an output without decoding them.
+//!
+//! The output then has the row groups of the input. Which columns are copied depends only on the footer, so that all
+//! shards decide alike.
+
+use super::guard::invalid;
+use super::parquet_file::ParquetFile;
+use super::{ColumnarFile, parquet_schemas, with_parquet_units};
+use arrow_schema::{DataType, SchemaRef};
+use bytes::Bytes;
+use parquet::basic::{Compression, Encoding, Type};
+use parquet::column::writer::ColumnCloseResult;
+use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
+use parquet::schema::types::ColumnDescriptor;
+use quipu_spec::job::TableFormat;
+use quipu_table_base::TableError;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// If the average row group is smaller, the rows are re-encoded into larger groups instead of copied.
+const GROUP_ROWS_MIN: u64 = 16_384;
+/// A shard holds whole row groups of the output in memory.
+const GROUP_BYTES_MAX: i64 = 64 << 20;
+const GROUP_ROWS_MAX: i64 = 2 << 20;
+
+/// An output that has every row of its input.
+#[derive(Clone, Debug)]
+pub struct CopyTarget {
+    /// For each output column, the input column that it passes through, if any.
+    pub cells: Vec<Option<usize>>,
+    /// The output's schema.
+    pub types: SchemaRef,
+}
+
+/// The columns of an output that are copied from its input.
+#[derive(Clone, Debug)]
+pub struct ChunkCopy {
+    file: Arc<ParquetFile>,
+    /// For each column of the output, the leaf of the input that it is copied from.
+    leaves: Vec<Option<usize>>,
+}
+
+impl ChunkCopy {
+    /// Plans the copy. Returns `None` if no column can be copied.
+    pub fn new(file: &ColumnarFile, CopyTarget { cells, types }: &CopyTarget) -> Option<Self> {
+        let file = file.parquet()?;
+        let groups = file.metadata().row_groups();
+        let (_, written) = parquet_schemas(types).ok()?;
+        let is_flat = types.fields().iter().all(|field| !field.data_type().is_nested());
+        (is_flat && file.rows() >= GROUP_ROWS_MIN * groups.len().max(1) as u64).then_some(())?;
+        let is_duckdb = file.metadata().file_metadata().created_by().is_some_and(|name| name.starts_with("DuckDB"));
+        let leaf = |(place, cell): (usize, &Option<usize>)| {
+            let (column, field) = ((*cell)?, types.fields().get(place)?);
+            let leaf = file.leaf_of(column)?;
+            if with_parquet_units(field).data_type() != field.data_type() {
+                return None;
+            }
+            let stored = file.metadata().file_metadata().schema_descr().column(leaf);
+            let is_snappy = groups.iter().all(|group| group.column(leaf).compression() == Compression::SNAPPY);
+            // Most readers refuse DuckDB's deltas of 32-bit integers, which do not wrap.
+            let has_deltas = |group: &RowGroupMetaData| {
+                group.column(leaf).encodings().any(|encoding| encoding == Encoding::DELTA_BINARY_PACKED)
+            };
+            let may_overflow = is_duckdb && stored.physical_type() == Type::INT32 && groups.iter().any(has_deltas);
+            (is_snappy && !may_overflow && is_alike(&stored, &written.column(place), field.data_type())).then_some(leaf)
+        };
+        let leaves: Vec<Option<usize>> = cells.iter().enumerate().map(leaf).collect();
+        let is_small = groups.iter().all(|group| {
+            let bytes = |cell: &Option<usize>| Some(group.column(file.leaf_of((*cell)?)?).compressed_size());
+            group.num_rows() <= GROUP_ROWS_MAX
+                && cells.iter().filter_map(bytes).fold(0, i64::saturating_add) <= GROUP_BYTES_MAX
+        });
+        (is_small && leaves.iter().any(Option::is_some)).then(|| Self { file: Arc::clone(file), leaves })
+    }
+
+    /// Returns whether each column of the output is copied.
+    pub fn copied(&self) -> impl Iterator<Item = bool> {
+        self.leaves.iter().map(Option::is_some)
+    }
+
+    /// Returns the input columns that `target` passes through but that cannot be copied.
+    pub fn decoded(&self, target: &CopyTarget) -> Vec<usize> {
+        target
+            .cells
+            .iter()
+            .zip(self.copied())
+            .filter_map(|(cell, is_copied)| if is_copied { None } else { *cell })
+            .collect()
+    }
+
+    /// Returns the row groups that begin within `rows`, each with its row range. The shard of `rows` writes these
+    /// groups.
+    pub fn groups_from(&self, rows: &Range<u64>) -> Vec<(usize, Range<u64>)> {
+        let groups = self.file.groups_of(rows).map(|group| (group, self.file.rows_of_group(group)));
+        groups.filter(|(_, own)| rows.contains(&own.start) && !own.is_empty()).collect()
+    }
+
+    /// Returns the total size of the chunks that are copied from a row group.
+    pub fn bytes(&self, group: usize) -> u64 {
+        let group = self.file.metadata().row_group(group);
+        self.leaves.iter().flatten().map(|leaf| group.column(*leaf).byte_range().1).sum()
+    }
+
+    /// Reads the input chunk for an output column. Returns `None` if the column is not copied.
+    pub fn chunk(&self, group: usize, column: usize) -> Result<Option<(Bytes, ColumnChunkMetaData)>, TableError> {
+        let Some(chunk) = self.leaves[column].map(|leaf| self.file.metadata().row_group(group).column(leaf)) else {
+            return Ok(None);
+        };
+        let (start, len) = chunk.byte_range();
+        let bytes = self.file.source().read(start, len as usize)?;
+        let dictionary_bytes = quipu_pages::check_chunk(&bytes, chunk).map_err(|damage| {
+            invalid(TableFormat::Parquet, format_args!("column {:?} has {damage}", chunk.column_path().string()))
+        })?;
+        // Older versions of parquet-mr declare no dictionary page, and give its offset as that of the data.
+        let chunk = chunk
+            .clone()
+            .into_builder()
+            .set_dictionary_page_offset((dictionary_bytes > 0).then_some(start.cast_signed()))
+            .set_data_page_offset((start + dictionary_bytes as u64).cast_signed());
+        Ok(Some((bytes, chunk.build().map_err(|error| invalid(TableFormat::Parquet, error))?)))
+    }
+}
+
+/// Describes an encoded chunk to the writer that appends it.
+pub fn closed_chunk(metadata: ColumnChunkMetaData, rows_written: u64) -> ColumnCloseResult {
+    let bytes_written = metadata.compressed_size().cast_unsigned();
+    ColumnCloseResult {
+        bytes_written,
+        rows_written,
+        metadata,
+        bloom_filter: None,
+        column_index: None,
+        offset_index: None,
+    }
+}
+
+/// Whether the pages of one column are valid pages of the other, with the same values of type `ty`.
+fn is_alike(stored: &ColumnDescriptor, written: &ColumnDescriptor, ty: &DataType) -> bool {
+    let layout = |leaf: &ColumnDescriptor| {
+        (leaf.physical_type(), leaf.type_length().max(0), leaf.max_def_level(), leaf.max_rep_level())
+    };
+    // Writers annotate these types in different ways, so their logical types are not compared.
+    let is_plain = ty.is_integer() || ty.is_decimal() || ty.is_string() || *ty == DataType::Date32;
+    layout(stored) == layout(written) && (is_plain || stored.logical_type_ref() == written.logical_type_ref())
+}

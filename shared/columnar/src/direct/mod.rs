@@ -1,0 +1,207 @@
+//! Decodes the requested rows of flat Parquet columns from their pages straight into a block.
+//!
+//! This covers the plain and dictionary encodings, which most files use, and keeps strings dictionary-encoded. Other
+//! columns go through the `parquet` crate's Arrow reader, which can do neither cheaply for scattered rows.
+
+mod output;
+
+use super::cells::{Faults, finish_moments, is_valid_moment, too_long};
+use super::guard::guarded;
+use super::parquet_file::ParquetFile;
+use super::statistics::ends;
+use arrow_schema::DataType;
+use parquet::basic::Encoding;
+use parquet::file::metadata::ColumnChunkMetaData;
+use quipu_kernel::columns::{make_canonical, offsets_of};
+use quipu_pages::{CheckedPages, ChunkReader, DecodedCells, PageBuffers, PageCharges, Storage};
+use quipu_spec::block::Column;
+use quipu_spec::job::{ColumnType, TableColumn, TableFormat};
+use quipu_table_base::{STRING_CELL_BYTES_MAX, TableError, shorten};
+use std::ops::Range;
+use std::sync::Arc;
+
+pub(super) use output::OutputColumn;
+
+/// A reader of one column over the rows of a shard.
+pub(super) struct DirectColumn {
+    file: Arc<ParquetFile>,
+    leaf: usize,
+    stored: DataType,
+    storage: Storage,
+    /// Maximum length of a string; a longer one fails its row.
+    text_bytes_max: usize,
+    /// The row groups of the shard.
+    groups: Range<usize>,
+    /// The rows that statistics exclude, in order. They are read as nulls.
+    gaps: Arc<[Range<u64>]>,
+    charges: Arc<PageCharges>,
+    /// The open column chunk, with the number of its row group.
+    chunk: Option<(usize, ChunkReader)>,
+    scratch: PageBuffers,
+}
+
+impl DirectColumn {
+    /// Returns `None` if these rows of the column need the Arrow reader.
+    pub(super) fn new(
+        file: &Arc<ParquetFile>,
+        (index, ty): (usize, ColumnType),
+        (rows, gaps): (&Range<u64>, &Arc<[Range<u64>]>),
+        charges: &Arc<PageCharges>,
+    ) -> Option<Self> {
+        let (leaf, stored) = (file.leaf_of(index)?, file.types().fields().get(index)?.data_type().clone());
+        (super::default_type(&stored) == Some(ty)).then_some(())?;
+        let storage = Storage::of(&file.metadata().file_metadata().schema_descr().column(leaf), &stored)?;
+        let groups = file.groups_of(rows);
+        #[expect(deprecated, reason = "writers list it for levels that a flat column does not have")]
+        let is_known = |encoding| {
+            use Encoding as E;
+            matches!(encoding, E::PLAIN | E::PLAIN_DICTIONARY | E::RLE_DICTIONARY | E::RLE | E::BIT_PACKED)
+        };
+        let is_supported =
+            |chunk: &ColumnChunkMetaData| chunk.encodings().next().is_some() && chunk.encodings().all(is_known);
+        groups.clone().all(|group| is_supported(file.metadata().row_group(group).column(leaf))).then_some(())?;
+        let (file, gaps, charges) = (Arc::clone(file), Arc::clone(gaps), Arc::clone(charges));
+        Some(Self {
+            file,
+            leaf,
+            stored,
+            storage,
+            text_bytes_max: STRING_CELL_BYTES_MAX,
+            groups,
+            gaps,
+            charges,
+            chunk: None,
+            scratch: PageBuffers::default(),
+        })
+    }
+
+    /// Whether no cell of these rows can fail its row. Only then may some of them be left unread.
+    pub(super) fn is_faultless(&mut self, rows: &Range<u64>) -> Result<bool, TableError> {
+        let groups = self.file.groups_of(rows);
+        match self.stored {
+            DataType::Date32 | DataType::Timestamp(..) => Ok(groups.into_iter().all(|group| {
+                let statistics = self.file.metadata().row_group(group).column(self.leaf).statistics();
+                statistics.and_then(|all| ends(all, &self.stored)).is_some_and(|ends| ends.iter().all(is_valid_moment))
+            })),
+            _ if self.storage != Storage::Text => Ok(true),
+            _ if groups.len() != 1 || self.gaps.iter().any(|gap| gap.contains(&rows.start)) => Ok(false),
+            _ => {
+                self.guarded(|this| Ok(this.open(groups.start)?.0.longest_text_bound() <= STRING_CELL_BYTES_MAX as u64))
+            }
+        }
+    }
+
+    /// Whether every block is small enough that it need not be split.
+    pub(super) fn has_small_blocks(&mut self) -> bool {
+        let groups = if self.storage == Storage::Text { self.groups.clone() } else { 0..0 };
+        // In reverse, so that the first chunk stays open.
+        groups.rev().all(|group| {
+            let longest = self.guarded(|this| Ok(this.open(group)?.0.longest_text_bound()));
+            longest.is_ok_and(|bytes| bytes <= super::PIECE_BYTES / quipu_spec::BLOCK_ROWS)
+        })
+    }
+
+    /// Replaces `values` and `nulls` with the cells of `rows`, or only those at `offsets` within `rows`. Calls must be
+    /// in row order.
+    pub(super) fn read(
+        &mut self,
+        column: &TableColumn,
+        (rows, offsets): (Range<u64>, Option<&[u32]>),
+        (values, nulls): (&mut Column, &mut Option<Vec<bool>>),
+        faults: &mut Faults,
+    ) -> Result<(), TableError> {
+        values.reset(column.ty);
+        let mut flags = nulls.take().unwrap_or_default();
+        flags.clear();
+        let mut out = DecodedCells { values, nulls: &mut flags, too_long: Vec::new() };
+        self.guarded(|this| this.read_rows(&rows, offsets, &mut out))?;
+        let (mut refused, mut present) = (out.too_long, Vec::new());
+        if values.len() < flags.len() {
+            offsets_of(&Vec::from_iter(flags.iter().map(|is_null| !is_null)), &mut present);
+            refused.iter_mut().for_each(|(index, _)| *index = present[*index] as usize);
+            values.spread(&present, flags.len());
+            *nulls = Some(flags);
+        }
+        faults.extend(refused.into_iter().map(|(row, len)| (row, too_long(column, rows.start + row as u64, len))));
+        match values {
+            Column::Float(floats) => make_canonical(bytemuck::cast_slice_mut(floats)),
+            Column::Date(ints) | Column::Timestamp(ints) => {
+                finish_moments(&self.stored, column, rows.start, ints, nulls.as_deref(), faults);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn read_rows(
+        &mut self,
+        rows: &Range<u64>,
+        mut offsets: Option<&[u32]>,
+        out: &mut DecodedCells<'_>,
+    ) -> parquet::errors::Result<()> {
+        let mut next = rows.start;
+        while next < rows.end {
+            let gap =
+                self.gaps.get(self.gaps.partition_point(|gap| gap.end <= next)).cloned().unwrap_or(rows.end..rows.end);
+            let group = self.file.groups_of(&(next..next + 1)).start;
+            let end = rows.end.min(if gap.start <= next {
+                gap.end
+            } else {
+                gap.start.min(self.file.rows_of_group(group).end)
+            });
+            let own = offsets
+                .as_mut()
+                .and_then(|all| all.split_off(..all.partition_point(|offset| rows.start + u64::from(*offset) < end)));
+            let count = own.map_or((end - next) as usize, <[u32]>::len);
+            if gap.start <= next {
+                out.nulls.resize(out.nulls.len() + count, true);
+            } else if count > 0 {
+                let (chunk, scratch) = self.open(group)?;
+                chunk.read(next..end, (rows.start, own), scratch, out)?;
+            }
+            next = end;
+        }
+        Ok(())
+    }
+
+    fn open(&mut self, number: usize) -> parquet::errors::Result<(&mut ChunkReader, &mut PageBuffers)> {
+        let chunk = match self.chunk.take_if(|(open, _)| *open == number) {
+            Some(open) => open,
+            None => {
+                self.chunk = None;
+                let group = self.file.metadata().row_group(number);
+                let is_shared = number == self.groups.start || number + 1 == self.groups.end;
+                let pages = CheckedPages::open(
+                    &self.file.shared_source(),
+                    group,
+                    self.leaf,
+                    is_shared,
+                    Arc::clone(&self.charges),
+                )?;
+                let is_optional = group.column(self.leaf).column_descr().max_def_level() > 0;
+                (
+                    number,
+                    ChunkReader::new(
+                        pages,
+                        self.storage,
+                        is_optional,
+                        self.text_bytes_max,
+                        self.file.rows_of_group(number).start,
+                    ),
+                )
+            }
+        };
+        Ok((&mut self.chunk.insert(chunk).1, &mut self.scratch))
+    }
+
+    fn guarded<T>(&mut self, read: impl FnOnce(&mut Self) -> parquet::errors::Result<T>) -> Result<T, TableError> {
+        self.charges.begin();
+        let result = guarded(TableFormat::Parquet, || {
+            read(self).map_err(|error| {
+                let column = self.file.metadata().file_metadata().schema_descr().column(self.leaf);
+                format!("column {}: {error}", shorten(column.name().as_bytes()))
+            })
+        });
+        result.map_err(|error| self.charges.take_refused().map_or(error, TableError::Memory))
+    }
+}

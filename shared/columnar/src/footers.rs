@@ -1,0 +1,38 @@
+//! Keeps the last decoded footers of Parquet files. The client, the master and the worker of one process each open a
+//! job's file, and decoding its footer takes milliseconds.
+
+use parquet::file::metadata::ParquetMetaData;
+use quipu_table_base::TableError;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Enough for a table and its lookups.
+const KEPT_MAX: usize = 3;
+/// Larger footers are not kept, as this memory is charged to no job.
+const KEPT_BYTES_MAX: usize = 4 << 20;
+
+struct KeptFooter {
+    offset: u64,
+    bytes: Box<[u8]>,
+    metadata: Arc<ParquetMetaData>,
+}
+
+static KEPT: Mutex<Vec<KeptFooter>> = Mutex::new(Vec::new());
+
+/// Returns the cached footer for the same bytes at the same offset, or else calls `decode`.
+pub(super) fn decoded(
+    bytes: &[u8],
+    offset: u64,
+    decode: impl FnOnce() -> Result<ParquetMetaData, TableError>,
+) -> Result<Arc<ParquetMetaData>, TableError> {
+    let lock = || KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(kept) = lock().iter().find(|kept| kept.offset == offset && *kept.bytes == *bytes) {
+        return Ok(Arc::clone(&kept.metadata));
+    }
+    let metadata = Arc::new(decode()?);
+    if bytes.len() + metadata.memory_size() <= KEPT_BYTES_MAX {
+        let mut kept = lock();
+        kept.insert(0, KeptFooter { offset, bytes: bytes.into(), metadata: Arc::clone(&metadata) });
+        kept.truncate(KEPT_MAX);
+    }
+    Ok(metadata)
+}

@@ -1,0 +1,57 @@
+//! Catches the panics of decoders.
+//!
+//! The decoders of `parquet` and `arrow-*` check most of their input, but not all of it; an invalid file must never end
+//! a thread. A half decoded value is dropped with the error, so that no broken value is used.
+
+use quipu_spec::job::TableFormat;
+use quipu_table_base::TableError;
+use std::any::Any;
+use std::fmt::Display;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// Runs a decoder over untrusted bytes.
+pub(crate) fn guarded<T, E: Display>(
+    format: TableFormat,
+    decode: impl FnOnce() -> Result<T, E>,
+) -> Result<T, TableError> {
+    match catch_unwind(AssertUnwindSafe(decode)) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) => Err(invalid(format, error)),
+        Err(panic) => Err(invalid(format, format_args!("the decoder gave up: {}", reason(&*panic)))),
+    }
+}
+
+/// Returns the error for an invalid file.
+pub(crate) fn invalid(format: TableFormat, reason: impl Display) -> TableError {
+    TableError::Columnar { format: name(format), reason: reason.to_string() }
+}
+
+/// Returns the format's name for messages.
+pub fn name(format: TableFormat) -> &'static str {
+    match format {
+        TableFormat::Csv => "CSV",
+        TableFormat::Ndjson => "JSON-lines",
+        TableFormat::Parquet => "Parquet",
+        TableFormat::Arrow => "Arrow IPC",
+    }
+}
+
+fn reason(panic: &(dyn Any + Send)) -> &str {
+    panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::guarded;
+    use quipu_spec::job::TableFormat;
+
+    #[test]
+    fn decoder_failures_become_table_errors() {
+        let panicked = guarded(TableFormat::Parquet, || -> Result<(), String> { panic!("index 7") });
+        let message = panicked.unwrap_err().to_string();
+        assert!(message.contains("Parquet") && message.contains("index 7"), "{message}");
+        let failed = guarded(TableFormat::Parquet, || Err::<(), _>("too short"));
+        assert!(failed.unwrap_err().to_string().contains("too short"));
+        assert_eq!(guarded(TableFormat::Parquet, || Ok::<_, String>(7)).unwrap(), 7);
+    }
+}

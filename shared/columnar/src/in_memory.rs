@@ -1,0 +1,36 @@
+//! Record batches that an embedded cluster reads in place.
+//!
+//! A job names its table by path. So the batches stand in for the rows of an Arrow file that has only their schema.
+
+use super::Source;
+use super::guard::guarded;
+use super::ipc_file::with_views;
+use arrow_array::RecordBatch;
+use quipu_spec::job::TableFormat;
+use quipu_table_base::{FileRegistry, TableError};
+use std::fs::File;
+use std::sync::Arc;
+
+static TABLES: FileRegistry<MemoryTable> = FileRegistry::new();
+
+/// Supplies the rows of a file within this process, for as long as it lives. The file must be neither uploaded nor hashed.
+#[derive(Debug)]
+pub struct MemoryTable {
+    pub(super) batches: Vec<RecordBatch>,
+    _file: File,
+}
+
+impl MemoryTable {
+    /// Attaches batches to an Arrow file of the same schema and without rows.
+    ///
+    /// # Errors
+    /// The process has too many open files.
+    pub fn attach(file: &File, batches: &[RecordBatch]) -> Result<Arc<Self>, TableError> {
+        let batches = guarded(TableFormat::Arrow, || batches.iter().map(with_views).collect::<Result<_, _>>())?;
+        Ok(TABLES.insert(file, Self { batches, _file: file.try_clone()? })?)
+    }
+
+    pub(super) fn find(source: &Source) -> std::io::Result<Option<Arc<Self>>> {
+        if let Source::File { file, .. } = source { TABLES.find(file) } else { Ok(None) }
+    }
+}

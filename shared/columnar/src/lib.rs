@@ -1,0 +1,85 @@
+//! Columnar tables: Parquet and Arrow IPC files.
+//!
+//! The footer of such a file has its schema and the offsets of its rows. The worker that runs a shard opens the file
+//! (or receives the byte ranges that it needs, with their offsets) and decodes only the columns and the pages that the
+//! shard's rows lie in. docs/TABLES.md says how types are converted.
+//!
+//! Files are untrusted. A declared size is checked against the limits here and the actual bytes before anything is
+//! allocated for it; a decoder's panic is caught in one place (`guard.rs`) and becomes an error of the table.
+//!
+//! The Arrow types of datasets and outputs are also decided here. Decoding pages belongs in `quipu-pages`; text formats,
+//! reading many files and writing rows in `quipu-table`, whose module `columnar` is what other crates import.
+
+#![deny(unreachable_pub)]
+#![warn(missing_docs, unnameable_types)]
+
+mod cells;
+mod common_type;
+mod convert;
+mod copy;
+mod direct;
+mod file;
+mod footers;
+mod geo;
+mod guard;
+mod in_memory;
+mod ipc_file;
+mod logical;
+mod metadata;
+mod nested;
+mod packed;
+mod pandas;
+mod parquet_file;
+mod projection;
+mod reader;
+mod retype;
+mod schema;
+mod selected;
+mod statistics;
+mod times;
+
+pub use cells::fill;
+pub use common_type::{caveat, common_field, may_append};
+pub use convert::{converted, null_bytes};
+pub use copy::{ChunkCopy, CopyTarget, closed_chunk};
+pub use file::{ColumnarFile, Decode, RowsRequest, unfolded_bytes};
+pub use guard::name as format_name;
+pub use in_memory::MemoryTable;
+pub use ipc_file::is_arrow_stream;
+pub use logical::{parquet_schemas, with_parquet_units};
+pub use metadata::{drop_row_metadata, output_losses, output_types, period_columns, united_types, with_categoricals};
+pub use nested::nested_variables;
+pub use packed::{Packing, ShardColumns, unpack};
+pub use projection::project_parquet;
+pub use quipu_pages::{
+    Codec, KeptPages, PAGE_BYTES_MAX, PAGE_HEADER_BYTES_MAX, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX, Source,
+};
+pub use reader::{BatchSource, ColumnarReader, DatasetParts};
+pub use schema::{
+    ColumnarSchema, arrow_schema, check_columnar, check_formula_inputs, check_text_output, conflict_in, default_type,
+    encode as encode_types, reads_as,
+};
+pub use statistics::ColumnBound;
+pub use times::{StoredTime, has_whole_microseconds};
+
+use quipu_spec::BLOCK_ROWS;
+
+/// Largest footer: thousands of row groups of hundreds of columns stay below it.
+pub const FOOTER_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Number of nested values decoded at once if rows need not come in whole blocks: one row may have millions.
+pub const NESTED_VALUES_AT_ONCE: u64 = 1024 * 1024;
+/// Bytes of rows decoded or copied at once if rows need not come in whole blocks.
+pub const PIECE_BYTES: u64 = 8 * 1024 * 1024;
+/// Maximum size of an Arrow IPC record batch, and of all dictionaries of a file, because each is decoded as a whole.
+pub const BATCH_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Maximum number of values in one chunk of a nested column, where one row may hold any number.
+pub const NESTED_VALUES_MAX: i64 = 64 * 1024 * 1024;
+
+/// Returns how many rows a part of a block has, given at most `rows`. It is a power of two, so that no part crosses a
+/// block boundary.
+pub fn part_of_block(rows: u64) -> u64 {
+    1 << rows.clamp(1, BLOCK_ROWS).ilog2()
+}
+
+#[cfg(test)]
+mod tests;

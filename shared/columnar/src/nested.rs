@@ -1,0 +1,94 @@
+//! Values within structs and lists, by dotted names: `geo.lat`, `tags.0`.
+
+use super::schema::{arrow_schema, check_conflict, default_type};
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef, OffsetSizeTrait, UInt64Array};
+use arrow_schema::{ArrowError, DataType, Field};
+use arrow_select::take::take;
+use quipu_spec::job::{ColumnType, TableSchema};
+use quipu_table_base::TableError;
+use quipu_table_base::names::words;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+/// Maximum number of dotted names in one job. Each becomes a column of its blocks.
+const NAMES_MAX: usize = 256;
+
+/// Returns the words in `formulas` that name a value within a column, each with that column's index and the value's
+/// type.
+pub fn nested_variables<'f>(
+    schema: &TableSchema,
+    formulas: impl Iterator<Item = &'f str>,
+) -> Result<BTreeMap<&'f str, (usize, ColumnType)>, TableError> {
+    let Some(types) = arrow_schema(schema)? else { return Ok(BTreeMap::new()) };
+    let columns: HashMap<&str, usize> = schema.columns.iter().map(|column| &*column.variable).zip(0..).collect();
+    let within = |word: &'f str| {
+        let (root, path) = word.split_at(word.find('.')?);
+        if columns.contains_key(word) {
+            return None;
+        }
+        let column = *columns.get(root)?;
+        Some((word, column, nested_field(types.field(column), path)?))
+    };
+    let mut found = BTreeMap::new();
+    for (word, column, field) in formulas.flat_map(words).filter_map(within) {
+        check_conflict(field)?;
+        found.extend(default_type(field.data_type()).map(|ty| (word, (column, ty))));
+    }
+    if found.len() > NAMES_MAX {
+        return Err(TableError::BadSchema {
+            reason: format!("formulas name more than {NAMES_MAX} values within columns"),
+        });
+    }
+    Ok(found)
+}
+
+/// Returns the field at a path such as `.stops.0.lat`.
+pub(super) fn nested_field<'t>(column: &'t Field, path: &str) -> Option<&'t Field> {
+    steps(column.data_type(), path).map(|(_, field)| field)
+}
+
+/// Resolves a path such as `.stops.0.lat` to the field or element index of each step, and the final field.
+fn steps<'t>(mut ty: &'t DataType, path: &str) -> Option<(Vec<usize>, &'t Field)> {
+    let (mut steps, mut last) = (Vec::new(), None);
+    for part in path.strip_prefix('.')?.split('.') {
+        let (step, field) = match ty {
+            DataType::Struct(fields) => fields.find(part)?,
+            DataType::List(field) | DataType::LargeList(field) | DataType::FixedSizeList(field, _) => {
+                (part.parse().ok()?, field)
+            }
+            _ => return None,
+        };
+        steps.push(step);
+        (ty, last) = (field.data_type(), Some(&**field));
+    }
+    Some((steps, last?))
+}
+
+/// Returns the values at `path`, or the column itself if the path does not resolve. A value is null if one of its
+/// ancestors is, or a list is too short.
+pub(super) fn values_of(mut array: &ArrayRef, path: &str) -> Result<ArrayRef, ArrowError> {
+    let Some((steps, _)) = steps(array.data_type(), path) else { return Ok(Arc::clone(array)) };
+    let mut places: Vec<Option<usize>> = (0..array.len()).map(Some).collect();
+    for step in steps {
+        let (inner, place): (&ArrayRef, &dyn Fn(usize) -> Option<usize>) = match array.data_type() {
+            DataType::List(_) => (array.as_list::<i32>().values(), &|row| element::<i32>(array, row, step)),
+            DataType::LargeList(_) => (array.as_list::<i64>().values(), &|row| element::<i64>(array, row, step)),
+            DataType::FixedSizeList(_, len) => (array.as_fixed_size_list().values(), &move |row| {
+                (step < *len as usize).then(|| row * *len as usize + step)
+            }),
+            _ => (array.as_struct().column(step), &Some),
+        };
+        places.iter_mut().for_each(|at| *at = at.filter(|row| array.is_valid(*row)).and_then(place));
+        array = inner;
+    }
+    if array.is_empty() {
+        return Ok(arrow_array::new_null_array(array.data_type(), places.len()));
+    }
+    take(array, &places.into_iter().map(|at| at.map(|at| at as u64)).collect::<UInt64Array>(), None)
+}
+
+fn element<O: OffsetSizeTrait>(lists: &ArrayRef, row: usize, index: usize) -> Option<usize> {
+    let offsets = lists.as_list::<O>().value_offsets();
+    (offsets[row].as_usize()..offsets[row + 1].as_usize()).nth(index)
+}

@@ -1,0 +1,171 @@
+//! Packs the parts of a file that a shard needs into one byte string, for workers that can't open the file.
+//!
+//! A packing begins with its table of contents (four bytes of length, little endian; then the file's length and each
+//! part's offset), and the parts follow. The sender reads a packing at any offset without building it; the
+//! receiver makes a [`Source`] of it.
+
+use super::guard::invalid;
+use super::{ChunkCopy, ColumnarFile, CopyTarget, Source};
+use bytes::Bytes;
+use quipu_spec::job::TableFormat;
+use quipu_table_base::TableError;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::ops::Range;
+
+/// Size of the length prefix.
+const LENGTH_BYTES: usize = 4;
+
+/// The table of contents at the start of a packing.
+#[derive(Serialize, Deserialize)]
+struct Contents {
+    file_bytes: u64,
+    /// Offset and length of each part, sorted by offset and disjoint.
+    parts: Vec<(u64, u64)>,
+}
+
+/// The columns of a file that the shards of a job need.
+#[derive(Debug, Default)]
+pub struct ShardColumns {
+    /// All needed columns, sorted.
+    pub all: Vec<usize>,
+    /// The columns that formulas read.
+    pub wanted: Vec<usize>,
+    /// The output, if it may copy column chunks.
+    pub copy_to: Option<CopyTarget>,
+}
+
+impl ShardColumns {
+    /// Returns the parts of `file` for the shard of `rows`. Only the shard in which a row group begins gets its copied chunks.
+    pub fn packing(&self, file: &ColumnarFile, rows: &Range<u64>) -> Packing {
+        let copy = self.copy_to.as_ref().and_then(|target| Some((ChunkCopy::new(file, target)?, target)));
+        let Some(((copy, target), parquet)) = copy.zip(file.parquet()) else {
+            return file.packing(rows, Some(&self.all));
+        };
+        let mut decoded = [&copy.decoded(target)[..], &self.wanted].concat();
+        decoded.sort_unstable();
+        let mut parts = parquet.parts_of(rows, Some(&decoded));
+        parts.extend(parquet.parts_of(&(file.next_group_start(rows.start)..rows.end), Some(&self.all)));
+        Packing::new(file.bytes(), parts)
+    }
+}
+
+/// A packing that can be read, part by part, from the file.
+#[derive(Debug)]
+pub struct Packing {
+    head: Vec<u8>,
+    parts: Vec<Range<u64>>,
+}
+
+impl Packing {
+    /// Packs these parts of a file; they may overlap and come in any order.
+    pub(super) fn new(file_bytes: u64, mut parts: Vec<Range<u64>>) -> Self {
+        parts.sort_by_key(|part| part.start);
+        let mut apart: Vec<Range<u64>> = Vec::with_capacity(parts.len());
+        for part in parts.into_iter().filter(|part| !part.is_empty()) {
+            match apart.last_mut() {
+                Some(last) if part.start <= last.end => last.end = last.end.max(part.end),
+                _ => apart.push(part),
+            }
+        }
+        let places = apart.iter().map(|part| (part.start, part.end - part.start)).collect();
+        // Serialising into memory cannot fail, because the list's length is known.
+        let contents = postcard::to_stdvec(&Contents { file_bytes, parts: places }).unwrap_or_default();
+        let mut head = u32::try_from(contents.len()).unwrap_or(u32::MAX).to_le_bytes().to_vec();
+        head.extend_from_slice(&contents);
+        Self { head, parts: apart }
+    }
+
+    /// Returns the length of the packing.
+    pub fn bytes(&self) -> u64 {
+        self.head.len() as u64 + self.parts.iter().map(|part| part.end - part.start).sum::<u64>()
+    }
+
+    /// Returns up to `len` bytes of the packing, starting at `offset`. The parts are read from `source`.
+    ///
+    /// # Errors
+    /// The file can't be read.
+    pub fn read(&self, source: &Source, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let end = offset.saturating_add(len as u64).min(self.bytes());
+        let mut out = Vec::with_capacity(usize::try_from(end.saturating_sub(offset)).unwrap_or_default());
+        let head_len = self.head.len() as u64;
+        if offset < head_len {
+            out.extend_from_slice(&self.head[offset as usize..end.min(head_len) as usize]);
+        }
+        let mut at = head_len;
+        for part in &self.parts {
+            let part_len = part.end - part.start;
+            let (from, to) = (offset.max(at), end.min(at + part_len));
+            if from < to {
+                let wanted = usize::try_from(to - from).map_err(io::Error::other)?;
+                source.append_to(&mut out, part.start + (from - at), wanted)?;
+            }
+            at += part_len;
+        }
+        Ok(out)
+    }
+}
+
+/// Parses a packing into a source with the parts of the file.
+///
+/// # Errors
+/// The bytes are not a valid packing.
+pub fn unpack(format: TableFormat, bytes: &Bytes) -> Result<Source, TableError> {
+    let bad = || invalid(format, "the shard's input is damaged");
+    let (length, _) = bytes.split_first_chunk::<LENGTH_BYTES>().ok_or_else(bad)?;
+    let parts_at = LENGTH_BYTES + u32::from_le_bytes(*length) as usize;
+    let contents = bytes.get(LENGTH_BYTES..parts_at).ok_or_else(bad)?;
+    let contents: Contents = postcard::from_bytes(contents).map_err(|_| bad())?;
+    let mut rest = bytes.slice(parts_at..);
+    let mut parts = Vec::new();
+    let mut end = 0;
+    for (offset, len) in contents.parts {
+        let next_end = offset.checked_add(len).filter(|next| *next <= contents.file_bytes).ok_or_else(bad)?;
+        let len = usize::try_from(len).ok().filter(|len| *len <= rest.len() && offset >= end).ok_or_else(bad)?;
+        parts.push((offset, rest.split_to(len)));
+        end = next_end;
+    }
+    if !rest.is_empty() {
+        return Err(bad());
+    }
+    Ok(Source::Parts { parts, len: contents.file_bytes })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Packing, unpack};
+    use crate::Source;
+    use bytes::Bytes;
+    use quipu_spec::job::TableFormat;
+
+    #[test]
+    fn chunked_packing_keeps_part_offsets() {
+        let file: Vec<u8> = (0..=255).collect();
+        let source = Source::bytes(Bytes::from(file.clone()));
+        let packing = Packing::new(256, vec![200..256, 10..20, 15..40, 7..7]);
+        for piece in [1, 7, 1000] {
+            let mut packed = Vec::new();
+            while (packed.len() as u64) < packing.bytes() {
+                packed.extend(packing.read(&source, packed.len() as u64, piece).unwrap());
+            }
+            let parts = unpack(TableFormat::Parquet, &packed.into()).unwrap();
+            assert_eq!(parts.len(), 256);
+            assert_eq!(parts.read(10, 30).unwrap(), file[10..40]);
+            assert_eq!(parts.read(200, 56).unwrap(), file[200..]);
+            assert!(parts.read(39, 2).is_err());
+        }
+    }
+
+    #[test]
+    fn damaged_packing_is_refused() {
+        let source = Source::bytes(Bytes::from(vec![7; 64]));
+        let packing = Packing::new(64, vec![0..8, 32..64]);
+        let whole = packing.read(&source, 0, 1000).unwrap();
+        assert!(unpack(TableFormat::Arrow, &Bytes::from(whole.clone())).is_ok());
+        for len in 0..whole.len() {
+            assert!(unpack(TableFormat::Arrow, &Bytes::copy_from_slice(&whole[..len])).is_err(), "{len} bytes");
+        }
+        let longer = [&whole[..], &[0]].concat();
+        assert!(unpack(TableFormat::Arrow, &longer.into()).is_err());
+    }
+}

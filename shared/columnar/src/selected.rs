@@ -1,0 +1,44 @@
+//! Assembles the output columns for the rows of a block that pass a filter.
+
+use super::direct::OutputColumn;
+use super::guard::invalid;
+use arrow_array::{ArrayRef, NullArray, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow_schema::{Field, Schema};
+use quipu_spec::job::TableFormat;
+use quipu_table_base::TableError;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Where a column of the selected rows comes from.
+pub(super) enum SelectedColumn {
+    /// The column at this index of the batch that has all rows.
+    Batch(usize),
+    Pages(Box<OutputColumn>),
+    /// A column that only formulas read.
+    Unused,
+}
+
+/// Returns the rows at `offsets` among `rows`, or all of them. `batch` has the columns that are decoded already.
+pub(super) fn selected_rows(
+    columns: &mut [SelectedColumn],
+    (batch, rows): (&RecordBatch, &Range<u64>),
+    offsets: Option<&[u32]>,
+) -> Result<RecordBatch, TableError> {
+    let failed = |error| invalid(TableFormat::Parquet, error);
+    let len = offsets.map_or(batch.num_rows(), <[u32]>::len);
+    let indexes = offsets.map(|offsets| UInt32Array::from(offsets.to_vec()));
+    let read = |column: &mut SelectedColumn| -> Result<ArrayRef, TableError> {
+        match (column, &indexes) {
+            (SelectedColumn::Batch(slot), None) => Ok(Arc::clone(batch.column(*slot))),
+            (SelectedColumn::Batch(slot), Some(indexes)) => {
+                arrow_select::take::take(batch.column(*slot), indexes, None).map_err(failed)
+            }
+            (SelectedColumn::Pages(pages), _) => pages.read(rows, offsets),
+            (SelectedColumn::Unused, _) => Ok(Arc::new(NullArray::new(len))),
+        }
+    };
+    let arrays = columns.iter_mut().map(read).collect::<Result<Vec<_>, _>>()?;
+    let fields = Vec::from_iter(arrays.iter().map(|array| Field::new("", array.data_type().clone(), true)));
+    let options = RecordBatchOptions::new().with_row_count(Some(len));
+    RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), arrays, &options).map_err(failed)
+}

@@ -1,0 +1,108 @@
+//! The parts of a stored timestamp that formulas do not see: its time zone and its nanoseconds.
+
+use super::file::{ColumnarFile, Decode, RowsRequest};
+use super::nested::nested_field;
+use super::schema::{ColumnarSchema, arrow_schema};
+use arrow_array::cast::AsArray;
+use arrow_array::types::TimestampNanosecondType;
+use arrow_schema::{DataType, TimeUnit};
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::RunMemory;
+use quipu_pages::Source;
+use quipu_spec::block::Block;
+use quipu_spec::job::{TableFormat, TableSchema};
+use quipu_table_base::names::words;
+use quipu_table_base::{TableError, same_name};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Memory limit for searching one column for nanoseconds.
+const SEARCH_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const UTC_NAMES: [&str; 8] = ["", "UTC", "Etc/UTC", "Z", "GMT", "Etc/GMT", "+00:00", "-00:00"];
+
+/// A timestamp column of a columnar table, or a timestamp within a column.
+#[derive(Debug)]
+pub struct StoredTime {
+    /// The index of the column that holds the timestamp.
+    pub column: usize,
+    /// The timestamp's name in formulas.
+    pub variable: String,
+    /// The time zone, unless it is UTC or missing.
+    pub zone: Option<String>,
+    /// Whether the unit is finer than the microseconds of formulas.
+    pub has_nanoseconds: bool,
+}
+
+impl StoredTime {
+    /// Returns the timestamp columns of a table, and the nested timestamps that `words` name.
+    ///
+    /// # Errors
+    /// If the schema is not valid.
+    pub fn all(schema: &TableSchema, words: &BTreeSet<String>) -> Result<Vec<Self>, TableError> {
+        let Some(types) = arrow_schema(schema)? else { return Ok(Vec::new()) };
+        let mut found = Vec::new();
+        for (column, (own, field)) in schema.columns.iter().zip(types.fields()).enumerate() {
+            let within = |word| Some((word, nested_field(field, str::strip_prefix(word, &*own.variable)?)?));
+            let nested = words.iter().map(String::as_str).filter_map(within);
+            for (variable, field) in nested.chain([(&*own.variable, &**field)]) {
+                let DataType::Timestamp(unit, zone) = field.data_type() else { continue };
+                let zone = zone.as_deref().filter(|zone| !UTC_NAMES.contains(zone)).map(str::to_owned);
+                let has_nanoseconds = *unit == TimeUnit::Nanosecond;
+                found.push(Self { column, variable: variable.to_owned(), zone, has_nanoseconds });
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns a warning about the time zone, unless the `named` words of the formulas include that zone.
+    pub fn zone_warning(&self, named: &BTreeSet<String>) -> Option<String> {
+        let (variable, zone) = (&self.variable, self.zone.as_deref()?);
+        let cause = format!("column {variable:?} has the time zone {zone}, but formulas take it in UTC");
+        let Some(name) = iana_name(zone) else {
+            return Some(format!("{cause}; give the zone's IANA name, as in hour({variable}, \"Asia/Kolkata\")"));
+        };
+        let is_named = words(&name).all(|word| named.contains(word));
+        (!is_named).then(|| format!("{cause}; give the zone, as in month({variable}, {name:?})"))
+    }
+}
+
+/// Returns the name by which functions know a zone. Offsets have one only if they are whole hours.
+fn iana_name(zone: &str) -> Option<String> {
+    let Some(offset) = zone.strip_prefix(['+', '-']) else { return Some(zone.to_owned()) };
+    let hours: u8 = offset.strip_suffix(":00")?.parse().ok()?;
+    // `Etc/GMT` names follow POSIX, whose sign is reversed.
+    Some(format!("Etc/GMT{}{hours}", if zone.starts_with('+') { '-' } else { '+' }))
+}
+
+/// Returns whether the file's column `name` is known to have no digits below a microsecond. Reads at most `rows_left`
+/// rows, and deducts them from `rows_left`.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn has_whole_microseconds(
+    format: TableFormat,
+    source: Source,
+    name: &str,
+    rows_left: &mut u64,
+) -> Result<bool, TableError> {
+    let file = ColumnarFile::open(format, source)?;
+    let fields = file.types().fields();
+    let exact = fields.iter().position(|field| field.name() == name);
+    let column = exact.or_else(|| fields.iter().position(|field| same_name(field.name(), name)));
+    let is_fine = |column: &usize| matches!(fields[*column].data_type(), DataType::Timestamp(TimeUnit::Nanosecond, _));
+    let Some(column) = column.filter(is_fine) else { return Ok(true) };
+    let Some(left) = rows_left.checked_sub(file.rows()) else { return Ok(false) };
+    *rows_left = left;
+    let (kept, rows) = (Some(vec![column]), 0..file.rows());
+    let request = RowsRequest { wanted: &[], decode: Decode::All, kept, whole_blocks: false, rows, bounds: &[] };
+    let memory = RunMemory::new(ByteBudget::new("the search for nanoseconds", SEARCH_BYTES_MAX));
+    let schema = ColumnarSchema::new(format, file.types())?.schema;
+    let mut reader = file.read(&schema, request, &memory, &Arc::default())?;
+    while let Some(batch) = reader.next_block(&mut Block::default())? {
+        let times = batch.column(0).as_primitive_opt::<TimestampNanosecondType>();
+        if times.is_none_or(|times| times.iter().flatten().any(|time| time % 1_000 != 0)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

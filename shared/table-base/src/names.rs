@@ -1,0 +1,164 @@
+//! The names that formulas use for columns.
+//!
+//! A header that is an identifier is its own name (blanks around it don't count). Any other gets a replacement:
+//! 1. each run of characters that are invalid in an identifier becomes one `_`, or is dropped at either end;
+//! 2. a name that begins with a digit or a point, or is a literal (`nan`, `inf`, `true`, `null`), gets the prefix `_`;
+//! 3. a name that is then empty, or longer than [`VARIABLE_BYTES_MAX`], becomes `column_N`, N counted from 1;
+//! 4. a name that is taken gets `_2`, `_3`, ... Headers that are identifiers have priority.
+
+use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier, is_literal, is_name_char};
+use quipu_spec::job::ColumnType;
+use std::collections::{HashMap, HashSet};
+
+/// Bytes reserved for a suffix of `_` and a number.
+const NUMBER_BYTES: usize = 8;
+
+/// Whether the name stays within the length limit with a numeric suffix.
+fn has_room(name: &str) -> bool {
+    name.len() + NUMBER_BYTES <= VARIABLE_BYTES_MAX
+}
+
+/// Converts a header to an identifier by rules 1 to 3.
+fn replacement(header: &str, number: usize) -> String {
+    let mut name = String::new();
+    for part in header.split(|c: char| !is_name_char(c)).filter(|part| !part.is_empty()) {
+        if !name.is_empty() {
+            name.push('_');
+        }
+        name.push_str(part);
+    }
+    if name.starts_with(|c: char| c.is_ascii_digit() || c == '.') || is_literal(&name) {
+        name.insert(0, '_');
+    }
+    if is_identifier(&name) && has_room(&name) { name } else { format!("column_{number}") }
+}
+
+/// Returns the variables of columns with these headers.
+pub fn variables(headers: &[String]) -> Vec<String> {
+    let mut taken = HashSet::new();
+    let mut variables: Vec<Option<String>> = headers
+        .iter()
+        .map(|header| header.trim())
+        .map(|name| (is_identifier(name) && taken.insert(name.to_string())).then(|| name.to_string()))
+        .collect();
+    // The next number to try for each name, so that thousands of equal headers take linear time.
+    let mut numbers: HashMap<String, u64> = HashMap::new();
+    for (index, variable) in variables.iter_mut().enumerate() {
+        if variable.is_some() {
+            continue;
+        }
+        let header = headers[index].trim();
+        let base =
+            if is_identifier(header) && has_room(header) { header.to_string() } else { replacement(header, index + 1) };
+        let mut name = base.clone();
+        while !taken.insert(name.clone()) {
+            let number = numbers.entry(base.clone()).or_insert(1);
+            *number += 1;
+            name = format!("{base}_{number}");
+        }
+        *variable = Some(name);
+    }
+    variables.into_iter().flatten().collect()
+}
+
+/// Returns the words of a formula's text, which include the names of all columns that it reads.
+pub fn words(text: &str) -> impl Iterator<Item = &str> {
+    let plain = text.split(|c| !is_name_char(c) || c == '`').filter(|word| is_identifier(word));
+    plain.chain(text.split('`').skip(1).step_by(2))
+}
+
+/// Returns the variable of a column with this header, assuming that no other column has taken it.
+pub fn variable_of(header: &str) -> String {
+    variables(&[header.to_owned()]).concat()
+}
+
+/// Returns the type that `--types` gives the column with this header.
+pub fn given_type(types: &str, name: &str) -> Option<ColumnType> {
+    let variable = variable_of(name);
+    let mut given = types.split(',').filter_map(|part| part.rsplit_once('='));
+    ColumnType::named(given.find(|(given, _)| [name.trim(), &variable].contains(&given.trim()))?.1.trim())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{is_identifier, variables};
+    use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
+
+    fn of(headers: &[&str]) -> Vec<String> {
+        variables(&headers.iter().map(|header| header.to_string()).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn headers_map_to_documented_names() {
+        let table = [
+            ("price", "price"),
+            (" price ", "price"),
+            ("a.b", "a.b"),
+            ("geo:lat", "geo:lat"),
+            ("größe", "größe"),
+            ("if", "if"),
+            ("unit price (EUR)", "unit_price_EUR"),
+            ("a-b", "a_b"),
+            ("2024", "_2024"),
+            ("1e5", "_1e5"),
+            ("5e", "_5e"),
+            (".5e", "_.5e"),
+            ("nan", "_nan"),
+            ("Infinity", "_Infinity"),
+            ("true", "_true"),
+            ("True", "True"),
+            ("", "column_1"),
+            ("--", "column_1"),
+            ("a\"b", "a_b"),
+            ("a\u{7}b", "a_b"),
+            ("a\nb", "a_b"),
+        ];
+        for (header, variable) in table {
+            assert_eq!(of(&[header]), [variable], "{header:?}");
+        }
+        assert_eq!(of(&[&"x".repeat(300)]), ["column_1"]);
+    }
+
+    #[test]
+    fn duplicate_names_get_numeric_suffix() {
+        assert_eq!(of(&["x", "x", "x"]), ["x", "x_2", "x_3"]);
+        assert_eq!(of(&["x", "x", "x_2"]), ["x", "x_3", "x_2"]);
+        assert_eq!(of(&["a b", "a_b"]), ["a_b_2", "a_b"]);
+        assert_eq!(of(&["", "", "column_2"]), ["column_1", "column_2_2", "column_2"]);
+        assert_eq!(of(&["x", " x"]), ["x", "x_2"]);
+    }
+
+    #[test]
+    fn equal_headers_are_named_in_linear_time() {
+        let headers = vec![String::new(); super::super::COLUMNS_MAX];
+        let equal = vec!["x".to_string(); super::super::COLUMNS_MAX];
+        assert_eq!(variables(&headers).len(), headers.len());
+        assert_eq!(variables(&equal).last().map(String::as_str), Some("x_16384"));
+    }
+
+    proptest! {
+        #[test]
+        fn every_header_gets_unique_identifier(
+            headers in proptest::collection::vec("[ab_2.\\-\" é]{0,4}|\\PC{0,8}|nan|inf|true", 0..12)
+        ) {
+            let names = variables(&headers);
+            prop_assert_eq!(names.len(), headers.len());
+            let unique: std::collections::HashSet<_> = names.iter().collect();
+            prop_assert_eq!(unique.len(), names.len());
+            for name in &names {
+                prop_assert!(is_identifier(name), "{:?}", name);
+            }
+        }
+
+        #[test]
+        fn evalexpr_reads_identifiers_as_variables(name in "[a-z_é€\\[\\]'.:#0-9eE]{1,6}", number in any::<i64>()) {
+            if is_identifier(&name) {
+                let mut context = evalexpr::HashMapContext::new();
+                let value = evalexpr::Value::Int(number);
+                evalexpr::ContextWithMutableVariables::set_value(&mut context, name.clone(), value.clone()).unwrap();
+                prop_assert_eq!(evalexpr::eval_with_context(&name, &context).unwrap(), value);
+                prop_assert_eq!(evalexpr::eval_boolean_with_context(&format!("{name}-3.0 == {name} -3.0"), &context), Ok(true));
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Columnar tables: Parquet and Arrow IPC files. [`quipu_columnar`] reads them; this module has what other crates need
+//! of it, and gives a file's schema the same type as that of a text table.
+
+pub use quipu_columnar::{
+    BATCH_BYTES_MAX, ChunkCopy, Codec, ColumnBound, ColumnarFile, ColumnarReader, CopyTarget, Decode, FOOTER_BYTES_MAX,
+    KeptPages, MemoryTable, NESTED_VALUES_AT_ONCE, NESTED_VALUES_MAX, PAGE_BYTES_MAX, PAGE_HEADER_BYTES_MAX,
+    PIECE_BYTES, Packing, RowsRequest, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX, ShardColumns, Source, StoredTime,
+    arrow_schema, check_formula_inputs, check_text_output, default_type, drop_row_metadata, fill,
+    has_whole_microseconds, is_arrow_stream, nested_variables, output_losses, part_of_block, period_columns, reads_as,
+    unfolded_bytes, unpack,
+};
+pub use quipu_table_base::same_name;
+
+use crate::{Inferred, TableError};
+use arrow_schema::Schema;
+use quipu_columnar::ColumnarSchema;
+use quipu_spec::job::TableFormat;
+
+/// Returns the schema of a columnar file, without reading any value.
+///
+/// # Errors
+/// The file does not have this `format`, or has too many columns.
+pub fn infer_columnar(format: TableFormat, source: Source) -> Result<Inferred, TableError> {
+    let file = ColumnarFile::open(format, source)?;
+    infer_types(format, file.types(), file.rows())
+}
+
+/// Builds the schema that formulas see from a file's Arrow types and row count.
+///
+/// # Errors
+/// There are too many columns, or their names are too long.
+pub fn infer_types(format: TableFormat, types: &Schema, rows: u64) -> Result<Inferred, TableError> {
+    let ColumnarSchema { schema, notes, warnings } = ColumnarSchema::new(format, types)?;
+    Ok(Inferred {
+        schema,
+        rows_seen: rows,
+        is_whole: true,
+        empty: Vec::new(),
+        notes,
+        warnings,
+        moments: Vec::new(),
+        sample: Default::default(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::infer_types;
+    use crate::TableError;
+    use arrow_schema::{DataType, Field, Schema};
+    use quipu_spec::job::TableFormat;
+
+    #[test]
+    fn given_type_must_suit_stored_type() {
+        let types = Schema::new(vec![Field::new("n", DataType::Int64, true)]);
+        let mut inferred = infer_types(TableFormat::Parquet, &types, 3).unwrap();
+        inferred.apply_types("n=float").unwrap();
+        assert!(matches!(inferred.apply_types("n=string"), Err(TableError::TypeOfFile { .. })));
+    }
+}
