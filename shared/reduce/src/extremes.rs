@@ -10,7 +10,7 @@ use super::lanes::Mask;
 use super::limits::INPUTS_MAX;
 use quipu_kernel::decimal;
 use quipu_kernel::math;
-use quipu_spec::block::Decimals;
+use quipu_spec::block::{Block, Decimals};
 use quipu_spec::decimal::Decimal;
 use quipu_spec::job::Scalar;
 use serde::Deserializer;
@@ -317,6 +317,12 @@ impl Extreme {
 
 pub(crate) fn bounded_cells<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<InputCell>, D::Error> {
     bounded::<_, _, INPUTS_MAX>(d)
+}
+
+#[inline]
+pub(super) fn input_cell(block: &Block, column: usize, row: usize) -> InputCell {
+    let is_null = block.nulls.get(column).and_then(Option::as_ref).is_some_and(|nulls| nulls[row]);
+    if is_null { InputCell::Empty } else { block.columns[column].get(row).into() }
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ pub struct NamedResult {
 impl NamedResult {
     /// Rejects a column type that the reduction does not accept.
     pub fn check_type(&self, ty: ColumnType) -> Result<(), ReduceError> {
-        let takes = |ty: &ColumnType| super::takes(&self.reduction, *ty);
+        let takes = |ty: &ColumnType| super::set::takes(&self.reduction, *ty);
         if takes(&ty) {
             return Ok(());
         }
@@ -93,7 +93,7 @@ impl ColumnReducers {
             let mut reductions: Vec<Reduction> = Vec::new();
             for reduction in own.map(|result| &result.reduction) {
                 let is_text = columns[column] == Some(ColumnType::String);
-                let reduction = if is_text { super::for_strings(reduction) } else { reduction.clone() };
+                let reduction = if is_text { super::set::for_strings(reduction) } else { reduction.clone() };
                 if !reductions.contains(&reduction) {
                     reductions.push(reduction);
                 }
@@ -113,7 +113,7 @@ impl ColumnReducers {
     /// # Errors
     /// The first row that [`Self::push`] would refuse.
     pub fn check(&self, column: usize, values: &Values) -> Result<(), RowError> {
-        self.sets.get(column).map_or(Ok(()), |set| set.check_types(values, super::count_valid(&values.states)))
+        self.sets.get(column).map_or(Ok(()), |set| set.check_types(values, super::kernels::count_valid(&values.states)))
     }
 
     /// Adds the values of one column, like [`ReducerSet::push`]. `next` has the values of the following column.

@@ -5,6 +5,7 @@
 
 use super::lanes::{Dense, LANES, Mask, add};
 use multiversion::multiversion;
+use quipu_spec::block::RowState;
 
 /// Grids of the exact sum. Three cover all bits of ordinary data.
 pub(super) const GRIDS: usize = 3;
@@ -251,4 +252,10 @@ pub(super) fn squares(values: &[f64], products: &mut [f64], errors: &mut [f64]) 
         *error = low * low - ((*product - high * high) - (high + high) * low);
     }
     wild == 0
+}
+
+/// Counts the rows that have a value. It sums chunks in a `u8`, because that vectorises.
+pub(super) fn count_valid(states: &[RowState]) -> usize {
+    let piece = |states: &[RowState]| states.iter().fold(0_u8, |n, s| n.wrapping_add(u8::from(*s == RowState::Valid)));
+    states.chunks(u8::MAX as usize).map(|states| usize::from(piece(states))).sum()
 }

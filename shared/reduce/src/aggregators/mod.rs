@@ -15,6 +15,7 @@ mod totals;
 pub use quantiles::VALUES_KEPT_MAX;
 pub(super) use quantiles::state_of_sketch;
 
+use super::kernels::count_valid;
 use super::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
 use super::{DISTINCT_EXACT_MAX, ReduceError};
 use quipu_kernel::decimal::to_float;
@@ -264,7 +265,7 @@ impl<L: Aggregator> AnyStates for AggregatorStates<L> {
 
     fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>) {
         let (states, column) = ([&rows.values.states, &rows.second.states], &rows.values.column);
-        let is_whole = states.iter().all(|states| super::count_valid(states) == states.len());
+        let is_whole = states.iter().all(|states| count_valid(states) == states.len());
         if is_whole && groups.is_none() && self.change(0, |aggregator, state| aggregator.add_all(state, column)) {
             return;
         }

@@ -3,10 +3,11 @@
 use super::{
     AggregateResult, AggregateRows, Aggregator, Numeric, SIGN, of_ordered_bits, ordered_bits, put, put_count, take,
 };
-use crate::extremes::InputCell;
+use crate::ReduceError;
+use crate::extremes::{InputCell, input_cell};
+use crate::json::cell_json;
 use crate::limits::INPUTS_MAX;
 use crate::prefetch::prefetch;
-use crate::{ReduceError, cell_json, input_cell};
 use quipu_kernel::{decimal, math};
 use quipu_spec::block::Block;
 use quipu_spec::decimal::Decimal;

@@ -124,7 +124,7 @@ impl DirectIndex {
         let mut cells = vec![0; states.len()];
         self.axes.iter().zip(keys).for_each(|(axis, key)| axis.extend(key, &mut cells));
         let left_out = self.cells.len().checked_sub(1)? as u32;
-        if crate::count_valid(states) < states.len() {
+        if crate::kernels::count_valid(states) < states.len() {
             for (cell, state) in cells.iter_mut().zip(states) {
                 *cell = if *state == RowState::Hole { left_out } else { *cell };
             }
