@@ -305,7 +305,7 @@ impl JobReducers {
     /// Returns whether a serialized partial holds groups, and so grows with its rows.
     pub fn has_groups(bytes: &[u8]) -> bool {
         match bytes {
-            [FURTHER, _, rest @ ..] => matches!(super::aggregators::take_slice(&mut &*rest), Some([GROUPS, ..])),
+            [FURTHER, _, rest @ ..] => matches!(super::encoding::take_slice(&mut &*rest), Some([GROUPS, ..])),
             _ => bytes.first() == Some(&GROUPS),
         }
     }

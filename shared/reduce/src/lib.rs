@@ -18,6 +18,7 @@
 mod aggregators;
 mod bounded;
 mod decimals;
+mod encoding;
 mod error;
 mod exact;
 mod extremes;

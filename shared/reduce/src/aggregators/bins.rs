@@ -1,7 +1,8 @@
 //! `histogram(auto, bins)`: the first pass finds the least and the greatest finite value, and the second one counts.
 
-use super::{AggregateResult, AggregateRows, Aggregator, Numeric, put, take};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
+use crate::encoding::{put, take};
 use crate::histogram;
 use crate::histogram::{Histogram, HistogramForm};
 use crate::lanes::Dense;

@@ -2,10 +2,9 @@
 //!
 //! The choice depends only on the set of values, not on the order of insertions and merges.
 
-use super::{
-    AggregateResult, AggregateRows, Aggregator, Numeric, ordered_bits, put_slice, put_sorted, take_slice, take_words,
-};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
+use crate::encoding::{ordered_bits, put_slice, put_sorted, take_slice, take_words};
 use crate::key_column::decimal_key;
 use crate::limits::DISTINCT_EXACT_MAX;
 use quipu_spec::block::Column;

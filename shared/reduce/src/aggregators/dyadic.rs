@@ -2,7 +2,8 @@
 //!
 //! The sum of ordinary data fits in 128 bits with an exponent. Anything that does not fit moves to a big integer.
 
-use super::{Numeric, put_count, put_slice, take_count, take_slice};
+use super::Numeric;
+use crate::encoding::{put_count, put_slice, take_count, take_slice};
 use crate::wide;
 use num_bigint::{BigInt, Sign};
 use std::ops::{Add, Mul, Sub};

@@ -9,27 +9,23 @@ mod dyadic;
 mod product;
 mod quantiles;
 mod ranked;
+mod states;
 mod sums;
 mod totals;
 
 pub use quantiles::VALUES_KEPT_MAX;
 pub(super) use quantiles::state_of_sketch;
 
-use super::kernels::count_valid;
-use super::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
 use super::{DISTINCT_EXACT_MAX, ReduceError};
 use quipu_kernel::decimal::to_float;
-use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
+use quipu_spec::block::{Block, Column, Values};
 use quipu_spec::job::{ColumnType, Reduction, ResultEstimates, Scalar};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use std::borrow::Cow;
+use states::{AnyStates, new_states};
 use std::fmt::Debug;
-use totals::{Needs, Totals, TotalsLayout};
+use totals::{Needs, TotalsLayout};
 
 /// The group index of an excluded row.
 pub(super) const NO_GROUP: u32 = u32::MAX;
-const SIGN: u64 = 1 << 63;
 
 /// An aggregator's view of a block.
 struct AggregateRows<'a> {
@@ -96,7 +92,7 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
     fn add_units(&self, _state: &mut Self::State, _units: i64, _scale: u8) -> bool {
         false
     }
-    /// The totals that the aggregator needs, if [`Totals`] can collect them.
+    /// The totals that the aggregator needs, if [`totals::Totals`] can collect them.
     const NEEDS: Option<Needs> = None;
     /// Adds rows that were summarised as totals.
     fn add_totals(&self, _state: &mut Self::State, _layout: TotalsLayout, _totals: &[i64]) {}
@@ -134,209 +130,6 @@ pub(super) enum PassNeed {
     /// The states have their results, but must carry them into the pass if other states need it.
     Settled,
     Wanted,
-}
-
-/// The type-erased states of one aggregator.
-trait AnyStates: Debug + Send + Sync {
-    fn boxed(&self) -> Box<dyn AnyStates>;
-    fn resize(&mut self, groups: usize);
-    fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>);
-    fn write(&self, group: usize, out: &mut Vec<u8>);
-    fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()>;
-    fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
-    fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)>;
-    fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed;
-    fn reset(&mut self, group: usize);
-    fn memory_bytes(&self) -> usize;
-}
-
-impl Clone for Box<dyn AnyStates> {
-    fn clone(&self) -> Self {
-        self.boxed()
-    }
-}
-
-#[derive(Clone, Debug)]
-struct AggregatorStates<L: Aggregator> {
-    aggregator: L,
-    groups: usize,
-    /// The states of the first groups. A group needs no state while `totals` holds all its rows.
-    states: Vec<L::State>,
-    totals: Totals,
-    heap_bytes: usize,
-}
-
-impl<L: Aggregator> AggregatorStates<L> {
-    #[inline(always)]
-    fn change<T>(&mut self, group: usize, change: impl FnOnce(&L, &mut L::State) -> T) -> T {
-        if group >= self.states.len() {
-            self.make_states();
-        }
-        let state = &mut self.states[group];
-        let before = L::heap_bytes(state);
-        let result = change(&self.aggregator, state);
-        let after = L::heap_bytes(state);
-        if after != before {
-            self.heap_bytes = (self.heap_bytes + after).saturating_sub(before);
-        }
-        result
-    }
-
-    /// Adds each value of a block to its group. Values that `add_quickly` refuses take the general path.
-    #[inline(always)]
-    fn push_each<T: Copy>(
-        &mut self,
-        rows: &AggregateRows<'_>,
-        (groups, values): (&[u32], &[T]),
-        add_quickly: impl Fn(&L, &mut L::State, T) -> bool,
-    ) {
-        self.make_states();
-        let ahead = self.groups_ahead(groups);
-        let (aggregator, states, mut refused) = (&self.aggregator, &mut self.states[..], Vec::new());
-        for (row, (group, value)) in groups.iter().zip(values).enumerate() {
-            if let Some(state) = ahead.get(row).and_then(|group| states.get(*group as usize)) {
-                prefetch(state);
-            }
-            // There is no state at `NO_GROUP`.
-            if states.get_mut(*group as usize).is_some_and(|state| !add_quickly(aggregator, state, *value)) {
-                refused.push(row);
-            }
-        }
-        for (place, row) in refused.iter().copied().enumerate() {
-            if !ahead.is_empty()
-                && let Some(later) = refused.get(place + ROWS_AHEAD / 2)
-            {
-                L::prefetch_heap(&self.states[groups[*later] as usize]);
-            }
-            self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
-        }
-    }
-
-    fn make_states(&mut self) {
-        self.states.resize_with(self.groups, Default::default);
-    }
-
-    /// Adds a block to the totals. Returns `None`, and adds nothing, if its values are unsuitable.
-    fn push_totals(&mut self, rows: &AggregateRows<'_>, groups: &[u32]) -> Option<()> {
-        let terms = self.totals.terms(L::NEEDS?, [&rows.values.column, &rows.second.column], groups.len())?;
-        if !self.totals.accepts(&terms) {
-            self.move_totals();
-        }
-        for row in self.totals.add(terms, groups, self.groups) {
-            self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
-        }
-        Some(())
-    }
-
-    /// Moves the totals to the states.
-    fn move_totals(&mut self) {
-        let totals = std::mem::take(&mut self.totals);
-        for group in 0..self.groups {
-            if let Some((layout, own)) = totals.of(group) {
-                self.change(group, |aggregator, state| aggregator.add_totals(state, layout, own));
-            }
-        }
-    }
-
-    /// Returns the state of a group, including the rows in its totals.
-    #[inline(always)]
-    fn state(&self, group: usize) -> Cow<'_, L::State> {
-        let mut state = self.states.get(group).map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);
-        if let Some((layout, totals)) = L::NEEDS.and_then(|_| self.totals.of(group)) {
-            self.aggregator.add_totals(state.to_mut(), layout, totals);
-        }
-        state
-    }
-
-    /// Returns the group to prefetch at each row, or an empty slice if the states fit in the cache.
-    fn groups_ahead<'a>(&self, groups: &'a [u32]) -> &'a [u32] {
-        if is_beyond_cache(&self.states) { groups.get(ROWS_AHEAD..).unwrap_or_default() } else { &[] }
-    }
-}
-
-impl<L: Aggregator> AnyStates for AggregatorStates<L> {
-    fn boxed(&self) -> Box<dyn AnyStates> {
-        Box::new(self.clone())
-    }
-
-    fn resize(&mut self, groups: usize) {
-        self.groups = groups;
-    }
-
-    fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>) {
-        let (states, column) = ([&rows.values.states, &rows.second.states], &rows.values.column);
-        let is_whole = states.iter().all(|states| count_valid(states) == states.len());
-        if is_whole && groups.is_none() && self.change(0, |aggregator, state| aggregator.add_all(state, column)) {
-            return;
-        }
-        let mut groups = groups.map_or_else(|| vec![0; states[0].len()].into(), Cow::Borrowed);
-        if !is_whole {
-            for states in states {
-                for (group, state) in groups.to_mut().iter_mut().zip(states) {
-                    *group = if *state == RowState::Valid { *group } else { NO_GROUP };
-                }
-            }
-        }
-        let groups = &groups[..];
-        if self.push_totals(rows, groups).is_some() {
-            return;
-        }
-        match column {
-            Column::Float(all) => {
-                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Float(x)));
-            }
-            Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => {
-                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Int(x)));
-            }
-            Column::Boolean(all) => {
-                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Int(x.into())));
-            }
-            Column::Decimal(Decimals::Scaled { units, scale }) => {
-                self.push_each(rows, (groups, units), |own, state, units| own.add_units(state, units, *scale));
-            }
-            _ => self.push_each(rows, (groups, groups), |_, _, _| false),
-        }
-    }
-
-    fn write(&self, group: usize, out: &mut Vec<u8>) {
-        self.aggregator.write(&self.state(group), out);
-    }
-
-    fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()> {
-        self.change(group, |aggregator, state| aggregator.absorb(state, bytes))
-    }
-
-    fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
-        self.aggregator.result(&self.state(group), reduction)
-    }
-
-    fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)> {
-        if !self.totals.is_empty() {
-            return None;
-        }
-        self.aggregator.short_result(self.states.get(group)?, reduction)
-    }
-
-    fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
-        let (state, need) = match self.aggregator.next_pass(&self.state(group)) {
-            None => (L::State::default(), PassNeed::Nothing),
-            Some((state, false)) => (state, PassNeed::Settled),
-            Some((state, true)) => (state, PassNeed::Wanted),
-        };
-        self.aggregator.write(&state, out);
-        need
-    }
-
-    fn reset(&mut self, group: usize) {
-        if !self.totals.is_empty() {
-            self.move_totals();
-        }
-        self.change(group, |_, state| *state = L::State::default());
-    }
-
-    fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.states) + self.totals.memory_bytes() + self.heap_bytes
-    }
 }
 
 /// The aggregator that computes a reduction. Reductions of one column with the same aggregator share their states.
@@ -388,31 +181,24 @@ impl AggregatorKind {
         inputs: &[String],
         exact: bool,
     ) -> Box<dyn AnyStates> {
-        fn of<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
-            Box::new(AggregatorStates {
-                aggregator,
-                groups: 0,
-                states: Vec::new(),
-                totals: Totals::default(),
-                heap_bytes: 0,
-            })
-        }
         match self {
-            Self::Count => of(sums::CountAggregator),
-            Self::Sum { floats } => of(sums::SumAggregator { floats }),
-            Self::DecimalSum => of(sums::DecimalSumAggregator),
-            Self::Spread => of(sums::SpreadAggregator),
-            Self::Pair { squares } => of(sums::PairAggregator { squares }),
-            Self::Product => of(product::ProductAggregator),
-            Self::Distinct => of(distinct::DistinctAggregator { exact }),
-            Self::Quantiles { exact } => of(quantiles::QuantileAggregator {
+            Self::Count => new_states(sums::CountAggregator),
+            Self::Sum { floats } => new_states(sums::SumAggregator { floats }),
+            Self::DecimalSum => new_states(sums::DecimalSumAggregator),
+            Self::Spread => new_states(sums::SpreadAggregator),
+            Self::Pair { squares } => new_states(sums::PairAggregator { squares }),
+            Self::Product => new_states(product::ProductAggregator),
+            Self::Distinct => new_states(distinct::DistinctAggregator { exact }),
+            Self::Quantiles { exact } => new_states(quantiles::QuantileAggregator {
                 exact,
                 questions: reductions.filter_map(Reduction::as_quantile).collect(),
             }),
-            Self::Bins(bins) => of(bins::BinsAggregator { bins }),
-            Self::Edge { last } => of(ranked::EdgeAggregator { last }),
-            Self::Bound { highest, ty } => of(ranked::BoundAggregator { highest, ty }),
-            Self::Ranked { highest, rows } => of(ranked::RankedAggregator { highest, rows, inputs: inputs.into() }),
+            Self::Bins(bins) => new_states(bins::BinsAggregator { bins }),
+            Self::Edge { last } => new_states(ranked::EdgeAggregator { last }),
+            Self::Bound { highest, ty } => new_states(ranked::BoundAggregator { highest, ty }),
+            Self::Ranked { highest, rows } => {
+                new_states(ranked::RankedAggregator { highest, rows, inputs: inputs.into() })
+            }
         }
     }
 }
@@ -558,80 +344,4 @@ impl Numeric {
             Self::Float(x) => x,
         }
     }
-}
-
-/// Maps a float to bits that sort in the floats' order. -0 is below +0, and every NaN maps to one greatest value.
-#[inline]
-pub(super) fn ordered_bits(x: f64) -> u64 {
-    let bits = if x.is_nan() { f64::NAN } else { x }.to_bits();
-    if bits & SIGN == 0 { bits | SIGN } else { !bits }
-}
-
-pub(super) fn of_ordered_bits(bits: u64) -> f64 {
-    f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN })
-}
-
-/// Appends a value as postcard.
-fn put(out: &mut Vec<u8>, value: &impl Serialize) {
-    // Writing to memory cannot fail.
-    *out = postcard::to_extend(value, std::mem::take(out)).unwrap_or_default();
-}
-
-fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
-    let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
-    *bytes = rest;
-    Some(value)
-}
-
-/// Like [`put`], optimised for small numbers.
-#[inline]
-pub(super) fn put_count(out: &mut Vec<u8>, mut count: u64) {
-    while count >= 0x80 {
-        out.push(count as u8 | 0x80);
-        count >>= 7;
-    }
-    out.push(count as u8);
-}
-
-#[inline]
-pub(super) fn take_count(bytes: &mut &[u8]) -> Option<u64> {
-    let (count, rest) = match *bytes {
-        [only @ ..0x80, rest @ ..] => (u64::from(*only), rest),
-        [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
-        _ => return take(bytes),
-    };
-    *bytes = rest;
-    Some(count)
-}
-
-/// Adds the count at the front of `bytes`.
-#[inline]
-fn absorb_count(count: &mut u64, bytes: &mut &[u8]) -> Option<()> {
-    *count = count.checked_add(take_count(bytes)?).filter(|sum| *sum < SIGN)?;
-    Some(())
-}
-
-/// Appends a length-prefixed slice.
-#[inline]
-pub(super) fn put_slice(out: &mut Vec<u8>, slice: &[u8]) {
-    put_count(out, slice.len() as u64);
-    out.extend_from_slice(slice);
-}
-
-#[inline]
-pub(super) fn take_slice<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let len = usize::try_from(take_count(bytes)?).ok()?;
-    bytes.split_off(..len)
-}
-
-/// Appends words in ascending order.
-fn put_sorted(out: &mut Vec<u8>, mut words: Vec<u64>) {
-    words.sort_unstable();
-    put_count(out, size_of_val(&*words) as u64);
-    out.extend(words.iter().flat_map(|word| word.to_le_bytes()));
-}
-
-fn take_words<'a>(bytes: &mut &'a [u8]) -> Option<impl Iterator<Item = u64> + use<'a>> {
-    let (words, rest) = take_slice(bytes)?.as_chunks::<8>();
-    rest.is_empty().then(|| words.iter().map(|word| u64::from_le_bytes(*word)))
 }

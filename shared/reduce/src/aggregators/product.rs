@@ -5,7 +5,8 @@
 //! exponential multiply by factors `1 + 2^-k`, which takes a shift and an addition (Briggs' method).
 
 use super::dyadic::term;
-use super::{AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, put, put_count, take};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
+use crate::encoding::{absorb_count, put, put_count, take};
 use crate::{ReduceError, wide};
 use quipu_spec::job::Reduction;
 

@@ -4,11 +4,11 @@
 //! window of values with the known bits. It keeps them if there are few, and otherwise counts them by their next 15
 //! bits, so there are at most four passes. "Few" refers to the count over all rows, never within a shard.
 
-use super::{
-    AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, of_ordered_bits, ordered_bits, put, put_count,
-    put_sorted, take, take_count, take_words,
-};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
+use crate::encoding::{
+    absorb_count, of_ordered_bits, ordered_bits, put, put_count, put_sorted, take, take_count, take_words,
+};
 use crate::lanes::Dense;
 use crate::sketch;
 use crate::sketch::{Sketch, SketchForm};

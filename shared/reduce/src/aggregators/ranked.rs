@@ -1,9 +1,8 @@
 //! Aggregators that select values by row number or by rank. Among equal values, the one in the lowest row comes first.
 
-use super::{
-    AggregateResult, AggregateRows, Aggregator, Numeric, SIGN, of_ordered_bits, ordered_bits, put, put_count, take,
-};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
+use crate::encoding::{SIGN, of_ordered_bits, ordered_bits, put, put_count, take};
 use crate::extremes::{InputCell, input_cell};
 use crate::json::cell_json;
 use crate::limits::INPUTS_MAX;

@@ -2,9 +2,10 @@
 
 use super::dyadic::{Dyadic, ExactSum, ProductSum};
 use super::totals::{FLOAT_TERM_BITS, Needs, TotalsLayout};
-use super::{AggregateResult, AggregateRows, Aggregator, Numeric, absorb_count, put, put_count, take, take_count};
+use super::{AggregateResult, AggregateRows, Aggregator, Numeric};
 use crate::ReduceError;
 use crate::decimals::DecimalSums;
+use crate::encoding::{absorb_count, put, put_count, take, take_count};
 use quipu_kernel::decimal::nearest_float;
 use quipu_spec::decimal::DIGITS_MAX;
 use quipu_spec::job::{Reduction, Scalar};

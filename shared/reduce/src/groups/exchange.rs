@@ -11,7 +11,7 @@ use super::keys::sorted_places;
 use super::runs::{SortedRun, entries_of};
 use super::{GROUPS, GroupPlan, GroupReducers};
 use crate::ReduceError;
-use crate::aggregators::take_slice;
+use crate::encoding::take_slice;
 use bytes::Bytes;
 use quipu_spec::dataset::ByteRanges;
 use quipu_spec::error::Code;

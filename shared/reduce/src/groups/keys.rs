@@ -2,7 +2,7 @@
 //!
 //! No key is a prefix of another, so padding a key with zeros changes neither its identity nor its order.
 
-use crate::aggregators::{of_ordered_bits, ordered_bits};
+use crate::encoding::{of_ordered_bits, ordered_bits};
 use crate::key_column::{KeyColumn, decimal_key, scaling};
 use quipu_kernel::decimal::i256;
 use quipu_spec::block::Column;

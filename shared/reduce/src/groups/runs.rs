@@ -3,7 +3,7 @@
 
 use super::keys::{PREFIX_BYTES, prefix};
 use crate::ReduceError;
-use crate::aggregators::{put_slice, take_slice};
+use crate::encoding::{put_slice, take_slice};
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::cmp::Ordering;

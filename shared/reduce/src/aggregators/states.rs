@@ -1,0 +1,219 @@
+//! The states of one aggregator for all groups, and the loops that add a block to them.
+
+use super::totals::Totals;
+use super::{AggregateResult, AggregateRows, Aggregator, NO_GROUP, Numeric, PassNeed};
+use crate::ReduceError;
+use crate::kernels::count_valid;
+use crate::prefetch::{ROWS_AHEAD, is_beyond_cache, prefetch};
+use quipu_spec::block::{Column, Decimals, RowState};
+use quipu_spec::job::Reduction;
+use std::borrow::Cow;
+use std::fmt::Debug;
+
+/// The type-erased states of one aggregator.
+pub(super) trait AnyStates: Debug + Send + Sync {
+    fn boxed(&self) -> Box<dyn AnyStates>;
+    fn resize(&mut self, groups: usize);
+    fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>);
+    fn write(&self, group: usize, out: &mut Vec<u8>);
+    fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()>;
+    fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError>;
+    fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)>;
+    fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed;
+    fn reset(&mut self, group: usize);
+    fn memory_bytes(&self) -> usize;
+}
+
+impl Clone for Box<dyn AnyStates> {
+    fn clone(&self) -> Self {
+        self.boxed()
+    }
+}
+
+/// Returns the states of an aggregator, without groups.
+pub(super) fn new_states<L: Aggregator>(aggregator: L) -> Box<dyn AnyStates> {
+    Box::new(AggregatorStates { aggregator, groups: 0, states: Vec::new(), totals: Totals::default(), heap_bytes: 0 })
+}
+
+#[derive(Clone, Debug)]
+struct AggregatorStates<L: Aggregator> {
+    aggregator: L,
+    groups: usize,
+    /// The states of the first groups. A group needs no state while `totals` holds all its rows.
+    states: Vec<L::State>,
+    totals: Totals,
+    heap_bytes: usize,
+}
+
+impl<L: Aggregator> AggregatorStates<L> {
+    #[inline(always)]
+    fn change<T>(&mut self, group: usize, change: impl FnOnce(&L, &mut L::State) -> T) -> T {
+        if group >= self.states.len() {
+            self.make_states();
+        }
+        let state = &mut self.states[group];
+        let before = L::heap_bytes(state);
+        let result = change(&self.aggregator, state);
+        let after = L::heap_bytes(state);
+        if after != before {
+            self.heap_bytes = (self.heap_bytes + after).saturating_sub(before);
+        }
+        result
+    }
+
+    /// Adds each value of a block to its group. Values that `add_quickly` refuses take the general path.
+    #[inline(always)]
+    fn push_each<T: Copy>(
+        &mut self,
+        rows: &AggregateRows<'_>,
+        (groups, values): (&[u32], &[T]),
+        add_quickly: impl Fn(&L, &mut L::State, T) -> bool,
+    ) {
+        self.make_states();
+        let ahead = self.groups_ahead(groups);
+        let (aggregator, states, mut refused) = (&self.aggregator, &mut self.states[..], Vec::new());
+        for (row, (group, value)) in groups.iter().zip(values).enumerate() {
+            if let Some(state) = ahead.get(row).and_then(|group| states.get(*group as usize)) {
+                prefetch(state);
+            }
+            // There is no state at `NO_GROUP`.
+            if states.get_mut(*group as usize).is_some_and(|state| !add_quickly(aggregator, state, *value)) {
+                refused.push(row);
+            }
+        }
+        for (place, row) in refused.iter().copied().enumerate() {
+            if !ahead.is_empty()
+                && let Some(later) = refused.get(place + ROWS_AHEAD / 2)
+            {
+                L::prefetch_heap(&self.states[groups[*later] as usize]);
+            }
+            self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
+        }
+    }
+
+    fn make_states(&mut self) {
+        self.states.resize_with(self.groups, Default::default);
+    }
+
+    /// Adds a block to the totals. Returns `None`, and adds nothing, if its values are unsuitable.
+    fn push_totals(&mut self, rows: &AggregateRows<'_>, groups: &[u32]) -> Option<()> {
+        let terms = self.totals.terms(L::NEEDS?, [&rows.values.column, &rows.second.column], groups.len())?;
+        if !self.totals.accepts(&terms) {
+            self.move_totals();
+        }
+        for row in self.totals.add(terms, groups, self.groups) {
+            self.change(groups[row] as usize, |aggregator, state| aggregator.add(state, rows, row));
+        }
+        Some(())
+    }
+
+    /// Moves the totals to the states.
+    fn move_totals(&mut self) {
+        let totals = std::mem::take(&mut self.totals);
+        for group in 0..self.groups {
+            if let Some((layout, own)) = totals.of(group) {
+                self.change(group, |aggregator, state| aggregator.add_totals(state, layout, own));
+            }
+        }
+    }
+
+    /// Returns the state of a group, including the rows in its totals.
+    #[inline(always)]
+    fn state(&self, group: usize) -> Cow<'_, L::State> {
+        let mut state = self.states.get(group).map_or_else(|| Cow::Owned(L::State::default()), Cow::Borrowed);
+        if let Some((layout, totals)) = L::NEEDS.and_then(|_| self.totals.of(group)) {
+            self.aggregator.add_totals(state.to_mut(), layout, totals);
+        }
+        state
+    }
+
+    /// Returns the group to prefetch at each row, or an empty slice if the states fit in the cache.
+    fn groups_ahead<'a>(&self, groups: &'a [u32]) -> &'a [u32] {
+        if is_beyond_cache(&self.states) { groups.get(ROWS_AHEAD..).unwrap_or_default() } else { &[] }
+    }
+}
+
+impl<L: Aggregator> AnyStates for AggregatorStates<L> {
+    fn boxed(&self) -> Box<dyn AnyStates> {
+        Box::new(self.clone())
+    }
+
+    fn resize(&mut self, groups: usize) {
+        self.groups = groups;
+    }
+
+    fn push(&mut self, rows: &AggregateRows<'_>, groups: Option<&[u32]>) {
+        let (states, column) = ([&rows.values.states, &rows.second.states], &rows.values.column);
+        let is_whole = states.iter().all(|states| count_valid(states) == states.len());
+        if is_whole && groups.is_none() && self.change(0, |aggregator, state| aggregator.add_all(state, column)) {
+            return;
+        }
+        let mut groups = groups.map_or_else(|| vec![0; states[0].len()].into(), Cow::Borrowed);
+        if !is_whole {
+            for states in states {
+                for (group, state) in groups.to_mut().iter_mut().zip(states) {
+                    *group = if *state == RowState::Valid { *group } else { NO_GROUP };
+                }
+            }
+        }
+        let groups = &groups[..];
+        if self.push_totals(rows, groups).is_some() {
+            return;
+        }
+        match column {
+            Column::Float(all) => {
+                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Float(x)));
+            }
+            Column::Int(all) | Column::Date(all) | Column::Timestamp(all) => {
+                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Int(x)));
+            }
+            Column::Boolean(all) => {
+                self.push_each(rows, (groups, all), |own, state, x| own.add_quickly(state, Numeric::Int(x.into())));
+            }
+            Column::Decimal(Decimals::Scaled { units, scale }) => {
+                self.push_each(rows, (groups, units), |own, state, units| own.add_units(state, units, *scale));
+            }
+            _ => self.push_each(rows, (groups, groups), |_, _, _| false),
+        }
+    }
+
+    fn write(&self, group: usize, out: &mut Vec<u8>) {
+        self.aggregator.write(&self.state(group), out);
+    }
+
+    fn absorb(&mut self, group: usize, bytes: &mut &[u8]) -> Option<()> {
+        self.change(group, |aggregator, state| aggregator.absorb(state, bytes))
+    }
+
+    fn result(&self, group: usize, reduction: &Reduction) -> Result<AggregateResult, ReduceError> {
+        self.aggregator.result(&self.state(group), reduction)
+    }
+
+    fn short_result(&self, group: usize, reduction: &Reduction) -> Option<(i64, u8)> {
+        if !self.totals.is_empty() {
+            return None;
+        }
+        self.aggregator.short_result(self.states.get(group)?, reduction)
+    }
+
+    fn write_next_pass(&self, group: usize, out: &mut Vec<u8>) -> PassNeed {
+        let (state, need) = match self.aggregator.next_pass(&self.state(group)) {
+            None => (L::State::default(), PassNeed::Nothing),
+            Some((state, false)) => (state, PassNeed::Settled),
+            Some((state, true)) => (state, PassNeed::Wanted),
+        };
+        self.aggregator.write(&state, out);
+        need
+    }
+
+    fn reset(&mut self, group: usize) {
+        if !self.totals.is_empty() {
+            self.move_totals();
+        }
+        self.change(group, |_, state| *state = L::State::default());
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.states) + self.totals.memory_bytes() + self.heap_bytes
+    }
+}
