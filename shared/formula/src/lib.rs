@@ -30,8 +30,10 @@ mod functions;
 mod grammar;
 mod help;
 pub mod hostile;
+mod inlining;
 mod json;
 mod layout;
+mod library;
 mod limits;
 mod literal;
 mod lowering;
@@ -67,15 +69,14 @@ pub use call_sites::{CallSite, call_sites};
 pub use check::ERRORS_EACH_MAX;
 pub use check::{Symbols, become_type, declare, element_types, function_named};
 pub use custom::{CustomFunction, CustomFunctionError, ValueRef};
-pub use definitions::{
-    DEFINITIONS_BYTES_MAX, Definitions, FunctionLibrary, add_needed, defined_name, split_definitions,
-};
+pub use definitions::{DEFINITIONS_BYTES_MAX, Definitions};
 pub use error::{ErrorCode, FormulaError};
 pub use evaluate::Evaluator;
 pub use evaluate::ValueCharge;
 pub use functions::constant;
 pub use functions::{Arguments, CONSTANTS, FunctionInfo};
 pub use help::FunctionHelp;
+pub use library::{FunctionLibrary, add_needed, defined_name, split_definitions};
 pub use literal::parse_literal;
 pub use modules::{define_module, module_file, shown_definition};
 pub use names::{NameTable, NamedColumn, text_view, viewed_column};

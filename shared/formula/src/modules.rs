@@ -5,8 +5,8 @@
 //! the file.
 
 use super::custom::CustomFunction;
-use super::definitions::defined_name;
 use super::error::{ErrorCode, FormulaError, echo};
+use super::library::defined_name;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quipu_spec::job::ColumnType;

@@ -2,10 +2,11 @@
 
 use super::call_sites::read_as_variables;
 use super::custom::CustomFunction;
-use super::definitions::{Definitions, is_of_call};
+use super::definitions::Definitions;
 use super::error::{ErrorCode, FormulaError, echo};
 use super::functions::{self, FunctionInfo};
 use super::grammar;
+use super::inlining::is_of_call;
 use super::lowering::SpecialForm;
 use super::program::{Part, Program};
 use super::resolve::resolve;

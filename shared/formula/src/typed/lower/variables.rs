@@ -1,8 +1,8 @@
 //! Lowers reads of columns, bindings and constants, and assignments to local variables.
 
 use super::{Lowered, Lowerer, Term, untyped};
-use crate::definitions::plain_name;
 use crate::functions;
+use crate::inlining::plain_name;
 use crate::typed::{Input, Register, RegisterType};
 use evalexpr::{Node, Operator};
 use quipu_spec::job::{ColumnType, Scalar};

@@ -1,0 +1,240 @@
+//! Expands the calls of user-defined functions that are written as formulas.
+//!
+//! Calls are inlined before parsing, so no tier knows about them and every limit applies to the expanded formula. Each
+//! argument is evaluated once, before the body, into a variable that source text cannot name. An argument that is a
+//! name or a number is substituted directly.
+
+use super::definitions::{Definition, Definitions, argument, elements};
+use super::error::{ErrorCode, FormulaError};
+use super::functions;
+use super::scan::{FormulaToken, Kind, PlaceInFunction};
+use super::stack::with_levels;
+use quipu_spec::evaluation::FormulaLimits;
+use std::collections::HashSet;
+
+/// Separates a variable's name from the number of its call. Source text cannot use it in a name.
+const CALL_MARK: char = '\u{1}';
+
+/// A formula whose calls of definitions are inlined.
+pub(super) struct WrittenOut {
+    pub(super) text: String,
+    /// The inlined tokens. Their spans refer to the original formula.
+    pub(super) tokens: Vec<FormulaToken>,
+}
+
+/// Returns a variable's name as written in the source, without the suffix that inlining adds.
+pub(super) fn plain_name(name: &str) -> &str {
+    name.split(CALL_MARK).next().unwrap_or(name)
+}
+
+/// Returns whether a variable is local to an inlined call.
+pub(super) fn is_of_call(name: &str) -> bool {
+    name.contains(CALL_MARK)
+}
+
+fn name_of_call(name: &str, call: usize) -> String {
+    format!("{name}{CALL_MARK}{call}")
+}
+
+impl Definitions {
+    /// Inlines the calls of definitions. Returns `None` if the formula has no such call.
+    pub(super) fn write_out(
+        &self,
+        text: &str,
+        tokens: &[FormulaToken],
+        limits: &FormulaLimits,
+    ) -> Result<Option<WrittenOut>, FormulaError> {
+        if self.all.is_empty() || !tokens.iter().any(|token| token.kind == Kind::Function && self.has(&token.name)) {
+            return Ok(None);
+        }
+        let targets = tokens.iter().filter(|token| token.kind == Kind::Target);
+        let mut writer = Writer {
+            definitions: self,
+            limits,
+            text,
+            assigned: targets.map(|token| token.name.as_str()).collect(),
+            calls: 0,
+            open: 0,
+            bytes: 0,
+            written: WrittenOut { text: String::new(), tokens: Vec::new() },
+        };
+        // Each call opens a parenthesis and takes two stack frames.
+        with_levels(2 * limits.nesting_max, || writer.all(&Scope { text, call: None }, tokens))?;
+        Ok(Some(writer.written))
+    }
+}
+
+/// Where tokens come from: the formula, or a function that is called.
+struct Scope<'a> {
+    text: &'a str,
+    call: Option<Call<'a>>,
+}
+
+struct Call<'a> {
+    function: usize,
+    definition: &'a Definition,
+    number: usize,
+    /// The token of the outermost call, in the original formula.
+    token: &'a FormulaToken,
+    caller: &'a Scope<'a>,
+    /// For each parameter, the name or literal that is substituted directly, if any.
+    simple: Vec<Option<&'a FormulaToken>>,
+}
+
+struct Writer<'a> {
+    definitions: &'a Definitions,
+    limits: &'a FormulaLimits,
+    text: &'a str,
+    /// The variables that the formula itself assigns.
+    assigned: HashSet<&'a str>,
+    calls: usize,
+    /// The number of open parentheses.
+    open: usize,
+    /// Bytes written so far, each token counted at no more than its length in the source.
+    bytes: usize,
+    written: WrittenOut,
+}
+
+impl Writer<'_> {
+    fn all(&mut self, scope: &Scope<'_>, tokens: &[FormulaToken]) -> Result<(), FormulaError> {
+        let mut at = 0;
+        while let Some(token) = tokens.get(at) {
+            at += 1;
+            let function = if token.kind == Kind::Function { self.definitions.by_name.get(&token.name) } else { None };
+            match function {
+                Some(function) => {
+                    let argument = argument(&tokens[at..]);
+                    at += argument.len();
+                    self.call(scope, token, *function, argument)?;
+                }
+                None => self.token(scope, token)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes `(a = 1 + 2; b = 3; formula)`.
+    fn call(
+        &mut self,
+        scope: &Scope<'_>,
+        token: &FormulaToken,
+        function: usize,
+        argument: &[FormulaToken],
+    ) -> Result<(), FormulaError> {
+        let definitions = self.definitions;
+        let definition = &definitions.all[function];
+        let arguments = elements(argument);
+        if let Err(message) = definition.check_count(arguments.len()) {
+            let error = FormulaError::new(ErrorCode::WrongArgumentCount, message);
+            return Err(definitions.placed(error, self.text, &scope.placed(token)));
+        }
+        self.calls += 1;
+        let number = self.calls;
+        let mut simple = Vec::with_capacity(arguments.len());
+        self.push(scope, token, Kind::Open, "(")?;
+        for (parameter, argument) in definition.parameters.iter().zip(arguments) {
+            let is_free = |token: &&FormulaToken| match token.kind {
+                Kind::Literal => true,
+                Kind::Name => !self.assigns(scope, &token.name),
+                _ => false,
+            };
+            let alone = if let [alone] = argument { Some(alone) } else { None };
+            let stands = alone.filter(|token| is_free(token) && !definition.assigned.contains(parameter));
+            simple.push(stands);
+            if stands.is_some() {
+                continue;
+            }
+            self.push(scope, token, Kind::Target, &name_of_call(parameter, number))?;
+            self.push(scope, token, Kind::Assign, "=")?;
+            let parts = |token: &FormulaToken| {
+                token.kind.is_assignment() || matches!(token.kind, Kind::Comma | Kind::Semicolon)
+            };
+            let is_plain = !argument.is_empty() && !argument.iter().any(parts);
+            if !is_plain {
+                self.push(scope, token, Kind::Open, "(")?;
+            }
+            self.all(scope, argument)?;
+            if !is_plain {
+                self.push(scope, token, Kind::Close, ")")?;
+            }
+            self.push(scope, token, Kind::Semicolon, ";")?;
+        }
+        let first = scope.call.as_ref().map_or(token, |call| call.token);
+        let call = Call { function, definition, number, token: first, caller: scope, simple };
+        self.all(&Scope { text: &definition.text, call: Some(call) }, &definition.tokens)?;
+        self.push(scope, token, Kind::Close, ")")
+    }
+
+    /// Returns whether the scope assigns the variable anywhere.
+    fn assigns(&self, scope: &Scope<'_>, name: &str) -> bool {
+        match &scope.call {
+            None => self.assigned.contains(name),
+            Some(call) => call.definition.assigned.contains(name),
+        }
+    }
+
+    /// Writes a token that is not an inlined call. A name in a function's body becomes its argument, a constant, or a
+    /// variable local to the call.
+    fn token(&mut self, scope: &Scope<'_>, token: &FormulaToken) -> Result<(), FormulaError> {
+        match (token.kind, &scope.call) {
+            (Kind::Name | Kind::Target, Some(call)) => {
+                let parameter = call.definition.parameters.iter().position(|name| *name == token.name);
+                if let Some(Some(argument)) = parameter.and_then(|parameter| call.simple.get(parameter)) {
+                    return self.token(call.caller, argument);
+                }
+                let is_own = parameter.is_some() || call.definition.assigned.contains(&token.name);
+                match functions::constant(&token.name) {
+                    Some(constant) if !is_own => self.push(scope, token, Kind::Literal, &format!("{constant:?}")),
+                    _ => self.push(scope, token, token.kind, &name_of_call(&token.name, call.number)),
+                }
+            }
+            (Kind::Name | Kind::Target | Kind::Function, _) => self.push(scope, token, token.kind, &token.name),
+            _ => self.push(scope, token, token.kind, scope.text.get(token.start..token.end).unwrap_or_default()),
+        }
+    }
+
+    fn push(&mut self, scope: &Scope<'_>, token: &FormulaToken, kind: Kind, written: &str) -> Result<(), FormulaError> {
+        let name =
+            if matches!(kind, Kind::Name | Kind::Target | Kind::Function) { written.into() } else { String::new() };
+        let placed = FormulaToken { kind, name, ..scope.placed(token) };
+        match kind {
+            Kind::Open => self.open += 1,
+            Kind::Close => self.open = self.open.saturating_sub(1),
+            _ => {}
+        }
+        self.bytes += written.len().min(token.end - token.start);
+        let limits = self.limits;
+        let over = [
+            (self.open, limits.nesting_max, ErrorCode::NestedTooDeep, "open parentheses", "nesting_max"),
+            (self.written.tokens.len() + 1, limits.tokens_max, ErrorCode::TooManyTokens, "tokens", "tokens_max"),
+            (self.bytes, limits.formula_bytes_max, ErrorCode::FormulaTooLong, "bytes", "formula_bytes_max"),
+        ];
+        if let Some((_, max, code, what, key)) = over.into_iter().find(|(count, max, ..)| count > max) {
+            let message = format!(
+                "the formula has more than {max} {what} ({key}) once the functions that it calls are inlined: split it"
+            );
+            let place = FormulaToken { inside: None, ..placed };
+            return Err(self.definitions.placed(FormulaError::new(code, message), self.text, &place));
+        }
+        self.written.text.push_str(written);
+        // The space keeps adjacent names from merging.
+        self.written.text.push(' ');
+        self.written.tokens.push(placed);
+        Ok(())
+    }
+}
+
+impl Scope<'_> {
+    /// Returns `token` with its span in the original formula.
+    fn placed(&self, token: &FormulaToken) -> FormulaToken {
+        match &self.call {
+            None => token.clone(),
+            Some(call) => FormulaToken {
+                inside: Some(PlaceInFunction { function: call.function, start: token.start, end: token.end }),
+                start: call.token.start,
+                end: call.token.end,
+                ..token.clone()
+            },
+        }
+    }
+}
