@@ -7,7 +7,7 @@ readonly STEP_SKIPPED=69 STEP_BLOCKED=125
 # failed steps last, and exits with 1 if there are any. A step that lacks a tool is skipped, or fails with --no-skip. A
 # default step that ends with & runs beside the later ones, and its output comes after theirs.
 run_steps() {
-    local steps=$1 may_skip=true passed=() skipped=() blocked=() failed=() step logs
+    local steps=$1 may_skip=true passed=() skipped=() blocked=() failed=() step logs cpu
     local -A started=()
     shift
     if [ "${1:-}" = --no-skip ]; then may_skip=false && shift; fi
@@ -40,7 +40,8 @@ run_steps() {
         wait "${started[$step]}"
         count_step "$step" $? "$logs/$step"
     done
-    echo "== ${#passed[@]} steps passed in $SECONDS s; skipped for lack of a tool: ${skipped[*]:-none}"
+    measure_cpu
+    echo "== ${#passed[@]} steps passed in $SECONDS s, $cpu CPU s; skipped for lack of a tool: ${skipped[*]:-none}"
     [ ${#blocked[@]} = 0 ] || echo "== not run after a failed build: ${blocked[*]}"
     if [ ${#failed[@]} != 0 ]; then
         echo "== FAILED: ${failed[*]}"
@@ -59,10 +60,22 @@ requires() {
 run_step() {
     local start=$SECONDS code
     echo "== $1" >&2
-    (set -e && "step_$1")
-    code=$?
-    echo "== $1: $([ $code = 0 ] && echo ok || echo "exit code $code") after $((SECONDS - start)) s" >&2
-    return $code
+    # A new shell, whose only children are those of this step.
+    (
+        (set -e && "step_$1")
+        code=$?
+        measure_cpu
+        echo "== $1: $([ $code = 0 ] && echo ok || echo "exit code $code") after $((SECONDS - start)) s, $cpu CPU s" >&2
+        exit $code
+    )
+}
+
+# Sets $cpu to the user and system seconds of this shell's finished children. Processes that no parent waits for are missing.
+measure_cpu() {
+    local report=$logs/times.$BASHPID
+    # In a pipe or a substitution, `times` would describe another shell.
+    times >"$report"
+    cpu=$(tr , . <"$report" | LC_ALL=C awk -F '[ms ]+' 'NR == 2 { printf "%.0f", 60 * ($1 + $3) + $2 + $4 }')
 }
 
 # count_step STEP CODE [LOG]: records the outcome in the variables of run_steps.
