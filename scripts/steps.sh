@@ -5,7 +5,8 @@ readonly STEP_SKIPPED=69 STEP_BLOCKED=125
 
 # run_steps 'DEFAULT STEPS' [--no-skip] [STEP ...]: runs the function step_NAME of each step, also after a failure. Lists the
 # failed steps last, and exits with 1 if there are any. A step that lacks a tool is skipped, or fails with --no-skip. A
-# default step that ends with & runs beside the later ones, and its output comes after theirs.
+# default step that ends with & runs beside the later ones. It is awaited, and its output is printed, where it is named again
+# without &, or else at the end.
 run_steps() {
     local steps=$1 may_skip=true passed=() skipped=() blocked=() failed=() step logs cpu
     local -A started=()
@@ -31,15 +32,14 @@ run_steps() {
             BESIDE_OTHERS=true run_step "$step" >"$logs/$step" 2>&1 </dev/null &
             started[$step]=$!
             set +m
+        elif [ -n "${started[$step]:-}" ]; then
+            finish_step "$step"
         else
             run_step "$step"
             count_step "$step" $?
         fi
     done
-    for step in "${!started[@]}"; do
-        wait "${started[$step]}"
-        count_step "$step" $? "$logs/$step"
-    done
+    for step in "${!started[@]}"; do finish_step "$step"; done
     measure_cpu
     echo "== ${#passed[@]} steps passed in $SECONDS s, $cpu CPU s; skipped for lack of a tool: ${skipped[*]:-none}"
     [ ${#blocked[@]} = 0 ] || echo "== not run after a failed build: ${blocked[*]}"
@@ -76,6 +76,13 @@ measure_cpu() {
     # In a pipe or a substitution, `times` would describe another shell.
     times >"$report"
     cpu=$(tr , . <"$report" | LC_ALL=C awk -F '[ms ]+' 'NR == 2 { printf "%.0f", 60 * ($1 + $3) + $2 + $4 }')
+}
+
+# finish_step STEP: waits for a step that runs in the background.
+finish_step() {
+    wait "${started[$1]}"
+    count_step "$1" $? "$logs/$1"
+    unset "started[$1]"
 }
 
 # count_step STEP CODE [LOG]: records the outcome in the variables of run_steps.
