@@ -14,6 +14,8 @@ const BINARY = process.env.QUIPU_BIN ?? join(ROOT, 'target', 'release', 'quipu')
 /** Ten times what a start takes on a busy machine. */
 const START_MS = 30_000;
 const POLL_MS = 50;
+/** How long throttled workers run, and how long they are then stopped. A gossip probe waits longer than that. */
+const THROTTLE_MS = { running: 20, stopped: 100 };
 
 // Nothing of who runs the tests.
 const ENV = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith('QUIPU_')));
@@ -85,6 +87,12 @@ export class Cluster {
     if (zone) args.push('--zone', zone);
     const { child } = await start([...args, ...this.common()], join(this.folder, `${id}.log`));
     this.workers.set(id, child);
+  }
+
+  /** Limits the workers to a small share of the CPU, for tests in which an endless job only has to be running. */
+  throttleWorkers(stop = true) {
+    for (const child of this.workers.values()) child.kill(stop ? 'SIGSTOP' : 'SIGCONT');
+    setTimeout(() => this.throttleWorkers(!stop), stop ? THROTTLE_MS.stopped : THROTTLE_MS.running).unref();
   }
 
   /** kill -9. */

@@ -18,6 +18,7 @@ before(async () => {
   await cluster.until(ended, 'succeeded');
   await cluster.until(many, 'failed');
   await cluster.kill('worker-3');
+  cluster.throttleWorkers();
   paths = ['/', '/jobs', `/jobs/${endless}`, `/jobs/${ended}`, `/jobs/${many}`, '/nodes/worker-1', '/nodes/worker-3', '/try', '/jobs?name=nobody'];
   await cluster.cli('submit', 'eval', '1', '--cron', '@yearly');
   await cluster.newToken('reports', 'read');

@@ -6,6 +6,7 @@ import { Visitor, launch } from './browser.mjs';
 let cluster, browser, job;
 before(async () => {
   cluster = await Cluster.start({ workers: ['worker-1'] });
+  cluster.throttleWorkers();
   browser = await launch();
   job = await cluster.submit(sampleSpec(1_000_000_000_000, { name: 'somebody else’s' }));
 });
