@@ -319,6 +319,66 @@ fn no_crate_has_more_than_16000_lines() {
     }
 }
 
+fn has_unit_test(text: &str) -> bool {
+    let is_test = |line: &str| line == "#[test]" || (line.starts_with("#[") && line.contains("::test"));
+    text.lines().map(str::trim).any(is_test)
+}
+
+/// Returns whether the documentation in `text` may have a code block other than `text`.
+fn has_doctest(text: &str) -> bool {
+    let (mut in_fence, mut starts_paragraph) = (false, true);
+    for line in text.lines().map(str::trim) {
+        let Some(doc) = line.strip_prefix("///").or_else(|| line.strip_prefix("//!")) else {
+            let includes_file = line.starts_with('#') && line.contains("doc = include_str!");
+            if includes_file || line.starts_with("/**") || line.starts_with("/*!") {
+                return true;
+            }
+            starts_paragraph = true;
+            continue;
+        };
+        let content = doc.trim_start();
+        let is_fence = content.starts_with("```") || content.starts_with("~~~");
+        let is_code = if is_fence { content != "```text" } else { starts_paragraph && doc.starts_with("     ") };
+        if is_code && !in_fence {
+            return true;
+        }
+        in_fence ^= is_fence;
+        starts_paragraph = content.is_empty();
+    }
+    false
+}
+
+#[test]
+fn doctests_are_told_from_diagrams() {
+    assert!(has_doctest("/// ```\n/// run();\n/// ```"));
+    assert!(has_doctest("/// Example:\n///\n///     run();"));
+    assert!(!has_doctest("//! ```text\n//!\n//!     a -> b\n//! ```"));
+}
+
+#[test]
+fn manifests_disable_no_existing_tests() {
+    let mut skipped = Vec::new();
+    for package in packages("Cargo.toml") {
+        for target in package["targets"].as_array().expect("targets") {
+            let kind = target["kind"][0].as_str().expect("a kind");
+            if !["lib", "cdylib", "bin"].contains(&kind) {
+                continue;
+            }
+            let mut files = BTreeMap::new();
+            follow(Path::new(target["src_path"].as_str().expect("a path")), true, false, &mut files);
+            for source in files.values() {
+                if target["test"] == false && has_unit_test(&source.text) {
+                    skipped.push(format!("{}: remove `test = false`", source.name()));
+                }
+                if kind == "lib" && target["doctest"] == false && has_doctest(&source.text) {
+                    skipped.push(format!("{}: remove `doctest = false`", source.name()));
+                }
+            }
+        }
+    }
+    assert_none("the crate's Cargo.toml disables the tests in", &skipped);
+}
+
 #[test]
 fn dev_dependencies_change_no_features() {
     let built = |edges| -> BTreeSet<String> {
