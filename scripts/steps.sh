@@ -5,9 +5,10 @@ readonly STEP_SKIPPED=69 STEP_BLOCKED=125
 
 # run_steps 'DEFAULT STEPS' [--no-skip] [STEP ...]: runs the function step_NAME of each step, also after a failure. Lists the
 # failed steps last, and exits with 1 if there are any. A step that lacks a tool is skipped, or fails with --no-skip. A
-# default step that ends with & runs beside the later ones, and its output comes after theirs.
+# default step that ends with & runs beside the later ones. It is awaited, and its output is printed, where it is named again
+# without &, or else at the end.
 run_steps() {
-    local steps=$1 may_skip=true passed=() skipped=() blocked=() failed=() step logs
+    local steps=$1 may_skip=true passed=() skipped=() blocked=() failed=() step logs cpu
     local -A started=()
     shift
     if [ "${1:-}" = --no-skip ]; then may_skip=false && shift; fi
@@ -31,16 +32,16 @@ run_steps() {
             BESIDE_OTHERS=true run_step "$step" >"$logs/$step" 2>&1 </dev/null &
             started[$step]=$!
             set +m
+        elif [ -n "${started[$step]:-}" ]; then
+            finish_step "$step"
         else
             run_step "$step"
             count_step "$step" $?
         fi
     done
-    for step in "${!started[@]}"; do
-        wait "${started[$step]}"
-        count_step "$step" $? "$logs/$step"
-    done
-    echo "== ${#passed[@]} steps passed in $SECONDS s; skipped for lack of a tool: ${skipped[*]:-none}"
+    for step in "${!started[@]}"; do finish_step "$step"; done
+    measure_cpu
+    echo "== ${#passed[@]} steps passed in $SECONDS s, $cpu CPU s; skipped for lack of a tool: ${skipped[*]:-none}"
     [ ${#blocked[@]} = 0 ] || echo "== not run after a failed build: ${blocked[*]}"
     if [ ${#failed[@]} != 0 ]; then
         echo "== FAILED: ${failed[*]}"
@@ -59,10 +60,29 @@ requires() {
 run_step() {
     local start=$SECONDS code
     echo "== $1" >&2
-    (set -e && "step_$1")
-    code=$?
-    echo "== $1: $([ $code = 0 ] && echo ok || echo "exit code $code") after $((SECONDS - start)) s" >&2
-    return $code
+    # A new shell, whose only children are those of this step.
+    (
+        (set -e && "step_$1")
+        code=$?
+        measure_cpu
+        echo "== $1: $([ $code = 0 ] && echo ok || echo "exit code $code") after $((SECONDS - start)) s, $cpu CPU s" >&2
+        exit $code
+    )
+}
+
+# Sets $cpu to the user and system seconds of this shell's finished children. Processes that no parent waits for are missing.
+measure_cpu() {
+    local report=$logs/times.$BASHPID
+    # In a pipe or a substitution, `times` would describe another shell.
+    times >"$report"
+    cpu=$(tr , . <"$report" | LC_ALL=C awk -F '[ms ]+' 'NR == 2 { printf "%.0f", 60 * ($1 + $3) + $2 + $4 }')
+}
+
+# finish_step STEP: waits for a step that runs in the background.
+finish_step() {
+    wait "${started[$1]}"
+    count_step "$1" $? "$logs/$1"
+    unset "started[$1]"
 }
 
 # count_step STEP CODE [LOG]: records the outcome in the variables of run_steps.
