@@ -43,7 +43,7 @@ fn new_leader_repeats_interrupted_sort() {
     cluster.start_all(1);
     let (leader, mut client) = (cluster.leader(), cluster.client());
     cluster.output(&[&["submit"], &job[..]].concat());
-    // The sort starts after the last shard and lasts for hundreds of polls, so the kill interrupts it.
+    // The sort starts after the last shard and lasts for many polls, so the kill interrupts it.
     wait_for("the last shard", 2 * START_TIMEOUT, || {
         (client.get(&format!("{JOBS_PATH}/1")).ok()?.json()["rows_done"] == ROWS).then_some(())
     });
@@ -66,15 +66,11 @@ fn survives_faults(job: &str, command: &[&str], options: &[&str]) {
     cluster.settings.push(("QUIPU_CLUSTER__OUTPUT_PATHS", out.path().display().to_string().leak()));
     cluster.start_all(4);
     let mut client = cluster.command(&[command, &job(&remote), options].concat()).spawn().expect("the client starts");
-    let explains = |cluster: &Ensemble, part: &str| {
-        let has_part = || String::from_utf8_lossy(&cluster.run(&["job", "explain", "1"]).stdout).contains(part);
-        wait_for(part, 2 * START_TIMEOUT, || has_part().then_some(()));
-    };
-    explains(&cluster, "rows are done");
+    cluster.client().wait_until_explained(1, "rows are done");
     cluster.workers.remove(&0);
-    explains(&cluster, "workers are merging");
+    cluster.client().wait_until_explained(1, "workers are merging");
     cluster.kill(cluster.leader());
-    explains(&cluster, "workers are merging");
+    cluster.client().wait_until_explained(1, "workers are merging");
     cluster.workers.remove(&1);
 
     assert!(wait(&mut client).success());

@@ -1,7 +1,7 @@
 //! A minimal HTTP client that distinguishes complete from truncated responses. The product's client is not used because
 //! it retries broken connections, and these tests must observe every attempt.
 
-use super::START_TIMEOUT;
+use super::{START_TIMEOUT, wait_for};
 use quipu_net::trust::identity::http_client_config;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -155,6 +155,15 @@ impl Client {
 
     pub fn get(&mut self, path: &str) -> io::Result<Answer> {
         self.ask("GET", path, &[], b"")
+    }
+
+    /// Waits until the explanation of a job contains `part`.
+    #[track_caller]
+    pub fn wait_until_explained(&mut self, job: u64, part: &str) {
+        let path = format!("/v1/jobs/{job}/explain");
+        wait_for(part, 2 * START_TIMEOUT, || {
+            self.get(&path).ok().filter(|answer| String::from_utf8_lossy(&answer.body).contains(part))
+        });
     }
 }
 

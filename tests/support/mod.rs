@@ -29,19 +29,24 @@ use std::time::{Duration, Instant};
 
 /// Timeout for the start of a node, and for similar waits. It only ends a test that hangs, so it allows for heavy load.
 pub const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// Polling interval for conditions.
+/// Shortest pause between two polls of a condition.
 const POLL: Duration = Duration::from_millis(5);
+/// Longest pause between two polls of a condition.
+const POLL_MAX: Duration = Duration::from_millis(100);
 
 /// Polls `condition` until it returns a value. Panics after `time_limit`.
+///
+/// The pause grows with the cost of a poll, so that a condition that starts a client does not occupy a core.
 #[track_caller]
 pub fn wait_for<T>(what: &str, time_limit: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + time_limit;
     loop {
+        let polled = Instant::now();
         if let Some(found) = condition() {
             return found;
         }
         assert!(Instant::now() < deadline, "waited {time_limit:?} for {what}");
-        std::thread::park_timeout(POLL);
+        std::thread::park_timeout((polled.elapsed() * 9).clamp(POLL, POLL_MAX));
     }
 }
 

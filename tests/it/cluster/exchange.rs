@@ -69,9 +69,9 @@ impl ExchangeCluster {
 
     /// Pauses the first job in its merge stage.
     fn pause_merge(&self) {
-        let explained = || String::from_utf8_lossy(&self.cluster.run(&["job", "explain", "1"]).stdout).into_owned();
-        wait_for("a stage", 2 * START_TIMEOUT, || explained().contains("workers are merging").then_some(()));
-        self.cluster.output(&["job", "pause", "1"]);
+        let mut client = super::http::client(&self.cluster);
+        client.wait_until_explained(1, "workers are merging");
+        assert_eq!(client.ask("POST", "/v1/jobs/1:pause", &[], b"").expect("a response").status, 200);
     }
 
     fn counter(&self, name: &str) -> f64 {

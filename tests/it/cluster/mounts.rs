@@ -229,9 +229,15 @@ fn lone_broken_worker_writes_nothing() {
 fn mount_lost_mid_job_loses_no_rows() {
     let Some(site) = Site::start(HEALTHY, &[("bad", HEALTHY), ("good", HEALTHY)]) else { return };
     let dataset = site.path("out/large/");
+    let mut client = client(&site.cluster);
     let job = site.output(&format!("submit sweep x --over x=0:1000000 --file-rows 4096 --direct -o {dataset}"));
-    wait_for("a shard on the worker", START_TIMEOUT, || (site.shards_done("bad") > 0).then_some(()));
-    site.output(&format!("job pause {}", job.trim()));
+    wait_for("a shard on the worker", START_TIMEOUT, || {
+        let answer = client.get("/v1/nodes").ok()?.json();
+        let worker = answer["nodes"].as_array()?.iter().find(|node| node["id"] == "bad")?;
+        worker["shards_done"].as_u64().filter(|done| *done > 0)
+    });
+    let paused = client.ask("POST", &format!("/v1/jobs/{}:pause", job.trim()), &[], b"");
+    assert_eq!(paused.expect("a response").status, 200);
     site.change(0, NO_OUTPUT);
     site.output(&format!("job resume {}", job.trim()));
     site.output(&format!("job wait {}", job.trim()));

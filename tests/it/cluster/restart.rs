@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
-/// The axis of a job that takes one slot several seconds.
-const ROWS: &str = "x=0.0:1.0/3000000";
+/// The axis of a job that takes one slot about two seconds, which is many shards.
+const ROWS: &str = "x=0.0:1.0/1000000";
 /// Number of terms in the job's formula.
 const TERMS: usize = 200;
 /// Start of the warning. "(the job continues)" follows, unless the request for the number of workers fails first.
@@ -55,13 +55,19 @@ impl Drop for Following {
     }
 }
 
-/// Kills the master in the middle of the job, and waits until the command has noticed.
-fn lose_master(cluster: &mut Cluster, command: &mut Following) {
+/// Kills the master as soon as the job has finished its first rows.
+fn kill_master_mid_job(cluster: &mut Cluster, command: &mut Following) {
+    let mut client = super::http::client(cluster);
     wait_for("the first rows", START_TIMEOUT, || {
         assert!(!command.has_ended(), "{}", command.said());
-        (cluster.rows_done() > 0).then_some(())
+        client.get("/v1/jobs/1").ok()?.json()["rows_done"].as_u64().filter(|rows| *rows > 0)
     });
     cluster.master.kill();
+}
+
+/// Kills the master in the middle of the job, and waits until the command has noticed.
+fn lose_master(cluster: &mut Cluster, command: &mut Following) {
+    kill_master_mid_job(cluster, command);
     wait_for("the warning about the master", START_TIMEOUT, || {
         assert!(!command.has_ended(), "{}", command.said());
         command.said().contains(AWAY).then_some(())
@@ -121,11 +127,7 @@ fn quiet_command_waits_silently() {
     let out = cluster.folder.path().join("out.csv");
     let args = ["sweep", &formula(), "--over", ROWS, "--quiet", "-o", out.to_str().expect("a path")];
     let mut command = Following::start(&cluster, &args);
-    wait_for("the first rows", START_TIMEOUT, || {
-        assert!(!command.has_ended(), "{}", command.said());
-        (cluster.rows_done() > 0).then_some(())
-    });
-    cluster.master.kill();
+    kill_master_mid_job(&mut cluster, &mut command);
     assert!(!command.has_ended(), "the job was not over");
     cluster.restart_master();
     assert!(command.wait().success(), "{}", command.said());
