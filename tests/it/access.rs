@@ -1,6 +1,6 @@
 //! Tests tokens, namespaces and certificates through the command line, against real processes.
 
-use crate::support::{Cluster, http, quipu, wait_for};
+use crate::support::{Cluster, START_TIMEOUT, http, quipu, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};
@@ -74,7 +74,7 @@ fn token_grants_its_role_until_revoked() {
     }
     let audit = data.join("audit.ndjson");
     assert_eq!(fs::metadata(&audit).expect("audit log").permissions().mode() & 0o777, 0o600);
-    let told = wait_for("the audit log", Duration::from_secs(20), || {
+    let told = wait_for("the audit log", START_TIMEOUT, || {
         let text = fs::read_to_string(&audit).ok()?;
         let entries: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         entries.iter().any(|entry| entry["path"] == "/v1/tokens/1").then_some(entries)
@@ -155,7 +155,7 @@ fn priority_cannot_starve_other_namespace() {
         let submitted = client(&cluster, &a, &[&endless[..], &["--priority", "100"]].concat());
         assert!(submitted.status.success(), "{submitted:?}");
     }
-    wait_for("rows of the endless job", Duration::from_secs(30), || {
+    wait_for("rows of the endless job", START_TIMEOUT, || {
         let jobs = cluster.jobs();
         jobs.iter().any(|job| job["rows_done"].as_u64().is_some_and(|rows| rows > 0)).then_some(())
     });

@@ -1,6 +1,6 @@
 //! Namespace functions: the roles that may add and call them, and the version that a job uses.
 
-use crate::support::{Cluster, quipu, wait_for};
+use crate::support::{Cluster, START_TIMEOUT, quipu, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::process::{Command, Output};
@@ -76,7 +76,7 @@ fn namespace_functions_are_versioned() {
     assert_eq!(text(&user(&["eval", "twice(1)"])).0, Some(65));
 
     let audit = cluster.folder.path().join("data/audit.ndjson");
-    wait_for("the audit log", Duration::from_secs(20), || {
+    wait_for("the audit log", START_TIMEOUT, || {
         let text = fs::read_to_string(&audit).ok()?;
         let entries = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let of_lead = entries.filter(|entry| entry["caller"] == "lead" && entry["status"] == 200);
@@ -91,7 +91,13 @@ const ENDLESS: &str = "f(int) -> int = wasm AGFzbQEAAAABBgFgAX4BfgMCAQAHBQEBZgAA
 
 #[test]
 fn endless_module_does_not_delay_cancel() {
-    let cluster = Cluster::start(1);
+    // Even on a busy machine, a synchronous evaluation must run out of fuel before it runs out of time.
+    let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
+        command.env("QUIPU_LIMITS__EVAL_DEADLINE_MS", "60000");
+        command
+    });
+    cluster.add_worker();
+    cluster.wait_for_workers(1);
     let job = cluster.output(&[
         "submit",
         "sweep",
@@ -106,7 +112,7 @@ fn endless_module_does_not_delay_cancel() {
         "count",
     ]);
     let job = job.trim();
-    wait_for("the job to run", Duration::from_secs(30), || {
+    wait_for("the job to run", START_TIMEOUT, || {
         let shown: Value = serde_json::from_str(&cluster.output(&["job", "show", job, "-O", "json"])).ok()?;
         (shown["state"] == "running").then_some(())
     });

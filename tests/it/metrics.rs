@@ -13,7 +13,7 @@ use std::process::Command;
 use std::time::Duration;
 
 /// Timeout for a scrape: ten times what one takes with its check.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))

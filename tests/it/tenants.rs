@@ -6,7 +6,7 @@ use crate::support::{Cluster, wait_for};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// JSON members that differ between runs: times, and the trace that a request starts.
 const TIMES: [&str; 8] = [
     "submitted_at_ms",

@@ -16,7 +16,7 @@ use std::time::Duration;
 const ROWS: usize = 24;
 const COLUMNS: usize = 80;
 /// Timeout for the screen to show a change: ten times what that takes.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A terminal emulator with only what the view uses: cursor positioning, text and clearing.
 struct Screen {

@@ -185,6 +185,8 @@ impl Cluster {
         command.args(["master", "--http", http, "--rpc", rpc, "--gossip", gossip]);
         command.args(["--cluster-id", "test", "--log-format", "json", "--secret-file"]).arg(folder.join("secret"));
         command.arg("--data-dir").arg(folder.join("data"));
+        // Concurrent tests saturate the machine, and the scheduler would avoid whichever worker reports that first.
+        command.env("QUIPU_SCHEDULER__CPU_PRESSURE_MAX", "100");
         command
     }
 
