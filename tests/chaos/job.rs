@@ -1,14 +1,15 @@
 //! A job that runs long enough to inject faults in its middle, and its expected result.
 
-use crate::support::{Cluster, quipu, wait_for};
-use serde_json::Value;
+use crate::support::{Cluster, quipu, text, wait_for};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-/// Long enough that every fault starts during the job. `QUIPU_CHAOS_JOB_SECONDS` overrides it.
-const JOB_SECONDS: f64 = 6.0;
+/// CPU time of the job, enough that every fault starts before its end. `QUIPU_CHAOS_JOB_SECONDS` overrides it.
+const JOB_SECONDS: f64 = 4.0;
+/// Approximate speed of one executor. It is not measured, because a measurement under load would shorten the job.
+const POINTS_PER_SECOND: f64 = 12e6;
 /// Timeout for the job: ten times what the slowest scenario takes.
 pub const JOB_TIMEOUT: Duration = Duration::from_secs(200);
 const FORMULA: &str =
@@ -20,39 +21,21 @@ fn job_args(points: u64) -> Vec<String> {
     ["sweep", FORMULA, "--over", &over, "--reduce", REDUCE, "-O", "json"].map(ToOwned::to_owned).to_vec()
 }
 
-/// Runs the job on an embedded cluster with `slots` executors, where 0 means one per core.
-fn run_embedded(points: u64, slots: &str) -> String {
-    let output = quipu().args(job_args(points)).args(["--slots", slots]).output().expect("runs");
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).expect("UTF-8")
-}
-
-/// Returns a number of points that keeps all cores busy for [`JOB_SECONDS`], and the result of one executor. Both are
-/// cached until the binary is rebuilt.
+/// Returns the job's number of points, and the result of one executor, which is cached until the binary is rebuilt.
 fn reference() -> (u64, String) {
-    let job_seconds = env::var("QUIPU_CHAOS_JOB_SECONDS").map_or(JOB_SECONDS, |text| text.parse().expect("seconds"));
-    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("chaos-reference-{job_seconds}.json"));
+    let seconds = env::var("QUIPU_CHAOS_JOB_SECONDS").map_or(JOB_SECONDS, |value| value.parse().expect("seconds"));
+    let points = (seconds * POINTS_PER_SECOND) as u64;
+    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("chaos-result-{points}.json"));
+    // Concurrent tests wait here for the one that computes the result.
+    let lock = fs::File::create(path.with_extension("lock")).expect("lock file");
+    lock.lock().expect("locked");
     let binary = fs::metadata(env!("CARGO_BIN_EXE_quipu")).and_then(|file| file.modified()).expect("the binary");
-    if let Ok(text) = fs::read_to_string(&path)
-        && fs::metadata(&path).and_then(|file| file.modified()).is_ok_and(|written| written > binary)
-        && let Ok(Value::Array(known)) = serde_json::from_str(&text)
-    {
-        return (known[0].as_u64().expect("points"), known[1].as_str().expect("result").to_owned());
+    if !fs::metadata(&path).and_then(|file| file.modified()).is_ok_and(|written| written > binary) {
+        let output = quipu().args(job_args(points)).args(["--slots", "1"]).output().expect("runs");
+        assert!(output.status.success(), "{output:?}");
+        fs::write(&path, output.stdout).expect("result file");
     }
-    let mut points = 100_000;
-    let seconds = loop {
-        let start = Instant::now();
-        run_embedded(points, "0");
-        let seconds = start.elapsed().as_secs_f64();
-        if seconds > 1.0 {
-            break seconds;
-        }
-        points *= 2;
-    };
-    let points = (points as f64 * job_seconds * 1.2 / seconds) as u64;
-    let result = run_embedded(points, "1");
-    fs::write(&path, serde_json::json!([points, result]).to_string()).expect("reference file");
-    (points, result)
+    (points, text(&path))
 }
 
 /// A job that runs on a cluster while the test injects faults.

@@ -25,7 +25,8 @@ fn repeatedly_killed_worker_is_restarted() {
     let _alone = alone();
     let folder = tempfile::tempdir().expect("folder");
     let mut command = quipu();
-    command.args(["up", "--workers", "3", "--slots-per-worker", "1", "--http", "127.0.0.1:0"]);
+    // With only one other worker, the job outlasts all the restarts.
+    command.args(["up", "--workers", "2", "--slots-per-worker", "1", "--http", "127.0.0.1:0"]);
     command.args(["--log-format", "json", "--secret-file"]).arg(folder.path().join("secret"));
     let up = Node::start(command, folder.path().join("up.log"));
     let (url, secret) = (up.address("http"), up.address("secret_file"));
@@ -34,7 +35,7 @@ fn repeatedly_killed_worker_is_restarted() {
         command.args(args).args(["--cluster", &url, "--secret-file", &secret]);
         command
     });
-    cluster.wait_for_workers(3);
+    cluster.wait_for_workers(2);
     let job = Job::start(&cluster, |args| cluster.client(args));
     for round in 0..KILLS {
         let pid =
@@ -43,6 +44,6 @@ fn repeatedly_killed_worker_is_restarted() {
     }
     job.finish(&cluster);
     wait_for("the last start of the worker", JOB_TIMEOUT, || starts(&cluster.master, "worker-1").get(KILLS).copied());
-    cluster.wait_for_workers(3);
+    cluster.wait_for_workers(2);
     assert_eq!(starts(&cluster.master, "worker-1").len(), KILLS + 1);
 }
