@@ -175,7 +175,7 @@ const ENDLESS: [&str; 6] = ["sweep", "x + y", "--over", "x=0:1000000:1", "--over
 
 #[test]
 fn dev_build_prints_release_hint_once() {
-    let output = quipu(&ENDLESS).args(["--reduce", "sum", "--deadline", "5s"]).output().unwrap();
+    let output = quipu(&ENDLESS).args(["--reduce", "sum", "--deadline", "5s", "--slots", "1"]).output().unwrap();
     let err = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(124), "{err}");
     assert_eq!(err.matches(PROFILE_HINT).count(), usize::from(cfg!(debug_assertions)), "{err}");

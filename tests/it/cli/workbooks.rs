@@ -145,10 +145,11 @@ fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
 
 #[test]
 fn hostile_workbooks_are_refused() {
-    let long = ["x"; 400].join(" + ");
+    // Many short formulas reach the limit of nodes sooner than a few long ones, which are slow to parse.
+    let [short, long] = [20, 400].map(|terms| vec!["x"; terms].join(" + "));
     for (book, part) in [
         (lines(100_000, |at| format!("let.c{at} = 'x'")), "limits.formula.workbook_bytes_max"),
-        (lines(200, |at| format!("let.c{at} = '{long}'")), "limits.formula.job_nodes_max"),
+        (lines(3_000, |at| format!("let.c{at} = '{short}'")), "limits.formula.job_nodes_max"),
         (lines(10_000, |at| format!("let.c{at} = 'c{}'", (at + 1) % 10_000)), "c0 reads c1 reads c2"),
         (lines(70, |at| format!("reduce.r{at} = 'max(x + r{})'", at + 1)) + "\nvars.r70 = 1", "more than 64 passes"),
         (lines(5_000, |at| format!("let.c{at} = 'len(v)'")) + "\nvars.v = '" + &long + "'", "job_nodes_max"),

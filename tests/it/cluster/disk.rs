@@ -89,7 +89,7 @@ fn until_held(cluster: &Cluster, job: &str) {
 #[test]
 fn only_job_that_fills_disk_is_held() {
     let folder = tempfile::tempdir().expect("folder");
-    let Some(disk) = SmallDisk::mount(folder.path(), "200m") else { return };
+    let Some(disk) = SmallDisk::mount(folder.path(), "120m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
     cluster.add_worker();
     cluster.wait_for_workers(1);
@@ -118,7 +118,7 @@ fn only_job_that_fills_disk_is_held() {
     wait_for("the end of the cancelled job", START_TIMEOUT, || (state(&cluster, &filler) == "cancelled").then_some(()));
     wait_for("the room of its results", START_TIMEOUT, || {
         let free = nix::sys::statvfs::statvfs(&disk.path).expect("a disk");
-        (free.blocks_available() * free.fragment_size() > 150 << 20).then_some(())
+        (free.blocks_available() * free.fragment_size() > 100 << 20).then_some(())
     });
 }
 
@@ -137,7 +137,7 @@ fn held_job_resumes_or_times_out() {
     let expected = quipu().args(sweep).output().expect("runs").stdout;
     assert!(cluster.run(&["job", "result", job.trim()]).stdout == expected, "the bits of a disk with room");
     // The next job fills the disk, which takes long on a slow machine unless little is free.
-    disk.remount("size=160m");
+    disk.leave(80 << 20);
     cluster.restart_master_with(|command| {
         let mut command = on(&disk, FREE_MIN)(command);
         command.env("QUIPU_LIMITS__DISK_WAIT_MS", "1500");
