@@ -1,5 +1,5 @@
-//! Tests that kill, stop and partition busy nodes. They are a separate binary, so that nextest can run them one at a
-//! time and with longer timeouts.
+//! Tests that kill, stop and partition busy nodes. They are a separate binary, so that nextest can start them early
+//! and give them longer timeouts.
 
 #![allow(clippy::print_stderr, reason = "tests say what they measured or skipped")]
 
@@ -19,7 +19,7 @@ mod up;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Serialises the tests of this process under a multithreaded runner, because they measure deadlines.
+/// Serialises the tests of this process under `cargo test`, which cannot reserve cores for the check of the alerts.
 fn alone() -> MutexGuard<'static, ()> {
     static RUNNING: Mutex<()> = Mutex::new(());
     RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
