@@ -38,6 +38,12 @@ const DICTIONARY_BYTES_MAX: usize = 64 * 1024;
 const LENGTH_BYTES: usize = 8;
 /// Maximum size of a part. A larger length prefix is taken as corruption.
 const PART_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
+/// The writer that a part's footer names. It must never change: verification compares the digests of parts, which
+/// different releases may have encoded.
+const PART_CREATED_BY: &str = "quipu version 0.1.0 (build 0.1.0)";
+/// The writer that a joined file names.
+const FILE_CREATED_BY: &str =
+    concat!("quipu version ", env!("CARGO_PKG_VERSION"), " (build ", env!("CARGO_PKG_VERSION"), ")");
 
 /// Returns the rows per row group for an output of `columns` columns, computed ones included. The result is a multiple
 /// of [`BLOCK_ROWS`].
@@ -48,7 +54,7 @@ pub(crate) fn group_rows(columns: usize) -> u64 {
 
 pub(super) fn properties(codec: Codec) -> WriterProperties {
     WriterProperties::builder()
-        .set_created_by(format!("quipu version {0} (build {0})", env!("CARGO_PKG_VERSION")))
+        .set_created_by(PART_CREATED_BY.to_owned())
         .set_compression(codec.of_parquet())
         .set_statistics_enabled(EnabledStatistics::Chunk)
         .set_offset_index_disabled(true)
@@ -360,6 +366,7 @@ fn append(
         none => {
             let schema = of_part.schema_descr().root_schema_ptr();
             let named = properties(Codec::Snappy).into_builder().set_key_value_metadata(file_metadata(of_part)?);
+            let named = named.set_created_by(FILE_CREATED_BY.to_owned());
             none.insert(SerializedFileWriter::new(written.clone(), schema, Arc::new(named.build()))?)
         }
     };
@@ -420,4 +427,35 @@ fn recompressed(
         .set_total_compressed_size(out.bytes_written() as i64)
         .set_total_uncompressed_size(unpacked as i64);
     Ok((out.into_inner()?.into(), metadata.build()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{LENGTH_BYTES, ParquetGroups, ParquetJoiner};
+    use crate::columnar::Codec;
+    use arrow_schema::{DataType, Field, Schema};
+    use bytes::Bytes;
+    use parquet::file::metadata::ParquetMetaDataReader;
+    use std::sync::Arc;
+
+    fn header() -> Bytes {
+        let schema = Arc::new(Schema::new(vec![Field::new("x", DataType::Int64, true)]));
+        Bytes::from(ParquetGroups::header(&schema).unwrap()).slice(LENGTH_BYTES..)
+    }
+
+    fn created_by(file: &Bytes) -> String {
+        let metadata = ParquetMetaDataReader::new().parse_and_finish(file).unwrap();
+        metadata.file_metadata().created_by().unwrap().to_owned()
+    }
+
+    #[test]
+    fn part_does_not_depend_on_release() {
+        assert_eq!(created_by(&header()), "quipu version 0.1.0 (build 0.1.0)");
+    }
+
+    #[test]
+    fn joined_file_names_release() {
+        let file = Bytes::from(ParquetJoiner::join(&header(), &[], Codec::Snappy).unwrap());
+        assert_eq!(created_by(&file), format!("quipu version {0} (build {0})", env!("CARGO_PKG_VERSION")));
+    }
 }
