@@ -35,4 +35,5 @@ mod top;
 mod tracing;
 mod up;
 mod verifying;
+mod version;
 mod webhooks;
