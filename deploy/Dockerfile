@@ -1,5 +1,6 @@
 # docker build -f deploy/Dockerfile -t quipu .
 #
+# With --build-arg COMMIT=$(git rev-parse HEAD), `quipu --version` names the commit; the context has no .git.
 # With --build-arg BINARY=prebuilt it takes the file `quipu` of the context, and compiles nothing.
 ARG BINARY=compiled
 ARG BASE=debian:bookworm-slim
@@ -8,6 +9,8 @@ FROM rust:1.95-bookworm AS compiled
 RUN apt-get update && apt-get install -y --no-install-recommends cmake
 WORKDIR /src
 COPY . .
+ARG COMMIT
+RUN [ -z "$COMMIT" ] || echo "$COMMIT" > .git-commit
 RUN cargo build --profile dist --locked && strip -o /quipu target/dist/quipu
 
 FROM scratch AS prebuilt

@@ -10,7 +10,7 @@ mod up;
 
 use quipu_cli_jobs::{failure, output};
 
-/// Runs the command that the arguments of this process name.
-pub fn main() -> std::process::ExitCode {
-    cmd::main()
+/// Runs the command that the arguments of this process name. `--version` prints `version` after the program's name.
+pub fn main(version: &'static str) -> std::process::ExitCode {
+    cmd::main(version)
 }

@@ -1,7 +1,14 @@
-//! Checks that every file with the version agrees with `Cargo.toml`.
+//! Checks that every file with the version agrees with `Cargo.toml`, and that the build script finds the commit.
 
+#[allow(dead_code, clippy::print_stdout, reason = "only cargo calls its `main`")]
+#[path = "../../build.rs"]
+mod build_script;
+
+use crate::support::command::run;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tempfile::TempDir;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -42,4 +49,101 @@ fn wheels_take_version_from_cargo() {
         let dynamic = matches(file, r"(?m)^dynamic = (.*)");
         assert!(dynamic[0].contains(r#""version""#), "{file}: {dynamic:?}");
     }
+}
+
+#[test]
+fn version_option_prints_version_and_commit() {
+    let line = run(&["--version"]).ok();
+    assert_eq!(line, format!("quipu {}\n", env!("BINARY_VERSION")));
+    let pattern = format!(r"^quipu {}( \([0-9a-f]+\))?\n$", regex::escape(VERSION));
+    assert!(regex::Regex::new(&pattern).unwrap().is_match(&line), "{line}");
+}
+
+/// Runs git without the caller's configuration and repository.
+fn git(directory: &Path, args: &[&str]) -> String {
+    let mut command = Command::new("git");
+    command.current_dir(directory).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    command.args(["-c", "user.name=Test", "-c", "user.email=test@example.com"]).args(args);
+    let output = command.output().expect("git is installed");
+    assert!(output.status.success(), "git {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+/// Adds a commit, and returns its abbreviation.
+fn add_commit(directory: &Path) -> String {
+    git(directory, &["commit", "--allow-empty", "--message", "Test"]);
+    git(directory, &["rev-parse", "HEAD"])[..8].to_owned()
+}
+
+/// Returns a repository whose one commit has this project's files for `git archive`, and that commit.
+fn repository() -> (TempDir, String) {
+    let directory = TempDir::new().expect("a temporary directory");
+    let attributes = Path::new(env!("CARGO_MANIFEST_DIR")).join(".gitattributes");
+    fs::copy(attributes, directory.path().join(".gitattributes")).expect("a copy");
+    fs::write(directory.path().join(".git-commit"), "$Format:%H$\n").expect("a writable directory");
+    git(directory.path(), &["init"]);
+    git(directory.path(), &["add", "."]);
+    let commit = add_commit(directory.path());
+    (directory, commit)
+}
+
+/// Returns the content of each path that the build script watches; a directory has none.
+fn contents(paths: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
+    paths.iter().map(|path| fs::read(path).ok()).collect()
+}
+
+#[test]
+fn clone_has_commit() {
+    let (clone, commit) = repository();
+    assert_eq!(build_script::commit(clone.path()), Some(commit));
+}
+
+#[test]
+fn worktree_has_own_commit() {
+    let (clone, _) = repository();
+    git(clone.path(), &["worktree", "add", "other"]);
+    let worktree = clone.path().join("other");
+    let commit = add_commit(&worktree);
+    assert_eq!(build_script::commit(&worktree), Some(commit));
+}
+
+#[test]
+fn archive_has_commit() {
+    let (clone, commit) = repository();
+    git(clone.path(), &["archive", "--prefix=source/", "--output=source.tar", "HEAD"]);
+    assert!(Command::new("tar").current_dir(clone.path()).args(["-xf", "source.tar"]).status().unwrap().success());
+    add_commit(clone.path());
+    assert_eq!(build_script::commit(&clone.path().join("source")), Some(commit));
+}
+
+#[test]
+fn enclosing_repository_is_ignored() {
+    let (outer, _) = repository();
+    let source = outer.path().join("source");
+    fs::create_dir(&source).unwrap();
+    assert_eq!(build_script::commit(&source), None);
+    assert_eq!(build_script::watched_paths(&source), Vec::<PathBuf>::new());
+}
+
+#[test]
+fn new_commit_changes_watched_file() {
+    for preparation in [&["status"][..], &["pack-refs", "--all"], &["checkout", "--detach"]] {
+        let (clone, _) = repository();
+        git(clone.path(), preparation);
+        let watched = build_script::watched_paths(clone.path());
+        let before = contents(&watched);
+        add_commit(clone.path());
+        assert_ne!(contents(&watched), before, "{preparation:?}");
+    }
+}
+
+#[test]
+fn commit_in_other_worktree_changes_no_watched_file() {
+    let (clone, _) = repository();
+    git(clone.path(), &["worktree", "add", "other"]);
+    let watched = build_script::watched_paths(clone.path());
+    let before = contents(&watched);
+    add_commit(&clone.path().join("other"));
+    assert!(before.iter().all(Option::is_some), "only files are watched: {watched:?}");
+    assert_eq!(contents(&watched), before);
 }

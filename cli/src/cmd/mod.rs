@@ -288,7 +288,7 @@ const LOG_LEVEL: &str = "error";
 const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 
 /// Runs the command line.
-pub(crate) fn main() -> ExitCode {
+pub(crate) fn main(version: &'static str) -> ExitCode {
     completions::answer_shell();
     match common::parse() {
         Some((globals, CommonCommand::Eval(args))) => return start(Cli { globals, command: Command::Eval(*args) }),
@@ -296,7 +296,7 @@ pub(crate) fn main() -> ExitCode {
         None => {}
     }
     // Building or freeing the command tree takes longer than evaluating a formula, so build it once and leak it.
-    let commands = Box::leak(Box::new(Cli::command()));
+    let commands = Box::leak(Box::new(Cli::command().version(version)));
     let arguments = argv::mark_formulas(std::env::args_os(), commands);
     let matches = commands.try_get_matches_from_mut(&arguments);
     let cli = match matches

@@ -1,4 +1,4 @@
-//! Commands that need no cluster: help, version and secrets, and invalid command lines.
+//! Commands that need no cluster: help and secrets, and invalid command lines.
 
 use crate::support::command::{run, run_in};
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +10,6 @@ fn help_lists_commands_with_examples() {
         assert!(help.contains(text), "{text} in\n{help}");
     }
     assert!(run(&["-h"]).ok().len() < help.len());
-    assert_eq!(run(&["--version"]).ok(), format!("quipu {}\n", env!("CARGO_PKG_VERSION")));
     for command in ["eval", "map", "sweep", "sample", "job", "node", "status", "secret", "completions"] {
         let help = run(&[command, "--help"]).ok();
         assert!(help.contains("Examples:"), "{command}:\n{help}");
