@@ -24,6 +24,7 @@ Examples:
 #[derive(Debug, Args)]
 pub struct CleanArgs {
     /// The dataset: a path or a URL
+    #[arg(value_name = "DATASET")]
     folder: String,
 
     /// Keep unfinished runs that have written a file within this time; the others are aborted
