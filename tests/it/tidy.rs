@@ -393,7 +393,7 @@ fn pure_modules_use_no_impure_apis() {
         "master/store/src/shard_key.rs",
         "master/store/src/command.rs",
         "master/store/src/index/mod.rs",
-        "master/core/src/calendar.rs",
+        "shared/api/src/calendar.rs",
         "worker/src/core/",
     ];
     for part in pure {

@@ -4,7 +4,7 @@ use crate::Session;
 use crate::failure::{Exit, Failure};
 use crate::parse::SubmitLimit;
 use crate::select::{self, JobFilter, Selectors};
-use quipu_master_core::calendar::{CronPattern, parse_time, rfc3339};
+use quipu_api::calendar::{CronPattern, parse_time, rfc3339};
 use quipu_plan::Resolution;
 use quipu_spec::error::Code;
 use quipu_spec::job::{Dependency, DependencyEnd, JobSpec, MissedRuns, Overlap, QueueOptions, ScheduleSpec};

@@ -8,9 +8,9 @@ use crate::failure::{Exit, Failure, sanitise};
 use crate::output::Format;
 use crate::output::harmless::write_pretty_json;
 use clap::{Args, Subcommand};
+use quipu_api::calendar::rfc3339;
 use quipu_api::library::{FunctionView, NewFunctions};
 use quipu_calc::formula::shown_definition;
-use quipu_master_core::calendar::rfc3339;
 use quipu_spec::access::{Caller, Namespace};
 use std::io::{self, Write};
 

@@ -8,8 +8,8 @@ use crate::output::Format;
 use crate::output::harmless::write_pretty_json;
 use crate::output::progress::rate;
 use clap::{Args, Subcommand};
+use quipu_api::calendar::rfc3339;
 use quipu_api::service::{BreakerState, NodeState, NodeView};
-use quipu_master_core::calendar::rfc3339;
 use quipu_spec::ids::NodeId;
 use std::io::{self, Write};
 

@@ -7,7 +7,7 @@ use crate::cmd::{Context, Session};
 use crate::failure::Failure;
 use crate::output::Format;
 use clap::{Args, Subcommand};
-use quipu_master_core::calendar::rfc3339;
+use quipu_api::calendar::rfc3339;
 use quipu_spec::access::{AccessRole, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView};
 use quipu_spec::ids::TokenId;
 use std::io::{self, Write};

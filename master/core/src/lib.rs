@@ -5,7 +5,6 @@
 //!
 //! Sockets, HTTP and Raft do not belong here: an embedded cluster is a [`local`] master and a worker.
 
-pub mod calendar;
 pub mod dispatcher;
 pub mod errors;
 pub mod jobs;

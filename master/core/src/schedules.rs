@@ -1,6 +1,6 @@
 //! Decides when a recurring job runs, as a pure function of its pattern, the runs already decided and the current time.
 
-use crate::calendar::CronPattern;
+use quipu_api::calendar::CronPattern;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_store::record::{RunHistory, ScheduleRecord};
 use quipu_net::spec_json::SpecJson;
@@ -251,7 +251,7 @@ mod tests {
     const PATTERNS: [&str; 5] = ["*/7 * * * *", "0 * * * *", "30 2 * * *", "15 0,1,2,3 * * *", "30 0 * * MON-FRI"];
 
     fn moment(text: &str) -> u64 {
-        crate::calendar::parse_time(text, 0, "UTC").expect("a time")
+        quipu_api::calendar::parse_time(text, 0, "UTC").expect("a time")
     }
 
     fn any_rules() -> impl Strategy<Value = RunRules> {

@@ -2,12 +2,12 @@
 //! submits the runs of schedules. Reading the store and compiling the jobs of schedules happen on a blocking thread.
 
 use super::{Context, DispatcherArgs, DispatcherMessage};
-use crate::calendar::CronPattern;
 use crate::errors::store_error;
 use crate::jobs::entry::ArrivingJobs;
 use crate::jobs::opening::JobOrigin;
 use crate::schedules::ScheduleFigures;
 use crate::schedules::{EarlierRuns, RunRules, ScheduleDecision, ScheduledUploads, SkipReason, decide, spec_of};
+use quipu_api::calendar::CronPattern;
 use quipu_api::service::{ServiceError, SubmitRequest};
 use quipu_calc::budget::Charge;
 use quipu_master_input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};

@@ -2,10 +2,10 @@
 //! a crash cannot submit a run twice.
 
 use super::MasterService;
-use crate::calendar::CronPattern;
 use crate::errors::store_error;
 use crate::jobs::opening::JobOpener;
 use crate::schedules::spec_of;
+use quipu_api::calendar::CronPattern;
 use quipu_api::service::{Code, EndedRun, RefusedRun, ScheduleChange, ScheduleView, ServiceError};
 use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::totals::bound_total;

@@ -4,11 +4,11 @@ use crate::failure::sanitise;
 use crate::output::Format;
 use crate::output::harmless::{write_json_line, write_pretty_json};
 use crate::output::table::TextTable;
+use quipu_api::calendar::rfc3339;
 use quipu_api::detail::JobDetail;
 use quipu_api::service::{JobState, JobView, ShardCounts};
 use quipu_api::stages::StageView;
 use quipu_calc::render::record::csv_line;
-use quipu_master_core::calendar::rfc3339;
 use quipu_spec::job::{Dependency, DependencyEnd};
 use std::io::{self, Write};
 

@@ -72,7 +72,7 @@ fn plain_descriptions(value: &mut Value) {
     }
 }
 
-/// Replaces ``[`quipu_master_core::calendar`]`` and ``[`Self::x`](path)`` by their names.
+/// Replaces ``[`quipu_api::calendar`]`` and ``[`Self::x`](path)`` by their names.
 fn without_links(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

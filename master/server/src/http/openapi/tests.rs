@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 fn doc_links_become_plain_code() {
     for (text, plain) in [
         ("nothing", "nothing"),
-        ("see [`quipu_master_core::calendar`].", "see `calendar`."),
+        ("see [`quipu_api::calendar`].", "see `calendar`."),
         ("a [`X`](crate::x::X) and [`Self::y`]", "a `X` and `y`"),
         ("half [`open", "half [`open"),
     ] {
