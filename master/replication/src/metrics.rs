@@ -3,7 +3,7 @@
 use crate::members::Members;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use quipu_master_core::metrics::collect::{gauge, gauges};
+use quipu_master_store::collect::{gauge, gauges};
 use std::fmt;
 use std::sync::Weak;
 

@@ -13,6 +13,7 @@ mod appended;
 pub mod apply;
 pub mod backup;
 pub mod blobs;
+pub mod collect;
 pub mod command;
 pub mod contents;
 pub mod disk;

@@ -1,10 +1,10 @@
 //! Metrics of nodes, links and gossip, read at each scrape.
 
-use super::collect::{counter, counters, gauge, gauges};
 use crate::nodes::NodeTable;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::service::{BreakerState, NodeState, NodeView};
+use quipu_master_store::collect::{counter, counters, gauge, gauges};
 use quipu_net::link::MasterLink;
 use quipu_net::membership::{GossipHandle, GossipStats};
 use quipu_net::trust::NodeTrust;

@@ -1,9 +1,9 @@
 //! Metrics of synchronous evaluation.
 
-use super::collect::{counter, counters};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_master_eval::{EvalEngine, EvalStats};
+use quipu_master_store::collect::{counter, counters};
 use std::fmt;
 use std::sync::Weak;
 

@@ -1,11 +1,11 @@
 //! Metrics of the queue: jobs by state, submissions and ends, and the shards of jobs that are served.
 
-use super::collect::{counters, gauge, gauges};
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::service::JobState;
+use quipu_master_store::collect::{counters, gauge, gauges};
 use quipu_master_store::index::JobCounts;
 use quipu_node::live::Live;
 use quipu_spec::access::Namespace;

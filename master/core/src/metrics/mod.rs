@@ -2,7 +2,6 @@
 
 mod by_label;
 pub mod cluster;
-pub mod collect;
 mod dispatch;
 mod eval;
 pub mod jobs;

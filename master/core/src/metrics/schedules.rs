@@ -1,11 +1,11 @@
 //! Metrics of recurring jobs: the outcomes of their runs.
 
-use super::collect::{counters, gauges};
 use super::jobs::OTHERS;
 use crate::jobs::entry::JobTable;
 use crate::schedules::ScheduleFigures;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
+use quipu_master_store::collect::{counters, gauges};
 use quipu_master_store::record::RunHistory;
 use std::fmt;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! Metrics of the job log: how long commits take and how many commands share one.
 
-use super::collect::{gauge, gauges};
 use super::jobs::{NAMESPACES_EXPORTED_MAX, OTHERS};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_master_store::Store;
+use quipu_master_store::collect::{gauge, gauges};
 use quipu_master_store::ledger::{ByteLedger, StoredKind};
 use quipu_master_store::memory::HeldKind;
 use quipu_spec::access::Namespace;

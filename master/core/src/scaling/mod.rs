@@ -3,7 +3,6 @@
 pub mod policy;
 
 use crate::jobs::entry::{JobEntry, JobTable};
-use crate::metrics::collect::gauge;
 use crate::nodes::NodeTable;
 use policy::{ClusterLoad, JobBacklog, ScalePolicy};
 use prometheus_client::collector::Collector;
@@ -11,6 +10,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::service::NodeState;
 use quipu_master_stages::figures::StageBacklog;
+use quipu_master_store::collect::gauge;
 use quipu_node::config::ScaleConfig;
 use quipu_spec::ids::Role;
 use std::fmt;

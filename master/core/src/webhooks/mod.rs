@@ -12,12 +12,12 @@ mod tests;
 pub use hosts::WebhookHosts;
 
 use crate::leadership::{Lead, Leadership};
-use crate::metrics::collect::{counters, gauge};
 use notices::Notices;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::service::{ErrorKind, JobService, JobView};
 use quipu_master_store::Store;
+use quipu_master_store::collect::{counters, gauge};
 use quipu_master_store::command::Command;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::sequencer::unix_ms;

@@ -10,7 +10,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use quipu_master_core::metrics::collect::gauge;
+use quipu_master_store::collect::gauge;
 use quipu_master_store::histogram::{AtomicHistogram, Buckets};
 use std::fmt;
 use std::sync::Arc;

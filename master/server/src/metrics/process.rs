@@ -4,7 +4,7 @@ use procfs::WithCurrentSystemInfo;
 use procfs::process::{LimitValue, Process};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use quipu_master_core::metrics::collect::{counter, gauge};
+use quipu_master_store::collect::{counter, gauge};
 use std::fmt;
 
 /// Reads `/proc/self` at each scrape. Values that can't be read are left out.
