@@ -8,12 +8,8 @@
 pub mod dispatcher;
 pub mod errors;
 pub mod jobs;
-pub mod joined_workers;
-pub mod leadership;
 pub mod local;
 pub mod metrics;
-pub mod nodes;
-pub mod rivals;
 pub mod scaling;
 pub mod schedules;
 pub mod service;

@@ -8,8 +8,8 @@
 //! node.
 
 use crate::dispatcher::{DispatcherArgs, DispatcherHandle};
-use crate::leadership::{Lead, Leadership};
 use futures_util::FutureExt;
+use quipu_master_cluster::leadership::{Lead, Leadership};
 use quipu_master_store::StoreError;
 use quipu_net::supervise::{ChildSpec, RestartIntensity, Supervisor, SupervisorArgs, SupervisorMessage, shut_down};
 use quipu_net::tasks;

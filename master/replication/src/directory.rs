@@ -2,7 +2,7 @@
 
 use crate::raft::MemberId;
 use openraft::BasicNode;
-use quipu_master_core::leadership::Leader;
+use quipu_master_cluster::leadership::Leader;
 use quipu_net::membership::{GossipHandle, LogAddress, Member, MemberEvent, Membership};
 use quipu_spec::ids::NodeId;
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@
 use crate::health::{PeerHealth, SILENCE_MAX};
 use crate::raft::vitals::{SKEW_MAX_MS, has_jumped};
 use crate::raft::{MemberId, is_quorum};
-use quipu_master_core::leadership::ReplicaState;
+use quipu_master_cluster::leadership::ReplicaState;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use uuid::Uuid;

@@ -8,7 +8,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::rt::RecvError;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant, RaftMetrics, ServerState};
-use quipu_master_core::leadership::{Lead, Leadership, ReplicaState};
+use quipu_master_cluster::leadership::{Lead, Leadership, ReplicaState};
 use quipu_net::membership::{GossipHandle, Membership};
 use quipu_scheduler::zones::is_within;
 use std::sync::Arc;
@@ -175,7 +175,7 @@ pub async fn yield_to_zone(members: Arc<Members>, leadership: Leadership, gossip
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quipu_master_core::leadership::Leader;
+    use quipu_master_cluster::leadership::Leader;
     use quipu_net::membership::{Identity, LogAddress, Member};
     use quipu_spec::ids::{Generation, NodeId, Role};
     use std::net::SocketAddr;

@@ -8,7 +8,7 @@ use crate::raft::{LogMember, MemberId};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use quipu_api::service::MasterView;
-use quipu_master_core::leadership::ReplicaState;
+use quipu_master_cluster::leadership::ReplicaState;
 use quipu_master_store::sequencer::unix_ms;
 use quipu_master_store::wire::FEATURE_LEVEL;
 use quipu_spec::ids::NodeId;

@@ -5,8 +5,8 @@
 //! latter.
 
 use super::replicas::{ASKED_MAX, Replicas};
+use quipu_master_cluster::leadership::{Lead, Leadership};
 use quipu_master_core::jobs::entry::JobTable;
-use quipu_master_core::leadership::{Lead, Leadership};
 use quipu_master_core::schedules::{ScheduledUploads, spec_of};
 use quipu_master_input::uploads::{SWEEP_PERIOD, UPLOAD_KEPT_MIN};
 use quipu_master_store::StoreError;

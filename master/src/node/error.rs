@@ -1,6 +1,6 @@
 //! Why a master fails to start, or stops by itself.
 
-use quipu_master_core::rivals::Rival;
+use quipu_master_cluster::rivals::Rival;
 use quipu_master_replication::{LogEnd, PeersError};
 use quipu_master_server::http::HttpError;
 use quipu_master_store::StoreError;

@@ -1,6 +1,6 @@
 //! Keeps the node table in step with gossip.
 
-use quipu_master_core::nodes::{GossipNode, NodeTable};
+use quipu_master_cluster::nodes::{GossipNode, NodeTable};
 use quipu_net::membership::{DownReason, GossipHandle, Member, MemberEvent, Membership};
 use std::sync::Arc;
 

@@ -24,7 +24,7 @@ pub use tuner::MasterTuner;
 
 use self::core::CoreStage;
 use network::NetworkStage;
-use quipu_master_core::leadership::{Lead, ReplicaState};
+use quipu_master_cluster::leadership::{Lead, ReplicaState};
 use quipu_master_replication::{LogEnd, SharedLog};
 use quipu_master_store::Store;
 use quipu_master_store::contents::DirectoryBefore;

@@ -1,8 +1,8 @@
 //! Carries messages between the workers' links and the dispatcher.
 
 use super::peer::CertifiedPeer;
+use quipu_master_cluster::leadership::Leadership;
 use quipu_master_core::dispatcher::{DispatcherHandle, WorkerConnection};
-use quipu_master_core::leadership::Leadership;
 use quipu_net::link::{LinkEvent, MasterLink, PeerId};
 use quipu_net::wire::{WorkerCommand, WorkerEvent};
 use quipu_spec::ids::{NodeId, WorkerId};

@@ -1,7 +1,6 @@
-//! Prometheus metrics of jobs, nodes, the dispatcher and the store. `quipu-master-server` registers and exports them.
+//! Prometheus metrics of jobs, the dispatcher and the store. `quipu-master-server` registers and exports them.
 
 mod by_label;
-pub mod cluster;
 mod dispatch;
 mod eval;
 pub mod jobs;

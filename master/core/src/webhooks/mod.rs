@@ -11,11 +11,11 @@ mod tests;
 
 pub use hosts::WebhookHosts;
 
-use crate::leadership::{Lead, Leadership};
 use notices::Notices;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::service::{ErrorKind, JobService, JobView};
+use quipu_master_cluster::leadership::{Lead, Leadership};
 use quipu_master_store::Store;
 use quipu_master_store::collect::{counters, gauge};
 use quipu_master_store::command::Command;

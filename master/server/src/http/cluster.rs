@@ -19,7 +19,7 @@ use quipu_api::api::{
 };
 use quipu_api::scale::{ScaleBounds, ScaleView};
 use quipu_api::service::{Code, MasterChange, NodeState};
-use quipu_master_core::leadership::{Lead, ReplicaState};
+use quipu_master_cluster::leadership::{Lead, ReplicaState};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::NodeId;
 use serde::Deserialize;

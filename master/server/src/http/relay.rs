@@ -26,8 +26,8 @@ use quipu_api::api::{APPLIED_HEADER, BATCH_PATH, JOBS_PATH, LEADER_HEADER, QUERI
 use quipu_api::service::Code;
 use quipu_master_access::pool::{PermitPool, PermitUsage, client_of};
 use quipu_master_access::shares::Claim;
+use quipu_master_cluster::leadership::{Lead, Leader, Leadership, ReplicaState};
 use quipu_master_core::errors::store_error;
-use quipu_master_core::leadership::{Lead, Leader, Leadership, ReplicaState};
 use quipu_master_store::{Store, StoreError};
 use quipu_net::link::PeerChannel;
 use quipu_net::tasks;

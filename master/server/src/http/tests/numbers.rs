@@ -3,8 +3,8 @@
 use super::raw::{DEADLINE, TOKEN, exchange, request};
 use crate::http::{HttpConfig, serve};
 use quipu_master_access::tokens::TokenTable;
+use quipu_master_cluster::joined_workers::JoinedWorkers;
 use quipu_master_core::jobs::admission::Admission;
-use quipu_master_core::joined_workers::JoinedWorkers;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
 use quipu_master_store::Opened;
 use quipu_node::config::LimitsConfig;

@@ -6,7 +6,7 @@ use crate::http::grpc::proto::quipu_client::QuipuClient;
 use crate::http::grpc::proto::{Formulas, GetJobRequest, ResultsRequest, SubmitRequest, submit_request};
 use crate::http::{MasterPeers, PROTOCOL};
 use quipu_master_access::audit::AuditLog;
-use quipu_master_core::leadership::{Lead, Leader, Leadership};
+use quipu_master_cluster::leadership::{Lead, Leader, Leadership};
 use quipu_master_store::Opened;
 use quipu_master_store::command::Command;
 use quipu_master_store::testing::new_job;
@@ -39,7 +39,7 @@ impl Master {
         let server = start(|config| {
             config.peers = Some(MasterPeers {
                 leadership: Leadership::following(leads),
-                replica: watch::channel(quipu_master_core::leadership::ReplicaState::Current).1,
+                replica: watch::channel(quipu_master_cluster::leadership::ReplicaState::Current).1,
                 channel,
                 time_limit: std::time::Duration::ZERO,
             });

@@ -1,7 +1,6 @@
 //! Membership of workers that lack the cluster secret: join tokens, admitted workers and revocations. Each join and
 //! each new connection reads this state from the store, since both are rare.
 
-use crate::errors::store_error;
 use crate::nodes::NodeTable;
 use async_trait::async_trait;
 use quipu_api::service::{Code, ErrorKind, ServiceError};
@@ -9,7 +8,7 @@ use quipu_master_store::command::{Command, CommandOutcome, JoinCommand};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::JoinTokenRecord;
 use quipu_master_store::sequencer::unix_ms;
-use quipu_master_store::{Store, StoreError};
+use quipu_master_store::{Store, StoreError, store_error};
 use quipu_net::link::{JoinApplication, JoinRefusal, WorkerRegistry};
 use quipu_net::membership::identity::LABEL_BYTES_MAX;
 use quipu_net::trust::{Fingerprint, JoinToken, JoinedWorker};
@@ -51,7 +50,7 @@ impl JoinedWorkers {
     }
 
     /// Issues a join token, which is valid once it is durable.
-    pub(crate) async fn issue(&self, new: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
+    pub async fn issue(&self, new: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
         let Some(authority) = self.authority else {
             let message =
                 "this cluster uses an external certificate authority, which must also sign the workers' certificates";
@@ -108,7 +107,7 @@ impl JoinedWorkers {
 
     /// Expels a worker: once this is durable, its certificate is refused and its links are closed. Its join token is
     /// removed too, or the worker could rejoin under another name.
-    pub(crate) async fn revoke(&self, node: &NodeId) -> Result<(), ServiceError> {
+    pub async fn revoke(&self, node: &NodeId) -> Result<(), ServiceError> {
         match self.decide(Command::RevokeWorker(node.clone())).await.map_err(store_error)? {
             CommandOutcome::Done => {
                 tracing::warn!(node_id = %node, "worker revoked");
