@@ -1,4 +1,5 @@
-//! What a master keeps about its callers: tokens, browser sessions, fair shares of limited resources, rates, and the audit log.
+//! What a master keeps about its callers: tokens, browser sessions, fair shares of limited resources, rates, the audit
+//! log, and the hosts that their webhooks may call.
 //!
 //! Jobs belong in `quipu-master-core`, and HTTP in `quipu-master-server`.
 
@@ -9,3 +10,4 @@ pub mod rate;
 pub mod sessions;
 pub mod shares;
 pub mod tokens;
+pub mod webhook_hosts;

@@ -14,4 +14,3 @@ pub mod scaling;
 pub mod schedules;
 pub mod service;
 pub mod tree;
-pub mod webhooks;

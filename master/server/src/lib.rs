@@ -1,4 +1,5 @@
-//! The master's interfaces for clients: HTTP and gRPC ([`http`]), the dashboard, [`metrics`] and [`profile`]s.
+//! The master's interfaces for clients: HTTP and gRPC ([`http`]), the dashboard, [`webhooks`], [`metrics`] and
+//! [`profile`]s.
 //!
 //! Handlers authenticate, check ownership and translate. Decisions about jobs belong in `quipu-master-core`.
 
@@ -8,3 +9,4 @@ pub mod metrics;
 pub mod profile;
 mod ui;
 mod web;
+pub mod webhooks;

@@ -1,9 +1,9 @@
 //! The configuration that a master starts with.
 
 use quipu_calc::formula::FunctionLibrary;
-use quipu_master_core::webhooks::KeyOf;
 use quipu_master_replication::PeersConfig;
 use quipu_master_server::http::HttpConfig;
+use quipu_master_server::webhooks::KeyOf;
 use quipu_net::link::LinkConfig;
 use quipu_net::membership::GossipConfig;
 use quipu_node::config::{LimitsConfig, NamespaceQuota, ScaleConfig, SchedulerSettings};

@@ -7,7 +7,6 @@ use crate::jobs::opening::{JobOpener, ResultStorage};
 use crate::jobs::results::StoredRows;
 use crate::service::MasterService;
 use crate::tree::MasterTree;
-use crate::webhooks::WebhookHosts;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quipu_api::detail::StateCounts;
@@ -17,6 +16,7 @@ use quipu_api::service::{
 };
 use quipu_api::statement::{DifferingRows, SignedStatement, Statement};
 use quipu_calc::reduce::{JobReducers, ReducerSet};
+use quipu_master_access::webhook_hosts::WebhookHosts;
 use quipu_master_eval::library::LibraryTable;
 use quipu_master_eval::{EvalConfig, EvalEngine};
 use quipu_master_input::uploads::Uploads;

@@ -1,6 +1,5 @@
 //! Checks jobs before they are accepted, and computes their plan for the scheduler.
 
-use crate::webhooks::WebhookHosts;
 use quipu_api::eval::VARIABLES_MAX;
 use quipu_api::service::{Code, NamespaceStorage, ServiceError};
 use quipu_calc::program::{JobProgram, ResultShape, sort_column};
@@ -12,6 +11,7 @@ use quipu_calc::totals::unbound_total;
 use quipu_calc::windows::WindowPass;
 use quipu_dataset::encode::RowSelector;
 use quipu_master_access::tokens::TokenTable;
+use quipu_master_access::webhook_hosts::WebhookHosts;
 use quipu_master_eval::library::LibraryTable;
 use quipu_master_input::table_index::shared_file_error;
 use quipu_master_stages::graph::{RUNS_MAX, WindowPlan};

@@ -1,9 +1,9 @@
 //! Tests of webhook delivery to a real listener, from an in-memory master.
 
 use super::*;
-use crate::jobs::admission::Admission;
-use crate::local::{LocalMaster, LocalMasterArgs};
 use quipu_api::service::{JobState, SubmitRequest};
+use quipu_master_core::jobs::admission::Admission;
+use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
 use quipu_node::files::SharedFolders;
 use quipu_spec::job::{JobKind, JobSpec};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

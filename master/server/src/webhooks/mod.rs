@@ -4,17 +4,15 @@
 //! continues after a restart. One task ([`Notifier::run`]) finds ended jobs and makes the calls, and [`Notices`]
 //! decides when. An operator must allow the hosts ([`WebhookHosts`]).
 
-mod hosts;
 mod notices;
 #[cfg(test)]
 mod tests;
-
-pub use hosts::WebhookHosts;
 
 use notices::Notices;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::service::{ErrorKind, JobService, JobView};
+use quipu_master_access::webhook_hosts::WebhookHosts;
 use quipu_master_cluster::leadership::{Lead, Leadership};
 use quipu_master_store::Store;
 use quipu_master_store::collect::{counters, gauge};
