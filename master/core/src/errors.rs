@@ -1,14 +1,7 @@
 //! Constructors of the [`ServiceError`]s that several modules return.
 
 use quipu_api::service::{Code, ServiceError};
-pub use quipu_master_store::store_error;
-use quipu_spec::ids::JobId;
-
-/// Returns the error for a job that does not exist or that the caller may not see.
-pub fn unknown_job(job: JobId) -> ServiceError {
-    let message = format!("there is no job {job}; `quipu job list` lists the jobs");
-    ServiceError::new(Code::UnknownJob, message)
-}
+pub use quipu_master_store::{store_error, unknown_job};
 
 /// Returns the error for an upload that does not exist or belongs to another namespace.
 pub fn unknown_upload(digest: &str) -> ServiceError {

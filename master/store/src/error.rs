@@ -2,6 +2,7 @@
 
 use super::record::Table;
 use quipu_api::service::{Code, ServiceError};
+use quipu_spec::ids::JobId;
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -111,4 +112,10 @@ pub fn store_error(cause: StoreError) -> ServiceError {
         StoreError::Stopped(_) => ServiceError::new(Code::StoreStopped, cause.to_string()),
         cause => ServiceError::new(Code::Store, cause.to_string()),
     }
+}
+
+/// Returns the error for a job that does not exist or that the caller may not see.
+pub fn unknown_job(job: JobId) -> ServiceError {
+    let message = format!("there is no job {job}; `quipu job list` lists the jobs");
+    ServiceError::new(Code::UnknownJob, message)
 }

@@ -44,7 +44,7 @@ pub mod upload_names;
 pub mod verify;
 pub mod wire;
 
-pub use error::{StoreError, store_error};
+pub use error::{StoreError, store_error, unknown_job};
 
 use crate::disk_space::DiskWatch;
 use crate::metrics::StoreMetrics;

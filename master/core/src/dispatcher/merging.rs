@@ -1,6 +1,6 @@
 //! Executes the decisions of [`MergeState`] on blocking threads, so that other jobs continue meanwhile.
 //!
-//! Large runs are [spilled](crate::jobs::spill) to files, and compacted groups are recorded as a
+//! Large runs are [spilled](quipu_master_results::spill) to files, and compacted groups are recorded as a
 //! [checkpoint](quipu_master_store::progress::StoredRuns).
 
 use super::{Context, DispatcherMessage};

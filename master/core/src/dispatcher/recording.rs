@@ -3,7 +3,7 @@
 use super::transfers::StoredOutput;
 use super::{Context, DispatcherMessage};
 use crate::jobs::entry::JobEntry;
-use crate::jobs::results::StoredRows;
+use quipu_master_results::log::StoredRows;
 use quipu_master_store::StoreError;
 use quipu_master_store::command::{Command, CommandOutcome, Completion};
 use quipu_master_store::record::OutputRecord;

@@ -4,7 +4,6 @@ use super::{DispatcherArgs, DispatcherHandle, DispatcherMessage, WorkerConnectio
 use crate::jobs::admission::Admission;
 use crate::jobs::entry::JobTable;
 use crate::jobs::opening::{JobOpener, ResultStorage};
-use crate::jobs::results::StoredRows;
 use crate::service::MasterService;
 use crate::tree::MasterTree;
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use quipu_master_access::webhook_hosts::WebhookHosts;
 use quipu_master_eval::library::LibraryTable;
 use quipu_master_eval::{EvalConfig, EvalEngine};
 use quipu_master_input::uploads::Uploads;
+use quipu_master_results::log::StoredRows;
 use quipu_master_store::command::{Command, CommandOutcome, Completion};
 use quipu_master_store::kv::{Each, Kv, Writes};
 use quipu_master_store::memory::HeldKind;

@@ -5,10 +5,10 @@
 //! read and outputs are written on blocking threads. Each pull is its own task, which ends when its last reference is
 //! dropped.
 
-use crate::jobs::results::{ResultLog, StoredRows};
 use bytes::{Bytes, BytesMut};
 use quipu_api::service::ServiceError;
 use quipu_dataset::encode::count_arrow_rows;
+use quipu_master_results::log::{ResultLog, StoredRows};
 use quipu_master_store::ledger::StorageReservation;
 use quipu_master_store::memory::{MemoryLedger, OutputReservation};
 use quipu_master_store::record::OutputRecord;

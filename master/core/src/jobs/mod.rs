@@ -1,4 +1,4 @@
-//! Jobs in the master: admission, the tables of jobs and attempts, results.
+//! Jobs in the master: admission, and the tables of jobs and attempts.
 
 pub mod admission;
 pub(crate) mod attempts;
@@ -7,11 +7,8 @@ pub mod entry;
 mod history;
 pub mod lookups;
 pub mod opening;
-pub mod pieces;
 mod pipelines;
 pub mod planning;
 pub mod recheck;
-pub mod results;
-pub mod spill;
 mod totals;
 pub mod view;

@@ -6,10 +6,10 @@
 
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::opening::JobOpener;
-use crate::jobs::results::ResultLog;
 use bytes::Bytes;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_api::statement::{DIFFERING_REPORTED_MAX, DifferingRows, SignedStatement, Statement, VerifiedShards};
+use quipu_master_results::log::ResultLog;
 use quipu_master_store::command::VerifiedCounts;
 use quipu_master_store::progress::Progress;
 use quipu_master_store::reads::Reads;

@@ -8,7 +8,6 @@
 //! If the master sorts or limits a job's rows, the outputs are *hidden*: readers wait for the result that replaces
 //! them.
 
-use crate::errors::unknown_job;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quipu_api::service::{Code, ServiceError};
@@ -18,7 +17,7 @@ use quipu_master_store::blobs::{Blob, BlobRange, OutputBlob};
 use quipu_master_store::ledger::{ByteLedger, StorageReservation, StoredKind};
 use quipu_master_store::reads::Reads;
 use quipu_master_store::record::{OutputRecord, PlaceRecord, ResultHead, ResultPiece};
-use quipu_master_store::{Store, StoreError, files};
+use quipu_master_store::{Store, StoreError, files, unknown_job};
 use quipu_net::tasks;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
@@ -32,7 +31,7 @@ use tokio::sync::{Semaphore, watch};
 
 /// Larger outputs go into the results' file. Smaller ones go into the store with their shard's record, because a file
 /// would cost two more syncs.
-pub(super) const RECORD_BYTES_MAX: usize = 4096;
+pub const RECORD_BYTES_MAX: usize = 4096;
 /// Like [`RECORD_BYTES_MAX`], for a list of files, whose record shares a commit with those of other shards.
 const FILE_LIST_RECORD_BYTES_MAX: usize = 32 << 10;
 /// The maximum bytes of a job's rows that are stored in records. Beyond it, small outputs also go to the file, where
@@ -701,11 +700,11 @@ impl StoredRows {
 
 impl DiskResults {
     /// Returns the directory of all jobs' results.
-    pub(super) fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    pub(crate) fn trouble(&self, doing: &str, error: &std::io::Error) -> ServiceError {
+    pub fn trouble(&self, doing: &str, error: &std::io::Error) -> ServiceError {
         match error.kind() {
             std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
                 ServiceError::new(Code::DiskFull, format!("{doing}: {error}"))

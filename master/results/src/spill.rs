@@ -3,7 +3,7 @@
 //! The files are anonymous and never synced: the job log has the same data, and a restarted master writes the files
 //! again. While open, they count against the namespace's quota and the disk, as results do.
 
-use crate::jobs::results::DiskResults;
+use crate::log::DiskResults;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::budget::Charge;
 use quipu_calc::reduce::{ReduceError, RunFile, RunStorage};

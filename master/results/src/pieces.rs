@@ -1,6 +1,6 @@
 //! Stores a large result in chunks, as it is produced.
 
-use crate::jobs::results::ResultLog;
+use crate::log::ResultLog;
 use quipu_api::service::ServiceError;
 use quipu_master_store::record::{ResultHead, ResultPiece};
 use std::io::{self, Write};
