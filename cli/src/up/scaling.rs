@@ -1,7 +1,7 @@
 //! `--workers MIN..MAX`: asks the cluster how many workers it wants.
 
 use quipu_api::scale::ScaleBounds;
-use quipu_api::service::JobService;
+use quipu_api::service::ClusterService;
 use quipu_sdk::client::HttpClient;
 use std::str::FromStr;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Batch submission: splits jobs into requests within the master's limits, and retries each request unchanged after a lost
 //! connection.
 
-use super::{Busy, HttpClient, chosen};
+use super::requests::chosen;
+use super::{Busy, HttpClient};
 use bytes::Bytes;
 use quipu_api::api::{BATCH_PATH, BatchLine, NDJSON_MEDIA_TYPE};
 use quipu_api::service::{Code, ServiceError, SubmitRequest};

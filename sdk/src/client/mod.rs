@@ -1,4 +1,4 @@
-//! The HTTP client: a remote cluster as a [`JobService`].
+//! The HTTP client: a remote cluster as a [`JobService`](quipu_api::service::JobService).
 //!
 //! Every request except an upload is retried for a few seconds after a lost connection. A submission keeps its idempotency
 //! key, which is chosen before the first attempt, so no job is created twice. If a master is over a limit, a request is
@@ -20,6 +20,7 @@ mod failure;
 mod masters;
 mod requests;
 mod results;
+mod service;
 mod sse;
 #[cfg(test)]
 mod tests;
@@ -27,35 +28,16 @@ mod traced;
 mod upload;
 mod watch;
 
-use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use failure::{RequestFailure, answered};
-use futures_util::stream::BoxStream;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::StreamExt;
 use masters::Masters;
-use quipu_api::api::{
-    BACKUP_PATH, CHECK_PATH, CLUSTER_PATH, COUNT_PATH, Explanation, IDEMPOTENCY_KEY_HEADER, JOBS_PATH,
-    JOIN_TOKENS_PATH, JobPage, JoinTokenList, LIBRARY_PATH, MASTERS_PATH, MasterList, NODES_PATH, NodeList,
-    PAGE_JOBS_MAX, QUEUE_PATH, SCALE_PATH, SCHEDULES_PATH, STORAGE_PATH, ScheduleList, TOKENS_PATH, TRACEPARENT_HEADER,
-    TokenList, UPLOADS_PATH, VERSION_PATH, VersionView, is_traceparent,
-};
-use quipu_api::detail::{AttemptList, ClusterView, JobDetail, JobTally, NodeAttempt, NodeAttemptList, ShardMap};
-use quipu_api::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated};
-use quipu_api::library::{FunctionView, LibraryList, NewFunctions};
-use quipu_api::scale::{ScaleBounds, ScaleView};
-use quipu_api::selection::{ChangedJobs, JobChange, JobSelection};
-use quipu_api::service::{
-    Code, ErrorKind, JobQuery, JobService, JobView, MasterChange, MasterView, NamespaceStorage, NodeView,
-    ScheduleChange, ScheduleView, ServiceError, SubmitRequest, Upload,
-};
+use quipu_api::api::{VERSION_PATH, VersionView};
+use quipu_api::service::{Code, ErrorKind, ServiceError, StatusService};
 use quipu_net::backoff::{Backoff, Jitter};
-use quipu_spec::access::{
-    Caller, IssuedJoinToken, IssuedToken, JoinTokenView, Namespace, NewJoinToken, NewToken, TokenView,
-};
-use quipu_spec::ids::{JobId, NodeId, ScheduleId, TokenId};
-use quipu_spec::job::ScheduleSpec;
+use quipu_spec::access::Namespace;
 use quipu_spec::trace::TraceParent;
-use requests::{chosen, json, list_path};
+use requests::json;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, RequestBuilder, Response, Url};
 use serde::Serialize;
@@ -68,12 +50,16 @@ use zeroize::Zeroizing;
 
 /// Maximum size of a JSON response. A page of a thousand jobs with their row errors is far smaller.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+
 /// Failed tries before [`OnAway`] is called. A single lost connection does not mean that the master is unreachable.
 const AWAY_TRIES: u32 = 2;
+
 /// The longest time that a leader election takes. [`OnAway`] is not called before it has passed.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Maximum factor by which [`ClientTimeouts::backoff`] grows, before jitter.
 const BACKOFF_GROWTH_MAX: u32 = 16;
+
 /// The longest pause between two tries, with jitter.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
@@ -395,322 +381,4 @@ async fn read_answer(base: &Url, response: Response) -> Result<Bytes, ServiceErr
         whole.extend_from_slice(&piece);
     }
     Ok(whole.freeze())
-}
-
-#[async_trait]
-impl JobService for HttpClient {
-    async fn evaluate_with_notes(&self, _: &Caller, mut request: EvalRequest) -> Result<Evaluated, ServiceError> {
-        self.place(&mut request.namespace);
-        eval::evaluate(self, request).await
-    }
-
-    async fn check(&self, _: &Caller, mut request: CheckRequest) -> Result<CheckAnswer, ServiceError> {
-        self.place(&mut request.namespace);
-        let body = json("formula", &request)?;
-        let make =
-            || self.request(Method::POST, CHECK_PATH).header(CONTENT_TYPE, "application/json").body(body.clone());
-        self.ask(make, Busy::Wait).await
-    }
-
-    async fn submit(&self, request: SubmitRequest) -> Result<JobView, ServiceError> {
-        let SubmitRequest { mut spec, traceparent, idempotency_key, token: _ } = request;
-        self.place(&mut spec.queue.namespace);
-        let key = chosen(idempotency_key)?;
-        let body = json("job's spec", &spec)?;
-        let traceparent = traceparent.filter(|text| is_traceparent(text));
-        let make = || {
-            let request = self.request(Method::POST, JOBS_PATH).header(IDEMPOTENCY_KEY_HEADER, &key);
-            let request = request.header(CONTENT_TYPE, "application/json").body(body.clone());
-            match &traceparent {
-                Some(traceparent) => request.header(TRACEPARENT_HEADER, traceparent),
-                None => request,
-            }
-        };
-        self.ask(make, Busy::Tell).await
-    }
-
-    async fn cancel(&self, job: JobId) -> Result<(), ServiceError> {
-        self.send(|| self.request(Method::POST, &format!("{JOBS_PATH}/{job}:cancel")), Busy::Wait).await.map(drop)
-    }
-
-    async fn change_jobs(&self, mut selection: JobSelection, change: JobChange) -> Result<ChangedJobs, ServiceError> {
-        selection.namespace = selection.namespace.or_else(|| self.namespace.clone());
-        let mut path = format!("{JOBS_PATH}:{}", change.name());
-        if let JobChange::Prioritise(priority) = change {
-            path.push_str(&format!("?priority={priority}"));
-        }
-        let body = json("selection of jobs", &selection)?;
-        let make = || self.request(Method::POST, &path).header(CONTENT_TYPE, "application/json").body(body.clone());
-        self.ask(make, Busy::Wait).await
-    }
-
-    async fn pause_queue(&self, namespace: Option<&Namespace>, paused: bool) -> Result<(), ServiceError> {
-        let scope = namespace.or(self.namespace.as_ref()).map(|namespace| format!("?namespace={namespace}"));
-        let path =
-            format!("{QUEUE_PATH}:{}{}", if paused { "pause" } else { "resume" }, scope.as_deref().unwrap_or_default());
-        self.send(|| self.request(Method::POST, &path), Busy::Wait).await.map(drop)
-    }
-
-    async fn job(&self, job: JobId) -> Result<JobView, ServiceError> {
-        self.get(&format!("{JOBS_PATH}/{job}")).await
-    }
-
-    async fn jobs(&self, mut query: JobQuery) -> Result<Vec<JobView>, ServiceError> {
-        query.namespace = query.namespace.or_else(|| self.namespace.clone());
-        let (mut after, limit) = (query.after, query.limit);
-        let mut jobs = Vec::new();
-        while jobs.len() < limit {
-            let page_limit = (limit - jobs.len()).min(PAGE_JOBS_MAX);
-            let cursor = after.map(|job| format!("&after={job}")).unwrap_or_default();
-            let page: JobPage = self.get(&(list_path(&query, page_limit) + &cursor)).await?;
-            jobs.extend(page.jobs.into_iter().take(page_limit));
-            match page.next {
-                // A cursor that does not advance would make an endless loop.
-                Some(next) if after.is_none_or(|after| next != after && (next < after) == query.newest_first) => {
-                    after = Some(next);
-                }
-                _ => break,
-            }
-        }
-        Ok(jobs)
-    }
-
-    async fn count_jobs(&self, namespace: Option<&Namespace>) -> Result<JobTally, ServiceError> {
-        match namespace.or(self.namespace.as_ref()) {
-            Some(namespace) => self.get(&format!("{COUNT_PATH}?namespace={namespace}")).await,
-            None => self.get(COUNT_PATH).await,
-        }
-    }
-
-    /// Reconnects when the stream is lost. After [`ClientTimeouts::tries_max`] losses and at least
-    /// [`ClientTimeouts::restart_patience`] without progress of the job, the stream ends without a final state.
-    async fn watch(&self, job: JobId) -> Result<BoxStream<'static, JobView>, ServiceError> {
-        watch::watch(self.clone(), job).await
-    }
-
-    async fn results(&self, job: JobId) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
-        results::results(self.clone(), job, 0).await
-    }
-
-    async fn results_from(
-        &self,
-        job: JobId,
-        offset: u64,
-    ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
-        results::results(self.clone(), job, offset).await
-    }
-
-    /// Never retries, because the stream of bytes can't be read twice.
-    async fn upload_announced(
-        &self,
-        namespace: &Namespace,
-        digest: Option<&str>,
-        bytes: BoxStream<'static, std::io::Result<Bytes>>,
-    ) -> Result<Upload, ServiceError> {
-        let mut namespace = namespace.clone();
-        self.place(&mut namespace);
-        let named = (!namespace.is_default()).then(|| format!("namespace={namespace}"));
-        let query: Vec<String> = named.into_iter().chain(digest.map(|digest| format!("digest={digest}"))).collect();
-        let path =
-            if query.is_empty() { UPLOADS_PATH.to_owned() } else { format!("{UPLOADS_PATH}?{}", query.join("&")) };
-        self.find_master().await?;
-        self.put_upload(&path, bytes, self.is_worth_compressing().await?).await
-    }
-
-    async fn nodes(&self) -> Result<Vec<NodeView>, ServiceError> {
-        Ok(self.get::<NodeList>(NODES_PATH).await?.nodes)
-    }
-
-    async fn cluster(&self) -> Result<ClusterView, ServiceError> {
-        self.get(CLUSTER_PATH).await
-    }
-
-    async fn drain(&self, node: NodeId) -> Result<(), ServiceError> {
-        self.send(|| self.request(Method::POST, &format!("{NODES_PATH}/{node}:drain")), Busy::Wait).await.map(drop)
-    }
-
-    async fn forget_node(&self, node: NodeId) -> Result<(), ServiceError> {
-        self.send(|| self.request(Method::POST, &format!("{NODES_PATH}/{node}:forget")), Busy::Wait).await.map(drop)
-    }
-
-    async fn submit_batch(
-        &self,
-        requests: Vec<SubmitRequest>,
-    ) -> Result<Vec<Result<JobId, ServiceError>>, ServiceError> {
-        batch::submit(self, requests).await
-    }
-
-    async fn retry(&self, job: JobId, idempotency_key: Option<String>) -> Result<JobView, ServiceError> {
-        let key = chosen(idempotency_key)?;
-        let path = format!("{JOBS_PATH}/{job}:retry");
-        let make = || self.request(Method::POST, &path).header(IDEMPOTENCY_KEY_HEADER, &key);
-        self.ask(make, Busy::Tell).await
-    }
-
-    async fn verify(
-        &self,
-        job: JobId,
-        permille: Option<u32>,
-        idempotency_key: Option<String>,
-    ) -> Result<JobView, ServiceError> {
-        let key = chosen(idempotency_key)?;
-        let share = permille.map(|permille| format!("?permille={permille}")).unwrap_or_default();
-        let path = format!("{JOBS_PATH}/{job}:verify{share}");
-        let make = || self.request(Method::POST, &path).header(IDEMPOTENCY_KEY_HEADER, &key);
-        self.ask(make, Busy::Tell).await
-    }
-
-    async fn forget(&self, job: JobId) -> Result<(), ServiceError> {
-        let path = format!("{JOBS_PATH}/{job}");
-        self.send(|| self.request(Method::DELETE, &path), Busy::Wait).await.map(drop)
-    }
-
-    async fn explain(&self, job: JobId) -> Result<Vec<String>, ServiceError> {
-        Ok(self.get::<Explanation>(&format!("{JOBS_PATH}/{job}/explain")).await?.lines)
-    }
-
-    async fn job_detail(&self, job: JobId) -> Result<JobDetail, ServiceError> {
-        self.get(&format!("{JOBS_PATH}/{job}/detail")).await
-    }
-
-    async fn job_shards(&self, job: JobId) -> Result<ShardMap, ServiceError> {
-        self.get(&format!("{JOBS_PATH}/{job}/shards")).await
-    }
-
-    async fn job_attempts(&self, job: JobId) -> Result<AttemptList, ServiceError> {
-        self.get(&format!("{JOBS_PATH}/{job}/attempts")).await
-    }
-
-    async fn node_attempts(&self, node: NodeId) -> Result<Vec<NodeAttempt>, ServiceError> {
-        Ok(self.get::<NodeAttemptList>(&format!("{NODES_PATH}/{node}/attempts")).await?.attempts)
-    }
-
-    async fn add_schedule(
-        &self,
-        mut spec: ScheduleSpec,
-        idempotency_key: Option<String>,
-    ) -> Result<ScheduleView, ServiceError> {
-        self.place(&mut spec.job.queue.namespace);
-        let key = chosen(idempotency_key)?;
-        let body = json("schedule", &spec)?;
-        let make = || {
-            let request = self.request(Method::POST, SCHEDULES_PATH).header(IDEMPOTENCY_KEY_HEADER, &key);
-            request.header(CONTENT_TYPE, "application/json").body(body.clone())
-        };
-        self.ask(make, Busy::Tell).await
-    }
-
-    async fn schedules(&self, namespace: Option<&Namespace>) -> Result<Vec<ScheduleView>, ServiceError> {
-        let mut schedules = self.get::<ScheduleList>(SCHEDULES_PATH).await?.schedules;
-        schedules.retain(|view| namespace.is_none_or(|wanted| view.spec.job.queue.namespace == *wanted));
-        Ok(schedules)
-    }
-
-    async fn schedule(&self, schedule: ScheduleId) -> Result<ScheduleView, ServiceError> {
-        self.get(&format!("{SCHEDULES_PATH}/{schedule}")).await
-    }
-
-    async fn edit_schedule(&self, schedule: ScheduleId, spec: ScheduleSpec) -> Result<ScheduleView, ServiceError> {
-        let (path, body) = (format!("{SCHEDULES_PATH}/{schedule}"), json("schedule", &spec)?);
-        let make = || self.request(Method::PUT, &path).header(CONTENT_TYPE, "application/json").body(body.clone());
-        self.ask(make, Busy::Tell).await
-    }
-
-    async fn run_schedule(
-        &self,
-        schedule: ScheduleId,
-        idempotency_key: Option<String>,
-    ) -> Result<JobView, ServiceError> {
-        let (path, key) = (format!("{SCHEDULES_PATH}/{schedule}:run"), chosen(idempotency_key)?);
-        self.ask(|| self.request(Method::POST, &path).header(IDEMPOTENCY_KEY_HEADER, &key), Busy::Tell).await
-    }
-
-    async fn change_schedule(
-        &self,
-        schedule: ScheduleId,
-        change: ScheduleChange,
-    ) -> Result<ScheduleView, ServiceError> {
-        let (method, action) = match change {
-            ScheduleChange::Pause => (Method::POST, ":pause"),
-            ScheduleChange::Resume => (Method::POST, ":resume"),
-            ScheduleChange::Remove => (Method::DELETE, ""),
-        };
-        let path = format!("{SCHEDULES_PATH}/{schedule}{action}");
-        self.ask(|| self.request(method.clone(), &path), Busy::Wait).await
-    }
-
-    async fn add_functions(&self, _: &Caller, mut functions: NewFunctions) -> Result<Vec<FunctionView>, ServiceError> {
-        self.place(&mut functions.namespace);
-        let body = json("functions", &functions)?;
-        let make =
-            || self.request(Method::POST, LIBRARY_PATH).header(CONTENT_TYPE, "application/json").body(body.clone());
-        Ok(self.ask::<LibraryList>(make, Busy::Wait).await?.functions)
-    }
-
-    async fn functions(&self, namespace: Option<&Namespace>) -> Result<Vec<FunctionView>, ServiceError> {
-        let scope = namespace.or(self.namespace.as_ref()).map(|namespace| format!("?namespace={namespace}"));
-        Ok(self.get::<LibraryList>(&format!("{LIBRARY_PATH}{}", scope.unwrap_or_default())).await?.functions)
-    }
-
-    async fn storage(&self, namespace: Option<&Namespace>) -> Result<NamespaceStorage, ServiceError> {
-        let scope = namespace.or(self.namespace.as_ref()).map(|namespace| format!("?namespace={namespace}"));
-        self.get(&format!("{STORAGE_PATH}{}", scope.unwrap_or_default())).await
-    }
-
-    async fn remove_function(&self, namespace: &Namespace, name: &str) -> Result<FunctionView, ServiceError> {
-        let mut namespace = namespace.clone();
-        self.place(&mut namespace);
-        let path = format!("{LIBRARY_PATH}/{name}?namespace={namespace}");
-        self.ask(|| self.request(Method::DELETE, &path), Busy::Wait).await
-    }
-
-    async fn add_token(&self, token: NewToken) -> Result<IssuedToken, ServiceError> {
-        self.make_token(TOKENS_PATH, &token).await
-    }
-
-    async fn add_join_token(&self, token: NewJoinToken) -> Result<IssuedJoinToken, ServiceError> {
-        self.make_token(JOIN_TOKENS_PATH, &token).await
-    }
-
-    async fn join_tokens(&self) -> Result<Vec<JoinTokenView>, ServiceError> {
-        Ok(self.get::<JoinTokenList>(JOIN_TOKENS_PATH).await?.tokens)
-    }
-
-    async fn scale(&self, bounds: ScaleBounds) -> Result<ScaleView, ServiceError> {
-        let given = [("min", bounds.min), ("max", bounds.max)].into_iter();
-        let query: Vec<String> = given.filter_map(|(name, bound)| Some(format!("{name}={}", bound?))).collect();
-        self.get(&format!("{SCALE_PATH}?{}", query.join("&"))).await
-    }
-
-    async fn masters(&self) -> Result<Vec<MasterView>, ServiceError> {
-        Ok(self.get::<MasterList>(MASTERS_PATH).await?.masters)
-    }
-
-    async fn masters_at_hand(&self) -> Result<Vec<MasterView>, ServiceError> {
-        Ok(self.get::<MasterList>(&format!("{MASTERS_PATH}?stale=1")).await?.masters)
-    }
-
-    async fn backup(&self) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
-        let response = self.send(|| self.request(Method::POST, BACKUP_PATH), Busy::Wait).await?;
-        let base = self.base().clone();
-        Ok(response.bytes_stream().map_err(move |error| RequestFailure::from_reqwest(&base, &error).error).boxed())
-    }
-
-    async fn change_master(&self, master: String, change: MasterChange) -> Result<(), ServiceError> {
-        let path = format!("{MASTERS_PATH}/{master}:{}", change.name());
-        self.send(|| self.request(Method::POST, &path), Busy::Wait).await.map(drop)
-    }
-
-    async fn revoke_node(&self, node: NodeId) -> Result<(), ServiceError> {
-        self.send(|| self.request(Method::POST, &format!("{NODES_PATH}/{node}:revoke")), Busy::Wait).await.map(drop)
-    }
-
-    async fn tokens(&self) -> Result<Vec<TokenView>, ServiceError> {
-        Ok(self.get::<TokenList>(TOKENS_PATH).await?.tokens)
-    }
-
-    async fn revoke_token(&self, token: TokenId) -> Result<(), ServiceError> {
-        let path = format!("{TOKENS_PATH}/{token}");
-        self.send(|| self.request(Method::DELETE, &path), Busy::Wait).await.map(drop)
-    }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use quipu_api::api::JOBS_PATH;
-use quipu_api::service::{Code, JobState, JobView, ServiceError};
+use quipu_api::service::{Code, JobState, JobView, ServiceError, StatusService};
 use quipu_spec::ids::JobId;
 use reqwest::Method;
 use std::time::Instant;
@@ -93,7 +93,6 @@ impl Results {
 
     /// Determines why the result stream failed with `error`.
     async fn why_broken(&mut self, error: &reqwest::Error) -> ServiceError {
-        use quipu_api::service::JobService;
         let job = self.job;
         for tries in 1..=REASON_TRIES {
             match self.client.job(job).await {

@@ -2,7 +2,10 @@
 //!
 //! The body of `POST /v1/jobs` is the job spec itself; the idempotency key and the trace context are headers.
 
-use crate::service::{Code, CodeText, ErrorKind, JobView, MasterView, NodeView, Place, ScheduleView, ServiceError};
+use crate::job::JobView;
+use crate::node::{MasterView, NodeView};
+use crate::schedule::ScheduleView;
+use quipu_spec::error::{Code, CodeText, ErrorKind, Place, ServiceError};
 use quipu_spec::job::ResultFormat;
 use quipu_spec::trace::TraceParent;
 use serde::{Deserialize, Serialize};

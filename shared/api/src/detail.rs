@@ -1,6 +1,7 @@
 //! Detailed views for clients: a job's spec, intermediate representation, shards and attempts, and a cluster snapshot.
 
-use crate::service::{JobState, JobView, NodeView};
+use crate::job::{JobState, JobView};
+use crate::node::NodeView;
 use crate::stages::StageView;
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::{AttemptId, JobId, NodeId, ShardId};

@@ -1,7 +1,8 @@
 //! Bulk changes to jobs: the selection of jobs, the change to apply, and its result.
 
-use crate::service::{JobState, ServiceError};
+use crate::job::JobState;
 use quipu_spec::access::Namespace;
+use quipu_spec::error::ServiceError;
 use quipu_spec::ids::{JobId, ScheduleId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

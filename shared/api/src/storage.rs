@@ -15,3 +15,12 @@ pub struct NamespaceStorage {
     /// Prefixes of URLs below which workers write datasets.
     pub output_urls: Vec<String>,
 }
+
+/// An accepted upload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Upload {
+    /// BLAKE3 of the bytes, in hexadecimal.
+    pub digest: String,
+    /// The upload's size in bytes.
+    pub bytes: u64,
+}

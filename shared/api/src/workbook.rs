@@ -1,10 +1,11 @@
 //! Workbook requests, their input tables and their progress events. [`crate::driver`] runs the passes.
 
 use crate::eval::Variables;
-use crate::service::{Code, JobView, ServiceError};
+use crate::job::JobView;
 use quipu_calc::table::{InferOptions, apply_types, delimiter_of, infer_bytes};
 use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable, Workbook};
 use quipu_spec::access::Namespace;
+use quipu_spec::error::{Code, ServiceError};
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{RowFormat, TableFormat, TableInput, TableSchema};
 use quipu_spec::lookup::LookupTable;

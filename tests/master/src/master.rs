@@ -5,7 +5,9 @@ use crate::wait_until;
 use crate::worker::{HeldLease, ScriptedWorker};
 use bytes::Bytes;
 use quipu_api::driver::collect_results;
-use quipu_api::service::{Code, JobQuery, JobService, JobState, JobView, NodeView, ServiceError, SubmitRequest};
+use quipu_api::service::{
+    Code, JobQuery, JobState, JobView, NodeView, QueueService, ServiceError, StatusService, SubmitRequest,
+};
 use quipu_master_access::tokens::TokenTable;
 use quipu_master_core::dispatcher::Tunables;
 use quipu_master_core::jobs::admission::Admission;

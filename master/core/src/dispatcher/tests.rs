@@ -11,7 +11,8 @@ use futures_util::{StreamExt, stream};
 use quipu_api::detail::StateCounts;
 use quipu_api::selection::{JobChange, JobSelection, JobSelector};
 use quipu_api::service::{
-    Code, ErrorKind, JobQuery, JobService, JobState, JobView, NodeState, ServiceError, SubmitRequest,
+    Code, DataService, ErrorKind, JobQuery, JobState, JobView, NodeState, QueueService, ScheduleService, ServiceError,
+    StatusService, SubmitRequest,
 };
 use quipu_api::statement::{DifferingRows, SignedStatement, Statement};
 use quipu_calc::reduce::{JobReducers, ReducerSet};

@@ -7,7 +7,7 @@ use quipu_api::detail::{
     AttemptList, ClusterView, FORMULAS_REPORTED_MAX, FormulaForm, JobDetail, JobTally, NODES_REPORTED_MAX, NodeAttempt,
     PausedView, RUNNING_REPORTED_MAX, RunningJob, ShardMap, StateCounts, StorageView,
 };
-use quipu_api::service::{JobService as _, JobState, JobView, ServiceError, StagedProgress};
+use quipu_api::service::{ClusterService as _, JobState, JobView, ServiceError, StagedProgress};
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::program::{JobProgram, lost_metadata};
 use quipu_calc::totals::with_placeholders;

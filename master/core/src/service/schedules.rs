@@ -1,12 +1,15 @@
 //! Recurring jobs. A schedule is a record in the store, and the commit that submits a run also advances that record, so
 //! a crash cannot submit a run twice.
 
-use super::MasterService;
+use super::{MasterService, to_its_end};
 use crate::errors::store_error;
-use crate::jobs::opening::JobOpener;
+use crate::jobs::opening::{JobOpener, JobOrigin};
 use crate::schedules::spec_of;
+use async_trait::async_trait;
 use quipu_api::calendar::CronPattern;
-use quipu_api::service::{Code, EndedRun, RefusedRun, ScheduleChange, ScheduleView, ServiceError};
+use quipu_api::service::{
+    Code, EndedRun, JobView, RefusedRun, ScheduleChange, ScheduleService, ScheduleView, ServiceError, SubmitRequest,
+};
 use quipu_calc::estimates::apply_quantile_default;
 use quipu_calc::totals::bound_total;
 use quipu_master_store::command::{Command, CommandOutcome};
@@ -25,7 +28,61 @@ use quipu_spec::ids::ScheduleId;
 use quipu_spec::job::{JobSpec, MissedRuns, ScheduleSpec};
 use std::sync::Arc;
 
-pub(super) async fn add(
+#[async_trait]
+impl ScheduleService for MasterService {
+    async fn add_schedule(
+        &self,
+        spec: ScheduleSpec,
+        idempotency_key: Option<String>,
+    ) -> Result<ScheduleView, ServiceError> {
+        if let Some(fetch) = self.opener.fetch_uploads([&spec.job]) {
+            fetch.await?;
+        }
+        let service = self.clone();
+        to_its_end(async move { add(&service, spec, idempotency_key).await }).await
+    }
+
+    async fn schedules(&self, namespace: Option<&Namespace>) -> Result<Vec<ScheduleView>, ServiceError> {
+        all(self, namespace).await
+    }
+
+    async fn schedule(&self, schedule: ScheduleId) -> Result<ScheduleView, ServiceError> {
+        one(self, schedule).await
+    }
+
+    async fn edit_schedule(&self, schedule: ScheduleId, spec: ScheduleSpec) -> Result<ScheduleView, ServiceError> {
+        if let Some(fetch) = self.opener.fetch_uploads([&spec.job]) {
+            fetch.await?;
+        }
+        let service = self.clone();
+        to_its_end(async move { edit(&service, schedule, spec).await }).await
+    }
+
+    async fn run_schedule(
+        &self,
+        schedule: ScheduleId,
+        idempotency_key: Option<String>,
+    ) -> Result<JobView, ServiceError> {
+        let ScheduleSpec { job: mut spec, after, .. } = one(self, schedule).await?.spec;
+        let unfinished = move |service: &Self| service.opener.unfinished_runs_of(&after, &service.jobs);
+        spec.queue.after = self.on_blocking_thread(unfinished).await?;
+        let request = SubmitRequest { spec, traceparent: None, idempotency_key, token: None };
+        let (service, origin) = (self.clone(), JobOrigin::Schedule { schedule, due_ms: None });
+        let job = to_its_end(async move { service.accept_one(request, origin).await }).await?;
+        Ok(JobView { schedule: Some(schedule), ..job })
+    }
+
+    async fn change_schedule(
+        &self,
+        schedule: ScheduleId,
+        change: ScheduleChange,
+    ) -> Result<ScheduleView, ServiceError> {
+        let service = self.clone();
+        to_its_end(async move { apply_change(&service, schedule, change).await }).await
+    }
+}
+
+async fn add(
     service: &MasterService,
     spec: ScheduleSpec,
     idempotency_key: Option<String>,
@@ -145,11 +202,7 @@ fn check_earlier(opener: &JobOpener, id: Option<ScheduleId>, spec: &ScheduleSpec
 }
 
 /// Replaces a schedule's spec. A new pattern or time zone takes effect from now, so no earlier run counts as missed.
-pub(super) async fn edit(
-    service: &MasterService,
-    id: ScheduleId,
-    spec: ScheduleSpec,
-) -> Result<ScheduleView, ServiceError> {
+async fn edit(service: &MasterService, id: ScheduleId, spec: ScheduleSpec) -> Result<ScheduleView, ServiceError> {
     let before = one(service, id).await?.spec;
     if spec.job.queue.namespace != before.job.queue.namespace {
         let message = format!("schedule {id} stays in namespace {}; add another one", before.job.queue.namespace);
@@ -223,15 +276,12 @@ async fn read(service: &MasterService, ids: Vec<ScheduleId>) -> Result<Vec<Sched
     read.unwrap_or_else(|panic| Err(ServiceError::new(Code::Store, format!("read the schedules: {panic}"))))
 }
 
-pub(super) async fn one(service: &MasterService, id: ScheduleId) -> Result<ScheduleView, ServiceError> {
+async fn one(service: &MasterService, id: ScheduleId) -> Result<ScheduleView, ServiceError> {
     read(service, vec![id]).await?.pop().ok_or_else(|| unknown_schedule(id))
 }
 
 /// Returns the schedules of a namespace, or all. Reads no records of other namespaces.
-pub(super) async fn all(
-    service: &MasterService,
-    namespace: Option<&Namespace>,
-) -> Result<Vec<ScheduleView>, ServiceError> {
+async fn all(service: &MasterService, namespace: Option<&Namespace>) -> Result<Vec<ScheduleView>, ServiceError> {
     let ledger = &service.opener.ledger;
     let stored = ledger.stored();
     let seen = stored.iter().filter(|(owner, _)| namespace.is_none_or(|wanted| wanted == owner));
@@ -240,7 +290,7 @@ pub(super) async fn all(
     read(service, ledger.schedules(namespace)).await
 }
 
-pub(super) async fn change(
+async fn apply_change(
     service: &MasterService,
     id: ScheduleId,
     change: ScheduleChange,

@@ -1,7 +1,7 @@
 //! Tests of webhook delivery to a real listener, from an in-memory master.
 
 use super::*;
-use quipu_api::service::{JobState, SubmitRequest};
+use quipu_api::service::{JobState, QueueService, SubmitRequest};
 use quipu_master_core::jobs::admission::Admission;
 use quipu_master_core::local::{LocalMaster, LocalMasterArgs};
 use quipu_node::files::SharedFolders;

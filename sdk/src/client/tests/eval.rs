@@ -4,7 +4,7 @@ use super::{client, start, timeouts};
 use crate::client::{ClientConfig, HttpClient};
 use quipu_api::driver::evaluate_synchronously;
 use quipu_api::eval::{CheckRequest, EvalRequest, EvalSubject, Evaluation, Variables};
-use quipu_api::service::{ErrorKind, JobService};
+use quipu_api::service::ErrorKind;
 use quipu_master_eval::{EvalConfig, EvalEngine};
 use quipu_node::config::LimitsConfig;
 use quipu_spec::access::{Caller, Namespace};

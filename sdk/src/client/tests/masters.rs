@@ -4,7 +4,7 @@ use super::{DEADLINE, Lose, TOKEN, closed_port, lossy_proxy, start, submit_reque
 use crate::client::{ClientConfig, ClientTimeouts, ELECTION_TIMEOUT, HttpClient};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use quipu_api::service::{Code, ErrorKind, JobService, ServiceError};
+use quipu_api::service::{Code, ErrorKind, ServiceError};
 use quipu_spec::access::Namespace;
 use quipu_spec::ids::JobId;
 use std::net::SocketAddr;

@@ -1,4 +1,6 @@
 //! Tests of the client against a real server and master, directly and through a proxy that drops connections.
+//!
+//! Most files import no part of `JobService`, which checks that a program can call the client without one.
 
 mod eval;
 mod masters;
@@ -9,7 +11,7 @@ use super::{ClientConfig, ClientTimeouts, HttpClient};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quipu_api::service::{
-    Code, ErrorKind, JobQuery, JobService, JobState, NodeState, Place, ScheduleChange, ServiceError, SubmitRequest,
+    Code, ErrorKind, JobQuery, JobState, NodeState, Place, ScheduleChange, ServiceError, SubmitRequest,
 };
 use quipu_master_server::http::{HttpConfig, serve};
 use quipu_net::trust::{Authority, crypto_provider};

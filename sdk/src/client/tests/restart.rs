@@ -4,7 +4,7 @@ use super::{DEADLINE, Lose, TOKEN, lossy_proxy, start, stub, submit_request, tim
 use crate::client::{ClientConfig, ClientTimeouts, HttpClient};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use quipu_api::service::{Code, ErrorKind, JobService, JobState, ServiceError};
+use quipu_api::service::{Code, ErrorKind, JobState, ServiceError};
 use quipu_master_server::http::HttpConfig;
 use quipu_spec::ids::JobId;
 use quipu_test_master::eval_spec_with_rows;

@@ -2,7 +2,7 @@
 
 use super::raw::{read_until, request};
 use super::start;
-use quipu_api::service::{ErrorKind, JobService};
+use quipu_api::service::{ErrorKind, StatusService};
 use quipu_test_master::{error, eval_spec, eval_spec_with_rows};
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::raw::{request, wait_until};
 use super::{start, start_on};
-use quipu_api::service::{Code, ErrorKind, JobService, JobState};
+use quipu_api::service::{Code, ErrorKind, JobState, ScheduleService};
 use quipu_spec::ids::JobId;
 use quipu_spec::job::Dependency;
 use quipu_test_master::{JobLog, error, eval_spec};
