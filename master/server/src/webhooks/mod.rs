@@ -11,7 +11,7 @@ mod tests;
 use notices::Notices;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use quipu_api::service::{ErrorKind, JobService, JobView};
+use quipu_api::service::{ErrorKind, JobView, StatusService};
 use quipu_master_access::webhook_hosts::WebhookHosts;
 use quipu_master_cluster::leadership::{Lead, Leadership};
 use quipu_master_store::Store;
@@ -41,7 +41,7 @@ pub type HasEnded = Box<dyn Fn(JobId) -> Option<bool> + Send + Sync>;
 
 pub struct Notifier {
     pub store: Arc<Store>,
-    pub service: Arc<dyn JobService>,
+    pub service: Arc<dyn StatusService>,
     /// The current leadership. Only the leader makes calls.
     pub leadership: Leadership,
     pub has_ended: HasEnded,

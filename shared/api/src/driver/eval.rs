@@ -1,7 +1,7 @@
 //! Evaluates formulas synchronously if the cluster can, and as a job otherwise.
 
 use crate::eval::{EvalRequest, EvalSubject, Evaluation, Outcome, Variables};
-use crate::service::{Code, ErrorKind, JobService, ServiceError};
+use crate::service::{Code, ErrorKind, EvalService, ServiceError};
 use quipu_spec::access::{Caller, Namespace};
 use quipu_spec::job::{JobKind, JobSpec, Scalar, SymbolPolicy};
 
@@ -38,7 +38,7 @@ pub trait EvalRunner {
 
 /// Evaluates the formulas of an `eval` job synchronously if possible, and runs the job otherwise.
 pub async fn evaluate<R: EvalRunner>(
-    service: &dyn JobService,
+    service: &dyn EvalService,
     spec: JobSpec,
     runner: &mut R,
 ) -> Result<R::Output, R::Error> {
@@ -62,7 +62,7 @@ pub async fn evaluate<R: EvalRunner>(
 /// Returns `None` if they need a job: there are too many, the service is busy, or one exceeds the deadline of a request.
 /// Any other error of the service is returned, since it would refuse the job as well.
 pub async fn evaluate_synchronously(
-    service: &dyn JobService,
+    service: &dyn EvalService,
     formulas: &[String],
     bindings: &[(String, Scalar)],
     symbols: &SymbolPolicy,

@@ -1,6 +1,6 @@
 //! Reads the whole output of a job into memory.
 
-use crate::service::{JobService, ServiceError};
+use crate::service::{DataService, ServiceError};
 use futures_util::TryStreamExt;
 use quipu_spec::ids::JobId;
 
@@ -8,7 +8,7 @@ use quipu_spec::ids::JobId;
 ///
 /// `reserve` is called with the size of each chunk, in bytes, before the chunk is buffered. Its error stops the read.
 pub async fn collect_results<E: From<ServiceError>>(
-    service: &dyn JobService,
+    service: &dyn DataService,
     job: JobId,
     mut reserve: impl FnMut(u64) -> Result<(), E>,
 ) -> Result<Vec<u8>, E> {

@@ -3,7 +3,7 @@
 //! The job names the versions of the shared files that its totals have read, and the master refuses it if one has changed.
 
 use super::collect_results;
-use crate::service::{Code, JobService, ServiceError, SubmitRequest};
+use crate::service::{Code, JobService, ServiceError, StatusService, SubmitRequest};
 use quipu_calc::table::TableFile;
 use quipu_calc::totals::TotalsPass;
 use quipu_spec::evaluation::FormulaLimits;
@@ -26,7 +26,7 @@ pub async fn bind_totals(service: &dyn JobService, mut spec: JobSpec) -> Result<
 
 /// Binds the totals of `spec`. `run` runs each job that computes some of them, and returns its id and its output.
 pub async fn bind_totals_with<E: From<ServiceError>, F: Future<Output = Result<(JobId, Vec<u8>), E>>>(
-    service: &dyn JobService,
+    service: &dyn StatusService,
     spec: &mut JobSpec,
     limits: &FormulaLimits,
     mut run: impl FnMut(JobSpec) -> F,
@@ -54,7 +54,7 @@ pub(super) fn pin_local_files(spec: &mut JobSpec) {
 
 /// Pins the shared files of `spec` to the versions that the job `total` has read, if the master has kept its spec.
 pub(super) async fn pin_files_of(
-    service: &dyn JobService,
+    service: &dyn StatusService,
     total: JobId,
     spec: &mut JobSpec,
 ) -> Result<(), ServiceError> {
