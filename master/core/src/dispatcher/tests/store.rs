@@ -1,0 +1,164 @@
+//! Tests of the threads that read the store, and of its faults.
+
+use super::{Bench, sweep};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use quipu_api::service::{DataService, JobState, QueueService, StatusService};
+use quipu_master_store::StoreError;
+use quipu_master_store::command::Command;
+use quipu_master_store::kv::{Each, Kv, Writes};
+use quipu_master_store::record::Table;
+use quipu_master_store::sequencer::{Decided, Sequencer};
+use quipu_net::wire::Payload;
+use quipu_spec::ids::JobId;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::ThreadId;
+use std::time::Duration;
+
+/// Store tables that note which thread reads them, and can make the jobs table unreadable.
+struct Watched {
+    kv: Arc<dyn Kv>,
+    reads: Arc<Reads>,
+}
+
+impl Watched {
+    fn read(&self, table: Table) {
+        if std::thread::current().id() == self.reads.runtime {
+            self.reads.blocking.lock().expect("no panic").push(table);
+        } else {
+            self.reads.elsewhere.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Kv for Watched {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.read(table);
+        // The commit thread must still read the jobs table, or the store would stop.
+        let commits = std::thread::current().name() == Some("store");
+        if table == Table::Jobs && !commits && self.reads.jobs_unreadable.load(Ordering::Relaxed) {
+            return Err(StoreError::Corrupt { table: "jobs", problem: "a test".into() });
+        }
+        self.kv.get(table, key)
+    }
+
+    fn scan(&self, table: Table, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), StoreError> {
+        self.read(table);
+        self.kv.scan(table, from, to, each)
+    }
+
+    fn commit(&self, writes: Writes) -> Result<(), StoreError> {
+        self.kv.commit(writes)
+    }
+}
+
+struct Reads {
+    runtime: ThreadId,
+    /// The tables that were read on the runtime's own thread.
+    blocking: Mutex<Vec<Table>>,
+    elsewhere: AtomicUsize,
+    jobs_unreadable: AtomicBool,
+}
+
+/// Starts a master that serves one job at a time. The dispatcher runs on the only thread of the test's runtime.
+async fn watched() -> (Bench, Arc<Reads>) {
+    let reads = Arc::new(Reads {
+        runtime: std::thread::current().id(),
+        blocking: Mutex::default(),
+        elsewhere: AtomicUsize::new(0),
+        jobs_unreadable: AtomicBool::new(false),
+    });
+    let watched = Arc::clone(&reads);
+    (Bench::start(1, |kv| Arc::new(Watched { kv, reads: watched })).await, reads)
+}
+
+#[tokio::test]
+async fn submit_succeeds_if_record_is_unreadable() {
+    let (bench, reads) = watched().await;
+    let served = bench.submit(sweep(10)).await;
+    while bench.master.jobs.get(served).is_none() {
+        tokio::task::yield_now().await;
+    }
+    reads.jobs_unreadable.store(true, Ordering::Relaxed);
+    let view = bench.accepted(sweep(10)).await;
+    assert_eq!((view.id, view.state), (JobId(2), JobState::Queued));
+    assert!(bench.master.job(view.id).await.is_err());
+    bench.tree.stop().await;
+}
+
+#[tokio::test]
+async fn store_is_read_on_blocking_threads() {
+    let (bench, reads) = watched().await;
+    let served = bench.submit(sweep(10)).await;
+    let mut overdue = sweep(10);
+    overdue.deadline_ms = Some(1);
+    let overdue = bench.submit(overdue).await;
+    bench.until(overdue, |state| state == JobState::Failed).await;
+
+    // The next dispatcher takes over the served job.
+    let mut dispatchers = bench.tree.dispatcher();
+    dispatchers.borrow_and_update().as_ref().expect("a dispatcher").cell().kill();
+    dispatchers.changed().await.expect("another one");
+    let mut worker = bench.join(1, 1).await;
+    let (lease, _, rows, _) = worker.leased().await;
+    assert_eq!(lease.job, served);
+    worker.complete(lease, rows, Vec::new(), Payload::Inline(Bytes::from_static(b"1\n")));
+    bench.until(served, |state| state == JobState::Succeeded).await;
+    assert!(reads.elsewhere.load(Ordering::Relaxed) > 0);
+    let blocking = || reads.blocking.lock().expect("no panic").clone();
+    assert!(blocking().is_empty(), "{:?}", blocking());
+
+    // Client requests read at most a job's record on the runtime's thread.
+    let rows: Vec<_> = bench.master.results(served).await.expect("results").collect().await;
+    assert!(rows.iter().all(Result::is_ok), "{rows:?}");
+    bench.master.job_detail(served).await.expect("a detail");
+    bench.master.job_shards(served).await.expect("a map");
+    bench.master.retry(served, None).await.expect("accepted");
+    assert!(blocking().iter().all(|table| *table == Table::Jobs), "{:?}", blocking());
+    bench.tree.stop().await;
+}
+
+/// Refuses the first `Forget` command, like a leader that has briefly lost its quorum.
+struct RefusesOnce {
+    sequencer: Box<dyn Sequencer>,
+    has_refused: Arc<AtomicBool>,
+}
+
+impl Sequencer for RefusesOnce {
+    fn propose(&self, commands: Vec<Command>, decided: Decided) {
+        if matches!(commands[..], [Command::Forget { .. }]) && !self.has_refused.swap(true, Ordering::Relaxed) {
+            return decided(Err(StoreError::NotLeader { leader: None }));
+        }
+        self.sequencer.propose(commands, decided);
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        self.sequencer.waiting_bytes()
+    }
+
+    fn failure(&self) -> Option<StoreError> {
+        self.sequencer.failure()
+    }
+}
+
+/// A dispatcher that kept waiting for the refused chores would never release or forget another job.
+#[tokio::test]
+async fn chores_continue_after_refused_command() {
+    let has_refused = Arc::new(AtomicBool::new(false));
+    let refusing = |sequencer| -> Box<dyn Sequencer> {
+        Box::new(RefusesOnce { sequencer, has_refused: Arc::clone(&has_refused) })
+    };
+    let bench = Bench::start_with(1, |kv| kv, refusing).await;
+    let mut short_lived = sweep(10);
+    (short_lived.deadline_ms, short_lived.queue.retention_ms) = (Some(1), Some(1));
+    let job = bench.submit(short_lived).await;
+    let forgotten = async {
+        while bench.jobs().index(|index| index.state(job)).is_some() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), forgotten).await.expect("it is forgotten");
+    assert!(has_refused.load(Ordering::Relaxed));
+    bench.tree.stop().await;
+}
