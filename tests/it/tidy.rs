@@ -257,7 +257,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("master-stages", &["scheduler", "master-input"]),
     ("master-access", &["master-store"]),
     ("master-eval", &["master-access", "scheduler"]),
-    ("master-core", &["master-stages", "master-eval", "plan"]),
+    ("master-cluster", &["master-store"]),
+    ("master-results", &["master-store", "dataset"]),
+    ("master-core", &["master-stages", "master-eval", "master-cluster", "master-results", "plan"]),
     ("master-replication", &["master-core"]),
     ("master-server", &["master-core", "chart"]),
     ("master", &["master-replication", "master-server"]),
@@ -455,7 +457,7 @@ fn pure_modules_use_no_impure_apis() {
         "master/store/src/shard_key.rs",
         "master/store/src/command.rs",
         "master/store/src/index/mod.rs",
-        "master/core/src/calendar.rs",
+        "shared/api/src/calendar.rs",
         "worker/src/core/",
     ];
     for part in pure {

@@ -13,6 +13,7 @@ mod appended;
 pub mod apply;
 pub mod backup;
 pub mod blobs;
+pub mod collect;
 pub mod command;
 pub mod contents;
 pub mod disk;
@@ -43,7 +44,7 @@ pub mod upload_names;
 pub mod verify;
 pub mod wire;
 
-pub use error::{StoreError, store_error};
+pub use error::{StoreError, store_error, unknown_job};
 
 use crate::disk_space::DiskWatch;
 use crate::metrics::StoreMetrics;

@@ -4,20 +4,18 @@
 //! continues after a restart. One task ([`Notifier::run`]) finds ended jobs and makes the calls, and [`Notices`]
 //! decides when. An operator must allow the hosts ([`WebhookHosts`]).
 
-mod hosts;
 mod notices;
 #[cfg(test)]
 mod tests;
 
-pub use hosts::WebhookHosts;
-
-use crate::leadership::{Lead, Leadership};
-use crate::metrics::collect::{counters, gauge};
 use notices::Notices;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use quipu_api::service::{ErrorKind, JobService, JobView};
+use quipu_api::service::{ErrorKind, JobView, StatusService};
+use quipu_master_access::webhook_hosts::WebhookHosts;
+use quipu_master_cluster::leadership::{Lead, Leadership};
 use quipu_master_store::Store;
+use quipu_master_store::collect::{counters, gauge};
 use quipu_master_store::command::Command;
 use quipu_master_store::reads::Reads;
 use quipu_master_store::sequencer::unix_ms;
@@ -43,7 +41,7 @@ pub type HasEnded = Box<dyn Fn(JobId) -> Option<bool> + Send + Sync>;
 
 pub struct Notifier {
     pub store: Arc<Store>,
-    pub service: Arc<dyn JobService>,
+    pub service: Arc<dyn StatusService>,
     /// The current leadership. Only the leader makes calls.
     pub leadership: Leadership,
     pub has_ended: HasEnded,
