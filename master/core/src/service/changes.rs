@@ -230,7 +230,7 @@ impl MasterService {
                         Ok(true)
                     }
                     CommandOutcome::NotEnded => {
-                        service.view(job).and_then(|view| Err(super::not_ended(job, view.state)))
+                        service.view(job).and_then(|view| Err(super::queue::not_ended(job, view.state)))
                     }
                     _ => Err(unknown_job(job)),
                 };

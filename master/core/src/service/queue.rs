@@ -134,7 +134,7 @@ fn snapshot_warning(job: JobId, spec: &JobSpec) -> Option<String> {
     ))
 }
 
-fn not_ended(job: JobId, state: JobState) -> ServiceError {
+pub(super) fn not_ended(job: JobId, state: JobState) -> ServiceError {
     let message = format!("job {job} is {}; cancel it first, or wait for its end", state.name());
     ServiceError::new(Code::JobNotEnded, message)
 }
