@@ -16,6 +16,7 @@ mod lsp;
 mod master;
 mod node;
 mod pause;
+mod refusal;
 mod reload;
 mod schedule;
 mod secret;
@@ -288,7 +289,7 @@ const LOG_LEVEL: &str = "error";
 const WATCHED_LOG_LEVEL: &str = "error,quipu_node::objects=warn";
 
 /// Runs the command line.
-pub(crate) fn main() -> ExitCode {
+pub(crate) fn main(version: &'static str) -> ExitCode {
     completions::answer_shell();
     match common::parse() {
         Some((globals, CommonCommand::Eval(args))) => return start(Cli { globals, command: Command::Eval(*args) }),
@@ -296,7 +297,7 @@ pub(crate) fn main() -> ExitCode {
         None => {}
     }
     // Building or freeing the command tree takes longer than evaluating a formula, so build it once and leak it.
-    let commands = Box::leak(Box::new(Cli::command()));
+    let commands = Box::leak(Box::new(Cli::command().version(version)));
     let arguments = argv::mark_formulas(std::env::args_os(), commands);
     let matches = commands.try_get_matches_from_mut(&arguments);
     let cli = match matches
@@ -304,6 +305,9 @@ pub(crate) fn main() -> ExitCode {
     {
         Ok(cli) => cli,
         Err(error) => {
+            if error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+                refusal::log(&arguments, &error);
+            }
             // clap also reports help and version as errors. A write error, such as a closed pipe, is ignored.
             let _ = match error.kind() {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help::print(arguments),
@@ -359,8 +363,7 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
     let logs_failure = loaded.config.log.format == LogFormat::Json && !cli.command.is_node();
     let log = |failure: &Failure| {
         if logs_failure {
-            let (code, exit_code) = (failure.code.as_deref(), failure.exit as u8);
-            tracing::error!(code, exit_code, error = failure.message.as_str(), "command failed");
+            log_failure(failure);
         }
     };
     let context = Context::new(loaded, sources, ui, &cli.globals);
@@ -372,6 +375,11 @@ fn run(cli: Cli, ui: &Terminal) -> Result<(), Failure> {
         return result.inspect_err(log);
     }
     run_async(cli, context, ui).inspect_err(log)
+}
+
+fn log_failure(failure: &Failure) {
+    let (code, exit_code) = (failure.code.as_deref(), failure.exit as u8);
+    tracing::error!(code, exit_code, error = failure.message.as_str(), "command failed");
 }
 
 // The command's future takes tens of kilobytes of stack, which a direct `eval` would otherwise fault in.

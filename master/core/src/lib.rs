@@ -5,18 +5,12 @@
 //!
 //! Sockets, HTTP and Raft do not belong here: an embedded cluster is a [`local`] master and a worker.
 
-pub mod calendar;
 pub mod dispatcher;
 pub mod errors;
 pub mod jobs;
-pub mod joined_workers;
-pub mod leadership;
 pub mod local;
 pub mod metrics;
-pub mod nodes;
-pub mod rivals;
 pub mod scaling;
 pub mod schedules;
 pub mod service;
 pub mod tree;
-pub mod webhooks;

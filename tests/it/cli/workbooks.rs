@@ -89,6 +89,14 @@ fn outputs_appear_together_or_not_at_all() {
 }
 
 #[test]
+fn check_gives_query_code_beside_its_own() {
+    let desk = Desk::new("[reduce]\nu = 'mode(x)'\n");
+    let found: Value = serde_json::from_str(&desk.run("check b.toml -O json").ends(65).0).unwrap();
+    assert_eq!(found["errors"][0]["code"], "bad_reduction");
+    assert_eq!(found["errors"][0]["query_code"], "unknown_reduction");
+}
+
+#[test]
 fn check_reports_all_errors_with_positions() {
     let book = "include = 'lib/more.toml'\ncolour = 1\n[set]\na = 'x + dayy'\nb = '''\nx +\n  * 2'''\nx = '1'\nc = 'd'\nd = 'c'\n\
                 fine = 'a + b + c'\n[reduce]\nt = 'sum(x + nope)'\nu = 'summ(x)'\n[lookup.l]\nfile = 't.csv'\nkey = 'k'\n";
@@ -145,10 +153,11 @@ fn lines(count: usize, line: impl Fn(usize) -> String) -> String {
 
 #[test]
 fn hostile_workbooks_are_refused() {
-    let long = ["x"; 400].join(" + ");
+    // Many short formulas reach the limit of nodes sooner than a few long ones, which are slow to parse.
+    let [short, long] = [20, 400].map(|terms| vec!["x"; terms].join(" + "));
     for (book, part) in [
         (lines(100_000, |at| format!("let.c{at} = 'x'")), "limits.formula.workbook_bytes_max"),
-        (lines(200, |at| format!("let.c{at} = '{long}'")), "limits.formula.job_nodes_max"),
+        (lines(3_000, |at| format!("let.c{at} = '{short}'")), "limits.formula.job_nodes_max"),
         (lines(10_000, |at| format!("let.c{at} = 'c{}'", (at + 1) % 10_000)), "c0 reads c1 reads c2"),
         (lines(70, |at| format!("reduce.r{at} = 'max(x + r{})'", at + 1)) + "\nvars.r70 = 1", "more than 64 passes"),
         (lines(5_000, |at| format!("let.c{at} = 'len(v)'")) + "\nvars.v = '" + &long + "'", "job_nodes_max"),

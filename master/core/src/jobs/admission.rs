@@ -1,8 +1,7 @@
 //! Checks jobs before they are accepted, and computes their plan for the scheduler.
 
-use crate::webhooks::WebhookHosts;
 use quipu_api::eval::VARIABLES_MAX;
-use quipu_api::service::{CLIENT_LIMIT_LABEL, Code, NamespaceStorage, ServiceError};
+use quipu_api::service::{Code, NamespaceStorage, ServiceError};
 use quipu_calc::program::{JobProgram, ResultShape, sort_column};
 use quipu_calc::reduce::JobReducers;
 use quipu_calc::table::columnar::Codec;
@@ -12,6 +11,7 @@ use quipu_calc::totals::unbound_total;
 use quipu_calc::windows::WindowPass;
 use quipu_dataset::encode::RowSelector;
 use quipu_master_access::tokens::TokenTable;
+use quipu_master_access::webhook_hosts::WebhookHosts;
 use quipu_master_eval::library::LibraryTable;
 use quipu_master_input::table_index::shared_file_error;
 use quipu_master_stages::graph::{RUNS_MAX, WindowPlan};
@@ -202,7 +202,7 @@ impl Admission {
     fn check_queue_options(&self, queue: &QueueOptions) -> Result<(), ServiceError> {
         let long = |text: &String| text.is_empty() || text.len() > LABEL_BYTES_MAX;
         let LimitsConfig { labels_max, dependencies_max, .. } = self.limits;
-        if queue.labels.keys().filter(|key| *key != CLIENT_LIMIT_LABEL).count() > labels_max
+        if queue.labels.len() > labels_max
             || queue.labels.iter().any(|(key, value)| long(key) || value.len() > LABEL_BYTES_MAX)
         {
             let message = format!(

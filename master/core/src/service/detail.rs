@@ -7,7 +7,7 @@ use quipu_api::detail::{
     AttemptList, ClusterView, FORMULAS_REPORTED_MAX, FormulaForm, JobDetail, JobTally, NODES_REPORTED_MAX, NodeAttempt,
     PausedView, RUNNING_REPORTED_MAX, RunningJob, ShardMap, StateCounts, StorageView,
 };
-use quipu_api::service::{JobService as _, JobState, JobView, ServiceError, StagedProgress};
+use quipu_api::service::{ClusterService as _, JobState, JobView, ServiceError, StagedProgress};
 use quipu_calc::estimates::estimate_warnings;
 use quipu_calc::program::{JobProgram, lost_metadata};
 use quipu_calc::totals::with_placeholders;
@@ -47,7 +47,7 @@ impl MasterService {
         let (program, mut warnings) = self.review(&spec);
         let form = program.as_ref().and_then(form);
         warnings.extend(estimate_warnings(&view.estimates));
-        warnings.extend(view.stored_result_warning());
+        warnings.extend(quipu_api::client_rows::warning(view, &spec));
         let formulas = match &mut spec.kind {
             JobKind::Eval { formulas } => {
                 let count = formulas.len() as u64;

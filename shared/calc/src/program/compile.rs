@@ -925,6 +925,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         set: spec.set.clone(),
         lets: spec.lets.clone(),
         lookups: spec.lookups.clone(),
+        totals_in_lookup_keys: spec.totals_in_lookup_keys,
         over: spec.over.clone(),
         draws: spec.draws.clone(),
         select: spec.select.clone(),
@@ -948,6 +949,7 @@ fn lean(spec: &JobSpec) -> JobSpec {
         copied_group_rows: None,
         keyed_text: spec.keyed_text.clone(),
         sort_columns: spec.sort_columns.clone(),
+        client_limit: None,
         null_types: spec.null_types.clone(),
         warnings: Vec::new(),
     }

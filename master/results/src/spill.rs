@@ -1,0 +1,100 @@
+//! Spills sorted runs of groups or rows that are too large for memory to files next to the results.
+//!
+//! The files are anonymous and never synced: the job log has the same data, and a restarted master writes the files
+//! again. While open, they count against the namespace's quota and the disk, as results do.
+
+use crate::log::DiskResults;
+use quipu_api::service::{Code, ServiceError};
+use quipu_calc::budget::Charge;
+use quipu_calc::reduce::{ReduceError, RunFile, RunStorage};
+use quipu_dataset::encode::{SortSpace, TemporarySpace};
+use quipu_master_store::ledger::StoredKind;
+use quipu_master_store::memory::HeldKind;
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+/// A merged run stays in memory while it takes at most one part in this many of its namespace's memory budget.
+const KEPT_PART: u64 = 3;
+
+impl RunStorage for DiskResults {
+    fn memory_bytes_max(&self) -> usize {
+        let budget = self.ledger.memory().budget(HeldKind::Jobs, Some(&self.namespace));
+        usize::try_from(budget.max() / KEPT_PART).unwrap_or(usize::MAX)
+    }
+
+    fn create(&self) -> Result<Box<dyn RunFile>, ReduceError> {
+        let file = tempfile::tempfile_in(self.folder());
+        let file = file.map_err(|error| storage_error(self.trouble("create a file for groups", &error)))?;
+        Ok(Box::new(SpilledRun { place: self.clone(), file, charge: None }))
+    }
+}
+
+struct SpilledRun {
+    place: DiskResults,
+    file: File,
+    charge: Option<Charge>,
+}
+
+impl fmt::Debug for SpilledRun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SpilledRun").field("job", &self.place.job).finish_non_exhaustive()
+    }
+}
+
+impl RunFile for SpilledRun {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), ReduceError> {
+        let place = &self.place;
+        let room =
+            place.ledger.room(&place.namespace, StoredKind::Results, bytes.len() as u64).map_err(storage_error)?;
+        self.file.write_all(bytes).map_err(|error| storage_error(place.trouble("write groups", &error)))?;
+        match (&mut self.charge, room.written()) {
+            (Some(all), Some(more)) => all.absorb(more),
+            (all, more) => *all = all.take().or(more),
+        }
+        Ok(())
+    }
+
+    fn read(&self, bytes: Range<usize>) -> Result<Vec<u8>, ReduceError> {
+        let mut read = vec![0; bytes.len()];
+        match self.file.read_exact_at(&mut read, bytes.start as u64) {
+            Ok(()) => Ok(read),
+            Err(error) => Err(ReduceError::Storage { code: Code::SpoolRead, message: format!("read groups: {error}") }),
+        }
+    }
+}
+
+/// The memory budget and the spill file for sorting rows.
+pub struct SortSpill {
+    place: DiskResults,
+    charges: Vec<Charge>,
+}
+
+impl SortSpill {
+    pub fn new(place: &DiskResults) -> Self {
+        Self { place: place.clone(), charges: Vec::new() }
+    }
+}
+
+impl SortSpace for SortSpill {
+    fn memory_bytes(&self) -> usize {
+        self.place.memory_bytes_max().min(TemporarySpace.memory_bytes())
+    }
+
+    fn create_file(&mut self) -> io::Result<File> {
+        tempfile::tempfile_in(self.place.folder())
+    }
+
+    fn reserve(&mut self, bytes: u64) -> io::Result<()> {
+        let room = self.place.ledger.room(&self.place.namespace, StoredKind::Results, bytes);
+        self.charges.extend(room.map_err(io::Error::other)?.written());
+        Ok(())
+    }
+}
+
+/// Wraps a disk or quota error so that it can pass through the merging of groups.
+pub fn storage_error(error: ServiceError) -> ReduceError {
+    ReduceError::Storage { code: error.known_code().unwrap_or(Code::SpoolWrite), message: error.message }
+}
