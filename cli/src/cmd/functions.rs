@@ -43,7 +43,7 @@ impl FunctionsArgs {
         let window = self.name.as_deref().and_then(WindowFunctionInfo::named).map(WindowFunctionInfo::help);
         let name = if window.is_none() { self.name } else { None };
         let one = name.map(|name| function_named(&name)).transpose();
-        let one = one.map_err(|message| Failure::new(Exit::NoInput, message))?.map(|info| info.help());
+        let one = one.map_err(|error| Failure::new(Exit::NoInput, error.to_string()))?.map(|info| info.help());
         let text = match (self.format, one.as_ref().or(window.as_ref())) {
             (FunctionsFormat::Json, Some(function)) => format!("{}\n", json!(function)),
             (FunctionsFormat::Json, None) => {

@@ -286,12 +286,18 @@ pub(super) fn unknown_function<'n>(name: &str, next: &str, own: impl Iterator<It
     format!("unknown function {}: {hint}", echo(name))
 }
 
+/// The error for a name that no built-in function has. Its message suggests the most similar name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct UnknownFunctionError(String);
+
 /// Returns the function of this name, or an error that suggests the most similar one.
-pub fn function_named(name: &str) -> Result<&'static FunctionInfo, String> {
+pub fn function_named(name: &str) -> Result<&'static FunctionInfo, UnknownFunctionError> {
     functions::find(name).ok_or_else(|| {
         let near = help::for_function(name).or_else(|| nearest(name, FUNCTIONS.iter().map(|info| info.name)));
         let hint = near.map_or_else(String::new, |near| format!(": did you mean {near}?"));
-        help::for_window_function(name).unwrap_or_else(|| format!("there is no function {}{hint}", echo(name)))
+        let message = help::for_window_function(name);
+        UnknownFunctionError(message.unwrap_or_else(|| format!("there is no function {}{hint}", echo(name))))
     })
 }
 

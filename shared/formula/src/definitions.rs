@@ -187,12 +187,12 @@ impl Definitions {
             for (at, token) in definition.tokens.iter().enumerate().filter(|(_, token)| token.kind == Kind::Function) {
                 let name = token.name.as_str();
                 let own = || functions.iter().map(CustomFunction::name);
-                let message = match self.by_name.get(name) {
+                let error = match self.by_name.get(name) {
                     Some(called) => {
                         let given = elements(argument(&definition.tokens[at + 1..])).len();
                         match self.all[*called].check_count(given) {
                             Ok(()) => continue,
-                            Err(message) => FormulaError::new(ErrorCode::WrongArgumentCount, message),
+                            Err(error) => error,
                         }
                     }
                     None if functions::find(name).is_some() || own().any(|own| own == name) => continue,
@@ -202,7 +202,7 @@ impl Definitions {
                         FormulaError::new(ErrorCode::UnknownFunction, message)
                     }
                 };
-                return Err(message.with_place(&definition.text, token.start..token.end).in_function(&definition.name));
+                return Err(error.with_place(&definition.text, token.start..token.end).in_function(&definition.name));
             }
         }
         Ok(())
@@ -302,9 +302,12 @@ impl Definition {
     }
 
     /// Rejects a call with the wrong number of arguments.
-    pub(super) fn check_count(&self, given: usize) -> Result<(), String> {
+    pub(super) fn check_count(&self, given: usize) -> Result<(), FormulaError> {
         let arguments = Arguments::Exactly(self.parameters.len());
-        if arguments.takes(given) { Ok(()) } else { Err(arguments.count_message(&self.name, given)) }
+        if arguments.takes(given) {
+            return Ok(());
+        }
+        Err(FormulaError::new(ErrorCode::WrongArgumentCount, arguments.count_message(&self.name, given)))
     }
 }
 

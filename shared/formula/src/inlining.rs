@@ -124,8 +124,7 @@ impl Writer<'_> {
         let definitions = self.definitions;
         let definition = &definitions.all[function];
         let arguments = elements(argument);
-        if let Err(message) = definition.check_count(arguments.len()) {
-            let error = FormulaError::new(ErrorCode::WrongArgumentCount, message);
+        if let Err(error) = definition.check_count(arguments.len()) {
             return Err(definitions.placed(error, self.text, &scope.placed(token)));
         }
         self.calls += 1;

@@ -67,7 +67,7 @@ mod window_help;
 
 pub use call_sites::{CallSite, call_sites};
 pub use check::ERRORS_EACH_MAX;
-pub use check::{Symbols, become_type, declare, element_types, function_named};
+pub use check::{Symbols, UnknownFunctionError, become_type, declare, element_types, function_named};
 pub use custom::{CustomFunction, CustomFunctionError, ValueRef};
 pub use definitions::{DEFINITIONS_BYTES_MAX, Definitions};
 pub use error::{ErrorCode, FormulaError};

@@ -78,7 +78,7 @@ pub(super) fn function_of(definition: &str) -> Result<CustomFunction, FormulaErr
 fn make(name: &str, module: &[u8], types: &[ColumnType], result: ColumnType) -> Result<CustomFunction, String> {
     // A module's functions have no `::` in their names.
     let export = name.rsplit("::").next().unwrap_or(name);
-    let function = crate::wasm::WasmFunction::new(module, export, types, result)?;
+    let function = crate::wasm::WasmFunction::new(module, export, types, result).map_err(|error| error.to_string())?;
     CustomFunction::of_module(name, function).map_err(|error| error.to_string())
 }
 

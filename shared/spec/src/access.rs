@@ -28,14 +28,16 @@ pub enum AccessRole {
 
 crate::named!(AccessRole { Read = "read", Submit = "submit", Operate = "operate" });
 
-impl FromStr for AccessRole {
-    type Err = String;
+/// The error of parsing an [`AccessRole`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a role; the roles are read, submit and operate")]
+pub struct ParseRoleError(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        Self::ALL
-            .into_iter()
-            .find(|role| role.name() == text)
-            .ok_or_else(|| format!("{text:?} is not a role; the roles are read, submit and operate"))
+impl FromStr for AccessRole {
+    type Err = ParseRoleError;
+
+    fn from_str(text: &str) -> Result<Self, ParseRoleError> {
+        Self::ALL.into_iter().find(|role| role.name() == text).ok_or_else(|| ParseRoleError(text.to_owned()))
     }
 }
 
@@ -76,18 +78,26 @@ impl From<Namespace> for String {
     }
 }
 
-impl TryFrom<String> for Namespace {
-    type Error = String;
+/// The error of parsing a [`Namespace`]. Holds the start of the invalid text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0:?} is not a valid namespace: it takes 1 to {NAMESPACE_BYTES_MAX} lower-case letters, digits and hyphens, with \
+     no hyphen at its ends"
+)]
+pub struct ParseNamespaceError(String);
 
-    fn try_from(text: String) -> Result<Self, String> {
+impl TryFrom<String> for Namespace {
+    type Error = ParseNamespaceError;
+
+    fn try_from(text: String) -> Result<Self, ParseNamespaceError> {
         text.parse()
     }
 }
 
 impl FromStr for Namespace {
-    type Err = String;
+    type Err = ParseNamespaceError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ParseNamespaceError> {
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         let fits = (1..=NAMESPACE_BYTES_MAX).contains(&text.len())
             && text.bytes().all(|byte| plain(byte) || byte == b'-')
@@ -96,11 +106,7 @@ impl FromStr for Namespace {
         if fits {
             return Ok(Self(text.into()));
         }
-        let shown: String = text.chars().take(NAMESPACE_BYTES_MAX + 1).collect();
-        Err(format!(
-            "{shown:?} is not a valid namespace: it takes 1 to {NAMESPACE_BYTES_MAX} lower-case letters, digits and \
-             hyphens, with no hyphen at its ends"
-        ))
+        Err(ParseNamespaceError(text.chars().take(NAMESPACE_BYTES_MAX + 1).collect()))
     }
 }
 

@@ -7,12 +7,14 @@
 //! row order nor sharding can change a value. Every operation canonicalises NaNs. Injected instructions count fuel and
 //! call depth, so neither depends on the compiler or the machine.
 
+mod error;
 mod instrument;
 mod runtime;
 mod survey;
 #[cfg(test)]
 mod tests;
 
+use error::WasmError;
 use instrument::{BATCH_ROWS, FUEL, RESULTS, SKIPPED, argument_column};
 use quipu_kernel::control::RunControl;
 use quipu_kernel::math;
@@ -50,7 +52,7 @@ impl WasmFunction {
         export: &str,
         parameters: &[ColumnType],
         result: ColumnType,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, WasmError> {
         let survey = survey::ModuleSurvey::new(wasm)?;
         let function = survey.export(export, parameters, result)?;
         runtime::check_address_space(runtime::engine()?)?;

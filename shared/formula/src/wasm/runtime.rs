@@ -4,6 +4,7 @@
 //! modules. One more thread advances wasmtime's epoch, at which running code checks whether it must stop.
 
 use super::CallFailure;
+use super::error::WasmError;
 use super::instrument::{BATCH, DEPTH, DEPTH_MAX, FUEL, LOG_BYTES, LOGGED, ROW, SCRATCH};
 use super::survey::{MEMORY_BYTES_MAX, TABLE_ELEMENTS_MAX};
 use quipu_kernel::control::RunControl;
@@ -56,7 +57,7 @@ pub(super) struct PreparedModule {
 enum Compilation {
     NotBegun,
     Begun,
-    Done(Result<Module, String>),
+    Done(Result<Module, WasmError>),
 }
 
 /// An owner's permit to compile one module.
@@ -129,30 +130,27 @@ fn config() -> Config {
 }
 
 /// Returns the shared engine. Fails if the system refuses executable memory.
-pub(super) fn engine() -> Result<&'static Engine, String> {
+pub(super) fn engine() -> Result<&'static Engine, WasmError> {
     /// `(module (func))`
     const PROBE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x0a\x04\x01\x02\0\x0b";
     static ENGINE: LazyLock<wasmtime::Result<Engine>> = LazyLock::new(|| {
         let engine = Engine::new(&config())?;
         Module::new(&engine, PROBE).map(|_| engine)
     });
-    ENGINE.as_ref().map_err(|error| {
-        format!("modules need executable memory, which MemoryDenyWriteExecute and the like refuse: {error:#}")
-    })
+    ENGINE.as_ref().map_err(|error| WasmError::NoExecutableMemory(format!("{error:#}")))
 }
 
 /// Fails if the address space cannot hold an instance for each core. This must be checked early: during evaluation, it
 /// cannot be reported as an error of the job.
-pub(super) fn check_address_space(engine: &Engine) -> Result<(), String> {
+pub(super) fn check_address_space(engine: &Engine) -> Result<(), WasmError> {
     if !*IS_ADDRESS_SPACE_LIMITED {
         return Ok(());
     }
     let mut store = Store::new(engine, ());
     // An instance has two memories.
     for _ in 0..2 * thread::available_parallelism().map_or(1, usize::from) {
-        Memory::new(&mut store, MemoryType::new(0, None)).map_err(|error| {
-            format!("too little address space is left to run a module; raise the limit (`ulimit -v`): {error:#}")
-        })?;
+        Memory::new(&mut store, MemoryType::new(0, None))
+            .map_err(|error| WasmError::NoAddressSpace(format!("{error:#}")))?;
     }
     Ok(())
 }
@@ -187,8 +185,8 @@ impl PreparedModule {
     fn compile(&self, engine: &Engine, permit: CompilerPermit) {
         // Waiters must be notified even if the module makes the compiler panic.
         let compiled = match panic::catch_unwind(AssertUnwindSafe(|| Module::new(engine, &self.wasm))) {
-            Ok(compiled) => compiled.map_err(|error| format!("the module can't be compiled: {error:#}")),
-            Err(_) => Err("the module can't be compiled".into()),
+            Ok(compiled) => compiled.map_err(|error| WasmError::Compile(format!("{error:#}"))),
+            Err(_) => Err(WasmError::CompilerPanic),
         };
         drop(permit);
         *self.compilation.lock().unwrap_or_else(PoisonError::into_inner) = Compilation::Done(compiled);
@@ -201,7 +199,7 @@ impl PreparedModule {
         self: &Arc<Self>,
         owner: &str,
         time_limit: Duration,
-    ) -> Option<Result<Module, String>> {
+    ) -> Option<Result<Module, WasmError>> {
         let mut compilation = self.compilation.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(*compilation, Compilation::NotBegun)
             && let Some(permit) = CompilerPermit::take(owner)
@@ -222,7 +220,7 @@ impl PreparedModule {
         let owner = control.map_or("", |control| control.owner());
         while !is_over(control) {
             if let Some(compiled) = self.compiled_within(owner, TICK) {
-                return compiled.map_err(CallFailure::Trapped);
+                return compiled.map_err(|error| CallFailure::Trapped(error.to_string()));
             }
         }
         Err(CallFailure::Interrupted)

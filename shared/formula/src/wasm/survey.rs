@@ -1,5 +1,6 @@
 //! Validates a module and rejects forbidden features, in a time that depends only on its size.
 
+use super::error::WasmError;
 use quipu_spec::job::ColumnType;
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -62,8 +63,8 @@ pub(super) struct FunctionSurvey<'a> {
 }
 
 impl<'a> ModuleSurvey<'a> {
-    pub(super) fn new(wasm: &'a [u8]) -> Result<Self, String> {
-        Self::read(wasm).map_err(|error| format!("the module is refused: {error}"))
+    pub(super) fn new(wasm: &'a [u8]) -> Result<Self, WasmError> {
+        Self::read(wasm).map_err(|error| WasmError::Refused(error.to_string()))
     }
 
     fn read(wasm: &'a [u8]) -> Surveyed<Self> {
@@ -201,20 +202,17 @@ impl<'a> ModuleSurvey<'a> {
     }
 
     /// The index of the function that is exported under this name, with these types.
-    pub(super) fn export(&self, name: &str, parameters: &[ColumnType], result: ColumnType) -> Result<u32, String> {
+    pub(super) fn export(&self, name: &str, parameters: &[ColumnType], result: ColumnType) -> Result<u32, WasmError> {
         let Some((_, function)) = self.exports.iter().find(|(exported, _)| *exported == name) else {
             let names: Vec<&str> = self.exports.iter().map(|(name, _)| *name).take(5).collect();
-            let names = if names.is_empty() { "none at all".into() } else { names.join(", ") };
-            return Err(format!("the module exports no function {name:?}, but {names}"));
+            let exported = if names.is_empty() { "none at all".into() } else { names.join(", ") };
+            return Err(WasmError::MissingExport { name: name.to_owned(), exported });
         };
         let ty = self.type_of(*function as usize);
         let wanted: Vec<ValType> = parameters.iter().map(|ty| value_type(*ty)).collect::<Result<_, _>>()?;
         if ty.params() != wanted || ty.results() != [value_type(result)?] {
-            return Err(format!(
-                "{name} takes {:?} and gives {:?} in the module; an int is i64 there, a float f64, a boolean i32",
-                ty.params(),
-                ty.results()
-            ));
+            let (parameters, results) = (ty.params().to_vec(), ty.results().to_vec());
+            return Err(WasmError::WrongSignature { name: name.to_owned(), parameters, results });
         }
         Ok(*function)
     }
@@ -224,11 +222,11 @@ fn at_most(count: u64, max: u64, what: &str) -> Surveyed<()> {
     if count <= max { Ok(()) } else { Err(format!("it has {count} {what}, and the limit is {max}").into()) }
 }
 
-fn value_type(ty: ColumnType) -> Result<ValType, String> {
+fn value_type(ty: ColumnType) -> Result<ValType, WasmError> {
     match ty {
         ColumnType::Int => Ok(ValType::I64),
         ColumnType::Float => Ok(ValType::F64),
         ColumnType::Boolean => Ok(ValType::I32),
-        other => Err(format!("a module's function takes and returns int, float and boolean, not {}", other.name())),
+        other => Err(WasmError::UnsupportedType(other)),
     }
 }

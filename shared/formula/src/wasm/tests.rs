@@ -17,7 +17,7 @@ fn module(items: &str, body: &str) -> Vec<u8> {
 }
 
 fn function(wasm: &[u8]) -> Result<WasmFunction, String> {
-    WasmFunction::new(wasm, "f", &[Int, Float], Int)
+    WasmFunction::new(wasm, "f", &[Int, Float], Int).map_err(|error| error.to_string())
 }
 
 /// Returns wasmi's value for a row, or `None` if it traps.

@@ -169,7 +169,7 @@ fn namespace(name: &str) -> Result<Namespace, Refusal> {
     if name.is_empty() {
         return Ok(Namespace::default());
     }
-    name.parse().map_err(|problem: String| Refusal::new(quipu_api::service::Code::BadField, problem))
+    name.parse::<Namespace>().map_err(|error| Refusal::new(quipu_api::service::Code::BadField, error.to_string()))
 }
 
 pub(super) fn eval_request(request: proto::EvalRequest) -> Result<EvalRequest, Refusal> {
