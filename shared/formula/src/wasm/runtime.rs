@@ -7,12 +7,13 @@ use super::CallFailure;
 use super::error::WasmError;
 use super::instrument::{BATCH, DEPTH, DEPTH_MAX, FUEL, LOG_BYTES, LOGGED, ROW, SCRATCH};
 use super::survey::{MEMORY_BYTES_MAX, TABLE_ELEMENTS_MAX};
+use parking_lot::{Condvar, Mutex};
 use quipu_kernel::control::RunControl;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::{Arc, Condvar, LazyLock, Mutex, Once, PoisonError};
+use std::sync::{Arc, LazyLock, Once};
 use std::thread;
 use std::time::Duration;
 use wasmtime::{
@@ -83,7 +84,7 @@ static COMPILING: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 impl CompilerPermit {
     pub(super) fn take(owner: &str) -> Option<Self> {
-        let mut owners = COMPILING.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut owners = COMPILING.lock();
         (owners.len() < COMPILERS_MAX && !owners.iter().any(|other| other == owner)).then(|| {
             owners.push(owner.to_owned());
             Self(owner.to_owned())
@@ -93,7 +94,7 @@ impl CompilerPermit {
 
 impl Drop for CompilerPermit {
     fn drop(&mut self) {
-        COMPILING.lock().unwrap_or_else(PoisonError::into_inner).retain(|owner| *owner != self.0);
+        COMPILING.lock().retain(|owner| *owner != self.0);
     }
 }
 
@@ -168,7 +169,7 @@ impl PreparedModule {
     /// Returns the cached module with these bytes, adding it if it is new.
     pub(super) fn shared(wasm: Vec<u8>) -> Arc<Self> {
         let new = Self::new(wasm);
-        let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = KEPT.lock();
         let found = kept.iter().rposition(|module| module.digest == new.digest).and_then(|at| kept.remove(at));
         let module = found.unwrap_or_else(|| Arc::new(new));
         kept.push_back(Arc::clone(&module));
@@ -189,7 +190,7 @@ impl PreparedModule {
             Err(_) => Err(WasmError::CompilerPanic),
         };
         drop(permit);
-        *self.compilation.lock().unwrap_or_else(PoisonError::into_inner) = Compilation::Done(compiled);
+        *self.compilation.lock() = Compilation::Done(compiled);
         self.is_compiled.notify_all();
     }
 
@@ -200,7 +201,7 @@ impl PreparedModule {
         owner: &str,
         time_limit: Duration,
     ) -> Option<Result<Module, WasmError>> {
-        let mut compilation = self.compilation.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut compilation = self.compilation.lock();
         if matches!(*compilation, Compilation::NotBegun)
             && let Some(permit) = CompilerPermit::take(owner)
         {
@@ -211,8 +212,7 @@ impl PreparedModule {
             *compilation = Compilation::Begun;
         }
         let is_open = |compilation: &mut Compilation| !matches!(compilation, Compilation::Done(_));
-        let waited = self.is_compiled.wait_timeout_while(compilation, time_limit, is_open);
-        let (compilation, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.is_compiled.wait_while_for(&mut compilation, is_open, time_limit);
         if let Compilation::Done(compiled) = &*compilation { Some(compiled.clone()) } else { None }
     }
 
