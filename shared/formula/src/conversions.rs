@@ -64,11 +64,11 @@ pub(super) fn boolean(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outco
         Value::String(text) => {
             let word = text.trim();
             let is_one_of = |words: &[&str]| words.iter().any(|known| known.eq_ignore_ascii_case(word));
-            match (is_one_of(&TRUE), is_one_of(&FALSE)) {
-                (true, _) => true,
-                (_, true) => false,
-                _ => return Err(unreadable(info, text, "true or false (yes/no, on/off, 1/0)")),
+            let is_true = is_one_of(&TRUE);
+            if !is_true && !is_one_of(&FALSE) {
+                return Err(unreadable(info, text, "true or false (yes/no, on/off, 1/0)"));
             }
+            is_true
         }
         Value::Decimal(number) => number.units() != 0,
         Value::Date(_) | Value::Timestamp(_) => return Err(no_number(info, argument)),

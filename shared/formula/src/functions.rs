@@ -186,11 +186,13 @@ const fn arguments(signature: &[u8]) -> Arguments {
         }
         at += 1;
     }
-    match (parameters, defaults, more) {
-        (_, _, true) => Arguments::AtLeast(parameters),
-        (1, 0, false) => Arguments::One,
-        (_, 0, false) => Arguments::Exactly(parameters),
-        (_, _, false) => Arguments::Between(parameters - defaults, parameters),
+    if more {
+        return Arguments::AtLeast(parameters);
+    }
+    match (parameters, defaults) {
+        (1, 0) => Arguments::One,
+        (_, 0) => Arguments::Exactly(parameters),
+        _ => Arguments::Between(parameters - defaults, parameters),
     }
 }
 

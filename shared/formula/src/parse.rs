@@ -489,8 +489,11 @@ fn note(names: &mut Vec<String>, name: &str) {
 
 /// Returns the variable that a node assigns.
 pub(super) fn target(node: &Node) -> Option<&str> {
-    match (assigns(node.operator()), node.children().first().map(Node::operator)) {
-        (true, Some(Operator::VariableIdentifierWrite { identifier })) => Some(identifier),
+    if !assigns(node.operator()) {
+        return None;
+    }
+    match node.children().first()?.operator() {
+        Operator::VariableIdentifierWrite { identifier } => Some(identifier),
         _ => None,
     }
 }

@@ -547,14 +547,21 @@ impl JobSpec {
 
     /// Returns the format of the job's result stream.
     pub fn result_format(&self) -> ResultFormat {
-        match (!self.reduces() || !self.by.is_empty(), &self.kind, self.format) {
-            _ if self.sink.is_some() => ResultFormat::Ndjson,
-            (false, ..) => ResultFormat::Json,
-            (true, JobKind::Eval { .. }, _) | (true, _, RowFormat::Ndjson) => ResultFormat::Ndjson,
-            (true, _, RowFormat::Csv) => ResultFormat::Csv,
-            (true, _, RowFormat::Plain) => ResultFormat::Plain,
-            (true, _, RowFormat::Parquet) => ResultFormat::Parquet,
-            (true, _, RowFormat::Arrow) => ResultFormat::Arrow,
+        if self.sink.is_some() {
+            return ResultFormat::Ndjson;
+        }
+        if self.reduces() && self.by.is_empty() {
+            return ResultFormat::Json;
+        }
+        if matches!(self.kind, JobKind::Eval { .. }) {
+            return ResultFormat::Ndjson;
+        }
+        match self.format {
+            RowFormat::Csv => ResultFormat::Csv,
+            RowFormat::Ndjson => ResultFormat::Ndjson,
+            RowFormat::Plain => ResultFormat::Plain,
+            RowFormat::Parquet => ResultFormat::Parquet,
+            RowFormat::Arrow => ResultFormat::Arrow,
         }
     }
 }

@@ -34,7 +34,8 @@ impl Lowerer<'_> {
     /// Lowers a function as a column kernel if it has one for these types, and otherwise as a call of its body.
     pub(super) fn text_function(&mut self, info: &FunctionInfo, arguments: &[Register]) -> Lowered<Register> {
         let is_tuple = info.arguments == Arguments::Any && arguments.len() != 1;
-        let (Some(result), Some(index), false) = (info.result, functions::index_of(info.name), is_tuple) else {
+        let index = if is_tuple { None } else { functions::index_of(info.name) };
+        let Some((result, index)) = info.result.zip(index) else {
             return untyped(format!("{} is not computed by the engine", info.name));
         };
         let fits = |(place, argument): (usize, &Register)| {
