@@ -17,7 +17,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Maximum total size in bytes of the definitions that formulas can see.
-pub const DEFINITIONS_BYTES_MAX: usize = 64 * 1024;
+const DEFINITIONS_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of parameters of a function.
 const PARAMETERS_MAX: usize = 64;
 

@@ -41,7 +41,7 @@ fn folded(name: &str) -> String {
 }
 
 /// Returns the variable that holds the original text of the column `variable`.
-pub fn text_view(variable: &str) -> String {
+pub(super) fn text_view(variable: &str) -> String {
     format!("{variable}{TEXT_VIEW}")
 }
 

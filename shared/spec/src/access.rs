@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 /// Maximum length of a namespace's name, which is that of a DNS label (RFC 1123).
-pub const NAMESPACE_BYTES_MAX: usize = 63;
+const NAMESPACE_BYTES_MAX: usize = 63;
 /// Maximum length of a token's name.
 pub const TOKEN_NAME_BYTES_MAX: usize = 128;
 /// The namespace used when none is given.

@@ -36,7 +36,7 @@ use quipu_spec::job::ColumnType;
 use std::fmt;
 
 /// Maximum number of instructions in the IR. A longer formula runs on the tree-walking evaluator.
-pub const INSTRUCTIONS_MAX: usize = 4096;
+const INSTRUCTIONS_MAX: usize = 4096;
 
 /// Type of a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

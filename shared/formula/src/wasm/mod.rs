@@ -33,7 +33,7 @@ pub struct WasmFunction {
 
 /// The reason why a call failed.
 #[derive(Debug, PartialEq, Eq)]
-pub enum CallFailure {
+pub(crate) enum CallFailure {
     /// The call exhausted its fuel.
     OutOfFuel,
     /// The call trapped.
