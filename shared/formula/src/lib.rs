@@ -60,6 +60,7 @@ mod text;
 mod tree;
 pub mod typed;
 mod types;
+mod usage;
 mod value;
 #[cfg(feature = "wasm")]
 pub mod wasm;

@@ -110,6 +110,17 @@ pub(super) fn assigns(operator: &Operator) -> bool {
     kind_of(operator).is_some_and(Kind::is_assignment)
 }
 
+/// Returns the variable that a node assigns.
+pub(super) fn target(node: &Node) -> Option<&str> {
+    if !assigns(node.operator()) {
+        return None;
+    }
+    match node.children().first()?.operator() {
+        Operator::VariableIdentifierWrite { identifier } => Some(identifier),
+        _ => None,
+    }
+}
+
 /// Whether this is the literal `null`, which evalexpr takes for a variable.
 pub(super) fn is_null(operator: &Operator) -> bool {
     matches!(operator, Operator::VariableIdentifierRead { identifier } if identifier == NULL)

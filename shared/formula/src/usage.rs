@@ -1,0 +1,239 @@
+//! The names that a formula reads, assigns and calls, and the inputs whose null makes a row null.
+
+use super::functions;
+use super::inlining::is_of_call;
+use super::lowering::SpecialForm;
+use super::scan::{FormulaToken, Kind};
+use super::tables::TableRole;
+use super::tree::{Form, Tree, form, is_null, target, unwrapped};
+use evalexpr::{Node, Operator};
+use std::collections::{BTreeSet, HashMap};
+
+/// The names in a formula. Each variable has a slot: its index in `slots`.
+#[derive(Default)]
+pub(super) struct Names {
+    /// Every variable, in the order of first mention.
+    pub(super) slots: Vec<String>,
+    /// Variables that are read before the formula assigns them.
+    pub(super) inputs: Vec<String>,
+    /// The inputs whose null makes the whole row null. Other inputs are read in a branch that may not be taken, or
+    /// where the formula may test them for null.
+    pub(super) strict: Vec<String>,
+    /// Variables that the formula assigns.
+    pub(super) assigned: Vec<String>,
+    /// Functions, in the order of first mention.
+    pub(super) functions: Vec<String>,
+}
+
+impl Names {
+    /// Collects names in evaluation order, which is left to right. A variable that is assigned in a branch may be
+    /// unassigned after it.
+    pub(super) fn of(tree: &Tree, tokens: &[FormulaToken]) -> Self {
+        enum Step<'t> {
+            Enter(&'t Node),
+            Leave(&'t Node),
+            BeginBranch,
+            EndBranch,
+            /// Starts an expression that may be null without making the row null.
+            BeginNullable,
+            EndNullable,
+            /// Follows both branches of an `if`, of which one was evaluated.
+            JoinBoth,
+            /// Follows the right side of `&&` or `||`, which may not have been evaluated.
+            DropOne,
+            /// Starts an operand of `&&` or `||`.
+            BeginOperand,
+            EndOperand,
+            /// Follows both operands. The result is certainly null only if both are.
+            JoinOperands,
+        }
+        let mut names = Self::default();
+        // Whether the formula may test an assigned variable for null later.
+        let asks = tokens.iter().any(|token| {
+            matches!(token.kind, Kind::And | Kind::Or | Kind::AndAssign | Kind::OrAssign)
+                || matches!(
+                    functions::special_form(&token.name),
+                    Some(SpecialForm::IsNull | SpecialForm::Coalesce | SpecialForm::Try)
+                )
+        });
+        let mut nullable_depth = 0_usize;
+        let (mut flow, mut outer_depths, mut operands) = (NullFlow::default(), Vec::new(), Vec::new());
+        // Variables that are definitely assigned so far. `begins` holds the length of this list at each open branch.
+        let mut surely: Vec<&str> = Vec::new();
+        let (mut begins, mut ended) = (Vec::new(), Vec::new());
+        let mut steps = vec![Step::Enter(tree.root())];
+        while let Some(step) = steps.pop() {
+            match step {
+                Step::Enter(node) => {
+                    match node.operator() {
+                        Operator::FunctionIdentifier { identifier } => note(&mut names.functions, identifier),
+                        operator if is_null(operator) => {}
+                        Operator::VariableIdentifierRead { identifier } => {
+                            let is_input = names.read(identifier, &surely);
+                            flow.read(identifier, is_input, nullable_depth == 0);
+                        }
+                        Operator::VariableIdentifierWrite { identifier } => note(&mut names.slots, identifier),
+                        _ => {}
+                    }
+                    steps.push(Step::Leave(node));
+                    flow.open.extend(target(node).map(|_| BTreeSet::new()));
+                    let branch = |node| [Step::EndBranch, Step::Enter(node), Step::BeginBranch];
+                    let nullable = |node| [Step::EndNullable, Step::Enter(node), Step::BeginNullable];
+                    match (node.operator(), node.children(), form(node)) {
+                        (_, _, Some(Form::If([condition, yes, no]))) => {
+                            steps.push(Step::JoinBoth);
+                            steps.extend(branch(no));
+                            steps.extend(branch(yes));
+                            steps.push(Step::Enter(condition));
+                        }
+                        (_, _, Some(Form::IsNull(value))) => steps.extend(nullable(value)),
+                        (_, _, Some(Form::NullIf([value, other]))) => {
+                            steps.extend(nullable(other));
+                            steps.push(Step::Enter(value));
+                        }
+                        (_, _, Some(Form::Coalesce(values))) => {
+                            for value in values.iter().skip(1).rev() {
+                                steps.push(Step::DropOne);
+                                steps.extend(branch(value));
+                            }
+                            steps.extend(values.iter().take(1).flat_map(nullable));
+                        }
+                        (_, _, Some(Form::Try([value, otherwise]))) => {
+                            steps.push(Step::DropOne);
+                            steps.extend(branch(otherwise));
+                            steps.push(Step::DropOne);
+                            steps.extend(branch(value));
+                        }
+                        (Operator::FunctionIdentifier { identifier }, [argument], None)
+                            if *unwrapped(argument).operator() == Operator::Tuple =>
+                        {
+                            let search = functions::find(identifier).filter(|info| info.takes_null_entries);
+                            let arguments = unwrapped(argument).children();
+                            for (index, argument) in arguments.iter().enumerate().rev() {
+                                match search.map(|info| TableRole::of(info, index, arguments.len())) {
+                                    Some(TableRole::Entry | TableRole::Default) => steps.extend(nullable(argument)),
+                                    Some(TableRole::Subject) | None => steps.push(Step::Enter(argument)),
+                                }
+                            }
+                        }
+                        // An assigned value or inlined argument is strict only where its variable is read strictly.
+                        (_, [name, value], _) if target(node).is_some_and(|name| asks || is_of_call(name)) => {
+                            steps.extend(nullable(value));
+                            steps.push(Step::Enter(name));
+                        }
+                        (Operator::AndAssign | Operator::OrAssign, [name, value], _) => {
+                            steps.extend(nullable(value));
+                            steps.push(Step::Enter(name));
+                        }
+                        // Either operand can decide the result while the other is null.
+                        (Operator::And | Operator::Or, [left, right], _) => {
+                            let operand = |node| [Step::EndOperand, Step::Enter(node), Step::BeginOperand];
+                            steps.extend([Step::JoinOperands, Step::DropOne, Step::EndBranch]);
+                            steps.extend(operand(right));
+                            steps.push(Step::BeginBranch);
+                            steps.extend(operand(left));
+                        }
+                        (_, children, _) => steps.extend(children.iter().rev().map(Step::Enter)),
+                    }
+                }
+                Step::Leave(node) => {
+                    if let Some(target) = target(node) {
+                        if node.operator() != &Operator::Assign {
+                            let is_input = names.read(target, &surely);
+                            let is_logical = matches!(node.operator(), Operator::AndAssign | Operator::OrAssign);
+                            flow.read(target, is_input, nullable_depth == 0 && !asks && !is_logical);
+                        }
+                        flow.assign(target);
+                        note(&mut names.assigned, target);
+                        if !surely.contains(&target) {
+                            surely.push(target);
+                        }
+                    }
+                }
+                Step::BeginNullable => nullable_depth += 1,
+                Step::EndNullable => nullable_depth -= 1,
+                Step::BeginBranch => {
+                    nullable_depth += 1;
+                    begins.push(surely.len());
+                }
+                Step::EndBranch => {
+                    nullable_depth -= 1;
+                    ended.push(surely.split_off(begins.pop().unwrap_or_default()));
+                }
+                Step::JoinBoth => {
+                    let (no, yes) = (ended.pop().unwrap_or_default(), ended.pop().unwrap_or_default());
+                    surely.extend(yes.into_iter().filter(|name| no.contains(name)));
+                }
+                Step::DropOne => drop(ended.pop()),
+                Step::BeginOperand => {
+                    outer_depths.push(std::mem::take(&mut nullable_depth));
+                    flow.open.push(BTreeSet::new());
+                }
+                Step::EndOperand => {
+                    nullable_depth = outer_depths.pop().unwrap_or_default();
+                    operands.extend(flow.open.pop());
+                }
+                Step::JoinOperands => {
+                    let (right, left) = (operands.pop().unwrap_or_default(), operands.pop().unwrap_or_default());
+                    if nullable_depth == 0 {
+                        flow.open.last_mut().unwrap_or(&mut flow.strict).extend(left.intersection(&right));
+                    }
+                }
+            }
+        }
+        names.strict = flow.strict.into_iter().map(str::to_owned).collect();
+        names
+    }
+
+    /// Records a read of `name`, and returns whether it is an input.
+    fn read(&mut self, name: &str, assigned: &[&str]) -> bool {
+        note(&mut self.slots, name);
+        let is_input = !assigned.contains(&name);
+        if is_input {
+            note(&mut self.inputs, name);
+        }
+        is_input
+    }
+
+    /// Whether the variable of a slot is read before it is assigned.
+    pub(super) fn is_input(&self, slot: usize) -> bool {
+        self.slots.get(slot).is_some_and(|name| self.inputs.contains(name))
+    }
+
+    pub(super) fn slot(&self, name: &str) -> Option<usize> {
+        self.slots.iter().position(|slot| slot == name)
+    }
+}
+
+/// Follows nulls through assignments: an input that is assigned to a variable makes the row null only if that variable
+/// does.
+#[derive(Default)]
+struct NullFlow<'t> {
+    /// The inputs whose null makes the row null.
+    strict: BTreeSet<&'t str>,
+    /// The inputs whose null propagates to each open assignment or logical operand.
+    open: Vec<BTreeSet<&'t str>>,
+    /// The inputs whose null propagates to each assigned variable.
+    carried: HashMap<&'t str, BTreeSet<&'t str>>,
+}
+
+impl<'t> NullFlow<'t> {
+    fn read(&mut self, name: &'t str, is_input: bool, is_strict: bool) {
+        let reached = self.open.last_mut().unwrap_or(&mut self.strict);
+        match self.carried.get(name) {
+            _ if !is_strict => {}
+            Some(inputs) => reached.extend(inputs),
+            None => reached.extend(is_input.then_some(name)),
+        }
+    }
+
+    fn assign(&mut self, name: &'t str) {
+        self.carried.insert(name, self.open.pop().unwrap_or_default());
+    }
+}
+
+fn note(names: &mut Vec<String>, name: &str) {
+    if !names.iter().any(|known| known == name) {
+        names.push(name.into());
+    }
+}
