@@ -7,7 +7,7 @@ mod formulas;
 
 use formulas::{Choices, block, compare};
 
-/// Rows per case: few, so that many formulas are tried, but more than the engine leaves to evalexpr.
+/// Rows per case: few, so that many formulas are tried, but enough for the engine to use its faster tiers.
 const ROWS: usize = 64;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

@@ -13,7 +13,7 @@ const CELLS_MAX: usize = 40_000;
 const COLUMNS_MAX: usize = 256;
 const LETTERS_MAX: usize = 80;
 
-/// The columns that the others are plotted against. If there are none, the first column is used.
+/// The key columns, against which the other columns are plotted. If there are none, the first column is used.
 #[derive(Clone, Debug, Default)]
 pub struct ChartKeys {
     names: Vec<String>,

@@ -10,9 +10,9 @@ mod ticks;
 pub use choice::{ChartKeys, charts_of};
 pub use svg::svg_document;
 
-/// Most bytes of a result that are charted. An image could not show more.
+/// Maximum size in bytes of a result that is charted. An image could not show more.
 pub const CHART_BYTES_MAX: usize = 8 << 20;
-/// Most lines of a chart, and most charts of a result.
+/// Maximum number of lines in a chart, and of charts for a result.
 const SERIES_MAX: usize = 6;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,8 +27,9 @@ pub enum ChartError {
 
 #[derive(Debug)]
 pub struct Chart {
-    /// The name of the plotted value. `over` names what it is plotted against.
+    /// The name of the plotted value.
     name: String,
+    /// The name of the key or axis that the value is plotted against.
     over: String,
     shape: ChartShape,
 }

@@ -21,9 +21,9 @@ const BAR_HEIGHT: f64 = 24.0;
 /// Width that the entries of a legend share, to the right of the chart's name.
 const LEGEND_WIDTH: f64 = 720.0;
 const LEGEND_ENTRY_WIDTH_MAX: f64 = 180.0;
-/// Most tooltips along a line.
+/// Maximum number of tooltips along a line.
 const HOVERS_MAX: usize = 300;
-/// The colour and dash pattern of each line. Either is enough to tell lines apart.
+/// The colour and dash pattern of each line. Either alone distinguishes the lines.
 const STROKES: [(&str, &str); SERIES_MAX] = [
     ("#0d656d", "none"),
     ("#b3411f", "7 3"),
@@ -129,7 +129,7 @@ impl Ranged for TickAxis<'_> {
 struct MarkLabel {
     centre: f64,
     width: f64,
-    /// 0 is directly above the plot area.
+    /// The label's line of text; 0 is directly above the plot area.
     line: usize,
 }
 

@@ -10,10 +10,10 @@ use std::collections::HashSet;
 pub(crate) const LETTER_WIDTH: f64 = 7.5;
 pub(crate) const LINE_HEIGHT: f64 = 14.0;
 pub(crate) const LABEL_LETTERS_MAX: usize = 28;
-/// Least space between two labels, in pixels.
+/// Minimum space between two labels, in pixels.
 pub(crate) const LABEL_GAP: f64 = 10.0;
 const INTERVALS_MAX: f64 = 10.0;
-/// A number with a longer text is rounded for a label.
+/// Maximum length of a number in a label. Longer numbers are rounded.
 const NUMBER_LETTERS_MAX: usize = 10;
 const STEPS_SECONDS: [i64; 20] = [
     1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1_800, 3_600, 7_200, 10_800, 21_600, 43_200, 86_400, 172_800, 604_800,
@@ -137,7 +137,7 @@ fn time_ticks(axis: &ChartAxis) -> impl Iterator<Item = Vec<Tick>> {
     });
     let monthly = STEPS_MONTHS.into_iter().filter_map(move |months| {
         let format = if months < 12 { "%Y-%m" } else { "%Y" };
-        // In days since the year 0, so that steps of several years fall on round years.
+        // Count days from the year 0, so that steps of several years fall on round years.
         let shift = 1970.0 * 12.0 * MONTH_DAYS;
         let shifted = ChartAxis { low: axis.low + shift, high: axis.high + shift, ..*axis };
         let indices = multiples(&shifted, f64::from(months) * MONTH_DAYS)?;

@@ -30,7 +30,7 @@ enum CustomBody {
 
 /// A function that formulas may call beside the built-in ones.
 ///
-/// It should be pure, because the number of calls is not guaranteed. Its arguments and result count against the limits,
+/// The function should be pure, because the number of calls is not guaranteed. Its arguments and result count against the limits,
 /// like those of built-in functions. The work inside its body is not metered.
 #[derive(Clone)]
 pub struct CustomFunction {
@@ -123,7 +123,7 @@ impl CustomFunction {
         self.types.as_deref().zip(self.result)
     }
 
-    /// Returns whether a call can run without waiting for compilation. Blocks for it until the deadline `until`.
+    /// Returns whether a call can run without waiting for compilation. Blocks at most until `until`.
     #[cfg_attr(not(feature = "wasm"), expect(unused_variables, reason = "only modules are compiled"))]
     pub(super) fn is_compiled(&self, owner: &str, until: Instant) -> bool {
         match &self.body {

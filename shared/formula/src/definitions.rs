@@ -96,7 +96,7 @@ impl Definitions {
         Ok(Arc::new(definitions))
     }
 
-    /// Parses the definitions of a policy, and takes its meaning of `/`.
+    /// Parses the definitions of a policy, with the policy's meaning of `/`.
     ///
     /// # Errors
     /// As [`Self::parse`].
@@ -110,18 +110,18 @@ impl Definitions {
         Ok(definitions)
     }
 
-    /// Returns the same context with other names.
+    /// Returns a copy of this context with another name table.
     pub fn with_names(&self, table: NameTable) -> Arc<Self> {
         let (all, by_name, modules) = (self.all.clone(), self.by_name.clone(), self.modules.clone());
         Arc::new(Self { all, by_name, modules, division: self.division, table })
     }
 
-    /// The names of the job.
+    /// Returns the job's columns and variables.
     pub fn name_table(&self) -> &NameTable {
         &self.table
     }
 
-    /// The names of the functions.
+    /// Returns the names of the user-defined functions.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.all.iter().map(|definition| definition.name.as_str()).chain(self.modules.iter().map(CustomFunction::name))
     }

@@ -1,6 +1,6 @@
 //! The tree-walking evaluator, for a single evaluation, one row, or blocks of rows.
 //!
-//! It can evaluate every formula. The faster tiers of `quipu-engine` run only the intermediate representation, and
+//! This tier supports every formula. The faster tiers of `quipu-engine` run only the intermediate representation, and
 //! fall back to this evaluator for the exact error of a row that fails.
 
 use super::custom::ValueRef;
@@ -43,7 +43,7 @@ pub struct Evaluator {
     assigned: Vec<usize>,
     /// All variable names, for suggestions in error messages.
     known: Vec<String>,
-    /// The charge for the values of a block.
+    /// The memory charge for the values of a block.
     charge: Option<ValueCharge>,
 }
 
@@ -123,12 +123,12 @@ impl Evaluator {
         Self { formula: formula.clone(), row, inputs, bound, assigned, known, charge: None }
     }
 
-    /// The formula.
+    /// Returns the formula.
     pub fn formula(&self) -> &Formula {
         &self.formula
     }
 
-    /// Charges the values of blocks from now on.
+    /// Charges the strings and tuples of later blocks to a memory budget.
     pub fn charge_values(&mut self, charge: ValueCharge) {
         self.charge = Some(charge);
     }

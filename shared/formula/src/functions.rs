@@ -20,11 +20,11 @@ pub enum Arguments {
     One,
     /// One value of any type: several arguments are one tuple.
     Any,
-    /// This many.
+    /// Exactly this number of arguments.
     Exactly(usize),
     /// A minimum and a maximum, both inclusive.
     Between(usize, usize),
-    /// At least this many.
+    /// At least this number of arguments.
     AtLeast(usize),
 }
 
@@ -37,7 +37,7 @@ pub struct FunctionInfo {
     pub signature: &'static str,
     /// The number of arguments, derived from the signature.
     pub arguments: Arguments,
-    /// Whether it belongs to the set `math` of `--functions`.
+    /// Whether the function belongs to the set `math` of `--functions`.
     pub math: bool,
     /// The result type, if it is fixed.
     pub result: Option<ColumnType>,
@@ -53,9 +53,9 @@ pub struct FunctionInfo {
     pub(super) from_scalars: bool,
     /// Whether tuple literals in a call, such as key-value pairs, count as arguments rather than values.
     pub(super) takes_tables: bool,
-    /// Whether an entry of its table may be null without the result being null.
+    /// Whether an entry of the inline table may be null without the result being null.
     pub(super) takes_null_entries: bool,
-    /// How it is lowered to the intermediate representation.
+    /// How the function is lowered to the intermediate representation.
     pub(super) lowering: Lowering,
     body: FunctionBody,
 }
@@ -212,7 +212,7 @@ pub(super) fn find(name: &str) -> Option<&'static FunctionInfo> {
 
 /// Returns the special form that has this name, if any.
 pub(super) fn special_form(name: &str) -> Option<SpecialForm> {
-    // The parser calls this for every token, so it does not search the whole table.
+    // The parser calls this for every token, so avoid a search of the whole function table.
     static FORMS: LazyLock<Vec<(&str, SpecialForm)>> = LazyLock::new(|| {
         let forms = FUNCTIONS.iter().filter_map(|info| match info.lowering {
             Lowering::Special(form) => Some((info.name, form)),

@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FunctionHelp {
-    /// Its name in formulas; the module before `::` may be left out.
+    /// The function's name in formulas; the module before `::` may be left out.
     pub name: String,
     /// A call: parameters with types and defaults, `..` for more of them, and the type of the result.
     pub usage: String,
-    /// Its description.
+    /// A one-line description.
     pub summary: String,
     /// An example call, whose value is `example_value`.
     pub example: String,
     /// The example's value as a literal: strings are quoted.
     pub example_value: String,
-    /// Whether the set `math` of allowed functions has it.
+    /// Whether the function belongs to the set `math` of allowed functions.
     pub math: bool,
     /// The effect of a null argument.
     pub nulls: String,
-    /// Codes of its errors, beside those of arguments that are too many, too few or of another type.
+    /// The error codes that a call can give, besides those for a wrong number or type of arguments.
     pub errors: Vec<String>,
     /// Maximum error in units in the last place; absent if the result is exact or correctly rounded.
     #[serde(default, skip_serializing_if = "Option::is_none")]

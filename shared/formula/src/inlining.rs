@@ -64,7 +64,7 @@ impl Definitions {
     }
 }
 
-/// Where tokens come from: the formula, or a function that is called.
+/// The origin of tokens: the formula, or the body of a called function.
 struct Scope<'a> {
     text: &'a str,
     call: Option<Call<'a>>,
@@ -113,7 +113,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Writes `(a = 1 + 2; b = 3; formula)`.
+    /// Inlines one call as `(a = 1 + 2; b = 3; formula)`.
     fn call(
         &mut self,
         scope: &Scope<'_>,

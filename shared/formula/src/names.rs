@@ -15,9 +15,9 @@ pub struct NamedColumn {
     pub variable: String,
     /// The column's type.
     pub ty: ColumnType,
-    /// Whether its values are parsed from text that text functions can read instead.
+    /// Whether the column's values are parsed from text, which string functions can read instead.
     pub has_text: bool,
-    /// Whether the file stores it as 32-bit floats.
+    /// Whether the file stores the column as 32-bit floats.
     pub is_float32: bool,
 }
 
@@ -27,7 +27,7 @@ pub struct NameTable {
     columns: Vec<NamedColumn>,
     by_variable: HashMap<String, usize>,
     by_header: HashMap<String, usize>,
-    /// `None` where several columns have the same folded name.
+    /// Column indices by case-folded name; `None` where several columns share one.
     by_folded: HashMap<String, Option<usize>>,
     others: HashSet<String>,
     /// The names in `others` that are the text of a call, such as `sum(qty)`.
@@ -74,7 +74,7 @@ impl NameTable {
     /// Adds a constant. One that has the name of a column replaces that column's nulls.
     pub fn add_binding(&mut self, name: &str, value: &Scalar) {
         if let Some(index) = self.by_variable.get(name) {
-            // The value is of the column's type, so it could not replace a missing text.
+            // The replacement has the column's type, so it cannot stand for a cell's original text.
             self.columns[*index].has_text = false;
             return;
         }
@@ -85,7 +85,7 @@ impl NameTable {
     }
 
     /// Returns the column that `text` names as a whole: by its header, its variable, either of them in backticks, or
-    /// either of them in another letter case. A variable that is not a column comes first.
+    /// either of them in another letter case. A variable that is not a column takes precedence.
     pub fn column_named(&self, text: &str) -> Option<&NamedColumn> {
         match quipu_kernel::syntax::unquoted(text.trim()) {
             Some(name) => self.quoted(&name),

@@ -1,8 +1,8 @@
 //! Warnings about notation that is valid here, but means something else in spreadsheets, SQL, Python or everyday
 //! writing.
 //!
-//! They depend on spelling and spacing, so they are found in the tokens. Warnings that depend on types are in
-//! [`types`](super::types).
+//! These warnings depend on spelling and spacing, so they are found in the tokens. Warnings that depend on types are
+//! in [`types`](super::types).
 
 use super::error::echo;
 use super::functions::{self, Arguments};
@@ -11,7 +11,7 @@ use super::parse::Formula;
 use super::scan::{FormulaToken, Kind};
 use std::ops::RangeInclusive;
 
-/// The years for which three numbers are taken for a date.
+/// The range of years in which `a-b-c` is reported as a likely date.
 const YEARS: RangeInclusive<u32> = 1900..=2199;
 
 /// Returns the warnings about a formula and the user-defined functions that it calls.

@@ -18,7 +18,7 @@ pub(super) type TokenPlace = Option<usize>;
 pub(super) enum Part {
     Constant(Value),
     Null,
-    /// Reads a slot.
+    /// Reads a variable's slot.
     Read(usize),
     /// Assigns a slot, after applying an operator to its value and the new one.
     Assign(usize, Option<BinaryBody>, PartId, TokenPlace),
@@ -88,7 +88,7 @@ impl Program {
         self.depth
     }
 
-    /// Whether, from scalar inputs, the formula makes nothing but scalars and tuples of scalars that are arguments.
+    /// Returns whether scalar inputs produce only scalars, apart from argument lists.
     pub(super) fn scalar_only(&self) -> bool {
         self.scalar_only
     }

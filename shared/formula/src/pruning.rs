@@ -38,8 +38,8 @@ impl Conjuncts {
 }
 
 impl Formula {
-    /// Returns the operands of its outermost `&&` operators from left to right, or the formula itself if it has none.
-    /// `limits` and `definitions` are those that it was parsed with. `None` if an operand does not parse on its own.
+    /// Returns the operands of the outermost `&&` operators from left to right, or the formula itself if there are none.
+    /// `limits` and `definitions` must be those of the original parse. Returns `None` if an operand does not parse.
     pub fn conjuncts(&self, limits: &FormulaLimits, definitions: &Arc<Definitions>) -> Option<Vec<Self>> {
         let (mut pending, mut conjuncts) = (vec![self.clone()], Vec::new());
         while let Some(formula) = pending.pop() {

@@ -19,7 +19,7 @@ use std::{ptr, slice};
 /// Shorter numbers are too common in formulas to be mistaken for headers.
 const NUMERIC_HEADER_BYTES_MIN: usize = 3;
 
-/// A read of a variable, or another node with a name.
+/// A node that names a variable or function, with the index of its token.
 struct NamedNode {
     token: usize,
     name: String,
@@ -87,7 +87,7 @@ impl<'a> Resolver<'a> {
         if let Some(name) = quoted_name(name) {
             return match table.quoted(&name) {
                 Some(column) => column.variable.clone(),
-                // Unquoted, it would be the literal.
+                // Keep the backticks, or the name would be read as the literal `null`.
                 None if name == NULL => quoted(&name),
                 None => name,
             };

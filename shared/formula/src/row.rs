@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The value of a variable.
 #[derive(Clone, Default)]
 pub(super) enum VariableValue {
-    /// It has not been assigned.
+    /// The variable has not been assigned.
     #[default]
     Unknown,
     Null,

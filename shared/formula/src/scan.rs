@@ -1,6 +1,6 @@
 //! An iterative scanner that finds the same tokens as evalexpr, with their spans.
 //!
-//! It runs before evalexpr's tokeniser, to reject unsafe input and to record positions, and does not replace it.
+//! The scan rejects unsafe input and records positions. evalexpr then tokenises the text again.
 
 use super::error::{ErrorCode, FormulaError, echo};
 use super::tree::NULL;

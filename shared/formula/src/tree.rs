@@ -121,7 +121,7 @@ pub(super) fn target(node: &Node) -> Option<&str> {
     }
 }
 
-/// Whether this is the literal `null`, which evalexpr takes for a variable.
+/// Whether this is the literal `null`, which evalexpr parses as a variable.
 pub(super) fn is_null(operator: &Operator) -> bool {
     matches!(operator, Operator::VariableIdentifierRead { identifier } if identifier == NULL)
 }
@@ -172,7 +172,7 @@ pub(super) fn form(node: &Node) -> Option<Form<'_>> {
 
 /// Finds the token of each node while a tree is walked in the order of its text: left operand, operator, right operand.
 ///
-/// The operands of a node stand in the tree in the order of the text, so the n-th node of a kind in such a walk is the
+/// The operands of a node are stored in source order, so the n-th node of a kind in such a walk is the
 /// n-th token of that kind.
 pub(super) struct Places<'a> {
     tokens: &'a [FormulaToken],
@@ -201,7 +201,7 @@ impl<'a> Places<'a> {
     }
 }
 
-/// Visits every node in the order of its text, with the index of its token.
+/// Visits every node in source order, with the index of its token.
 pub(super) fn walk<'t>(tree: &'t Tree, tokens: &[FormulaToken], mut visit: impl FnMut(&'t Node, Option<usize>)) {
     enum Step<'t> {
         Enter(&'t Node),

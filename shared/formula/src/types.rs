@@ -706,7 +706,7 @@ fn days(operator: &Operator, left: Types, right: Types) -> Types {
     }
 }
 
-/// Returns the hint for a date or timestamp that meets an incompatible type.
+/// Returns the hint for a date or timestamp that is combined with an incompatible type.
 fn moment_hint(left: Types, right: Types, computes: bool) -> &'static str {
     match (left | right) & Types::MOMENT {
         Types::NONE => "",

@@ -7,7 +7,7 @@ use std::fmt;
 /// Maximum number of digits in a decimal, on both sides of the point. Arrow and Parquet hold as many in 128 bits.
 pub const DIGITS_MAX: u8 = 38;
 
-/// Powers of ten that fit a decimal's units, and the next one.
+/// The powers of ten from `10^0` to `10^DIGITS_MAX`.
 pub const POWERS_OF_TEN: [i128; DIGITS_MAX as usize + 1] = {
     let mut powers = [1; DIGITS_MAX as usize + 1];
     let mut at = 1;
@@ -18,7 +18,7 @@ pub const POWERS_OF_TEN: [i128; DIGITS_MAX as usize + 1] = {
     powers
 };
 
-/// Digits that are parsed and formatted together, because they fit in a 64-bit word.
+/// Number of digits that are parsed and formatted together, because they fit in a 64-bit word.
 const WORD_DIGITS: usize = 19;
 const WORD: u64 = 10_u64.pow(WORD_DIGITS as u32);
 /// The largest exponent that is parsed. With a larger one, only 0 would be representable.

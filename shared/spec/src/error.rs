@@ -576,13 +576,13 @@ mod tests {
         let mut seen = BTreeSet::new();
         for code in all() {
             assert_eq!(code.as_str().parse(), Ok(code));
-            assert!(seen.insert(code.as_str()), "{code} stands twice");
+            assert!(seen.insert(code.as_str()), "{code} is listed twice");
             assert!(
                 code.as_str().bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_'),
                 "{code}"
             );
         }
-        assert_eq!("of_tomorrow".parse::<Code>(), Err(UnknownCode));
+        assert_eq!("future_code".parse::<Code>(), Err(UnknownCode));
     }
 
     #[test]
@@ -594,12 +594,12 @@ mod tests {
             assert_eq!(bytes, postcard::to_stdvec(&CodeText::from(code)).unwrap());
             assert_eq!(postcard::from_bytes(&bytes), Ok(code));
         }
-        assert!(serde_json::from_str::<Code>("\"of_tomorrow\"").is_err());
+        assert!(serde_json::from_str::<Code>("\"future_code\"").is_err());
     }
 
     #[test]
     fn codes_of_newer_versions_pass_through_as_text() {
-        let text = r#"{"kind":"internal","code":"of_tomorrow","message":"m"}"#;
+        let text = r#"{"kind":"internal","code":"future_code","message":"m"}"#;
         let error: ServiceError = serde_json::from_str(text).unwrap();
         assert_eq!(error.known_code(), None);
         assert_eq!(serde_json::to_string(&error).unwrap(), text);

@@ -13,7 +13,7 @@ pub struct FormulaLimits {
     pub formula_bytes_max: usize,
     /// Tokens of a formula. Bounds the depth of the intermediate trees that the parser builds and drops.
     pub tokens_max: usize,
-    /// Parentheses that are open at once. The parser's own stack grows with them.
+    /// Nesting depth of parentheses. The parser's own stack grows with them.
     pub nesting_max: usize,
     /// Consecutive unary operators and juxtaposed functions, and assignments in one expression. Parsing time is
     /// quadratic in the length of such a run.

@@ -3,16 +3,16 @@
 use crate::ids::{AttemptId, Epoch, JobId, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// The right of one worker to one attempt.
+/// A worker's permission to run one attempt at a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Lease {
     /// The epoch of the master that granted the lease.
     pub epoch: Epoch,
     /// The job.
     pub job: JobId,
-    /// The shard of that job.
+    /// The shard within the job.
     pub shard: ShardId,
-    /// The execution of that shard.
+    /// The attempt at the shard.
     pub attempt: AttemptId,
 }
 
@@ -27,7 +27,7 @@ pub struct HeldShard {
     pub rows: u64,
 }
 
-/// Leases that a worker may hold for each of its slots: one runs and one waits. More would only wait in its queue.
+/// Leases that a worker may hold for each of its slots: one runs and one waits. More would only lengthen the worker's queue.
 pub const CREDITS_PER_SLOT: u32 = 2;
 
 /// Extra leases that a worker accepts beyond its credits, each with an extra executor. They serve namespaces that have

@@ -17,7 +17,7 @@ pub enum Stage {
     Index,
     /// Computes the window functions of one level of nesting.
     Window(u8, WindowStep),
-    /// Repeats the job's own shards whose runs were lost. Its units are rows.
+    /// Re-executes the job's shards whose intermediate runs were lost. Its units are rows.
     Rows,
     /// Merges the runs of the job's shards. Its units are key ranges.
     Merge,

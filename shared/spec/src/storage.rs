@@ -8,7 +8,7 @@ use std::fmt;
 
 /// Maximum number of a dataset's files that a worker opens before its first shard. Shards check the others on reading.
 const FILES_SAMPLED_MAX: usize = 16;
-/// Maximum number of objects that a worker checks before its first shard. Each takes a request.
+/// Maximum number of objects that a worker checks before its first shard. Each check costs a request.
 const OBJECTS_SAMPLED_MAX: usize = 1;
 
 /// The file, relative to a dataset, with which an operator confirms that its storage is the right one.
@@ -121,7 +121,7 @@ pub struct ProbeMark {
     pub number: u64,
 }
 
-/// A question about storage.
+/// A master's request that a node probe shared storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProbeRequest {
     /// Open these inputs, and compare their versions.
@@ -158,7 +158,7 @@ pub enum ProbeAnswer {
     Read(Option<(PinnedInput, StorageProblem)>),
     /// The `levels_up` of the mark, and the mount that it is on.
     Mark(Result<(u32, Mount), StorageProblem>),
-    /// What the node has found.
+    /// The marks, mount and datasets that the node has found.
     Look(Result<ProbeFindings, StorageProblem>),
 }
 
@@ -175,7 +175,7 @@ pub struct ProbeFindings {
     pub is_accepted: bool,
 }
 
-/// The datasets at a path. A mount point without its mount has none.
+/// The datasets at a path. An unmounted mount point has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StorageContent {
     /// No dataset was found.

@@ -235,7 +235,7 @@ fn results_match_numerics_version_digest() {
         Ok(Scalar::Float(float)) => {
             hash.update(&float.to_bits().to_le_bytes());
         }
-        other => panic!("{other:?} is no float"),
+        other => panic!("{other:?} is not a float"),
     };
     let numbers: Vec<f64> = edges().into_iter().chain(scattered(200)).collect();
     for name in NEAR.iter().map(|(name, _)| name).chain(OURS) {

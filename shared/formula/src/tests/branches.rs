@@ -39,9 +39,9 @@ fn only_taken_branch_assigns() {
 }
 
 #[test]
-fn conditional_assignment_leaves_input() {
+fn conditionally_assigned_variable_is_an_input() {
     let inputs = |text: &str| {
-        let formula = Formula::parse(text, &FormulaLimits::default()).expect("it parses");
+        let formula = Formula::parse(text, &FormulaLimits::default()).expect("the formula parses");
         formula.variables().join(" ")
     };
     assert_eq!(inputs("if(x > 0, (t = x; t), 0)"), "x");

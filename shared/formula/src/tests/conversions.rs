@@ -31,7 +31,7 @@ fn unconvertible_values_are_errors() {
         assert_eq!(code(text), ErrorCode::ArgumentOutOfRange, "{text}");
     }
     let long = format!("int(\"{}\")", "x".repeat(3_000));
-    let message = eval(&long).expect_err("no int").message;
+    let message = eval(&long).expect_err("the text is not an int").message;
     assert!(message.contains("can't read \"xxxx") && message.len() < 150, "{message}");
 }
 

@@ -114,7 +114,7 @@ fn errors_suggest_fix() {
 }
 
 #[test]
-fn variables_of_dates_keep_their_type() {
+fn date_variables_keep_their_type() {
     let today = [("today", Scalar::Date(19_782))];
     assert_eq!(eval_with("today + 1", &today), Ok(Scalar::Date(19_783)));
     assert_eq!(eval_with("today = 3", &today).unwrap_err().code, ErrorCode::WrongType);

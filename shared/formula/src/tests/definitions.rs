@@ -32,7 +32,7 @@ fn refused(definitions: &[&str]) -> (ErrorCode, String) {
     match parse("1", definitions) {
         Ok(_) => panic!("{definitions:?} must be refused"),
         Err(error) => {
-            assert_eq!((error.line, error.range), (None, None), "the place is none of the formula");
+            assert_eq!((error.line, error.range), (None, None), "the error has no position in the formula");
             (error.code, error.message)
         }
     }
@@ -138,7 +138,7 @@ fn invalid_definitions_are_rejected() {
 
 #[test]
 fn limits_apply_after_inlining() {
-    // Each doubles the one before: the last one would have 2^60 tokens.
+    // Each function calls the previous one twice, so the last would have 2^60 tokens.
     let mut doubling = vec!["f0(x) = x + 1".to_owned()];
     doubling.extend((1..60).map(|index| format!("f{index}(x) = f{0}(x) + f{0}(x)", index - 1)));
     let doubling: Vec<&str> = doubling.iter().map(String::as_str).collect();
@@ -146,7 +146,7 @@ fn limits_apply_after_inlining() {
     let error = parse("2 * f59(1)", &doubling).unwrap_err();
     assert!(matches!(error.code, ErrorCode::TooManyTokens | ErrorCode::NestedTooDeep), "{error}");
     assert_eq!(error.column, Some(5));
-    // Wide rather than deep.
+    // These definitions expand in width rather than depth.
     let wide = ["a(x) = x+x+x+x+x+x+x+x+x+x", "b(x) = a(x)+a(x)+a(x)+a(x)+a(x)+a(x)+a(x)+a(x)+a(x)", "c(x) = b(b(x))"];
     assert_eq!(parse("b(1)", &wide).map(|_| ()), Ok(()));
     let error = parse(&["c(1)"; 9].join("+"), &wide).unwrap_err();

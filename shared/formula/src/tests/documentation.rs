@@ -12,7 +12,7 @@ const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 /// Returns the cells of the table under a heading of a page.
 fn table(page: &str, heading: &str) -> Vec<Vec<String>> {
     let page = std::fs::read_to_string(format!("{DOCS}/{page}")).expect("the page can be read");
-    let (_, section) = page.split_once(&format!("\n## {heading}\n")).expect("the heading stands");
+    let (_, section) = page.split_once(&format!("\n## {heading}\n")).expect("the page has the heading");
     let section = section.split("\n## ").next().unwrap_or(section);
     let rows = section.lines().filter(|line| line.starts_with('|')).skip(2);
     rows.map(|row| {

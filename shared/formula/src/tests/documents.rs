@@ -1,4 +1,4 @@
-//! `json` and `format`.
+//! Tests of the functions `json` and `format`.
 
 use super::{code, eval, eval_with};
 use crate::ErrorCode;
@@ -23,7 +23,7 @@ fn json_is_read_by_path() {
         ("json(d, \"no\")", Scalar::Empty),
         ("json(d, \"lines[7].qty\")", Scalar::Empty),
         ("json(d, \"id.x\")", Scalar::Empty),
-        ("coalesce(json(d, \"nobody\"), -1)", Scalar::Int(-1)),
+        ("coalesce(json(d, \"missing\"), -1)", Scalar::Int(-1)),
         ("try(json(\"{\", \"a\"), \"broken\")", Scalar::String("broken".into())),
     ] {
         assert_eq!(eval_with(formula, &[("d", Scalar::String(DOCUMENT.into()))]), Ok(value), "{formula}");

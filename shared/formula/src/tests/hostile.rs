@@ -5,7 +5,7 @@ use crate::{Arguments, ErrorCode, Evaluator, FUNCTIONS, Formula, FormulaError, F
 use quipu_spec::job::Scalar;
 use std::time::{Duration, Instant};
 
-/// The slowest case took 20 ms in an unoptimised build, most of them microseconds.
+/// Time limit per case. The slowest takes 20 ms in an unoptimised build, and most take microseconds.
 const CASE_MAX: Duration = Duration::from_secs(2);
 
 /// The error of each case under the default limits, or `None` if it gives a value.

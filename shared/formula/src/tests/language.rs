@@ -482,7 +482,7 @@ fn shifts_take_0_to_63_bits() {
 }
 
 #[test]
-fn substrings_are_cut_at_characters() {
+fn substrings_need_character_boundaries() {
     assert_eq!(eval("str::substring(\"\u{e9}a\", 2)"), Ok(Scalar::String("a".into())));
     for text in ["str::substring(\"\u{e9}\", 1)", "str::substring(\"\u{e9}\", 0, 1)", "str::substring(\"abc\", 2, 1)"] {
         assert_eq!(code(text), ErrorCode::SubstringOutOfRange, "{text}");
@@ -550,7 +550,7 @@ fn nan_bits_are_canonical() {
 }
 
 #[test]
-fn computed_names_are_not_assigned() {
+fn assignment_to_expression_is_rejected() {
     for text in ["\"x\" + a = 3", "(a) = 3", "3 = 4", "1 + a = 3", "-a = 3", "a += b = 3", "f a = 3"] {
         assert_eq!(code(text), ErrorCode::InvalidAssignment, "{text}");
     }

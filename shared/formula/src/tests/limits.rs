@@ -61,7 +61,7 @@ fn operator_runs_are_limited() {
 
 #[test]
 fn node_count_is_limited() {
-    // The root, the sum and its operands.
+    // The four nodes are the root, the sum and its operands.
     let limits = FormulaLimits { nodes_max: 4, ..FormulaLimits::default() };
     assert_bound(&limits, "1 + 2", "1 + -2", ErrorCode::TooManyNodes);
 }

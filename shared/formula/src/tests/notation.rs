@@ -50,7 +50,7 @@ fn suggested_fix_gives_intended_value() {
 }
 
 #[test]
-fn variants_are_recognised() {
+fn misleading_notation_causes_warning() {
     for (word, texts) in [
         ("; discards", &["max(1;2;3)", "if(n > 1;2;3)", "2 * (x; n)", "n > 1; x > 2", "cents(x)", "twice(1;2)"][..]),
         ("remainder", &["x * 15%-20", "x * 15 % - 20", "x * n% - 20", "15% (x + 1)", "2.5% x"]),

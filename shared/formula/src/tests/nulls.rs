@@ -84,7 +84,7 @@ fn unneeded_nulls_do_not_propagate() {
 #[test]
 fn binding_replaces_column_nulls() {
     let limits = FormulaLimits::default();
-    let formula = Formula::parse("a * 2 + if(is_null(a), 100, 0)", &limits).expect("it parses");
+    let formula = Formula::parse("a * 2 + if(is_null(a), 100, 0)", &limits).expect("the formula parses");
     let names = ["a", "b", "s"].map(String::from);
     let mut evaluator = Evaluator::new(&formula, &names, &[("a".into(), Scalar::Int(5))], &limits);
     assert_eq!(evaluator.evaluate(&block(), OnError::Fail).column, Column::Int(vec![16, 10, 6, 10]));
@@ -98,7 +98,7 @@ fn null_is_parsed_as_literal() {
     let check =
         |text: &str| Formula::parse(text, &FormulaLimits::default()).and_then(|formula| formula.check(&symbols));
     assert_eq!(check("if(a > 1, a, null)"), Ok(()));
-    let error = check("a == null").expect_err("it is never true");
+    let error = check("a == null").expect_err("the comparison is never true");
     assert!(error.message.contains("is_null"), "{error}");
 }
 

@@ -24,7 +24,7 @@ fn of_evalexpr(scalar: &Scalar) -> evalexpr::Value {
 pub(super) fn evalexpr_says(text: &str, bindings: &[(&str, Scalar)]) -> EvalexprResult<Scalar> {
     let mut context = HashMapContext::new();
     for (name, value) in bindings {
-        context.set_value((*name).to_string(), of_evalexpr(value)).expect("a fresh name takes any value");
+        context.set_value((*name).to_string(), of_evalexpr(value)).expect("a new variable accepts any value");
     }
     evalexpr::eval_with_context_mut(text, &mut context).map(|value| into_scalar(Value::from(&value)))
 }

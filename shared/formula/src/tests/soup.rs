@@ -206,7 +206,7 @@ fn check_layout(text: &str, width: usize) {
     let again =
         Formula::parse(&laid_out, &limits).unwrap_or_else(|error| panic!("{text:?} became {laid_out:?}: {error}"));
     assert_eq!(said(&again), said(&formula), "{text:?} became {laid_out:?}");
-    assert_eq!(again.layout(width), laid_out, "{text:?} has no one layout");
+    assert_eq!(again.layout(width), laid_out, "{text:?} changes when it is formatted again");
 }
 
 proptest! {

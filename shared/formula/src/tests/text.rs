@@ -5,7 +5,7 @@ use crate::ErrorCode;
 use quipu_spec::job::Scalar;
 
 #[test]
-fn characters_are_never_cut() {
+fn string_functions_keep_characters_whole() {
     for (text, value) in [
         (r#"left("héllo", 2)"#, "hé"),
         (r#"right("hé", 1)"#, "é"),

@@ -40,7 +40,7 @@ struct Rewriter {
 
 impl TypedFormula {
     /// Returns the formula over ints. `None` if it has no decimals, a scale is unknown or depends on the row, or a call
-    /// takes a decimal. The result does not say which rows are null.
+    /// takes a decimal. The result has no null mask.
     pub fn scaled(&self) -> Option<Self> {
         let is_decimal = |instruction: &Instruction| instruction.ty == RegisterType::Decimal;
         if !self.instructions.iter().any(is_decimal) {

@@ -1,7 +1,7 @@
 //! Instruments a module so that one call computes a batch of rows, each from the module's initial state.
 //!
 //! The module gets a second memory that its own instructions cannot address, for counters, an undo log and the columns.
-//! Its functions get instructions that count fuel and call depth, and that log the bytes that a store overwrites. The
+//! Each function gets instructions that count fuel and call depth, and that log the bytes that a store overwrites. The
 //! export [`BATCH`] loops over the rows and rolls the log back after each. If the log overflows, the instance cannot be
 //! reset.
 

@@ -108,7 +108,7 @@ impl WasmFunction {
         mut failed: impl FnMut(usize),
     ) {
         let rows = out.len();
-        assert!(rows <= BATCH_ROWS, "the columns of an instance have no more rows");
+        assert!(rows <= BATCH_ROWS, "the rows exceed the batch size");
         let mut next = 0;
         while next < rows {
             let called = self.module.with_instance(control, |instance| {

@@ -132,7 +132,7 @@ fn config() -> Config {
 
 /// Returns the shared engine. Fails if the system refuses executable memory.
 pub(super) fn engine() -> Result<&'static Engine, WasmError> {
-    /// `(module (func))`
+    /// The binary encoding of `(module (func))`.
     const PROBE: &[u8] = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x03\x02\x01\0\x0a\x04\x01\x02\0\x0b";
     static ENGINE: LazyLock<wasmtime::Result<Engine>> = LazyLock::new(|| {
         let engine = Engine::new(&config())?;
@@ -205,7 +205,7 @@ impl PreparedModule {
         if matches!(*compilation, Compilation::NotBegun)
             && let Some(permit) = CompilerPermit::take(owner)
         {
-            let (module, engine) = (Arc::clone(self), engine().expect("no module is taken without it"));
+            let (module, engine) = (Arc::clone(self), engine().expect("loading a module creates the engine"));
             begin_ticks(engine);
             let compile = move || module.compile(engine, permit);
             thread::Builder::new().name("wasm-compiler".into()).spawn(compile).expect("a thread starts");

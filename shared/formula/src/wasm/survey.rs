@@ -128,7 +128,7 @@ impl<'a> ModuleSurvey<'a> {
             }
             Payload::ElementSection(segments) => {
                 at_most(segments.count().into(), ITEMS_MAX, "segments of elements")?;
-                // A function index takes two bytes at most.
+                // A function index is encoded in at most two bytes.
                 at_most(segments.range().len() as u64, 2 * TABLE_ELEMENTS_MAX, "bytes of elements for its table")?;
             }
             Payload::DataSection(segments) => {

@@ -37,7 +37,7 @@ impl Decimals {
     pub fn units_mut(&mut self, scale: u8) -> &mut Vec<i64> {
         let units = if let Self::Scaled { units, .. } = self { std::mem::take(units) } else { Vec::new() };
         *self = Self::Scaled { units, scale };
-        let Self::Scaled { units, .. } = self else { unreachable!("it was just assigned") };
+        let Self::Scaled { units, .. } = self else { unreachable!("the variant was just assigned") };
         units
     }
 
@@ -46,7 +46,7 @@ impl Decimals {
         if let Self::Scaled { .. } = self {
             *self = Self::Any(self.iter().collect());
         }
-        let Self::Any(values) = self else { unreachable!("it was just assigned") };
+        let Self::Any(values) = self else { unreachable!("the variant was just assigned") };
         values
     }
 

@@ -1,4 +1,4 @@
-//! Blocks: how rows travel through the engine.
+//! Blocks: the columnar batches of rows that the engine processes.
 //!
 //! A block is up to [`crate::BLOCK_ROWS`] consecutive rows, starting at a multiple of that number. Sources fill
 //! columns, the evaluator turns them into [`Values`], and reducers and renderers consume the values.
@@ -58,7 +58,7 @@ pub struct Values {
     pub column: Column,
     /// One state per row.
     pub states: Vec<RowState>,
-    /// Failed rows in row order, regardless of `--on-error`. Only the first few are sure to have a code and a message.
+    /// Failed rows in row order, regardless of `--on-error`. Only the first few are guaranteed to have a code and a message.
     pub errors: Vec<RowError>,
 }
 

@@ -178,7 +178,7 @@ impl Texts {
         if let Self::Coded { .. } = self {
             *self = self.iter().collect();
         }
-        let Self::Plain(list) = self else { unreachable!("it was just assigned") };
+        let Self::Plain(list) = self else { unreachable!("the variant was just assigned") };
         list
     }
 

@@ -122,7 +122,7 @@ mod tests {
     use proptest::prelude::{any, prop_assert_eq, proptest};
 
     fn bits(scalar: &Scalar) -> u64 {
-        let Scalar::Float(x) = scalar else { panic!("{scalar:?} is no float") };
+        let Scalar::Float(x) = scalar else { panic!("{scalar:?} is not a float") };
         x.to_bits()
     }
 

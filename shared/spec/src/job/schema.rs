@@ -9,7 +9,7 @@ use utoipa::{PartialSchema, ToSchema};
 /// One value of a formula, with its type.
 #[derive(ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 enum TaggedValue {
     /// evalexpr's `int`.
     Int(i64),
@@ -37,7 +37,7 @@ enum TaggedValue {
 /// A float: a number, or the name of one that JSON has no number for.
 #[derive(ToSchema)]
 #[serde(untagged)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 enum Float {
     Number(f64),
     Name(FloatName),
@@ -45,7 +45,7 @@ enum Float {
 
 /// Floats that JSON has no number for.
 #[derive(ToSchema)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 enum FloatName {
     NaN,
     #[schema(rename = "inf")]

@@ -68,7 +68,7 @@ const DECIMALS: [&str; DIGITS_MAX as usize + 1] = [
 ];
 
 impl ColumnType {
-    /// Every type. Decimals appear once, without fixed decimal places.
+    /// Every column type. Decimals appear once, without fixed decimal places.
     pub const ALL: [Self; 7] =
         [Self::Int, Self::Float, Self::Boolean, Self::String, Self::Date, Self::Timestamp, Self::Decimal(None)];
 

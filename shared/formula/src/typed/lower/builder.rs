@@ -154,7 +154,7 @@ impl Lowerer<'_> {
         }
     }
 
-    /// Returns the largest scale of a decimal register, or `None` if it depends on the row or the register is no
+    /// Returns the largest scale of a decimal register, or `None` if it depends on the row or the register is not a
     /// decimal.
     fn most_places(&self, register: Register) -> Option<u8> {
         let mut all: Vec<Option<u8>> = Vec::with_capacity(self.builder.instructions.len());

@@ -78,7 +78,7 @@ impl Lowerer<'_> {
         self.choose(fails, otherwise, value)
     }
 
-    /// Returns a false that is not a constant, so that a selection by it keeps both of its values.
+    /// Returns a register that is always false but is not folded, so that a `Select` on it keeps both values.
     fn unfolded_false(&mut self) -> Lowered<Register> {
         let never = self.constant(0, RegisterType::Boolean)?;
         self.emit(Operation::Binary(BinaryOperation::And, never, never), RegisterType::Boolean)

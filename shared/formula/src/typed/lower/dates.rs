@@ -160,7 +160,7 @@ impl Lowerer<'_> {
         let one = self.constant(1, RegisterType::Int)?;
         let mut date = [one; 3];
         date[..parts.len()].copy_from_slice(parts);
-        // In a branch that is not taken, all parts are 1: for some years no month is harmless.
+        // In a branch that is not taken, replace all parts with 1, since an invalid year fails with any month.
         let guard = self.guards.active.take();
         if let Some(guard) = guard {
             for part in &mut date {

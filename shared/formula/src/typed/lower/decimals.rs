@@ -224,7 +224,7 @@ impl Lowerer<'_> {
     /// Lowers a quotient or remainder of decimals.
     fn quotient(&mut self, pair: DecimalPair, a: Register, b: Register) -> Lowered<Register> {
         let (mut a, mut b) = (self.beside(a, "divide")?, self.beside(b, "divide")?);
-        // In a branch that is not taken, 0 is divided by 1: no divisor is harmless for all numbers.
+        // In a branch that is not taken, divide 0 by 1, since any divisor overflows for some dividend.
         let guard = self.guards.active.take();
         if let Some(guard) = guard {
             let (zero, one) = (self.constant(0, RegisterType::Decimal)?, self.constant(1, RegisterType::Decimal)?);

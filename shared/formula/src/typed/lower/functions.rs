@@ -110,12 +110,12 @@ impl Lowerer<'_> {
             L::Date => self.date_from(arguments),
             L::Timestamp => exactly(name, arguments).and_then(|[a]| self.timestamp_from(name, a)),
             L::DateField(field) => exactly(name, arguments).and_then(|[a]| self.utc_field(field, name, a)),
-            // These need constant strings or inline tables, and `call` has found none.
+            // These functions need constant strings or inline tables, which `call` has not found.
             L::DateAdd | L::DateDiff => unsupported(name),
             L::Contains | L::Lookup | L::Step | L::Interpolate => unsupported(name),
             // `value` lowers special forms, and `expensive_call` lowers distributions.
             L::Special(_) | L::Distribution(_) => unsupported(name),
-            // `text_function` lowers these.
+            // `text_function` lowers string kernels and calls of bodies.
             L::Body | L::Text(_) => unsupported(name),
         }
     }

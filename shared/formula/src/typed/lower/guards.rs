@@ -52,7 +52,7 @@ impl Lowerer<'_> {
         self.within(works).map(Some)
     }
 
-    /// Returns a register that is true where the operation would fail, or `None` if only running it can tell.
+    /// Returns a register that is true where the operation would fail, or `None` if that cannot be predicted.
     fn fails(&mut self, operation: Operation) -> Lowered<Option<Register>> {
         use BinaryOperation as B;
         use RegisterType::{Boolean, Float, Int};

@@ -52,7 +52,7 @@ impl<'a> Lowerer<'a> {
                         Ok(condition)
                     }
                     (Some(yes), Some(no)) => self.select(condition, yes, no),
-                    (yes, no) => Ok(yes.or(no).expect("one may be an int, and one a float")),
+                    (yes, no) => Ok(yes.or(no).expect("at least one branch has this type")),
                 };
                 let (is_int, int, other) = (part(0)?, part(1)?, part(2)?);
                 self.emit(Operation::Select(is_int, int, other), self.ty(other))

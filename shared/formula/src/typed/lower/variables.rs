@@ -181,7 +181,7 @@ fn held(name: &str, assigned: Assigned) -> Lowered<Term> {
     }
 }
 
-/// Returns `None` if `operator` is no assignment, `Some(None)` for `=`, and the underlying operator for a compound
+/// Returns `None` if `operator` is not an assignment, `Some(None)` for `=`, and the underlying operator for a compound
 /// assignment.
 pub(super) fn assigned_operator(operator: &Operator) -> Option<Option<Operator>> {
     Some(match operator {
