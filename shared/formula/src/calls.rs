@@ -319,7 +319,7 @@ fn change_case(
     change: fn(&str) -> String,
 ) -> Outcome {
     let subject = string(info, argument)?;
-    let bytes = subject.chars().map(bytes).sum();
+    let bytes = if subject.is_ascii() { subject.len() } else { subject.chars().map(bytes).sum() };
     meter.admit_bytes(bytes)?;
     meter.charge(bytes)?;
     Ok(Value::String(change(subject)))

@@ -25,9 +25,12 @@ const COMPILE_UNITS: usize = 20_000;
 /// Number of pattern states that one unit of fuel matches against one byte of text.
 const PLACES_PER_UNIT: usize = 4;
 
+/// A pattern, or the reason why it is invalid. Failures are cached too, because they take as long to compute.
+type CompiledPattern = Result<Rc<Pattern>, String>;
+
 thread_local! {
-    /// The cache of compiled patterns, most recently used last.
-    static PATTERNS: RefCell<Vec<(String, Rc<Pattern>)>> = const { RefCell::new(Vec::new()) };
+    /// The cache of compilations, most recently used last.
+    static PATTERNS: RefCell<Vec<(String, CompiledPattern)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A compiled pattern. It is shared and never cloned, because a cloned [`Regex`] must rebuild its search cache.
@@ -75,22 +78,19 @@ fn places(hir: &Hir) -> usize {
 /// Charges fuel for a compilation, and returns the compiled pattern.
 fn pattern(info: &FunctionInfo, text: &str, meter: &Meter) -> Result<Rc<Pattern>, ValueFailure> {
     meter.charge(COMPILE_UNITS)?;
-    PATTERNS.with_borrow_mut(|kept| {
-        if let Some(at) = kept.iter().position(|(known, _)| known == text) {
-            let found = kept.remove(at);
-            let pattern = Rc::clone(&found.1);
-            kept.push(found);
-            return Ok(pattern);
-        }
-        let pattern = Pattern::compile(text)
-            .map_err(|reason| out_of_range(info, &format!("can't use the pattern \"{}\": {reason}", echo(text))))?;
+    let compiled = PATTERNS.with_borrow_mut(|kept| {
+        let entry = match kept.iter().position(|(known, _)| known == text) {
+            Some(at) => kept.remove(at),
+            None => (text.to_owned(), Pattern::compile(text).map(Rc::new)),
+        };
         if kept.len() == PATTERNS_KEPT {
             kept.remove(0);
         }
-        let pattern = Rc::new(pattern);
-        kept.push((text.to_owned(), Rc::clone(&pattern)));
-        Ok(pattern)
-    })
+        let compiled = entry.1.clone();
+        kept.push(entry);
+        compiled
+    });
+    compiled.map_err(|reason| out_of_range(info, &format!("can't use the pattern \"{}\": {reason}", echo(text))))
 }
 
 pub(super) fn regex_matches(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {

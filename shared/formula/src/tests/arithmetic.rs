@@ -3,7 +3,7 @@
 
 use super::eval_with;
 use super::reference::{evalexpr_says, ulps};
-use crate::FormulaError;
+use crate::{Evaluator, Formula, FormulaError, FormulaLimits};
 use quipu_kernel::math::NUMERICS_VERSION;
 use quipu_spec::job::Scalar;
 
@@ -166,8 +166,16 @@ fn float_of(result: Scalar, what: &str) -> f64 {
     }
 }
 
-fn distance(text: &str, bindings: &[(&str, Scalar)]) -> u64 {
-    let ours = eval_with(text, bindings).expect("a number has a result");
+fn parse(text: &str) -> Formula {
+    Formula::parse(text, &FormulaLimits::default()).expect("the formula parses")
+}
+
+/// Returns the distance in ULPs between our value of a formula and evalexpr's.
+fn distance(formula: &Formula, bindings: &[(&str, Scalar)]) -> u64 {
+    let text = formula.text();
+    let owned: Vec<_> = bindings.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+    let ours =
+        Evaluator::new(formula, &[], &owned, &FormulaLimits::default()).evaluate_once().expect("a number has a result");
     let theirs = evalexpr_says(text, bindings).expect("evalexpr takes every number");
     ulps(float_of(ours, text), float_of(theirs, text))
 }
@@ -175,8 +183,9 @@ fn distance(text: &str, bindings: &[(&str, Scalar)]) -> u64 {
 #[test]
 fn exact_functions_match_evalexpr() {
     for name in EXACT {
+        let formula = parse(&format!("{name}(x)"));
         for x in edges().into_iter().chain(scattered(2_000)) {
-            assert_eq!(distance(&format!("{name}(x)"), &[("x", Scalar::Float(x))]), 0, "{name}({x:?})");
+            assert_eq!(distance(&formula, &[("x", Scalar::Float(x))]), 0, "{name}({x:?})");
         }
     }
 }
@@ -184,10 +193,11 @@ fn exact_functions_match_evalexpr() {
 #[test]
 fn arithmetic_operators_match_evalexpr() {
     for operator in ["+", "-", "*", "/", "%"] {
+        let formula = parse(&format!("a{operator}b"));
         for a in edges() {
             for b in edges() {
                 let bindings = [("a", Scalar::Float(a)), ("b", Scalar::Float(b))];
-                assert_eq!(distance(&format!("a{operator}b"), &bindings), 0, "{a:?} {operator} {b:?}");
+                assert_eq!(distance(&formula, &bindings), 0, "{a:?} {operator} {b:?}");
             }
         }
     }
@@ -196,11 +206,12 @@ fn arithmetic_operators_match_evalexpr() {
 #[test]
 fn transcendental_functions_are_near_evalexpr() {
     for (name, ulps_max) in NEAR {
+        let formula = parse(&format!("{name}(x)"));
         for x in edges().into_iter().chain(scattered(2_000)) {
             if platform_is_wrong(name, x) {
                 continue;
             }
-            let found = distance(&format!("{name}(x)"), &[("x", Scalar::Float(x))]);
+            let found = distance(&formula, &[("x", Scalar::Float(x))]);
             assert!(found <= *ulps_max, "{name}({x:?}) is {found} ulps off");
         }
     }
@@ -209,10 +220,11 @@ fn transcendental_functions_are_near_evalexpr() {
 #[test]
 fn binary_functions_are_near_evalexpr() {
     for (name, ulps_max) in PAIRS {
+        let formula = parse(&format!("{name}(a, b)"));
         let scattered = scattered(400);
         let pairs = edges().into_iter().flat_map(|a| edges().into_iter().map(move |b| (a, b)));
         for (a, b) in pairs.chain(scattered.iter().zip(scattered.iter().rev()).map(|(a, b)| (*a, *b))) {
-            let found = distance(&format!("{name}(a, b)"), &[("a", Scalar::Float(a)), ("b", Scalar::Float(b))]);
+            let found = distance(&formula, &[("a", Scalar::Float(a)), ("b", Scalar::Float(b))]);
             assert!(found <= *ulps_max, "{name}({a:?}, {b:?}) is {found} ulps off");
         }
     }

@@ -205,18 +205,25 @@ fn worst_case_arguments_finish_quickly() {
         };
         let names = &["a", "b", "c", "d"][..count];
         let call = format!("{}({})", info.name, names.join(", "));
-        let mut rows = vec![Vec::new()];
+        let limits = FormulaLimits::default();
+        let formula = Formula::parse(&call, &limits).expect("the call parses");
+        let mut rows: Vec<Vec<(String, Scalar)>> = vec![Vec::new()];
         for (place, name) in names.iter().enumerate() {
             let types = info.parameter(place).map_or("any", |(_, types)| types);
-            let values = || types.split(" or ").flat_map(worst);
-            rows = rows
-                .iter()
-                .flat_map(|row| values().map(|value| [row.clone(), vec![(*name, value)]].concat()))
-                .collect();
+            let values: Vec<Scalar> = types.split(" or ").flat_map(worst).collect();
+            let mut longer = Vec::new();
+            for row in &rows {
+                for value in &values {
+                    let mut row = row.clone();
+                    row.push(((*name).to_owned(), value.clone()));
+                    longer.push(row);
+                }
+            }
+            rows = longer;
         }
         for row in rows {
             let begun = Instant::now();
-            match eval_with(&call, &row) {
+            match Evaluator::new(&formula, &[], &row, &limits).evaluate_once() {
                 Ok(Scalar::String(text)) => assert!(text.len() <= 32_768, "{call}: {} bytes", text.len()),
                 Ok(Scalar::Float(value)) if info.distribution_function().is_some() => {
                     assert!(!value.is_nan(), "{call} {row:?}");

@@ -21,14 +21,13 @@ fn function(wasm: &[u8]) -> Result<WasmFunction, String> {
 }
 
 /// Returns wasmi's value for a row, or `None` if it traps.
-fn oracle(wasm: &[u8], row: (i64, f64)) -> Option<u64> {
-    let engine = wasmi::Engine::new(wasmi::Config::default().consume_fuel(true).set_max_recursion_depth(10_000));
+fn oracle(module: &wasmi::Module, row: (i64, f64)) -> Option<u64> {
+    let engine = module.engine();
     let limits = wasmi::StoreLimitsBuilder::new().memory_size(4 << 20).table_elements(10_000).build();
-    let mut store = wasmi::Store::new(&engine, limits);
+    let mut store = wasmi::Store::new(engine, limits);
     store.limiter(|limits| limits);
     store.set_fuel(1000 * UNITS).unwrap();
-    let module = wasmi::Module::new(&engine, wasm).expect("valid");
-    let instance = wasmi::Linker::new(&engine).instantiate_and_start(&mut store, &module).ok()?;
+    let instance = wasmi::Linker::new(engine).instantiate_and_start(&mut store, module).ok()?;
     instance.get_typed_func::<(i64, f64), u64>(&store, "f").unwrap().call(&mut store, row).ok()
 }
 
@@ -43,6 +42,8 @@ fn batch(function: &WasmFunction) -> Vec<Option<u64>> {
 
 /// Compares batched, single and oracle results. Returns how many rows have a value.
 fn compare(function: &WasmFunction, wasm: &[u8], what: &str) -> usize {
+    let engine = wasmi::Engine::new(wasmi::Config::default().consume_fuel(true).set_max_recursion_depth(10_000));
+    let module = wasmi::Module::new(&engine, wasm).expect("valid");
     let values = batch(function);
     for (row, value) in ROWS.into_iter().zip(&values) {
         let (alone, _) = function.call(&[row.0.cast_unsigned(), row.1.to_bits()], UNITS, None);
@@ -51,7 +52,7 @@ fn compare(function: &WasmFunction, wasm: &[u8], what: &str) -> usize {
             // The oracle counts fuel and call depth differently.
             Err(CallFailure::OutOfFuel) => {}
             Err(CallFailure::Trapped(why)) if why.contains("call stack") => {}
-            alone => assert_eq!(*value, oracle(wasm, row), "{what}: {row:?}: {alone:?}"),
+            alone => assert_eq!(*value, oracle(&module, row), "{what}: {row:?}: {alone:?}"),
         }
     }
     values.iter().flatten().count()
