@@ -9,15 +9,16 @@ use super::grammar;
 use super::library::defined_name;
 use super::modules::{self, MODULES_BYTES_MAX, MODULES_MAX, is_module};
 use super::names::NameTable;
-use super::parse::{Names, build_tree};
+use super::parse::build_tree;
 use super::scan::{self, FormulaToken, Kind};
+use super::usage::Names;
 use quipu_spec::evaluation::FormulaLimits;
 use quipu_spec::job::{Division, SymbolPolicy};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Maximum total size in bytes of the definitions that formulas can see.
-pub const DEFINITIONS_BYTES_MAX: usize = 64 * 1024;
+const DEFINITIONS_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of parameters of a function.
 const PARAMETERS_MAX: usize = 64;
 
@@ -95,7 +96,7 @@ impl Definitions {
         Ok(Arc::new(definitions))
     }
 
-    /// Parses the definitions of a policy, and takes its meaning of `/`.
+    /// Parses the definitions of a policy, with the policy's meaning of `/`.
     ///
     /// # Errors
     /// As [`Self::parse`].
@@ -109,18 +110,18 @@ impl Definitions {
         Ok(definitions)
     }
 
-    /// Returns the same context with other names.
+    /// Returns a copy of this context with another name table.
     pub fn with_names(&self, table: NameTable) -> Arc<Self> {
         let (all, by_name, modules) = (self.all.clone(), self.by_name.clone(), self.modules.clone());
         Arc::new(Self { all, by_name, modules, division: self.division, table })
     }
 
-    /// The names of the job.
+    /// Returns the job's columns and variables.
     pub fn name_table(&self) -> &NameTable {
         &self.table
     }
 
-    /// The names of the functions.
+    /// Returns the names of the user-defined functions.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.all.iter().map(|definition| definition.name.as_str()).chain(self.modules.iter().map(CustomFunction::name))
     }
@@ -187,12 +188,12 @@ impl Definitions {
             for (at, token) in definition.tokens.iter().enumerate().filter(|(_, token)| token.kind == Kind::Function) {
                 let name = token.name.as_str();
                 let own = || functions.iter().map(CustomFunction::name);
-                let message = match self.by_name.get(name) {
+                let error = match self.by_name.get(name) {
                     Some(called) => {
                         let given = elements(argument(&definition.tokens[at + 1..])).len();
                         match self.all[*called].check_count(given) {
                             Ok(()) => continue,
-                            Err(message) => FormulaError::new(ErrorCode::WrongArgumentCount, message),
+                            Err(error) => error,
                         }
                     }
                     None if functions::find(name).is_some() || own().any(|own| own == name) => continue,
@@ -202,7 +203,7 @@ impl Definitions {
                         FormulaError::new(ErrorCode::UnknownFunction, message)
                     }
                 };
-                return Err(message.with_place(&definition.text, token.start..token.end).in_function(&definition.name));
+                return Err(error.with_place(&definition.text, token.start..token.end).in_function(&definition.name));
             }
         }
         Ok(())
@@ -302,9 +303,12 @@ impl Definition {
     }
 
     /// Rejects a call with the wrong number of arguments.
-    pub(super) fn check_count(&self, given: usize) -> Result<(), String> {
+    pub(super) fn check_count(&self, given: usize) -> Result<(), FormulaError> {
         let arguments = Arguments::Exactly(self.parameters.len());
-        if arguments.takes(given) { Ok(()) } else { Err(arguments.count_message(&self.name, given)) }
+        if arguments.takes(given) {
+            return Ok(());
+        }
+        Err(FormulaError::new(ErrorCode::WrongArgumentCount, arguments.count_message(&self.name, given)))
     }
 }
 

@@ -64,7 +64,7 @@ impl Definitions {
     }
 }
 
-/// Where tokens come from: the formula, or a function that is called.
+/// The origin of tokens: the formula, or the body of a called function.
 struct Scope<'a> {
     text: &'a str,
     call: Option<Call<'a>>,
@@ -113,7 +113,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Writes `(a = 1 + 2; b = 3; formula)`.
+    /// Inlines one call as `(a = 1 + 2; b = 3; formula)`.
     fn call(
         &mut self,
         scope: &Scope<'_>,
@@ -124,8 +124,7 @@ impl Writer<'_> {
         let definitions = self.definitions;
         let definition = &definitions.all[function];
         let arguments = elements(argument);
-        if let Err(message) = definition.check_count(arguments.len()) {
-            let error = FormulaError::new(ErrorCode::WrongArgumentCount, message);
+        if let Err(error) = definition.check_count(arguments.len()) {
             return Err(definitions.placed(error, self.text, &scope.placed(token)));
         }
         self.calls += 1;

@@ -11,11 +11,11 @@ use super::inlining::plain_name;
 use super::lowering::Lowering;
 use super::meter::ValueFailure;
 use super::notation;
-use super::parse::{Formula, target};
+use super::parse::Formula;
 use super::scan;
 use super::stack::with_levels;
 use super::tables::TableRole;
-use super::tree::{Form, Places, form, is_null, unwrapped};
+use super::tree::{Form, Places, form, is_null, target, unwrapped};
 use super::value;
 use evalexpr::{Node, Operator, Value};
 use quipu_spec::job::ColumnType;
@@ -706,7 +706,7 @@ fn days(operator: &Operator, left: Types, right: Types) -> Types {
     }
 }
 
-/// Returns the hint for a date or timestamp that meets an incompatible type.
+/// Returns the hint for a date or timestamp that is combined with an incompatible type.
 fn moment_hint(left: Types, right: Types, computes: bool) -> &'static str {
     match (left | right) & Types::MOMENT {
         Types::NONE => "",
