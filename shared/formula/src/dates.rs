@@ -224,7 +224,7 @@ pub(super) fn date_format(info: &FunctionInfo, argument: &Value, meter: &Meter) 
     Ok(Value::String(text))
 }
 
-fn unlike(info: &FunctionInfo, text: &str, pattern: &str, reason: &str) -> ValueFailure {
+fn unlike(info: &FunctionInfo, text: &str, pattern: &str, reason: &calendar::DatePatternError) -> ValueFailure {
     let message = format!("{} can't read \"{}\" as \"{}\": {reason}", info.name, echo(text), echo(pattern));
     ValueFailure::new(ErrorCode::UnreadableText, message)
 }

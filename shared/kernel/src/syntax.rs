@@ -47,17 +47,34 @@ pub fn unquoted(text: &str) -> Option<String> {
     leading_quoted(text).filter(|(_, bytes)| *bytes == text.len()).map(|(name, _)| name)
 }
 
-/// Splits at commas that are not in parentheses, quotes or backticks. The error describes what is malformed.
-pub fn split_at_commas(text: &str) -> Result<Vec<&str>, &'static str> {
+/// A syntax error in a comma-separated list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CommaListError {
+    /// An element is empty.
+    #[error("there is nothing between two commas")]
+    EmptyElement,
+    /// A closing parenthesis has no opening one.
+    #[error("a ) has no (")]
+    UnopenedParenthesis,
+    /// An opening parenthesis has no closing one.
+    #[error("a ( is not closed")]
+    UnclosedParenthesis,
+    /// A string has no closing quote.
+    #[error("a quote is not closed")]
+    UnclosedQuote,
+}
+
+/// Splits at commas that are not in parentheses, quotes or backticks.
+pub fn split_at_commas(text: &str) -> Result<Vec<&str>, CommaListError> {
     let parts = split_with_blanks(text)?;
     if parts.iter().any(|part| part.is_empty()) {
-        return Err("there is nothing between two commas");
+        return Err(CommaListError::EmptyElement);
     }
     Ok(parts)
 }
 
 /// Like [`split_at_commas`], but parts may be empty.
-pub fn split_with_blanks(text: &str) -> Result<Vec<&str>, &'static str> {
+pub fn split_with_blanks(text: &str) -> Result<Vec<&str>, CommaListError> {
     let (mut parts, mut start, mut open) = (Vec::new(), 0, 0_usize);
     let (mut is_quoted, mut is_escaped) = (false, false);
     let mut name_end = 0;
@@ -70,7 +87,7 @@ pub fn split_with_blanks(text: &str) -> Result<Vec<&str>, &'static str> {
             _ if is_quoted => {}
             '`' => name_end = at + leading_quoted(&text[at..]).map_or(0, |(_, bytes)| bytes),
             '(' => open += 1,
-            ')' => open = open.checked_sub(1).ok_or("a ) has no (")?,
+            ')' => open = open.checked_sub(1).ok_or(CommaListError::UnopenedParenthesis)?,
             ',' if open == 0 => {
                 parts.push(text[start..at].trim());
                 start = at + 1;
@@ -80,10 +97,10 @@ pub fn split_with_blanks(text: &str) -> Result<Vec<&str>, &'static str> {
     }
     parts.push(text[start..].trim());
     if open > 0 {
-        return Err("a ( is not closed");
+        return Err(CommaListError::UnclosedParenthesis);
     }
     if is_quoted {
-        return Err("a quote is not closed");
+        return Err(CommaListError::UnclosedQuote);
     }
     Ok(parts)
 }

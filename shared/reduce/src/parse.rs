@@ -195,7 +195,7 @@ pub fn split_list(text: &str) -> Result<Vec<&str>, ReduceError> {
     if text.trim().is_empty() {
         return Err(ReduceError::Empty);
     }
-    split_at_commas(text).map_err(|problem| ReduceError::Syntax { text: text.to_owned(), problem: problem.to_owned() })
+    split_at_commas(text).map_err(|error| ReduceError::Syntax { text: text.to_owned(), problem: error.to_string() })
 }
 
 /// Returns the name of a reduction's result: `sum`, `histogram`, `quantile(0.5)`.

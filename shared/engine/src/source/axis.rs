@@ -1,8 +1,9 @@
 //! Axes: `x=START:STOP:STEP`, `x=START:STOP/COUNT`, `x=log:START:STOP/COUNT` and `x=a,b,c`.
 
 use super::error::SourceError;
-use super::text::{LIST_LEN_MAX, check_name, constant_float, list, list_type, literal, split, split_name};
+use super::text::{LIST_LEN_MAX, check_name, constant_float, list, list_type, split, split_name};
 use super::{ROWS_MAX, list_column};
+use quipu_formula::parse_literal;
 use quipu_kernel::decimal::shortest;
 use quipu_kernel::math::{Function1, Function2};
 use quipu_spec::block::Column;
@@ -22,7 +23,7 @@ pub fn parse_axis(text: &str) -> Result<Axis, SourceError> {
     };
     check_name(name)?;
     let axis = Axis { name: name.to_owned(), values: values(rest).map_err(fail)? };
-    Points::new(&axis.values).map_err(fail)?;
+    Points::new(text, &axis.values)?;
     Ok(axis)
 }
 
@@ -31,7 +32,7 @@ fn values(text: &str) -> Result<AxisValues, String> {
         [only] if !only.contains('"') && only.contains("..") => {
             Err(format!("write a range as START:STOP, as in {}; STOP is not included", only.replacen("..", ":", 1)))
         }
-        [_] => Ok(AxisValues::List(list(&split(text, ','))?)),
+        [_] => Ok(AxisValues::List(list(&split(text, ',')).map_err(|error| error.to_string())?)),
         ["log", start, rest] => match values(&format!("{start}:{rest}")) {
             Ok(AxisValues::Linspace { start, stop, count }) => logarithmic(finite(&start)?, finite(&stop)?, count),
             _ => Err("write a logarithmic axis as log:START:STOP/COUNT, as in log:0.001:1000/7".into()),
@@ -91,7 +92,7 @@ fn number(text: &str) -> Result<Scalar, String> {
     if text.is_empty() {
         return Err("a part of the range is empty; it has no defaults".into());
     }
-    match literal(text).or_else(|error| constant_float(text).ok_or(error)) {
+    match parse_literal(text).or_else(|error| constant_float(text).ok_or(error)) {
         Ok(int @ Scalar::Int(_)) => Ok(int),
         Ok(Scalar::Float(x)) if x.is_finite() => {
             if text.trim_start_matches(['-', '+']).bytes().all(|b| b.is_ascii_digit()) {
@@ -142,8 +143,12 @@ pub(super) enum PointsKind {
 }
 
 impl Points {
-    /// Validates an axis. The error is a message for the user.
-    pub(super) fn new(values: &AxisValues) -> Result<Self, String> {
+    /// Validates an axis. `label` names the axis in an error.
+    pub(super) fn new(label: &str, values: &AxisValues) -> Result<Self, SourceError> {
+        Self::from_values(values).map_err(|problem| SourceError::Axis { input: label.to_owned(), problem })
+    }
+
+    fn from_values(values: &AxisValues) -> Result<Self, String> {
         let points = match values {
             AxisValues::IntRange { start, stop, step } => Self::int_range(*start, *stop, *step)?,
             AxisValues::FloatRange { start, stop, step } => {
@@ -151,7 +156,7 @@ impl Points {
             }
             AxisValues::Linspace { start, stop, count } => Self::linspace(finite(start)?, finite(stop)?, *count)?,
             AxisValues::List(values) => {
-                let ty = list_type(values)?;
+                let ty = list_type(values).map_err(|error| error.to_string())?;
                 Self { len: values.len() as u64, kind: PointsKind::List(list_column(values, ty)) }
             }
         };

@@ -6,7 +6,8 @@
 
 use super::error::SourceError;
 use super::spread::Spread;
-use super::text::{check_name, literal, split_name};
+use super::text::{check_name, split_name};
+use quipu_formula::parse_literal;
 use quipu_kernel::math::{Function1, normal};
 use quipu_spec::job::{Correlation, Scalar};
 use std::collections::BTreeMap;
@@ -25,7 +26,7 @@ pub fn parse_correlation(text: &str) -> Result<Correlation, SourceError> {
     let [first, second] = [first, second].map(|name| name.trim().to_owned());
     check_name(&first)?;
     check_name(&second)?;
-    let r = match literal(r) {
+    let r = match parse_literal(r) {
         Ok(Scalar::Int(r)) => r as f64,
         Ok(Scalar::Float(r)) => r,
         _ => return Err(fail(format!("{r:?} is not a number"))),

@@ -1,7 +1,7 @@
 //! Draws whose parameters are formulas. The caller evaluates the formulas, and a [`SampleSource`](super::SampleSource)
 //! yields the variates.
 
-use super::error::SourceError;
+use super::error::{DistributionError, SourceError};
 use super::inversion::{Inversion, Variate};
 use super::parameters::{DrawNumber, check_signature, with_parameters};
 use quipu_spec::block::{Column, RowState, Values};
@@ -42,7 +42,7 @@ impl DependentSampler {
         constants: &[Option<Scalar>],
         is_correlated: bool,
     ) -> Result<Self, SourceError> {
-        let fail = |problem| SourceError::Draw { input: label.to_owned(), problem };
+        let fail = |error: DistributionError| SourceError::Draw { input: label.to_owned(), problem: error.to_string() };
         let number = |constant: &Option<Scalar>| constant.as_ref().map_or(Ok(DrawNumber::Int(0)), DrawNumber::new);
         let mut sampler = Self {
             family: dependent.family,
@@ -72,7 +72,7 @@ impl DependentSampler {
     }
 
     #[inline(always)]
-    fn inversion(&self, numbers: &[DrawNumber]) -> Result<Inversion, String> {
+    fn inversion(&self, numbers: &[DrawNumber]) -> Result<Inversion, DistributionError> {
         let bounds = usize::from(self.has_bounds[0]) + usize::from(self.has_bounds[1]);
         let (parameters, limits) = numbers.split_at(numbers.len() - bounds);
         Inversion::new(
@@ -115,9 +115,9 @@ impl DependentSampler {
             });
             match drawn {
                 Ok(value) => draws[row] = value,
-                Err(problem) => {
+                Err(error) => {
                     last = None;
-                    failures.push((row, problem));
+                    failures.push((row, error.to_string()));
                 }
             }
         }
@@ -126,7 +126,7 @@ impl DependentSampler {
 
     /// Writes the parameters of a row into `numbers`, and returns whether any has changed.
     #[inline(always)]
-    fn load(&self, varying: &[Values], row: usize, numbers: &mut [DrawNumber]) -> Result<bool, String> {
+    fn load(&self, varying: &[Values], row: usize, numbers: &mut [DrawNumber]) -> Result<bool, DistributionError> {
         let mut has_changed = false;
         for (index, values) in self.varying.iter().zip(varying) {
             let number = match &values.column {

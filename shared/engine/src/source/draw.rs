@@ -1,10 +1,10 @@
 //! Draws: `u=uniform(0,1)`, `n=normal(0,1)`, `k=integer(1,6)`, `c=choice("a","b")` and others, as [`KNOWN`] lists them.
 
-use super::error::SourceError;
-use super::parameters::{DrawNumber, NOT_NUMERIC, check_signature, usage, with_parameters};
+use super::error::{DistributionError, SourceError};
+use super::parameters::{DrawNumber, check_signature, usage, with_parameters};
 use super::sample::Sampler;
-use super::text::{check_name, list, literal, split, split_name};
-use quipu_formula::{Formula, FormulaLimits};
+use super::text::{check_name, list, split, split_name};
+use quipu_formula::{Formula, FormulaLimits, parse_literal};
 use quipu_kernel::syntax::split_with_blanks;
 use quipu_spec::job::{DependentDistribution, Distribution, Draw, DrawFamily, Scalar};
 
@@ -25,7 +25,7 @@ pub fn parse_draw(text: &str) -> Result<Draw, SourceError> {
     check_name(name)?;
     let (distribution, [lo, hi]) = parse_distribution(name, rest).map_err(fail)?;
     let draw = Draw { name: name.to_owned(), distribution, lo, hi, formula: None };
-    Sampler::new(&draw).map_err(fail)?;
+    Sampler::new(&draw).map_err(|error| fail(error.to_string()))?;
     Ok(draw)
 }
 
@@ -38,7 +38,7 @@ fn call(text: &str) -> Option<(&str, &str)> {
 /// Splits `truncated(inner,lo,hi)`. Any other text is the inner distribution, without bounds.
 fn truncation(text: &str) -> Result<(&str, [Option<&str>; 2]), String> {
     let Some(("truncated", arguments)) = call(text) else { return Ok((text, [None; 2])) };
-    match split_with_blanks(arguments)?[..] {
+    match split_with_blanks(arguments).map_err(|error| error.to_string())?[..] {
         [_, "", ""] => Err("truncated has no bound; give one, or write the distribution alone".into()),
         [inner, lo, hi] if inner.ends_with(')') => Ok((inner, [lo, hi].map(|text| (!text.is_empty()).then_some(text)))),
         _ => Err(TRUNCATED_USAGE.into()),
@@ -51,22 +51,24 @@ fn parse_distribution(variable: &str, text: &str) -> Result<(Distribution, [Opti
     let (name, arguments) = call(text).ok_or_else(|| format!("{text:?} is not a distribution; known are {KNOWN}"))?;
     if name == "choice" {
         if bounds != [None; 2] {
-            return Err(NOT_NUMERIC.into());
+            return Err(DistributionError::NotNumeric.to_string());
         }
-        return Ok((Distribution::Choice(list(&split(arguments, ','))?), [None; 2]));
+        let values = list(&split(arguments, ',')).map_err(|error| error.to_string())?;
+        return Ok((Distribution::Choice(values), [None; 2]));
     }
     let family = DrawFamily::ALL.into_iter().find(|family| family.name() == name).ok_or_else(|| unknown(name))?;
-    let parameters = split_with_blanks(arguments)?.into_iter().map(str::to_owned).collect();
+    let parameters =
+        split_with_blanks(arguments).map_err(|error| error.to_string())?.into_iter().map(str::to_owned).collect();
     let [lo, hi] = bounds.map(|bound| bound.map(str::to_owned));
     let written = DependentDistribution { family, parameters, lo, hi };
-    check_signature(&written)?;
+    check_signature(&written).map_err(|error| error.to_string())?;
     let literals = written.formulas().map(|text| parameter(variable, family, text)).collect::<Result<Vec<_>, _>>()?;
     let Some(numbers) = literals.into_iter().collect::<Option<Vec<_>>>() else {
         return Ok((Distribution::Dependent(written), [None; 2]));
     };
     let (parameters, limits) = numbers.split_at(written.parameters.len());
-    let bounds = DrawNumber::bounds(limits, bounds.map(|bound| bound.is_some()))?;
-    Ok((with_parameters(family, parameters)?, bounds))
+    let bounds = DrawNumber::bounds(limits, bounds.map(|bound| bound.is_some())).map_err(|error| error.to_string())?;
+    Ok((with_parameters(family, parameters).map_err(|error| error.to_string())?, bounds))
 }
 
 /// Returns the value of a parameter that is a literal, and `None` for a formula.
@@ -74,8 +76,8 @@ fn parameter(variable: &str, family: DrawFamily, text: &str) -> Result<Option<Dr
     if text.is_empty() {
         return Err(format!("a parameter is empty; {}", usage(family)));
     }
-    if let Ok(value) = literal(text) {
-        return DrawNumber::new(&value).map(Some);
+    if let Ok(value) = parse_literal(text) {
+        return DrawNumber::new(&value).map(Some).map_err(|error| error.to_string());
     }
     let formula =
         Formula::parse(text, &FormulaLimits::CEILING).map_err(|error| format!("{text}: {}", error.message))?;

@@ -1,5 +1,7 @@
 //! Errors of axes and draws.
 
+use super::text::{LIST_BYTES_MAX, LIST_LEN_MAX};
+
 /// Why axes or draws are refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SourceError {
@@ -62,4 +64,62 @@ pub enum SourceError {
         /// The limit.
         max: u64,
     },
+}
+
+/// An invalid list of values. Positions count from 1.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ValueListError {
+    #[error("the list has no values")]
+    Empty,
+    #[error("value {position} of the list is empty")]
+    EmptyValue { position: usize },
+    #[error("{message}")]
+    InvalidLiteral { message: String },
+    #[error("{int} is mixed with floats, but has no exact float value: {nearest} is the nearest")]
+    InexactInt { int: i64, nearest: f64 },
+    #[error("a list takes numbers, booleans and strings only")]
+    UnsupportedType,
+    #[error("value {position} is of another type than the first; a list has values of one type")]
+    MixedTypes { position: usize },
+    #[error("value {position} is NaN")]
+    Nan { position: usize },
+    #[error("the list has {count} values; at most {LIST_LEN_MAX} are allowed")]
+    TooManyValues { count: usize },
+    #[error("the list's strings have {bytes} bytes; at most {LIST_BYTES_MAX} are allowed")]
+    TooManyBytes { bytes: usize },
+}
+
+/// Invalid parameters or bounds of a distribution.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DistributionError {
+    #[error("{family} takes {parameters}")]
+    Signature { family: &'static str, parameters: &'static str },
+    #[error("{value} is not a finite number")]
+    NotFinite { value: String },
+    #[error("\"{value:?}\" is not an int (64 bits)")]
+    NotInt { value: f64 },
+    #[error("{trials} is a negative number of trials")]
+    NegativeTrials { trials: i64 },
+    #[error("{distribution}: {problem}")]
+    OutOfRange { distribution: String, problem: &'static str },
+    #[error("uniform({a},{b}) is empty; write the lower bound first")]
+    EmptyUniform { a: f64, b: f64 },
+    #[error("the width of uniform({a},{b}) overflows a float")]
+    UniformOverflow { a: f64, b: f64 },
+    #[error("integer({lo},{hi}) is empty; write the lower end first")]
+    EmptyInteger { lo: i64, hi: i64 },
+    #[error("only distributions of numbers can be truncated")]
+    NotNumeric,
+    #[error("the bounds of a dependent distribution are formulas; put lo and hi beside its parameters")]
+    LiteralBounds,
+    #[error("nothing lies from {lo} to {hi}; write the lower bound first")]
+    EmptyBounds { lo: f64, hi: f64 },
+    #[error("{distribution} has no value within the bounds; all are from {lo} to {hi}")]
+    BoundsOutsideSupport { distribution: String, lo: f64, hi: f64 },
+    #[error("it is too unlikely to have a value there")]
+    UnlikelyBounds,
+    #[error("the bounds are too close to each other; a uniform distribution between them is as good")]
+    NarrowBounds,
+    #[error(transparent)]
+    List(#[from] ValueListError),
 }

@@ -2,6 +2,7 @@
 //!
 //! Seeded draws are reproducible across releases, so the order of the floating-point operations here is fixed.
 
+use super::error::DistributionError;
 use super::parameters::{DrawNumber, bounds, check, only_value};
 use super::quantile::{Bounds, DIFFERENCE_MIN, Quantile};
 use super::sample::{SPACING_53, Sampler, fraction};
@@ -65,7 +66,7 @@ impl Inversion {
         distribution: Distribution,
         limits: [Option<f64>; 2],
         is_truncated: bool,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, DistributionError> {
         let ty = check(&distribution)?;
         if let Some(value) = only_value(&distribution) {
             bounds(&distribution, limits, ty)?;
@@ -169,7 +170,7 @@ impl Method {
         ty: ColumnType,
         [lo, hi]: [Option<f64>; 2],
         is_extreme: bool,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, DistributionError> {
         let range = bounds(distribution, [lo, hi], ty)?;
         if !is_extreme {
             let (lo, hi, step) = match ty {

@@ -1,6 +1,7 @@
 //! The parameters of distributions, validated by the same code whether they are literals or the values of formulas.
 
 use super::draw::distribution_text;
+use super::error::DistributionError;
 use super::quantile::{Bounds, Quantile, Tail};
 use super::text::{LIST_LEN_MAX, list_type};
 use quipu_kernel::decimal::to_float;
@@ -16,7 +17,6 @@ const SAFE_SCALE_MAX: f64 = 1e270;
 /// The exponential function is finite below this.
 const SAFE_LOG_MAX: f64 = 700.0;
 const SHAPES: &str = "shapes must be from 0.05 to 1e9";
-pub(super) const NOT_NUMERIC: &str = "only distributions of numbers can be truncated";
 
 /// The value of a parameter, a bound or a draw.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -27,15 +27,15 @@ pub(super) enum DrawNumber {
 
 impl DrawNumber {
     /// Converts a scalar to a number. A decimal becomes a float, and a non-numeric value is an error.
-    pub(super) fn new(value: &Scalar) -> Result<Self, String> {
+    pub(super) fn new(value: &Scalar) -> Result<Self, DistributionError> {
         match value {
             Scalar::Int(x) => Ok(Self::Int(*x)),
             Scalar::Float(x) => Ok(Self::Float(*x)),
             Scalar::Decimal(x) => Ok(Self::Float(to_float(*x))),
-            Scalar::Boolean(x) => Err(format!("\"{x}\" is not a finite number")),
-            Scalar::String(text) => Err(format!("the text \"{text:.40}\" is not a finite number")),
-            Scalar::Date(_) | Scalar::Timestamp(_) => Err("a date is not a finite number".into()),
-            Scalar::Tuple(_) | Scalar::Empty => Err("a tuple is not a finite number".into()),
+            Scalar::Boolean(x) => Err(DistributionError::NotFinite { value: format!("\"{x}\"") }),
+            Scalar::String(text) => Err(DistributionError::NotFinite { value: format!("the text \"{text:.40}\"") }),
+            Scalar::Date(_) | Scalar::Timestamp(_) => Err(DistributionError::NotFinite { value: "a date".into() }),
+            Scalar::Tuple(_) | Scalar::Empty => Err(DistributionError::NotFinite { value: "a tuple".into() }),
         }
     }
 
@@ -48,23 +48,23 @@ impl DrawNumber {
     }
 
     #[inline(always)]
-    fn finite(self) -> Result<f64, String> {
+    fn finite(self) -> Result<f64, DistributionError> {
         let x = self.float();
-        if x.is_finite() { Ok(x) } else { Err(format!("\"{x}\" is not a finite number")) }
+        if x.is_finite() { Ok(x) } else { Err(DistributionError::NotFinite { value: format!("\"{x}\"") }) }
     }
 
     #[inline(always)]
-    fn whole(self) -> Result<i64, String> {
+    fn whole(self) -> Result<i64, DistributionError> {
         match self {
             Self::Int(x) => Ok(x),
             Self::Float(x) if x.fract() == 0.0 && (-TWO_63..TWO_63).contains(&x) => Ok(x as i64),
-            Self::Float(x) => Err(format!("\"{x:?}\" is not an int (64 bits)")),
+            Self::Float(x) => Err(DistributionError::NotInt { value: x }),
         }
     }
 
     /// Converts the `values` of those bounds of a truncation that are `given`. An infinite bound is the same as none.
     #[inline(always)]
-    pub(super) fn bounds(values: &[Self], given: [bool; 2]) -> Result<[Option<f64>; 2], String> {
+    pub(super) fn bounds(values: &[Self], given: [bool; 2]) -> Result<[Option<f64>; 2], DistributionError> {
         let bound =
             |value: Option<&Self>, open: f64| value.filter(|x| x.float() != open).map(|x| x.finite()).transpose();
         let lo = if given[0] { values.first() } else { None };
@@ -96,26 +96,29 @@ fn signature(family: DrawFamily) -> (Option<usize>, &'static str) {
     }
 }
 
-/// Returns a message that says which parameters a family takes.
-pub(super) fn usage(family: DrawFamily) -> String {
-    format!("{} takes {}", family.name(), signature(family).1)
+/// Returns the error that says which parameters a family takes.
+pub(super) fn usage(family: DrawFamily) -> DistributionError {
+    DistributionError::Signature { family: family.name(), parameters: signature(family).1 }
 }
 
 /// Checks what does not depend on the values of the parameters, and returns the type of the draws.
-pub(super) fn check_signature(dependent: &DependentDistribution) -> Result<ColumnType, String> {
+pub(super) fn check_signature(dependent: &DependentDistribution) -> Result<ColumnType, DistributionError> {
     let count = dependent.parameters.len();
     if count == 0 || signature(dependent.family).0.is_some_and(|expected| expected != count) {
         return Err(usage(dependent.family));
     }
     if dependent.family == DrawFamily::Bernoulli && dependent.is_truncated() {
-        return Err(NOT_NUMERIC.into());
+        return Err(DistributionError::NotNumeric);
     }
     Ok(dependent.family.column_type())
 }
 
 /// Returns the distribution with these parameters, whose ranges are left to [`check`].
 #[inline(always)]
-pub(super) fn with_parameters(family: DrawFamily, parameters: &[DrawNumber]) -> Result<Distribution, String> {
+pub(super) fn with_parameters(
+    family: DrawFamily,
+    parameters: &[DrawNumber],
+) -> Result<Distribution, DistributionError> {
     use {Distribution as D, DrawFamily as F};
     Ok(match (family, parameters) {
         (F::Uniform, [a, b]) => D::Uniform(a.finite()?, b.finite()?),
@@ -133,7 +136,7 @@ pub(super) fn with_parameters(family: DrawFamily, parameters: &[DrawNumber]) -> 
         (F::Poisson, [mean]) => D::Poisson(mean.finite()?),
         (F::Binomial, [n, p]) => {
             let n = n.whole()?;
-            let n = u64::try_from(n).map_err(|_| format!("{n} is a negative number of trials"))?;
+            let n = u64::try_from(n).map_err(|_| DistributionError::NegativeTrials { trials: n })?;
             D::Binomial { n, p: p.finite()? }
         }
         (F::Geometric, [p]) => D::Geometric(p.finite()?),
@@ -147,16 +150,16 @@ pub(super) fn bounds(
     distribution: &Distribution,
     [lo, hi]: [Option<f64>; 2],
     ty: ColumnType,
-) -> Result<Option<(Bounds, Bounds)>, String> {
+) -> Result<Option<(Bounds, Bounds)>, DistributionError> {
     if (lo, hi) == (None, None) {
         return Ok(None);
     }
-    let support = support(distribution).ok_or(NOT_NUMERIC)?;
+    let support = support(distribution).ok_or(DistributionError::NotNumeric)?;
     let asked = Bounds { lo: lo.unwrap_or(f64::NEG_INFINITY), hi: hi.unwrap_or(f64::INFINITY) };
     let is_whole = ty == ColumnType::Int;
     let is_empty = |bounds: Bounds| !(bounds.lo < bounds.hi || is_whole && bounds.lo == bounds.hi);
     if is_empty(asked) {
-        return Err(format!("nothing lies from {} to {}; write the lower bound first", asked.lo, asked.hi));
+        return Err(DistributionError::EmptyBounds { lo: asked.lo, hi: asked.hi });
     }
     let asked = if is_whole { Bounds { lo: asked.lo.ceil(), hi: asked.hi.floor() } } else { asked };
     let kept = asked.within(support);
@@ -169,7 +172,7 @@ pub(super) fn bounds(
     };
     if is_empty(kept) || !is_drawn {
         let text = distribution_text(distribution, VALUES_SHOWN_MAX);
-        return Err(format!("{text} has no value within the bounds; all are from {} to {}", support.lo, support.hi));
+        return Err(DistributionError::BoundsOutsideSupport { distribution: text, lo: support.lo, hi: support.hi });
     }
     Ok((kept != support).then_some((kept, support)))
 }
@@ -212,10 +215,10 @@ fn support(distribution: &Distribution) -> Option<Bounds> {
 
 /// Refuses parameters that are out of range, and returns the type of the draws.
 #[inline(always)]
-pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
-    let refuse = |is_wrong: bool, problem: &str| {
+pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, DistributionError> {
+    let refuse = |is_wrong: bool, problem: &'static str| {
         let text = || distribution_text(distribution, VALUES_SHOWN_MAX);
-        if is_wrong { Err(format!("{}: {problem}", text())) } else { Ok(()) }
+        if is_wrong { Err(DistributionError::OutOfRange { distribution: text(), problem }) } else { Ok(()) }
     };
     // `is_safe` lets most rows skip computing the quantiles of both tails.
     let within_range = |is_safe: bool| {
@@ -225,42 +228,43 @@ pub(super) fn check(distribution: &Distribution) -> Result<ColumnType, String> {
     match distribution {
         Distribution::Uniform(a, b) => {
             if !(a.is_finite() && b.is_finite() && a <= b) {
-                return Err(format!("uniform({a},{b}) is empty; write the lower bound first"));
+                return Err(DistributionError::EmptyUniform { a: *a, b: *b });
             }
             if !(b - a).is_finite() {
-                return Err(format!("the width of uniform({a},{b}) overflows a float"));
+                return Err(DistributionError::UniformOverflow { a: *a, b: *b });
             }
             Ok(ColumnType::Float)
         }
         Distribution::Normal(mean, sd) => {
             // No draw lies further out than 8.3 standard deviations.
             if !(*sd >= 0.0 && (mean.abs() + 9.0 * sd).is_finite()) {
-                return Err(format!(
-                    "normal({mean},{sd}): the standard deviation must be 0 or more, and both within range"
-                ));
+                let problem = "the standard deviation must be 0 or more, and both within range";
+                return Err(DistributionError::OutOfRange { distribution: format!("normal({mean},{sd})"), problem });
             }
             Ok(ColumnType::Float)
         }
         Distribution::Exponential(rate) => {
             // No draw is greater than 36.8 / rate.
             if !(*rate > 0.0 && rate.is_finite() && (40.0 / rate).is_finite()) {
-                return Err(format!("exponential({rate}): the rate must be above 0, and within range"));
+                let problem = "the rate must be above 0, and within range";
+                return Err(DistributionError::OutOfRange { distribution: format!("exponential({rate})"), problem });
             }
             Ok(ColumnType::Float)
         }
         Distribution::Bernoulli(p) => {
             if !(0.0..=1.0).contains(p) {
-                return Err(format!("bernoulli({p}): the probability must be from 0 to 1"));
+                let problem = "the probability must be from 0 to 1";
+                return Err(DistributionError::OutOfRange { distribution: format!("bernoulli({p})"), problem });
             }
             Ok(ColumnType::Boolean)
         }
         Distribution::Integer(lo, hi) => {
             if lo > hi {
-                return Err(format!("integer({lo},{hi}) is empty; write the lower end first"));
+                return Err(DistributionError::EmptyInteger { lo: *lo, hi: *hi });
             }
             Ok(ColumnType::Int)
         }
-        Distribution::Choice(values) => list_type(values),
+        Distribution::Choice(values) => Ok(list_type(values)?),
         Distribution::Dependent(dependent) => check_signature(dependent),
         Distribution::LogNormal(mean, sd) => {
             let is_valid = mean.is_finite() && *sd >= 0.0;

@@ -2,6 +2,7 @@
 //!
 //! A probability is given as its smaller [`Tail`], which keeps precision near both 0 and 1.
 
+use super::error::DistributionError;
 use quipu_kernel::math::odds::LogOdds;
 use quipu_kernel::math::{Function1, normal};
 use quipu_spec::job::Distribution;
@@ -95,7 +96,7 @@ pub(super) const DIFFERENCE_MIN: f64 = 1e-9;
 
 impl Truncation {
     /// Truncates the distribution of `quantile` to `bounds`, which must include part of its `support` but not all.
-    pub(super) fn new(quantile: &Quantile, support: Bounds, bounds: Bounds) -> Result<Self, &'static str> {
+    pub(super) fn new(quantile: &Quantile, support: Bounds, bounds: Bounds) -> Result<Self, DistributionError> {
         let lo = if bounds.lo > support.lo { quantile.tails_at(bounds.lo, false) } else { [0.0, 1.0] };
         let hi = if bounds.hi < support.hi { quantile.tails_at(bounds.hi, true) } else { [1.0, 0.0] };
         let (between, longest) = if hi[0] <= 0.5 {
@@ -106,10 +107,10 @@ impl Truncation {
             (1.0 - lo[0] - hi[1], 1.0)
         };
         if longest.is_nan() || longest <= BETWEEN_MIN {
-            return Err("it is too unlikely to have a value there");
+            return Err(DistributionError::UnlikelyBounds);
         }
         if between.is_nan() || (between < DIFFERENCE_MIN && between <= PART_MIN * longest) {
-            return Err("the bounds are too close to each other; a uniform distribution between them is as good");
+            return Err(DistributionError::NarrowBounds);
         }
         Ok(Self { bounds, below: lo[0], above: hi[1], between })
     }

@@ -16,7 +16,7 @@
 //! [`DependentSampler`](super::DependentSampler): standard normal floats, or the words themselves as ints.
 
 use super::correlation::{Mixture, words_of_scores};
-use super::error::SourceError;
+use super::error::{DistributionError, SourceError};
 use super::parameters::{DrawNumber, bounds, check, only_value};
 use super::philox::Stream;
 use super::quantile::{Bounds, Quantile, Tail, Truncation};
@@ -85,12 +85,10 @@ pub(super) enum Sampler {
 
 impl Sampler {
     /// Validates a draw. Returns its sampler and the type of the sampler's values.
-    pub(super) fn new(draw: &Draw) -> Result<(Self, ColumnType), String> {
+    pub(super) fn new(draw: &Draw) -> Result<(Self, ColumnType), DistributionError> {
         let ty = check(&draw.distribution)?;
         match &draw.distribution {
-            Distribution::Dependent(_) if (draw.lo, draw.hi) != (None, None) => {
-                Err("the bounds of a dependent distribution are formulas; put lo and hi beside its parameters".into())
-            }
+            Distribution::Dependent(_) if (draw.lo, draw.hi) != (None, None) => Err(DistributionError::LiteralBounds),
             // A correlated normal draw is its latent variable, which is never rounded to a word.
             Distribution::Dependent(dependent)
                 if matches!(dependent.family, DrawFamily::Normal | DrawFamily::LogNormal)
@@ -115,7 +113,7 @@ impl Sampler {
         ty: ColumnType,
         kept: Option<(Bounds, Bounds)>,
         quantile: fn(&Distribution, Bounds) -> Option<Quantile>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, DistributionError> {
         Ok(match (distribution, kept) {
             (Distribution::Uniform(a, b), None) => Self::Uniform { a: *a, b: *b },
             (Distribution::Uniform(..), Some((kept, _))) => Self::Uniform { a: kept.lo, b: kept.hi },
@@ -178,8 +176,8 @@ impl SampleSource {
         let mut laws = Vec::with_capacity(draws.len());
         let mut tabled = 0;
         for draw in draws {
-            let (law, ty) =
-                Sampler::new(draw).map_err(|problem| SourceError::Draw { input: draw.name.clone(), problem })?;
+            let (law, ty) = Sampler::new(draw)
+                .map_err(|error| SourceError::Draw { input: draw.name.clone(), problem: error.to_string() })?;
             if let Sampler::Int(quantile, _) = &law {
                 tabled += quantile.table_len();
             }

@@ -34,8 +34,7 @@ impl SweepSource {
         let variables = check_names("axis", AXES_MAX, axes.iter().map(|axis| &axis.name))?;
         let mut walks = Vec::with_capacity(axes.len());
         for axis in axes {
-            let points =
-                Points::new(&axis.values).map_err(|problem| SourceError::Axis { input: axis.name.clone(), problem })?;
+            let points = Points::new(&axis.name, &axis.values)?;
             walks.push(Walk { points, stride: 1 });
         }
         let mut rows = 1_u64;

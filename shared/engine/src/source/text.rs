@@ -1,6 +1,6 @@
 //! The syntax shared by axes and draws: `name=...`, lists of literals, and names.
 
-use super::error::SourceError;
+use super::error::{SourceError, ValueListError};
 use quipu_formula::{Definitions, Evaluator, Formula, FormulaLimits, Symbols, parse_literal};
 use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 use quipu_spec::job::{ColumnType, Division, Scalar, SymbolPolicy};
@@ -36,10 +36,6 @@ pub(super) fn split(text: &str, separator: char) -> Vec<&str> {
     parts
 }
 
-pub(super) fn literal(text: &str) -> Result<Scalar, String> {
-    parse_literal(text).map_err(|error| error.message)
-}
-
 /// Evaluates a formula of constants that gives a float, such as `2*pi`. Its `/` keeps fractions.
 pub(super) fn constant_float(text: &str) -> Option<Scalar> {
     let (limits, policy) =
@@ -50,22 +46,23 @@ pub(super) fn constant_float(text: &str) -> Option<Scalar> {
 }
 
 /// Parses a list of literals of one type. Integers among floats become floats, if that is exact.
-pub(super) fn list(parts: &[&str]) -> Result<Vec<Scalar>, String> {
+pub(super) fn list(parts: &[&str]) -> Result<Vec<Scalar>, ValueListError> {
     if let Some(i) = parts.iter().position(|part| part.is_empty()) {
-        return Err(format!("value {} of the list is empty", i + 1));
+        return Err(ValueListError::EmptyValue { position: i + 1 });
     }
     let mut values = parts
         .iter()
-        .map(|part| literal(part).or_else(|error| constant_float(part).ok_or(error)))
+        .map(|part| {
+            parse_literal(part)
+                .or_else(|error| constant_float(part).ok_or(ValueListError::InvalidLiteral { message: error.message }))
+        })
         .collect::<Result<Vec<_>, _>>()?;
     if values.iter().any(|value| matches!(value, Scalar::Float(_))) {
         for value in &mut values {
             if let Scalar::Int(x) = *value {
                 let float = x as f64;
                 if float as i128 != i128::from(x) {
-                    return Err(format!(
-                        "{x} is mixed with floats, but has no exact float value: {float} is the nearest"
-                    ));
+                    return Err(ValueListError::InexactInt { int: x, nearest: float });
                 }
                 *value = Scalar::Float(float);
             }
@@ -75,9 +72,9 @@ pub(super) fn list(parts: &[&str]) -> Result<Vec<Scalar>, String> {
     Ok(values)
 }
 
-pub(super) fn list_type(values: &[Scalar]) -> Result<ColumnType, String> {
+pub(super) fn list_type(values: &[Scalar]) -> Result<ColumnType, ValueListError> {
     if values.len() > LIST_LEN_MAX {
-        return Err(format!("the list has {} values; at most {LIST_LEN_MAX} are allowed", values.len()));
+        return Err(ValueListError::TooManyValues { count: values.len() });
     }
     let of = |value: &Scalar| match value {
         Scalar::Int(_) => Ok(ColumnType::Int),
@@ -85,7 +82,7 @@ pub(super) fn list_type(values: &[Scalar]) -> Result<ColumnType, String> {
         Scalar::Boolean(_) => Ok(ColumnType::Boolean),
         Scalar::String(_) => Ok(ColumnType::String),
         Scalar::Date(_) | Scalar::Timestamp(_) | Scalar::Decimal(_) | Scalar::Tuple(_) | Scalar::Empty => {
-            Err("a list takes numbers, booleans and strings only".to_owned())
+            Err(ValueListError::UnsupportedType)
         }
     };
     let mut first = None;
@@ -93,18 +90,18 @@ pub(super) fn list_type(values: &[Scalar]) -> Result<ColumnType, String> {
     for (i, value) in values.iter().enumerate() {
         let ty = of(value)?;
         if *first.get_or_insert(ty) != ty {
-            return Err(format!("value {} is of another type than the first; a list has values of one type", i + 1));
+            return Err(ValueListError::MixedTypes { position: i + 1 });
         }
         match value {
-            Scalar::Float(x) if x.is_nan() => return Err(format!("value {} is NaN", i + 1)),
+            Scalar::Float(x) if x.is_nan() => return Err(ValueListError::Nan { position: i + 1 }),
             Scalar::String(text) => bytes = bytes.saturating_add(text.len()),
             _ => {}
         }
     }
     if bytes > LIST_BYTES_MAX {
-        return Err(format!("the list's strings have {bytes} bytes; at most {LIST_BYTES_MAX} are allowed"));
+        return Err(ValueListError::TooManyBytes { bytes });
     }
-    first.ok_or_else(|| "the list has no values".to_owned())
+    first.ok_or(ValueListError::Empty)
 }
 
 /// Refuses names that formulas can't use for a variable.

@@ -10,17 +10,46 @@ use quipu_spec::calendar::{MICROSECONDS_A_DAY, TIMESTAMPS, civil, date_of};
 /// Longest pattern, in bytes. Each byte can expand to about 20 bytes of output.
 const PATTERN_BYTES_MAX: usize = 256;
 
+/// An error in formatting or parsing with a pattern.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DatePatternError {
+    /// The pattern exceeds its length limit.
+    #[error("it is longer than {PATTERN_BYTES_MAX} bytes")]
+    TooLong,
+    /// The pattern has a specifier whose meaning depends on the locale.
+    #[error("%{0} depends on the locale: spell out the fields, as in %Y-%m-%d %H:%M:%S")]
+    LocaleDependent(char),
+    /// The parsed value is outside the supported range.
+    #[error("it is outside of the years 1 to 9999")]
+    OutOfRange,
+    /// The text has fewer than four digits for `%Y`.
+    #[error("%Y is a year of four digits, and %y one of two")]
+    ShortYear,
+    /// The text names an unknown time zone.
+    #[error("there is no time zone {0}")]
+    UnknownZone(String),
+    /// `jiff` rejected the pattern or the value, with this message.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl From<jiff::Error> for DatePatternError {
+    fn from(error: jiff::Error) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
 /// Rejects patterns that are too long or depend on the locale.
-fn check(pattern: &str) -> Result<(), String> {
+fn check(pattern: &str) -> Result<(), DatePatternError> {
     if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(format!("it is longer than {PATTERN_BYTES_MAX} bytes"));
+        return Err(DatePatternError::TooLong);
     }
     let mut rest = pattern;
     while let Some((_, specifier)) = rest.split_once('%') {
         let flags = |c: char| "_-^#:.".contains(c) || c.is_ascii_digit();
         let mut after = specifier.trim_start_matches(flags).chars();
         if let Some(local @ ('c' | 'r' | 'x' | 'X')) = after.next() {
-            return Err(format!("%{local} depends on the locale: spell out the fields, as in %Y-%m-%d %H:%M:%S"));
+            return Err(DatePatternError::LocaleDependent(local));
         }
         rest = after.as_str();
     }
@@ -31,18 +60,17 @@ fn check(pattern: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// If the pattern is invalid.
-pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String, String> {
+pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String, DatePatternError> {
     check(pattern)?;
     let (days, rest) = precision.split(value);
     let [year, month, day] = civil(days);
-    let date = Date::new(year as i16, month as i8, day as i8).map_err(|error| error.to_string())?;
+    let date = Date::new(year as i16, month as i8, day as i8)?;
     let mut parts = BrokenDownTime::from(date);
     if precision != Precision::Day {
         let seconds = rest / 1_000_000;
         let nanoseconds = rest % 1_000_000 * 1_000;
         let time =
-            Time::new((seconds / 3600) as i8, (seconds / 60 % 60) as i8, (seconds % 60) as i8, nanoseconds as i32)
-                .map_err(|error| error.to_string())?;
+            Time::new((seconds / 3600) as i8, (seconds / 60 % 60) as i8, (seconds % 60) as i8, nanoseconds as i32)?;
         parts = BrokenDownTime::from(DateTime::from_parts(date, time));
         let (name, offset) = match precision {
             Precision::Zoned(zone) => (zone.name(), zone.offset(value) / 1_000_000),
@@ -51,22 +79,23 @@ pub fn format(precision: Precision, value: i64, pattern: &str) -> Result<String,
         parts.set_offset(Offset::from_seconds(offset as i32).ok());
         parts.set_iana_time_zone(Some(name.to_owned()));
     }
-    parts.to_string(pattern).map_err(|error| error.to_string())
+    Ok(parts.to_string(pattern)?)
 }
 
-fn days_of(date: Date) -> Result<i64, String> {
+fn days_of(date: Date) -> Result<i64, DatePatternError> {
     let days = date_of(date.year().into(), date.month().into(), date.day().into());
-    days.ok_or_else(|| "it is outside of the years 1 to 9999".into())
+    days.ok_or(DatePatternError::OutOfRange)
 }
 
-fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, String> {
+fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, DatePatternError> {
     check(pattern)?;
     // The error may contain the whole text, so truncate it.
-    let parts = strtime::parse(pattern, text).map_err(|error| format!("{:.300}", error.to_string()))?;
+    let parts = strtime::parse(pattern, text)
+        .map_err(|error| DatePatternError::Invalid(format!("{:.300}", error.to_string())))?;
     // `%Y` would parse "24" as the year 24.
     let is_short = parts.year().is_some_and(|year| (0..1000).contains(&year) && !text.contains(&format!("{year:04}")));
     if is_short && pattern.contains("%Y") {
-        return Err("%Y is a year of four digits, and %y one of two".into());
+        return Err(DatePatternError::ShortYear);
     }
     Ok(parts)
 }
@@ -75,8 +104,8 @@ fn parse(pattern: &str, text: &str) -> Result<BrokenDownTime, String> {
 ///
 /// # Errors
 /// If the pattern is invalid, or the text is not a matching date.
-pub fn parse_date_as(pattern: &str, text: &str) -> Result<i64, String> {
-    let date = parse(pattern, text)?.to_date().map_err(|error| error.to_string())?;
+pub fn parse_date_as(pattern: &str, text: &str) -> Result<i64, DatePatternError> {
+    let date = parse(pattern, text)?.to_date()?;
     days_of(date)
 }
 
@@ -85,15 +114,15 @@ pub fn parse_date_as(pattern: &str, text: &str) -> Result<i64, String> {
 ///
 /// # Errors
 /// If the pattern is invalid, or the text is not a matching timestamp.
-pub fn parse_timestamp_as(pattern: &str, text: &str, zone: Option<Zone>) -> Result<i64, String> {
+pub fn parse_timestamp_as(pattern: &str, text: &str, zone: Option<Zone>) -> Result<i64, DatePatternError> {
     let parts = parse(pattern, text)?;
     let moment = if let Some(moment) = parts.timestamp() {
         moment.as_microsecond()
     } else {
-        let both = parts.to_datetime().map_err(|error| error.to_string())?;
+        let both = parts.to_datetime()?;
         let local = days_of(both.date())? * MICROSECONDS_A_DAY + microseconds_of(both.time());
         let named = match parts.iana_time_zone() {
-            Some(name) => Some(Zone::named(name).ok_or_else(|| format!("there is no time zone {name}"))?),
+            Some(name) => Some(Zone::named(name).ok_or_else(|| DatePatternError::UnknownZone(name.to_owned()))?),
             None => zone,
         };
         match (parts.offset(), named) {
@@ -102,7 +131,5 @@ pub fn parse_timestamp_as(pattern: &str, text: &str, zone: Option<Zone>) -> Resu
             (None, None) => local,
         }
     };
-    Some(moment)
-        .filter(|moment| TIMESTAMPS.contains(moment))
-        .ok_or_else(|| "it is outside of the years 1 to 9999".into())
+    Some(moment).filter(|moment| TIMESTAMPS.contains(moment)).ok_or(DatePatternError::OutOfRange)
 }
