@@ -5,7 +5,9 @@
 //! fails.
 
 use crate::budget::{ByteBudget, Charge, OverBudget};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// How long an exclusive run waits for the master to fetch the outputs of earlier runs.
@@ -28,6 +30,10 @@ pub struct RunMemory {
     /// Caches that are emptied when the budget is full.
     kept: Mutex<Vec<Weak<dyn KeptMemory>>>,
 }
+
+// A panic cannot leave the locked data inconsistent. The library's evaluators contain this type, and inherit these traits.
+impl UnwindSafe for RunMemory {}
+impl RefUnwindSafe for RunMemory {}
 
 impl RunMemory {
     /// Creates the shared memory of the runs that charge `budget`.
@@ -72,30 +78,26 @@ impl RunMemory {
     pub fn keep(&self, cache: &Arc<impl KeptMemory + 'static>) {
         let cache = Arc::downgrade(cache);
         let cache: Weak<dyn KeptMemory> = cache;
-        let mut kept = self.lock_kept();
+        let mut kept = self.kept.lock();
         kept.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&cache));
         kept.push(cache);
     }
 
     fn drop_kept(&self) {
-        for cache in self.lock_kept().iter().filter_map(Weak::upgrade) {
+        for cache in self.kept.lock().iter().filter_map(Weak::upgrade) {
             cache.release();
         }
     }
 
-    fn lock_kept(&self) -> MutexGuard<'_, Vec<Weak<dyn KeptMemory>>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins a run that shares the budget with others.
     pub fn enter(&self) -> RwLockReadGuard<'_, ()> {
-        self.runs.read().unwrap_or_else(PoisonError::into_inner)
+        self.runs.read()
     }
 
     /// Begins a run that has the budget to itself. Waits for the other runs to end, and then for their outputs to be
     /// fetched, unless `is_over`. Returns the lock, and false if outputs still hold part of the budget.
     pub fn enter_alone(&self, is_over: impl Fn() -> bool) -> (RwLockWriteGuard<'_, ()>, bool) {
-        let alone = self.runs.write().unwrap_or_else(PoisonError::into_inner);
+        let alone = self.runs.write();
         self.drop_kept();
         let since = Instant::now();
         while self.budget.used() > 0 && since.elapsed() < OUTPUTS_TIMEOUT && !is_over() {
@@ -124,7 +126,7 @@ mod tests {
                 drop(beside);
                 // Once no reader can enter, the exclusive run has requested the lock.
                 let deadline = Instant::now() + Duration::from_secs(30);
-                while memory.runs.try_read().is_ok() {
+                while memory.runs.try_read().is_some() {
                     assert!(Instant::now() < deadline, "nobody enters");
                     std::thread::yield_now();
                 }

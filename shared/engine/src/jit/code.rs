@@ -8,15 +8,20 @@ use cranelift_codegen::settings::{self, Configurable};
 use cranelift_frontend::FunctionBuilderContext;
 use cranelift_jit::{JITBuilder, JITMemoryProvider, JITModule, SystemMemoryProvider};
 use cranelift_module::{FuncId, Module, ModuleError};
+use parking_lot::Mutex;
 use quipu_formula::typed::TypedFormula;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe, catch_unwind};
+use std::sync::OnceLock;
 
 pub(super) struct MachineCode {
     entries: Vec<Entry>,
     /// Owns the memory of `entries`. Only `drop` takes it.
     module: Mutex<Option<JITModule>>,
 }
+
+// Compiled code is immutable. The library's `Expression` contains this type, and inherits these traits.
+impl UnwindSafe for MachineCode {}
+impl RefUnwindSafe for MachineCode {}
 
 /// Takes the address table and the number of rows. Returns nonzero if a row failed.
 type Entry = unsafe extern "C" fn(*const usize, u64) -> u64;
@@ -42,8 +47,7 @@ impl MachineCode {
     }
 
     fn define(&mut self, formula: &TypedFormula, plan: &CodePlan, checks: Checks) -> Result<(), JitError> {
-        let module = self.module.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let Some(module) = module else {
+        let Some(module) = self.module.get_mut() else {
             return Ok(());
         };
         let mut context = module.make_context();
@@ -91,7 +95,7 @@ impl MachineCode {
 impl Drop for MachineCode {
     fn drop(&mut self) {
         self.entries.clear();
-        if let Some(module) = self.module.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(module) = self.module.get_mut().take() {
             // SAFETY: the code is not running, since every call borrows `self`, and its addresses were stored only in
             // `entries`.
             #[allow(unsafe_code, reason = "memory of machine code is freed by hand")]

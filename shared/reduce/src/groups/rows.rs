@@ -5,6 +5,7 @@ use super::runs::{RangeGroups, SortedRun, for_ranges};
 use super::{GroupPlan, RowsSink};
 use crate::ReduceError;
 use crate::aggregators::{Accumulators, AggregateResult};
+use parking_lot::Mutex;
 use quipu_kernel::decimal::with_places;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, Decimals, RowState, Values};
@@ -12,8 +13,8 @@ use quipu_spec::job::{ColumnType, ResultEstimates, Scalar};
 use quipu_table::render::{
     ColumnarWriter, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, RowRenderer, RowText, columnar_header,
 };
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// The initial capacity for the text of a range of groups, which is doubled as needed.
 const ROOM_BYTES: usize = 1024 * 1024;
@@ -43,7 +44,7 @@ impl<'a> GroupRows<'a> {
 
     /// Returns the results that were estimates in any of the groups so far.
     pub(super) fn into_estimates(self) -> ResultEstimates {
-        self.estimates.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.estimates.into_inner()
     }
 
     pub(super) fn write(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
@@ -207,7 +208,7 @@ impl<'a> GroupRows<'a> {
             }
         }
         self.hold(held, text_bytes)?;
-        self.estimates.lock().unwrap_or_else(PoisonError::into_inner).merge(estimates);
+        self.estimates.lock().merge(estimates);
         Ok((rows_of(&columns) > 0).then_some(columns))
     }
 
