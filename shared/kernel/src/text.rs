@@ -24,11 +24,11 @@ pub fn part<'t>(text: &'t str, separator: &str, number: i64) -> Option<&'t str> 
     let steps = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX).checked_sub(1)?;
     let mut characters = separator.chars();
     // A search for a character needs no set-up.
-    let found = match (characters.next(), characters.next(), number > 0) {
-        (Some(only), None, true) => text.split(only).nth(steps),
-        (Some(only), None, false) => text.rsplit(only).nth(steps),
-        (.., true) => text.split(separator).nth(steps),
-        (.., false) => text.rsplit(separator).nth(steps),
+    let found = match (characters.next(), characters.next()) {
+        (Some(only), None) if number > 0 => text.split(only).nth(steps),
+        (Some(only), None) => text.rsplit(only).nth(steps),
+        _ if number > 0 => text.split(separator).nth(steps),
+        _ => text.rsplit(separator).nth(steps),
     };
     Some(found.unwrap_or_default())
 }

@@ -158,16 +158,15 @@ impl Extreme {
     /// Returns whether the value would replace the best one.
     fn improves(&self, value: Number, row: u64) -> bool {
         let Some(best) = &self.best else { return true };
-        match (value.is_nan(), best.value.is_nan()) {
-            (true, false) => true,
-            (false, true) => false,
-            (true, true) => row < best.row,
-            (false, false) => {
-                let order = compare(value, best.value);
-                let order = if self.end == End::Lowest { order } else { order.reverse() };
-                order.is_lt() || (order.is_eq() && row < best.row)
-            }
+        if value.is_nan() {
+            return !best.value.is_nan() || row < best.row;
         }
+        if best.value.is_nan() {
+            return false;
+        }
+        let order = compare(value, best.value);
+        let order = if self.end == End::Lowest { order } else { order.reverse() };
+        order.is_lt() || (order.is_eq() && row < best.row)
     }
 
     /// Adds a block's floats. `bounds` has their minimum, their maximum, and whether any is NaN.
@@ -182,11 +181,14 @@ impl Extreme {
         let (least, greatest, nan) = bounds;
         let bound = if self.end == End::Lowest { least } else { greatest };
         // Either zero may be in the block, so search for the better one first.
-        let (first, second) = match (nan, bound == 0.0) {
-            (true, _) => (f64::NAN, f64::NAN),
-            (_, false) => (bound, bound),
-            (_, true) if self.end == End::Lowest => (-0.0, 0.0),
-            (_, true) => (0.0, -0.0),
+        let (first, second) = if nan {
+            (f64::NAN, f64::NAN)
+        } else if bound != 0.0 {
+            (bound, bound)
+        } else if self.end == End::Lowest {
+            (-0.0, 0.0)
+        } else {
+            (0.0, -0.0)
         };
         if !self.improves(Number::Float(first), first_row) {
             return;

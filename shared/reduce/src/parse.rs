@@ -141,11 +141,14 @@ pub fn ranked_rows(reduction: &Reduction) -> Option<usize> {
 
 fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError> {
     let name = base_name(reduction);
-    match (reduction.takes_two(), count) {
-        (true, 2) | (false, 0 | 1) => Ok(()),
-        (true, _) => Err(argument(name, format!("it takes two formulas, as in {name}(price, qty)"))),
-        (false, _) => Err(argument(name, "it takes one formula, as in sum(price * qty)")),
+    if reduction.takes_two() {
+        if count != 2 {
+            return Err(argument(name, format!("it takes two formulas, as in {name}(price, qty)")));
+        }
+    } else if count > 1 {
+        return Err(argument(name, "it takes one formula, as in sum(price * qty)"));
     }
+    Ok(())
 }
 
 /// Returns the name of a result: the given one, or else the reduction as it is written.

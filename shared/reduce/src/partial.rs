@@ -167,10 +167,14 @@ impl ReducerSet {
         let empty = Self::new(&reductions, &form.inputs, form.exact)?;
         let inputs = if empty.wants_inputs { form.inputs.len() } else { 0 };
         let (lowest, highest) = decimals.as_ref().map_or((None, None), |form| (form.lowest, form.highest));
-        let extreme = |end, wanted: bool, form: Option<ExtremeForm>, decimal: Option<Decimal>| match (wanted, form) {
-            (true, form) => Extreme::from_form(end, form, inputs, decimal).map(Some).ok_or(CONTRADICTION),
-            (false, None) if decimal.is_none() => Ok(None),
-            (false, _) => Err(CONTRADICTION),
+        let extreme = |end, wanted: bool, form: Option<ExtremeForm>, decimal: Option<Decimal>| {
+            if wanted {
+                Extreme::from_form(end, form, inputs, decimal).map(Some).ok_or(CONTRADICTION)
+            } else if form.is_none() && decimal.is_none() {
+                Ok(None)
+            } else {
+                Err(CONTRADICTION)
+            }
         };
         let present = form.sums.is_some() == empty.sums.is_some()
             && form.squares.is_some() == empty.squares.is_some()
