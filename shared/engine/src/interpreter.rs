@@ -15,7 +15,7 @@ pub(super) const REGISTERS_MAX: usize = 256;
 
 /// A formula, ready to be interpreted. Shared by threads.
 #[derive(Debug)]
-pub struct RegisterProgram {
+pub(crate) struct RegisterProgram {
     steps: Vec<RegisterStep>,
     /// The location of each result, and whether it is a float.
     results: Vec<(StepOperand, bool)>,
@@ -38,7 +38,7 @@ enum StepOperand {
 
 /// The registers of a thread that runs programs; they only grow.
 #[derive(Debug, Default)]
-pub struct Registers {
+pub(crate) struct Registers {
     values: Vec<Box<Chunk>>,
     /// Swapped with the target register while a step writes it.
     spare: Box<Chunk>,
@@ -59,7 +59,7 @@ impl Default for Chunk {
 
 impl RegisterProgram {
     /// Builds a program. Returns `None` if it would need too many registers.
-    pub fn new(formula: &TypedFormula) -> Option<Self> {
+    pub(crate) fn new(formula: &TypedFormula) -> Option<Self> {
         let instructions = formula.instructions();
         // For each register of the formula, the last instruction that reads it; the result is read at the end.
         let mut last_use = vec![0; instructions.len()];

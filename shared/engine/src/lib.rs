@@ -5,7 +5,7 @@
 //!
 //! - **evalexpr**: an [`Evaluator`] walks the parsed tree row by row. It handles formulas that have no intermediate
 //!   representation ([`Plan::typed`]), and very small blocks.
-//! - The **interpreter** ([`interpreter`]) runs the intermediate representation over chunks of rows, with SIMD loops.
+//! - The **interpreter** runs the intermediate representation over chunks of rows, with SIMD loops.
 //! - The **JIT** (feature `jit`) takes over once a process has evaluated enough rows of a formula.
 //!
 //! The interpreter and the JIT only detect which rows fail. Those rows run again on evalexpr for the exact error.
@@ -18,9 +18,9 @@
 mod calls;
 mod dictionary;
 mod inputs;
-pub mod interpreter;
+mod interpreter;
 #[cfg(feature = "jit")]
-pub mod jit;
+mod jit;
 mod joined;
 mod lanes;
 mod mixed;
@@ -36,7 +36,7 @@ mod texts;
 mod wide;
 
 pub use joined::no_column;
-pub use plan::{FormulaFacts, JIT_ROWS_MIN, Plan};
+pub use plan::{FormulaFacts, Plan};
 pub use row::{ColumnRead, RowProgram};
 pub use slices::InputSlice;
 

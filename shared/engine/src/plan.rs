@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 /// The fewest rows of a formula that a process interprets before it compiles it.
-pub const JIT_ROWS_MIN: u64 = 100_000;
+const JIT_ROWS_MIN: u64 = 100_000;
 /// Operations that a process also interprets before it compiles, unless the job is known to be that long. Compiling
 /// costs a short job more than it saves.
 const JIT_OPERATIONS_MIN: u64 = 40_000_000;

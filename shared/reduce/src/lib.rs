@@ -54,10 +54,8 @@ pub use groups::{
 pub use job::{ColumnReducers, FurtherPass, JobReducers, NamedResult};
 pub use json::scalar_json;
 pub use key_column::KeyColumn;
-pub use limits::{BINS_MAX, DISTINCT_EXACT_MAX, PARTIAL_BYTES_MAX, REDUCTIONS_MAX};
+pub use limits::{DISTINCT_EXACT_MAX, REDUCTIONS_MAX};
 pub use numbered::NumberedGroups;
-pub use parse::{
-    RANKED_ROWS_MAX, aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name, split_list,
-};
+pub use parse::{aggregate_name, parse_aggregates, parse_reductions, plain_reductions, reduction_name, split_list};
 pub use parse::{check_aggregates, is_reduction, median_option, ranked_rows, split_name};
 pub use set::ReducerSet;

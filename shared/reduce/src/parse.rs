@@ -7,7 +7,7 @@ use quipu_kernel::syntax::split_at_commas;
 use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
 
 /// Most rows of `top` and `bottom`.
-pub const RANKED_ROWS_MAX: u32 = 1_000;
+const RANKED_ROWS_MAX: u32 = 1_000;
 
 const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p) median \
                      first last distinct product geomean cov(y,x) corr(y,x) slope(y,x) intercept(y,x) top(k) bottom(k)";

@@ -27,7 +27,7 @@ use std::ops::Range;
 /// Most work in a formula that is compiled. An operation counts 1, and a checked operation 5. Compiling takes 4 us per
 /// operation in short formulas and grows superlinearly, above all for checked ints, so this limit takes about 30 to 60
 /// ms. Longer formulas run on the interpreter.
-pub const COMPILED_WORK_MAX: usize = 2048;
+const COMPILED_WORK_MAX: usize = 2048;
 
 /// Cost of checking an operation, as a multiple of the operation itself.
 const CHECK_WORK: usize = 4;
@@ -44,7 +44,7 @@ const CHUNK_VALUES: usize = 128 * 1024;
 
 /// A formula as machine code. Its memory is freed on drop.
 #[derive(Debug)]
-pub struct Compiled {
+pub(crate) struct Compiled {
     code: MachineCode,
     plan: CodePlan,
     inputs: usize,
@@ -57,7 +57,7 @@ pub struct Compiled {
 
 /// Whether rows may fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Checks {
+pub(crate) enum Checks {
     /// The code detects failing rows.
     Checked,
     /// The caller has proven that no row fails: nothing is checked, ints wrap.
@@ -66,7 +66,7 @@ pub enum Checks {
 
 /// Why there is no machine code for a formula.
 #[derive(Debug, thiserror::Error)]
-pub enum JitError {
+pub(crate) enum JitError {
     /// Compiling would take too long.
     #[error(
         "the formula is too long for the JIT: its operations count {work} where {COMPILED_WORK_MAX} are allowed (one \
@@ -92,7 +92,7 @@ pub enum JitError {
 
 /// Per-thread buffers, reused across formulas. They grow to fit the largest formula and never shrink.
 #[derive(Debug, Default)]
-pub struct Scratch {
+pub(crate) struct Scratch {
     slots: Vec<SlotBuffer>,
     /// Addresses of columns, results and slots, as the code takes them.
     table: Vec<usize>,
@@ -129,7 +129,7 @@ impl Compiled {
     ///
     /// # Errors
     /// If the formula is too long, the processor too old, or the system refuses executable memory.
-    pub fn new(formula: &TypedFormula, checks: Checks) -> Result<Self, JitError> {
+    pub(crate) fn new(formula: &TypedFormula, checks: Checks) -> Result<Self, JitError> {
         if formula.instructions().iter().any(|instruction| instruction.operation.is_int_function()) {
             return Err(JitError::IntFunction);
         }
@@ -155,7 +155,7 @@ impl Compiled {
     ///
     /// # Panics
     /// If the number of inputs, results or rows does not match.
-    pub fn run(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]]) -> bool {
+    pub(crate) fn run(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]]) -> bool {
         let rows = outs.first().map_or(0, |out| out.len());
         assert!(inputs.len() == self.inputs && outs.len() == self.results, "as many columns as inputs and results");
         assert!(inputs.iter().all(|input| input.len() >= rows), "as many values as rows");

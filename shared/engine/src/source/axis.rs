@@ -10,7 +10,7 @@ use quipu_spec::block::Column;
 use quipu_spec::job::{Axis, AxisValues, ColumnType, Scalar};
 
 /// Most points of one axis. This is the row limit of a job, and small enough that every index is an exact float.
-pub const AXIS_POINTS_MAX: u64 = ROWS_MAX;
+const AXIS_POINTS_MAX: u64 = ROWS_MAX;
 
 /// Largest integer to which a decimal is scaled. With 15 digits, no two such decimals round to the same float.
 const WHOLE_MAX: i64 = 1_000_000_000_000_000;

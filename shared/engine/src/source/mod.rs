@@ -21,7 +21,7 @@ mod swept;
 mod tests;
 mod text;
 
-pub use axis::{AXIS_POINTS_MAX, parse_axis};
+pub use axis::parse_axis;
 pub use correlation::{correlation_text, parse_correlation};
 pub use dependent::DependentSampler;
 pub use draw::{draw_text, parse_draw};
@@ -29,7 +29,6 @@ pub use error::SourceError;
 pub use sample::SampleSource;
 pub use sweep::SweepSource;
 pub use swept::SweptSample;
-pub use text::{LIST_BYTES_MAX, LIST_LEN_MAX};
 
 use quipu_spec::block::{Block, Column, Texts};
 use quipu_spec::job::{ColumnType, Scalar};
@@ -38,9 +37,9 @@ use std::sync::Arc;
 /// Most rows of one job. At 10^9 rows per second, they take one executor eleven days.
 pub const ROWS_MAX: u64 = 1_000_000_000_000_000;
 /// Most axes of a sweep. A block has a column for each.
-pub const AXES_MAX: usize = 64;
+const AXES_MAX: usize = 64;
 /// Most draws of a sample: the number of dimensions in our table for the Sobol sequence.
-pub const DRAWS_MAX: usize = 1000;
+const DRAWS_MAX: usize = 1000;
 
 /// A source that generates any range of rows from their numbers.
 pub trait RowSource: Send + Sync {

@@ -7,9 +7,9 @@ use quipu_spec::job::{ColumnType, Division, Scalar, SymbolPolicy};
 use std::collections::HashSet;
 
 /// Most values in one variable's list, which is stored in the job's record.
-pub const LIST_LEN_MAX: usize = 100_000;
+pub(super) const LIST_LEN_MAX: usize = 100_000;
 /// Most bytes of all strings in one list, which is stored in the job's record.
-pub const LIST_BYTES_MAX: usize = 1 << 20;
+pub(super) const LIST_BYTES_MAX: usize = 1 << 20;
 
 /// Splits `name=rest`, and trims both parts.
 pub(super) fn split_name(text: &str) -> Option<(&str, &str)> {

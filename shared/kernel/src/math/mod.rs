@@ -168,7 +168,8 @@ pub enum Argument<'a> {
 
 impl Function1 {
     /// Every function.
-    pub const ALL: [Self; 28] = [
+    #[cfg(test)]
+    const ALL: [Self; 28] = [
         Self::Cbrt,
         Self::Exp,
         Self::Exp2,
@@ -228,7 +229,8 @@ impl Function1 {
 
 impl Function2 {
     /// Every function.
-    pub const ALL: [Self; 9] = [
+    #[cfg(test)]
+    const ALL: [Self; 9] = [
         Self::Pow,
         Self::Log,
         Self::Atan2,

@@ -1,7 +1,8 @@
 //! Tests of serialized partials. Invalid bytes must give an error, never a panic.
 
 use super::{NUMERIC, TestBlock, any_blocks, booleans, floats, ints, reduced, reduced_exactly, set};
-use crate::{PARTIAL_BYTES_MAX, ReduceError, ReducerSet};
+use crate::limits::PARTIAL_BYTES_MAX;
+use crate::{ReduceError, ReducerSet};
 use proptest::prelude::{any, prop_assert_eq, proptest};
 
 proptest! {
