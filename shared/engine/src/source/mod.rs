@@ -10,11 +10,13 @@ mod dependent;
 mod draw;
 mod error;
 mod inversion;
+mod odds_table;
 mod parameters;
 mod philox;
 mod quantile;
 mod sample;
 mod spread;
+mod steps;
 mod sweep;
 mod swept;
 #[cfg(test)]

@@ -3,10 +3,11 @@
 //! A probability is given as its smaller [`Tail`], which keeps precision near both 0 and 1.
 
 use super::error::DistributionError;
+use super::odds_table::{OCTAVES, OCTAVES_MAX, OddsTable};
+use super::steps::Steps;
 use quipu_kernel::math::odds::LogOdds;
 use quipu_kernel::math::{Function1, normal};
 use quipu_spec::job::Distribution;
-use std::sync::{Arc, OnceLock};
 
 /// 2^-52: the spacing of the probabilities of draws.
 const SPACING: f64 = 1.0 / 4_503_599_627_370_496.0;
@@ -232,7 +233,7 @@ impl Quantile {
 
     /// Returns the number of values in the table of counts, or 0 if there is none.
     pub(super) fn table_len(&self) -> usize {
-        if let Self::Steps(steps) = self { steps.above.len() } else { 0 }
+        if let Self::Steps(steps) = self { steps.len() } else { 0 }
     }
 
     /// Returns the probabilities below and above `x`, which must be within the support. For a count, `x` itself is on
@@ -364,178 +365,6 @@ fn exponentials(tails: &[Tail], out: &mut [f64]) {
         for ((log, near), tail) in out.iter_mut().zip(logs).zip(tails) {
             // Subtract from 0, so that no value is -0.
             *log = 0.0 - if tail.above { *near } else { *log };
-        }
-    }
-}
-
-/// Octaves (powers of two) down to the smallest probability of a draw.
-const OCTAVES: usize = 52;
-/// Octaves down to the smallest probability of a truncated distribution.
-const OCTAVES_MAX: usize = 970;
-/// Intervals per octave, each with its own polynomial.
-const PARTS: usize = 8;
-/// The biased exponent of 1/4, where the first octave begins.
-const FIRST_EXPONENT: u64 = 1021;
-const FRACTION: u64 = 0x000f_ffff_ffff_ffff;
-
-/// The Chebyshev nodes at which the polynomials interpolate: cos((k + 1/2) pi / 9).
-const NODES: [f64; 9] = [
-    0.984_807_753_012_208,
-    -0.984_807_753_012_208,
-    0.0,
-    0.642_787_609_686_539_4,
-    -0.642_787_609_686_539_4,
-    0.866_025_403_784_438_6,
-    -0.866_025_403_784_438_6,
-    0.342_020_143_325_668_7,
-    -0.342_020_143_325_668_7,
-];
-
-/// The polynomials of an octave, in Newton form.
-type Octave = [[f64; NODES.len()]; PARTS];
-
-/// Polynomial approximations of the quantiles of log-odds, built on first use.
-#[derive(Clone, Debug)]
-pub(super) struct OddsTable {
-    law: LogOdds,
-    /// Octaves of the lower and the upper tail, interleaved.
-    octaves: Arc<[OnceLock<Box<Octave>>]>,
-}
-
-impl OddsTable {
-    fn new(law: LogOdds, octaves: usize) -> Self {
-        Self { law, octaves: (0..2 * octaves).map(|_| OnceLock::new()).collect() }
-    }
-
-    /// Returns the quantile, with an absolute or relative error below 1e-10.
-    #[inline(always)]
-    fn of(&self, tail: Tail) -> f64 {
-        let bits = tail.p.to_bits();
-        let octave = FIRST_EXPONENT.wrapping_sub(bits >> 52);
-        let index = octave.wrapping_mul(2).wrapping_add(tail.above.into()) as usize;
-        let Some(polynomials) = self.octaves.get(index) else { return self.law.quantile(tail.p, tail.above) };
-        let polynomials = polynomials.get_or_init(|| self.octave(octave, tail.above));
-        let part = (bits & FRACTION) >> 49;
-        let x = 2.0 * f64::from_bits(((bits << 3) & FRACTION) | 1.0_f64.to_bits()) - 3.0;
-        let terms = NODES.iter().zip(&polynomials[part as usize]).rev();
-        terms.fold(0.0, |sum, (node, coefficient)| sum * (x - node) + coefficient)
-    }
-
-    #[cold]
-    fn octave(&self, octave: u64, above: bool) -> Box<Octave> {
-        let least = f64::from_bits((FIRST_EXPONENT - octave) << 52);
-        let polynomial = |part: usize| {
-            let middle = 1.0 + (part as f64 + 0.5) / PARTS as f64;
-            let mut terms = NODES.map(|x| self.law.quantile(least * (middle + x / (2 * PARTS) as f64), above));
-            // Divided differences.
-            for order in 1..terms.len() {
-                for k in (order..terms.len()).rev() {
-                    terms[k] = (terms[k] - terms[k - 1]) / (NODES[k] - NODES[k - order]);
-                }
-            }
-            terms
-        };
-        Box::new(std::array::from_fn(polynomial))
-    }
-}
-
-/// Weights below this fraction of the greatest are too unlikely for any random word to select.
-const WEIGHT_MIN: f64 = 1e-20;
-
-/// A distribution over consecutive integers.
-#[derive(Clone, Debug)]
-pub(super) struct Steps {
-    first: f64,
-    /// The probability of a value up to each integer.
-    at_most: Vec<f64>,
-    /// The probability of a value above each integer.
-    above: Vec<f64>,
-}
-
-impl Steps {
-    /// Builds the distribution of the integers from `first` on, with the given relative weights.
-    fn new(first: f64, weights: &[f64]) -> Self {
-        let total: f64 = weights.iter().sum();
-        let running = |sum: &mut f64, weight: &f64| {
-            *sum += weight / total;
-            Some(*sum)
-        };
-        let at_most = weights.iter().scan(0.0, running).collect();
-        let mut above: Vec<f64> = weights.iter().skip(1).rev().scan(0.0, running).collect();
-        above.reverse();
-        above.push(0.0);
-        Self { first, at_most, above }
-    }
-
-    /// Builds the distribution of 0, 1 and so on with the given relative weights, restricted to `bounds`.
-    fn discrete(weights: &[f64], bounds: Bounds) -> Self {
-        let first = bounds.lo.max(0.0);
-        let kept = weights.iter().enumerate().skip(first as usize).take_while(|(k, _)| *k as f64 <= bounds.hi);
-        Self::new(first, &kept.map(|(_, weight)| *weight).collect::<Vec<_>>())
-    }
-
-    fn poisson(rate: f64, bounds: Bounds) -> Self {
-        Self::around(rate.floor(), bounds, |k| rate / (k + 1.0))
-    }
-
-    fn binomial(n: f64, p: f64, bounds: Bounds) -> Self {
-        let odds = p / (1.0 - p);
-        Self::around(((n + 1.0) * p).floor().min(n), bounds, |k| (n - k) / (k + 1.0) * odds)
-    }
-
-    /// Builds a distribution of the non-negative integers within `bounds`, working outwards from `mode`. `ratio(k)` is
-    /// the probability of k + 1 divided by that of k.
-    fn around(mode: f64, bounds: Bounds, ratio: impl Fn(f64) -> f64) -> Self {
-        let bounds = bounds.within(Bounds { lo: 0.0, ..Bounds::NONE });
-        let mode = mode.clamp(bounds.lo, bounds.hi);
-        let next = |step: f64| {
-            let (mut k, mut weight, ratio) = (mode, 1.0, &ratio);
-            move || {
-                weight = if step > 0.0 { weight * ratio(k) } else { weight / ratio(k - 1.0) };
-                k += step;
-                (weight > WEIGHT_MIN && bounds.lo <= k && k <= bounds.hi).then_some(weight)
-            }
-        };
-        let mut weights: Vec<f64> = std::iter::from_fn(next(-1.0)).collect();
-        let first = mode - weights.len() as f64;
-        weights.reverse();
-        weights.push(1.0);
-        weights.extend(std::iter::from_fn(next(1.0)));
-        Self::new(first, &weights)
-    }
-
-    fn of(&self, tail: Tail) -> f64 {
-        let index = if tail.above {
-            self.above.partition_point(|above| *above > tail.p)
-        } else {
-            self.at_most.partition_point(|at_most| *at_most < tail.p)
-        };
-        self.first + index as f64
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{LogOdds, OCTAVES, OddsTable, PARTS, Tail};
-
-    /// Checks the ends of the polynomials and points between their nodes, for a wide range of shapes.
-    #[test]
-    fn tables_meet_documented_accuracy() {
-        let gammas = [0.05, 0.2, 0.5, 1.0, 30.0, 1e4, 1e9].map(LogOdds::gamma);
-        let betas = [(0.5, 0.05), (0.5, 2.5), (0.05, 0.05), (2.0, 3.0), (1e3, 0.2), (1e9, 1e9)];
-        for law in gammas.into_iter().chain(betas.map(|(a, b)| LogOdds::beta(a, b))) {
-            let table = OddsTable::new(law, OCTAVES);
-            for i in 0..OCTAVES * PARTS {
-                let start = 0.5_f64.powi((i / PARTS) as i32 + 2);
-                for part in [0.0, 0.02, 0.56, 0.999_999] {
-                    let p = start * (1.0 + ((i % PARTS) as f64 + part) / PARTS as f64);
-                    for above in [false, true] {
-                        let (found, exact) = (table.of(Tail { p, above }), law.quantile(p, above));
-                        let error = (found - exact).abs() / exact.abs().max(1.0);
-                        assert!(error < 1e-10, "{law:?} {p} {above}: {found} and not {exact}");
-                    }
-                }
-            }
         }
     }
 }
