@@ -49,7 +49,7 @@ fn every_tier_matches_evalexpr() {
     });
     let (rows, formulas, typed) = (rows.into_inner(), formulas.into_inner(), typed.into_inner());
     eprintln!("{rows} rows of {typed} typed formulas (of {formulas}) compared on every tier: no difference");
-    assert!(rows >= rows_wanted && typed * 2 > formulas, "too few formulas had a typed form: {typed} of {formulas}");
+    assert!(rows >= rows_wanted && typed * 2 > formulas, "too few formulas were vectorised: {typed} of {formulas}");
 }
 
 #[test]
@@ -89,5 +89,5 @@ fn compare_calls(arguments_max: usize) {
         lists = lists.iter().flat_map(|list| ARGUMENTS.map(|next| [list.as_slice(), &[next]].concat())).collect();
     }
     assert_eq!(differing, [""; 0]);
-    assert!(typed > 1_000, "only {typed} calls had a typed form");
+    assert!(typed > 1_000, "only {typed} calls were vectorised");
 }

@@ -21,7 +21,7 @@ const ROWS_UNCHECKED: usize = 32;
 pub(super) struct CallContext {
     #[cfg_attr(not(feature = "wasm"), allow(dead_code))]
     pub(super) functions: Arc<[CustomFunction]>,
-    /// The fuel of each call.
+    /// The fuel that each call may use in one row.
     pub(super) units: u64,
     /// The longest string that a call may build.
     pub(super) text_bytes_max: usize,
@@ -43,7 +43,7 @@ impl CallContext {
         TextLimits { fuel: self.units / 2, text_bytes: self.text_bytes_max, block_bytes, control }
     }
 
-    /// Calls a function in the rows that are `taken` and not marked, and marks those that get no value.
+    /// Calls a function in the rows that are `taken` and not marked, and marks the rows in which it fails.
     pub(super) fn call(
         &self,
         function: ExpensiveFunction,
@@ -57,10 +57,13 @@ impl CallContext {
         let failed = |row: usize| (marks[row], any) = (1, true);
         match function {
             ExpensiveFunction::Distribution(function) => self.distribution(function, arguments, &skipped, out, failed),
-            ExpensiveFunction::Text(_) | ExpensiveFunction::Body(_) => unreachable!("`texts` runs them"),
+            ExpensiveFunction::Text(_) | ExpensiveFunction::Body(_) => {
+                unreachable!("the module `texts` runs string functions")
+            }
             #[cfg(feature = "wasm")]
             ExpensiveFunction::Module(place) => {
-                let module = self.functions[place as usize].module().expect("only modules say their types");
+                let module =
+                    self.functions[place as usize].module().expect("only WebAssembly functions declare their types");
                 let (mut failed, limits) = (failed, (self.units, self.control.as_ref()));
                 for (out, first) in out.chunks_mut(CHUNK_ROWS).zip((0..).step_by(CHUNK_ROWS)) {
                     let rows = first..first + out.len();
@@ -72,7 +75,7 @@ impl CallContext {
                 }
             }
             #[cfg(not(feature = "wasm"))]
-            ExpensiveFunction::Module(_) => unreachable!("no module can be defined"),
+            ExpensiveFunction::Module(_) => unreachable!("this build has no WebAssembly support"),
         }
         any
     }

@@ -1,4 +1,4 @@
-//! Evaluates a formula of one dictionary-encoded column on the tree, once for each entry that a block uses.
+//! Runs the tree evaluator once per dictionary entry, for a formula that reads only one dictionary-encoded column.
 
 use super::{Plan, no_column};
 use quipu_formula::Evaluator;

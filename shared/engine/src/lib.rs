@@ -65,7 +65,7 @@ const EXPLAINED_ROWS_MAX: usize = 1_000;
 const TRIAL_BLOCKS: u32 = 16;
 /// Blocks of fewer rows go to evalexpr, which needs no set-up.
 const FEW_ROWS: usize = 8;
-/// After this many blocks in a row whose decimals overflow 64 bits, an engine no longer computes them as ints.
+/// After this many consecutive blocks overflow 64 bits, an engine stops computing decimals as scaled ints.
 const SCALED_MISSES_MAX: u32 = 8;
 
 /// Evaluates one formula for one executor.
@@ -186,7 +186,7 @@ impl Engine {
     }
 
     /// Returns the tier that computed the block, or `None` if the whole block must run on the tree.
-    #[allow(clippy::too_many_arguments, reason = "one caller, which has them all")]
+    #[allow(clippy::too_many_arguments, reason = "the only caller passes its own arguments through")]
     fn evaluate_typed(
         &mut self,
         plan: &Plan,
@@ -230,7 +230,7 @@ impl Engine {
         (!self.registers.wide.is_incomplete).then_some(tier)
     }
 
-    /// Computes a formula with decimals as one over ints. Returns the tier, or `None` if the block does not allow that.
+    /// Computes decimals as scaled 64-bit ints. Returns the tier, or `None` if the block needs 128-bit decimals.
     fn compute_scaled(&mut self, plan: &Plan, block: &Block, values: &mut Values) -> Option<EvalTier> {
         if self.scaled_misses >= SCALED_MISSES_MAX {
             return None;
@@ -243,7 +243,7 @@ impl Engine {
         (!failed).then_some(tier)
     }
 
-    /// Computes the column of `values`, whose states are set. Returns whether a row failed.
+    /// Computes `values.column`, once `values.states` is set. Returns whether a row failed.
     fn compute_column(
         &mut self,
         plan: &Plan,
@@ -308,7 +308,7 @@ impl Engine {
         let checks = if typed.defers() { RowChecks::Mark(&mut self.marks) } else { RowChecks::Proven };
         program.run(&mut self.registers, &inputs, ResultSlots::Bits(&mut [&mut self.wide]), checks);
         if typed.defers() {
-            // Evalexpr has decided the rows that are marked.
+            // Marked rows already have their final state from evalexpr.
             self.wide.iter_mut().zip(&self.marks).for_each(|(null, mark)| *null &= u64::from(*mark == 0));
         }
         for (state, null) in values.states.iter_mut().zip(&self.wide) {

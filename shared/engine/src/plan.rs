@@ -16,10 +16,10 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
-/// The fewest rows of a formula that a process interprets before it compiles it.
+/// A process interprets at least this many rows of a formula before compiling the formula.
 const JIT_ROWS_MIN: u64 = 100_000;
-/// Operations that a process also interprets before it compiles, unless the job is known to be that long. Compiling
-/// costs a short job more than it saves.
+/// The further operations to interpret before compiling, unless the job is known to exceed this count. In a short job,
+/// compiling costs more than it saves.
 const JIT_OPERATIONS_MIN: u64 = 40_000_000;
 
 /// Facts about a formula that are known before it is evaluated.
@@ -48,13 +48,13 @@ pub struct Plan {
     interpreter: Option<Interpreted>,
     /// The program that finds the null rows.
     nulls: Option<Interpreted>,
-    /// The same formula over ints, for blocks whose decimals allow that.
+    /// The plan that computes decimals as scaled ints, for blocks whose decimals fit in 64 bits.
     scaled: Option<Box<Plan>>,
-    /// The same formula for blocks without nulls, if that is simpler.
+    /// A simpler plan for blocks without nulls, if one exists.
     dense: OnceLock<Option<Box<Plan>>>,
     /// Rows evaluated so far by all executors.
     rows: AtomicU64,
-    /// The rows of the job; 0 if they are not known.
+    /// The job's row count, or 0 if it is unknown.
     job_rows: u64,
     /// The checked and the unchecked code, in that order.
     #[cfg(feature = "jit")]
@@ -183,7 +183,7 @@ impl Plan {
         self.scaled.as_deref()
     }
 
-    /// Returns the plan to use for `block`. If the block has no nulls, that is one that reads no null flags.
+    /// Returns the plan to use for `block`. For a block without nulls, the plan reads no null flags.
     pub(super) fn for_block(&self, block: &Block) -> &Self {
         let (Ok(typed), Some(Interpreted::Bits(_))) = (&self.typed, &self.interpreter) else { return self };
         if typed.inputs().iter().any(|input| input.nulls && matches!(block.nulls.get(input.column), Some(Some(_)))) {
@@ -220,8 +220,8 @@ impl Plan {
         }
     }
 
-    /// Returns the type in which the values are aggregated by group. Ints among floats or decimals are converted to
-    /// those.
+    /// Returns the type in which the values are aggregated by group. Ints that are mixed with floats or decimals are
+    /// converted to that type.
     pub fn aggregated_type(&self) -> Option<ColumnType> {
         self.aggregated_type
     }

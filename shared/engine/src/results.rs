@@ -70,20 +70,20 @@ pub(super) fn words(column: &mut Column, ty: RegisterType, scale: Option<u8>, ro
 
 pub(super) fn decimals(column: &mut Column, rows: usize) -> &mut [Decimal] {
     become_type(column, ColumnType::Decimal(None));
-    let Column::Decimal(decimals) = column else { unreachable!("it was just made one") };
+    let Column::Decimal(decimals) = column else { unreachable!("the column was just converted to this type") };
     resized(decimals.widen(), rows, Decimal::ZERO)
 }
 
 pub(super) fn booleans(column: &mut Column, rows: usize) -> &mut [bool] {
     become_type(column, ColumnType::Boolean);
-    let Column::Boolean(booleans) = column else { unreachable!("it was just made one") };
+    let Column::Boolean(booleans) = column else { unreachable!("the column was just converted to this type") };
     resized(booleans, rows, false)
 }
 
 /// Resets `column` to an empty string column, and returns its strings.
 pub(super) fn strings(column: &mut Column) -> &mut Texts {
     column.reset(ColumnType::String);
-    let Column::String(texts) = column else { unreachable!("it was just made one") };
+    let Column::String(texts) = column else { unreachable!("the column was just converted to this type") };
     texts
 }
 

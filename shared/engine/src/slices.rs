@@ -20,9 +20,9 @@ pub enum InputSlice<'a> {
     Bits(&'a [u64]),
     /// The same bits in every row.
     Repeated(u64),
-    /// Floats that are widened.
+    /// 32-bit floats, which are widened to 64 bits.
     Float32(&'a [f32]),
-    /// Ints that are widened.
+    /// 32-bit ints, which are widened to 64 bits.
     Int32(&'a [i32]),
     /// Booleans, of which 0 is false.
     Boolean(&'a [u8]),

@@ -401,7 +401,7 @@ fn overlong_string_fails_its_comparison() {
 }
 
 #[test]
-fn later_failures_have_no_message() {
+fn errors_beyond_limit_have_no_message() {
     let formula = Formula::parse("1 / i", &FormulaLimits::default()).unwrap();
     let columns = vec![("i".to_string(), ColumnType::Int)];
     let plan = Arc::new(Plan::new(&formula, &columns, &[], &FormulaLimits::default(), TierChoice::Interpreter));

@@ -40,7 +40,7 @@ pub(super) struct WideRegisters {
     bits: Vec<Vec<u64>>,
     decimals: Vec<Vec<Decimal>>,
     texts: Vec<Texts>,
-    /// The bytes of the strings of the last block.
+    /// The total size in bytes of the strings built for the last block.
     pub(super) text_bytes: usize,
     /// Whether an operation that cannot fail has run out of space for strings. The block must then run on the tree.
     pub(super) is_incomplete: bool,
@@ -218,7 +218,7 @@ impl WideProgram {
         arguments
     }
 
-    /// Runs an instruction that takes or returns strings. Returns the rows that get no value.
+    /// Runs an instruction that takes or returns strings. Returns the rows that failed.
     fn with_texts(
         &self,
         operation: Operation,

@@ -125,7 +125,7 @@ impl Charge {
 
     /// Takes over the bytes of another charge on the same budget.
     pub fn absorb(&mut self, mut other: Self) {
-        debug_assert!(Arc::ptr_eq(&self.budget, &other.budget), "charges of two budgets");
+        debug_assert!(Arc::ptr_eq(&self.budget, &other.budget), "the charges belong to different budgets");
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
@@ -156,21 +156,21 @@ mod tests {
     fn charges_count_against_all_ancestors() {
         let all = ByteBudget::new("limits.all", 100);
         let (one, other) = (all.part("limits.each", 80), all.part("limits.each", 80));
-        let mut first = one.charge(70).expect("room");
+        let mut first = one.charge(70).expect("within the budget");
         assert_eq!(one.charge(20).expect_err("full").limit, "limits.each");
-        let over = other.charge(40).expect_err("the whole is full");
+        let over = other.charge(40).expect_err("the parent budget is full");
         assert_eq!((over.limit, over.wanted, over.used, over.max, over.is_final()), ("limits.all", 40, 70, 100, false));
         assert_eq!((other.used(), all.used()), (0, 70));
-        let mut second = other.charge(10).expect("room");
-        second.grow(20).expect("room");
+        let mut second = other.charge(10).expect("within the budget");
+        second.grow(20).expect("within the budget");
         second.grow(1).expect_err("full");
         assert_eq!((second.bytes(), all.used()), (30, 100));
         second.shrink_to(5);
         assert_eq!((second.bytes(), other.used(), all.used()), (5, 5, 75));
-        first.absorb(one.charge(3).expect("room"));
+        first.absorb(one.charge(3).expect("within the budget"));
         assert_eq!((first.bytes(), one.used(), all.used()), (73, 73, 78));
         drop((first, second));
         assert_eq!((one.used(), other.used(), all.used()), (0, 0, 0));
-        assert!(one.charge(u64::MAX).expect_err("never").is_final());
+        assert!(one.charge(u64::MAX).expect_err("larger than the budget").is_final());
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// How long an exclusive run waits for the master to fetch the outputs of earlier runs.
 const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(20);
-/// The polling interval of that wait.
+/// The interval at which an exclusive run checks whether the outputs were fetched.
 const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
 
 /// A cache whose memory stays charged between runs, until a run needs it.
@@ -21,7 +21,7 @@ pub trait KeptMemory: std::fmt::Debug + Send + Sync {
     fn release(&self);
 }
 
-/// A budget with the lock that gives all of it to one run.
+/// A memory budget that runs share, with a lock that lets one run use it exclusively.
 #[derive(Debug)]
 pub struct RunMemory {
     budget: Arc<ByteBudget>,
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn exclusive_run_waits_for_whole_budget() {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
-        let output = memory.charge(60).expect("room");
+        let output = memory.charge(60).expect("within the budget");
         let entered = Barrier::new(2);
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -127,7 +127,7 @@ mod tests {
                 // Once no reader can enter, the exclusive run has requested the lock.
                 let deadline = Instant::now() + Duration::from_secs(30);
                 while memory.runs.try_read().is_some() {
-                    assert!(Instant::now() < deadline, "nobody enters");
+                    assert!(Instant::now() < deadline, "the exclusive run never requested the lock");
                     std::thread::yield_now();
                 }
                 drop(output);
@@ -136,17 +136,17 @@ mod tests {
             let (_alone, has_all) = memory.enter_alone(|| false);
             assert!(has_all && memory.charge(100).is_ok());
         });
-        let _output = memory.charge(60).expect("room");
-        assert!(!memory.enter_alone(|| true).1, "its time is over");
+        let _output = memory.charge(60).expect("within the budget");
+        assert!(!memory.enter_alone(|| true).1, "an output still holds part of the budget");
     }
 
     #[test]
     fn charge_resizes_within_budget() {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
-        let mut charge = memory.charge(40).expect("room");
-        memory.resize(&mut charge, 90).expect("room");
+        let mut charge = memory.charge(40).expect("within the budget");
+        memory.resize(&mut charge, 90).expect("within the budget");
         assert_eq!(memory.resize(&mut charge, 101).expect_err("full").wanted, 11);
-        memory.resize(&mut charge, 10).expect("room");
+        memory.resize(&mut charge, 10).expect("within the budget");
         assert_eq!(memory.budget().used(), 10);
     }
 }

@@ -9,14 +9,14 @@ pub const LINE_BYTES: usize = 64;
 #[inline(always)]
 pub fn prefetch_line(_address: usize) {
     #[cfg(target_arch = "x86_64")]
-    #[allow(unsafe_code, reason = "an instruction without an effect that a program could see")]
+    #[allow(unsafe_code, reason = "a prefetch has no observable effect")]
     // SAFETY: the instruction needs SSE, which every x86-64 has, and never faults, whatever the address.
     unsafe {
         std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(std::ptr::without_provenance(_address));
     }
 }
 
-/// Loads the next block of some columns while kernels compute the current one. It takes small steps, because a processor
+/// Loads the next block of some columns while kernels compute the current one. It prefetches a few lines at a time, because a processor
 /// stalls once it waits for a few dozen lines.
 #[derive(Debug, Default)]
 pub struct BlockPrefetcher {

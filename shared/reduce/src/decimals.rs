@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub(super) struct DecimalSums {
     /// The scale of the first value.
     scale: Option<u8>,
-    /// The sum of the values of that scale, as far as it fits. Most sums need nothing else.
+    /// The sum of the values at `scale`, while it fits in 64 bits. Most sums never use `rest`.
     units: i64,
     count: u64,
     /// The remaining sums, by scale.
@@ -31,7 +31,7 @@ struct Halves {
     high: i128,
 }
 
-/// The decimal section of a partial. It follows the rest, and is present only if there are decimals.
+/// The decimal section of a partial. It comes after the main section, and only if the column has decimals.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DecimalsForm {
     #[serde(deserialize_with = "bounded_places")]

@@ -36,7 +36,7 @@ use table::KeyTable;
 pub(super) const GROUPS: u8 = 0xf2;
 /// A shard whose groups take more memory ends after the current block, and its other rows go to a new shard.
 const SHARD_BYTES_MAX: u64 = 32 << 20;
-/// Entries whose bytes are fetched into the cache together.
+/// Entries that are prefetched and written as one batch.
 const WRITTEN_AT_ONCE: usize = 64;
 /// Runs are left unmerged up to this count and this total size.
 const RUNS_MAX: usize = 512;
@@ -246,7 +246,7 @@ impl GroupReducers {
         states: &[RowState],
         offsets: Option<&[u32]>,
     ) -> Result<(), ReduceError> {
-        // A further pass starts from states that say what to look for.
+        // A further pass begins with runs that hold its initial states, so move them into the table.
         for run in std::mem::take(&mut self.runs) {
             for entry in entries_of(&run.read_all()?) {
                 let group = self.table.group_of((entry.prefix, entry.key));

@@ -126,7 +126,7 @@ impl ColumnReducers {
 }
 
 impl JobReducers {
-    /// Returns the approximate bytes of memory in use, excluding a fixed few hundred.
+    /// Returns the approximate memory in use, in bytes, excluding a small fixed overhead.
     pub fn memory_bytes(&self) -> u64 {
         match self {
             Self::One(set) => set.memory_bytes(),
@@ -321,7 +321,7 @@ impl JobReducers {
     }
 
     /// Returns the reducers that each shard of a further pass starts from, if one is needed. `self` must cover all
-    /// rows. The result has no rows, but knows what to look for. A pass recomputes every reduction, so nothing else of
+    /// rows. The result has no rows, only the narrowed ranges. A pass recomputes every reduction, so nothing else of
     /// the previous pass has to be kept.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use super::lanes::{Dense, LANES, Mask, add};
 use multiversion::multiversion;
 use quipu_spec::block::RowState;
 
-/// Grids of the exact sum. Three cover all bits of ordinary data.
+/// The number of rounding grids that an exact sum splits values on. Three cover all bits of ordinary data.
 pub(super) const GRIDS: usize = 3;
 /// Squares of magnitudes between 2^-480 and 2^500, and their errors, are normal floats.
 const SQUARE_MIN: f64 = f64::from_bits((1023 - 480) << 52);

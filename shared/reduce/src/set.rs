@@ -30,7 +30,7 @@ pub struct ReducerSet {
     pub(super) count: u64,
     pub(super) truth: Truth,
     pub(super) sums: Option<Sums>,
-    /// The counterpart of `sums` for decimals.
+    /// The exact sums of the decimal values.
     pub(super) decimals: DecimalSums,
     /// The sum of the decimals as floats, kept only with `squares`.
     pub(super) decimal_floats: Sums,
@@ -45,7 +45,7 @@ pub struct ReducerSet {
     pub(super) wants_numbers: bool,
     /// Whether the numeric reductions all accept dates, which have an order but no sum.
     pub(super) takes_dates: bool,
-    /// Whether they all accept strings. Here, only `top` and `bottom` do.
+    /// Whether the numeric reductions all accept strings. In a reducer set, only `top` and `bottom` do.
     pub(super) takes_strings: bool,
     pub(super) wants_booleans: bool,
     pub(super) scratch: SetScratch,
@@ -112,7 +112,7 @@ impl ReducerSet {
         })
     }
 
-    /// Returns the approximate bytes of memory in use, excluding a fixed few hundred.
+    /// Returns the approximate memory in use, in bytes, excluding a small fixed overhead.
     pub fn memory_bytes(&self) -> u64 {
         let bytes = self.histogram.as_ref().map_or(0, Histogram::memory_bytes)
             + self.others.memory_bytes()
@@ -523,7 +523,7 @@ impl ReducerSet {
     pub(super) fn note_estimate(&self, name: &str, reduction: &Reduction, estimates: &mut ResultEstimates) {
         let is_large = self.count > VALUES_KEPT_MAX.min(DISTINCT_EXACT_MAX) as u64;
         if is_large && (*reduction == Reduction::Distinct || reduction.as_quantile().is_some()) {
-            // An error is reported with the results.
+            // Ignore an error here, because `finish` reports it.
             if let Some(Ok(result)) = self.others.place(reduction).map(|place| self.others.result(0, place)) {
                 result.note_estimate(name, reduction, estimates);
             }

@@ -71,7 +71,7 @@ impl MachineCode {
             let address = module.get_finalized_function(id);
             // SAFETY: the function was declared with `emit::signature`, which is `Entry`'s: two words in, one out, in
             // the C convention of this machine.
-            #[allow(unsafe_code, reason = "an address of machine code becomes a function")]
+            #[allow(unsafe_code, reason = "converts the address of JIT code to a function pointer")]
             let entry = unsafe { std::mem::transmute::<*const u8, Entry>(address) };
             self.entries.push(entry);
         }
@@ -84,7 +84,7 @@ impl MachineCode {
     /// `table` must have the layout of [`emit::AddressTable`] for this code's formula and plan. Each address in it must
     /// point to at least `rows` values that nothing else writes during the call. Results and slots must be writable and
     /// overlap nothing. `rows` must be a positive multiple of [`emit::pass_rows`].
-    #[allow(unsafe_code, reason = "its caller answers for the addresses")]
+    #[allow(unsafe_code, reason = "the caller guarantees that the addresses are valid")]
     pub(crate) unsafe fn call(&self, segment: usize, table: &[usize], rows: usize) -> bool {
         let entry = self.entries[segment];
         // SAFETY: the caller guarantees that the arguments are valid, and the code lives as long as `self`.
@@ -98,7 +98,7 @@ impl Drop for MachineCode {
         if let Some(module) = self.module.get_mut().take() {
             // SAFETY: the code is not running, since every call borrows `self`, and its addresses were stored only in
             // `entries`.
-            #[allow(unsafe_code, reason = "memory of machine code is freed by hand")]
+            #[allow(unsafe_code, reason = "JIT memory must be freed explicitly")]
             unsafe {
                 module.free_memory();
             }

@@ -70,7 +70,7 @@ impl AddressTable {
     }
 }
 
-/// Shared by all segments of a formula.
+/// The code generation settings that all segments of a formula share.
 pub(super) struct Shape<'a> {
     pub formula: &'a TypedFormula,
     pub plan: &'a CodePlan,
@@ -205,7 +205,7 @@ pub(super) fn segment(
     is_sound
 }
 
-/// Loads the addresses that a segment uses; others stay `None`.
+/// Loads the addresses that a segment uses from the address table. Unused entries are `None`.
 fn bases(shape: &Shape<'_>, segment: &Segment, builder: &mut FunctionBuilder<'_>, table: Value) -> Vec<Option<Value>> {
     let mut used = BTreeSet::new();
     for register in &segment.computed {

@@ -35,14 +35,14 @@ struct Lanes {
     computed_by_one: Option<bool>,
 }
 
-/// One vector's rows within a pass.
+/// The state of code generation for one vector of rows in a loop iteration.
 pub(super) struct Body<'a, 'f> {
     pub shape: &'a Shape<'a>,
     pub builder: &'a mut FunctionBuilder<'f>,
     bases: &'a [Option<Value>],
-    /// Bytes from a column's start to the pass.
+    /// The byte offset of the loop iteration within a column.
     offset: Value,
-    /// Bytes from the pass's start to these rows.
+    /// The byte offset of this vector within the loop iteration.
     displacement: i32,
     known: Vec<Lanes>,
     failed_vector: Option<Value>,
@@ -54,7 +54,7 @@ pub(super) struct Body<'a, 'f> {
     misplaced: bool,
 }
 
-/// Returned by a body to its loop.
+/// The failure flags of a [`Body`], which the enclosing loop accumulates.
 pub(super) struct LaneOutcome {
     /// A vector whose lanes' signs say whether a row failed.
     pub signs: Option<Value>,

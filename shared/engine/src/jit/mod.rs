@@ -42,14 +42,14 @@ const CHUNK_ROWS_MIN: usize = 64;
 /// Values in all buffers of a chunk together: 1 MiB, the size of a core's L2 cache.
 const CHUNK_VALUES: usize = 128 * 1024;
 
-/// A formula as machine code. Its memory is freed on drop.
+/// A JIT-compiled formula. Its memory is freed on drop.
 #[derive(Debug)]
 pub(crate) struct Compiled {
     code: MachineCode,
     plan: CodePlan,
     inputs: usize,
     results: usize,
-    /// Rows of one pass of the loops.
+    /// Rows per iteration of the compiled loops.
     pass_rows: usize,
     /// Rows per chunk. Unlimited if the formula has no kernels.
     chunk_rows: usize,
@@ -64,7 +64,7 @@ pub(crate) enum Checks {
     Proven,
 }
 
-/// Why there is no machine code for a formula.
+/// The reason why a formula was not compiled.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JitError {
     /// Compiling would take too long.
@@ -94,7 +94,7 @@ pub(crate) enum JitError {
 #[derive(Debug, Default)]
 pub(crate) struct Scratch {
     slots: Vec<SlotBuffer>,
-    /// Addresses of columns, results and slots, as the code takes them.
+    /// The address table of columns, results and slots that is passed to the compiled code.
     table: Vec<usize>,
     /// The last rows of each column, padded to a whole pass.
     padded: Vec<u64>,
@@ -157,9 +157,9 @@ impl Compiled {
     /// If the number of inputs, results or rows does not match.
     pub(crate) fn run(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]]) -> bool {
         let rows = outs.first().map_or(0, |out| out.len());
-        assert!(inputs.len() == self.inputs && outs.len() == self.results, "as many columns as inputs and results");
-        assert!(inputs.iter().all(|input| input.len() >= rows), "as many values as rows");
-        assert!(outs.iter().all(|out| out.len() == rows), "as many results as rows");
+        assert!(inputs.len() == self.inputs && outs.len() == self.results, "wrong number of input or result columns");
+        assert!(inputs.iter().all(|input| input.len() >= rows), "an input is shorter than the results");
+        assert!(outs.iter().all(|out| out.len() == rows), "the results differ in length");
         scratch.reserve(self);
         let whole = rows - rows % self.pass_rows;
         let mut failed = false;

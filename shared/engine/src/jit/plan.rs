@@ -139,7 +139,7 @@ fn places(formula: &TypedFormula, levels: &[usize]) -> Vec<usize> {
 struct Planner<'a> {
     formula: &'a TypedFormula,
     places: &'a [usize],
-    /// The last level that reads each register from its slot, kernels counting half a level earlier than code.
+    /// For each register, the [`time`] of the last step that reads it from its slot.
     read_until: Vec<Option<usize>>,
     /// Slots whose value is no longer read.
     unused: Vec<usize>,

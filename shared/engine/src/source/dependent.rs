@@ -20,11 +20,11 @@ pub struct DependentSampler {
     ty: ColumnType,
     /// Whether there is a lower and an upper bound. Their values follow those of the parameters.
     has_bounds: [bool; 2],
-    /// The values of the constant formulas, with a placeholder for each other one.
+    /// One entry per formula: its value if it is constant, and otherwise a placeholder.
     constants: Vec<DrawNumber>,
     /// The indexes of the formulas that are not constant.
     varying: Vec<usize>,
-    /// Set if all formulas are constant.
+    /// The precomputed inversion, if all formulas are constant.
     folded: Option<Inversion>,
     /// Whether words are complemented before they are inverted.
     is_reversed: bool,

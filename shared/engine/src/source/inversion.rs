@@ -11,13 +11,13 @@ use quipu_spec::job::{ColumnType, Distribution};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Stands for the probability 0, whose quantile may be infinite.
+/// The value that replaces a probability of 0, whose quantile may be infinite.
 const PROBABILITY_MIN: f64 = SPACING_53 / 2.0;
 /// A fraction of 53 bits can choose among this many integers.
 const SPAN_MAX: u64 = 1 << 53;
 /// Widths whose squares are far from overflow and underflow.
 const WIDTHS: std::ops::Range<f64> = 1e-140..1e140;
-/// The cached counts reach this many standard deviations, and this many more counts, from the mean.
+/// The cache covers the counts within `CACHED_SIGMAS` standard deviations plus `CACHED_MARGIN` of the mean.
 const CACHED_SIGMAS: f64 = 7.0;
 const CACHED_MARGIN: f64 = 16.0;
 /// Marks a probability that is not computed yet. These are the bits of a NaN.
@@ -149,7 +149,7 @@ impl Inversion {
                 });
                 return DrawNumber::Int(passed.count() as i64);
             }
-            D::Choice(_) | D::Dependent(_) => unreachable!("these are in no family"),
+            D::Choice(_) | D::Dependent(_) => unreachable!("choices and dependent distributions are not inverted"),
         })
     }
 
@@ -248,7 +248,7 @@ fn cdf(distribution: &Distribution, at: f64) -> f64 {
         D::Discrete(ref weights) => {
             weights.iter().take((at + 1.0) as usize).fold(0.0, |sum, weight| sum + weight) / weights.iter().sum::<f64>()
         }
-        D::Bernoulli(_) | D::Choice(_) | D::Dependent(_) => unreachable!("`bounds` refuses these"),
+        D::Bernoulli(_) | D::Choice(_) | D::Dependent(_) => unreachable!("this distribution cannot be truncated"),
     };
     probability.clamp(0.0, 1.0)
 }

@@ -1,7 +1,7 @@
 //! Generated rows: sweeps and samples.
 //!
 //! Nothing is materialised: any range of rows is computed from the axes, or from the seed, the names and the row
-//! numbers. [`parse_axis`] and [`parse_draw`] parse the text forms. [`SweepSource`] and [`SampleSource`] validate their
+//! numbers. [`parse_axis`] and [`parse_draw`] parse their syntax. [`SweepSource`] and [`SampleSource`] validate their
 //! input again, because specs also arrive as JSON.
 
 mod axis;
@@ -105,7 +105,7 @@ fn ints(column: &mut Column) -> &mut Vec<i64> {
     }
     match column {
         Column::Int(buffer) => buffer,
-        _ => unreachable!("it was just made one"),
+        _ => unreachable!("the column was just converted to this type"),
     }
 }
 
@@ -115,7 +115,7 @@ fn floats(column: &mut Column) -> &mut Vec<f64> {
     }
     match column {
         Column::Float(buffer) => buffer,
-        _ => unreachable!("it was just made one"),
+        _ => unreachable!("the column was just converted to this type"),
     }
 }
 
@@ -125,16 +125,18 @@ fn booleans(column: &mut Column) -> &mut Vec<bool> {
     }
     match column {
         Column::Boolean(buffer) => buffer,
-        _ => unreachable!("it was just made one"),
+        _ => unreachable!("the column was just converted to this type"),
     }
 }
 
 /// Makes `column` a dictionary-encoded column over `list`, and returns its codes, which index the list.
 fn codes<'c>(column: &'c mut Column, list: &Texts) -> &'c mut Vec<u32> {
-    let Texts::Coded { dictionary, .. } = list else { unreachable!("`list_column` made it") };
+    let Texts::Coded { dictionary, .. } = list else { unreachable!("`list_column` builds dictionary-encoded strings") };
     if !matches!(column, Column::String(Texts::Coded { dictionary: own, .. }) if Arc::ptr_eq(own, dictionary)) {
         *column = Column::String(Texts::Coded { dictionary: Arc::clone(dictionary), codes: Vec::new() });
     }
-    let Column::String(Texts::Coded { codes, .. }) = column else { unreachable!("it was just made one") };
+    let Column::String(Texts::Coded { codes, .. }) = column else {
+        unreachable!("the column was just converted to this type")
+    };
     codes
 }

@@ -62,7 +62,7 @@ impl DrawNumber {
         }
     }
 
-    /// Converts the `values` of those bounds of a truncation that are `given`. An infinite bound is the same as none.
+    /// Returns the lower and upper bound of a truncation. `values` holds only the `given` ones. Infinity means no bound.
     #[inline(always)]
     pub(super) fn bounds(values: &[Self], given: [bool; 2]) -> Result<[Option<f64>; 2], DistributionError> {
         let bound =
@@ -101,7 +101,7 @@ pub(super) fn usage(family: DrawFamily) -> DistributionError {
     DistributionError::Signature { family: family.name(), parameters: signature(family).1 }
 }
 
-/// Checks what does not depend on the values of the parameters, and returns the type of the draws.
+/// Checks the number of parameters and whether truncation is allowed. Returns the type of the draws.
 pub(super) fn check_signature(dependent: &DependentDistribution) -> Result<ColumnType, DistributionError> {
     let count = dependent.parameters.len();
     if count == 0 || signature(dependent.family).0.is_some_and(|expected| expected != count) {
@@ -113,7 +113,7 @@ pub(super) fn check_signature(dependent: &DependentDistribution) -> Result<Colum
     Ok(dependent.family.column_type())
 }
 
-/// Returns the distribution with these parameters, whose ranges are left to [`check`].
+/// Builds a distribution from its parameters. The caller validates their ranges with [`check`].
 #[inline(always)]
 pub(super) fn with_parameters(
     family: DrawFamily,

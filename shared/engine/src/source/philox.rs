@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn every_input_changes_word() {
+    fn word_depends_on_seed_name_row_attempt() {
         let word = Stream::new(7, "u").word(3, 0);
         assert_ne!(word, Stream::new(8, "u").word(3, 0));
         assert_ne!(word, Stream::new(7, "v").word(3, 0));

@@ -129,7 +129,7 @@ impl Sampler {
             (Distribution::Choice(values), _) => Self::Choice(list_column(values, ty)),
             (distribution, kept) => {
                 let Some(quantile) = quantile(distribution, kept.map_or(Bounds::NONE, |(kept, _)| kept)) else {
-                    unreachable!("the others have a quantile function");
+                    unreachable!("every remaining distribution has a quantile function");
                 };
                 let truncation = match kept {
                     Some((kept, support)) if !quantile.is_table() => Some(Truncation::new(&quantile, support, kept)?),
@@ -149,11 +149,11 @@ impl Sampler {
                 quantiles(&[word], &mut out, quantile, truncation);
             }
             Self::Integer { lo, span } => {
-                // The word is random, so it can stand for the row in the counter of further attempts.
+                // After a rejection, the random word replaces the row number as the counter of the next attempts.
                 return DrawNumber::Int(lo.wrapping_add(below(Stream::new(0, ""), *span, word, word) as i64));
             }
             Self::Normal { .. } | Self::Exponential { .. } | Self::Bernoulli { .. } | Self::Choice(_) => {
-                unreachable!("a dependent sampler draws these itself")
+                unreachable!("`Inversion` handles these distributions")
             }
         }
         DrawNumber::Float(out[0])

@@ -93,7 +93,7 @@ pub(super) struct TextLimits<'a> {
     pub(super) control: Option<&'a RunControl>,
 }
 
-/// The rows of a call.
+/// The rows that a call skips, and those in which it has failed.
 struct CallRows<'a> {
     limits: TextLimits<'a>,
     /// Nonzero for each row that is not computed.
@@ -142,7 +142,7 @@ fn watch(control: Option<&RunControl>) -> impl FnMut() -> bool {
     }
 }
 
-/// Calls a function in the rows that are not `skipped`. Returns the rows that get no value.
+/// Calls a function in the rows that are not `skipped`. Returns the rows that failed.
 pub(super) fn call(
     function: ExpensiveFunction,
     arguments: &[CallArgument<'_>],
@@ -228,7 +228,9 @@ fn call_rows(
     match function {
         ExpensiveFunction::Text(kernel) => kernels::run(kernel, arguments, &mut rows, target),
         ExpensiveFunction::Body(function) => call_body(function, arguments, &mut rows, target),
-        ExpensiveFunction::Module(_) | ExpensiveFunction::Distribution(_) => unreachable!("they take no strings"),
+        ExpensiveFunction::Module(_) | ExpensiveFunction::Distribution(_) => {
+            unreachable!("modules and distributions take no strings")
+        }
     }
     rows.failed
 }
@@ -260,7 +262,7 @@ fn call_body(function: u16, arguments: &[CallArgument<'_>], rows: &mut CallRows<
     }
 }
 
-/// Writes `yes` where the condition is true and `no` elsewhere. Returns the rows that get no value.
+/// Writes `yes` where the condition is true and `no` elsewhere. Returns the rows that failed.
 pub(super) fn select(
     condition: Lanes<'_>,
     [yes, no]: [TextLanes<'_>; 2],

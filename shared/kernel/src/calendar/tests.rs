@@ -104,7 +104,7 @@ fn timestamps_are_normalised_to_utc() {
 }
 
 #[test]
-fn difference_is_largest_addable_count() {
+fn date_difference_inverts_addition() {
     let mut state = 1_u64;
     let mut next = |range: &RangeInclusive<i64>| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

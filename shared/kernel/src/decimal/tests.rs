@@ -6,7 +6,7 @@ use quipu_spec::decimal::Decimal;
 use std::cmp::Ordering;
 
 fn read(text: &str) -> Decimal {
-    Decimal::parse(text.as_bytes()).unwrap_or_else(|| panic!("{text} is no decimal"))
+    Decimal::parse(text.as_bytes()).unwrap_or_else(|| panic!("{text} is not a decimal"))
 }
 
 fn written(value: Option<Decimal>) -> String {
@@ -20,7 +20,7 @@ fn results_match_python_decimal() {
     for line in include_str!("python.csv").lines() {
         let fields: Vec<&str> = line.split(',').collect();
         let [a, b, places, sum, difference, product, up, even, round_up, round_even, ordering] = fields[..] else {
-            panic!("{line} has another number of fields")
+            panic!("{line} has the wrong number of fields")
         };
         let (a, b, places) = (read(a), read(b), places.parse::<u8>().unwrap());
         let round = |rounding| written(DecimalFunction::Round(places as i8, rounding).of(a));

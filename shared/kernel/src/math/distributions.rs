@@ -12,7 +12,7 @@ const SHAPE_MAX: f64 = 1e9;
 pub const COUNT_VARIANCE_MAX: f64 = 1e6;
 /// Most trials of a binomial distribution.
 pub const TRIALS_MAX: u64 = 1_000_000_000_000;
-/// Work units per call, and per unit of the square root of the smaller shape, with which continued fractions grow.
+/// A call costs `CALL_UNITS + UNITS_A_ROOT * sqrt(smaller shape)`, since continued fractions grow with that root.
 const CALL_UNITS: f64 = 1_000.0;
 const UNITS_A_ROOT: f64 = 8.0;
 /// A bound on the relative error of a count's tail, in ulps. It grows with the standard deviation and the tail's logarithm.

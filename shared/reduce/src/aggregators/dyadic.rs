@@ -14,7 +14,7 @@ const SHIFT_MAX: u32 = 62;
 const SPARE_BITS: i32 = 24;
 /// No sum of products of two floats has a bit beyond this exponent, in either direction.
 const EXPONENT_MAX: u32 = 2_304;
-/// The bytes charged for a long sum. It may take twice as many, but usually takes a fifth.
+/// The bytes charged for a big-integer sum. Its real size is at most twice this, and usually a fifth.
 const LONG_BYTES: usize = 288;
 const PLUS_INFINITY: u8 = 1;
 const MINUS_INFINITY: u8 = 2;

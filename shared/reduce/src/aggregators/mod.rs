@@ -125,7 +125,7 @@ trait Aggregator: Clone + Debug + Send + Sync + 'static {
 /// Whether the states of a group need a further pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PassNeed {
-    /// The states would start the pass empty.
+    /// The states need no further pass, and carry nothing into one.
     Nothing,
     /// The states have their results, but must carry them into the pass if other states need it.
     Settled,
@@ -170,7 +170,7 @@ impl AggregatorKind {
             (R::Min | R::Max, Some(ty)) => Self::Bound { highest: *reduction == R::Max, ty },
             (R::Top { rows }, _) => Self::Ranked { highest: true, rows: Some(*rows) },
             (R::Bottom { rows }, _) => Self::Ranked { highest: false, rows: Some(*rows) },
-            // Groups reject the last three, and a reducer set computes them itself.
+            // Argmin, argmax and histograms never get here: groups reject them, and `ReducerSet` has its own states.
             (R::Count | R::Argmin | R::Argmax | R::Histogram { .. }, _) => Self::Count,
         }
     }

@@ -75,7 +75,7 @@ struct RankWindow {
     ones: u64,
     zeros: u64,
     values: Vec<u64>,
-    /// The counts by the next bits. Empty while values are kept.
+    /// A histogram of the next [`BITS_PER_PASS`] bits of the values. Empty while the values themselves are kept.
     counts: Vec<u64>,
 }
 
@@ -158,7 +158,7 @@ pub(super) struct QuantileState {
     values: Vec<f64>,
     sketch: Option<Box<Sketch>>,
     sketch_bytes: usize,
-    /// The windows of a further pass, which receive the values instead.
+    /// In a further pass, values go to these windows and not to `values`.
     windows: Vec<RankWindow>,
 }
 

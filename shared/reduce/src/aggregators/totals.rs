@@ -12,11 +12,11 @@ use quipu_spec::block::{Column, Decimals};
 pub(super) const FLOAT_TERM_BITS: i32 = 42;
 /// Later floats may be this many bits larger than those from which the unit was chosen.
 const FLOAT_HEADROOM_BITS: i32 = 2;
-/// If a block's floats are more than this many bits smaller than the unit allows, it was chosen from an outlier.
+/// If a block's floats are more than this many bits smaller than the unit allows, the unit came from an outlier.
 const FLOAT_SLACK_BITS: i32 = 24;
 /// Floats are split only if the greatest has an exponent within this bound, so that no term overflows or is subnormal.
 const FLOAT_EXPONENT_MAX: i32 = 900;
-/// With fewer groups, consecutive rows add to different copies of a cell, so that no addition waits for the last one.
+/// Below this many groups, consecutive rows add to different copies of a cell, so that no addition waits for the last one.
 const FEW_GROUPS: usize = 16;
 const COPIES: usize = 4;
 static NO_DECIMALS: Decimals = Decimals::Any(Vec::new());

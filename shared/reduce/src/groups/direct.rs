@@ -13,7 +13,7 @@ use std::sync::Arc;
 const CELLS_MAX: usize = 1 << 18;
 /// A new array may have this many cells for each row of its first block: clearing more would cost more than hashing.
 const CELLS_PER_ROW: usize = 1024;
-/// A cell whose group is being looked up.
+/// Marks a cell whose group is being looked up in the hash table.
 const PENDING: u32 = NO_GROUP - 1;
 
 #[derive(Clone, Debug, Default)]

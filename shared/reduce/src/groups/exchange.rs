@@ -213,7 +213,7 @@ impl RunIndex {
 
     /// Returns the bytes that end the run of the shard that begins at `first_row`, and the run's identity.
     pub fn encode(&self, first_row: u64) -> (Vec<u8>, StageRun) {
-        // Writing into memory has no errors.
+        // Writing to memory cannot fail.
         let (index, index_offset) = (postcard::to_stdvec(&self.0).unwrap_or_default(), self.start(self.0.len()));
         let (bytes, checksum) = (index_offset + index.len() as u64, xxh3_64(&index));
         (index, StageRun { first_row, index_offset, bytes, checksum })
@@ -247,7 +247,7 @@ impl RunIndex {
 }
 
 impl GroupReducers {
-    /// Adds the groups that [`RunIndex::read_range`] has read, and returns the bytes of memory that all now take.
+    /// Adds the groups that [`RunIndex::read_range`] has read, and returns the total memory in use, in bytes.
     ///
     /// # Errors
     /// If the entries are not sorted groups.

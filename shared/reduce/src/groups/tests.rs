@@ -183,7 +183,7 @@ proptest! {
 }
 
 #[test]
-fn nulls_form_group_but_holes_do_not() {
+fn null_keys_are_grouped_but_holes_are_not() {
     let mut groups = GroupReducers::new(plan(ColumnType::Boolean, &[Reduction::Count, Reduction::Mean])).unwrap();
     let column = Column::Int(vec![7, 0, 7, 1]);
     let nulls = [false, true, false, false];

@@ -10,7 +10,7 @@ fn as_float(value: &Scalar) -> f64 {
     match value {
         Scalar::Int(x) => *x as f64,
         Scalar::Float(x) => *x,
-        other => panic!("{other:?} is no number"),
+        other => panic!("{other:?} is not a number"),
     }
 }
 
@@ -155,7 +155,7 @@ fn order(a: &Scalar, b: &Scalar, sign: i32) -> std::cmp::Ordering {
                 let mantissa = u128::from(bits & ((1 << 52) - 1)) | if exponent > 0 { 1 << 52 } else { 0 };
                 (x.is_sign_negative(), (mantissa, exponent.max(1) - 1075))
             }
-            other => panic!("{other:?} is no number"),
+            other => panic!("{other:?} is not a number"),
         };
         let (mantissa, exponent) = magnitude;
         let shift = mantissa.leading_zeros();
@@ -175,7 +175,7 @@ fn json_of(value: &Scalar) -> serde_json::Value {
         Scalar::Float(x) if x.is_nan() => json!("NaN"),
         Scalar::Float(x) if x.is_infinite() => json!(if *x > 0.0 { "inf" } else { "-inf" }),
         Scalar::Float(x) => json!(x),
-        other => panic!("{other:?} is no number"),
+        other => panic!("{other:?} is not a number"),
     }
 }
 

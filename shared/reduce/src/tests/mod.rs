@@ -75,7 +75,7 @@ fn column(rows: &[Option<Scalar>]) -> Column {
     } else if valid().all(|v| matches!(v, Scalar::Boolean(_))) {
         Column::Boolean(rows.iter().map(|v| matches!(v, None | Some(Scalar::Boolean(true)))).collect())
     } else {
-        Column::Mixed(rows.iter().map(|v| v.clone().unwrap_or(Scalar::String("rubbish".into()))).collect())
+        Column::Mixed(rows.iter().map(|v| v.clone().unwrap_or(Scalar::String("garbage".into()))).collect())
     }
 }
 

@@ -24,7 +24,7 @@ fn numerator(values: &[Scalar]) -> (Natural, u64) {
     let n = values.len() as u64;
     squares.times(n);
     let (difference, positive) = squares.minus(&sum.product(&sum));
-    assert!(positive, "Cauchy and Schwarz disagree");
+    assert!(positive, "the variance is negative");
     (difference, n)
 }
 
@@ -234,7 +234,7 @@ proptest! {
 }
 
 #[test]
-fn exact_sum_keeps_what_lanes_lose() {
+fn exact_sum_survives_cancellation() {
     let mut values = vec![0.1; 100];
     values[3] = 1e16;
     values[50] = -1e16;
@@ -243,7 +243,7 @@ fn exact_sum_keeps_what_lanes_lose() {
 }
 
 #[test]
-fn exact_set_agrees_on_trivial_inputs() {
+fn exact_mode_handles_empty_and_int_inputs() {
     assert_eq!(result(exact_set(EXACT)), result(super::set(EXACT)));
     let found = result(reduced_exactly("sum,mean,variance,stddev", &[ints(&[3, 1, 2])]));
     assert_eq!(found, json!({ "sum": 6, "mean": 2.0, "variance": 1.0, "stddev": 1.0 }));
@@ -252,7 +252,7 @@ fn exact_set_agrees_on_trivial_inputs() {
 }
 
 #[test]
-fn exact_partial_refuses_ordinary_one() {
+fn exact_and_inexact_partials_do_not_merge() {
     let mut exact = exact_set("sum");
     assert_eq!(exact.merge(super::set("sum")), Err(ReduceError::Mismatch));
 }

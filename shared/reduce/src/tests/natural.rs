@@ -97,7 +97,7 @@ pub(super) fn units(value: &Scalar) -> (Natural, bool) {
             let whole = if exponent > 0 { mantissa | 1 << 52 } else { mantissa };
             (scaled(whole, exponent.saturating_sub(1)), *x < 0.0)
         }
-        other => panic!("{other:?} is no number"),
+        other => panic!("{other:?} is not a number"),
     }
 }
 

@@ -107,7 +107,7 @@ fn partials_match_golden_bytes() {
         assert_eq!(ReducerSet::from_bytes(&bytes).unwrap().to_bytes(), bytes, "{name}");
         written += &format!("{name} {}\n", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
     }
-    assert!(written == include_str!("golden.txt"), "partials have other bytes:\n{written}");
+    assert!(written == include_str!("golden.txt"), "the partials differ from golden.txt:\n{written}");
 }
 
 #[test]

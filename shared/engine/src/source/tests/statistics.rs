@@ -46,19 +46,19 @@ fn check_shape(draw: &str, below: impl Fn(f64) -> f64) {
 }
 
 #[test]
-fn uniform_is_uniform() {
+fn uniform_matches_its_distribution() {
     check_moments("u=uniform(-1,3)", 1.0, 16.0 / 12.0, 1.8);
     check_shape("u=uniform(-1,3)", |x| (x + 1.0) / 4.0);
 }
 
 #[test]
-fn normal_is_normal() {
+fn normal_matches_its_distribution() {
     check_moments("n=normal(5,2)", 5.0, 4.0, 3.0);
     check_shape("n=normal(5,2)", |x| libm::erfc((5.0 - x) / 8.0_f64.sqrt()) / 2.0);
 }
 
 #[test]
-fn exponential_is_exponential() {
+fn exponential_matches_its_distribution() {
     check_moments("t=exponential(0.5)", 2.0, 4.0, 9.0);
     check_shape("t=exponential(0.5)", |x| -libm::expm1(-0.5 * x));
     assert!(floats("t=exponential(0.5)", 3).iter().all(|x| *x >= 0.0 && x.is_sign_positive()));
@@ -72,7 +72,7 @@ fn lognormal_matches_its_distribution() {
 }
 
 #[test]
-fn three_point_draws_match_distributions() {
+fn triangular_and_pert_match_distributions() {
     check_moments("x=triangular(0,1,4)", 5.0 / 3.0, 13.0 / 18.0, 2.4);
     let below = |x: f64| if x < 1.0 { x * x / 4.0 } else { 1.0 - (4.0 - x) * (4.0 - x) / 12.0 };
     check_shape("x=triangular(0,1,4)", below);
@@ -86,7 +86,7 @@ fn three_point_draws_match_distributions() {
 }
 
 #[test]
-fn shaped_draws_match_distributions() {
+fn beta_gamma_weibull_match_distributions() {
     check_moments("x=beta(2,3)", 0.4, 0.04, 3.0 - 9.0 / 14.0);
     check_shape("x=beta(2,3)", |x| x * x * (6.0 - 8.0 * x + 3.0 * x * x));
     check_shape("x=beta(0.5,0.5)", |x| libm::asin(x.sqrt()) / std::f64::consts::FRAC_PI_2);
@@ -99,7 +99,7 @@ fn shaped_draws_match_distributions() {
 }
 
 #[test]
-fn student_is_student() {
+fn student_matches_its_distribution() {
     check_moments("x=student(10)", 0.0, 1.25, 4.0);
     check_shape("x=student(1)", |x| 0.5 + libm::atan(x) / std::f64::consts::PI);
     check_shape("x=student(2)", |x| 0.5 + x / (2.0 * (2.0 + x * x).sqrt()));
@@ -121,7 +121,7 @@ fn check_counts(draw: &str, first: i64, probabilities: &[f64]) {
 }
 
 #[test]
-fn counts_have_their_probabilities() {
+fn discrete_draws_match_probabilities() {
     let e3 = libm::exp(-3.0);
     check_moments("k=poisson(3)", 3.0, 3.0, 10.0 / 3.0);
     check_counts("k=poisson(3)", 0, &[e3, 3.0 * e3, 4.5 * e3, 4.5 * e3, 3.375 * e3]);
@@ -186,7 +186,7 @@ fn truncation_keeps_shape_within_bounds() {
 }
 
 #[test]
-fn truncated_counts_have_their_probabilities() {
+fn truncated_discrete_draws_match_probabilities() {
     let shares =
         |weights: &[f64]| weights.iter().map(|weight| weight / weights.iter().sum::<f64>()).collect::<Vec<_>>();
     check_counts("k=truncated(poisson(3),1.5,4)", 2, &shares(&[4.5, 4.5, 3.375]));
@@ -213,7 +213,7 @@ fn numbers(source: &dyn RowSource, len: usize) -> Vec<Vec<f64>> {
         Scalar::Float(x) => x,
         Scalar::Int(x) => x as f64,
         Scalar::Boolean(x) => f64::from(u8::from(x)),
-        other => panic!("{other:?} is no number"),
+        other => panic!("{other:?} is not a number"),
     };
     let column = |column: Column| (0..len).map(|i| number(column.get(i))).collect();
     rows(source, 0, len).into_iter().map(column).collect()
@@ -275,7 +275,7 @@ fn any_distribution_can_be_correlated() {
         alone.sort_by(f64::total_cmp);
         for value in [N / 20, N / 4, N / 2, N * 3 / 4, N * 19 / 20].map(|part| alone[part]) {
             let share = |values: &[f64]| values.iter().filter(|x| **x <= value).count() as f64 / N as f64;
-            assert!((share(&values[1]) - share(&alone)).abs() < 0.011, "{draw} is another distribution");
+            assert!((share(&values[1]) - share(&alone)).abs() < 0.011, "{draw} changed its distribution");
         }
     }
     let values = correlated(&["x=lognormal(0,0.5)", "y=lognormal(0,0.5)"], &["x,y=0.8"], 7);
@@ -451,7 +451,7 @@ fn bits_of_draws_are_pinned() {
                 Scalar::Int(x) => x.to_string(),
                 Scalar::Boolean(x) => x.to_string(),
                 Scalar::String(x) => x,
-                other => panic!("{other:?} is no draw"),
+                other => panic!("{other:?} is not a draw"),
             };
             (0..3).map(cell).collect::<Vec<_>>().join(" ")
         })

@@ -40,7 +40,7 @@ impl Worst {
         }
     }
 
-    #[allow(clippy::print_stdout, reason = "the figures of the documentation")]
+    #[allow(clippy::print_stdout, reason = "prints the error table for the documentation")]
     fn report(&self, name: &str, seed: u64, ulps_max: f64) {
         println!("| `{name}` | {:.3} | {} |", self.ulps, self.at);
         assert!(
