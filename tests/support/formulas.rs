@@ -629,15 +629,15 @@ pub fn compare_formula(text: &str, definitions: &Arc<Definitions>, choices: &mut
     let columns = COLUMNS.map(|(name, ty)| (name.to_owned(), ty));
     let names = COLUMNS.map(|(name, _)| name.to_owned());
     let bindings = [("bound".to_owned(), Scalar::Float(-1.25))];
-    let plans = [TierChoice::Interpreter, TierChoice::Jit]
-        .map(|choice| (choice, Arc::new(Plan::new(&formula, &columns, &bindings, &limits, choice))));
-    if plans[0].1.vectorised().is_none() {
+    let plan = |choice| Arc::new(Plan::new(&formula, &columns, &bindings, &limits, choice));
+    let interpreted = plan(TierChoice::Interpreter);
+    if interpreted.vectorised().is_none() {
         let values = Evaluator::new(&formula, &names, &bindings, &limits).evaluate_where(
             block,
             Some(&first_rows(block)),
             OnError::Null,
         );
-        check_types(&values, plans[0].1.value_type(), text);
+        check_types(&values, interpreted.value_type(), text);
         return 0;
     }
     let on_error = choices.pick(&[OnError::Fail, OnError::Null, OnError::Skip]);
@@ -645,9 +645,9 @@ pub fn compare_formula(text: &str, definitions: &Arc<Definitions>, choices: &mut
         choices.one_in(4).then(|| (0..block.len).map(|_| !choices.word().is_multiple_of(3)).collect());
     let selected = selected.as_deref();
     let expected = Evaluator::new(&formula, &names, &bindings, &limits).evaluate_where(block, selected, on_error);
-    for (choice, plan) in &plans {
+    for (choice, plan) in [(TierChoice::Interpreter, interpreted), (TierChoice::Jit, plan(TierChoice::Jit))] {
         let mut values = Values::default();
-        Engine::new(plan).evaluate(block, selected, on_error, &mut values);
+        Engine::new(&plan).evaluate(block, selected, on_error, &mut values);
         assert_eq!(values.states, expected.states, "{choice:?}: states of {text}");
         let failed = |values: &Values| values.errors.iter().map(|error| error.row).collect::<Vec<_>>();
         assert_eq!(failed(&values), failed(&expected), "{choice:?}: failed rows of {text}");

@@ -283,32 +283,46 @@ const MIXED_FORMULAS: [&str; 8] = [
     "if(price > 0, x, 0)",
 ];
 
-fn check(text: &str, choice: TierChoice, block: &Block, selected: Option<&[bool]>, on_error: OnError) {
-    check_with(&[], text, choice, block, selected, on_error);
+/// A formula with its plan for each tier under test. Blocks share the plans, so the JIT compiles the formula only once.
+struct Case<'a> {
+    text: &'a str,
+    bindings: &'a [(String, Scalar)],
+    formula: Formula,
+    plans: Vec<(TierChoice, Arc<Plan>)>,
 }
 
-fn check_with(
-    bindings: &[(String, Scalar)],
-    text: &str,
-    choice: TierChoice,
-    block: &Block,
-    selected: Option<&[bool]>,
-    on_error: OnError,
-) {
-    let limits = FormulaLimits::default();
-    let formula = Formula::parse(text, &limits).unwrap();
-    let columns = columns();
-    let names: Vec<String> = columns.iter().map(|(name, _)| name.clone()).collect();
-    let expected = Evaluator::new(&formula, &names, bindings, &limits).evaluate_where(block, selected, on_error);
-    let plan = Arc::new(Plan::new(&formula, &columns, bindings, &limits, choice));
-    assert!(plan.vectorised().is_some(), "{text}: {:?}", plan.typed());
-    assert_eq!(plan.typed().is_ok(), !MIXED_FORMULAS.contains(&text), "{text}: {:?}", plan.typed());
-    let mut engine = Engine::new(&plan);
-    let mut values = Values::default();
-    // Evaluate twice, to expose bugs in the reuse of buffers.
-    for _ in 0..2 {
-        engine.evaluate(block, selected, on_error, &mut values);
+impl<'a> Case<'a> {
+    fn new(text: &'a str, bindings: &'a [(String, Scalar)], choices: &[TierChoice]) -> Self {
+        let limits = FormulaLimits::default();
+        let formula = Formula::parse(text, &limits).unwrap();
+        let mut plans = Vec::new();
+        for &choice in choices {
+            let plan = Plan::new(&formula, &columns(), bindings, &limits, choice);
+            assert!(plan.vectorised().is_some(), "{text}: {:?}", plan.typed());
+            assert_eq!(plan.typed().is_ok(), !MIXED_FORMULAS.contains(&text), "{text}: {:?}", plan.typed());
+            plans.push((choice, Arc::new(plan)));
+        }
+        Self { text, bindings, formula, plans }
     }
+
+    /// Compares each plan with one run of the tree evaluator.
+    fn check(&self, block: &Block, selected: Option<&[bool]>, on_error: OnError) {
+        let names: Vec<String> = columns().into_iter().map(|(name, _)| name).collect();
+        let mut evaluator = Evaluator::new(&self.formula, &names, self.bindings, &FormulaLimits::default());
+        let expected = evaluator.evaluate_where(block, selected, on_error);
+        for (choice, plan) in &self.plans {
+            let mut engine = Engine::new(plan);
+            let mut values = Values::default();
+            // Evaluate twice, to expose bugs in the reuse of buffers.
+            for _ in 0..2 {
+                engine.evaluate(block, selected, on_error, &mut values);
+            }
+            assert_same(self.text, *choice, &values, &expected);
+        }
+    }
+}
+
+fn assert_same(text: &str, choice: TierChoice, values: &Values, expected: &Values) {
     assert_eq!(values.first_row, expected.first_row, "{text}");
     assert_eq!(values.states, expected.states, "{text}");
     assert_eq!(values.errors.len(), expected.errors.len(), "{text}");
@@ -316,7 +330,7 @@ fn check_with(
         assert_eq!(ours.row, theirs.row, "{text}");
         assert!(ours == theirs || ours.code.is_empty(), "{text}: {ours:?} but {theirs:?}");
     }
-    for row in (0..block.len).filter(|row| values.states[*row] == RowState::Valid) {
+    for row in (0..values.states.len()).filter(|row| values.states[*row] == RowState::Valid) {
         let (ours, theirs) = (values.column.get(row), expected.column.get(row));
         let same = match (&ours, &theirs) {
             (Scalar::Float(a), Scalar::Float(b)) => a.to_bits() == b.to_bits(),
@@ -328,15 +342,12 @@ fn check_with(
 
 #[test]
 fn tiers_agree_on_blocks_without_nulls() {
-    for small in [false, true] {
-        let block = Block { nulls: Vec::new(), ..block(1025, small) };
-        for text in FORMULAS
-            .iter()
-            .chain(&MIXED_FORMULAS)
-            .chain(&["sin(if(is_null(y), 1.0, 2.0))", "1 / if(is_null(j), 1, 0) > 0 || !is_null(y)"])
-        {
-            check(text, TierChoice::Interpreter, &block, None, OnError::Null);
-            check(text, TierChoice::Jit, &block, None, OnError::Null);
+    let blocks = [false, true].map(|small| Block { nulls: Vec::new(), ..block(1025, small) });
+    let null_tests = ["sin(if(is_null(y), 1.0, 2.0))", "1 / if(is_null(j), 1, 0) > 0 || !is_null(y)"];
+    for text in FORMULAS.into_iter().chain(MIXED_FORMULAS).chain(null_tests) {
+        let case = Case::new(text, &[], &[TierChoice::Interpreter, TierChoice::Jit]);
+        for block in &blocks {
+            case.check(block, None, OnError::Null);
         }
     }
 }
@@ -353,16 +364,14 @@ fn logic_without_nulls_reads_no_null_flags() {
 
 #[test]
 fn tiers_agree_with_evalexpr_on_edges() {
-    for small in [false, true] {
-        for rows in [1, 9, 1023, 1024, 1025, 4096] {
-            let block = block(rows, small);
-            let selected: Vec<bool> = (0..rows).map(|i| i % 5 != 1).collect();
-            for text in FORMULAS.into_iter().chain(MIXED_FORMULAS) {
-                for choice in [TierChoice::Auto, TierChoice::Interpreter, TierChoice::Jit] {
-                    check(text, choice, &block, None, OnError::Null);
-                }
-                check(text, TierChoice::Interpreter, &block, Some(&selected), OnError::Skip);
-            }
+    let blocks = [false, true].map(|small| [1, 9, 1023, 1024, 1025, 4096].map(|rows| block(rows, small)));
+    let selected: Vec<bool> = (0..4096).map(|i| i % 5 != 1).collect();
+    for text in FORMULAS.into_iter().chain(MIXED_FORMULAS) {
+        let every_tier = Case::new(text, &[], &[TierChoice::Auto, TierChoice::Interpreter, TierChoice::Jit]);
+        let interpreted = Case::new(text, &[], &[TierChoice::Interpreter]);
+        for block in blocks.as_flattened() {
+            every_tier.check(block, None, OnError::Null);
+            interpreted.check(block, Some(&selected[..block.len]), OnError::Skip);
         }
     }
 }
@@ -372,9 +381,7 @@ fn tiers_agree_on_null_replacements() {
     let bindings = [("y".to_owned(), Scalar::Float(0.25)), ("j".to_owned(), Scalar::Int(0))];
     let block = block(4096, true);
     for text in ["x * y", "i / j", "if(is_null(j), 1, i / (j + 2000))", "coalesce(y, 1.0) + if(b, y, x)", "j"] {
-        for choice in [TierChoice::Interpreter, TierChoice::Jit] {
-            check_with(&bindings, text, choice, &block, None, OnError::Null);
-        }
+        Case::new(text, &bindings, &[TierChoice::Interpreter, TierChoice::Jit]).check(&block, None, OnError::Null);
     }
 }
 

@@ -310,29 +310,32 @@ pub(super) fn string_from(_: &FunctionInfo, argument: &Value, meter: &Meter) -> 
     }
 }
 
-/// Changes the case of a string after checking the size of the result.
-fn change_case(
-    info: &FunctionInfo,
-    argument: &Value,
-    meter: &Meter,
-    bytes: fn(char) -> usize,
-    change: fn(&str) -> String,
-) -> Outcome {
+/// Changes the case of a string. If the result may exceed the size limit, it is measured before it is allocated.
+fn change_case(info: &FunctionInfo, argument: &Value, meter: &Meter, change: fn(&str) -> String) -> Outcome {
+    /// A change of case makes a string at most this many times as long.
+    const GROWTH_MAX: usize = 3;
+    const CHUNK_BYTES: usize = 4096;
     let subject = string(info, argument)?;
-    let bytes = subject.chars().map(bytes).sum();
-    meter.admit_bytes(bytes)?;
-    meter.charge(bytes)?;
-    Ok(Value::String(change(subject)))
+    if meter.admit_bytes(GROWTH_MAX * subject.len()).is_err() {
+        // Only the final sigma depends on its context, and both lowercase sigmas take two bytes.
+        let (mut rest, mut bytes) = (subject, 0);
+        while !rest.is_empty() {
+            let (chunk, later) = rest.split_at(rest.floor_char_boundary(CHUNK_BYTES));
+            (rest, bytes) = (later, bytes + change(chunk).len());
+        }
+        meter.admit_bytes(bytes)?;
+    }
+    let changed = change(subject);
+    meter.charge(changed.len())?;
+    Ok(Value::String(changed))
 }
 
 pub(super) fn to_lowercase(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
-    let bytes = |character: char| character.to_lowercase().map(char::len_utf8).sum();
-    change_case(info, argument, meter, bytes, str::to_lowercase)
+    change_case(info, argument, meter, str::to_lowercase)
 }
 
 pub(super) fn to_uppercase(info: &FunctionInfo, argument: &Value, meter: &Meter) -> Outcome {
-    let bytes = |character: char| character.to_uppercase().map(char::len_utf8).sum();
-    change_case(info, argument, meter, bytes, str::to_uppercase)
+    change_case(info, argument, meter, str::to_uppercase)
 }
 
 pub(super) fn trim(info: &FunctionInfo, argument: &Value, _: &Meter) -> Outcome {

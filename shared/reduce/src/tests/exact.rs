@@ -13,13 +13,9 @@ pub(super) fn exact_mean(values: &[Scalar], count: u64) -> f64 {
     let (mut sum, positive) = up.minus(&down);
     // A quotient that underflows keeps its sign, but an exact zero has none.
     let negative = !positive && sum.0.iter().any(|digit| *digit > 0);
-    for _ in 0..1074 {
-        sum.times(5);
-    }
+    sum.times_power(5, 1074);
     // Add enough decimal places for any quotient, and a sticky digit for the remainder.
-    for _ in 0..30 {
-        sum.times(10);
-    }
+    sum.times_power(10, 30);
     let sticky = u8::from(sum.divide(count));
     let magnitude: f64 = format!("{}{sticky}e-1105", sum.digits()).parse().unwrap();
     if negative { -magnitude } else { magnitude }

@@ -31,12 +31,8 @@ fn numerator(values: &[Scalar]) -> (Natural, u64) {
 /// Returns the sample variance, rounded by the standard library's parser.
 fn exact_variance(values: &[Scalar]) -> f64 {
     let (mut numerator, n) = numerator(values);
-    for _ in 0..2148 {
-        numerator.times(5);
-    }
-    for _ in 0..30 {
-        numerator.times(10);
-    }
+    numerator.times_power(5, 2148);
+    numerator.times_power(10, 30);
     let first = numerator.divide(n);
     let sticky = u8::from(numerator.divide(n - 1) || first);
     format!("{}{sticky}e-2179", numerator.digits()).parse().unwrap()

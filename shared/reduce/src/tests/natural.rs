@@ -21,6 +21,15 @@ impl Natural {
         }
     }
 
+    /// Multiplies by `base^exponent`, in factors of up to 32 bits, whose product with a digit fits in 64.
+    pub(super) fn times_power(&mut self, base: u64, exponent: u32) {
+        let step = u64::from(u32::MAX).ilog(base);
+        for _ in 0..exponent / step {
+            self.times(base.pow(step));
+        }
+        self.times(base.pow(exponent % step));
+    }
+
     pub(super) fn plus(&mut self, other: &Self) {
         self.0.resize(self.0.len().max(other.0.len()) + 1, 0);
         let mut carry = 0;
@@ -81,9 +90,7 @@ impl Natural {
 /// `mantissa * 2^power`
 pub(super) fn scaled(mantissa: u64, power: u32) -> Natural {
     let mut n = Natural(vec![mantissa % BASE, mantissa / BASE % BASE, mantissa / BASE / BASE]);
-    for _ in 0..power {
-        n.times(2);
-    }
+    n.times_power(2, power);
     n
 }
 

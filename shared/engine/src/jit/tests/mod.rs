@@ -44,7 +44,7 @@ fn typed(text: &str) -> TypedFormula {
 
 /// Returns the result of a row by the scalar definitions of the operations, or `None` if the row fails.
 fn expected(formula: &TypedFormula, inputs: &[Vec<u64>], row: usize) -> Option<u64> {
-    let mut values: Vec<u64> = Vec::new();
+    let mut values: Vec<u64> = Vec::with_capacity(formula.instructions().len());
     for instruction in formula.instructions() {
         let value = |register: u32| values[register as usize];
         values.push(match instruction.operation {
@@ -87,10 +87,10 @@ fn check(text: &str, code: &Compiled, scratch: &mut Scratch, inputs: &[Vec<u64>]
     let rows = wanted.len();
     assert_eq!(failed, wanted.contains(&None), "{text} over {rows} rows");
     for (row, (got, wanted)) in out.iter().zip(wanted).enumerate() {
-        let values: Vec<u64> = inputs.iter().map(|input| input[row]).collect();
         assert!(
             wanted.is_none_or(|wanted| wanted == *got),
-            "{text} at row {row} of {rows}, of {values:x?}: {got:x}, not {wanted:x?}"
+            "{text} at row {row} of {rows}, of {:x?}: {got:x}, not {wanted:x?}",
+            Vec::from_iter(inputs.iter().map(|input| input[row]))
         );
     }
 }

@@ -71,6 +71,10 @@ impl Special<'_> {
         for n in 1..SERIES_TERMS {
             term = Self::over(&Self::times(&term, &double_square), &int(2 * n + 1));
             sum = Self::plus(&sum, &term);
+            // The remaining terms are below the precision of the result.
+            if sum.exponent().zip(term.exponent()).is_some_and(|(sum, term)| sum - term > PRECISION as i32) {
+                break;
+            }
         }
         Self::times(&Self::times(&sum, &int(2)), &self.bell(x))
     }
@@ -81,7 +85,7 @@ impl Special<'_> {
         }
         let mut below = x.clone();
         for step in (1..FRACTION_STEPS).rev() {
-            below = Self::plus(x, &Self::over(&Self::over(&int(step), &int(2)), &below));
+            below = Self::plus(x, &Self::over(&BigFloat::from_f64(step as f64 / 2.0, PRECISION), &below));
         }
         Self::over(&self.bell(x), &below)
     }
