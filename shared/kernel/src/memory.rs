@@ -31,7 +31,7 @@ pub struct RunMemory {
     kept: Mutex<Vec<Weak<dyn KeptMemory>>>,
 }
 
-// A panic cannot leave the locked data inconsistent. The library's evaluators contain this type, and inherit these traits.
+// A panic cannot leave the locked data inconsistent. The library's evaluators inherit these traits.
 impl UnwindSafe for RunMemory {}
 impl RefUnwindSafe for RunMemory {}
 

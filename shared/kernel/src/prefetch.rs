@@ -16,8 +16,8 @@ pub fn prefetch_line(_address: usize) {
     }
 }
 
-/// Loads the next block of some columns while kernels compute the current one. It prefetches a few lines at a time, because a processor
-/// stalls once it waits for a few dozen lines.
+/// Loads the next block of some columns while kernels compute the current one. It prefetches a few lines at a
+/// time, because a processor stalls once it waits for a few dozen lines.
 #[derive(Debug, Default)]
 pub struct BlockPrefetcher {
     /// The addresses of each column that are still to be loaded.

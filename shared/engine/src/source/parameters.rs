@@ -62,7 +62,7 @@ impl DrawNumber {
         }
     }
 
-    /// Returns the lower and upper bound of a truncation. `values` holds only the `given` ones. Infinity means no bound.
+    /// Returns both bounds of a truncation. `values` holds only the `given` ones. Infinity means no bound.
     #[inline(always)]
     pub(super) fn bounds(values: &[Self], given: [bool; 2]) -> Result<[Option<f64>; 2], DistributionError> {
         let bound =

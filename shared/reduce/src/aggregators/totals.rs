@@ -16,7 +16,7 @@ const FLOAT_HEADROOM_BITS: i32 = 2;
 const FLOAT_SLACK_BITS: i32 = 24;
 /// Floats are split only if the greatest has an exponent within this bound, so that no term overflows or is subnormal.
 const FLOAT_EXPONENT_MAX: i32 = 900;
-/// Below this many groups, consecutive rows add to different copies of a cell, so that no addition waits for the last one.
+/// Below this many groups, consecutive rows add to different copies of a cell, so that additions can overlap.
 const FEW_GROUPS: usize = 16;
 const COPIES: usize = 4;
 static NO_DECIMALS: Decimals = Decimals::Any(Vec::new());
