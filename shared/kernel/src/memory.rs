@@ -5,12 +5,14 @@
 //! fails.
 
 use crate::budget::{ByteBudget, Charge, OverBudget};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// How long an exclusive run waits for the master to fetch the outputs of earlier runs.
 const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(20);
-/// The polling interval of that wait.
+/// The interval at which an exclusive run checks whether the outputs were fetched.
 const OUTPUTS_PERIOD: Duration = Duration::from_millis(10);
 
 /// A cache whose memory stays charged between runs, until a run needs it.
@@ -19,7 +21,7 @@ pub trait KeptMemory: std::fmt::Debug + Send + Sync {
     fn release(&self);
 }
 
-/// A budget with the lock that gives all of it to one run.
+/// A memory budget that runs share, with a lock that lets one run use it exclusively.
 #[derive(Debug)]
 pub struct RunMemory {
     budget: Arc<ByteBudget>,
@@ -28,6 +30,10 @@ pub struct RunMemory {
     /// Caches that are emptied when the budget is full.
     kept: Mutex<Vec<Weak<dyn KeptMemory>>>,
 }
+
+// A panic cannot leave the locked data inconsistent. The library's evaluators inherit these traits.
+impl UnwindSafe for RunMemory {}
+impl RefUnwindSafe for RunMemory {}
 
 impl RunMemory {
     /// Creates the shared memory of the runs that charge `budget`.
@@ -72,30 +78,26 @@ impl RunMemory {
     pub fn keep(&self, cache: &Arc<impl KeptMemory + 'static>) {
         let cache = Arc::downgrade(cache);
         let cache: Weak<dyn KeptMemory> = cache;
-        let mut kept = self.lock_kept();
+        let mut kept = self.kept.lock();
         kept.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&cache));
         kept.push(cache);
     }
 
     fn drop_kept(&self) {
-        for cache in self.lock_kept().iter().filter_map(Weak::upgrade) {
+        for cache in self.kept.lock().iter().filter_map(Weak::upgrade) {
             cache.release();
         }
     }
 
-    fn lock_kept(&self) -> MutexGuard<'_, Vec<Weak<dyn KeptMemory>>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins a run that shares the budget with others.
     pub fn enter(&self) -> RwLockReadGuard<'_, ()> {
-        self.runs.read().unwrap_or_else(PoisonError::into_inner)
+        self.runs.read()
     }
 
     /// Begins a run that has the budget to itself. Waits for the other runs to end, and then for their outputs to be
     /// fetched, unless `is_over`. Returns the lock, and false if outputs still hold part of the budget.
     pub fn enter_alone(&self, is_over: impl Fn() -> bool) -> (RwLockWriteGuard<'_, ()>, bool) {
-        let alone = self.runs.write().unwrap_or_else(PoisonError::into_inner);
+        let alone = self.runs.write();
         self.drop_kept();
         let since = Instant::now();
         while self.budget.used() > 0 && since.elapsed() < OUTPUTS_TIMEOUT && !is_over() {
@@ -115,7 +117,7 @@ mod tests {
     #[test]
     fn exclusive_run_waits_for_whole_budget() {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
-        let output = memory.charge(60).expect("room");
+        let output = memory.charge(60).expect("within the budget");
         let entered = Barrier::new(2);
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -124,8 +126,8 @@ mod tests {
                 drop(beside);
                 // Once no reader can enter, the exclusive run has requested the lock.
                 let deadline = Instant::now() + Duration::from_secs(30);
-                while memory.runs.try_read().is_ok() {
-                    assert!(Instant::now() < deadline, "nobody enters");
+                while memory.runs.try_read().is_some() {
+                    assert!(Instant::now() < deadline, "the exclusive run never requested the lock");
                     std::thread::yield_now();
                 }
                 drop(output);
@@ -134,17 +136,17 @@ mod tests {
             let (_alone, has_all) = memory.enter_alone(|| false);
             assert!(has_all && memory.charge(100).is_ok());
         });
-        let _output = memory.charge(60).expect("room");
-        assert!(!memory.enter_alone(|| true).1, "its time is over");
+        let _output = memory.charge(60).expect("within the budget");
+        assert!(!memory.enter_alone(|| true).1, "an output still holds part of the budget");
     }
 
     #[test]
     fn charge_resizes_within_budget() {
         let memory = RunMemory::new(ByteBudget::new("worker.memory_bytes_max", 100));
-        let mut charge = memory.charge(40).expect("room");
-        memory.resize(&mut charge, 90).expect("room");
+        let mut charge = memory.charge(40).expect("within the budget");
+        memory.resize(&mut charge, 90).expect("within the budget");
         assert_eq!(memory.resize(&mut charge, 101).expect_err("full").wanted, 11);
-        memory.resize(&mut charge, 10).expect("room");
+        memory.resize(&mut charge, 10).expect("within the budget");
         assert_eq!(memory.budget().used(), 10);
     }
 }

@@ -7,7 +7,7 @@ use quipu_kernel::syntax::split_at_commas;
 use quipu_spec::job::{Aggregate, QuantileMethod, Reduction};
 
 /// Most rows of `top` and `bottom`.
-pub const RANKED_ROWS_MAX: u32 = 1_000;
+const RANKED_ROWS_MAX: u32 = 1_000;
 
 const KNOWN: &str = "count sum mean min max argmin argmax variance stddev any all histogram(lo,hi,bins) quantile(p) median \
                      first last distinct product geomean cov(y,x) corr(y,x) slope(y,x) intercept(y,x) top(k) bottom(k)";
@@ -141,11 +141,14 @@ pub fn ranked_rows(reduction: &Reduction) -> Option<usize> {
 
 fn check_formulas(reduction: &Reduction, count: usize) -> Result<(), ReduceError> {
     let name = base_name(reduction);
-    match (reduction.takes_two(), count) {
-        (true, 2) | (false, 0 | 1) => Ok(()),
-        (true, _) => Err(argument(name, format!("it takes two formulas, as in {name}(price, qty)"))),
-        (false, _) => Err(argument(name, "it takes one formula, as in sum(price * qty)")),
+    if reduction.takes_two() {
+        if count != 2 {
+            return Err(argument(name, format!("it takes two formulas, as in {name}(price, qty)")));
+        }
+    } else if count > 1 {
+        return Err(argument(name, "it takes one formula, as in sum(price * qty)"));
     }
+    Ok(())
 }
 
 /// Returns the name of a result: the given one, or else the reduction as it is written.
@@ -195,7 +198,7 @@ pub fn split_list(text: &str) -> Result<Vec<&str>, ReduceError> {
     if text.trim().is_empty() {
         return Err(ReduceError::Empty);
     }
-    split_at_commas(text).map_err(|problem| ReduceError::Syntax { text: text.to_owned(), problem: problem.to_owned() })
+    split_at_commas(text).map_err(|error| ReduceError::Syntax { text: text.to_owned(), problem: error.to_string() })
 }
 
 /// Returns the name of a reduction's result: `sum`, `histogram`, `quantile(0.5)`.

@@ -8,15 +8,20 @@ use cranelift_codegen::settings::{self, Configurable};
 use cranelift_frontend::FunctionBuilderContext;
 use cranelift_jit::{JITBuilder, JITMemoryProvider, JITModule, SystemMemoryProvider};
 use cranelift_module::{FuncId, Module, ModuleError};
+use parking_lot::Mutex;
 use quipu_formula::typed::TypedFormula;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe, catch_unwind};
+use std::sync::OnceLock;
 
 pub(super) struct MachineCode {
     entries: Vec<Entry>,
     /// Owns the memory of `entries`. Only `drop` takes it.
     module: Mutex<Option<JITModule>>,
 }
+
+// Compiled code is immutable. The library's `Expression` contains this type, and inherits these traits.
+impl UnwindSafe for MachineCode {}
+impl RefUnwindSafe for MachineCode {}
 
 /// Takes the address table and the number of rows. Returns nonzero if a row failed.
 type Entry = unsafe extern "C" fn(*const usize, u64) -> u64;
@@ -42,8 +47,7 @@ impl MachineCode {
     }
 
     fn define(&mut self, formula: &TypedFormula, plan: &CodePlan, checks: Checks) -> Result<(), JitError> {
-        let module = self.module.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let Some(module) = module else {
+        let Some(module) = self.module.get_mut() else {
             return Ok(());
         };
         let mut context = module.make_context();
@@ -67,7 +71,7 @@ impl MachineCode {
             let address = module.get_finalized_function(id);
             // SAFETY: the function was declared with `emit::signature`, which is `Entry`'s: two words in, one out, in
             // the C convention of this machine.
-            #[allow(unsafe_code, reason = "an address of machine code becomes a function")]
+            #[allow(unsafe_code, reason = "converts the address of JIT code to a function pointer")]
             let entry = unsafe { std::mem::transmute::<*const u8, Entry>(address) };
             self.entries.push(entry);
         }
@@ -80,7 +84,7 @@ impl MachineCode {
     /// `table` must have the layout of [`emit::AddressTable`] for this code's formula and plan. Each address in it must
     /// point to at least `rows` values that nothing else writes during the call. Results and slots must be writable and
     /// overlap nothing. `rows` must be a positive multiple of [`emit::pass_rows`].
-    #[allow(unsafe_code, reason = "its caller answers for the addresses")]
+    #[allow(unsafe_code, reason = "the caller guarantees that the addresses are valid")]
     pub(crate) unsafe fn call(&self, segment: usize, table: &[usize], rows: usize) -> bool {
         let entry = self.entries[segment];
         // SAFETY: the caller guarantees that the arguments are valid, and the code lives as long as `self`.
@@ -91,10 +95,10 @@ impl MachineCode {
 impl Drop for MachineCode {
     fn drop(&mut self) {
         self.entries.clear();
-        if let Some(module) = self.module.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(module) = self.module.get_mut().take() {
             // SAFETY: the code is not running, since every call borrows `self`, and its addresses were stored only in
             // `entries`.
-            #[allow(unsafe_code, reason = "memory of machine code is freed by hand")]
+            #[allow(unsafe_code, reason = "JIT memory must be freed explicitly")]
             unsafe {
                 module.free_memory();
             }

@@ -27,7 +27,7 @@ use std::ops::Range;
 /// Most work in a formula that is compiled. An operation counts 1, and a checked operation 5. Compiling takes 4 us per
 /// operation in short formulas and grows superlinearly, above all for checked ints, so this limit takes about 30 to 60
 /// ms. Longer formulas run on the interpreter.
-pub const COMPILED_WORK_MAX: usize = 2048;
+const COMPILED_WORK_MAX: usize = 2048;
 
 /// Cost of checking an operation, as a multiple of the operation itself.
 const CHECK_WORK: usize = 4;
@@ -42,14 +42,14 @@ const CHUNK_ROWS_MIN: usize = 64;
 /// Values in all buffers of a chunk together: 1 MiB, the size of a core's L2 cache.
 const CHUNK_VALUES: usize = 128 * 1024;
 
-/// A formula as machine code. Its memory is freed on drop.
+/// A JIT-compiled formula. Its memory is freed on drop.
 #[derive(Debug)]
-pub struct Compiled {
+pub(crate) struct Compiled {
     code: MachineCode,
     plan: CodePlan,
     inputs: usize,
     results: usize,
-    /// Rows of one pass of the loops.
+    /// Rows per iteration of the compiled loops.
     pass_rows: usize,
     /// Rows per chunk. Unlimited if the formula has no kernels.
     chunk_rows: usize,
@@ -57,16 +57,16 @@ pub struct Compiled {
 
 /// Whether rows may fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Checks {
+pub(crate) enum Checks {
     /// The code detects failing rows.
     Checked,
     /// The caller has proven that no row fails: nothing is checked, ints wrap.
     Proven,
 }
 
-/// Why there is no machine code for a formula.
+/// The reason why a formula was not compiled.
 #[derive(Debug, thiserror::Error)]
-pub enum JitError {
+pub(crate) enum JitError {
     /// Compiling would take too long.
     #[error(
         "the formula is too long for the JIT: its operations count {work} where {COMPILED_WORK_MAX} are allowed (one \
@@ -92,9 +92,9 @@ pub enum JitError {
 
 /// Per-thread buffers, reused across formulas. They grow to fit the largest formula and never shrink.
 #[derive(Debug, Default)]
-pub struct Scratch {
+pub(crate) struct Scratch {
     slots: Vec<SlotBuffer>,
-    /// Addresses of columns, results and slots, as the code takes them.
+    /// The address table of columns, results and slots that is passed to the compiled code.
     table: Vec<usize>,
     /// The last rows of each column, padded to a whole pass.
     padded: Vec<u64>,
@@ -129,7 +129,7 @@ impl Compiled {
     ///
     /// # Errors
     /// If the formula is too long, the processor too old, or the system refuses executable memory.
-    pub fn new(formula: &TypedFormula, checks: Checks) -> Result<Self, JitError> {
+    pub(crate) fn new(formula: &TypedFormula, checks: Checks) -> Result<Self, JitError> {
         if formula.instructions().iter().any(|instruction| instruction.operation.is_int_function()) {
             return Err(JitError::IntFunction);
         }
@@ -155,11 +155,11 @@ impl Compiled {
     ///
     /// # Panics
     /// If the number of inputs, results or rows does not match.
-    pub fn run(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]]) -> bool {
+    pub(crate) fn run(&self, scratch: &mut Scratch, inputs: &[&[u64]], outs: &mut [&mut [u64]]) -> bool {
         let rows = outs.first().map_or(0, |out| out.len());
-        assert!(inputs.len() == self.inputs && outs.len() == self.results, "as many columns as inputs and results");
-        assert!(inputs.iter().all(|input| input.len() >= rows), "as many values as rows");
-        assert!(outs.iter().all(|out| out.len() == rows), "as many results as rows");
+        assert!(inputs.len() == self.inputs && outs.len() == self.results, "wrong number of input or result columns");
+        assert!(inputs.iter().all(|input| input.len() >= rows), "an input is shorter than the results");
+        assert!(outs.iter().all(|out| out.len() == rows), "the results differ in length");
         scratch.reserve(self);
         let whole = rows - rows % self.pass_rows;
         let mut failed = false;

@@ -1,7 +1,7 @@
 //! Generated rows: sweeps and samples.
 //!
 //! Nothing is materialised: any range of rows is computed from the axes, or from the seed, the names and the row
-//! numbers. [`parse_axis`] and [`parse_draw`] parse the text forms. [`SweepSource`] and [`SampleSource`] validate their
+//! numbers. [`parse_axis`] and [`parse_draw`] parse their syntax. [`SweepSource`] and [`SampleSource`] validate their
 //! input again, because specs also arrive as JSON.
 
 mod axis;
@@ -10,18 +10,20 @@ mod dependent;
 mod draw;
 mod error;
 mod inversion;
+mod odds_table;
 mod parameters;
 mod philox;
 mod quantile;
 mod sample;
 mod spread;
+mod steps;
 mod sweep;
 mod swept;
 #[cfg(test)]
 mod tests;
 mod text;
 
-pub use axis::{AXIS_POINTS_MAX, parse_axis};
+pub use axis::parse_axis;
 pub use correlation::{correlation_text, parse_correlation};
 pub use dependent::DependentSampler;
 pub use draw::{draw_text, parse_draw};
@@ -29,7 +31,6 @@ pub use error::SourceError;
 pub use sample::SampleSource;
 pub use sweep::SweepSource;
 pub use swept::SweptSample;
-pub use text::{LIST_BYTES_MAX, LIST_LEN_MAX};
 
 use quipu_spec::block::{Block, Column, Texts};
 use quipu_spec::job::{ColumnType, Scalar};
@@ -38,9 +39,9 @@ use std::sync::Arc;
 /// Most rows of one job. At 10^9 rows per second, they take one executor eleven days.
 pub const ROWS_MAX: u64 = 1_000_000_000_000_000;
 /// Most axes of a sweep. A block has a column for each.
-pub const AXES_MAX: usize = 64;
+const AXES_MAX: usize = 64;
 /// Most draws of a sample: the number of dimensions in our table for the Sobol sequence.
-pub const DRAWS_MAX: usize = 1000;
+const DRAWS_MAX: usize = 1000;
 
 /// A source that generates any range of rows from their numbers.
 pub trait RowSource: Send + Sync {
@@ -104,7 +105,7 @@ fn ints(column: &mut Column) -> &mut Vec<i64> {
     }
     match column {
         Column::Int(buffer) => buffer,
-        _ => unreachable!("it was just made one"),
+        _ => unreachable!("the column was just converted to this type"),
     }
 }
 
@@ -114,7 +115,7 @@ fn floats(column: &mut Column) -> &mut Vec<f64> {
     }
     match column {
         Column::Float(buffer) => buffer,
-        _ => unreachable!("it was just made one"),
+        _ => unreachable!("the column was just converted to this type"),
     }
 }
 
@@ -124,16 +125,18 @@ fn booleans(column: &mut Column) -> &mut Vec<bool> {
     }
     match column {
         Column::Boolean(buffer) => buffer,
-        _ => unreachable!("it was just made one"),
+        _ => unreachable!("the column was just converted to this type"),
     }
 }
 
 /// Makes `column` a dictionary-encoded column over `list`, and returns its codes, which index the list.
 fn codes<'c>(column: &'c mut Column, list: &Texts) -> &'c mut Vec<u32> {
-    let Texts::Coded { dictionary, .. } = list else { unreachable!("`list_column` made it") };
+    let Texts::Coded { dictionary, .. } = list else { unreachable!("`list_column` builds dictionary-encoded strings") };
     if !matches!(column, Column::String(Texts::Coded { dictionary: own, .. }) if Arc::ptr_eq(own, dictionary)) {
         *column = Column::String(Texts::Coded { dictionary: Arc::clone(dictionary), codes: Vec::new() });
     }
-    let Column::String(Texts::Coded { codes, .. }) = column else { unreachable!("it was just made one") };
+    let Column::String(Texts::Coded { codes, .. }) = column else {
+        unreachable!("the column was just converted to this type")
+    };
     codes
 }

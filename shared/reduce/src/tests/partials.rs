@@ -1,7 +1,8 @@
 //! Tests of serialized partials. Invalid bytes must give an error, never a panic.
 
 use super::{NUMERIC, TestBlock, any_blocks, booleans, floats, ints, reduced, reduced_exactly, set};
-use crate::{PARTIAL_BYTES_MAX, ReduceError, ReducerSet};
+use crate::limits::PARTIAL_BYTES_MAX;
+use crate::{ReduceError, ReducerSet};
 use proptest::prelude::{any, prop_assert_eq, proptest};
 
 proptest! {
@@ -106,7 +107,7 @@ fn partials_match_golden_bytes() {
         assert_eq!(ReducerSet::from_bytes(&bytes).unwrap().to_bytes(), bytes, "{name}");
         written += &format!("{name} {}\n", bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
     }
-    assert!(written == include_str!("golden.txt"), "partials have other bytes:\n{written}");
+    assert!(written == include_str!("golden.txt"), "the partials differ from golden.txt:\n{written}");
 }
 
 #[test]
