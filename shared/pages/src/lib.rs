@@ -25,7 +25,7 @@ pub use codecs::Codec;
 pub use direct::{ChunkReader, DecodedCells, PageBuffers, Storage};
 pub use kept::{Decoded, KeptPages};
 pub use legacy::{decode_footer, without_bounds};
-pub use pages::{CheckedPages, PageCharges, check_chunk, general, value_bytes};
+pub use pages::{CheckedPages, ChunkDamage, PageCharges, check_chunk, general, value_bytes};
 pub use source::{SharedSource, Source, SourceRead};
 pub use thrift::{ThriftError, check_footer, check_structure};
 

@@ -166,17 +166,27 @@ fn walk(
     Ok((pages, charge))
 }
 
+/// The defect of a column chunk. Its text completes the sentence "column X has ...".
+#[derive(Debug, thiserror::Error)]
+pub enum ChunkDamage {
+    /// A page header is invalid, or the headers contradict the footer.
+    #[error("a damaged page header")]
+    Header,
+    /// A page does not match its checksum.
+    #[error("a page with a checksum mismatch")]
+    Checksum,
+}
+
 /// Checks the headers and checksums of a chunk that is copied. Returns the length of its dictionary page, or 0.
-pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result::Result<usize, &'static str> {
-    const DAMAGED: &str = "a damaged page header";
+pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result::Result<usize, ChunkDamage> {
     let (len, mut values, mut dictionary_bytes) = (bytes.len(), 0_i64, 0);
     while !bytes.is_empty() {
-        let header = PageHeader::read(bytes).map_err(|_| DAMAGED)?;
-        let page = bytes.split_off(..header.header_len + header.compressed as usize).ok_or(DAMAGED)?;
+        let header = PageHeader::read(bytes).map_err(|_| ChunkDamage::Header)?;
+        let page = bytes.split_off(..header.header_len + header.compressed as usize).ok_or(ChunkDamage::Header)?;
         if let Some(checksum) = header.checksum {
             let mut crc = flate2::Crc::new();
             crc.update(&page[header.header_len..]);
-            (crc.sum() == checksum).then_some(()).ok_or("a page with a checksum mismatch")?;
+            (crc.sum() == checksum).then_some(()).ok_or(ChunkDamage::Checksum)?;
         }
         if header.is_data() {
             values = values.saturating_add(header.values);
@@ -184,7 +194,7 @@ pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result
             dictionary_bytes = page.len();
         }
     }
-    if values == chunk.num_values() { Ok(dictionary_bytes) } else { Err(DAMAGED) }
+    if values == chunk.num_values() { Ok(dictionary_bytes) } else { Err(ChunkDamage::Header) }
 }
 
 /// Returns the location and the first row of each data page.

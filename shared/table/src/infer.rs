@@ -389,7 +389,7 @@ fn infer_json(bytes: &[u8], complete: bool, rules: Arc<InferRules>) -> Result<In
     if let Some((row, start, reason)) = first_bad {
         if bad_rows == rows {
             let line = memchr::memchr_iter(b'\n', &bytes[..start]).count() as u64 + 1;
-            return Err(TableError::NotJsonLines { line, reason });
+            return Err(TableError::NotJsonLines { line, reason: reason.to_string() });
         }
         notes.push(format!("row {row} is not a JSON object: {reason}; such rows fail"));
     } else if rows == 0 {

@@ -8,6 +8,16 @@ use std::ops::Range;
 /// Maximum length of a parser's message that is passed on, because the message may quote the input.
 const REASON_CHARS_MAX: usize = 200;
 
+/// Why a record is not a JSON object.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason} at byte {byte}")]
+pub(crate) struct InvalidObject {
+    /// The parser's message, without its position.
+    reason: String,
+    /// The position of the error in the record, from 1.
+    byte: usize,
+}
+
 /// Whether `byte` is JSON whitespace other than a line feed.
 pub(crate) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r')
@@ -57,9 +67,9 @@ pub(crate) trait KeySink<'a> {
 
 /// Parses one object. The whole record is validated, including skipped values. `NaN`, `Infinity` and `-Infinity`, which
 /// Python writes, count as numbers; in that case the sink may receive a member twice.
-pub(crate) fn scan_object<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), String> {
-    scan_strictly(record, sink).or_else(|reason| {
-        let masked = MaskedJson::of(record).ok_or(reason)?;
+pub(crate) fn scan_object<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), InvalidObject> {
+    scan_strictly(record, sink).or_else(|error| {
+        let masked = MaskedJson::of(record).ok_or(error)?;
         let mut tell = |key: &str, value: &str| {
             if let Some(slot) = sink.key(key) {
                 sink.value(slot, masked.original(value));
@@ -110,15 +120,14 @@ impl<'a> MaskedJson<'a> {
     }
 }
 
-fn scan_strictly<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), String> {
+fn scan_strictly<'a>(record: &'a [u8], sink: &mut impl KeySink<'a>) -> Result<(), InvalidObject> {
     let mut deserializer = serde_json::Deserializer::from_slice(record);
     let result = deserializer.deserialize_map(ObjectVisitor(sink)).and_then(|()| deserializer.end());
     result.map_err(|error| {
         let text = error.to_string();
         // The record is one line, so the parser's line number would only mislead.
         let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
-        let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
-        format!("{reason} at byte {}", error.column())
+        InvalidObject { reason: reason.chars().take(REASON_CHARS_MAX).collect(), byte: error.column() }
     })
 }
 
@@ -213,7 +222,7 @@ mod tests {
 
     #[test]
     fn non_object_record_is_error() {
-        let reason = |text: &[u8]| scan_object(text, &mut Collect::default()).unwrap_err();
+        let reason = |text: &[u8]| scan_object(text, &mut Collect::default()).unwrap_err().to_string();
         assert!(reason(b"[1]").contains("expected a JSON object"), "{}", reason(b"[1]"));
         assert_eq!(reason(br#"{"a":1"#), "EOF while parsing an object at byte 6");
         assert!(reason(br#"{"a":1} {}"#).starts_with("trailing characters"));

@@ -15,7 +15,7 @@ use quipu_table::columnar::{
     ColumnarFile, ColumnarReader, Decode, KeptPages, RowsRequest, Source, unfolded_bytes, unpack,
 };
 use quipu_table::dataset::OpenParts;
-use quipu_table::render::{ColumnarWriter, ColumnsRenderer};
+use quipu_table::render::{ColumnarWriteError, ColumnarWriter, ColumnsRenderer};
 use quipu_table::{TableError, TableFile};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -254,7 +254,9 @@ impl ChargedWriter {
         let spec = &prepared.spec;
         let columns = if !spec.reduces() && spec.keyed_text.is_none() { prepared.output.clone() } else { None };
         let writer = columns.map(|columns| ColumnarWriter::new(spec.format, columns)).transpose();
-        let Some(writer) = writer.map_err(RunError::Input)?.flatten() else { return Ok(None) };
+        let Some(writer) = writer.map_err(|error| RunError::Input(error.to_string()))?.flatten() else {
+            return Ok(None);
+        };
         Ok(Some(Self { writer, charge: memory.charge(0)?, memory: Arc::clone(memory) }))
     }
 
@@ -263,7 +265,7 @@ impl ChargedWriter {
         &mut self,
         bytes: u64,
         out: &mut ShardText,
-        write: impl FnOnce(&mut ColumnarWriter, &mut Vec<u8>) -> Result<(), String>,
+        write: impl FnOnce(&mut ColumnarWriter, &mut Vec<u8>) -> Result<(), ColumnarWriteError>,
     ) -> Result<(), StepError> {
         self.memory.grow(&mut self.charge, bytes.saturating_mul(COPIES_WRITTEN))?;
         out.append(|out| {

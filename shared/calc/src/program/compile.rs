@@ -448,7 +448,7 @@ impl JobProgram {
             let output = output.with_sort_keys(&hidden, &Vec::from_iter(hidden.iter().map(hidden_type)));
             self.keyed_schema = spec.keyed_text.as_ref().map(|_| keyed_schema(&output, &self.header));
             let header = match &self.keyed_schema {
-                Some(schema) => KeyedWriter::header(schema).map_err(|error| error.to_string()),
+                Some(schema) => KeyedWriter::header(schema).map_err(Into::into),
                 None => columnar_header(spec.format, &output),
             };
             self.header = header.map_err(|error| {

@@ -51,8 +51,8 @@ impl<'a> SortedRows<'a> {
         let mut writer = None;
         if format.is_columnar() {
             let output = OutputColumns::of_inputs(columns, &layout, Vec::new());
-            out(&columnar_header(format, &output).map_err(ReduceError::Write)?)?;
-            writer = ColumnarWriter::new(format, output).map_err(ReduceError::Write)?;
+            out(&columnar_header(format, &output).map_err(|error| ReduceError::Write(error.to_string()))?)?;
+            writer = ColumnarWriter::new(format, output).map_err(|error| ReduceError::Write(error.to_string()))?;
         } else {
             out(&renderer.header().unwrap_or_default())?;
         }
@@ -83,7 +83,10 @@ impl<'a> SortedRows<'a> {
     pub(super) fn finish(mut self) -> Result<(), ReduceError> {
         self.write(&self.order()?)?;
         let mut bytes = Vec::new();
-        self.writer.iter_mut().try_for_each(|writer| writer.finish(&mut bytes)).map_err(ReduceError::Write)?;
+        self.writer
+            .iter_mut()
+            .try_for_each(|writer| writer.finish(&mut bytes))
+            .map_err(|error| ReduceError::Write(error.to_string()))?;
         (self.out)(&bytes)
     }
 
@@ -128,9 +131,11 @@ impl<'a> SortedRows<'a> {
             self.written += block.len as u64;
             let mut bytes = Vec::new();
             if let Some(writer) = &mut self.writer {
-                writer.write_block(&block, &witness, &mut bytes).map_err(ReduceError::Write)?;
+                writer
+                    .write_block(&block, &witness, &mut bytes)
+                    .map_err(|error| ReduceError::Write(error.to_string()))?;
                 if writer.buffered_bytes() >= ROW_GROUP_BYTES {
-                    writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+                    writer.finish(&mut bytes).map_err(|error| ReduceError::Write(error.to_string()))?;
                 }
             } else {
                 let (mut room, mut text) = (BLOCK, RowText::with_limit(BLOCK));

@@ -89,19 +89,22 @@ impl<'a> GroupRows<'a> {
     /// are regrouped into full blocks.
     fn write_columns(&self, runs: &[Arc<SortedRun>], out: RowsSink<'_>) -> Result<(), ReduceError> {
         let output = OutputColumns::of_inputs(&self.types, &self.layout, Vec::new());
-        let mut bytes = columnar_header(self.plan.format, &output).map_err(ReduceError::Write)?;
-        let Some(mut writer) = ColumnarWriter::new(self.plan.format, output).map_err(ReduceError::Write)? else {
+        let mut bytes =
+            columnar_header(self.plan.format, &output).map_err(|error| ReduceError::Write(error.to_string()))?;
+        let Some(mut writer) =
+            ColumnarWriter::new(self.plan.format, output).map_err(|error| ReduceError::Write(error.to_string()))?
+        else {
             return out(&bytes);
         };
         let (mut pending, mut pending_bytes, mut count) = (self.builders(), 0, 0);
         let mut write = |columns| {
             let (block, witness) = block_of(columns, count as u64);
-            writer.write_block(&block, &witness, &mut bytes).map_err(ReduceError::Write)?;
+            writer.write_block(&block, &witness, &mut bytes).map_err(|error| ReduceError::Write(error.to_string()))?;
             count += block.len;
             self.plan.check_count(count)?;
             self.check(writer.buffered_bytes())?;
             if writer.buffered_bytes() >= ROW_GROUP_BYTES {
-                writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+                writer.finish(&mut bytes).map_err(|error| ReduceError::Write(error.to_string()))?;
             }
             out(&std::mem::take(&mut bytes))
         };
@@ -121,7 +124,7 @@ impl<'a> GroupRows<'a> {
         if rows_of(&pending) > 0 {
             write(pending)?;
         }
-        writer.finish(&mut bytes).map_err(ReduceError::Write)?;
+        writer.finish(&mut bytes).map_err(|error| ReduceError::Write(error.to_string()))?;
         out(&bytes)
     }
 

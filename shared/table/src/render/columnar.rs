@@ -4,9 +4,22 @@ use super::OutputColumns;
 use super::ipc::IpcBatches;
 use super::parquet::{ParquetGroups, group_rows};
 use arrow_array::RecordBatch;
+use arrow_schema::ArrowError;
+use parquet::errors::ParquetError;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Values};
 use quipu_spec::job::RowFormat;
+
+/// Why rows could not be written in a columnar format.
+#[derive(Debug, thiserror::Error)]
+pub enum ColumnarWriteError {
+    /// A value does not fit its column, or Arrow IPC cannot encode the rows.
+    #[error(transparent)]
+    Arrow(#[from] ArrowError),
+    /// Parquet cannot encode the rows.
+    #[error(transparent)]
+    Parquet(#[from] ParquetError),
+}
 
 /// Returns the number of rows that a shard must hold a multiple of: a row group for Parquet, else [`BLOCK_ROWS`].
 pub fn unit_rows(format: RowFormat, columns: &OutputColumns) -> u64 {
@@ -20,10 +33,10 @@ pub fn unit_rows(format: RowFormat, columns: &OutputColumns) -> u64 {
 ///
 /// # Errors
 /// The format can't keep the type of a column; the message names it.
-pub fn columnar_header(format: RowFormat, columns: &OutputColumns) -> Result<Vec<u8>, String> {
+pub fn columnar_header(format: RowFormat, columns: &OutputColumns) -> Result<Vec<u8>, ColumnarWriteError> {
     match format {
-        RowFormat::Parquet => ParquetGroups::header(columns.schema()).map_err(|error| error.to_string()),
-        RowFormat::Arrow => IpcBatches::header(columns.schema()).map_err(|error| error.to_string()),
+        RowFormat::Parquet => Ok(ParquetGroups::header(columns.schema())?),
+        RowFormat::Arrow => Ok(IpcBatches::header(columns.schema())?),
         RowFormat::Csv | RowFormat::Ndjson | RowFormat::Plain => Ok(Vec::new()),
     }
 }
@@ -44,12 +57,10 @@ impl ColumnarWriter {
     ///
     /// # Errors
     /// As [`columnar_header`].
-    pub fn new(format: RowFormat, columns: OutputColumns) -> Result<Option<Self>, String> {
+    pub fn new(format: RowFormat, columns: OutputColumns) -> Result<Option<Self>, ColumnarWriteError> {
         let form = match format {
             RowFormat::Parquet => RowEncoder::Parquet(Box::new(ParquetGroups::new(columns.schema().clone()))),
-            RowFormat::Arrow => {
-                RowEncoder::Arrow(Box::new(IpcBatches::new(columns.schema()).map_err(|error| error.to_string())?))
-            }
+            RowFormat::Arrow => RowEncoder::Arrow(Box::new(IpcBatches::new(columns.schema())?)),
             RowFormat::Csv | RowFormat::Ndjson | RowFormat::Plain => return Ok(None),
         };
         Ok(Some(Self { columns, form }))
@@ -59,8 +70,13 @@ impl ColumnarWriter {
     ///
     /// # Errors
     /// A value does not have its column's type.
-    pub fn write_block(&mut self, block: &Block, values: &[Values], out: &mut Vec<u8>) -> Result<(), String> {
-        let batch = self.columns.of_block(block, values).map_err(|error| error.to_string())?;
+    pub fn write_block(
+        &mut self,
+        block: &Block,
+        values: &[Values],
+        out: &mut Vec<u8>,
+    ) -> Result<(), ColumnarWriteError> {
+        let batch = self.columns.of_block(block, values)?;
         self.write(block.first_row, &batch, out)
     }
 
@@ -74,15 +90,15 @@ impl ColumnarWriter {
         batch: &RecordBatch,
         values: &[Values],
         out: &mut Vec<u8>,
-    ) -> Result<(), String> {
-        let batch = self.columns.of_batch(batch, values).map_err(|error| error.to_string())?;
+    ) -> Result<(), ColumnarWriteError> {
+        let batch = self.columns.of_batch(batch, values)?;
         self.write(first_row, &batch, out)
     }
 
-    fn write(&mut self, first_row: u64, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<(), String> {
+    fn write(&mut self, first_row: u64, batch: &RecordBatch, out: &mut Vec<u8>) -> Result<(), ColumnarWriteError> {
         match &mut self.form {
-            RowEncoder::Parquet(groups) => groups.write(first_row, batch, out).map_err(|error| error.to_string()),
-            RowEncoder::Arrow(batches) => batches.write(batch, out).map_err(|error| error.to_string()),
+            RowEncoder::Parquet(groups) => Ok(groups.write(first_row, batch, out)?),
+            RowEncoder::Arrow(batches) => Ok(batches.write(batch, out)?),
         }
     }
 
@@ -98,9 +114,9 @@ impl ColumnarWriter {
     ///
     /// # Errors
     /// The output can't be encoded.
-    pub fn finish(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
+    pub fn finish(&mut self, out: &mut Vec<u8>) -> Result<(), ColumnarWriteError> {
         match &mut self.form {
-            RowEncoder::Parquet(groups) => groups.finish(out).map_err(|error| error.to_string()),
+            RowEncoder::Parquet(groups) => Ok(groups.finish(out)?),
             RowEncoder::Arrow(_) => Ok(()),
         }
     }

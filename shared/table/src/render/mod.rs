@@ -25,7 +25,7 @@ mod text;
 
 pub use batch::{OutputColumns, ResultColumn, is_sort_key};
 pub use batch::{date_array, decimal_array, timestamp_array, type_of as arrow_type};
-pub use columnar::{ColumnarWriter, columnar_header, unit_rows};
+pub use columnar::{ColumnarWriteError, ColumnarWriter, columnar_header, unit_rows};
 pub use columns::ColumnsRenderer;
 pub use compact::compacted;
 pub use copying::{CopyError, CopyingWriter};
