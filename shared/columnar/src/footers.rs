@@ -1,9 +1,10 @@
 //! Keeps the last decoded footers of Parquet files. The client, the master and the worker of one process each open a
 //! job's file, and decoding its footer takes milliseconds.
 
+use parking_lot::Mutex;
 use parquet::file::metadata::ParquetMetaData;
 use quipu_table_base::TableError;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Enough for a table and its lookups.
 const KEPT_MAX: usize = 3;
@@ -24,13 +25,12 @@ pub(super) fn decoded(
     offset: u64,
     decode: impl FnOnce() -> Result<ParquetMetaData, TableError>,
 ) -> Result<Arc<ParquetMetaData>, TableError> {
-    let lock = || KEPT.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(kept) = lock().iter().find(|kept| kept.offset == offset && *kept.bytes == *bytes) {
+    if let Some(kept) = KEPT.lock().iter().find(|kept| kept.offset == offset && *kept.bytes == *bytes) {
         return Ok(Arc::clone(&kept.metadata));
     }
     let metadata = Arc::new(decode()?);
     if bytes.len() + metadata.memory_size() <= KEPT_BYTES_MAX {
-        let mut kept = lock();
+        let mut kept = KEPT.lock();
         kept.insert(0, KeptFooter { offset, bytes: bytes.into(), metadata: Arc::clone(&metadata) });
         kept.truncate(KEPT_MAX);
     }

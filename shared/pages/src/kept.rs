@@ -1,11 +1,12 @@
 //! A cache of decoded parts of a file: the next shard often begins in the same part.
 
 use arrow_array::RecordBatch;
+use parking_lot::Mutex;
 use parquet::column::page::Page;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::KeptMemory;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Enough for one page per column of a few concurrent shards.
 const PARTS_KEPT_MAX: usize = 64;
@@ -27,18 +28,14 @@ pub struct KeptPages {
 }
 
 impl KeptPages {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(u64, Decoded)>> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the part at this offset of the file.
     pub fn get(&self, offset: u64) -> Option<Decoded> {
-        self.lock().iter().find(|(kept, _)| *kept == offset).map(|(_, part)| part.clone())
+        self.parts.lock().iter().find(|(kept, _)| *kept == offset).map(|(_, part)| part.clone())
     }
 
     /// Caches a part, and evicts the oldest one if there are too many.
     pub fn keep(&self, offset: u64, part: Decoded) {
-        let mut parts = self.lock();
+        let mut parts = self.parts.lock();
         parts.retain(|(kept, _)| *kept != offset);
         parts.push_back((offset, part));
         if parts.len() > PARTS_KEPT_MAX {
@@ -50,6 +47,6 @@ impl KeptPages {
 impl KeptMemory for KeptPages {
     /// Drops all parts. Readers that use one keep it alive.
     fn release(&self) {
-        self.lock().clear();
+        self.parts.lock().clear();
     }
 }

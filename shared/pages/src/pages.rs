@@ -14,6 +14,7 @@ use super::literals::{LITERAL_BYTES_MIN, LiteralReader, TAG_BYTES_MAX};
 use super::source::{SharedSource, Source};
 use super::thrift::{PageHeader, ThriftError};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::page::{Page, PageMetadata, PageReader};
 use parquet::errors::{ParquetError, Result};
@@ -24,7 +25,7 @@ use parquet::schema::types::ColumnDescriptor;
 use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Bytes that suffice for most page headers.
 const HEADER_BYTES_GUESS: usize = 512;
@@ -63,23 +64,19 @@ impl PageCharges {
         Arc::new(Self { memory, kept, batch_rows, state: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, ChargesState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Releases the charges of pages that no decoder uses any more. Call this before decoding the next rows.
     pub fn begin(&self) {
-        self.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
+        self.state.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
     }
 
     /// Takes the refused charge, if the decoder was stopped for lack of memory.
     pub fn take_refused(&self) -> Option<OverBudget> {
-        self.lock().refused.take()
+        self.state.lock().refused.take()
     }
 
     fn granted<T>(&self, result: std::result::Result<T, OverBudget>) -> Result<T> {
         result.map_err(|over| {
-            self.lock().refused = Some(over);
+            self.state.lock().refused = Some(over);
             general(over.to_string())
         })
     }
@@ -315,7 +312,7 @@ impl CheckedPages {
         if !facts.is_data {
             self._dictionary_charge = Some(Arc::clone(&charge));
         }
-        self.charges.lock().current.push(charge);
+        self.charges.state.lock().current.push(charge);
     }
 
     /// Returns the page from the cache, or else reads and checks it.

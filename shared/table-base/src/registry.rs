@@ -1,9 +1,10 @@
 //! Attaches in-process state to a file, so that an embedded cluster finds it when it opens the file by path.
 
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 /// Device and inode.
 type FileId = (u64, u64);
@@ -30,7 +31,7 @@ impl<T> FileRegistry<T> {
     /// Attaches a value to a file, until the last clone of the returned `Arc` is dropped.
     pub fn insert(&self, file: &File, value: T) -> io::Result<Arc<T>> {
         let (id, value) = (id_of(file)?, Arc::new(value));
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         entries.retain(|(_, other)| other.strong_count() > 0);
         entries.push((id, Arc::downgrade(&value)));
         Ok(value)
@@ -38,7 +39,7 @@ impl<T> FileRegistry<T> {
 
     /// Returns the value that is attached to a file, if any.
     pub fn find(&self, file: &File) -> io::Result<Option<Arc<T>>> {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let entries = self.0.lock().clone();
         if entries.is_empty() {
             return Ok(None);
         }

@@ -12,6 +12,7 @@ use arrow_array::{
 use arrow_schema::{ArrowError, DataType, SchemaRef};
 use arrow_select::concat::concat_batches;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_columnar::{
     BatchSource, ColumnBound, ColumnarFile, ColumnarReader, ColumnarSchema, DatasetParts, Decode, KeptPages,
     PIECE_BYTES, RowsRequest, converted, default_type, null_bytes, unfolded_bytes, unpack,
@@ -23,7 +24,7 @@ use quipu_spec::block::Block;
 use quipu_spec::job::{Scalar, TableSchema};
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Number of parts kept open after a shard, because the next shard often continues in the same part.
 const PARTS_KEPT_MAX: usize = 2;
@@ -186,14 +187,13 @@ impl PartBatches {
         if let Some(sent) = sent {
             return part(ColumnarFile::open(format, unpack(format, sent)?)?, None);
         }
-        let open = || self.open.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = open().iter().find(|part| part.number == number) {
+        if let Some(known) = self.open.0.lock().iter().find(|part| part.number == number) {
             return Ok(Arc::clone(known));
         }
         let bytes = self.pieces.opener.open(&piece.part, piece.folder.as_deref())?;
         let part = part(bytes.check(ColumnarFile::open(format, bytes.source()?))?, Some(bytes))?;
         if piece.rows.end < part.file.rows() {
-            let mut open = open();
+            let mut open = self.open.0.lock();
             open.push_front(Arc::clone(&part));
             open.truncate(PARTS_KEPT_MAX);
         }

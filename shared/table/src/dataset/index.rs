@@ -5,14 +5,15 @@ use super::range_index::BlockStart;
 use super::records::CsvLayout;
 use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, Pieces, in_parallel};
 use crate::{RecordIndexer, TableError};
+use parking_lot::{Mutex, RwLock};
 use quipu_columnar::{ColumnarFile, Packing, Source};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::dataset::{PartPlace, TablePart};
 use quipu_spec::job::{TableFormat, TableSchema};
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 /// Number of parts that are opened ahead.
 const PARTS_AHEAD: usize = 2 * OPENED_AT_ONCE;
@@ -134,21 +135,17 @@ impl DatasetIndex {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    fn found(&self) -> RwLockReadGuard<'_, Vec<IndexedPart>> {
-        self.found.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Indexes the remaining parts, and reports the number of known rows and whether the index is complete. Blocks.
     ///
     /// # Errors
     /// A part can't be read; the error names it.
     pub fn build(&self, mut report: impl FnMut(u64, bool)) -> Result<(), TableError> {
-        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut done = self.done.lock();
         let mut progress = |rows: u64| {
             let whole = rows / BLOCK_ROWS * BLOCK_ROWS;
             report(self.rows_known.fetch_max(whole, Ordering::AcqRel).max(whole), false);
         };
-        let mut rows = done.checked_sub(1).map_or(0, |last| self.found()[last].rows.end);
+        let mut rows = done.checked_sub(1).map_or(0, |last| self.found.read()[last].rows.end);
         for parts in self.parts[*done..].chunks(PARTS_AHEAD) {
             let is_far = parts.iter().any(|part| matches!(part.place, PartPlace::Object(_)));
             let opened = in_parallel(parts, if is_far { OPENED_AT_ONCE } else { 1 }, |part| self.open(part));
@@ -181,7 +178,7 @@ impl DatasetIndex {
 
     /// Whether all rows are known. It is false while [`Self::build`] runs.
     pub fn is_built(&self) -> bool {
-        self.done.try_lock().is_ok_and(|done| *done == self.parts.len())
+        self.done.try_lock().is_some_and(|done| *done == self.parts.len())
     }
 
     /// Returns the row counts of columnar parts for [`Self::adopt`], once all parts are indexed.
@@ -192,7 +189,7 @@ impl DatasetIndex {
             layout: None,
             is_complete: true,
         };
-        self.is_built().then(|| self.found().iter().map(counted).collect())
+        self.is_built().then(|| self.found.read().iter().map(counted).collect())
     }
 
     /// Returns the input from which [`Pieces::index`] indexes byte ranges of parts, given by their numbers.
@@ -206,7 +203,7 @@ impl DatasetIndex {
 
     /// Adopts the leading parts and blocks that workers have indexed. Does nothing while [`Self::build`] runs.
     pub fn adopt(&self, parts: &[JoinedPart], blocks: &[BlockStart]) {
-        let Ok(mut done) = self.done.try_lock() else { return };
+        let Some(mut done) = self.done.try_lock() else { return };
         for (number, JoinedPart { rows, bytes, layout, is_complete }) in parts.iter().enumerate().skip(*done) {
             let is_shared = number.checked_sub(1).is_some_and(|before| parts[before].layout == *layout);
             self.update(number, |part| {
@@ -243,7 +240,7 @@ impl DatasetIndex {
 
     /// Updates the entry of a part, which must be the last entry or the next one.
     fn update(&self, number: usize, change: impl FnOnce(&mut IndexedPart)) {
-        let mut found = self.found.write().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.found.write();
         found.resize_with(number + 1, IndexedPart::default);
         change(&mut found[number]);
     }
@@ -312,7 +309,7 @@ impl DatasetIndex {
 
     fn note_layout(&self, number: usize, head: &[u8]) -> Result<(), TableError> {
         let Some(layout) = CsvLayout::of(&self.schema, self.parts[number].values.len(), head)? else { return Ok(()) };
-        let before = number.checked_sub(1).and_then(|before| self.found()[before].layout.clone());
+        let before = number.checked_sub(1).and_then(|before| self.found.read()[before].layout.clone());
         let layout = before.filter(|before| **before == layout).unwrap_or_else(|| {
             self.memory_bytes.fetch_add(layout.memory_bytes(), Ordering::Relaxed);
             Arc::new(layout)
@@ -333,7 +330,7 @@ impl DatasetIndex {
 
     fn cut(&self, rows: &Range<u64>) -> Option<(Vec<Piece>, Vec<Payload>)> {
         (rows.end <= self.rows_known()).then_some(())?;
-        let found = self.found();
+        let found = self.found.read();
         let (mut pieces, mut payloads) = (Vec::new(), Vec::new());
         let touched = found.iter().enumerate().skip(found.partition_point(|part| part.rows.end <= rows.start));
         let touched = touched.take_while(|(_, part)| part.rows.start < rows.end);

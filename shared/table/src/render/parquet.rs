@@ -8,6 +8,7 @@ use crate::TableError;
 use arrow_array::RecordBatch;
 use arrow_schema::{Metadata, Schema, SchemaRef};
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
 use parquet::arrow::{ARROW_SCHEMA_META_KEY, ArrowWriter, parquet_to_arrow_schema};
 use parquet::column::page::{CompressedPage, Page, PageWriter};
@@ -24,7 +25,7 @@ use quipu_columnar::{
 use quipu_pages::without_bounds;
 use quipu_spec::BLOCK_ROWS;
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Blocks per row group of a narrow table: as many rows as DuckDB's groups have, and few enough that a group of wide
 /// rows fits in a worker's memory.
@@ -235,13 +236,13 @@ pub(super) struct Written(Arc<Mutex<Vec<u8>>>);
 
 impl Written {
     pub(super) fn take(&self) -> Vec<u8> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 }
 
 impl Write for Written {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
+        self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -278,7 +279,7 @@ impl ParquetJoiner {
             let Some(end) = Some(LENGTH_BYTES + len as usize).filter(|end| *end <= self.partial.len()) else { break };
             let part = self.partial.split_to(end).freeze().slice(LENGTH_BYTES..);
             append(&mut self.file, &self.written, part, self.codec).map_err(broken)?;
-            let mut written = self.written.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut written = self.written.0.lock();
             out.write_all(&written)?;
             written.clear();
         }
