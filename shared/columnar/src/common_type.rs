@@ -74,7 +74,9 @@ fn common_type(one: &DataType, other: &DataType, conflict: Conflict<'_>) -> Opti
             let (T::Struct(one), T::Struct(other)) = (entry.data_type(), other.data_type()) else { return None };
             let fields = one.iter().zip(other).map(|(one, other)| common(one, other)).collect();
             let entry = Field::clone(entry).with_data_type(T::Struct(fields));
-            conflict_in(&entry).is_none().then_some(())?;
+            if conflict_in(&entry).is_some() {
+                return None;
+            }
             T::Map(Arc::new(entry), false)
         }
         (T::Utf8 | T::LargeUtf8 | T::Utf8View, T::Utf8 | T::LargeUtf8 | T::Utf8View) => T::LargeUtf8,

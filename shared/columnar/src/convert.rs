@@ -232,7 +232,9 @@ fn rescaled(array: &ArrayRef, times: i128, per: i128, ty: &DataType) -> Option<A
         DataType::Date32 | DataType::Time32(_) => Int32Array::new(narrow::<i32>(values)?.into(), nulls).to_data(),
         DataType::Decimal128(digits, _) => {
             let end = POWERS_OF_TEN.get(usize::from(*digits))?.unsigned_abs();
-            values.iter().all(|value| value.unsigned_abs() < end).then_some(())?;
+            if values.iter().any(|value| value.unsigned_abs() >= end) {
+                return None;
+            }
             Decimal128Array::new(values.into(), nulls).to_data()
         }
         DataType::Decimal256(..) => {

@@ -47,7 +47,9 @@ impl ChunkCopy {
         let groups = file.metadata().row_groups();
         let (_, written) = parquet_schemas(types).ok()?;
         let is_flat = types.fields().iter().all(|field| !field.data_type().is_nested());
-        (is_flat && file.rows() >= GROUP_ROWS_MIN * groups.len().max(1) as u64).then_some(())?;
+        if !is_flat || file.rows() < GROUP_ROWS_MIN * groups.len().max(1) as u64 {
+            return None;
+        }
         let is_duckdb = file.metadata().file_metadata().created_by().is_some_and(|name| name.starts_with("DuckDB"));
         let leaf = |(place, cell): (usize, &Option<usize>)| {
             let (column, field) = ((*cell)?, types.fields().get(place)?);

@@ -74,7 +74,9 @@ fn common_column(all: &[&Map<String, Value>]) -> Option<Map<String, Value>> {
         column
     };
     let mut common = fixed(all.first()?);
-    all.iter().all(|column| fixed(column) == common).then_some(())?;
+    if all.iter().any(|column| fixed(column) != common) {
+        return None;
+    }
     // An empty list allows any kind of geometry.
     let kinds = all.iter().map(|column| column.get(KINDS)?.as_array().filter(|kinds| !kinds.is_empty()));
     let kinds = kinds.collect::<Option<Vec<_>>>().unwrap_or_default();

@@ -215,7 +215,9 @@ pub fn output_losses(schema: &TableSchema, unchanged: &[usize], adds_columns: bo
     if adds_columns {
         losses.extend(pandas.as_ref().and_then(PandasMetadata::lost_labels));
     }
-    losses.retain(|_| format.is_columnar());
+    if !format.is_columnar() {
+        losses.clear();
+    }
     let categoricals = pandas.as_ref().map(PandasMetadata::categoricals).unwrap_or_default();
     let fields: Vec<&FieldRef> = unchanged.iter().filter_map(|column| types.fields().get(*column)).collect();
     for field in &fields {

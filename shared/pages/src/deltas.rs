@@ -39,12 +39,16 @@ fn walk(bytes: &[u8], mut out: Option<&mut Vec<u8>>) -> Option<bool> {
         }
         // The miniblocks after the last value have arbitrary widths and no bytes.
         for width in widths.iter().take(left.div_ceil(per_mini) as usize) {
-            (*width <= 64).then_some(())?;
+            if *width > 64 {
+                return None;
+            }
             is_decodable &= fitting(width) == *width;
             let end = input.at.checked_add(per_mini * u64::from(*width))?;
             if let Some(out) = &mut out {
                 let out_end = out.len() as u64 + per_mini * u64::from(fitting(width)) / 8;
-                (out_end <= PAGE_BYTES_MAX).then_some(())?;
+                if out_end > PAGE_BYTES_MAX {
+                    return None;
+                }
                 repack(&mut input, per_mini.min(left), [*width, fitting(width)].map(u32::from), out)?;
                 out.resize(out_end as usize, 0);
             }

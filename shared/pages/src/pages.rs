@@ -183,7 +183,9 @@ pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result
         if let Some(checksum) = header.checksum {
             let mut crc = flate2::Crc::new();
             crc.update(&page[header.header_len..]);
-            (crc.sum() == checksum).then_some(()).ok_or(ChunkDamage::Checksum)?;
+            if crc.sum() != checksum {
+                return Err(ChunkDamage::Checksum);
+            }
         }
         if header.is_data() {
             values = values.saturating_add(header.values);

@@ -111,10 +111,12 @@ fn quoted(found: Found, state: ScanState, len: usize) -> Option<(u64, ScanState)
         return None;
     }
     let last = 1_u64 << (len.wrapping_sub(1) & 63);
-    let after = match () {
-        () if inside & last != 0 => ScanState::Quoted,
-        () if before_open & last != 0 => ScanState::Open,
-        () => ScanState::Plain,
+    let after = if inside & last != 0 {
+        ScanState::Quoted
+    } else if before_open & last != 0 {
+        ScanState::Open
+    } else {
+        ScanState::Plain
     };
     Some((inside, after))
 }

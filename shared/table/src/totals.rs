@@ -39,7 +39,9 @@ pub fn totals_warning(
     tail: Option<&[u8]>,
     is_named: &dyn Fn(&str) -> bool,
 ) -> Option<TableWarning> {
-    (schema.format == TableFormat::Csv).then_some(())?;
+    if schema.format != TableFormat::Csv {
+        return None;
+    }
     let head = head.strip_prefix(BOM).unwrap_or(head);
     let columns = &schema.columns[..schema.columns.len().min(SUMMED_COLUMNS_MAX)];
     let (mut cursor, mut fields) = (CsvCursor::new(head, schema.delimiter), Vec::new());

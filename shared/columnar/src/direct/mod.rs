@@ -49,7 +49,9 @@ impl DirectColumn {
         charges: &Arc<PageCharges>,
     ) -> Option<Self> {
         let (leaf, stored) = (file.leaf_of(index)?, file.types().fields().get(index)?.data_type().clone());
-        (super::default_type(&stored) == Some(ty)).then_some(())?;
+        if super::default_type(&stored) != Some(ty) {
+            return None;
+        }
         let storage = Storage::of(&file.metadata().file_metadata().schema_descr().column(leaf), &stored)?;
         let groups = file.groups_of(rows);
         #[expect(deprecated, reason = "writers list it for levels that a flat column does not have")]
@@ -59,7 +61,9 @@ impl DirectColumn {
         };
         let is_supported =
             |chunk: &ColumnChunkMetaData| chunk.encodings().next().is_some() && chunk.encodings().all(is_known);
-        groups.clone().all(|group| is_supported(file.metadata().row_group(group).column(leaf))).then_some(())?;
+        if !groups.clone().all(|group| is_supported(file.metadata().row_group(group).column(leaf))) {
+            return None;
+        }
         let (file, gaps, charges) = (Arc::clone(file), Arc::clone(gaps), Arc::clone(charges));
         Some(Self {
             file,

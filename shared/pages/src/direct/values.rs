@@ -25,7 +25,9 @@ impl Storage {
     /// Returns `None` unless the column is flat, and is stored in a way that this module decodes.
     pub fn of(leaf: &ColumnDescriptor, stored: &DataType) -> Option<Self> {
         use DataType as T;
-        (leaf.max_rep_level() == 0 && leaf.max_def_level() <= 1).then_some(())?;
+        if leaf.max_rep_level() != 0 || leaf.max_def_level() > 1 {
+            return None;
+        }
         let is_decimal = matches!(stored, T::Decimal32(_, 0..) | T::Decimal64(_, 0..) | T::Decimal128(_, 0..));
         Some(match (leaf.physical_type(), stored) {
             (Type::INT32, T::Int8 | T::Int16 | T::Int32 | T::Date32) => Self::Int32,

@@ -329,7 +329,9 @@ impl DatasetIndex {
     }
 
     fn cut(&self, rows: &Range<u64>) -> Option<(Vec<Piece>, Vec<Payload>)> {
-        (rows.end <= self.rows_known()).then_some(())?;
+        if rows.end > self.rows_known() {
+            return None;
+        }
         let found = self.found.read();
         let (mut pieces, mut payloads) = (Vec::new(), Vec::new());
         let touched = found.iter().enumerate().skip(found.partition_point(|part| part.rows.end <= rows.start));

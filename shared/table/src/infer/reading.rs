@@ -328,7 +328,10 @@ impl Settled<'_> {
                 example.map(|cell| format!("column {name:?} has numbers such as {}, read with {what}", cell.shown()));
             let may_be_lists = format == NumberFormat::COMMA && !self.has_decimal_commas && tally.floats > 0;
             let is_meant = is_compared || self.rules.calculates(column).unwrap_or(true);
-            if let Some(note) = reading.note.take_if(|_| may_be_lists && !is_meant) {
+            if may_be_lists
+                && !is_meant
+                && let Some(note) = reading.note.take()
+            {
                 reading.warning = Some(format!(
                     "{note}, but they may be lists; --types {name}=string keeps their text, and {name}=float confirms the numbers"
                 ));

@@ -58,7 +58,9 @@ impl WrittenMoment {
         if text.0.is_empty() {
             return Some(Self { date, time: 0, kind: MomentKind::Date });
         }
-        text.skip(b"T, ").then_some(())?;
+        if !text.skip(b"T, ") {
+            return None;
+        }
         let time = text.time()?;
         text.skip(b" ");
         if text.0.is_empty() {
@@ -145,7 +147,9 @@ impl<'t> Scanner<'t> {
         let separator = rest.0.get(..1).filter(|sign| b"/.-".contains(&sign[0]))?;
         rest.eat(separator);
         let (second, second_digits) = rest.number()?;
-        rest.eat(separator).then_some(())?;
+        if !rest.eat(separator) {
+            return None;
+        }
         let (third, third_digits) = rest.number()?;
         let numbers = [first, second, third];
         let date = match [first_digits, second_digits, third_digits] {
@@ -184,7 +188,9 @@ impl<'t> Scanner<'t> {
     /// Returns microseconds since midnight, unless the time is finer than that.
     fn time(&mut self) -> Option<i64> {
         let (mut hour, _) = self.number().filter(|(hour, digits)| *digits <= 2 && *hour < 24)?;
-        self.eat(b":").then_some(())?;
+        if !self.eat(b":") {
+            return None;
+        }
         let minute = self.sexagesimal()?;
         let (mut second, mut fraction) = (0, 0);
         if self.eat(b":") {
@@ -201,7 +207,9 @@ impl<'t> Scanner<'t> {
         let _has_space = self.skip(b" ") || self.eat("\u{202f}".as_bytes());
         let is_afternoon = self.eat(b"PM");
         if is_afternoon || self.eat(b"AM") {
-            (1..=12).contains(&hour).then_some(())?;
+            if !(1..=12).contains(&hour) {
+                return None;
+            }
             hour = hour % 12 + if is_afternoon { 12 } else { 0 };
         }
         Some(((hour * 60 + minute) * 60 + second) * 1_000_000 + fraction)
