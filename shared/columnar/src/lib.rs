@@ -51,9 +51,7 @@ pub use metadata::{drop_row_metadata, output_losses, output_types, period_column
 pub use nested::nested_variables;
 pub use packed::{Packing, ShardColumns, unpack};
 pub use projection::project_parquet;
-pub use quipu_pages::{
-    Codec, KeptPages, PAGE_BYTES_MAX, PAGE_HEADER_BYTES_MAX, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX, Source,
-};
+pub use quipu_pages::{Codec, KeptPages, Source};
 pub use reader::{BatchSource, ColumnarReader, DatasetParts};
 pub use schema::{
     ColumnarSchema, arrow_schema, check_columnar, check_formula_inputs, check_text_output, conflict_in, default_type,
@@ -65,15 +63,15 @@ pub use times::{StoredTime, has_whole_microseconds};
 use quipu_spec::BLOCK_ROWS;
 
 /// Largest footer: thousands of row groups of hundreds of columns stay below it.
-pub const FOOTER_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const FOOTER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Number of nested values decoded at once if rows need not come in whole blocks: one row may have millions.
-pub const NESTED_VALUES_AT_ONCE: u64 = 1024 * 1024;
+const NESTED_VALUES_AT_ONCE: u64 = 1024 * 1024;
 /// Bytes of rows decoded or copied at once if rows need not come in whole blocks.
 pub const PIECE_BYTES: u64 = 8 * 1024 * 1024;
 /// Maximum size of an Arrow IPC record batch, and of all dictionaries of a file, because each is decoded as a whole.
-pub const BATCH_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+const BATCH_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Maximum number of values in one chunk of a nested column, where one row may hold any number.
-pub const NESTED_VALUES_MAX: i64 = 64 * 1024 * 1024;
+const NESTED_VALUES_MAX: i64 = 64 * 1024 * 1024;
 
 /// Returns how many rows a part of a block has, given at most `rows`. It is a power of two, so that no part crosses a
 /// block boundary.

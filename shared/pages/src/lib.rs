@@ -30,10 +30,10 @@ pub use source::{SharedSource, Source, SourceRead};
 pub use thrift::{ThriftError, check_footer, check_structure};
 
 /// Most nodes of a file's schema, counting columns and everything nested in them.
-pub const SCHEMA_NODES_MAX: usize = 65_536;
+const SCHEMA_NODES_MAX: usize = 65_536;
 /// Most levels that columns may nest. Decoders recurse, so a file must not control the stack depth.
-pub const SCHEMA_DEPTH_MAX: usize = 32;
+const SCHEMA_DEPTH_MAX: usize = 32;
 /// Largest decompressed page, in bytes. Writers make pages of about a megabyte, and of 100 MiB at most.
-pub const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
+const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Largest page header, in bytes. A header may hold the page's minimum and maximum string.
-pub const PAGE_HEADER_BYTES_MAX: usize = 1024 * 1024;
+const PAGE_HEADER_BYTES_MAX: usize = 1024 * 1024;

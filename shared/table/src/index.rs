@@ -80,7 +80,7 @@ impl RecordIndexer {
     }
 
     /// Creates an indexer for a file whose schema is not known yet.
-    pub fn with_format(format: TableFormat, delimiter: u8) -> Result<Self, TableError> {
+    pub(crate) fn with_format(format: TableFormat, delimiter: u8) -> Result<Self, TableError> {
         if format == TableFormat::Csv {
             check_delimiter(delimiter)?;
         }

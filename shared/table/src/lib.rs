@@ -47,10 +47,7 @@ pub use layout::{HeaderDoubt, TextLayout, delimiter_of};
 pub use projection::TableProjection;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use quipu_table_base::names::{variable_of, words};
-pub use quipu_table_base::{
-    BLOCK_BYTES_MAX, COLUMNS_MAX, HEADER_BYTES_MAX, NOTES_MAX, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError,
-    TableWarning,
-};
+pub use quipu_table_base::{BLOCK_BYTES_MAX, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
 pub use quotes::{joins_rows, quote_warning};
 pub use read::TableReader;
 pub use spelling::decimal_separator;
@@ -60,7 +57,7 @@ pub use types::{apply_types, check_name, check_output_name, check_schema, column
 pub(crate) use csv_record::{CsvCursor, Field};
 pub(crate) use fields::NestedNames;
 pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
-pub(crate) use quipu_table_base::{names, shorten};
+pub(crate) use quipu_table_base::{COLUMNS_MAX, HEADER_BYTES_MAX, STRING_CELL_BYTES_MAX, names, shorten};
 
 use quipu_columnar::format_name;
 use quipu_spec::job::{TableFormat, TableSchema};

@@ -42,8 +42,8 @@ pub fn apply_types(schema: &mut TableSchema, types: &str) -> Result<(), TableErr
         }
         schema.columns[index].needs_offset = false;
         schema.columns[index].is_declared = !schema.format.is_columnar();
-        schema.columns[index].ty =
-            parse_type(ty).ok_or_else(|| TableError::UnknownType { column: name.to_string(), ty: ty.to_string() })?;
+        schema.columns[index].ty = ColumnType::named(ty)
+            .ok_or_else(|| TableError::UnknownType { column: name.to_string(), ty: ty.to_string() })?;
     }
     check_columnar(schema)
 }
@@ -67,10 +67,6 @@ impl Inferred {
         }
         apply_types(&mut self.schema, types)
     }
-}
-
-fn parse_type(text: &str) -> Option<ColumnType> {
-    ColumnType::named(text)
 }
 
 fn unknown_column(schema: &TableSchema, name: &str) -> TableError {

@@ -73,7 +73,7 @@ impl OutputLayout {
 
     /// Returns the layout with input indexes mapped by `place`, such as to those of a block. An input that maps to
     /// `None` is left out.
-    pub fn with_inputs_at(&self, place: impl Fn(usize) -> Option<usize>) -> Self {
+    pub(super) fn with_inputs_at(&self, place: impl Fn(usize) -> Option<usize>) -> Self {
         let cells = self.cells.iter().filter_map(|cell| match *cell {
             OutputCell::Input(input) => place(input).map(OutputCell::Input),
             computed => Some(computed),

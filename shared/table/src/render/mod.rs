@@ -223,7 +223,7 @@ pub fn write_plain(out: &mut Vec<u8>, value: &Scalar) {
 
 /// Writes a value as a CSV field. Text is quoted if necessary, and empty text is `""`, because an empty field is null.
 /// A tuple is its plain format in quotes.
-pub fn write_csv_field(out: &mut Vec<u8>, value: &Scalar, delimiter: u8) {
+pub(crate) fn write_csv_field(out: &mut Vec<u8>, value: &Scalar, delimiter: u8) {
     Cell::from(value).csv(out, delimiter);
 }
 
