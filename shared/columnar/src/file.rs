@@ -2,7 +2,8 @@
 
 use super::direct::{DirectColumn, OutputColumn};
 use super::guard::invalid;
-use super::ipc_file::{IpcFile, IpcRows, STREAM_INDEX_BYTES_MAX, is_stream};
+use super::ipc_file::{IpcFile, IpcRows};
+use super::ipc_layout::{STREAM_INDEX_BYTES_MAX, is_stream};
 use super::packed::Packing;
 use super::parquet_file::{ParquetFile, nullable};
 use super::reader::Batches;

@@ -10,9 +10,11 @@
 #![warn(missing_docs, unnameable_types)]
 
 mod buffers;
+mod charges;
 mod codecs;
 mod deltas;
 mod direct;
+mod headers;
 mod kept;
 mod legacy;
 mod levels;
@@ -21,13 +23,17 @@ mod pages;
 mod source;
 mod thrift;
 
+pub use charges::PageCharges;
 pub use codecs::Codec;
 pub use direct::{ChunkReader, DecodedCells, PageBuffers, Storage};
+pub use headers::{ChunkDamage, check_chunk};
 pub use kept::{Decoded, KeptPages};
 pub use legacy::{decode_footer, without_bounds};
-pub use pages::{CheckedPages, ChunkDamage, PageCharges, check_chunk, general, value_bytes};
+pub use pages::{CheckedPages, value_bytes};
 pub use source::{SharedSource, Source, SourceRead};
 pub use thrift::{ThriftError, check_footer, check_structure};
+
+use parquet::errors::ParquetError;
 
 /// Most nodes of a file's schema, counting columns and everything nested in them.
 const SCHEMA_NODES_MAX: usize = 65_536;
@@ -37,3 +43,8 @@ const SCHEMA_DEPTH_MAX: usize = 32;
 const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Largest page header, in bytes. A header may hold the page's minimum and maximum string.
 const PAGE_HEADER_BYTES_MAX: usize = 1024 * 1024;
+
+/// Returns an error of the `parquet` crate with this message.
+pub fn general(reason: impl Into<String>) -> ParquetError {
+    ParquetError::General(reason.into())
+}

@@ -4,31 +4,27 @@
 //! of other rows are never read), how much memory it takes, and that none exceeds a limit. Sizes declared inside a
 //! page, which the decoders would allocate unchecked, are validated after decompression.
 
-use super::PAGE_HEADER_BYTES_MAX;
 use super::buffers::filled;
+use super::charges::PageCharges;
 use super::codecs::decompress;
 use super::deltas::wrapped_deltas;
-use super::kept::{Decoded, KeptPages};
+use super::general;
+use super::headers::{PageFacts, locations, walk};
+use super::kept::Decoded;
 use super::levels::{longest_record, longest_text};
-use super::literals::{LITERAL_BYTES_MIN, LiteralReader, TAG_BYTES_MAX};
+use super::literals::{LiteralReader, TAG_BYTES_MAX};
 use super::source::{SharedSource, Source};
-use super::thrift::{PageHeader, ThriftError};
 use bytes::Bytes;
-use parking_lot::Mutex;
 use parquet::basic::{Compression, Encoding, Type};
 use parquet::column::page::{Page, PageMetadata, PageReader};
-use parquet::errors::{ParquetError, Result};
-use parquet::file::metadata::{ColumnChunkMetaData, RowGroupMetaData};
-use parquet::file::page_index::offset_index::PageLocation;
+use parquet::errors::Result;
+use parquet::file::metadata::RowGroupMetaData;
 use parquet::file::serialized_reader::SerializedPageReader;
 use parquet::schema::types::ColumnDescriptor;
-use quipu_kernel::budget::{Charge, OverBudget};
-use quipu_kernel::memory::RunMemory;
+use quipu_kernel::budget::Charge;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Bytes that suffice for most page headers.
-const HEADER_BYTES_GUESS: usize = 512;
 /// Pages of at least this size are cached for the next shard, which may begin within them. Decompressing them again
 /// takes longer than most shards.
 const KEPT_BYTES_MIN: u64 = 4 * 1024 * 1024;
@@ -38,49 +34,6 @@ const LEVEL_BYTES: u64 = 4;
 const INT96_SAFE_DAYS: u32 = 104_000_000;
 /// Bytes of a string view.
 const VIEW_BYTES: u64 = 16;
-/// Bytes that are held for each page before it is read.
-const FACTS_BYTES: u64 = (size_of::<PageFacts>() + size_of::<PageLocation>()) as u64;
-
-/// Charges the memory of pages and of the values that are decoded from them.
-#[derive(Debug)]
-pub struct PageCharges {
-    memory: Arc<RunMemory>,
-    kept: Arc<KeptPages>,
-    /// The number of rows that are decoded together.
-    batch_rows: u64,
-    state: Mutex<ChargesState>,
-}
-
-#[derive(Debug, Default)]
-struct ChargesState {
-    /// Charges of the pages that the current rows are decoded from.
-    current: Vec<Arc<Charge>>,
-    refused: Option<OverBudget>,
-}
-
-impl PageCharges {
-    /// Creates the charges for decoders that return `batch_rows` rows at a time.
-    pub fn new(memory: Arc<RunMemory>, kept: Arc<KeptPages>, batch_rows: u64) -> Arc<Self> {
-        Arc::new(Self { memory, kept, batch_rows, state: Mutex::default() })
-    }
-
-    /// Releases the charges of pages that no decoder uses any more. Call this before decoding the next rows.
-    pub fn begin(&self) {
-        self.state.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
-    }
-
-    /// Takes the refused charge, if the decoder was stopped for lack of memory.
-    pub fn take_refused(&self) -> Option<OverBudget> {
-        self.state.lock().refused.take()
-    }
-
-    fn granted<T>(&self, result: std::result::Result<T, OverBudget>) -> Result<T> {
-        result.map_err(|over| {
-            self.state.lock().refused = Some(over);
-            general(over.to_string())
-        })
-    }
-}
 
 /// The bytes of a page. The charge is released when the last reference to them is dropped.
 struct ChargedBytes {
@@ -91,134 +44,6 @@ struct ChargedBytes {
 impl AsRef<[u8]> for ChargedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
-    }
-}
-
-/// Returns an error with this message.
-pub fn general(reason: impl Into<String>) -> ParquetError {
-    ParquetError::General(reason.into())
-}
-
-/// A compact copy of a page's header, since a file may have millions.
-#[derive(Clone, Copy, Debug)]
-struct PageFacts {
-    offset: u64,
-    /// Bytes in the file, with the header.
-    size: u32,
-    uncompressed: u32,
-    values: u32,
-    is_data: bool,
-    has_indexes: bool,
-    /// The length of the header, if the page may consist of Snappy literals and has no checksum to verify; otherwise 0.
-    literals_at: u16,
-}
-
-/// Scans the headers of a chunk's pages.
-fn walk(
-    source: &SharedSource,
-    chunk: &ColumnChunkMetaData,
-    charges: &PageCharges,
-) -> Result<(VecDeque<PageFacts>, Charge)> {
-    let (start, len) = chunk.byte_range();
-    let end = start.saturating_add(len);
-    let mut pages = VecDeque::new();
-    let mut charge = charges.granted(charges.memory.charge(0))?;
-    let (mut at, mut values) = (start, 0_i64);
-    while at < end {
-        let header = read_header(source, at, end)?;
-        let size = header.header_len as u64 + header.compressed.cast_unsigned();
-        if size > end - at {
-            return Err(general("a page is longer than its column"));
-        }
-        if header.is_data() {
-            values = values.saturating_add(header.values);
-        } else if header.kind != 2 || at != start {
-            // Only a dictionary page may precede the first data page, and no other page may stand between data pages.
-            return Err(general("a column has a page of another kind between its rows"));
-        }
-        if pages.len() == pages.capacity() {
-            charges.granted(charges.memory.grow(&mut charge, pages.len() as u64 * FACTS_BYTES))?;
-        }
-        // `PageHeader::read` has checked that these fit.
-        let narrow = |bytes: i64| u32::try_from(bytes).unwrap_or(u32::MAX);
-        let is_incompressible = (LITERAL_BYTES_MIN as i64..header.compressed).contains(&header.uncompressed);
-        let may_be_literals = is_incompressible
-            && header.is_plain
-            && header.checksum.is_none()
-            && chunk.compression() == Compression::SNAPPY;
-        pages.push_back(PageFacts {
-            offset: at,
-            size: u32::try_from(size).map_err(|error| general(error.to_string()))?,
-            uncompressed: narrow(header.uncompressed),
-            values: narrow(header.values),
-            is_data: header.is_data(),
-            has_indexes: header.has_indexes,
-            literals_at: if may_be_literals { header.header_len.try_into().unwrap_or(0) } else { 0 },
-        });
-        at += size;
-    }
-    if values != chunk.num_values() {
-        return Err(general(format!("a column has {values} values of {}", chunk.num_values())));
-    }
-    Ok((pages, charge))
-}
-
-/// The defect of a column chunk. Its text completes the sentence "column X has ...".
-#[derive(Debug, thiserror::Error)]
-pub enum ChunkDamage {
-    /// A page header is invalid, or the headers contradict the footer.
-    #[error("a damaged page header")]
-    Header,
-    /// A page does not match its checksum.
-    #[error("a page with a checksum mismatch")]
-    Checksum,
-}
-
-/// Checks the headers and checksums of a chunk that is copied. Returns the length of its dictionary page, or 0.
-pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result::Result<usize, ChunkDamage> {
-    let (len, mut values, mut dictionary_bytes) = (bytes.len(), 0_i64, 0);
-    while !bytes.is_empty() {
-        let header = PageHeader::read(bytes).map_err(|_| ChunkDamage::Header)?;
-        let page = bytes.split_off(..header.header_len + header.compressed as usize).ok_or(ChunkDamage::Header)?;
-        if let Some(checksum) = header.checksum {
-            let mut crc = flate2::Crc::new();
-            crc.update(&page[header.header_len..]);
-            if crc.sum() != checksum {
-                return Err(ChunkDamage::Checksum);
-            }
-        }
-        if header.is_data() {
-            values = values.saturating_add(header.values);
-        } else if header.kind == 2 && page.len() + bytes.len() == len {
-            dictionary_bytes = page.len();
-        }
-    }
-    if values == chunk.num_values() { Ok(dictionary_bytes) } else { Err(ChunkDamage::Header) }
-}
-
-/// Returns the location and the first row of each data page.
-fn locations(pages: &VecDeque<PageFacts>) -> Result<Vec<PageLocation>> {
-    let mut first_row_index = 0_i64;
-    let mut locations = Vec::with_capacity(pages.len());
-    for page in pages.iter().filter(|page| page.is_data) {
-        let compressed_page_size = i32::try_from(page.size).map_err(|error| general(error.to_string()))?;
-        locations.push(PageLocation { offset: page.offset.cast_signed(), compressed_page_size, first_row_index });
-        first_row_index = first_row_index.saturating_add(page.values.into());
-    }
-    Ok(locations)
-}
-
-fn read_header(source: &SharedSource, at: u64, end: u64) -> Result<PageHeader> {
-    let mut len = HEADER_BYTES_GUESS;
-    loop {
-        let there = usize::try_from(end - at).unwrap_or(usize::MAX).min(len);
-        let bytes = source.0.read(at, there).map_err(|error| general(error.to_string()))?;
-        match PageHeader::read(&bytes) {
-            Ok(header) => return Ok(header),
-            Err(ThriftError::Short) if there == len && len < PAGE_HEADER_BYTES_MAX => len *= 4,
-            Err(ThriftError::Short) => return Err(general("the header of a page is cut off or too long")),
-            Err(ThriftError::Bad(reason)) => return Err(general(reason)),
-        }
     }
 }
 
@@ -314,7 +139,7 @@ impl CheckedPages {
         if !facts.is_data {
             self._dictionary_charge = Some(Arc::clone(&charge));
         }
-        self.charges.state.lock().current.push(charge);
+        self.charges.hold(charge);
     }
 
     /// Returns the page from the cache, or else reads and checks it.

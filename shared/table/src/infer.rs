@@ -4,10 +4,11 @@ mod clock_times;
 mod evidence;
 mod later_rows;
 mod reading;
+mod rules;
 mod together;
 
 pub use later_rows::SpellingSearch;
-pub use reading::{ColumnRole, ColumnRoles, InferRules};
+pub use rules::{ColumnRole, ColumnRoles, InferRules};
 pub(crate) use together::unite_spellings;
 
 use super::cell::{MomentKind, trim};

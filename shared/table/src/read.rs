@@ -1,18 +1,21 @@
 //! Parses a shard's text into blocks of rows, on a worker.
 
-use super::cell::{is_long_int, null_hint, parse_flag, plain_float, plain_int, trim, type_that_reads};
-use super::spelling::{self, option_hint};
+mod cells;
+
+pub(super) use cells::scalar_of;
+
+use super::cell::{plain_float, plain_int};
 use super::{
     CsvCursor, Field, JsonCursor, KeySink, NestedNames, RECORD_BYTES_MAX, STRING_CELL_BYTES_MAX, TableError,
     check_delimiter, scan_object, shorten,
 };
+use cells::{RowFault, WantedColumn, set_json};
 use quipu_columnar::format_name;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column, RowError};
 use quipu_spec::calendar::parse_date;
 use quipu_spec::error::Code;
-use quipu_spec::job::{ColumnType, RowFormat, Scalar, TableColumn, TableFormat, TableSchema};
-use std::borrow::Cow;
+use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
@@ -23,17 +26,6 @@ pub struct TableReader<'a> {
     next_row: u64,
     wanted: Vec<WantedColumn>,
     form: RowCursor<'a>,
-}
-
-/// A column that is read into the block.
-#[derive(Debug)]
-struct WantedColumn {
-    index: usize,
-    column: TableColumn,
-    /// The first slot that reads the same column of the table.
-    first_slot: usize,
-    /// Whether it is a string column that is only written to the output.
-    is_copied: bool,
 }
 
 #[derive(Debug)]
@@ -59,11 +51,6 @@ const CELLS_AT_ONCE: usize = 1024;
 
 /// Faults by their row in the block.
 type Faults = Vec<(usize, RowFault)>;
-
-struct RowFault {
-    code: Code,
-    message: String,
-}
 
 impl<'a> TableReader<'a> {
     /// Creates a reader of `bytes`, which have no CSV header and begin with row `first_row`, a multiple of
@@ -192,12 +179,6 @@ impl<'a> TableReader<'a> {
     }
 }
 
-impl WantedColumn {
-    fn set(&self, values: &mut Column, cell: &[u8]) -> Result<bool, RowFault> {
-        set_text(values, &self.column, cell, if self.is_copied { usize::MAX } else { STRING_CELL_BYTES_MAX })
-    }
-}
-
 impl CsvRows<'_> {
     /// Appends some rows to a block: splits their records, then parses one column at a time. Returns whether more may
     /// follow in this block.
@@ -312,162 +293,6 @@ fn push_plain(
         }
         _ => cells.next(),
     }
-}
-
-/// Appends a cell from its text, and returns whether it is null. The column gets a value even if the cell is unreadable.
-fn set_text(values: &mut Column, column: &TableColumn, cell: &[u8], string_bytes_max: usize) -> Result<bool, RowFault> {
-    // The result for a numeric or boolean cell whose text does not fit.
-    let misfit = || if trim(cell).is_empty() { Ok(true) } else { Err(cell_fault(column, cell)) };
-    match values {
-        Column::Int(values) => {
-            let value = spelling::int(column.spelling, cell);
-            values.push(value.unwrap_or_default());
-            value.map_or_else(misfit, |_| Ok(false))
-        }
-        Column::Float(values) => {
-            let value = spelling::float(column.spelling, cell);
-            values.push(value.unwrap_or_default());
-            value.map_or_else(misfit, |_| Ok(false))
-        }
-        Column::Date(values) => {
-            let value = spelling::date(column.spelling, cell);
-            values.push(value.unwrap_or_default());
-            value.map_or_else(misfit, |_| Ok(false))
-        }
-        Column::Timestamp(values) => {
-            let value = spelling::timestamp(column.spelling, cell);
-            values.push(value.map_or(0, |(microseconds, _)| microseconds));
-            if column.needs_offset && value.is_some_and(|(_, has_offset)| !has_offset) {
-                return Err(offset_fault(column, cell));
-            }
-            value.map_or_else(misfit, |_| Ok(false))
-        }
-        Column::Decimal(values) => {
-            let places = if let ColumnType::Decimal(places) = column.ty { places } else { None };
-            let value = spelling::decimal(column.spelling, cell, places);
-            match value {
-                Some(value) => values.push(value),
-                None => values.push_filler(),
-            }
-            value.map_or_else(misfit, |_| Ok(false))
-        }
-        Column::Boolean(values) => {
-            let value = parse_flag(cell);
-            values.push(value.unwrap_or_default());
-            value.map_or_else(misfit, |_| Ok(false))
-        }
-        Column::String(values) => {
-            let result = check_text(column, if column.spelling.trim { trim(cell) } else { cell }, string_bytes_max);
-            values.push(result.as_ref().map_or("", |text| text));
-            result.map(str::is_empty)
-        }
-        Column::Mixed(_) => Ok(true),
-    }
-}
-
-/// Parses the value of a partition column from its text in a path.
-pub(super) fn scalar_of(column: &TableColumn, text: Option<&str>) -> Result<Scalar, TableError> {
-    let Some(text) = text else { return Ok(Scalar::Empty) };
-    if let (ColumnType::Int, Ok(number)) = (column.ty, text.parse()) {
-        // Unlike in cells, leading zeros are allowed, as in `month=03`.
-        return Ok(Scalar::Int(number));
-    }
-    let mut values = Column::of_type(column.ty);
-    let is_null = set_text(&mut values, column, text.as_bytes(), STRING_CELL_BYTES_MAX)
-        .map_err(|fault| TableError::Parts(fault.message))?;
-    Ok(if is_null { Scalar::Empty } else { values.get(0) })
-}
-
-/// Sets a cell from a value's JSON text.
-fn set_json(values: &mut Column, wanted: &WantedColumn, json: Option<&str>) -> Result<bool, RowFault> {
-    let (column, json) = (&wanted.column, json.unwrap_or("null"));
-    match json.as_bytes() {
-        b"null" => {
-            let _ = wanted.set(values, b"");
-            Ok(true)
-        }
-        [b'{', ..] if !wanted.is_copied => nested_fault(values, wanted, "an object"),
-        [b'[', ..] if !wanted.is_copied => nested_fault(values, wanted, "an array"),
-        [b'"', inner @ .., b'"'] => {
-            let text = match memchr::memchr(b'\\', inner) {
-                None => Cow::Borrowed(inner),
-                // A lone surrogate is the only error that a scanned string can still have.
-                Some(_) => match serde_json::from_str::<String>(json) {
-                    Ok(text) => Cow::Owned(text.into_bytes()),
-                    Err(_) => {
-                        let _ = wanted.set(values, b"");
-                        let message = format!("column {:?} holds text with half a surrogate pair", column.variable);
-                        return Err(RowFault { code: Code::InvalidUtf8, message });
-                    }
-                },
-            };
-            let null = wanted.set(values, &text)?;
-            match column.ty {
-                // JSON has its own null, so an empty string is not null.
-                ColumnType::String => Ok(false),
-                _ if null => Err(cell_fault(column, &text)),
-                _ => Ok(false),
-            }
-        }
-        token => wanted.set(values, token),
-    }
-}
-
-fn nested_fault(values: &mut Column, wanted: &WantedColumn, what: &str) -> Result<bool, RowFault> {
-    let _ = wanted.set(values, b"");
-    let message = format!("column {:?} holds {what}, which a formula can't read", wanted.column.variable);
-    Err(RowFault { code: Code::CellType, message })
-}
-
-/// Checks that the cell is UTF-8 and at most `bytes_max` long, and returns its text.
-fn check_text<'c>(column: &TableColumn, cell: &'c [u8], bytes_max: usize) -> Result<&'c str, RowFault> {
-    let variable = &column.variable;
-    if cell.len() > bytes_max {
-        let message =
-            format!("column {variable:?} holds {} bytes of text; a formula reads at most {bytes_max}", cell.len());
-        return Err(RowFault { code: Code::CellTooLong, message });
-    }
-    std::str::from_utf8(cell).map_err(|_| {
-        let message = format!(
-            "column {variable:?} holds {}, which is not UTF-8; set the encoding with --encoding",
-            shorten(cell)
-        );
-        RowFault { code: Code::InvalidUtf8, message }
-    })
-}
-
-fn offset_fault(TableColumn { variable, .. }: &TableColumn, cell: &[u8]) -> RowFault {
-    let message = format!(
-        "column {variable:?} holds {}, without the offset that its first rows have; --types {variable}=timestamp takes it as UTC",
-        shorten(cell)
-    );
-    RowFault { code: Code::CellType, message }
-}
-
-fn cell_fault(column: &TableColumn, cell: &[u8]) -> RowFault {
-    let TableColumn { variable, ty, .. } = column;
-    if *ty == ColumnType::Int && is_long_int(cell) {
-        let message = format!(
-            "column {variable:?} holds {}, which is outside the 64 bits of an int; --types {variable}=string keeps it, and \
-             {variable}=float rounds it",
-            shorten(cell)
-        );
-        return RowFault { code: Code::CellType, message };
-    }
-    if let Some(remedy) = option_hint(column, cell) {
-        let (cell, ty) = (shorten(cell), ty.name());
-        let message = format!("column {variable:?} holds {cell}, which is not a valid {ty}; {remedy}");
-        return RowFault { code: Code::CellType, message };
-    }
-    let reads = spelling::plain_number(column.spelling, cell, |plain| Some(type_that_reads(plain, *ty)));
-    let reads = reads.unwrap_or(ColumnType::String).name();
-    let message = format!(
-        "column {variable:?} holds {}, which is not a valid {}; --types {variable}={reads} reads it{}",
-        shorten(cell),
-        ty.name(),
-        null_hint(cell)
-    );
-    RowFault { code: Code::CellType, message }
 }
 
 /// Finds wanted values in objects.

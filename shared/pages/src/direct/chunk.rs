@@ -2,8 +2,9 @@
 
 use super::hybrid::{Damaged, Hybrid};
 use super::values::{Storage, append_texts, check_indexes, find_texts};
+use crate::general;
 use crate::literals::{LiteralReader, TAG_BYTES_MAX};
-use crate::pages::{CheckedPages, general};
+use crate::pages::CheckedPages;
 use bytes::Bytes;
 use parquet::basic::Encoding;
 use parquet::column::page::{Page, PageReader};

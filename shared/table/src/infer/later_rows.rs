@@ -1,6 +1,7 @@
 //! Reads a few columns beyond the rows that types are inferred from.
 
-use super::reading::{ColumnRole, equal_texts_warning};
+use super::reading::equal_texts_warning;
+use super::rules::ColumnRole;
 use super::together::{header_keys, keys};
 use super::{Inferred, TWIN_VALUES_MAX, TableWarning, TextSample, csv_headers};
 use crate::cell::trim;

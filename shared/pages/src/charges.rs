@@ -1,0 +1,56 @@
+//! Accounts for the memory of the pages that a shard's decoders use.
+
+use super::general;
+use super::kept::KeptPages;
+use parking_lot::Mutex;
+use parquet::errors::Result;
+use quipu_kernel::budget::{Charge, OverBudget};
+use quipu_kernel::memory::RunMemory;
+use std::sync::Arc;
+
+/// Charges the memory of pages and of the values that are decoded from them.
+#[derive(Debug)]
+pub struct PageCharges {
+    pub(super) memory: Arc<RunMemory>,
+    pub(super) kept: Arc<KeptPages>,
+    /// The number of rows that are decoded together.
+    pub(super) batch_rows: u64,
+    state: Mutex<ChargesState>,
+}
+
+#[derive(Debug, Default)]
+struct ChargesState {
+    /// Charges of the pages that the current rows are decoded from.
+    current: Vec<Arc<Charge>>,
+    refused: Option<OverBudget>,
+}
+
+impl PageCharges {
+    /// Creates the charges for decoders that return `batch_rows` rows at a time.
+    pub fn new(memory: Arc<RunMemory>, kept: Arc<KeptPages>, batch_rows: u64) -> Arc<Self> {
+        Arc::new(Self { memory, kept, batch_rows, state: Mutex::default() })
+    }
+
+    /// Releases the charges of pages that no decoder uses any more. Call this before decoding the next rows.
+    pub fn begin(&self) {
+        self.state.lock().current.retain(|charge| Arc::strong_count(charge) > 1);
+    }
+
+    /// Takes the refused charge, if the decoder was stopped for lack of memory.
+    pub fn take_refused(&self) -> Option<OverBudget> {
+        self.state.lock().refused.take()
+    }
+
+    /// Holds a page's charge until [`Self::begin`] finds that no decoder uses the page.
+    pub(super) fn hold(&self, charge: Arc<Charge>) {
+        self.state.lock().current.push(charge);
+    }
+
+    /// Converts a refused charge to a decoder's error, and records it for [`Self::take_refused`].
+    pub(super) fn granted<T>(&self, result: std::result::Result<T, OverBudget>) -> Result<T> {
+        result.map_err(|over| {
+            self.state.lock().refused = Some(over);
+            general(over.to_string())
+        })
+    }
+}

@@ -1,0 +1,141 @@
+//! Scans and checks the page headers of a column chunk, without decompressing a page.
+
+use super::charges::PageCharges;
+use super::literals::LITERAL_BYTES_MIN;
+use super::source::SharedSource;
+use super::thrift::{PageHeader, ThriftError};
+use super::{PAGE_HEADER_BYTES_MAX, general};
+use parquet::basic::Compression;
+use parquet::errors::Result;
+use parquet::file::metadata::ColumnChunkMetaData;
+use parquet::file::page_index::offset_index::PageLocation;
+use quipu_kernel::budget::Charge;
+use std::collections::VecDeque;
+
+/// Bytes that suffice for most page headers.
+const HEADER_BYTES_GUESS: usize = 512;
+/// Bytes that are held for each page before it is read.
+const FACTS_BYTES: u64 = (size_of::<PageFacts>() + size_of::<PageLocation>()) as u64;
+
+/// A compact copy of a page's header, since a file may have millions.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PageFacts {
+    pub(super) offset: u64,
+    /// Bytes in the file, with the header.
+    pub(super) size: u32,
+    pub(super) uncompressed: u32,
+    pub(super) values: u32,
+    pub(super) is_data: bool,
+    pub(super) has_indexes: bool,
+    /// The length of the header, if the page may consist of Snappy literals and has no checksum to verify; otherwise 0.
+    pub(super) literals_at: u16,
+}
+
+/// Scans the headers of a chunk's pages.
+pub(super) fn walk(
+    source: &SharedSource,
+    chunk: &ColumnChunkMetaData,
+    charges: &PageCharges,
+) -> Result<(VecDeque<PageFacts>, Charge)> {
+    let (start, len) = chunk.byte_range();
+    let end = start.saturating_add(len);
+    let mut pages = VecDeque::new();
+    let mut charge = charges.granted(charges.memory.charge(0))?;
+    let (mut at, mut values) = (start, 0_i64);
+    while at < end {
+        let header = read_header(source, at, end)?;
+        let size = header.header_len as u64 + header.compressed.cast_unsigned();
+        if size > end - at {
+            return Err(general("a page is longer than its column"));
+        }
+        if header.is_data() {
+            values = values.saturating_add(header.values);
+        } else if header.kind != 2 || at != start {
+            // Only a dictionary page may precede the first data page, and no other page may stand between data pages.
+            return Err(general("a column has a page of another kind between its rows"));
+        }
+        if pages.len() == pages.capacity() {
+            charges.granted(charges.memory.grow(&mut charge, pages.len() as u64 * FACTS_BYTES))?;
+        }
+        // `PageHeader::read` has checked that these fit.
+        let narrow = |bytes: i64| u32::try_from(bytes).unwrap_or(u32::MAX);
+        let is_incompressible = (LITERAL_BYTES_MIN as i64..header.compressed).contains(&header.uncompressed);
+        let may_be_literals = is_incompressible
+            && header.is_plain
+            && header.checksum.is_none()
+            && chunk.compression() == Compression::SNAPPY;
+        pages.push_back(PageFacts {
+            offset: at,
+            size: u32::try_from(size).map_err(|error| general(error.to_string()))?,
+            uncompressed: narrow(header.uncompressed),
+            values: narrow(header.values),
+            is_data: header.is_data(),
+            has_indexes: header.has_indexes,
+            literals_at: if may_be_literals { header.header_len.try_into().unwrap_or(0) } else { 0 },
+        });
+        at += size;
+    }
+    if values != chunk.num_values() {
+        return Err(general(format!("a column has {values} values of {}", chunk.num_values())));
+    }
+    Ok((pages, charge))
+}
+
+/// The defect of a column chunk. Its text completes the sentence "column X has ...".
+#[derive(Debug, thiserror::Error)]
+pub enum ChunkDamage {
+    /// A page header is invalid, or the headers contradict the footer.
+    #[error("a damaged page header")]
+    Header,
+    /// A page does not match its checksum.
+    #[error("a page with a checksum mismatch")]
+    Checksum,
+}
+
+/// Checks the headers and checksums of a chunk that is copied. Returns the length of its dictionary page, or 0.
+pub fn check_chunk(mut bytes: &[u8], chunk: &ColumnChunkMetaData) -> std::result::Result<usize, ChunkDamage> {
+    let (len, mut values, mut dictionary_bytes) = (bytes.len(), 0_i64, 0);
+    while !bytes.is_empty() {
+        let header = PageHeader::read(bytes).map_err(|_| ChunkDamage::Header)?;
+        let page = bytes.split_off(..header.header_len + header.compressed as usize).ok_or(ChunkDamage::Header)?;
+        if let Some(checksum) = header.checksum {
+            let mut crc = flate2::Crc::new();
+            crc.update(&page[header.header_len..]);
+            if crc.sum() != checksum {
+                return Err(ChunkDamage::Checksum);
+            }
+        }
+        if header.is_data() {
+            values = values.saturating_add(header.values);
+        } else if header.kind == 2 && page.len() + bytes.len() == len {
+            dictionary_bytes = page.len();
+        }
+    }
+    if values == chunk.num_values() { Ok(dictionary_bytes) } else { Err(ChunkDamage::Header) }
+}
+
+/// Returns the location and the first row of each data page.
+pub(super) fn locations(pages: &VecDeque<PageFacts>) -> Result<Vec<PageLocation>> {
+    let mut first_row_index = 0_i64;
+    let mut locations = Vec::with_capacity(pages.len());
+    for page in pages.iter().filter(|page| page.is_data) {
+        let compressed_page_size = i32::try_from(page.size).map_err(|error| general(error.to_string()))?;
+        locations.push(PageLocation { offset: page.offset.cast_signed(), compressed_page_size, first_row_index });
+        first_row_index = first_row_index.saturating_add(page.values.into());
+    }
+    Ok(locations)
+}
+
+fn read_header(source: &SharedSource, at: u64, end: u64) -> Result<PageHeader> {
+    let mut len = HEADER_BYTES_GUESS;
+    loop {
+        let there = usize::try_from(end - at).unwrap_or(usize::MAX).min(len);
+        let bytes = source.0.read(at, there).map_err(|error| general(error.to_string()))?;
+        match PageHeader::read(&bytes) {
+            Ok(header) => return Ok(header),
+            Err(ThriftError::Short) if there == len && len < PAGE_HEADER_BYTES_MAX => len *= 4,
+            Err(ThriftError::Short) => return Err(general("the header of a page is cut off or too long")),
+            Err(ThriftError::Bad(reason)) => return Err(general(reason)),
+        }
+    }
+}
