@@ -23,7 +23,7 @@ use quipu_table_base::STRING_CELL_BYTES_MAX;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A block with this many bytes of text is searched for rows that share a string.
+/// Minimum bytes of text in a block for deduplicating the strings that its rows share.
 const SHARED_BYTES_MIN: u64 = 1024 * 1024;
 
 const MILLISECONDS_A_DAY: i64 = 86_400_000;
@@ -31,7 +31,7 @@ const MILLISECONDS_A_DAY: i64 = 86_400_000;
 /// The errors of cells, each with its row's index in the block.
 pub(crate) type Faults = Vec<(usize, RowError)>;
 
-/// Fills a column of a block. A null has an arbitrary value, and a cell that does not fit is a fault of its row.
+/// Fills a column of a block. A null has an arbitrary value, and a cell that does not fit fails its row.
 pub fn fill(
     array: &dyn Array,
     column: &TableColumn,
@@ -240,7 +240,7 @@ impl Cells<'_> {
         values.resize(self.array.len(), 0.0);
     }
 
-    /// Reads numbers as decimals, keeping all their digits.
+    /// Reads the array's numbers as decimals, without rounding.
     fn exactly(&self, values: &mut Decimals, faults: &mut Faults) {
         let places = if let ColumnType::Decimal(places) = self.column.ty { places } else { None };
         if let (DataType::Decimal128(_, own), Some(places)) = (self.array.data_type(), places)
@@ -377,7 +377,7 @@ mod tests {
     use super::decimal;
 
     #[test]
-    fn decimals_are_rounded_once() {
+    fn decimals_round_to_nearest_float() {
         for (digits, scale, text) in [
             ("12345", 2, "123.45"),
             ("-5", 1, "-0.5"),

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn append_keeps_kind_of_value() {
+    fn append_requires_same_formula_type() {
         assert!(may_append(&DataType::Date64, &DataType::Date32));
         assert!(may_append(&DataType::Decimal128(3, 2), &DataType::Decimal128(9, 4)));
         assert!(!may_append(&DataType::Int64, &DataType::Float64));

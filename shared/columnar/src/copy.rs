@@ -17,13 +17,13 @@ use quipu_table_base::TableError;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// If the average row group is smaller, the rows are re-encoded into larger groups instead of copied.
+/// Minimum average number of rows per row group for copying. Smaller groups are re-encoded into larger ones.
 const GROUP_ROWS_MIN: u64 = 16_384;
-/// A shard holds whole row groups of the output in memory.
+/// Limits on a row group that is copied, because a shard holds whole row groups of the output in memory.
 const GROUP_BYTES_MAX: i64 = 64 << 20;
 const GROUP_ROWS_MAX: i64 = 2 << 20;
 
-/// An output that has every row of its input.
+/// The columns of an output that keeps every row of its input, and so may copy column chunks.
 #[derive(Clone, Debug)]
 pub struct CopyTarget {
     /// For each output column, the input column that it passes through, if any.
@@ -136,12 +136,13 @@ pub fn closed_chunk(metadata: ColumnChunkMetaData, rows_written: u64) -> ColumnC
     }
 }
 
-/// Whether the pages of one column are valid pages of the other, with the same values of type `ty`.
+/// Whether the pages of the column `stored` are valid pages of `written`, with the same values of type `ty`.
 fn is_alike(stored: &ColumnDescriptor, written: &ColumnDescriptor, ty: &DataType) -> bool {
     let layout = |leaf: &ColumnDescriptor| {
         (leaf.physical_type(), leaf.type_length().max(0), leaf.max_def_level(), leaf.max_rep_level())
     };
-    // Writers annotate these types in different ways, so their logical types are not compared.
+    // Writers annotate integers, decimals, strings and dates in different ways, so their logical types are not
+    // compared.
     let is_plain = ty.is_integer() || ty.is_decimal() || ty.is_string() || *ty == DataType::Date32;
     layout(stored) == layout(written) && (is_plain || stored.logical_type_ref() == written.logical_type_ref())
 }

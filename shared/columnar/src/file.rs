@@ -24,7 +24,8 @@ use std::sync::Arc;
 /// Size of one value of a nested column, excluding its text.
 const NESTED_VALUE_BYTES: u64 = 8;
 
-/// With more columns, a block may have to be split, so only the Arrow reader decodes them for an output.
+/// Maximum number of output columns to decode directly. Wider blocks may need splitting, which only the Arrow reader
+/// does.
 const SELECTED_COLUMNS_MAX: usize = 128;
 
 /// Memory used by an open file, as a multiple of its footer's size.
@@ -274,7 +275,7 @@ pub fn unfolded_bytes(array: &dyn Array) -> u64 {
         NESTED_VALUE_BYTES * len as u64 + unfolded_bytes(&values.slice(first, len))
     };
     match array.data_type() {
-        // The length is a view's low half.
+        // The low 32 bits of a view hold its length.
         DataType::Utf8View => array.as_string_view().views().iter().map(|view| u64::from(*view as u32)).sum(),
         DataType::BinaryView => array.as_binary_view().views().iter().map(|view| u64::from(*view as u32)).sum(),
         DataType::Utf8 => span(array.as_string::<i32>().value_offsets()).1 as u64,

@@ -6,9 +6,9 @@ use parquet::file::metadata::ParquetMetaData;
 use quipu_table_base::TableError;
 use std::sync::Arc;
 
-/// Enough for a table and its lookups.
+/// Number of cached footers: enough for a table and its lookups.
 const KEPT_MAX: usize = 3;
-/// Larger footers are not kept, as this memory is charged to no job.
+/// Maximum size of a cached footer, because the cache's memory is charged to no job.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
 struct KeptFooter {

@@ -21,11 +21,11 @@ const PANDAS_ATTRIBUTES: &str = "PANDAS_ATTRS";
 const GEO: &str = "geo";
 /// The features of Hugging Face's datasets, such as class labels and images.
 const FEATURES: &str = "huggingface";
-/// Spark reads only the columns of this schema, so it is never kept.
+/// The key of Spark's schema. It is never kept, because Spark would read only the columns that it lists.
 const SPARK: &str = "org.apache.spark.sql.parquet.row.metadata";
-/// The [`MetadataLoss`]es of a job's table. No output has this key.
+/// The key that lists the [`MetadataLoss`]es of a job's table. It is never written to an output.
 const LOSSES: &str = "quipu:losses";
-/// A longer value is dropped, because every job carries the metadata.
+/// Maximum length of a metadata value. A longer one is dropped, because every job carries the metadata.
 const VALUE_BYTES_MAX: usize = 256 * 1024;
 
 /// Metadata of the input that other programs use, and that an output will lack.
@@ -145,7 +145,8 @@ pub fn united_types(parts: &[Schema], fields: Vec<Field>) -> Schema {
     types.with_metadata(united.into_metadata())
 }
 
-/// Drops what is true only for all rows of one file in their order: a range index of pandas, and bounding boxes.
+/// Drops the metadata that holds only for all rows of one file in their order: a range index of pandas, and bounding
+/// boxes.
 fn without_row_metadata(metadata: &Metadata) -> Metadata {
     let mut known = KnownMetadata::parse(metadata);
     known.losses.extend(known.pandas.as_mut().and_then(PandasMetadata::drop_range));

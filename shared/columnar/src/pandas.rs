@@ -72,7 +72,8 @@ fn fields_by_name(types: &Schema) -> HashMap<&str, &Field> {
 }
 
 impl PandasMetadata {
-    /// Drops the entries that [`Self::restrict`] derives from the types, and gives categoricals a marker of our own.
+    /// Drops the entries that [`Self::restrict`] derives from the types, and marks categoricals with a key that only
+    /// Quipu reads.
     ///
     /// pyarrow takes a categorical from the Arrow type. fastparquet takes it from its entry, and then assumes that all row
     /// groups have one dictionary, which is not true for an output.

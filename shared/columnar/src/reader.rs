@@ -162,7 +162,7 @@ impl ColumnarReader {
         self.rows.start = self.block_rows.end;
         self.fill(&batch, block)?;
         let Some(types) = &self.types else { return Ok(Some(batch)) };
-        // Views into pages are copied.
+        // Converting to the file's types copies the bytes that views share with pages.
         let copies = batch.columns().iter().map(|array| unfolded_bytes(array)).sum();
         self.memory.grow(&mut self.texts, copies)?;
         let columns = batch.columns().iter().zip(types.fields());
@@ -182,7 +182,7 @@ impl ColumnarReader {
         self
     }
 
-    /// Whether the last block still lacks a wanted column.
+    /// Whether the wanted column `index` of the last block still awaits [`Self::load`].
     pub fn is_deferred(&self, index: usize) -> bool {
         self.deferred[index]
     }

@@ -312,7 +312,7 @@ fn corrupt_arrow_files_never_panic() {
         }
         broken += usize::from(!survives(TableFormat::Arrow, bytes.into()));
     }
-    assert!(broken > 700, "{broken} of 2000 files were seen to be broken");
+    assert!(broken > 700, "{broken} of 2000 files were detected as corrupt");
     let stream = describe(TableFormat::Arrow, Source::bytes(Bytes::from_static(&[0xff; 64])));
     assert!(stream.unwrap_err().to_string().contains("stream"));
 }
@@ -374,7 +374,7 @@ fn changed_file_is_detected() {
     let other = written(&table(3).project(&[0, 1]).unwrap(), WriterProperties::default());
     let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(other)).unwrap();
     let refused = |file: &ColumnarFile, wanted: &[usize], rows| {
-        reader(file, &schema(&bytes), wanted, Decode::Wanted, rows).err().expect("refused").to_string()
+        reader(file, &schema(&bytes), wanted, Decode::Wanted, rows).err().expect("the read is refused").to_string()
     };
     assert!(refused(&file, &[0], 0..3).contains("changed"));
     let file = ColumnarFile::open(TableFormat::Parquet, Source::bytes(bytes.clone())).unwrap();
@@ -430,7 +430,7 @@ fn corrupt_parquet_files_never_panic() {
         }
         broken += usize::from(!survives(TableFormat::Parquet, bytes.into()));
     }
-    assert!(broken > 1_000, "{broken} of 2000 files were seen to be broken");
+    assert!(broken > 1_000, "{broken} of 2000 files were detected as corrupt");
 }
 
 #[test]
@@ -495,7 +495,7 @@ fn repeated_long_text_is_read_in_parts() {
     }
     assert_eq!(rows, 1_000);
     drop(reader);
-    assert_eq!(memory.budget().used(), 0, "all is given back");
+    assert_eq!(memory.budget().used(), 0, "every charge is released");
 }
 
 #[test]
@@ -517,8 +517,12 @@ fn dictionary_entries_are_not_copied_per_row() {
         file.read(&schema, request, &memory, &Arc::default()).unwrap()
     };
     let mut block = Block::default();
-    assert_eq!(open().next_block(&mut block).unwrap().unwrap().num_rows(), 4_096, "80 MB of text in 16");
-    let Column::String(texts) = &block.columns[0] else { panic!("a column of text") };
+    assert_eq!(
+        open().next_block(&mut block).unwrap().unwrap().num_rows(),
+        4_096,
+        "80 MB of text fit in a budget of 16 MB"
+    );
+    let Column::String(texts) = &block.columns[0] else { panic!("expected a string column") };
     assert!(texts.len() == 4_096 && texts.iter().all(|text| text.len() == 20_000));
 }
 
@@ -546,12 +550,14 @@ fn decompressed_pages_count_against_budget() {
         let rows = file.read(&schema, request, &memory, &kept)?.next_block(&mut Block::default())?;
         Ok::<_, TableError>((rows.map(|rows| rows.num_rows()), memory, kept))
     };
-    let Err(TableError::Memory(over)) = read(4_000_000, 0) else { panic!("a page of 8 MB in 4") };
+    let Err(TableError::Memory(over)) = read(4_000_000, 0) else {
+        panic!("a page of 8 MB must exceed a budget of 4 MB")
+    };
     assert!(over.wanted >= 8_000_000, "{over}");
     let (rows, memory, _kept) = read(16_000_000, 10 * BLOCK_ROWS).unwrap();
     assert_eq!(rows, Some(4_096));
-    assert!(memory.budget().used() >= 8_000_000, "the page is kept");
-    assert!(memory.charge(15_000_000).is_ok(), "and goes when there is no room");
+    assert!(memory.budget().used() >= 8_000_000, "the page is cached");
+    assert!(memory.charge(15_000_000).is_ok(), "the page is evicted when memory is short");
 }
 
 #[test]
@@ -603,7 +609,8 @@ fn batch_is_charged_before_decompression() {
             rows: 0..9,
             bounds: &[],
         };
-        let reader = file.read(&schema, request, &RunMemory::new(ByteBudget::new("little", 4 << 20)), &Arc::default());
+        let reader =
+            file.read(&schema, request, &RunMemory::new(ByteBudget::new("small budget", 4 << 20)), &Arc::default());
         reader.unwrap().next_block(&mut Block::default()).unwrap_err()
     };
     assert!(matches!(refusal(stream.clone()), TableError::Memory(_)));
@@ -690,7 +697,7 @@ fn packing_omits_other_page_indexes() {
 }
 
 #[test]
-fn snappy_literals_read_alike_from_disk() {
+fn streamed_literals_match_decompressed_pages() {
     let noise =
         std::iter::successors(Some(7_i64), |state| Some(state.wrapping_mul(6_364_136_223_846_793_005) ^ state >> 29));
     // Some pages have only literals, some also copies, and some nulls. The first has one short copy after its first literal.

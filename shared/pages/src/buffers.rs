@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use std::cell::RefCell;
 
-/// Smaller buffers are cheap to allocate, and are not pooled.
+/// Minimum size of a pooled buffer. Smaller buffers are cheap to allocate.
 const REUSED_BYTES_MIN: usize = 32 * 1024;
-/// Most idle bytes per thread: two pages of a million numbers.
+/// Maximum idle bytes per thread: two pages of a million numbers.
 const IDLE_BYTES_MAX: usize = 20 << 20;
 
 thread_local! {
@@ -39,7 +39,7 @@ impl AsRef<[u8]> for ReusedBuffer {
 
 impl Drop for ReusedBuffer {
     fn drop(&mut self) {
-        // A thread that is ending keeps nothing.
+        // While the thread exits, its pool is gone, and the buffer is freed.
         let _ = IDLE.try_with(|idle| {
             let mut idle = idle.borrow_mut();
             idle.push(std::mem::take(&mut self.0));

@@ -7,7 +7,7 @@
 use crate::PAGE_BYTES_MAX;
 use crate::levels::Bits;
 
-/// Re-encodes the values so that the crate can decode them. Returns `None` if it already can, or if they are damaged.
+/// Re-encodes `values` for the `parquet` crate. Returns `None` if they need no change, or are damaged.
 pub(crate) fn wrapped_deltas(values: &[u8]) -> Option<Vec<u8>> {
     // Most pages need no change, which their block headers alone show.
     walk(values, None).filter(|is_decodable| !is_decodable)?;
@@ -15,7 +15,7 @@ pub(crate) fn wrapped_deltas(values: &[u8]) -> Option<Vec<u8>> {
     walk(values, Some(&mut out)).map(|_| out)
 }
 
-/// Returns whether the crate can decode these bytes. With `out`, also writes an encoding that it can.
+/// Returns whether the `parquet` crate can decode `bytes`. With `out`, also writes a decodable encoding there.
 fn walk(bytes: &[u8], mut out: Option<&mut Vec<u8>>) -> Option<bool> {
     let mut input = Bits { bytes, at: 0 };
     let (block, minis, count, first) = (input.varint()?, input.varint()?, input.varint()?, input.zigzag()?);
@@ -94,7 +94,7 @@ mod tests {
     const HEAD: [u8; 5] = [0x80, 1, 4, 3, 0];
 
     #[test]
-    fn wrapped_page_is_left_alone() {
+    fn decodable_page_is_not_rewritten() {
         assert_eq!(wrapped_deltas(&[&HEAD[..], &[2, 1, 99, 99, 99, 1, 0, 0, 0]].concat()), None);
     }
 

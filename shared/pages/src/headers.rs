@@ -12,9 +12,9 @@ use parquet::file::page_index::offset_index::PageLocation;
 use quipu_kernel::budget::Charge;
 use std::collections::VecDeque;
 
-/// Bytes that suffice for most page headers.
+/// Size of the first read of a page header, which suffices for most headers.
 const HEADER_BYTES_GUESS: usize = 512;
-/// Bytes that are held for each page before it is read.
+/// Memory that the index of a chunk takes per page.
 const FACTS_BYTES: u64 = (size_of::<PageFacts>() + size_of::<PageLocation>()) as u64;
 
 /// A compact copy of a page's header, since a file may have millions.
@@ -57,7 +57,7 @@ pub(super) fn walk(
         if pages.len() == pages.capacity() {
             charges.granted(charges.memory.grow(&mut charge, pages.len() as u64 * FACTS_BYTES))?;
         }
-        // `PageHeader::read` has checked that these fit.
+        // `PageHeader::read` has checked that the sizes and the value count fit in 32 bits.
         let narrow = |bytes: i64| u32::try_from(bytes).unwrap_or(u32::MAX);
         let is_incompressible = (LITERAL_BYTES_MIN as i64..header.compressed).contains(&header.uncompressed);
         let may_be_literals = is_incompressible

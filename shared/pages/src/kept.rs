@@ -8,7 +8,7 @@ use quipu_kernel::memory::KeptMemory;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Enough for one page per column of a few concurrent shards.
+/// Maximum number of cached parts: enough for one page per column of a few concurrent shards.
 const PARTS_KEPT_MAX: usize = 64;
 
 /// A part of a file, with the charge of its memory.
@@ -45,7 +45,7 @@ impl KeptPages {
 }
 
 impl KeptMemory for KeptPages {
-    /// Drops all parts. Readers that use one keep it alive.
+    /// Empties the cache. A part that a reader still uses stays allocated until that reader drops it.
     fn release(&self) {
         self.parts.lock().clear();
     }

@@ -96,7 +96,7 @@ impl Bits<'_> {
         if count > count_max {
             return None;
         }
-        // The decoder adds in 32 bits, too.
+        // Sum in 32 bits, as the `parquet` crate's decoder does.
         let mut value = self.zigzag()? as i32;
         let mut longest = u32::try_from(value).ok()?;
         let of_mini = block.checked_div(minis).filter(|values| *values > 0)?;
@@ -136,9 +136,9 @@ mod tests {
         assert_eq!(longest_record(&levels, 1, 7), 7);
         assert_eq!(longest_record(&levels, 1, 15), 7);
         assert_eq!(longest_record(&levels[4..], 1, 8), 4);
-        assert_eq!(longest_record(&[200, 1, 0], 1, 100), 1, "one value a row");
-        assert_eq!(longest_record(&levels[..3], 1, 15), 15, "what is cut off may be anything");
-        assert_eq!(longest_record(&[0, 0], 1, 15), 15, "a run of nothing does not end");
+        assert_eq!(longest_record(&[200, 1, 0], 1, 100), 1, "each row has one value");
+        assert_eq!(longest_record(&levels[..3], 1, 15), 15, "truncated levels give the upper bound");
+        assert_eq!(longest_record(&[0, 0], 1, 15), 15, "an empty run counts as damage");
     }
 
     #[test]

@@ -35,9 +35,9 @@ pub use thrift::{ThriftError, check_footer, check_structure};
 
 use parquet::errors::ParquetError;
 
-/// Most nodes of a file's schema, counting columns and everything nested in them.
+/// Maximum number of nodes in a file's schema, counting columns and everything nested in them.
 const SCHEMA_NODES_MAX: usize = 65_536;
-/// Most levels that columns may nest. Decoders recurse, so a file must not control the stack depth.
+/// Maximum nesting depth of columns. Decoders recurse, so a file must not control the stack depth.
 const SCHEMA_DEPTH_MAX: usize = 32;
 /// Largest decompressed page, in bytes. Writers make pages of about a megabyte, and of 100 MiB at most.
 const PAGE_BYTES_MAX: u64 = 128 * 1024 * 1024;

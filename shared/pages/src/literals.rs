@@ -4,7 +4,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-/// Shorter literals do not pay for a system call. Encoders cut their input into blocks of 64 KiB.
+/// Minimum length of a literal that is worth its own system call. Encoders cut their input into blocks of 64 KiB.
 pub(super) const LITERAL_BYTES_MIN: usize = 32 * 1024;
 /// The maximum length of a literal's tag.
 pub(super) const TAG_BYTES_MAX: usize = 5;
@@ -14,10 +14,10 @@ pub(super) const TAG_BYTES_MAX: usize = 5;
 pub(super) struct LiteralReader {
     /// The unread bytes of the stream in the file.
     stream: Range<u64>,
-    /// Decoded bytes that are left, in all and in the current literal.
+    /// Number of undecoded bytes, in the whole stream and in the current literal.
     left: usize,
     literal_left: usize,
-    /// The first unread bytes, if they are known.
+    /// The stream's next bytes, if an earlier read has already fetched them.
     ahead: Option<[u8; TAG_BYTES_MAX]>,
 }
 

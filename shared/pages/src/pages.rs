@@ -61,7 +61,7 @@ pub fn value_bytes(column: &ColumnDescriptor) -> u64 {
 
 /// The pages of a column chunk, decompressed and checked.
 pub struct CheckedPages {
-    /// The crate's page reader, which is set up to treat the pages as uncompressed.
+    /// The `parquet` crate's page reader, which is set up to treat the pages as uncompressed.
     inner: SerializedPageReader<SharedSource>,
     source: SharedSource,
     codec: Compression,
@@ -78,7 +78,7 @@ pub struct CheckedPages {
     deferred: Option<PageFacts>,
     values_bytes_max: u64,
     _ahead_charge: Charge,
-    /// The decoder has a copy of the dictionary as long as it reads the column.
+    /// The charge for the decoder's copy of the dictionary, which lasts until the column is read.
     _dictionary_charge: Option<Arc<Charge>>,
 }
 

@@ -1,4 +1,4 @@
-//! The bytes of a columnar file, wherever they are.
+//! Reads the bytes of a columnar file from disk, from an object store or from memory.
 
 use bytes::Bytes;
 use parquet::errors::ParquetError;

@@ -3,7 +3,7 @@
 
 use super::{PAGE_BYTES_MAX, SCHEMA_DEPTH_MAX, SCHEMA_NODES_MAX};
 
-/// Most levels that any Thrift structure may nest.
+/// Maximum nesting depth of a Thrift structure.
 const DEPTH_MAX: usize = 64;
 
 /// The reason why a structure is rejected. Truncation is a separate case, since more bytes may fix it.

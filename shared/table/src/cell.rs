@@ -451,7 +451,7 @@ mod tests {
         }
 
         #[test]
-        fn no_cell_panics(cell in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_cells_classify_consistently(cell in proptest::collection::vec(any::<u8>(), 0..40)) {
             let kind = classify(&cell);
             prop_assert_eq!(kind == CellKind::Int, parse_int(&cell).is_some());
             prop_assert!(kind != CellKind::Float || parse_float(&cell).is_some());

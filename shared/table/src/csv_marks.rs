@@ -10,7 +10,7 @@ pub(crate) struct ChunkMarks {
     /// The bitmap of delimiters. It ends with two empty words, so that 64 bits can be read from any position.
     delimiters: Vec<u64>,
     ends: Vec<u64>,
-    /// False if no closing quote is followed by more text of its field.
+    /// Whether a closing quote may be followed by more text of its field. It may be true without such a quote.
     pub(crate) may_have_stray_quote: bool,
 }
 

@@ -284,7 +284,7 @@ mod tests {
     proptest! {
         #[test]
         fn random_text_matches_csv_crate(text in "[\",\r\nab;\t|]{0,200}", delimiter in proptest::sample::select(b",;\t| b".to_vec())) {
-            // Repeated, a record crosses the edge of a window of the scanner.
+            // Repeat the text, so that a record crosses the boundary of a scanner window.
             for text in [&text, &text.repeat(40)] {
                 prop_assert_eq!(ours(text.as_bytes(), delimiter), csv_crate(text.as_bytes(), delimiter));
             }

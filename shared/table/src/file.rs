@@ -123,10 +123,10 @@ mod tests {
         fs::write(&place, "x\n2\n").unwrap();
         let later = SystemTime::now() + Duration::from_secs(1);
         File::options().write(true).open(&place).unwrap().set_modified(later).unwrap();
-        assert!(matches!(table.read(2, 2), Err(TableError::Changed)), "as long as before, but written to");
+        assert!(matches!(table.read(2, 2), Err(TableError::Changed)), "a change of equal length is detected");
         assert!(matches!(open(Some(table.version())), Err(TableError::Changed)));
         fs::write(&place, "").unwrap();
-        assert!(matches!(table.read(2, 2), Err(TableError::Changed)), "and not the end of the file");
+        assert!(matches!(table.read(2, 2), Err(TableError::Changed)), "truncation is reported as a change");
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl RecordIndex {
     }
 }
 
-/// The state at the end of the bytes so far.
+/// The indexer's position relative to records, after the bytes pushed so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScanState {
     /// At the start of the file, after this many bytes that all match a byte order mark.
@@ -46,7 +46,7 @@ enum ScanState {
     Between,
     /// In a line of CSV that has only blanks and delimiters so far, and is a record only if more follows.
     Leading,
-    /// In a record.
+    /// Within a record.
     Within,
 }
 

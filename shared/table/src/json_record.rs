@@ -86,7 +86,7 @@ pub(super) struct MaskedJson<'a> {
 }
 
 impl<'a> MaskedJson<'a> {
-    /// Returns `None` if there is nothing to replace.
+    /// Masks `original`. Returns `None` if it has no bare `NaN` or `Infinity`.
     pub(super) fn of(original: &'a [u8]) -> Option<Self> {
         let (mut bytes, mut is_text, mut at) = (Vec::new(), false, 0);
         while let Some(byte) = original.get(at) {

@@ -8,7 +8,7 @@ use quipu_spec::job::{TableFormat, TableSchema};
 use std::fs::File;
 use std::io::{self, Read, Write};
 
-/// Text is read in chunks of this size. A file with a longer record is not projected.
+/// Size of the chunks in which CSV is read. A file with a longer record is not projected.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// A subset of the columns of a CSV or Parquet table. It has the same rows, and the same cells fail.
@@ -21,7 +21,7 @@ pub struct TableProjection {
 }
 
 impl TableProjection {
-    /// `columns` are ascending indexes. Returns `None` for other formats, and for no columns.
+    /// Selects the ascending `columns` of `source`. Returns `None` if there are none, or unless it is CSV or Parquet.
     pub fn new(source: &TableSchema, columns: Vec<usize>) -> Option<Self> {
         let arrow = match source.format {
             _ if columns.is_empty() => return None,
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_in_other_columns_are_not_hidden() {
+    fn malformed_source_is_not_projected() {
         for last in ["1,2", "1,2,3,4", "1,2,\"3\n", "1,2,\"\n,,5\"x", "1,2,3333333333333333333"] {
             assert_eq!(project(&format!("a,b,c\n{last}"), &[0], 16), None, "{last}");
         }

@@ -49,7 +49,7 @@ pub fn quote_warning(schema: &TableSchema, head: &[u8], is_used: &dyn Fn(usize) 
     let problem = loop {
         let record = cursor.next_record(&mut fields, schema.columns.len())?;
         row += 1;
-        // These rows fail anyway, and need no warning.
+        // A malformed record fails its row anyway, and needs no warning.
         if record.is_joined || record.unclosed || record.fields != schema.columns.len() {
             continue;
         }

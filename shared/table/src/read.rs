@@ -49,7 +49,7 @@ struct CsvRows<'a> {
 /// Number of cells split before they are parsed, few enough that they and their records stay in the CPU cache.
 const CELLS_AT_ONCE: usize = 1024;
 
-/// Faults by their row in the block.
+/// The errors of rows, each with its row's index in the block.
 type Faults = Vec<(usize, RowFault)>;
 
 impl<'a> TableReader<'a> {

@@ -16,14 +16,14 @@ const BLOCKS: usize = 64;
 /// Bytes that are scanned at once.
 pub(crate) const WINDOW: usize = BLOCK * BLOCKS;
 
-/// The state before the next byte.
+/// The quoting state before the next byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScanState {
     /// A quote here opens quoting: a field begins, or a closing quote precedes it, which makes it a doubled quote.
     Open,
     /// A quote here is text: the field began without one, or its quotes are closed.
     Plain,
-    /// Text within quotes.
+    /// The next byte is within quotes.
     Quoted,
 }
 
@@ -38,14 +38,14 @@ pub(crate) struct Marks {
     pub(crate) line_feeds: [u64; BLOCKS],
     /// Every space and tab.
     pub(crate) blanks: [u64; BLOCKS],
-    /// False if no closing quote is followed by more text of its field.
+    /// Whether a closing quote may be followed by more text of its field. It may be true without such a quote.
     pub(crate) may_have_stray_quote: bool,
     /// 1 if the last byte is a closing quote, else 0. The scan of the next window reads it.
     closes_quote: u64,
 }
 
 impl Marks {
-    /// No mark.
+    /// Empty bitmaps, as needed before the first window.
     pub(crate) const NONE: Self = Self {
         delimiters: [0; BLOCKS],
         ends: [0; BLOCKS],

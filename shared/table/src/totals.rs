@@ -4,7 +4,7 @@ use super::cell::trim;
 use super::{BOM, CsvCursor, Field, TableWarning, shorten, spelling};
 use quipu_spec::job::{TableFormat, TableSchema};
 
-/// Labels of such a row, in lowercase.
+/// The labels of a row of totals, in lowercase.
 const LABELS: [&str; 16] = [
     "total",
     "totals",

@@ -41,7 +41,7 @@ pub(super) struct DirectColumn {
 }
 
 impl DirectColumn {
-    /// Returns `None` if these rows of the column need the Arrow reader.
+    /// Creates a reader for `rows` of the column `index`. Returns `None` if only the Arrow reader can decode them.
     pub(super) fn new(
         file: &Arc<ParquetFile>,
         (index, ty): (usize, ColumnType),
@@ -79,7 +79,7 @@ impl DirectColumn {
         })
     }
 
-    /// Whether no cell of these rows can fail its row. Only then may some of them be left unread.
+    /// Whether all cells of `rows` are known to be valid. Only then may the reader skip some of those cells.
     pub(super) fn is_faultless(&mut self, rows: &Range<u64>) -> Result<bool, TableError> {
         let groups = self.file.groups_of(rows);
         match self.stored {
@@ -98,7 +98,7 @@ impl DirectColumn {
     /// Whether every block is small enough that it need not be split.
     pub(super) fn has_small_blocks(&mut self) -> bool {
         let groups = if self.storage == Storage::Text { self.groups.clone() } else { 0..0 };
-        // In reverse, so that the first chunk stays open.
+        // Visit the row groups in reverse, so that the first chunk stays open.
         groups.rev().all(|group| {
             let longest = self.guarded(|this| Ok(this.open(group)?.0.longest_text_bound()));
             longest.is_ok_and(|bytes| bytes <= super::PIECE_BYTES / quipu_spec::BLOCK_ROWS)

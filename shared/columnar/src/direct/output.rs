@@ -17,7 +17,7 @@ use quipu_table_base::TableError;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Chunks with more text, per row or in all, go to the Arrow reader, which does not copy it.
+/// Limits on a chunk's text, per row and in total. Larger chunks go to the Arrow reader, which copies no text.
 const ROW_TEXT_BYTES_MAX: i64 = 256;
 const CHUNK_TEXT_BYTES_MAX: i64 = 64 << 20;
 
@@ -25,7 +25,7 @@ const CHUNK_TEXT_BYTES_MAX: i64 = 64 << 20;
 pub(crate) struct OutputColumn(DirectColumn);
 
 impl OutputColumn {
-    /// Returns `None` if the column needs the Arrow reader.
+    /// Wraps a column's page reader. Returns `None` if only the Arrow reader can decode the column.
     pub(crate) fn new(pages: DirectColumn) -> Option<Self> {
         let is_supported = match pages.storage {
             Storage::Double => true,

@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A page with longer definition levels is read whole, and charged to the worker's memory.
+/// Maximum size of a streamed page's definition levels. A page with more is read whole, and charged to the worker.
 const STREAMED_LEVEL_BYTES_MAX: usize = 32 * 1024;
 
 impl From<Damaged> for ParquetError {

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Number of parts that are opened ahead.
 const PARTS_AHEAD: usize = 2 * OPENED_AT_ONCE;
-/// A footer that takes more memory is reported before it is opened, so that the caller may refuse it.
+/// Memory size above which a footer is reported before it is opened, so that the caller may refuse it.
 const FOOTER_REPORTED_BYTES: u64 = 1024 * 1024;
 
 /// The index of a dataset. It takes memory for each part, and for each block of text; it keeps no file of a part open.
@@ -46,7 +46,7 @@ struct IndexedPart {
     uploaded: Option<UploadedPart>,
 }
 
-/// A part, as far as workers or an earlier job have indexed it.
+/// The portion of a part that workers or an earlier job have indexed.
 #[derive(Clone, Debug)]
 pub struct JoinedPart {
     /// The part's rows in the dataset.
@@ -65,7 +65,7 @@ enum UploadedPart {
     Columns(Arc<ColumnarFile>),
 }
 
-/// The bytes of an uploaded part that travel with a piece.
+/// The bytes of an uploaded part that are sent with a slice.
 enum Payload {
     Text(Arc<Source>, Range<u64>),
     Columns(Arc<ColumnarFile>, Packing),
@@ -135,7 +135,8 @@ impl DatasetIndex {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Indexes the remaining parts, and reports the number of known rows and whether the index is complete. Blocks.
+    /// Indexes the remaining parts, and reports the number of known rows and whether the index is complete. Blocks on
+    /// I/O.
     ///
     /// # Errors
     /// A part can't be read; the error names it.
@@ -358,7 +359,7 @@ impl DatasetIndex {
         Some(contents(&pieces).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
     }
 
-    /// Reads up to `len` bytes of the input of a shard of `rows`, starting at `offset`. Blocks.
+    /// Reads up to `len` bytes of the input of a shard of `rows`, starting at `offset`. Blocks on I/O.
     ///
     /// # Errors
     /// The rows are not known, or the upload can't be read.

@@ -56,10 +56,10 @@ pub trait PartOpener: Debug + Send + Sync {
     }
 }
 
-/// A part that is open.
+/// The bytes of an opened part.
 #[derive(Clone, Debug)]
 pub enum PartBytes {
-    /// A file of its own.
+    /// A local file.
     File(Arc<TableFile>),
     /// An object, or a byte range of an upload.
     Ranges(Arc<dyn ByteRanges>),

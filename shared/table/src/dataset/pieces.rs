@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Objects up to this size are fetched whole: a second request would cost more time than the skipped bytes save.
 const SMALL_OBJECT_BYTES: u64 = 2 * 1024 * 1024;
 
-/// The rows that a shard has in one part.
+/// A slice of a part: the rows that one shard reads from it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Piece {
     /// The part's index in the dataset.
@@ -49,7 +49,7 @@ pub(super) fn contents(pieces: &[Piece]) -> Vec<u8> {
     postcard::to_stdvec(pieces).unwrap_or_default()
 }
 
-/// The rows of a shard, part by part.
+/// The rows of a shard, as one slice for each part that they lie in.
 #[derive(Debug)]
 pub struct Pieces {
     pub(super) pieces: Vec<(Piece, Option<Bytes>)>,

@@ -43,7 +43,7 @@ pub struct BlockStart {
     pub offset: u64,
     /// The line of that byte, from 1. Only datasets need it.
     pub line: u64,
-    /// 0 unless workers have built the index.
+    /// The number of records between `offset` and the block. It is 0 unless workers have built the index.
     pub records_after: u8,
 }
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_in_quotes_cut_no_record() {
+    fn quoted_newlines_do_not_split_ranges() {
         let row = |n| format!("{n},\"one\ntwo, \"\"{n}\"\"\r\nthree\",x\r\n");
         let text = "\u{feff}id,note,more\r\n".to_owned() + &(0..300).map(row).collect::<String>();
         for range_bytes in [101, 997, 9_000] {
@@ -205,7 +205,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(100))]
 
         #[test]
-        fn ranges_agree_with_one_pass_or_give_up(text in "h\n[\",\r\n ab]{0,150}", range_bytes in 5_u64..80) {
+        fn indexed_ranges_match_sequential_index(text in "h\n[\",\r\n ab]{0,150}", range_bytes in 5_u64..80) {
             if let Some(offsets) = by_ranges(&text, TableFormat::Csv, range_bytes) {
                 prop_assert_eq!(offsets, in_one_pass(&text, TableFormat::Csv));
             }

@@ -36,7 +36,7 @@ pub struct ColumnSummary {
     pub examples: Vec<Scalar>,
     /// The column's texts that commonly mean a missing value, such as `NA`.
     pub null_words: BTreeSet<String>,
-    /// The type that all its other texts look like: float (any number), date, timestamp, or else string.
+    /// The type that all of the column's other texts look like: float (any number), date, timestamp, or else string.
     pub looks_like: Option<ColumnType>,
 }
 

@@ -33,7 +33,7 @@ impl<'p> PieceText<'p> {
         Ok(Self { schema, piece, file, rest: piece.text.bytes.clone(), buffered: sent.clone().unwrap_or_default() })
     }
 
-    /// Returns the next bytes, or none at the end. `len` chooses how many, given the buffered bytes.
+    /// Returns the next bytes, which are empty at the end. `len` gets the buffered bytes, and returns how many to take.
     fn take(&mut self, len: impl FnOnce(&[u8]) -> usize) -> Result<Bytes, TableError> {
         if let Some(file) = &self.file
             && self.buffered.is_empty()
@@ -133,7 +133,7 @@ impl<'p> PieceRecords<'p> {
     pub fn read(&mut self, out: &mut [u8]) -> Result<usize, TableError> {
         let mut len = self.chunk.read(out)?;
         while len < out.len() {
-            // Frees the buffer before the next is allocated.
+            // Free the current chunk before the next one is allocated.
             self.chunk = Cursor::default();
             let Some(chunk) = self.next_chunk()? else { break };
             self.chunk = Cursor::new(chunk);
@@ -149,7 +149,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn evident_ends_are_between_records(text in "[a ,\"\r\n]{0,16}") {
+        fn evident_end_is_record_boundary(text in "[a ,\"\r\n]{0,16}") {
             let schema: TableSchema = serde_json::from_str(r#"{"format":"csv","delimiter":44,"columns":[]}"#).unwrap();
             assert_eq!(evident_end(&schema, b"\"a\nb\",c\nd"), Some(8));
             let mut indexer = RecordIndexer::new(&schema).unwrap().starting_at(1, 1);

@@ -47,7 +47,7 @@ fn pieces<'a>(bytes: &'a [u8], cuts: &[usize]) -> Vec<&'a [u8]> {
 }
 
 #[test]
-fn block_offset_is_its_first_record() {
+fn block_offset_points_at_first_record() {
     let mut text = String::from("\u{feff}a,b\r\n\r\n");
     let mut starts = Vec::new();
     let rows = 2 * BLOCK_ROWS + 5;

@@ -34,7 +34,7 @@ impl Example {
     }
 }
 
-/// The first cell of some kind.
+/// The first sampled cell that meets some condition, if any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct First(Option<Arc<Example>>);
 
@@ -213,7 +213,7 @@ pub(super) struct Evidence {
     pub(super) twins: Option<Box<str>>,
     /// Cells that a float column reads, including codes such as `007` and JSON strings of digits.
     pub(super) numerals: Numerals,
-    /// Cells such as `9:05`.
+    /// The tally of times of day, such as `9:05`.
     pub(super) clock_times: ClockTimes,
     /// Whether a number has a decimal comma, and cannot be a list of two whole numbers as `1,2` can.
     pub(super) proves_decimal_comma: bool,
@@ -282,7 +282,7 @@ impl Evidence {
     pub(super) fn csv(&mut self, text: &[u8], is_quoted: bool, row: u64, rules: &InferRules) {
         let kind = classify(text);
         self.quoted += u64::from(is_quoted && matches!(kind, CellKind::Int | CellKind::Float));
-        // The numeric cells of a sheet have no spelling.
+        // The numeric cells of a spreadsheet are typed, so their separators are no evidence.
         let is_spelled = match kind {
             CellKind::Float => is_quoted || !rules.is_sheet,
             CellKind::Text => !trim(text)[0].is_ascii_alphabetic(),

@@ -91,7 +91,7 @@ impl Inferred {
 #[derive(Debug)]
 pub struct SpellingSearch<'s> {
     schema: &'s TableSchema,
-    /// The columns in which no such cells were found so far.
+    /// The columns in which no value with two spellings has been found so far.
     places: Vec<usize>,
     /// The first text of each value, by its column and its bits.
     texts: HashMap<(usize, u64), Box<[u8]>>,
@@ -104,7 +104,7 @@ impl<'s> SpellingSearch<'s> {
         Self { schema, places, texts: HashMap::new(), warnings: Vec::new() }
     }
 
-    /// Returns whether another file could add a warning.
+    /// Returns whether searching another file could add a warning.
     pub fn is_open(&self) -> bool {
         !self.places.is_empty()
     }
@@ -133,7 +133,7 @@ impl<'s> SpellingSearch<'s> {
         });
     }
 
-    /// Returns a warning for each column that has such cells.
+    /// Returns a warning for each column that spells one value in two ways.
     pub fn finish(self) -> Vec<TableWarning> {
         self.warnings
     }

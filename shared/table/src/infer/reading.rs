@@ -125,7 +125,7 @@ impl Settled<'_> {
         reading.column.ty = seen.type_under(tally);
         let has_misfits = seen.in_either == seen.filled() && tally.numbers() < seen.filled();
         if self.rules.numbers.is_some() && has_misfits {
-            // Numbers that contradict the options fail their rows.
+            // Keep the column numeric, so that numbers in another format than the user's fail their rows.
             reading.column.ty = ColumnType::Float;
         }
         reading.column.spelling.numbers = format;
@@ -167,7 +167,7 @@ impl Settled<'_> {
         let spreads = |format: &NumberFormat| {
             *format == NumberFormat::POINT || self.delimiter != Some(b',') || seen.plain.first_text.is_some()
         };
-        // In a sheet, only text cells have a spelling.
+        // In a spreadsheet, only text cells depend on a number format.
         let takes_others = is_open && (!self.rules.is_sheet || seen.ambiguous.is_some());
         let of_others = if takes_others { self.numbers.filter(spreads) } else { None };
         match own_format(seen).or(of_others) {

@@ -175,7 +175,7 @@ fn non_table_input_is_refused() {
     assert_eq!(csv(&many[1..]).notes.len(), NOTES_MAX + 1);
     let csv_as_json = error(b"\na,b\n1,2\n", TableFormat::Ndjson).to_string();
     assert!(csv_as_json.starts_with("line 2 is not a JSON object: expected value at byte 1"), "{csv_as_json}");
-    let broken = std::io::Error::other("disk on fire");
+    let broken = std::io::Error::other("disk failure");
     struct Broken(Option<std::io::Error>);
     impl std::io::Read for Broken {
         fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
@@ -183,7 +183,7 @@ fn non_table_input_is_refused() {
         }
     }
     let error = infer(Broken(Some(broken)), InferOptions::default()).unwrap_err().to_string();
-    assert_eq!(error, "read the table: disk on fire");
+    assert_eq!(error, "read the table: disk failure");
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn keys_beyond_sample_can_be_declared() {
     part.apply_types("b=int,a=float").unwrap();
     assert_eq!(columns(&part), "a:float b:int");
     let mut whole = json("{\"a\":1}\n");
-    assert!(whole.is_whole && whole.apply_types("b=int").is_err(), "no row has it");
+    assert!(whole.is_whole && whole.apply_types("b=int").is_err(), "no row has the key");
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn endless_table_uses_bounded_memory() {
 
 proptest! {
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80), complete in any::<bool>()) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80), complete in any::<bool>()) {
         for format in [TableFormat::Csv, TableFormat::Ndjson] {
             if let Ok(inferred) = infer_bytes(&bytes, complete, InferOptions { format, delimiter: b',' }) {
                 prop_assert!(check_schema(&inferred.schema).is_ok());
@@ -275,7 +275,7 @@ proptest! {
     }
 
     #[test]
-    fn columns_of_one_kind_have_its_type(ints in proptest::collection::vec(any::<i64>(), 1..20), floats in proptest::collection::vec(any::<f64>(), 1..20)) {
+    fn uniform_columns_infer_numeric_type(ints in proptest::collection::vec(any::<i64>(), 1..20), floats in proptest::collection::vec(any::<f64>(), 1..20)) {
         let text = |cells: Vec<String>| format!("x\n{}", cells.join("\n"));
         let of = |text: String| csv(&text).schema.columns[0].ty;
         prop_assert_eq!(of(text(ints.iter().map(i64::to_string).collect())), ColumnType::Int);

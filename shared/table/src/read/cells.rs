@@ -20,7 +20,7 @@ pub(super) struct WantedColumn {
     pub(super) column: TableColumn,
     /// The first slot that reads the same column of the table.
     pub(super) first_slot: usize,
-    /// Whether it is a string column that is only written to the output.
+    /// Whether this is a string column that no formula reads, and that is only copied to the output.
     pub(super) is_copied: bool,
 }
 

@@ -233,7 +233,7 @@ fn mistyped_json_error_names_column() {
 }
 
 #[test]
-fn keys_unfit_for_output_fail_their_rows() {
+fn unwritable_keys_fail_their_rows() {
     let schema = schema(TableFormat::Ndjson, "i:int");
     let text = b"{\"i\":1}\n{\"i\":1,\"z\":2}\n{\"result\":1}\n";
     let read = |format| {
@@ -260,7 +260,7 @@ fn json_output_rejects_invalid_utf8() {
         messages(&block).join("\n")
     };
     assert_eq!(read(RowFormat::Ndjson), "it holds \"\u{fffd}\", which is not UTF-8; set the encoding with --encoding");
-    assert_eq!(read(RowFormat::Csv), "", "bytes stay as they are");
+    assert_eq!(read(RowFormat::Csv), "", "CSV output keeps the bytes");
 }
 
 #[test]
@@ -354,7 +354,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
         for format in [TableFormat::Csv, TableFormat::Ndjson] {
             read(&schema(format, "a:int b:string c:float"), &[1, 0, 2], &bytes);
         }

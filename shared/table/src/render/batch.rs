@@ -34,11 +34,11 @@ pub fn is_sort_key(field: &Field) -> bool {
 /// The type of a computed column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResultColumn {
-    /// i64.
+    /// A 64-bit integer.
     Int,
-    /// f64.
+    /// A 64-bit float.
     Float,
-    /// true or false.
+    /// A boolean.
     Boolean,
     /// Days since the Unix epoch.
     Date,
@@ -46,7 +46,7 @@ pub enum ResultColumn {
     Timestamp,
     /// A 128-bit decimal with this number of decimal places.
     Decimal(u8),
-    /// Strings as they are, other values as their JSON.
+    /// Text: strings unchanged, and other values as their JSON.
     Text,
 }
 

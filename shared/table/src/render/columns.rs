@@ -79,7 +79,7 @@ impl ColumnsRenderer {
                     }
                     out.extend_from_slice(b"}\n");
                 }
-                // Written by `ColumnarWriter`.
+                // `ColumnarWriter` writes the columnar formats.
                 RowFormat::Parquet | RowFormat::Arrow => {}
                 RowFormat::Plain => {
                     for (index, cell) in self.layout.plain().enumerate() {

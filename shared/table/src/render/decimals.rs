@@ -47,7 +47,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn units_are_written_as_their_decimal(units: i64, shift in 0..64_u32, scale in 0..=18_u8) {
+        fn scaled_units_format_like_decimal(units: i64, shift in 0..64_u32, scale in 0..=18_u8) {
             for units in [units >> shift, i64::MIN] {
                 let mut out = b"x".to_vec();
                 write_units(&mut out, units, scale);

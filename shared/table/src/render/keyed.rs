@@ -8,7 +8,7 @@ use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
 use quipu_spec::block::{Block, Values};
 use std::sync::Arc;
 
-/// The name of the last column.
+/// The name of the last column, which holds each row's rendered text.
 const TEXT_COLUMN: &str = "row text";
 /// The schema metadata key under which the header of the text is stored.
 const HEADER_KEY: &str = "quipu:header";

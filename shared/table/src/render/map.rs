@@ -327,7 +327,7 @@ fn write_typed(out: &mut Vec<u8>, &TableColumn { ty, spelling, .. }: &TableColum
         ColumnType::Decimal(places) if spelling.numbers.is_some() => {
             spelling::decimal(spelling, text, places).map(Cell::Decimal)
         }
-        // These are written as their original text.
+        // Cells of the remaining types keep their original text.
         ColumnType::String | ColumnType::Date | ColumnType::Timestamp | ColumnType::Decimal(_) => None,
     };
     match cell {

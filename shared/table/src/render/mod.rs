@@ -236,7 +236,7 @@ fn write_float(out: &mut Vec<u8>, value: f64) {
     let mut buffer = zmij::Buffer::new();
     let text = buffer.format(value).as_bytes();
     match text {
-        // From 1e16 on, `zmij` writes an exponent with a plus sign, which we drop.
+        // From 1e16 on, `zmij` writes an exponent with a plus sign, which the output omits.
         _ if value.abs() >= 1e16 => out.extend(text.iter().filter(|byte| **byte != b'+')),
         text => out.extend_from_slice(text),
     }
@@ -337,7 +337,7 @@ fn quote_from(out: &mut Vec<u8>, start: usize, delimiter: u8) {
     let quotes = text.iter().filter(|byte| **byte == b'"').count();
     let end = out.len();
     out.resize(end + quotes + 2, b'"');
-    // Backwards, so that no byte is overwritten before it is moved.
+    // Copy backwards, so that no byte is overwritten before it is moved.
     let mut to = out.len() - 1;
     for from in (start..end).rev() {
         let byte = out[from];

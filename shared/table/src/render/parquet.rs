@@ -120,7 +120,7 @@ fn with_type_order_bounds(chunk: ColumnChunkMetaData) -> Result<ColumnChunkMetaD
     let statistics = match chunk.statistics() {
         Some(Statistics::Float(of)) => Statistics::Float(bounded(of, 0.0)),
         Some(Statistics::Double(of)) => Statistics::Double(bounded(of, 0.0)),
-        // Only floats count NaN; these have 16 bits.
+        // Only floats have a NaN count, so this chunk holds 16-bit floats.
         Some(all @ Statistics::FixedLenByteArray(of)) if of.nan_count_opt().is_some() => without_bounds(all),
         _ => return Ok(chunk),
     };

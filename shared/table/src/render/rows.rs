@@ -64,7 +64,7 @@ impl RowRenderer {
                     }
                     out.extend_from_slice(b"}\n");
                 }
-                // Written by `ColumnarWriter`.
+                // `ColumnarWriter` writes the columnar formats.
                 RowFormat::Parquet | RowFormat::Arrow => {}
                 RowFormat::Plain => {
                     for (index, shown) in self.layout.plain().map(cell).enumerate() {

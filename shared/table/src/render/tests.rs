@@ -132,7 +132,7 @@ proptest! {
 }
 
 #[test]
-fn long_text_needs_quotes_as_short_text_does() {
+fn quoting_ignores_text_length() {
     for last in 0..=u8::MAX {
         assert_eq!(
             super::needs_quotes(&[&[b'x'; 100][..], &[last]].concat(), b';'),
