@@ -1,15 +1,24 @@
 //! What all table formats share: errors, warnings, limits and the names of columns.
 //!
-//! Code that reads or writes a format belongs in `quipu-columnar` or `quipu-table`. Other crates import these items
-//! from `quipu-table`.
+//! The per-byte loops of text tables are here too, because this small crate is optimised in every profile: [`scan`] and
+//! [`csv_record`] split CSV, and [`cell`] parses values. They must not be generic, or the caller's crate would compile
+//! them. For the same reason, a function that is called per cell is `inline` only without debug assertions.
+//!
+//! Other code that reads or writes a format belongs in `quipu-columnar` or `quipu-table`. Other crates import these
+//! items from `quipu-table`.
 
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
+pub mod cell;
+pub mod csv_marks;
+pub mod csv_record;
 mod error;
 pub mod names;
 mod registry;
+pub mod scan;
 mod spellings;
+pub mod stray_quotes;
 
 pub use error::{TableError, TableWarning, shorten};
 pub use registry::FileRegistry;

@@ -8,16 +8,14 @@
 //! record. Lines of only blanks and delimiters are skipped. In JSON lines every line that is not blank is a record. [`cell`] defines the syntax
 //! of values.
 //!
-//! Reading one Parquet or Arrow file belongs in `quipu-columnar`, and what all formats share in `quipu-table-base`; this
-//! crate re-exports what other crates need of both. Formulas, finding files and object stores do not belong here.
+//! Reading one Parquet or Arrow file belongs in `quipu-columnar`, and what all formats share in `quipu-table-base`, which
+//! also has the per-byte loops of CSV. This crate re-exports what other crates need of both. Formulas, finding files and
+//! object stores do not belong here.
 
 #![deny(unreachable_pub)]
 #![warn(missing_docs, unnameable_types)]
 
-pub mod cell;
 pub mod columnar;
-mod csv_marks;
-mod csv_record;
 pub mod dataset;
 mod fields;
 mod file;
@@ -30,7 +28,6 @@ mod projection;
 mod quotes;
 mod read;
 pub mod render;
-mod scan;
 mod spelling;
 mod totals;
 mod types;
@@ -47,17 +44,18 @@ pub use layout::{HeaderDoubt, TextLayout, delimiter_of};
 pub use projection::TableProjection;
 pub use quipu_kernel::syntax::{VARIABLE_BYTES_MAX, is_identifier};
 pub use quipu_table_base::names::{variable_of, words};
-pub use quipu_table_base::{BLOCK_BYTES_MAX, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning};
-pub use quotes::{joins_rows, quote_warning};
+pub use quipu_table_base::stray_quotes::joins_rows;
+pub use quipu_table_base::{BLOCK_BYTES_MAX, NOTES_MAX, RECORD_BYTES_MAX, TableError, TableWarning, cell};
+pub use quotes::quote_warning;
 pub use read::TableReader;
 pub use spelling::decimal_separator;
 pub use totals::totals_warning;
 pub use types::{apply_types, check_name, check_output_name, check_schema, column_of, similar_column};
 
-pub(crate) use csv_record::{CsvCursor, Field};
 pub(crate) use fields::NestedNames;
 pub(crate) use json_record::{JsonCursor, KeySink, scan_object};
-pub(crate) use quipu_table_base::{COLUMNS_MAX, HEADER_BYTES_MAX, STRING_CELL_BYTES_MAX, names, shorten};
+pub(crate) use quipu_table_base::csv_record::{self, CsvCursor, Field};
+pub(crate) use quipu_table_base::{COLUMNS_MAX, HEADER_BYTES_MAX, STRING_CELL_BYTES_MAX, names, scan, shorten};
 
 use quipu_columnar::format_name;
 use quipu_spec::job::{TableFormat, TableSchema};

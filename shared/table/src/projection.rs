@@ -1,10 +1,10 @@
 //! Writes some columns of a table as a table of their own, without parsing a value.
 
-use crate::csv_marks::{ChunkMarks, FieldRuns, copy_fields};
-use crate::quotes::has_joined_rows;
 use crate::{BOM, TableError, arrow_schema};
 use quipu_columnar::{encode_types, project_parquet};
 use quipu_spec::job::{TableFormat, TableSchema};
+use quipu_table_base::csv_marks::{ChunkMarks, FieldRuns, copy_fields};
+use quipu_table_base::stray_quotes::has_joined_rows;
 use std::fs::File;
 use std::io::{self, Read, Write};
 

@@ -3,40 +3,7 @@
 use super::cell::{parse_float, trim};
 use super::{BOM, CsvCursor, Field, TableWarning, shorten};
 use quipu_spec::job::{ColumnType, TableSchema};
-
-/// Returns whether the quoted part of a field, which more text follows, runs from one row into another.
-pub fn joins_rows(quoted: &[u8], delimiter: u8) -> bool {
-    memchr::memchr2(b'\n', b'\r', quoted).is_some() && quoted.contains(&delimiter)
-}
-
-/// Splits the bytes after an opening quote at the closing one. Returns `None` if there is none.
-fn split_at_closing_quote(text: &[u8]) -> Option<(&[u8], &[u8])> {
-    let mut at = 0;
-    loop {
-        at += memchr::memchr(b'"', &text[at..])?;
-        if text.get(at + 1) != Some(&b'"') {
-            return Some((&text[..at], &text[at + 1..]));
-        }
-        at += 2;
-    }
-}
-
-/// Returns whether a field of these records is closed in the middle of a later row's cell.
-#[cold]
-pub(crate) fn has_joined_rows(mut records: &[u8], delimiter: u8) -> bool {
-    while !records.is_empty() {
-        let (quoted, rest) = match records {
-            [b'"', text @ ..] => split_at_closing_quote(text).unwrap_or_default(),
-            _ => (&[][..], records),
-        };
-        let end = memchr::memchr3(delimiter, b'\n', b'\r', rest).unwrap_or(rest.len());
-        if joins_rows(quoted, delimiter) && !trim(&rest[..end]).is_empty() {
-            return true;
-        }
-        records = rest.get(end + 1..).unwrap_or_default();
-    }
-    false
-}
+use quipu_table_base::stray_quotes::split_at_closing_quote;
 
 /// Returns a warning if quotes in the `head` of a CSV file seem to be text: they hide rows, or a cell loses them in a column
 /// for which `is_used` is true.
@@ -79,30 +46,4 @@ fn is_several_rows(schema: &TableSchema, record: &[u8]) -> bool {
         cells().count() == schema.columns.len() && (has_number || schema.delimiter == b'\t')
     };
     schema.columns.len() > 1 && record.contains(&b'\n') && record.split(|byte| *byte == b'\n').all(is_row)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::scan::WINDOW;
-
-    fn joined(text: &str) -> Vec<bool> {
-        let mut cursor = CsvCursor::new(text.as_bytes(), b',');
-        std::iter::from_fn(|| cursor.next_record(&mut Vec::new(), 0)).map(|record| record.is_joined).collect()
-    }
-
-    #[test]
-    fn joined_rows_are_found_at_any_offset() {
-        for padding in (1..200).chain(WINDOW - 30..WINDOW + 30) {
-            let text = format!("{},x\n1,\"a\n2,5\" disk\n3,z\n", "p".repeat(padding));
-            assert_eq!(joined(&text), [false, true, false], "{padding}");
-        }
-    }
-
-    #[test]
-    fn quoted_line_breaks_join_no_rows() {
-        for text in ["1,\"a\n2,b\"", "1,\"a\n2,\"\"b\"\" c\" ,5\" disk", "1,\"a,b\" c", "1,\"a\nb \"c\" d\""] {
-            assert_eq!(joined(text), [false], "{text}");
-        }
-    }
 }

@@ -6,17 +6,19 @@ use std::ops::Range;
 
 /// The unquoted delimiters and line ends of a chunk of CSV that starts with a record. Each word has one bit per byte.
 #[derive(Default)]
-pub(crate) struct ChunkMarks {
+pub struct ChunkMarks {
     /// The bitmap of delimiters. It ends with two empty words, so that 64 bits can be read from any position.
     delimiters: Vec<u64>,
     ends: Vec<u64>,
     /// Whether a closing quote may be followed by more text of its field. It may be true without such a quote.
-    pub(crate) may_have_stray_quote: bool,
+    pub may_have_stray_quote: bool,
 }
 
 /// The fields to copy from records with `fields` fields.
-pub(crate) struct FieldRuns {
+pub struct FieldRuns {
+    /// The field separator.
     pub delimiter: u8,
+    /// The number of fields in a valid record.
     pub fields: usize,
     /// Ascending ranges of adjacent fields.
     pub runs: Vec<Range<usize>>,
@@ -24,7 +26,7 @@ pub(crate) struct FieldRuns {
 
 impl ChunkMarks {
     /// Replaces the marks with those of `bytes`.
-    pub(crate) fn scan(&mut self, bytes: &[u8], delimiter: u8) {
+    pub fn scan(&mut self, bytes: &[u8], delimiter: u8) {
         self.delimiters.clear();
         self.ends.clear();
         self.may_have_stray_quote = false;
@@ -61,7 +63,7 @@ impl ChunkMarks {
 /// Appends the wanted fields of each complete line to `out`. Returns the end of these lines, or `None` if a record has the
 /// wrong number of fields.
 #[multiversion::multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
-pub(crate) fn copy_fields(bytes: &[u8], marks: &ChunkMarks, wanted: &FieldRuns, out: &mut Vec<u8>) -> Option<usize> {
+pub fn copy_fields(bytes: &[u8], marks: &ChunkMarks, wanted: &FieldRuns, out: &mut Vec<u8>) -> Option<usize> {
     let (mut start, mut fields) = (0, 1);
     for word in 0..marks.ends.len() {
         let (mut ends, mut delimiters) = (marks.ends[word], marks.delimiters[word]);

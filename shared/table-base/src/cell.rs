@@ -27,7 +27,7 @@ const SAFE_DIGITS: usize = 18;
 /// Length of a number, including any point, whose digits can't overflow a u64.
 const WORD_DIGITS: usize = 19;
 /// Integers up to this value are exact as floats.
-pub(super) const EXACT_INT_MAX: u64 = 1 << 53;
+pub const EXACT_INT_MAX: u64 = 1 << 53;
 /// Powers of ten that are exact as floats, for up to [`WORD_DIGITS`] digits.
 const POWERS_OF_TEN: [f64; WORD_DIGITS] =
     [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18];
@@ -48,6 +48,7 @@ pub enum CellKind {
 }
 
 /// Returns the cell without surrounding spaces and tabs.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn trim(cell: &[u8]) -> &[u8] {
     let blank = |byte: &u8| matches!(byte, b' ' | b'\t');
     let Some(start) = cell.iter().position(|byte| !blank(byte)) else { return &[] };
@@ -56,12 +57,14 @@ pub fn trim(cell: &[u8]) -> &[u8] {
 }
 
 /// Parses the cell as an int.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn parse_int(cell: &[u8]) -> Option<i64> {
     plain_int(cell).or_else(|| any_int(cell))
 }
 
 /// Parses the common case of an int: a few digits without a sign. Returns `None` for any other cell.
-pub(super) fn plain_int(cell: &[u8]) -> Option<i64> {
+#[cfg_attr(not(debug_assertions), inline)]
+pub fn plain_int(cell: &[u8]) -> Option<i64> {
     if cell.len() > SAFE_DIGITS || cell.is_empty() || (cell.first() == Some(&b'0') && cell.len() > 1) {
         return None;
     }
@@ -107,7 +110,7 @@ fn any_int(cell: &[u8]) -> Option<i64> {
 }
 
 /// Whether the cell is a whole number outside 64 bits.
-pub(super) fn is_long_int(cell: &[u8]) -> bool {
+pub fn is_long_int(cell: &[u8]) -> bool {
     let cell = trim(cell);
     let digits = cell.strip_prefix(b"-").unwrap_or(cell);
     digits.len() > SAFE_DIGITS
@@ -117,6 +120,7 @@ pub(super) fn is_long_int(cell: &[u8]) -> bool {
 }
 
 /// Parses the cell as a float.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn parse_float(cell: &[u8]) -> Option<f64> {
     plain_float(cell).or_else(|| any_float(cell))
 }
@@ -124,7 +128,8 @@ pub fn parse_float(cell: &[u8]) -> Option<f64> {
 /// Parses the common case of a float: an optional `-`, and digits with an optional point. The digits as an integer and
 /// the power of ten must both be exact floats, so that one division rounds correctly (Clinger's fast path). Returns
 /// `None` for any other cell.
-pub(super) fn plain_float(cell: &[u8]) -> Option<f64> {
+#[cfg_attr(not(debug_assertions), inline)]
+pub fn plain_float(cell: &[u8]) -> Option<f64> {
     let (negative, text) = match cell {
         [b'-', text @ ..] => (true, text),
         text => (false, text),
@@ -175,12 +180,14 @@ fn any_float(cell: &[u8]) -> Option<f64> {
 }
 
 /// Parses the cell as a decimal, with the scale `places` if given.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn parse_decimal(cell: &[u8], places: Option<u8>) -> Option<Decimal> {
     let value = Decimal::parse(trim(cell))?;
     places.map_or(Some(value), |places| with_places(value, places))
 }
 
 /// Parses the cell as a boolean.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn parse_boolean(cell: &[u8]) -> Option<bool> {
     match trim(cell) {
         b"true" | b"True" | b"TRUE" => Some(true),
@@ -190,6 +197,7 @@ pub fn parse_boolean(cell: &[u8]) -> Option<bool> {
 }
 
 /// Parses a cell of a boolean column, which may also be `1`, `0`, `yes` or `no`.
+#[cfg_attr(not(debug_assertions), inline)]
 pub fn parse_flag(cell: &[u8]) -> Option<bool> {
     parse_boolean(cell).or_else(|| match trim(cell) {
         b"1" | b"yes" | b"Yes" | b"YES" => Some(true),
@@ -199,7 +207,7 @@ pub fn parse_flag(cell: &[u8]) -> Option<bool> {
 }
 
 /// Whether the cell is a common placeholder for a missing value.
-pub(super) fn is_null_word(cell: &[u8]) -> bool {
+pub fn is_null_word(cell: &[u8]) -> bool {
     let words = [
         "NA", "N/A", "#N/A", "NULL", "None", "\\N", "-", "?", ".", "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!",
         "#NULL!",
@@ -208,7 +216,7 @@ pub(super) fn is_null_word(cell: &[u8]) -> bool {
 }
 
 /// Returns a hint about `--null` to append to a parse error, or an empty string unless the cell is such a placeholder.
-pub(super) fn null_hint(cell: &[u8]) -> String {
+pub fn null_hint(cell: &[u8]) -> String {
     if !is_null_word(cell) {
         return String::new();
     }
@@ -234,7 +242,8 @@ pub fn classify(cell: &[u8]) -> CellKind {
 
 /// The kind of a date or timestamp in text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MomentKind {
+pub enum MomentKind {
+    /// A date without a time.
     Date,
     /// A timestamp without an offset, which is read as UTC.
     Local,
@@ -246,7 +255,8 @@ impl MomentKind {
     const DATE_BYTES: usize = "2024-02-29".len();
     const FRACTION_DIGITS_MAX: usize = 6;
 
-    pub(super) fn of(cell: &[u8]) -> Option<Self> {
+    /// Returns the kind of a cell in ISO 8601, or `None` unless inference accepts it as a date or timestamp.
+    pub fn of(cell: &[u8]) -> Option<Self> {
         let cell = trim(cell);
         let (date, time) = cell.split_at_checked(Self::DATE_BYTES)?;
         parse_date(date)?;
@@ -264,13 +274,14 @@ impl MomentKind {
     }
 
     /// Whether the text of a timestamp has an offset.
-    pub(super) fn has_offset(cell: &[u8]) -> bool {
+    #[cfg_attr(not(debug_assertions), inline)]
+    pub fn has_offset(cell: &[u8]) -> bool {
         trim(cell).iter().skip(Self::DATE_BYTES).any(|byte| b"Zz+-".contains(byte))
     }
 
     /// Returns the kind of a column that has both kinds. Timestamps with an offset mix with nothing else, because the
     /// time zone of the others would be unknown.
-    pub(super) fn with(self, other: Self) -> Option<Self> {
+    pub fn with(self, other: Self) -> Option<Self> {
         match (self, other) {
             _ if self == other => Some(self),
             (Self::Date | Self::Local, Self::Date | Self::Local) => Some(Self::Local),
@@ -278,7 +289,8 @@ impl MomentKind {
         }
     }
 
-    pub(super) fn column_type(self) -> ColumnType {
+    /// Returns the type of a column of this kind.
+    pub fn column_type(self) -> ColumnType {
         if self == Self::Date { ColumnType::Date } else { ColumnType::Timestamp }
     }
 }
@@ -290,7 +302,7 @@ fn looks_like_code(cell: &[u8]) -> bool {
 }
 
 /// Returns the type to suggest for a cell that does not fit `ty`: a wider numeric type if one can read it, else string.
-pub(crate) fn type_that_reads(cell: &[u8], ty: ColumnType) -> ColumnType {
+pub fn type_that_reads(cell: &[u8], ty: ColumnType) -> ColumnType {
     match ty {
         ColumnType::Int if matches!(classify(cell), CellKind::Int | CellKind::Float) => ColumnType::Float,
         ColumnType::Decimal(Some(_)) if parse_decimal(cell, None).is_some() => ColumnType::Decimal(None),

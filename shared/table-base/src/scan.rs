@@ -9,16 +9,16 @@ use multiversion::multiversion;
 use multiversion::target::match_target;
 
 /// Bytes per block: one for each bit of a word.
-pub(crate) const BLOCK: usize = 64;
+pub const BLOCK: usize = 64;
 /// Blocks scanned at once: enough to amortise the dispatch on CPU features, and few enough that the output stays in the
 /// L1 cache.
 const BLOCKS: usize = 64;
 /// Bytes that are scanned at once.
-pub(crate) const WINDOW: usize = BLOCK * BLOCKS;
+pub const WINDOW: usize = BLOCK * BLOCKS;
 
 /// The quoting state before the next byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ScanState {
+pub enum ScanState {
     /// A quote here opens quoting: a field begins, or a closing quote precedes it, which makes it a doubled quote.
     Open,
     /// A quote here is text: the field began without one, or its quotes are closed.
@@ -29,24 +29,24 @@ pub(crate) enum ScanState {
 
 /// The marks in up to [`WINDOW`] bytes: bit `i` of word `w` stands for byte `64 * w + i`.
 #[derive(Clone, Debug)]
-pub(crate) struct Marks {
+pub struct Marks {
     /// Delimiters outside quotes.
-    pub(crate) delimiters: [u64; BLOCKS],
+    pub delimiters: [u64; BLOCKS],
     /// `\n` and `\r` outside quotes.
-    pub(crate) ends: [u64; BLOCKS],
+    pub ends: [u64; BLOCKS],
     /// Every `\n`.
-    pub(crate) line_feeds: [u64; BLOCKS],
+    pub line_feeds: [u64; BLOCKS],
     /// Every space and tab.
-    pub(crate) blanks: [u64; BLOCKS],
+    pub blanks: [u64; BLOCKS],
     /// Whether a closing quote may be followed by more text of its field. It may be true without such a quote.
-    pub(crate) may_have_stray_quote: bool,
+    pub may_have_stray_quote: bool,
     /// 1 if the last byte is a closing quote, else 0. The scan of the next window reads it.
     closes_quote: u64,
 }
 
 impl Marks {
     /// Empty bitmaps, as needed before the first window.
-    pub(crate) const NONE: Self = Self {
+    pub const NONE: Self = Self {
         delimiters: [0; BLOCKS],
         ends: [0; BLOCKS],
         line_feeds: [0; BLOCKS],
@@ -69,7 +69,7 @@ struct Found {
 /// Scans at most [`WINDOW`] bytes, starting in `state`, and returns the state after the last. Words of `marks` beyond
 /// the last byte are left unchanged.
 #[multiversion(targets("x86_64+avx2+bmi1+bmi2+lzcnt+popcnt"))]
-pub(crate) fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mut Marks) -> ScanState {
+pub fn scan(bytes: &[u8], delimiter: u8, mut state: ScanState, marks: &mut Marks) -> ScanState {
     let (blocks, rest) = bytes.as_chunks::<BLOCK>();
     let mut padded = [0; BLOCK];
     if let Some(room) = padded.get_mut(..rest.len()) {

@@ -1,30 +1,33 @@
 //! Splits in-memory CSV into records and fields.
 
-use super::quotes::has_joined_rows;
 use super::scan::{BLOCK, Marks, ScanState, WINDOW, scan};
+use super::stray_quotes::has_joined_rows;
 use std::borrow::Cow;
 use std::ops::Range;
 
 /// One field of a record, as a byte range of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Field {
+pub struct Field {
     start: usize,
     end: usize,
 }
 
 impl Field {
     /// Returns the field's raw bytes, including any quotes.
-    pub(crate) fn raw(self, bytes: &[u8]) -> &[u8] {
+    #[cfg_attr(not(debug_assertions), inline)]
+    pub fn raw(self, bytes: &[u8]) -> &[u8] {
         bytes.get(self.start..self.end).unwrap_or_default()
     }
 
     /// Whether the field begins with a quote.
-    pub(crate) fn is_quoted(self, bytes: &[u8]) -> bool {
+    #[cfg_attr(not(debug_assertions), inline)]
+    pub fn is_quoted(self, bytes: &[u8]) -> bool {
         self.raw(bytes).first() == Some(&b'"')
     }
 
     /// Returns the field's text, with its quotes removed and doubled quotes unescaped.
-    pub(crate) fn text(self, bytes: &[u8]) -> Cow<'_, [u8]> {
+    #[cfg_attr(not(debug_assertions), inline)]
+    pub fn text(self, bytes: &[u8]) -> Cow<'_, [u8]> {
         match self.raw(bytes) {
             [b'"', rest @ ..] => unquote(rest),
             raw => Cow::Borrowed(raw),
@@ -33,8 +36,8 @@ impl Field {
 }
 
 /// Returns whether a line has only blanks and delimiters. Such a line is not a record.
-#[inline]
-pub(crate) fn is_blank_line(line: &[u8], delimiter: u8) -> bool {
+#[cfg_attr(not(debug_assertions), inline)]
+pub fn is_blank_line(line: &[u8], delimiter: u8) -> bool {
     line.iter().all(|byte| matches!(byte, b' ' | b'\t') || *byte == delimiter)
 }
 
@@ -59,20 +62,22 @@ fn unquote(rest: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(text)
 }
 
+/// The position and shape of one record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CsvRecord {
+pub struct CsvRecord {
     /// The record's byte range, without the line end.
-    pub(crate) range: Range<usize>,
-    pub(crate) fields: usize,
+    pub range: Range<usize>,
+    /// The number of fields.
+    pub fields: usize,
     /// Whether the bytes ended within quotes.
-    pub(crate) unclosed: bool,
+    pub unclosed: bool,
     /// Whether the record is really several rows that two stray quotes have joined.
-    pub(crate) is_joined: bool,
+    pub is_joined: bool,
 }
 
 /// Iterates over the records of a CSV file, or of a chunk that begins with a record.
 #[derive(Debug)]
-pub(crate) struct CsvCursor<'a> {
+pub struct CsvCursor<'a> {
     bytes: &'a [u8],
     delimiter: u8,
     /// The position from which the next record is read.
@@ -129,7 +134,8 @@ fn list_stops(marks: &Marks, words: usize, stops: &mut Stops) {
 }
 
 impl<'a> CsvCursor<'a> {
-    pub(crate) fn new(bytes: &'a [u8], delimiter: u8) -> Self {
+    /// Creates a cursor at the start of `bytes`.
+    pub fn new(bytes: &'a [u8], delimiter: u8) -> Self {
         let (marks, state) = (Marks::NONE, ScanState::Open);
         let stops = Stops { offsets: vec![0; bytes.len().min(WINDOW) + BLOCK], len: 0, ends: Vec::new() };
         Self {
@@ -148,7 +154,7 @@ impl<'a> CsvCursor<'a> {
     }
 
     /// Returns the next record, and replaces the contents of `fields` with its first `fields_max` fields.
-    pub(crate) fn next_record(&mut self, fields: &mut Vec<Field>, fields_max: usize) -> Option<CsvRecord> {
+    pub fn next_record(&mut self, fields: &mut Vec<Field>, fields_max: usize) -> Option<CsvRecord> {
         fields.clear();
         let (mut record_start, mut start, mut count) = (self.position, self.position, 0_usize);
         loop {
