@@ -23,6 +23,8 @@ const MONTHS: [&str; 12] = [
     "december",
 ];
 const WEEKDAYS: [&str; 7] = ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
+/// The length of the longest name of a month or weekday.
+const NAME_BYTES_MAX: usize = "september".len();
 /// Two-digit years from here on are in the 20th century, as in POSIX.
 const PIVOT_YEAR: i64 = 69;
 const FRACTION_DIGITS: usize = 6;
@@ -133,10 +135,14 @@ impl<'t> Scanner<'t> {
     /// Returns the position, from 1, of the name that the next word equals or abbreviates. Consumes nothing if none
     /// matches.
     fn name(&mut self, names: &[&str]) -> Option<i64> {
-        let mut rest = *self;
-        let word = Some(rest.take(u8::is_ascii_alphabetic)).filter(|word| word.len() >= 3)?;
+        // A longer word matches no name, so there is no need to find its end.
+        let len = self.0.iter().take(NAME_BYTES_MAX + 1).take_while(|byte| byte.is_ascii_alphabetic()).count();
+        if len < 3 {
+            return None;
+        }
+        let (word, rest) = self.0.split_at(len);
         let (number, _) = (1..).zip(names).find(|(_, name)| Scanner(name.as_bytes()).eat(word))?;
-        *self = rest;
+        self.0 = rest;
         Some(number)
     }
 
@@ -253,6 +259,7 @@ mod tests {
             ("25-01-31", DateOrder::Ymd, "2025-01-31"),
             ("31-Jan-25", DateOrder::Mdy, "2025-01-31"),
             ("1 August 2025", DateOrder::Ymd, "2025-08-01"),
+            ("Wednesday, 3 September 2025", DateOrder::Ymd, "2025-09-03"),
             ("Sept. 3rd, 2025", DateOrder::Ymd, "2025-09-03"),
             ("31JAN2025", DateOrder::Ymd, "2025-01-31"),
             ("Fri, 31 Jan 2025 10:00:00 GMT", DateOrder::Ymd, "2025-01-31T10:00Z"),
@@ -276,6 +283,7 @@ mod tests {
             "1/2-2025",
             "May 2025",
             "Mayor 1 2025",
+            "1 Septembers 2025",
             "2025-01-31T10",
             "2025-01-31 24:00",
             "2025-01-31 13:00 PM",
