@@ -1,18 +1,28 @@
 //! Tests on files from other writers, both intact and corrupt.
 
-use super::{ColumnarFile, ColumnarReader, ColumnarSchema, Decode, KeptPages, RowsRequest, Source, check_columnar};
-use arrow_array::builder::{Int64Builder, ListBuilder, StringBuilder};
+use super::{
+    Codec, ColumnarFile, ColumnarReader, ColumnarSchema, Decode, KeptPages, RowsRequest, Source, check_columnar,
+    closed_chunk,
+};
+use arrow_array::builder::{ListBuilder, StringBuilder};
 use arrow_array::types::Int32Type;
 use arrow_array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, DictionaryArray, Float32Array, Float64Array, Int8Array,
     Int64Array, LargeStringArray, ListArray, NullArray, RecordBatch, StringArray, TimestampMicrosecondArray,
     UInt64Array,
 };
+use arrow_buffer::OffsetBuffer;
 use arrow_ipc::CompressionType;
+use arrow_schema::{DataType, Field};
 use bytes::Bytes;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::{Compression, Encoding};
-use parquet::file::properties::{WriterProperties, WriterVersion};
+use parquet::column::page::{CompressedPage, Page, PageWriter};
+use parquet::file::metadata::ColumnChunkMetaData;
+use parquet::file::properties::{EnabledStatistics, WriterProperties, WriterVersion};
+use parquet::file::writer::{SerializedFileWriter, SerializedPageWriter, TrackedWrite};
+use parquet::schema::parser::parse_message_type;
+use parquet::schema::types::SchemaDescriptor;
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::calendar::{date_text, timestamp_text};
 use quipu_kernel::memory::RunMemory;
@@ -149,21 +159,24 @@ fn read(
 
 /// Returns one column of the blocks as text, with `None` for nulls.
 fn cells(blocks: &[Block], slot: usize) -> Vec<Option<String>> {
-    let mut cells = Vec::new();
-    for block in blocks {
-        for row in 0..block.len {
-            let null = block.nulls[slot].as_ref().is_some_and(|nulls| nulls[row]);
-            cells.push((!null).then(|| match &block.columns[slot] {
-                Column::Int(values) => values[row].to_string(),
-                Column::Float(values) => values[row].to_string(),
-                Column::Boolean(values) => values[row].to_string(),
-                Column::String(values) => values[row].to_owned(),
-                Column::Date(values) => date_text(values[row]),
-                Column::Timestamp(values) => timestamp_text(values[row]),
-                Column::Decimal(values) => values.get(row).to_string(),
-                Column::Mixed(_) => unreachable!("inputs have types"),
-            }));
-        }
+    blocks.iter().flat_map(|block| leading_cells(block, slot, block.len)).collect()
+}
+
+/// Returns the first `len` cells of a block's column as text, with `None` for nulls.
+fn leading_cells(block: &Block, slot: usize, len: usize) -> Vec<Option<String>> {
+    let mut cells = Vec::with_capacity(len);
+    for row in 0..len {
+        let null = block.nulls[slot].as_ref().is_some_and(|nulls| nulls[row]);
+        cells.push((!null).then(|| match &block.columns[slot] {
+            Column::Int(values) => values[row].to_string(),
+            Column::Float(values) => values[row].to_string(),
+            Column::Boolean(values) => values[row].to_string(),
+            Column::String(values) => values[row].to_owned(),
+            Column::Date(values) => date_text(values[row]),
+            Column::Timestamp(values) => timestamp_text(values[row]),
+            Column::Decimal(values) => values.get(row).to_string(),
+            Column::Mixed(_) => unreachable!("inputs have types"),
+        }));
     }
     cells
 }
@@ -226,7 +239,9 @@ fn direct_decoder_matches_arrow_reader() {
     for properties in ways(5_000).into_iter().chain([small_dictionaries.build()]) {
         let bytes = written(&batch, properties);
         let schema = schema(&bytes);
-        let whole = read(&bytes, &schema, &wanted, Decode::All, 0, rows);
+        let as_text =
+            |block: &Block| Vec::from_iter((0..wanted.len()).map(|slot| leading_cells(block, slot, block.len)));
+        let whole = Vec::from_iter(read(&bytes, &schema, &wanted, Decode::All, 0, rows).iter().map(as_text));
         let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
         let selections: [fn(u64) -> bool; 5] =
             [|_| true, |row| row % 7 != 3, |row| row % 11 == 0, |row| row % 2_999 < 2, |row| row > 12_990];
@@ -237,16 +252,17 @@ fn direct_decoder_matches_arrow_reader() {
                 reader.begin_block(&mut block).unwrap().unwrap();
                 let offsets: Vec<u32> =
                     (0..block.len as u32).filter(|row| is_selected(block.first_row + u64::from(*row))).collect();
-                for column in 0..wanted.len() {
-                    let mut expected = cells(std::slice::from_ref(expected), column);
-                    if reader.is_deferred(column) {
+                for (column, all) in expected.iter().enumerate() {
+                    let expected: Vec<&Option<String>> = if reader.is_deferred(column) {
                         deferred += 1;
                         reader.load(column, Some(&offsets), &mut block).unwrap();
-                        expected = offsets.iter().map(|row| expected[*row as usize].clone()).collect();
-                    }
-                    let found = Block { len: expected.len(), ..block.clone() };
-                    assert_eq!(found.columns[column].len(), expected.len());
-                    assert!(cells(&[found], column) == expected, "column {column} at row {}", block.first_row);
+                        offsets.iter().map(|row| &all[*row as usize]).collect()
+                    } else {
+                        all.iter().collect()
+                    };
+                    assert_eq!(block.columns[column].len(), expected.len());
+                    let found = leading_cells(&block, column, expected.len());
+                    assert!(found.iter().eq(expected), "column {column} at row {}", block.first_row);
                 }
             }
             assert!(deferred >= whole.len(), "no column was decoded from its pages");
@@ -268,6 +284,7 @@ fn arrow_rows_match_parquet_rows() {
     let parquet = written(&batch, WriterProperties::default());
     let of_parquet = schema(&parquet);
     let expected = read(&parquet, &of_parquet, &wanted, Decode::Wanted, 0, rows as u64);
+    let expected = Vec::from_iter((0..wanted.len()).map(|slot| cells(&expected, slot)));
     for batch_rows in [1_000, 1_001, 4_096, 5_000, 9_999, 10_000] {
         let batches: Vec<_> = (0..rows as usize)
             .step_by(batch_rows)
@@ -285,8 +302,8 @@ fn arrow_rows_match_parquet_rows() {
             let blocks: Vec<Block> = firsts
                 .flat_map(|first| read(&file, &schema, &wanted, decode, first, shard_rows.min(rows as u64 - first)))
                 .collect();
-            for slot in 0..wanted.len() {
-                assert!(cells(&blocks, slot) == cells(&expected, slot), "{batch_rows} {slot}");
+            for (slot, expected) in expected.iter().enumerate() {
+                assert!(cells(&blocks, slot) == *expected, "{batch_rows} {slot}");
             }
         }
     }
@@ -385,8 +402,8 @@ fn changed_file_is_detected() {
 
 /// Reads as much of the file as possible. Returns whether all of it could be read.
 fn survives(format: TableFormat, bytes: Bytes) -> bool {
-    let Ok(inferred) = describe(format, Source::bytes(bytes.clone())) else { return false };
     let Ok(file) = ColumnarFile::open(format, Source::bytes(bytes)) else { return false };
+    let Ok(inferred) = ColumnarSchema::new(format, file.types()) else { return false };
     let wanted: Vec<usize> = (0..inferred.schema.columns.len()).collect();
     let rows = file.rows().min(10_000);
     let Ok(mut reader) = reader(&file, &inferred.schema, &wanted, Decode::All, 0..rows) else { return false };
@@ -405,7 +422,8 @@ fn survives(format: TableFormat, bytes: Bytes) -> bool {
 
 #[test]
 fn corrupt_parquet_files_never_panic() {
-    let files: Vec<Bytes> = ways(150).into_iter().map(|properties| written(&table(400), properties)).collect();
+    let batch = table(400);
+    let files: Vec<Bytes> = ways(150).into_iter().map(|properties| written(&batch, properties)).collect();
     assert!(files.iter().all(|file| survives(TableFormat::Parquet, file.clone())));
     let mut random = random();
     let mut broken = 0;
@@ -447,20 +465,50 @@ fn non_parquet_input_is_diagnosed() {
     assert!(said(b"PARE\0\0\0\0PARE").contains("encrypted"));
 }
 
-/// Returns a file with a thousand rows of one long text, which is stored once.
+/// Returns a file with a thousand rows of one long text, which is stored once. The pages are built directly, because a
+/// writer would hash the text for every row.
 fn repeated_text() -> Bytes {
-    let long = "x".repeat(1_000_000);
-    let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..1_000).map(|_| &long)));
-    let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
-    let bytes = written(&RecordBatch::try_from_iter([("t", texts)]).unwrap(), properties);
+    let entry = [&1_000_000_u32.to_le_bytes()[..], &vec![b'x'; 1_000_000]].concat();
+    // The bit width 1, and a run of 1,000 times the index 0.
+    let indexes = [1, 0xd0, 0x0f, 0];
+    let packed = |bytes: &[u8]| Bytes::from(Codec::Snappy.compress(bytes).unwrap());
+    let dictionary =
+        Page::DictionaryPage { buf: packed(&entry), num_values: 1, encoding: Encoding::PLAIN, is_sorted: false };
+    let data = Page::DataPage {
+        buf: packed(&indexes),
+        num_values: 1_000,
+        encoding: Encoding::RLE_DICTIONARY,
+        def_level_encoding: Encoding::RLE,
+        rep_level_encoding: Encoding::RLE,
+        statistics: None,
+    };
+    let mut pages = TrackedWrite::new(Vec::new());
+    let [dictionary, data] = [(dictionary, entry.len()), (data, indexes.len())]
+        .map(|(page, len)| SerializedPageWriter::new(&mut pages).write_page(CompressedPage::new(page, len)).unwrap());
+    let types = Arc::new(parse_message_type("message m { required binary t (STRING); }").unwrap());
+    let chunk = ColumnChunkMetaData::builder(SchemaDescriptor::new(Arc::clone(&types)).column(0))
+        .set_compression(Compression::SNAPPY)
+        .set_encodings(vec![Encoding::PLAIN, Encoding::RLE, Encoding::RLE_DICTIONARY])
+        .set_num_values(1_000)
+        .set_dictionary_page_offset(Some(0))
+        .set_data_page_offset(data.offset as i64)
+        .set_total_compressed_size(pages.bytes_written() as i64)
+        .set_total_uncompressed_size((dictionary.uncompressed_size + data.uncompressed_size) as i64);
+    let mut writer = SerializedFileWriter::new(Vec::new(), types, Arc::default()).unwrap();
+    let mut group = writer.next_row_group().unwrap();
+    let pages = Bytes::from(pages.into_inner().unwrap());
+    group.append_column(&pages, closed_chunk(chunk.build().unwrap(), 1_000)).unwrap();
+    group.close().unwrap();
+    let bytes = Bytes::from(writer.into_inner().unwrap());
     assert!(bytes.len() < 1_000_000, "{} bytes", bytes.len());
     bytes
 }
 
 #[test]
 fn selected_rows_match_arrow_reader() {
+    let batch = table(24_000);
     for properties in ways(5_000) {
-        let bytes = written(&table(24_000), properties);
+        let bytes = written(&batch, properties);
         let (schema, mut block) = (schema(&bytes), Block::default());
         let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
         let [mut all, mut late] = [Decode::All, Decode::Selected]
@@ -562,12 +610,13 @@ fn decompressed_pages_count_against_budget() {
 
 #[test]
 fn long_lists_are_read_row_by_row() {
-    let mut lists = ListBuilder::new(Int64Builder::new());
-    for _ in 0..8 {
-        lists.append_value(std::iter::repeat_n(Some(0), 1_000_000));
-    }
-    let lists: ArrayRef = Arc::new(lists.finish());
-    let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
+    let item = Arc::new(Field::new_list_field(DataType::Int64, true));
+    let values = Arc::new(Int64Array::from(vec![0; 8_000_000]));
+    let lists: ArrayRef = Arc::new(ListArray::new(item, OffsetBuffer::from_lengths([1_000_000; 8]), values, None));
+    let properties = WriterProperties::builder()
+        .set_compression(Compression::SNAPPY)
+        .set_statistics_enabled(EnabledStatistics::None)
+        .build();
     let bytes = written(&RecordBatch::try_from_iter([("l", lists)]).unwrap(), properties);
     let schema = schema(&bytes);
     let file = ColumnarFile::open(schema.format, Source::bytes(bytes)).unwrap();
@@ -633,9 +682,8 @@ fn dictionary_replacement_is_refused() {
 fn int96_timestamps_never_wrap() {
     use parquet::data_type::{Int96, Int96Type};
     let file = |days: [u32; 2]| {
-        let types = parquet::schema::parser::parse_message_type("message m { required int96 t; }").unwrap();
-        let mut writer =
-            parquet::file::writer::SerializedFileWriter::new(Vec::new(), types.into(), Arc::default()).unwrap();
+        let types = parse_message_type("message m { required int96 t; }").unwrap();
+        let mut writer = SerializedFileWriter::new(Vec::new(), types.into(), Arc::default()).unwrap();
         let mut group = writer.next_row_group().unwrap();
         let mut column = group.next_column().unwrap().unwrap();
         column.typed::<Int96Type>().write_batch(&days.map(|day| Int96::from(vec![0, 0, day])), None, None).unwrap();
@@ -647,8 +695,8 @@ fn int96_timestamps_never_wrap() {
     let found = cells(&read(&ends, &schema(&ends), &[0], Decode::All, 0, 2), 0);
     assert_eq!(found, [Some("0001-01-01T00:00:00Z".into()), Some("9999-12-31T00:00:00Z".into())]);
     // Stored jobs of earlier releases have the column without a zone.
-    let naive = arrow_schema::DataType::Timestamp(arrow_schema::TimeUnit::Microsecond, None);
-    let types = arrow_schema::Schema::new(vec![arrow_schema::Field::new("t", naive, false)]);
+    let naive = DataType::Timestamp(arrow_schema::TimeUnit::Microsecond, None);
+    let types = arrow_schema::Schema::new(vec![Field::new("t", naive, false)]);
     let stored = TableSchema { arrow: Some(super::encode_types(&types)), ..schema(&ends) };
     assert_eq!(cells(&read(&ends, &stored, &[0], Decode::AllTyped, 0, 2), 0), found);
     // The second day, in microseconds, would wrap to 1970.

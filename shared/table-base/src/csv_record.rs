@@ -216,6 +216,7 @@ impl<'a> CsvCursor<'a> {
 mod tests {
     use super::CsvCursor;
     use proptest::prelude::{prop_assert_eq, proptest};
+    use proptest::string::string_regex;
 
     type Rows = Vec<Vec<Vec<u8>>>;
 
@@ -298,7 +299,10 @@ mod tests {
 
         #[test]
         fn random_tables_match_csv_crate(
-            records in proptest::collection::vec("([a1]{0,9},|\"([a,\n]|\"\"){0,40}\",){0,4}([a1]{0,70}|\"[a,\r\n]{0,9}\"|\"a\"b\"|a\"b)\r?\n", 0..60)
+            records in proptest::collection::vec(
+                string_regex("([a1]{0,9},|\"([a,\n]|\"\"){0,40}\",){0,4}([a1]{0,70}|\"[a,\r\n]{0,9}\"|\"a\"b\"|a\"b)\r?\n").unwrap(),
+                0..60,
+            )
         ) {
             let text = records.concat();
             prop_assert_eq!(ours(text.as_bytes(), b','), csv_crate(text.as_bytes(), b','));

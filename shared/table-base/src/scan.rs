@@ -219,6 +219,7 @@ mod tests {
     use super::{BLOCK, Marks, ScanState, WINDOW, equal, quoted_by_bytes, scan};
     use proptest::prelude::{any, prop_assert_eq, prop_oneof, proptest};
     use proptest::strategy::{Just, Strategy};
+    use proptest::string::string_regex;
 
     type Bits = (Vec<bool>, Vec<bool>, ScanState);
 
@@ -301,7 +302,10 @@ mod tests {
 
         #[test]
         fn tables_scan_like_state_machine(
-            cells in proptest::collection::vec("[ab1]{0,12}[,\n]|\"([ab,\n]|\"\"){0,30}\"(,|\r\n)|a\"{1,2}b,", 0..100)
+            cells in proptest::collection::vec(
+                string_regex("[ab1]{0,12}[,\n]|\"([ab,\n]|\"\"){0,30}\"(,|\r\n)|a\"{1,2}b,").unwrap(),
+                0..100,
+            )
         ) {
             let text = cells.concat();
             for piece in [1, 63, 64, 65, 200, WINDOW] {

@@ -84,6 +84,7 @@ mod tests {
     use super::*;
     use crate::CsvCursor;
     use proptest::prelude::*;
+    use proptest::string::string_regex;
     use quipu_spec::job::{ColumnType, TableColumn};
 
     fn project(text: &str, columns: &[usize], chunk_bytes: usize) -> Option<Vec<u8>> {
@@ -119,7 +120,8 @@ mod tests {
         #[test]
         fn cells_survive_any_chunk_size(
             rows in prop::collection::vec(
-                (prop::array::uniform3("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"|\"(,|\"\"|z){0,3}\"w"), "\n|\r\n|\r|\n \n"),
+                (prop::array::uniform3(string_regex("| |\t|x\"?y|\"(,|\n|\r|\"\"|z){0,3}\"|\"(,|\"\"|z){0,3}\"w").unwrap()),
+                 string_regex("\n|\r\n|\r|\n \n").unwrap()),
                 0..80,
             ),
             columns in prop::sample::subsequence(vec![0, 1, 2], 1..=2),

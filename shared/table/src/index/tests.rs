@@ -2,6 +2,7 @@ use super::{RecordIndex, RecordIndexer};
 use crate::{RECORD_BYTES_MAX, TableError};
 use proptest::prelude::{ProptestConfig, any, prop_assert_eq, prop_oneof, proptest};
 use proptest::strategy::{Just, Strategy};
+use proptest::string::string_regex;
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::job::TableFormat;
 
@@ -147,13 +148,13 @@ fn reserved_delimiters_are_refused() {
 
 fn soup() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
-        8 => "[\",\r\nab]{0,12}".prop_map(String::into_bytes),
+        8 => string_regex("[\",\r\nab]{0,12}").unwrap().prop_map(String::into_bytes),
         1 => Just(b"\xef\xbb\xbf".to_vec()),
         1 => Just(b"\xef\xbb".to_vec()),
         2 => Just(b"\"\"".to_vec()),
         2 => Just(b"\r\n".to_vec()),
-        2 => "[, \t]{0,3}|[, ]{60,70}".prop_map(String::into_bytes),
-        1 => "[a-z]{20,70}".prop_map(String::into_bytes),
+        2 => string_regex("[, \t]{0,3}|[, ]{60,70}").unwrap().prop_map(String::into_bytes),
+        1 => string_regex("[a-z]{20,70}").unwrap().prop_map(String::into_bytes),
     ];
     proptest::collection::vec(piece, 0..12).prop_map(|pieces| pieces.concat())
 }

@@ -253,10 +253,10 @@ fn endless_table_uses_bounded_memory() {
     struct Endless(u64);
     impl std::io::Read for Endless {
         fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-            for byte in buffer.iter_mut() {
-                self.0 += 1;
-                *byte = if self.0.is_multiple_of(65_536) { b'\n' } else { b'x' };
-            }
+            buffer.fill(b'x');
+            let first_end = 65_535 - self.0 as usize % 65_536;
+            (first_end..buffer.len()).step_by(65_536).for_each(|end| buffer[end] = b'\n');
+            self.0 += buffer.len() as u64;
             assert!(self.0 < 40 * 1024 * 1024, "inference must stop");
             Ok(buffer.len())
         }

@@ -4,6 +4,7 @@ use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::block::{Block, Column};
 use quipu_spec::job::{ColumnType, RowFormat, TableColumn, TableFormat, TableSchema};
+use std::collections::HashMap;
 
 /// Parses a schema from `name:type ...`.
 fn schema(format: TableFormat, columns: &str) -> TableSchema {
@@ -306,10 +307,16 @@ fn check_shards(text: &[u8], schema: &TableSchema, cut_rows: u64) {
     }
     let mut reader = csv::ReaderBuilder::new().flexible(true).from_reader(text);
     let mut expected = reader.byte_records().map(Result::unwrap);
+    // Building a reader of the csv crate is slow, so each distinct record is parsed once.
+    let mut parsed: HashMap<Vec<u8>, csv::ByteRecord> = HashMap::new();
     for record in records_seen {
-        let mut again = csv::ReaderBuilder::new().has_headers(false).flexible(true).from_reader(&record[..]);
-        let again = again.byte_records().next().unwrap().unwrap();
-        assert_eq!(expected.next().unwrap(), again);
+        let fields = parsed.entry(record).or_insert_with_key(|record| {
+            let mut reader = csv::ReaderBuilder::new().has_headers(false).flexible(true).from_reader(&record[..]);
+            let mut fields = csv::ByteRecord::new();
+            assert!(reader.read_byte_record(&mut fields).unwrap());
+            fields
+        });
+        assert_eq!(expected.next().unwrap(), *fields);
     }
     assert!(expected.next().is_none());
 }
