@@ -5,18 +5,19 @@ use super::range_index::BlockStart;
 use super::records::CsvLayout;
 use super::{FILE_READ_BYTES, OBJECT_READ_BYTES, OPENED_AT_ONCE, PartBytes, PartOpener, Pieces, in_parallel};
 use crate::{RecordIndexer, TableError};
+use parking_lot::{Mutex, RwLock};
 use quipu_columnar::{ColumnarFile, Packing, Source};
 use quipu_spec::BLOCK_ROWS;
 use quipu_spec::dataset::{PartPlace, TablePart};
 use quipu_spec::job::{TableFormat, TableSchema};
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 /// Number of parts that are opened ahead.
 const PARTS_AHEAD: usize = 2 * OPENED_AT_ONCE;
-/// A footer that takes more memory is reported before it is opened, so that the caller may refuse it.
+/// Memory size above which a footer is reported before it is opened, so that the caller may refuse it.
 const FOOTER_REPORTED_BYTES: u64 = 1024 * 1024;
 
 /// The index of a dataset. It takes memory for each part, and for each block of text; it keeps no file of a part open.
@@ -45,7 +46,7 @@ struct IndexedPart {
     uploaded: Option<UploadedPart>,
 }
 
-/// A part, as far as workers or an earlier job have indexed it.
+/// The portion of a part that workers or an earlier job have indexed.
 #[derive(Clone, Debug)]
 pub struct JoinedPart {
     /// The part's rows in the dataset.
@@ -64,7 +65,7 @@ enum UploadedPart {
     Columns(Arc<ColumnarFile>),
 }
 
-/// The bytes of an uploaded part that travel with a piece.
+/// The bytes of an uploaded part that are sent with a slice.
 enum Payload {
     Text(Arc<Source>, Range<u64>),
     Columns(Arc<ColumnarFile>, Packing),
@@ -134,21 +135,18 @@ impl DatasetIndex {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    fn found(&self) -> RwLockReadGuard<'_, Vec<IndexedPart>> {
-        self.found.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Indexes the remaining parts, and reports the number of known rows and whether the index is complete. Blocks.
+    /// Indexes the remaining parts, and reports the number of known rows and whether the index is complete. Blocks on
+    /// I/O.
     ///
     /// # Errors
     /// A part can't be read; the error names it.
     pub fn build(&self, mut report: impl FnMut(u64, bool)) -> Result<(), TableError> {
-        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut done = self.done.lock();
         let mut progress = |rows: u64| {
             let whole = rows / BLOCK_ROWS * BLOCK_ROWS;
             report(self.rows_known.fetch_max(whole, Ordering::AcqRel).max(whole), false);
         };
-        let mut rows = done.checked_sub(1).map_or(0, |last| self.found()[last].rows.end);
+        let mut rows = done.checked_sub(1).map_or(0, |last| self.found.read()[last].rows.end);
         for parts in self.parts[*done..].chunks(PARTS_AHEAD) {
             let is_far = parts.iter().any(|part| matches!(part.place, PartPlace::Object(_)));
             let opened = in_parallel(parts, if is_far { OPENED_AT_ONCE } else { 1 }, |part| self.open(part));
@@ -181,7 +179,7 @@ impl DatasetIndex {
 
     /// Whether all rows are known. It is false while [`Self::build`] runs.
     pub fn is_built(&self) -> bool {
-        self.done.try_lock().is_ok_and(|done| *done == self.parts.len())
+        self.done.try_lock().is_some_and(|done| *done == self.parts.len())
     }
 
     /// Returns the row counts of columnar parts for [`Self::adopt`], once all parts are indexed.
@@ -192,7 +190,7 @@ impl DatasetIndex {
             layout: None,
             is_complete: true,
         };
-        self.is_built().then(|| self.found().iter().map(counted).collect())
+        self.is_built().then(|| self.found.read().iter().map(counted).collect())
     }
 
     /// Returns the input from which [`Pieces::index`] indexes byte ranges of parts, given by their numbers.
@@ -206,7 +204,7 @@ impl DatasetIndex {
 
     /// Adopts the leading parts and blocks that workers have indexed. Does nothing while [`Self::build`] runs.
     pub fn adopt(&self, parts: &[JoinedPart], blocks: &[BlockStart]) {
-        let Ok(mut done) = self.done.try_lock() else { return };
+        let Some(mut done) = self.done.try_lock() else { return };
         for (number, JoinedPart { rows, bytes, layout, is_complete }) in parts.iter().enumerate().skip(*done) {
             let is_shared = number.checked_sub(1).is_some_and(|before| parts[before].layout == *layout);
             self.update(number, |part| {
@@ -243,7 +241,7 @@ impl DatasetIndex {
 
     /// Updates the entry of a part, which must be the last entry or the next one.
     fn update(&self, number: usize, change: impl FnOnce(&mut IndexedPart)) {
-        let mut found = self.found.write().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.found.write();
         found.resize_with(number + 1, IndexedPart::default);
         change(&mut found[number]);
     }
@@ -312,7 +310,7 @@ impl DatasetIndex {
 
     fn note_layout(&self, number: usize, head: &[u8]) -> Result<(), TableError> {
         let Some(layout) = CsvLayout::of(&self.schema, self.parts[number].values.len(), head)? else { return Ok(()) };
-        let before = number.checked_sub(1).and_then(|before| self.found()[before].layout.clone());
+        let before = number.checked_sub(1).and_then(|before| self.found.read()[before].layout.clone());
         let layout = before.filter(|before| **before == layout).unwrap_or_else(|| {
             self.memory_bytes.fetch_add(layout.memory_bytes(), Ordering::Relaxed);
             Arc::new(layout)
@@ -332,8 +330,10 @@ impl DatasetIndex {
     }
 
     fn cut(&self, rows: &Range<u64>) -> Option<(Vec<Piece>, Vec<Payload>)> {
-        (rows.end <= self.rows_known()).then_some(())?;
-        let found = self.found();
+        if rows.end > self.rows_known() {
+            return None;
+        }
+        let found = self.found.read();
         let (mut pieces, mut payloads) = (Vec::new(), Vec::new());
         let touched = found.iter().enumerate().skip(found.partition_point(|part| part.rows.end <= rows.start));
         let touched = touched.take_while(|(_, part)| part.rows.start < rows.end);
@@ -359,7 +359,7 @@ impl DatasetIndex {
         Some(contents(&pieces).len() as u64 + payloads.iter().map(Payload::bytes).sum::<u64>())
     }
 
-    /// Reads up to `len` bytes of the input of a shard of `rows`, starting at `offset`. Blocks.
+    /// Reads up to `len` bytes of the input of a shard of `rows`, starting at `offset`. Blocks on I/O.
     ///
     /// # Errors
     /// The rows are not known, or the upload can't be read.
