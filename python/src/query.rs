@@ -5,7 +5,7 @@ use quipu_calc::formula::defined_name;
 use quipu_calc::reduce::split_name;
 use quipu_calc::result_list::query_results;
 use quipu_run::failure::Failure;
-use quipu_run::parse;
+use quipu_run::parse::{self, ValueError};
 use quipu_run::queue::ms;
 use quipu_spec::error::Code;
 use quipu_spec::job::{QueueOptions, Scalar, SortKey};
@@ -128,10 +128,10 @@ fn table(paths: Vec<PathBuf>, keywords: &mut Keywords) -> TableSource {
     }
 }
 
-fn column_types(name: Option<&str>, text: &str) -> Result<Vec<(String, quipu_spec::job::ColumnType)>, String> {
+fn column_types(name: Option<&str>, text: &str) -> Result<Vec<(String, quipu_spec::job::ColumnType)>, ValueError> {
     match name {
         Some(name) => Ok(vec![(name.to_owned(), parse::column_type(text.trim())?)]),
-        None => parse::column_types(&[text.to_owned()]).map_err(|error| error.to_string()),
+        None => parse::column_types(&[text.to_owned()]).map_err(ValueError::refused),
     }
 }
 
@@ -180,7 +180,9 @@ fn lookups(typed: Vec<(String, PathBuf, String)>, keywords: &mut Keywords) -> BT
 
 fn read_columns(query: &mut Query, keywords: &mut Keywords) {
     let named = |name: Option<&str>, text: &str| match name {
-        Some(name) if name.trim().is_empty() || text.trim().is_empty() => Err("give a name and a formula".to_owned()),
+        Some(name) if name.trim().is_empty() || text.trim().is_empty() => {
+            Err(ValueError::Syntax("give a name and a formula"))
+        }
         Some(name) => Ok((name.trim().to_owned(), text.trim().to_owned())),
         None => parse::named_formula(text),
     };
@@ -215,7 +217,7 @@ fn read_results(query: &mut Query, keywords: &mut Keywords) {
             (Some(name), _) if index == 0 => formula(Some(name.trim()), part),
             (_, (name, text)) => formula(name, text),
         };
-        Ok::<_, String>(Vec::from_iter(parts.iter().enumerate().map(named)))
+        Ok::<_, ValueError>(Vec::from_iter(parts.iter().enumerate().map(named)))
     };
     let keys = |name: Option<&str>, text: &str| match name {
         Some(name) => Ok(vec![formula(Some(name), text)]),

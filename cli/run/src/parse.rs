@@ -19,6 +19,45 @@ use std::time::Duration;
 
 const LOOKUP_USAGE: &str = "write it as NAME=FILE:KEY, such as rate=rates.csv:currency";
 
+/// Why the value of an option is invalid. The caller adds the name of the option.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ValueError {
+    /// The value does not have the expected syntax, which the text describes.
+    #[error("{0}")]
+    Syntax(&'static str),
+    /// The value is not one of these names.
+    #[error("use one of {}", .0.join(", "))]
+    UnknownChoice(Vec<String>),
+    #[error("{0:?} is not a type; use int, float, boolean, string, date, timestamp, decimal or decimal(2)")]
+    UnknownType(String),
+    #[error("{0:?} is not a valid variable name; use letters, digits and _")]
+    BadVariable(String),
+    #[error("{0} is named twice")]
+    Repeated(String),
+    /// The message of the parser or the file operation that the value was passed to.
+    #[error("{0}")]
+    Refused(String),
+    /// An error in a file that the value names.
+    #[error("{location}: {cause}")]
+    Located { location: String, cause: Box<ValueError> },
+}
+
+impl ValueError {
+    pub fn refused(cause: impl ToString) -> Self {
+        Self::Refused(cause.to_string())
+    }
+
+    fn at(self, location: String) -> Self {
+        Self::Located { location, cause: Box::new(self) }
+    }
+}
+
+impl From<&'static str> for ValueError {
+    fn from(expected: &'static str) -> Self {
+        Self::Syntax(expected)
+    }
+}
+
 /// The function definitions in one file.
 pub type Definitions = Arc<[String]>;
 
@@ -46,40 +85,40 @@ pub fn option_code(option: &str) -> Code {
 }
 
 /// Returns the value in `choices` that is named `text`.
-pub fn choice<T: Copy>(choices: &[(&str, T, &str)], text: &str) -> Result<T, String> {
-    let names = || Vec::from_iter(choices.iter().map(|(name, ..)| *name)).join(", ");
+pub fn choice<T: Copy>(choices: &[(&str, T, &str)], text: &str) -> Result<T, ValueError> {
+    let names = || Vec::from_iter(choices.iter().map(|(name, ..)| (*name).to_owned()));
     choices
         .iter()
         .find(|(name, ..)| *name == text)
         .map(|(_, value, _)| *value)
-        .ok_or_else(|| format!("use one of {}", names()))
+        .ok_or_else(|| ValueError::UnknownChoice(names()))
 }
 
 /// One `--rename`, as one value for clap.
 pub type Renames = Arc<[(String, String)]>;
 
 /// Parses `name=literal`.
-pub fn binding(text: &str) -> Result<(String, Scalar), String> {
+pub fn binding(text: &str) -> Result<(String, Scalar), ValueError> {
     let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as x=3")?;
     let name = variable(name)?;
-    let value = quipu_calc::formula::parse_literal(value.trim()).map_err(|error| error.to_string())?;
+    let value = quipu_calc::formula::parse_literal(value.trim()).map_err(ValueError::refused)?;
     Ok((name, value))
 }
 
 /// Parses `column=value`. The column may be given by its header.
-pub fn null_value(text: &str) -> Result<(String, Scalar), String> {
+pub fn null_value(text: &str) -> Result<(String, Scalar), ValueError> {
     let (name, value) = text.split_once('=').ok_or("write it as NAME=VALUE, such as price=0")?;
     null_literal(name, value)
 }
 
 /// Parses the literal that replaces nulls in the column `name`.
-pub fn null_literal(name: &str, value: &str) -> Result<(String, Scalar), String> {
-    let value = quipu_calc::formula::parse_literal(value.trim()).map_err(|error| error.to_string())?;
+pub fn null_literal(name: &str, value: &str) -> Result<(String, Scalar), ValueError> {
+    let value = quipu_calc::formula::parse_literal(value.trim()).map_err(ValueError::refused)?;
     Ok((quipu_calc::syntax::unquoted(name.trim()).unwrap_or_else(|| name.trim().to_owned()), value))
 }
 
 /// Parses `name=formula`.
-pub fn named_formula(text: &str) -> Result<(String, String), String> {
+pub fn named_formula(text: &str) -> Result<(String, String), ValueError> {
     let (name, formula) = text.split_once('=').ok_or("write it as NAME=FORMULA, such as 'total=price * qty'")?;
     match (name.trim(), formula.trim()) {
         ("", _) => Err("there is no name before the =".into()),
@@ -96,14 +135,14 @@ pub struct FormulaFile {
     pub lets: Vec<(String, String)>,
 }
 
-pub fn formula_file(path: &str) -> Result<FormulaFile, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+pub fn formula_file(path: &str) -> Result<FormulaFile, ValueError> {
+    let text = std::fs::read_to_string(path).map_err(ValueError::refused)?;
     let mut file = FormulaFile::default();
     if path.ends_with(".formula") {
         return Ok(FormulaFile { unnamed: Some(text), ..file });
     }
     for entry in formula::split_definitions(&text) {
-        let (name, formula) = named_formula(&entry).map_err(|error| format!("{entry:.60}: {error}"))?;
+        let (name, formula) = named_formula(&entry).map_err(|error| error.at(format!("{entry:.60}")))?;
         match name.strip_prefix("let ") {
             Some(name) => file.lets.push((name.trim().to_owned(), formula)),
             None => file.set.push((name, formula)),
@@ -135,33 +174,33 @@ pub fn named_formulas(
 }
 
 /// Parses an address to listen on. The port defaults to `PORT`.
-pub fn address<const PORT: u16>(text: &str) -> Result<SocketAddr, String> {
-    parse_address(text, PORT)
+pub fn address<const PORT: u16>(text: &str) -> Result<SocketAddr, ValueError> {
+    parse_address(text, PORT).map_err(ValueError::refused)
 }
 
 /// Parses an IP address, with or without brackets.
-pub fn ip(text: &str) -> Result<IpAddr, String> {
-    parse_ip(text).ok_or_else(|| "write it as 10.0.0.7 or ::1".to_owned())
+pub fn ip(text: &str) -> Result<IpAddr, ValueError> {
+    parse_ip(text).ok_or(ValueError::Syntax("write it as 10.0.0.7 or ::1"))
 }
 
 /// Parses an axis: `x=0:10:1`.
-pub fn axis(text: &str) -> Result<Axis, String> {
-    quipu_calc::source::parse_axis(text).map_err(|error| error.to_string())
+pub fn axis(text: &str) -> Result<Axis, ValueError> {
+    quipu_calc::source::parse_axis(text).map_err(ValueError::refused)
 }
 
 /// Parses a random variable: `u=uniform(0,1)`.
-pub fn draw(text: &str) -> Result<Draw, String> {
-    quipu_calc::source::parse_draw(text).map_err(|error| error.to_string())
+pub fn draw(text: &str) -> Result<Draw, ValueError> {
+    quipu_calc::source::parse_draw(text).map_err(ValueError::refused)
 }
 
 /// Parses a correlation: `x,y=0.7`.
-pub fn correlation(text: &str) -> Result<Correlation, String> {
-    quipu_calc::source::parse_correlation(text).map_err(|error| error.to_string())
+pub fn correlation(text: &str) -> Result<Correlation, ValueError> {
+    quipu_calc::source::parse_correlation(text).map_err(ValueError::refused)
 }
 
 /// Parses a list of reductions: `sum,mean,quantile(0.5)`.
-pub fn reductions(text: &str) -> Result<Reductions, String> {
-    let entries = parse_results(text).map_err(|error| error.to_string())?;
+pub fn reductions(text: &str) -> Result<Reductions, ValueError> {
+    let entries = parse_results(text).map_err(ValueError::refused)?;
     let named = |part: &String| {
         let (name, formula) = quipu_calc::reduce::split_name(part);
         QueryFormula { name: name.map(str::to_owned), formula: formula.to_owned() }
@@ -170,8 +209,8 @@ pub fn reductions(text: &str) -> Result<Reductions, String> {
 }
 
 /// Splits a list of formulas: `region,year(date)`.
-pub fn formulas(text: &str) -> Result<Formulas, String> {
-    let parts = quipu_calc::reduce::split_list(text).map_err(|error| error.to_string())?;
+pub fn formulas(text: &str) -> Result<Formulas, ValueError> {
+    let parts = quipu_calc::reduce::split_list(text).map_err(ValueError::refused)?;
     Ok(parts.into_iter().map(str::to_owned).collect())
 }
 
@@ -181,8 +220,8 @@ pub fn names(text: &str) -> Result<Formulas, std::convert::Infallible> {
 }
 
 /// Parses a list of renames: `qty=quantity`.
-pub fn renames(text: &str) -> Result<Renames, String> {
-    quipu_calc::column_list::parse_renames(text).map(Arc::from).map_err(|error| error.to_string())
+pub fn renames(text: &str) -> Result<Renames, ValueError> {
+    quipu_calc::column_list::parse_renames(text).map(Arc::from).map_err(ValueError::refused)
 }
 
 /// Maps old column names to new ones. Fails if a column is renamed twice.
@@ -207,16 +246,16 @@ pub fn unique_keys(keys: Vec<String>) -> Result<Option<Vec<String>>, Failure> {
 
 /// Reads the function definitions in a file. Paths of modules are relative to the file's directory. Each definition is
 /// checked on its own, and may call functions that are defined elsewhere.
-pub fn definitions(path: &str) -> Result<Definitions, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+pub fn definitions(path: &str) -> Result<Definitions, ValueError> {
+    let text = std::fs::read_to_string(path).map_err(ValueError::refused)?;
     let folder = Path::new(path).parent().unwrap_or(Path::new(""));
     let read = |definition: String| {
         let begin = definition.lines().next().unwrap_or_default();
         let line = text.lines().position(|line| line.trim_start_matches('\u{feff}').trim_end() == begin);
-        let wrong = |what: String| format!("line {}: {what}", line.map_or(1, |line| line + 1));
+        let wrong = |cause: ValueError| cause.at(format!("line {}", line.map_or(1, |line| line + 1)));
         let definition = with_module(definition.clone(), folder).map_err(wrong)?;
         match formula::Definitions::parse(std::slice::from_ref(&definition), &FormulaLimits::default(), &[]) {
-            Err(error) if error.code != ErrorCode::UnknownFunction => Err(wrong(error.to_string())),
+            Err(error) if error.code != ErrorCode::UnknownFunction => Err(wrong(ValueError::refused(error))),
             _ => Ok(definition),
         }
     };
@@ -224,20 +263,20 @@ pub fn definitions(path: &str) -> Result<Definitions, String> {
 }
 
 /// Reads a function definition: `bmi(kg, m) = kg / (m * m)`, or `steps(int) -> int = "steps.wasm"`.
-pub fn definition(text: &str) -> Result<String, String> {
+pub fn definition(text: &str) -> Result<String, ValueError> {
     with_module(text.to_owned(), Path::new(""))
 }
 
 /// Embeds the WebAssembly module in a definition that names a module file. The path is relative to `folder`.
-pub fn with_module(definition: String, folder: &Path) -> Result<String, String> {
+pub fn with_module(definition: String, folder: &Path) -> Result<String, ValueError> {
     let Some(file) = module_file(&definition) else { return Ok(definition) };
     let path = folder.join(file);
-    let module = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let module = std::fs::read(&path).map_err(|error| ValueError::refused(error).at(path.display().to_string()))?;
     Ok(define_module(&definition, &module))
 }
 
 /// Parses variables with optional types: `a,b:float`.
-pub fn vars_only(text: &str) -> Result<VarsOnly, String> {
+pub fn vars_only(text: &str) -> Result<VarsOnly, ValueError> {
     let mut list: Vec<(String, Option<ColumnType>)> = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (name, ty) = match part.split_once(':') {
@@ -245,7 +284,7 @@ pub fn vars_only(text: &str) -> Result<VarsOnly, String> {
             None => (variable(part)?, None),
         };
         if list.iter().any(|(earlier, _)| *earlier == name) {
-            return Err(format!("{name} is named twice"));
+            return Err(ValueError::Repeated(name));
         }
         list.push((name, ty));
     }
@@ -256,7 +295,7 @@ pub fn vars_only(text: &str) -> Result<VarsOnly, String> {
 pub type Types = Arc<[(String, ColumnType)]>;
 
 /// Parses the types of variables: `a=float,b=int`.
-pub fn types(text: &str) -> Result<Types, String> {
+pub fn types(text: &str) -> Result<Types, ValueError> {
     let part = |part: &str| {
         let (name, ty) = part.split_once('=').ok_or("write it as NAME=TYPE, such as x=float")?;
         Ok((variable(name)?, column_type(ty.trim())?))
@@ -265,21 +304,19 @@ pub fn types(text: &str) -> Result<Types, String> {
 }
 
 /// Parses the name of a type, such as `float`.
-pub fn column_type(text: &str) -> Result<ColumnType, String> {
-    ColumnType::named(text).ok_or_else(|| {
-        format!("{text:?} is not a type; use int, float, boolean, string, date, timestamp, decimal or decimal(2)")
-    })
+pub fn column_type(text: &str) -> Result<ColumnType, ValueError> {
+    ColumnType::named(text).ok_or_else(|| ValueError::UnknownType(text.to_owned()))
 }
 
 /// Parses a lookup: `rate=rates.csv:currency`.
-pub fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), String> {
+pub fn lookup(text: &str) -> Result<(String, PathBuf, LookupJoin), ValueError> {
     let parts = text.split_once('=').and_then(|(name, rest)| Some((name, rest.split_once(':')?)));
     let (name, (file, keys)) = parts.ok_or(LOOKUP_USAGE)?;
     Ok((name.trim().to_owned(), file.into(), lookup_keys(keys)?))
 }
 
 /// Parses the keys of a lookup: `currency,since<=day`.
-pub fn lookup_keys(keys: &str) -> Result<LookupJoin, String> {
+pub fn lookup_keys(keys: &str) -> Result<LookupJoin, ValueError> {
     let mut join = LookupJoin::default();
     for key in quipu_calc::reduce::split_list(keys).map_err(|_| LOOKUP_USAGE)?.into_iter().map(LookupKey::parse) {
         let (from, to) = match (key.column.strip_suffix('<'), key.column.split_once("..")) {
@@ -312,7 +349,7 @@ pub fn column_types(lists: &[String]) -> Result<Vec<(String, ColumnType)>, Table
 }
 
 /// Parses a label: `key=value`.
-pub fn label(text: &str) -> Result<(String, String), String> {
+pub fn label(text: &str) -> Result<(String, String), ValueError> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.to_owned())),
         _ => Err("write it as KEY=VALUE, such as team=pricing".into()),
@@ -339,8 +376,8 @@ pub enum SubmitLimit {
 }
 
 /// Parses a limit on rows (`10`) or on concurrent jobs (`license=5`).
-pub fn limit(text: &str) -> Result<SubmitLimit, String> {
-    let usage = || "write a number of rows, or NAME=JOBS such as license=5".to_owned();
+pub fn limit(text: &str) -> Result<SubmitLimit, ValueError> {
+    let usage = || ValueError::Syntax("write a number of rows, or NAME=JOBS such as license=5");
     let Some((name, jobs)) = text.split_once('=') else {
         return count(text).map(SubmitLimit::Rows).map_err(|_| usage());
     };
@@ -351,7 +388,7 @@ pub fn limit(text: &str) -> Result<SubmitLimit, String> {
 }
 
 /// Parses a priority from -100 to 100.
-pub fn priority(text: &str) -> Result<i8, String> {
+pub fn priority(text: &str) -> Result<i8, ValueError> {
     match text.parse::<i8>() {
         Ok(priority) if (-100..=100).contains(&priority) => Ok(priority),
         _ => Err("write a whole number from -100 to 100".into()),
@@ -359,7 +396,7 @@ pub fn priority(text: &str) -> Result<i8, String> {
 }
 
 /// Parses a fraction from 0 to 1 into thousandths. Any fraction above 0 gives at least 1.
-pub fn permille(text: &str) -> Result<u32, String> {
+pub fn permille(text: &str) -> Result<u32, ValueError> {
     match text.parse::<f64>() {
         Ok(share) if (0.0..=1.0).contains(&share) => Ok(((share * 1_000.0).round() as u32).max(u32::from(share > 0.0))),
         _ => Err("write a share from 0 to 1, such as 0.01".into()),
@@ -367,23 +404,25 @@ pub fn permille(text: &str) -> Result<u32, String> {
 }
 
 /// Checks that an idempotency key is valid in an HTTP header.
-pub fn idempotency_key(text: &str) -> Result<String, String> {
-    quipu_api::api::check_idempotency_key(text).map(|()| text.to_owned()).map_err(|error| error.message)
+pub fn idempotency_key(text: &str) -> Result<String, ValueError> {
+    quipu_api::api::check_idempotency_key(text)
+        .map(|()| text.to_owned())
+        .map_err(|error| ValueError::Refused(error.message))
 }
 
 /// Parses a variable name that a formula can use.
-fn variable(text: &str) -> Result<String, String> {
+fn variable(text: &str) -> Result<String, ValueError> {
     let name = text.trim();
     let starts = name.starts_with(|c: char| c.is_alphabetic() || c == '_');
     if starts && name.chars().all(|c| c.is_alphanumeric() || c == '_') {
         Ok(name.to_owned())
     } else {
-        Err(format!("{name:?} is not a valid variable name; use letters, digits and _"))
+        Err(ValueError::BadVariable(name.to_owned()))
     }
 }
 
 /// Parses a positive row count: `1000000`, `1_000_000` or `1e6`.
-pub fn count(text: &str) -> Result<u64, String> {
+pub fn count(text: &str) -> Result<u64, ValueError> {
     let digits = text.replace('_', "");
     let scientific = || {
         if !digits.contains(['e', 'E']) {
@@ -398,7 +437,7 @@ pub fn count(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a duration: `500ms`, `90s`, `5m`, `1h30m`, `2d`. A number without a unit is in seconds.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, ValueError> {
     const FORM: &str = "write it like 90s, 5m, 1h30m or 500ms";
     let mut rest = text.trim();
     if let Ok(seconds) = rest.parse::<u64>() {
@@ -426,7 +465,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     positive(total)
 }
 
-fn positive(time: Duration) -> Result<Duration, String> {
+fn positive(time: Duration) -> Result<Duration, ValueError> {
     if time.as_millis() == 0 { Err("give at least a millisecond".into()) } else { Ok(time) }
 }
 

@@ -1,6 +1,7 @@
 //! Selects the jobs of a command: `17`, `3-9`, `last`, `last:5`, `all`, a name, lists of these, and filters.
 
 use crate::failure::{Exit, Failure};
+use crate::parse::ValueError;
 use crate::{Session, parse};
 use quipu_api::selection::JobSelection;
 pub use quipu_api::selection::JobSelector as Selector;
@@ -38,7 +39,7 @@ pub async fn schedule(session: &Session, text: &str) -> Result<ScheduleId, Failu
 }
 
 /// Parses a list of selectors, such as `17,3-9,last:5,nightly`.
-pub fn selectors(text: &str) -> Result<Selectors, String> {
+pub fn selectors(text: &str) -> Result<Selectors, ValueError> {
     let mut choices = Vec::new();
     for part in text.split(',').map(str::trim) {
         match Selector::list(part) {
@@ -46,7 +47,7 @@ pub fn selectors(text: &str) -> Result<Selectors, String> {
             Err(_) if part.starts_with(char::is_alphabetic) && !part.starts_with("last:") => {
                 choices.push(JobChoice::Named(part.to_owned()));
             }
-            Err(problem) => return Err(problem),
+            Err(problem) => return Err(ValueError::refused(problem)),
         }
     }
     Ok(choices.into())

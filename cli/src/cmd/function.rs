@@ -122,7 +122,11 @@ impl AddFunctions {
             return Err(Failure::usage("--signature is for one module: quipu function add steps.wasm --signature .."));
         };
         let definition = |signature: &String| parse::definition(&format!("{signature} = \"{file}\""));
-        self.signatures.iter().map(definition).collect::<Result<_, _>>().map_err(Failure::usage)
+        self.signatures
+            .iter()
+            .map(definition)
+            .collect::<Result<_, _>>()
+            .map_err(|error| Failure::usage(error.to_string()))
     }
 }
 

@@ -18,15 +18,23 @@ pub(crate) struct WorkerRange {
     pub(crate) max: u32,
 }
 
-impl FromStr for WorkerRange {
-    type Err = String;
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum WorkerRangeError {
+    #[error("the smaller number comes first: {smaller}..{larger}")]
+    Reversed { smaller: u32, larger: u32 },
+    #[error("give a number from 0 to {WORKERS_MAX}, or a range such as 1..8")]
+    Invalid,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for WorkerRange {
+    type Err = WorkerRangeError;
+
+    fn from_str(text: &str) -> Result<Self, WorkerRangeError> {
         let (min, max) = text.split_once("..").unwrap_or((text, text));
         match (min.parse(), max.parse()) {
             (Ok(min), Ok(max)) if min <= max && max <= WORKERS_MAX => Ok(Self { min, max }),
-            (Ok(min), Ok(max)) if min > max => Err(format!("the smaller number comes first: {max}..{min}")),
-            _ => Err(format!("give a number from 0 to {WORKERS_MAX}, or a range such as 1..8")),
+            (Ok(min), Ok(max)) if min > max => Err(WorkerRangeError::Reversed { smaller: max, larger: min }),
+            _ => Err(WorkerRangeError::Invalid),
         }
     }
 }

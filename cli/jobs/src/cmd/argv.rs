@@ -4,6 +4,7 @@
 //! `-Ojson` as a value too. So arguments that can't be options are marked before clap sees them, and the value parsers
 //! remove the mark.
 
+use quipu_run::parse::ValueError;
 use std::ffi::OsString;
 
 /// The prefix of a marked argument: a control character that users do not type.
@@ -66,12 +67,12 @@ pub fn formula(text: &str) -> Result<String, std::convert::Infallible> {
 }
 
 /// Parses sort keys. The first key may begin with a minus sign.
-pub fn sort_keys(text: &str) -> Result<quipu_run::parse::Formulas, String> {
+pub fn sort_keys(text: &str) -> Result<quipu_run::parse::Formulas, ValueError> {
     quipu_run::parse::formulas(misplaced(text).unwrap_or(text))
 }
 
 /// Parses a priority. A negative priority has been marked like a formula.
-pub fn priority(text: &str) -> Result<i8, String> {
+pub fn priority(text: &str) -> Result<i8, ValueError> {
     let Ok(text) = formula(text);
     quipu_run::parse::priority(&text)
 }

@@ -312,7 +312,7 @@ fn functions(text: &str, lines: &[(usize, &str)], folder: &Path) -> Vec<(usize, 
         let start = range.end - body.len();
         let (text, file_error) = match parse::with_module(whole.to_owned(), folder) {
             Ok(text) => (text, None),
-            Err(error) => (whole.to_owned(), Some(error)),
+            Err(error) => (whole.to_owned(), Some(error.to_string())),
         };
         let parameters = head(whole).unwrap_or_default();
         (start, body.to_owned(), Function { text, start: range.start, parameters, file_error })
