@@ -14,11 +14,12 @@ mod support;
 
 use anyhow::{Context as _, bail, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use parking_lot::{Condvar, Mutex};
 use std::cell::RefCell;
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use support::{Cluster, START_TIMEOUT, quipu, wait_for};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -164,17 +165,17 @@ struct Idle {
 
 impl Idle {
     fn take(&self) -> usize {
-        let mut connections = self.connections.lock().expect("unpoisoned");
+        let mut connections = self.connections.lock();
         loop {
             if let Some(connection) = connections.pop() {
                 return connection;
             }
-            connections = self.freed.wait(connections).expect("unpoisoned");
+            self.freed.wait(&mut connections);
         }
     }
 
     fn put(&self, connection: usize) {
-        self.connections.lock().expect("unpoisoned").push(connection);
+        self.connections.lock().push(connection);
         self.freed.notify_one();
     }
 }
@@ -200,9 +201,9 @@ async fn open_loop(target: &Target, connections: usize, rate_per_s: u64, time: D
                     return anyhow::Ok(());
                 }
                 let Some((status, _)) = answer(&buffer)? else { continue };
-                let latency = due_of.lock().expect("unpoisoned")[index].elapsed();
+                let latency = due_of.lock()[index].elapsed();
                 {
-                    let mut load = load.lock().expect("unpoisoned");
+                    let mut load = load.lock();
                     match status {
                         200 => {
                             load.answered += 1;
@@ -228,7 +229,7 @@ async fn open_loop(target: &Target, connections: usize, rate_per_s: u64, time: D
             }
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
             let connection = idle.take();
-            due_of.lock().expect("unpoisoned")[connection] = due;
+            due_of.lock()[connection] = due;
             writers[connection].write_all(&target.request(number as usize))?;
         }
         // Wait for the requests in flight before closing the connections.
@@ -245,7 +246,7 @@ async fn open_loop(target: &Target, connections: usize, rate_per_s: u64, time: D
         reader.await??;
     }
     let seconds = sender.join().expect("the sender's thread")?;
-    let mut load = std::mem::take(&mut *load.lock().expect("unpoisoned"));
+    let mut load = std::mem::take(&mut *load.lock());
     load.seconds = seconds;
     Ok(load)
 }

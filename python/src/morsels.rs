@@ -39,6 +39,8 @@ pub(crate) fn get_threads() -> usize {
     THREADS.load(Ordering::Relaxed)
 }
 
+/// Locks a mutex, ignoring poisoning. This crate uses the standard mutex because Python may fork, and `parking_lot`'s
+/// process-wide table of waiting threads is invalid in the child.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -17,10 +17,10 @@ mod stages;
 mod support;
 mod up;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Serialises the tests of this process under `cargo test`, which cannot reserve cores for the check of the alerts.
 fn alone() -> MutexGuard<'static, ()> {
     static RUNNING: Mutex<()> = Mutex::new(());
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+    RUNNING.lock()
 }

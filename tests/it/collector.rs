@@ -4,9 +4,10 @@ use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{Tra
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
@@ -55,7 +56,7 @@ impl Collector {
     }
 
     pub fn spans(&self) -> Vec<Collected> {
-        self.spans.lock().expect("no panic").clone()
+        self.spans.lock().clone()
     }
 }
 
@@ -67,7 +68,7 @@ impl TraceService for Keeper {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        let mut kept = self.0.lock().expect("no panic");
+        let mut kept = self.0.lock();
         for of_process in request.into_inner().resource_spans {
             let resource = facts(of_process.resource.map(|resource| resource.attributes).unwrap_or_default());
             for span in of_process.scope_spans.into_iter().flat_map(|scope| scope.spans) {

@@ -2,11 +2,12 @@
 //! it retries broken connections, and these tests must observe every attempt.
 
 use super::{START_TIMEOUT, wait_for};
+use parking_lot::Mutex;
 use quipu_net::trust::identity::http_client_config;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for a connection within this machine.
@@ -48,11 +49,11 @@ impl Token {
     }
 
     pub fn text(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     pub fn renew(&self, text: &str) {
-        text.clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        text.clone_into(&mut self.0.lock());
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::failure::Failure;
 pub use crate::output::progress::ReportedProgress;
 use crate::signals::Signals;
+use parking_lot::Mutex;
 use quipu_api::service::{JobView, ServiceError};
 use quipu_calc::program::{CompileError, JobProgram, sort_column};
 use quipu_calc::render::OutputCell;
@@ -13,7 +14,7 @@ use quipu_sdk::Cluster;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, OnError, Reduction};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use tokio::sync::watch;
 
 /// The options that only a host program has.
@@ -72,20 +73,20 @@ impl CommandHost {
 
     /// Takes the lines that the command would have printed on standard error.
     pub fn take_messages(&self) -> Vec<String> {
-        std::mem::take(&mut self.messages.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.messages.lock())
     }
 
     pub(crate) fn say(&self, text: String) {
-        self.messages.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+        self.messages.lock().push(text);
     }
 
     pub(crate) fn stop_later(&self, cluster: &Cluster) {
-        self.clusters.lock().unwrap_or_else(PoisonError::into_inner).push(cluster.clone());
+        self.clusters.lock().push(cluster.clone());
     }
 
     /// Stops the command's embedded clusters and their threads. The command line leaves that to process exit.
     pub(crate) async fn stop_clusters(&self) {
-        let clusters = std::mem::take(&mut *self.clusters.lock().unwrap_or_else(PoisonError::into_inner));
+        let clusters = std::mem::take(&mut *self.clusters.lock());
         for cluster in clusters {
             cluster.stop().await;
         }

@@ -2,10 +2,11 @@
 //! lines are kept, to be shown when `up` gives up on a node.
 
 use crate::failure::sanitise;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, Stderr};
 
@@ -88,7 +89,7 @@ impl NodeLog {
                 let _ = file.flush().await;
             }
         }
-        let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tail = self.tail.lock();
         if tail.len() == TAIL_LINES {
             tail.pop_front();
         }
@@ -107,7 +108,7 @@ impl NodeLog {
     }
 
     pub(crate) fn tail(&self) -> Vec<String> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        self.tail.lock().iter().cloned().collect()
     }
 }
 

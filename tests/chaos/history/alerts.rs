@@ -6,12 +6,13 @@
 //! scaled down too, so the check can detect a false alert of that kind, but not a missed one.
 
 use super::clients::{Clients, wait_until};
+use parking_lot::Mutex;
 use quipu_api::api::METRICS_PATH;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const READ_PERIOD: Duration = Duration::from_millis(300);
@@ -59,10 +60,6 @@ const RULES: [Rule; 8] = [
     ("QuipuScheduleFails", &[DiskFilled], minutes(15), None),
 ];
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The interval during which a fault was present.
 #[derive(Clone, Copy)]
 struct Span {
@@ -78,7 +75,7 @@ pub struct Troubles(Arc<Mutex<Vec<Span>>>);
 impl Troubles {
     /// Records whether `trouble` is present from now on.
     pub fn note(&self, trouble: Trouble, is_there: bool) {
-        let mut spans = lock(&self.0);
+        let mut spans = self.0.lock();
         let open = spans.iter_mut().rev().find(|span| span.trouble == trouble).filter(|span| span.to.is_none());
         match (open, is_there) {
             (Some(span), false) => span.to = Some(Instant::now()),
@@ -132,7 +129,7 @@ impl Alerts {
     pub fn watch(&self, clients: &Clients<'_>) {
         let mut client = clients.client();
         while !clients.is_stopped() {
-            let step = lock(&self.reads).len();
+            let step = self.reads.lock().len();
             wait_until(self.begun + READ_PERIOD * u32::try_from(step).expect("a run has an end"));
             let asked = Instant::now();
             let answer = client.ask("GET", METRICS_PATH, &[("accept", "text/plain")], b"");
@@ -140,7 +137,7 @@ impl Alerts {
             let read = answer.map(|answer| Arc::new(self.parse(&String::from_utf8_lossy(&answer.body))));
             // A slow scrape also fills the steps that passed meanwhile.
             let steps = self.step(Instant::now()).max(step) + 1;
-            lock(&self.reads).resize(steps, read);
+            self.reads.lock().resize(steps, read);
         }
     }
 
@@ -166,7 +163,7 @@ impl Alerts {
         if !path.status.success() {
             return Err(String::from_utf8_lossy(&path.stderr).trim().to_owned());
         }
-        let reads = lock(&self.reads);
+        let reads = self.reads.lock();
         let file = folder.join("alerts.json");
         std::fs::write(&file, test_file(&reads).to_string()).map_err(|error| error.to_string())?;
         let promtool = String::from_utf8_lossy(&path.stdout).trim().to_owned();
@@ -183,7 +180,10 @@ impl Alerts {
     fn hold(&self, firing: &BTreeSet<(String, usize)>, reads: &[Read]) -> Judgement {
         let mut judgement = Judgement::default();
         // The first and the last step of each fault.
-        let spans: Vec<(Trouble, usize, usize)> = lock(&self.troubles.0)
+        let spans: Vec<(Trouble, usize, usize)> = self
+            .troubles
+            .0
+            .lock()
             .iter()
             .map(|span| (span.trouble, self.step(span.from), span.to.map_or(reads.len(), |to| self.step(to))))
             .collect();

@@ -7,6 +7,7 @@ use super::plan::{Chore, JobPlan, Submission};
 use crate::support::clock::Clock;
 use crate::support::http::{Answer, Client};
 use crate::support::wait_for;
+use parking_lot::Mutex;
 use quipu::spec::{Dependency, DependencyEnd, JobSpec, QueueOptions};
 use quipu_api::api::{BATCH_PATH, IDEMPOTENCY_KEY_HEADER, JOBS_PATH, JobPage, NDJSON_MEDIA_TYPE, UPLOADS_PATH};
 use quipu_api::selection::ChangedJobs;
@@ -15,7 +16,6 @@ use quipu_spec::ids::JobId;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 /// Timeout for a request and its retries: ten times the longest planned fault.
@@ -58,10 +58,6 @@ pub struct Clients<'a> {
     stop: AtomicBool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub fn wait_until(moment: Instant) {
     while let Some(left) = moment.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
         std::thread::park_timeout(left);
@@ -80,12 +76,12 @@ impl<'a> Clients<'a> {
 
     /// Allows finished jobs to be forgotten, since no request of the new round refers to them.
     pub fn begin_round(&self) {
-        let mut ended = std::mem::take(&mut *lock(&self.ended));
-        lock(&self.settled).append(&mut ended);
+        let mut ended = std::mem::take(&mut *self.ended.lock());
+        self.settled.lock().append(&mut ended);
     }
 
     pub fn retried(&self) -> BTreeSet<String> {
-        lock(&self.retried).clone()
+        self.retried.lock().clone()
     }
 
     pub fn forgotten(&self) -> usize {
@@ -101,11 +97,11 @@ impl<'a> Clients<'a> {
     }
 
     pub fn open(&self) -> BTreeSet<u64> {
-        lock(&self.open).clone()
+        self.open.lock().clone()
     }
 
     pub fn ids(&self) -> Vec<u64> {
-        lock(&self.ids).values().copied().collect()
+        self.ids.lock().values().copied().collect()
     }
 
     fn odd(&self, what: String) {
@@ -175,7 +171,7 @@ impl<'a> Clients<'a> {
         let now = self.clock.now().duration_since(SystemTime::UNIX_EPOCH).expect("a clock");
         let after = plan.after.iter().filter_map(|(key, success)| {
             let on = if *success { DependencyEnd::Success } else { DependencyEnd::Any };
-            Some(Dependency { job: JobId(*lock(&self.ids).get(key)?), on })
+            Some(Dependency { job: JobId(*self.ids.lock().get(key)?), on })
         });
         let queue = QueueOptions {
             namespace: Default::default(),
@@ -242,8 +238,8 @@ impl<'a> Clients<'a> {
 
     fn acknowledged(&self, key: &str, id: u64) {
         self.recorder.record(Event::Acknowledged { key: key.to_owned(), id });
-        if lock(&self.ids).insert(key.to_owned(), id).is_none() {
-            lock(&self.open).insert(id);
+        if self.ids.lock().insert(key.to_owned(), id).is_none() {
+            self.open.lock().insert(id);
         }
     }
 
@@ -296,7 +292,7 @@ impl<'a> Clients<'a> {
 
     fn retry(&self, client: &mut Client, pick: u64) {
         let view = {
-            let mut settled = lock(&self.settled);
+            let mut settled = self.settled.lock();
             // Skip jobs with dependencies, which would be retried with them, and jobs that are retries already.
             let fits =
                 |view: &&JobView| view.state != JobState::Succeeded && view.after.is_empty() && view.retry_of.is_none();
@@ -311,7 +307,7 @@ impl<'a> Clients<'a> {
         let name = key_of(&view);
         let key = again(&name);
         self.recorder.record(Event::Submitted { key: key.clone() });
-        lock(&self.retried).insert(name);
+        self.retried.lock().insert(name);
         let (asked, path) = (self.recorder.now(), format!("{JOBS_PATH}/{}:retry", view.id.0));
         if let Some(answer) = self.insist(client, "POST", &path, &[(IDEMPOTENCY_KEY_HEADER, &key)], b"") {
             self.accepted(asked, &key, &answer);
@@ -320,7 +316,7 @@ impl<'a> Clients<'a> {
 
     fn forget(&self, client: &mut Client) {
         let ids: BTreeSet<u64> = {
-            let mut settled = lock(&self.settled);
+            let mut settled = self.settled.lock();
             let half = settled.len() / 2;
             (0..half).filter_map(|_| settled.pop_first()).map(|(id, _)| id).collect()
         };
@@ -411,8 +407,8 @@ impl<'a> Clients<'a> {
             for &id in open.iter().cycle().skip(from).take(LOOKS.min(open.len())) {
                 let Some(view) = self.look(&mut client, id).filter(|view| view.state.is_final()) else { continue };
                 let is_closed = view.state != JobState::Succeeded || self.read_result(&mut client, id);
-                if is_closed && lock(&self.open).remove(&id) {
-                    lock(&self.ended).insert(id, view);
+                if is_closed && self.open.lock().remove(&id) {
+                    self.ended.lock().insert(id, view);
                 }
             }
             std::thread::park_timeout(LOOK_PAUSE);

@@ -1,9 +1,10 @@
 //! The clients' observations, in the order in which they were made.
 
+use parking_lot::Mutex;
 use quipu_api::service::{JobState, JobView};
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 pub type Moment = usize;
 
@@ -101,27 +102,23 @@ struct Recorded {
 }
 
 impl Recorder {
-    fn lock(&self) -> MutexGuard<'_, Recorded> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the current moment, which is the index of the next event.
     pub fn now(&self) -> Moment {
-        self.lock().events.len()
+        self.events.lock().events.len()
     }
 
     pub fn record(&self, event: Event) {
-        self.lock().events.push(event);
+        self.events.lock().events.push(event);
     }
 
     pub fn record_result(&self, id: u64, bytes: &[u8]) {
-        let mut recorded = self.lock();
+        let mut recorded = self.events.lock();
         let bytes = recorded.results.get(bytes).cloned().unwrap_or_else(|| bytes.into());
         recorded.results.insert(Arc::clone(&bytes));
         recorded.events.push(Event::Result { id, bytes });
     }
 
     pub fn events(&self) -> Vec<Event> {
-        self.lock().events.clone()
+        self.events.lock().events.clone()
     }
 }

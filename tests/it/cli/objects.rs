@@ -2,9 +2,10 @@
 
 use super::datasets::{Files, rows, says};
 use crate::support::{Cluster, Node};
+use parking_lot::Mutex;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 #[derive(Clone, Copy, PartialEq)]
 enum ServerBehaviour {
@@ -23,7 +24,7 @@ fn serve(files: &Arc<Files>) -> (u16, Arc<Mutex<ServerBehaviour>>) {
     let (port, files, told) = (listener.local_addr().unwrap().port(), Arc::downgrade(files), Arc::clone(&manner));
     std::thread::spawn(move || {
         for (number, stream) in listener.incoming().flatten().enumerate() {
-            let manner = *told.lock().unwrap();
+            let manner = *told.lock();
             files.upgrade().and_then(|files| answer(stream, &files, manner, number));
         }
     });
@@ -70,10 +71,10 @@ fn object_reads_never_mix_versions() {
             ServerBehaviour::WithoutRanges,
             ServerBehaviour::Redirecting,
         ] {
-            *manner.lock().unwrap() = now;
+            *manner.lock() = now;
             assert_eq!(files.run(&line).ok(), expected);
         }
-        *manner.lock().unwrap() = ServerBehaviour::Changed;
+        *manner.lock() = ServerBehaviour::Changed;
         says(files.run(&line).fails(65), &[name, "written to"]);
     }
     for url in ["http://me:hush@localhost/a.csv", "http://localhost/a.csv?key=hush", "s3://me:hush@lake/a.csv"] {
@@ -106,6 +107,6 @@ fn nodes_read_only_allowed_urls() {
     for refused in ["a.csv", "opened/a.csv", "open/../a.csv", "open/%2e%2e/a.csv", "open/a.csv --namespace b"] {
         says(map(refused).fails(77), &["cluster.shared_urls"]);
     }
-    *manner.lock().unwrap() = ServerBehaviour::Redirecting;
+    *manner.lock() = ServerBehaviour::Redirecting;
     says(map("open/c.csv").fails(65), &["302"]);
 }

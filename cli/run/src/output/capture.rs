@@ -1,7 +1,8 @@
 //! Keeps the output of a command in memory, for the program that runs it.
 
+use parking_lot::Mutex;
 use quipu_spec::job::JobSpec;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(crate) struct CapturedOutput {
@@ -15,19 +16,15 @@ pub(crate) struct CapturedOutput {
 pub struct Capture(Arc<Mutex<CapturedOutput>>);
 
 impl Capture {
-    fn lock(&self) -> MutexGuard<'_, CapturedOutput> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn expect_results(&self, spec: Option<JobSpec>) {
-        self.lock().spec = spec;
+        self.0.lock().spec = spec;
     }
 
     pub(crate) fn commit(&self, bytes: Vec<u8>) {
-        self.lock().bytes = Some(bytes);
+        self.0.lock().bytes = Some(bytes);
     }
 
     pub(crate) fn take(&self) -> CapturedOutput {
-        std::mem::take(&mut self.lock())
+        std::mem::take(&mut *self.0.lock())
     }
 }

@@ -84,15 +84,16 @@ fn place(formula: &str, error: &EvalFailure) -> Option<Place> {
 mod tests {
     use super::*;
     use crate::output::encoder::{ByLine, Encoder};
+    use parking_lot::Mutex;
     use quipu_spec::error::Code;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     #[derive(Clone, Default)]
     struct Shared(Arc<Mutex<Vec<u8>>>);
 
     impl Write for Shared {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().extend_from_slice(bytes);
+            self.0.lock().extend_from_slice(bytes);
             Ok(bytes.len())
         }
         fn flush(&mut self) -> io::Result<()> {
@@ -123,7 +124,7 @@ mod tests {
         let mut writer = writer.into_inner();
         writer.end(&mut out).unwrap();
         let verdict = writer.verdict();
-        let errors = String::from_utf8(errors.0.lock().unwrap().clone()).unwrap();
+        let errors = String::from_utf8(errors.0.lock().clone()).unwrap();
         (String::from_utf8(out).unwrap(), errors, verdict)
     }
 
