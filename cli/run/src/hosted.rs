@@ -85,7 +85,9 @@ fn context_of(globals: &ClientOptions, host: &Arc<CommandHost>) -> Result<Contex
     let is_remote = host.options.is_remote;
     let (sources, mut loaded) =
         globals.load(if is_remote { ContextUse::OrLocal } else { ContextUse::Never }, &|_| {})?;
-    loaded.config.client.cluster.take_if(|_| !is_remote);
+    if !is_remote {
+        loaded.config.client.cluster = None;
+    }
     let ui = Terminal {
         stdout_terminal: false,
         stderr_terminal: false,

@@ -48,7 +48,7 @@ impl QueryRun {
         let output = if is_direct { direct.output(format, &context.config().limits)? } else { None };
         let query = Query { format, output, ..query };
         let mut stages = Session::open(context).await?.explain(&query).await?;
-        if let Some((stage, file)) = stages.last_mut().zip(file).filter(|_| !is_direct) {
+        if !is_direct && let Some((stage, file)) = stages.last_mut().zip(file) {
             stage.steps.push(PlanOperation { operation: "write", detail: file.display().to_string() });
         }
         Ok(stages)
@@ -108,11 +108,12 @@ impl RowsPlan {
         output: OutputOptions,
     ) -> Result<Self, Failure> {
         let reduced = is_reduced && !has_groups;
-        let otherwise = match (is_reduced, context.ui.stdout_terminal && output.file().is_none()) {
-            (false, _) => Format::Csv,
-            (true, true) => Format::Table,
-            (true, false) if !has_groups => Format::Json,
-            (true, false) => Format::Csv,
+        let otherwise = if is_reduced && context.ui.stdout_terminal && output.file().is_none() {
+            Format::Table
+        } else if reduced {
+            Format::Json
+        } else {
+            Format::Csv
         };
         let mut format = output.format_of_values(!reduced).unwrap_or(output.format_or(context, otherwise)?);
         if reduced && !format.is_chart() {

@@ -46,10 +46,12 @@ pub(crate) struct HealthArgs {
 
 impl HealthArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let (wanted, word) = match (self.live, self.ready) {
-            (true, _) => (ProbeState::Live, "live"),
-            (_, true) => (ProbeState::Ready, "ready"),
-            _ => (ProbeState::Started, "ready"),
+        let (wanted, word) = if self.live {
+            (ProbeState::Live, "live")
+        } else if self.ready {
+            (ProbeState::Ready, "ready")
+        } else {
+            (ProbeState::Started, "ready")
         };
         let answer = async { UnixStream::connect(socket()?).await?.read_u8().await };
         match tokio::time::timeout(TIMEOUT, answer).await {
@@ -89,10 +91,12 @@ pub(super) fn serve() {
 }
 
 fn state() -> ProbeState {
-    match (HAS_STARTED.load(Ordering::Relaxed), IS_READY.get().is_none_or(|is_ready| is_ready())) {
-        (false, _) => ProbeState::Live,
-        (true, false) => ProbeState::Started,
-        (true, true) => ProbeState::Ready,
+    if !HAS_STARTED.load(Ordering::Relaxed) {
+        ProbeState::Live
+    } else if IS_READY.get().is_none_or(|is_ready| is_ready()) {
+        ProbeState::Ready
+    } else {
+        ProbeState::Started
     }
 }
 

@@ -106,7 +106,7 @@ impl Follower {
             tracing::error!(%error, "log file not reopened; still writing to the old one");
         }
         let news = self.look(is_asked);
-        if let (ReloadOutcome::Changes(changes), true) = (&news, is_asked) {
+        if is_asked && let ReloadOutcome::Changes(changes) = &news {
             tracing::info!(changes = changes.len(), "configuration reloaded on SIGHUP");
         }
         self.tell(news, apply);

@@ -449,7 +449,15 @@ impl Disk {
             let survivors: BTreeSet<u64> = match self.chance.up_to(2) {
                 0 => BTreeSet::new(),
                 1 => pages[..self.chance.up_to(pages.len())].iter().copied().collect(),
-                _ => pages.into_iter().filter(|_| self.chance.coin()).collect(),
+                _ => {
+                    let mut kept = BTreeSet::new();
+                    for page in pages {
+                        if self.chance.coin() {
+                            kept.insert(page);
+                        }
+                    }
+                    kept
+                }
             };
             // A truncation reaches the disk before the pages written after it.
             if !survivors.is_empty() || self.chance.coin() {

@@ -59,13 +59,13 @@ impl ProgressDisplay {
             ProgressMode::Never => false,
             ProgressMode::Auto => terminal && !mixes && !quiet,
         };
-        match (wanted, terminal) {
-            (false, _) => Self::Off,
-            (true, false) => Self::Lines { last: Instant::now() },
-            (true, true) => {
-                let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
-                Self::Bar { bar, started: Instant::now() }
-            }
+        if !wanted {
+            Self::Off
+        } else if terminal {
+            let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
+            Self::Bar { bar, started: Instant::now() }
+        } else {
+            Self::Lines { last: Instant::now() }
         }
     }
 

@@ -28,7 +28,10 @@ pub(super) fn plan(folder: &WorkbookDir, name: &str, text: &str, limits: &Formul
 }
 
 fn schema_of(folder: &WorkbookDir, table: &BookTable) -> Option<TableSchema> {
-    let ([path], false) = (&table.paths[..], table.has_dialect()) else { return None };
+    if table.has_dialect() {
+        return None;
+    }
+    let [path] = &table.paths[..] else { return None };
     let path = folder.resolve(path).ok().filter(|path| path.is_file())?;
     let file = File::open(&path).ok()?;
     let inferred = match path.extension()?.to_str()? {
