@@ -29,13 +29,13 @@ pub struct OutputOptions {
 
 /// The results that an encoder receives.
 #[derive(Clone, Copy)]
-pub struct Results<'a> {
+pub(crate) struct Results<'a> {
     /// Whether the results are rows in the format that [`Format::rows`] names, rather than a document of reductions.
     pub(crate) has_rows: bool,
     /// The delimiter of rows in CSV.
-    pub delimiter: u8,
+    pub(crate) delimiter: u8,
     /// The job's spec, which charts and xlsx need.
-    pub spec: Option<&'a JobSpec>,
+    pub(crate) spec: Option<&'a JobSpec>,
 }
 
 /// Returns the codec that the extension of a text file names.
@@ -58,7 +58,7 @@ impl OutputOptions {
     }
 
     /// Returns the codec of `--compression`, or else of the file's extension.
-    pub fn codec(&self) -> Option<Codec> {
+    pub(crate) fn codec(&self) -> Option<Codec> {
         let given = Codec::NAMES.into_iter().find(|(name, _)| Some(*name) == self.compression.as_deref());
         given.map(|(_, codec)| codec).or_else(|| codec_of_file(self.file()?))
     }
@@ -80,7 +80,7 @@ impl OutputOptions {
         }
     }
 
-    pub fn file(&self) -> Option<&Path> {
+    pub(crate) fn file(&self) -> Option<&Path> {
         self.output.as_deref().filter(|p| *p != Path::new("-"))
     }
 
@@ -118,7 +118,7 @@ impl OutputOptions {
     }
 
     /// Opens the output.
-    pub fn open(&self, format: Format) -> Result<Destination, Failure> {
+    pub(crate) fn open(&self, format: Format) -> Result<Destination, Failure> {
         if self.file().is_none()
             && let Some(capture) = self.capture.clone()
         {
@@ -169,7 +169,7 @@ impl OutputOptions {
     }
 
     /// Returns a function that prints the warnings of an encoder with the name of the output.
-    pub fn warn(&self, ui: &Terminal) -> Warn {
+    pub(crate) fn warn(&self, ui: &Terminal) -> Warn {
         let ui = ui.clone();
         let name = self.file().map_or_else(|| "standard output".into(), |path| path.display().to_string());
         Box::new(move |text| ui.warn(&format!("{name}: {text}")))

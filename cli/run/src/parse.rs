@@ -130,9 +130,9 @@ pub fn named_formula(text: &str) -> Result<(String, String), ValueError> {
 /// The formulas in a file given with `-f`.
 #[derive(Clone, Debug, Default)]
 pub struct FormulaFile {
-    pub unnamed: Option<String>,
-    pub set: Vec<(String, String)>,
-    pub lets: Vec<(String, String)>,
+    pub(crate) unnamed: Option<String>,
+    pub(crate) set: Vec<(String, String)>,
+    pub(crate) lets: Vec<(String, String)>,
 }
 
 pub fn formula_file(path: &str) -> Result<FormulaFile, ValueError> {

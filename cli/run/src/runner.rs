@@ -52,7 +52,7 @@ pub struct Submission {
 }
 
 impl Submission {
-    pub fn request(self, session: &Session) -> SubmitRequest {
+    pub(crate) fn request(self, session: &Session) -> SubmitRequest {
         let Self { spec, key, no_wait: _ } = self;
         SubmitRequest { spec, traceparent: Some(session.traceparent.clone()), idempotency_key: Some(key), token: None }
     }
@@ -123,7 +123,11 @@ async fn unless_committed(session: &Session, job: JobId, interrupted: Failure) -
 }
 
 /// Runs a job, and appends its results to `output`.
-pub async fn collect(session: &Session, submission: Submission, output: &mut Vec<u8>) -> Result<JobView, Failure> {
+pub(crate) async fn collect(
+    session: &Session,
+    submission: Submission,
+    output: &mut Vec<u8>,
+) -> Result<JobView, Failure> {
     let job = SubmitRetry::new(session, submission.no_wait).submit(submission.request(session)).await?.id;
     let mut encoder = Copying { copy: Some(output), encoder: None, bytes: 0 };
     follow(session, job, &mut encoder, &mut Destination::open(None)?, session.ui.progress(false), OnInterrupt::Cancel)

@@ -84,7 +84,7 @@ pub struct Session {
     pub(crate) formula_limits: FormulaLimits,
     pub(crate) planner: Planner,
     /// The upload of the job's table, if it may still be in progress.
-    pub upload: std::sync::OnceLock<UploadEnd>,
+    pub(crate) upload: std::sync::OnceLock<UploadEnd>,
 }
 
 impl Session {
@@ -161,7 +161,7 @@ impl Session {
     }
 
     /// Returns the stages of a query, unless the user interrupts.
-    pub async fn explain(&self, query: &Query) -> Result<Vec<PlanStage>, Failure> {
+    pub(crate) async fn explain(&self, query: &Query) -> Result<Vec<PlanStage>, Failure> {
         self.signals.interruptible(self.planner.explain(query)).await
     }
 

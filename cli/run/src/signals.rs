@@ -64,7 +64,7 @@ pub struct Signals {
     interrupted: watch::Sender<bool>,
     /// Set once the first signal must not drop the command: it is cleaning up, or may have committed its output.
     is_handled: Arc<AtomicBool>,
-    pub cancel: Cancel,
+    pub(crate) cancel: Cancel,
 }
 
 impl Signals {
@@ -87,12 +87,12 @@ impl Signals {
     }
 
     /// Interrupts the command as a first signal would.
-    pub fn interrupt(&self) {
+    pub(crate) fn interrupt(&self) {
         self.interrupted.send_replace(true);
     }
 
     /// Returns a sender and signals that only it triggers, for tests.
-    pub fn silent() -> (watch::Sender<bool>, Self) {
+    pub(crate) fn silent() -> (watch::Sender<bool>, Self) {
         let signals = Self::default();
         (signals.interrupted.clone(), signals)
     }

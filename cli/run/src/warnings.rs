@@ -22,7 +22,7 @@ pub struct Warnings {
 }
 
 impl Warnings {
-    pub fn new(is_strict: bool) -> Arc<Self> {
+    pub(crate) fn new(is_strict: bool) -> Arc<Self> {
         Arc::new(Self { is_strict, given: CollectedWarnings::default() })
     }
 }

@@ -189,7 +189,7 @@ pub struct RowJobArgs {
     pub(crate) columns: ColumnArgs,
 
     #[command(flatten)]
-    pub lookups: LookupArgs,
+    pub(crate) lookups: LookupArgs,
     #[command(flatten)]
     pub(crate) rows: RowArgs,
     #[command(flatten)]

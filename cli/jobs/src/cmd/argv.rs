@@ -67,7 +67,7 @@ pub fn formula(text: &str) -> Result<String, std::convert::Infallible> {
 }
 
 /// Parses sort keys. The first key may begin with a minus sign.
-pub fn sort_keys(text: &str) -> Result<quipu_run::parse::Formulas, ValueError> {
+pub(crate) fn sort_keys(text: &str) -> Result<quipu_run::parse::Formulas, ValueError> {
     quipu_run::parse::formulas(misplaced(text).unwrap_or(text))
 }
 

@@ -31,7 +31,7 @@ Examples:
 An existing --output file is replaced only when the job succeeds.")]
 pub struct MapArgs {
     #[command(flatten)]
-    pub job: MapJob,
+    pub(crate) job: MapJob,
 
     /// Start the job while a text table is still uploading; the job fails if the upload is interrupted
     #[arg(long, conflicts_with = "shared", help_heading = "Input")]
@@ -42,7 +42,7 @@ pub struct MapArgs {
     #[command(flatten)]
     pub(super) limit: LimitArgs,
     #[command(flatten)]
-    pub output: OutputArgs,
+    pub(crate) output: OutputArgs,
     #[command(flatten)]
     dataset: DatasetArgs,
 }
@@ -73,7 +73,7 @@ pub struct MapJob {
     #[command(flatten)]
     input: InputArgs,
     #[command(flatten)]
-    pub common: RowJobArgs,
+    pub(crate) common: RowJobArgs,
 }
 
 impl MapArgs {

@@ -25,11 +25,11 @@ Examples:
       --correlate a,b=0.7 --method sobol --reduce mean,stddev")]
 pub struct SampleArgs {
     #[command(flatten)]
-    pub job: SampleJob,
+    pub(crate) job: SampleJob,
     #[command(flatten)]
     limit: LimitArgs,
     #[command(flatten)]
-    pub output: OutputArgs,
+    pub(crate) output: OutputArgs,
     #[command(flatten)]
     dataset: DatasetArgs,
 }
@@ -85,7 +85,7 @@ pub struct SampleJob {
     seed: u64,
 
     #[command(flatten)]
-    pub common: RowJobArgs,
+    pub(crate) common: RowJobArgs,
 }
 
 /// How draws are spread.

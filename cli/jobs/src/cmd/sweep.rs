@@ -25,11 +25,11 @@ Examples:
   quipu sweep 'x % 7' --over x=0:1000000:1 --reduce 'histogram(0,7,7)' -o histogram.csv")]
 pub struct SweepArgs {
     #[command(flatten)]
-    pub job: SweepJob,
+    pub(crate) job: SweepJob,
     #[command(flatten)]
     limit: LimitArgs,
     #[command(flatten)]
-    pub output: OutputArgs,
+    pub(crate) output: OutputArgs,
     #[command(flatten)]
     dataset: DatasetArgs,
 }
@@ -58,7 +58,7 @@ pub struct SweepJob {
     from: Option<PathBuf>,
 
     #[command(flatten)]
-    pub common: RowJobArgs,
+    pub(crate) common: RowJobArgs,
 }
 
 impl SweepArgs {

@@ -50,7 +50,7 @@ impl Destination {
         }
     }
 
-    pub fn is_terminal(&self) -> bool {
+    pub(crate) fn is_terminal(&self) -> bool {
         match self {
             Self::Stdout(_) => io::stdout().is_terminal(),
             Self::File(file) => file.is_terminal(),

@@ -1,6 +1,7 @@
 //! Converts the service's rendering into the output format, chunk by chunk.
 
-pub use quipu_dataset::encode::{ByLine, Encoder, LineEncoder, Verbatim};
+pub use quipu_dataset::encode::{ByLine, Encoder};
+pub(crate) use quipu_dataset::encode::{LineEncoder, Verbatim};
 
 use crate::failure::Failure;
 use crate::output::Format;
@@ -35,7 +36,11 @@ pub(crate) fn for_reductions(format: Format) -> Box<dyn Encoder> {
 }
 
 /// Returns an encoder that compresses `format` with `codec`, wrapping or replacing `plain`.
-pub fn compressed(plain: Box<dyn Encoder>, format: Format, codec: Option<Codec>) -> Result<Box<dyn Encoder>, Failure> {
+pub(crate) fn compressed(
+    plain: Box<dyn Encoder>,
+    format: Format,
+    codec: Option<Codec>,
+) -> Result<Box<dyn Encoder>, Failure> {
     let refuse = |what: &str| Failure::usage(format!("--compression of {what}"));
     Ok(match (format, codec) {
         (Format::Parquet, Some(_)) => encode::parquet(codec),

@@ -1,6 +1,6 @@
 //! JSON that is safe to print to a terminal.
 
-pub use quipu_dataset::encode::{EscapingWriter, is_harmful};
+pub(crate) use quipu_dataset::encode::{EscapingWriter, is_harmful};
 
 use serde::Serialize;
 use std::io::{self, Write};

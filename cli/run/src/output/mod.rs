@@ -1,7 +1,7 @@
 //! Output: formats and targets.
 
-pub mod capture;
-pub mod chart;
+pub(crate) mod capture;
+pub(crate) mod chart;
 pub mod destination;
 pub mod encoder;
 pub mod eval;
@@ -63,7 +63,7 @@ impl From<OutputFormat> for Format {
 
 impl Format {
     /// Returns the format that a file's extension names. An unknown extension is an error.
-    pub fn of_file(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn of_file(path: &Path) -> Result<Self, Failure> {
         let ending = path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
         match ending.as_str() {
             "csv" => Ok(Self::Csv),
@@ -81,7 +81,7 @@ impl Format {
     }
 
     /// Returns the format in which the service must render rows for this output format.
-    pub fn rows(self) -> RowFormat {
+    pub(crate) fn rows(self) -> RowFormat {
         match self {
             Self::Plain => RowFormat::Plain,
             Self::Csv | Self::Tsv => RowFormat::Csv,
