@@ -14,6 +14,7 @@ mod help;
 mod join;
 mod lsp;
 mod master;
+mod masters;
 mod node;
 mod pause;
 mod refusal;
