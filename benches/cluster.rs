@@ -60,7 +60,7 @@ fn overhead() {
         here.push(seconds);
         let (seconds, result) = timed(cluster.client(&refs(&args)));
         there.push(seconds);
-        assert_eq!(result, expected, "the same bits");
+        assert_eq!(result, expected, "the results are bit-identical");
     }
     let (here, there) = (median(here), median(there));
     println!("overhead/sweep/2e9: embedded {here:.2} s, two workers {there:.2} s, ratio {:.3}", there / here);
@@ -109,7 +109,7 @@ fn kill() {
     wait_for("the end", TIMEOUT, || client.try_wait().expect("waitable"));
     let seconds = start.elapsed().as_secs_f64();
     let output = client.wait_with_output().expect("output");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "the same bits");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "the results are bit-identical");
     let share = killed + (whole - killed) * 2.0;
     println!(
         "kill/worker/1 of 2: {whole:.2} s undisturbed, killed at {killed:.2} s, ended at {seconds:.2} s where its share \

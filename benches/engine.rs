@@ -198,7 +198,7 @@ fn on_threads(threads: usize, plan: &Arc<Plan>, blocks: &[Block], values: &mut [
 }
 
 fn peers(data: &[Column], threads: usize) -> BTreeMap<String, f64> {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     for (name, column) in NAMES.iter().zip(data) {
         let mut file = std::io::BufWriter::new(std::fs::File::create(folder.path().join(name)).expect("file"));
         match column {

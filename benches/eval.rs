@@ -388,6 +388,6 @@ fn main() -> anyhow::Result<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
     let time = Duration::from_secs(if has("--quick") { 2 } else { 10 });
-    // One thread: the servers need the other core.
+    // Use one thread, because the servers need the other core.
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run(time))
 }

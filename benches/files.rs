@@ -113,7 +113,7 @@ fn many_files(folder: &Path) {
             "-o",
             &small,
         ]);
-        std::fs::create_dir(folder.join(form)).expect("folder");
+        std::fs::create_dir(folder.join(form)).expect("a directory");
         for number in 0..1000 {
             std::fs::copy(folder.join(&small), folder.join(format!("{form}/{number}.{form}"))).expect("copied");
         }
@@ -183,12 +183,12 @@ fn main() {
     let chosen: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
     let wants = |name: &str| chosen.is_empty() || chosen.iter().any(|chosen| chosen == name);
     if wants("many") {
-        many_files(tempfile::tempdir().expect("folder").path());
+        many_files(tempfile::tempdir().expect("a temporary directory").path());
     }
     if chosen == ["many"] {
         return;
     }
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     if wants("sums") {
         sums(folder.path());
     }

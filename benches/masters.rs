@@ -92,8 +92,11 @@ impl EtcdNodes {
             println!("etcd is left out: {error}; apt-get install etcd-server adds it");
             return None;
         }
-        let mut etcd =
-            Self { nodes: Default::default(), ports: free_ports(), folder: tempfile::tempdir().expect("folder") };
+        let mut etcd = Self {
+            nodes: Default::default(),
+            ports: free_ports(),
+            folder: tempfile::tempdir().expect("a temporary directory"),
+        };
         etcd.heal();
         Some(etcd)
     }
@@ -253,7 +256,8 @@ fn join(state_mb: usize, time: Duration) {
     let (mut client, begun) = (ensemble.client_of([ensemble.leader()]), Instant::now());
     for _ in 0..state_mb * 10 {
         let mut ask = || client.ask("POST", "/v1/jobs", &[JSON], large_spec().as_bytes()).ok();
-        let answer = wait_for("room", START_TIMEOUT, || ask().filter(|answer| !answer.is_busy()));
+        let answer =
+            wait_for("the cluster to accept the job", START_TIMEOUT, || ask().filter(|answer| !answer.is_busy()));
         assert_eq!(answer.status, 202, "{}", answer.json());
     }
     println!("masters/join: {state_mb} MB of jobs were submitted in {:.1} s", begun.elapsed().as_secs_f64());

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const NODES: usize = 5;
 const ROUNDS: usize = 5;
-/// A wait this long means that something is broken, not slow.
+/// Timeout for every wait. Reaching it means that something is broken, not slow.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// If set, this program runs as a node. The value is the node's name and its seed.
 const NODE_VARIABLE: &str = "QUIPU_BENCH_NODE";

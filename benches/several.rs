@@ -75,7 +75,7 @@ fn compare(what: &str, table: &Path, arguments: &[String], question: &str, base:
 }
 
 fn main() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let only = std::env::args().skip(1).find(|word| !word.starts_with('-'));
     for ending in ["parquet", "csv"].into_iter().filter(|ending| only.as_deref().is_none_or(|only| only == *ending)) {
         let table = folder.path().join(format!("table.{ending}"));

@@ -31,7 +31,7 @@ fn seconds(folder: &Path, line: &str, turns: usize) -> f64 {
 }
 
 fn main() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let folder = folder.path();
     let mut book = String::from("input.paths = 'table.csv'\nreduce.total = 'sum(c499)'\n[set]\nc0 = 'a * b'\n");
     for cell in 1..CELLS {

@@ -15,10 +15,10 @@ const THREAD_MORSELS_MAX: usize = 16;
 const MORSEL_ROWS_MIN: usize = 512;
 /// Maximum estimated work of a morsel, which bounds the delay of Ctrl-C.
 const MORSEL_NS_MAX: f64 = 4_000_000.0;
-/// 16 MiB of results, so that threads seldom wait for each other's huge-page faults.
+/// Maximum rows of a morsel: 16 MiB of results, so that threads seldom wait for each other's huge-page faults.
 const MORSEL_ROWS_MAX: usize = 2 << 20;
 const SIGNAL_PERIOD: Duration = Duration::from_millis(25);
-/// The same maximum as for `--slots`.
+/// Maximum number of threads, which equals that of `--slots`.
 const THREADS_MAX: usize = 1024;
 
 static THREADS: AtomicUsize = AtomicUsize::new(0);

@@ -62,7 +62,11 @@ impl Job {
         wait_for("the end of the job", JOB_TIMEOUT, || self.client.try_wait().expect("waitable"));
         let output = self.client.wait_with_output().expect("output");
         assert!(output.status.success(), "{output:?}\n{}", cluster.master.logged());
-        assert_eq!(String::from_utf8_lossy(&output.stdout), self.expected, "the bits of a single-threaded run");
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout),
+            self.expected,
+            "the result equals that of a single-threaded run"
+        );
         eprintln!("job took {:.1} s", self.started.elapsed().as_secs_f64());
         let job = cluster.jobs().pop().expect("the job");
         assert_eq!(job["rows_done"], job["rows_total"], "every row is done, and none twice: {job}");

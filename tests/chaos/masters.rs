@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// Starts three masters and two single-slot workers.
 fn start() -> Cluster {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut command = quipu();
     command.args(["up", "--masters", "3", "--workers", "2", "--slots-per-worker", "1", "--http", "127.0.0.1:0"]);
     command.args(["--log-format", "json", "--data-dir"]).arg(folder.path().join("data"));

@@ -117,7 +117,7 @@ fn founder_waits_while_no_seed_resolves() {
     if !Command::new("unshare").args(["--net", "true"]).status().is_ok_and(|status| status.success()) {
         return eprintln!("skipped: network namespaces can't be made here");
     }
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (mut command, data) = (Command::new("unshare"), folder.path().join("data"));
     crate::support::environment::copy_environment(&quipu(), &mut command);
     command.arg("--net").arg(quipu().get_program()).args([

@@ -27,7 +27,7 @@ fn start(hosts: Hosts) -> (Ensemble, Vec<Node>) {
     for (master, zone) in ZONES.into_iter().enumerate() {
         ensemble.start_with(master, &["--expect", "3", "--zone", zone]);
     }
-    // Two workers, so that each has a core, and both are far from the leader.
+    // Start two workers, so that each has a core, and both are far from the leader.
     let worker = |host: usize| {
         let args = ["worker", "--gossip", "0.0.0.0:0", "--slots", "1", "--zone", ZONES[host]];
         ensemble.launch(host, &format!("w{host}"), &args)

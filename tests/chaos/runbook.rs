@@ -98,7 +98,7 @@ fn membership_changes_keep_all_data() {
     ensemble.start_with(2, &["--join", "--standby"]);
     assert!(!ensemble.wait_for_masters("a third master", |masters| masters.get(2).map(|third| third.votes)));
     ensemble.output(&["master", "add", "m2"]);
-    assert!(!blobs(&ensemble, 2, 1).is_empty(), "who votes has the results");
+    assert!(!blobs(&ensemble, 2, 1).is_empty(), "every voter has the results");
     let of_three = map(&ensemble, 1);
 
     destroy(&mut ensemble, 0);
@@ -147,14 +147,16 @@ fn blob_replicas_converge_after_faults() {
     ensemble.output(&["master", "transfer", "m2"]);
     assert_kept(&ensemble, "2", &result);
     let left = [1 - leader, 2];
-    wait_for("what was forgotten to go", START_TIMEOUT, || {
+    wait_for("the removal of forgotten results", START_TIMEOUT, || {
         left.iter().all(|&master| blobs(&ensemble, master, 1).is_empty()).then_some(())
     });
 
     let file = blobs(&ensemble, left[0], 2).pop().expect("a copy");
     let sound = fs::read(&file).expect("read");
     fs::write(&file, vec![b'?'; sound.len()]).expect("damaged");
-    wait_for("the repair of what nobody reads", START_TIMEOUT, || fs::read(&file).ok().filter(|bytes| *bytes == sound));
+    wait_for("the repair of a file that no client reads", START_TIMEOUT, || {
+        fs::read(&file).ok().filter(|bytes| *bytes == sound)
+    });
 
     assert_eq!(ensemble.output(&["job", "retry", "--lost", "all"]), "");
     left.into_iter().for_each(|master| ensemble.kill(master));
@@ -201,7 +203,7 @@ fn lost_quorum_is_recoverable() {
     ensemble.stop(last);
     ensemble.start_alone(last, &[]);
     let refused = ensemble.masters.remove(&last).expect("started").wait(START_TIMEOUT);
-    assert_eq!(refused.code(), Some(78), "to go on alone is a person's decision");
+    assert_eq!(refused.code(), Some(78), "only an operator may decide to continue without a quorum");
     store(&ensemble, last, &["recover"]);
     go_on_alone(&mut ensemble, last);
     assert_kept(&ensemble, "1", &result);

@@ -23,7 +23,7 @@ fn starts(up: &Node, name: &str) -> Vec<i32> {
 #[test]
 fn repeatedly_killed_worker_is_restarted() {
     let _alone = alone();
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut command = quipu();
     // With only one other worker, the job outlasts all the restarts.
     command.args(["up", "--workers", "2", "--slots-per-worker", "1", "--http", "127.0.0.1:0"]);

@@ -86,7 +86,7 @@ fn token_grants_its_role_until_revoked() {
 }
 
 fn walk(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).expect("folder").flatten();
+    let entries = fs::read_dir(folder).expect("a directory").flatten();
     entries.flat_map(|entry| if entry.path().is_dir() { walk(&entry.path()) } else { vec![entry.path()] }).collect()
 }
 
@@ -113,7 +113,7 @@ fn namespaces_are_isolated() {
     let over = submit(&b, &["3", "--no-wait"]);
     assert_eq!(over.status.code(), Some(75), "{over:?}");
     assert!(stderr(&over).contains("namespaces.b.jobs_pending_max"), "{over:?}");
-    assert!(submit(&a, &["3"]).status.success(), "the other namespace has room");
+    assert!(submit(&a, &["3"]).status.success(), "the other namespace is below its quota");
     // The operator sees all namespaces.
     let listed = cluster.output(&["job", "list", "-O", "ndjson"]);
     let spaces: Vec<Value> = listed.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")).collect();
@@ -217,7 +217,7 @@ fn namespace_hides_its_stored_resources() {
         let unknown = b.ask("POST", path, &json, body.as_bytes()).expect("an answer");
         let told =
             |answer: &http::Answer| String::from_utf8_lossy(&answer.body).replace(|c: char| c.is_ascii_hexdigit(), "");
-        assert_eq!(told(&refused), told(&unknown), "as if it were not there");
+        assert_eq!(told(&refused), told(&unknown), "the response is the same as for an unknown id");
     }
     assert_eq!(a.ask("POST", "/v1/jobs", &json, map(&digest).as_bytes()).expect("an answer").status, 202);
     assert_eq!(b.ask("PUT", "/v1/uploads", &[], table).expect("an answer").json()["digest"], digest);
@@ -260,7 +260,7 @@ pub(super) fn own_certificate(folder: &Path, names: &[&str]) -> [PathBuf; 3] {
 
 #[test]
 fn http_serves_custom_certificate() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let [certificate, key, authority] = own_certificate(folder.path(), &["localhost"]);
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.arg("--http-cert").arg(&certificate).arg("--http-key").arg(&key);
@@ -284,7 +284,7 @@ fn http_serves_custom_certificate() {
 
 #[test]
 fn nodes_link_with_custom_certificates() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let [certificate, key, authority] = own_certificate(folder.path(), &["localhost", "m1.example", "w1.example"]);
     let with = |mut command: Command, id: &str| {
         command.arg("--tls-cert").arg(&certificate).arg("--tls-key").arg(&key).arg("--tls-ca").arg(&authority);

@@ -63,7 +63,7 @@ fn of_command(directory: &Path, arguments: &str) -> MapAnswer {
     let ran = run_in(directory, &Vec::from_iter(words.iter().map(String::as_str)));
     if ran.code == Some(0) {
         let warnings = ran.err.lines().filter_map(|line| line.strip_prefix("warning: "));
-        // The library has the number of failed rows in its place.
+        // The library reports the number of failed rows instead of this warning.
         let warnings = warnings.filter(|text| !text.contains(" rows failed"));
         return MapAnswer::Rows(ran.out.clone(), warnings.map(str::to_owned).collect());
     }

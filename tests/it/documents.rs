@@ -133,7 +133,7 @@ fn crates() -> BTreeMap<String, PathBuf> {
     others
         .map(|package| {
             let manifest = PathBuf::from(text(&package["manifest_path"]));
-            (text(&package["name"]), manifest.parent().expect("a folder").to_owned())
+            (text(&package["name"]), manifest.parent().expect("a directory").to_owned())
         })
         .collect()
 }

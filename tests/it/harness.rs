@@ -33,12 +33,12 @@ fn caller_settings_are_removed() {
     for name in SETTINGS {
         assert_eq!(of(&command, name), Some(None), "{name}");
     }
-    assert_eq!(of(&command, "PATH"), None, "ssh and ip are found as ever");
+    assert_eq!(of(&command, "PATH"), None, "ssh and ip are still found");
     let home = of(&command, "HOME").flatten().expect("a home");
     assert_ne!(Some(home), std::env::var_os("HOME").as_deref(), "a home of the tests' own");
     let mut shell = Command::new("sh");
     copy_environment(&command, &mut shell);
-    assert!(command.get_envs().eq(shell.get_envs()), "what runs the binary takes the same away");
+    assert!(command.get_envs().eq(shell.get_envs()), "a wrapper removes the same variables");
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn completions_offer_expected_candidates() {
 }
 
 #[test]
-fn names_work_in_place_of_ids() {
+fn names_can_replace_ids() {
     let cluster = Cluster::start(1);
     for (formula, name) in [("1", "nightly"), ("22", "nightly"), ("3", "n;reboot")] {
         cluster.output(&["submit", "eval", formula, "--name", name, "--label", "team=a"]);
@@ -92,7 +92,7 @@ fn names_work_in_place_of_ids() {
     let code = |args: &[&str]| cluster.client(args).output().unwrap().status.code();
     let removed = ["yearly", "yearly", "twice"].map(|name| code(&["schedule", "remove", name]));
     assert_eq!(removed, [0, 66, 2].map(Some));
-    assert_eq!(code(&["job", "cancel", "nobody"]), Some(66));
+    assert_eq!(code(&["job", "cancel", "missing"]), Some(66));
 }
 
 #[test]

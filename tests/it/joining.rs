@@ -154,7 +154,7 @@ fn duplicate_node_id_does_not_evict_worker() {
     cluster.wait_for_workers(1);
     let second = twin(&cluster, "second.log");
     let says = |node: &Node| node.logged().contains("another worker is connected as twin");
-    wait_for("the second to hear why", START_TIMEOUT, || says(&second).then_some(()));
+    wait_for("the second worker's refusal", START_TIMEOUT, || says(&second).then_some(()));
     let count = |name: &str| cluster.output(&["sweep", "x", "--over", "x=0:1000000:1", "--reduce", name, "-O", "json"]);
     assert!(count("count").contains("1000000"));
     assert!(cluster.master.logged().contains("a second worker with this id waits"));

@@ -46,7 +46,7 @@ fn namespace_functions_are_versioned() {
 
     for args in [&["eval", "twice(21)"][..], &["eval", "twice(21)", "--name", "job"]] {
         assert_eq!(ran(user(args)), "42\n", "{args:?}");
-        assert_ne!(text(&other(args)).0, Some(0), "it is not theirs");
+        assert_ne!(text(&other(args)).0, Some(0), "the function belongs to another namespace");
     }
     assert!(ran(user(&["explain", "twice(x)", "--types", "x=int"])).contains("type     int"));
     assert_eq!(ran(other(&["function", "list", "-O", "ndjson"])), "");

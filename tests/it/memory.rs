@@ -142,7 +142,7 @@ fn text(path: &Path) -> &str {
 
 #[test]
 fn dictionary_text_is_written_within_memory() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let rows = 50_000;
     let path = dictionary(folder.path(), rows);
     for slots in ["1", "4"] {
@@ -155,7 +155,7 @@ fn dictionary_text_is_written_within_memory() {
 
 #[test]
 fn dictionary_text_is_evaluated_once() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = dictionary(folder.path(), 50_000);
     let (peak, ran, _) = embedded("1", &["map", "len(a)", text(&path), "--reduce", "sum"]);
     assert!(ran.ok().contains(r#"{"sum":1500000000}"#));
@@ -165,7 +165,7 @@ fn dictionary_text_is_evaluated_once() {
 #[test]
 #[ignore = "long: scripts/nightly runs it"]
 fn long_lists_are_written_out_within_memory() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = lists(folder.path(), 4, 6_000_000);
     let (peak, ran, bytes) = embedded("1", &["map", "1", text(&path), "-O", "csv"]);
     assert_eq!((ran.code, bytes), (Some(0), 4 * (2 * 6_000_000 + 1 + 5) + 9), "{}", ran.err);
@@ -174,7 +174,7 @@ fn long_lists_are_written_out_within_memory() {
 
 #[test]
 fn huge_pages_respect_memory_limit() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = pages(folder.path(), 8, 14_000_000);
     let (peak, ran, _) = embedded("1", &["map", "a+b+c+d+e+f+g+h", text(&path), "--reduce", "count"]);
     let said = ran.fails(65);
@@ -209,7 +209,7 @@ fn single_slot_worker_stays_under_512_mb() {
     let said = ran.fails(65);
     assert!(said.contains("worker.memory_bytes_max"), "{said}");
     let (ran, _) = run(&["sweep", "x", "--over", "x=0:1000:1", "--reduce", "count", "--quiet"]);
-    assert!(ran.ok().contains(r#"{"count":1000}"#), "the worker goes on");
+    assert!(ran.ok().contains(r#"{"count":1000}"#), "the worker keeps running");
 }
 
 /// A tenant that sends large requests and never reads the responses.
@@ -305,7 +305,7 @@ fn flooded_master_stays_under_1_gb() {
         "--quiet",
     ]);
     let job = cluster.jobs().last().expect("a job")["id"].clone();
-    hostile.flood("results that nobody reads", &hostile.request(&format!("GET /v1/jobs/{job}/results"), ""), true);
+    hostile.flood("unread results", &hostile.request(&format!("GET /v1/jobs/{job}/results"), ""), true);
     let path = large_dictionary(cluster.folder.path());
     // Stop the worker, so that the jobs stay pending and the master keeps their state.
     cluster.workers[0].signal(Signal::SIGSTOP);
@@ -318,5 +318,5 @@ fn flooded_master_stays_under_1_gb() {
     });
     hostile.look("tables with large dictionaries");
     let answer = cluster.output(&["eval", "6 * 7"]);
-    assert!(answer.contains("42"), "the master goes on: {answer}");
+    assert!(answer.contains("42"), "the master keeps serving: {answer}");
 }

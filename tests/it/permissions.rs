@@ -25,7 +25,7 @@ fn mode(path: &Path) -> u32 {
 
 /// Returns `folder` and all paths below it.
 fn all_of(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).expect("folder").flatten().map(|entry| entry.path());
+    let entries = fs::read_dir(folder).expect("a directory").flatten().map(|entry| entry.path());
     let below = entries.flat_map(|path| if path.is_dir() { all_of(&path) } else { vec![path] });
     std::iter::once(folder.to_owned()).chain(below).collect()
 }
@@ -34,7 +34,7 @@ fn all_of(folder: &Path) -> Vec<PathBuf> {
 fn assert_private(folder: &Path) {
     let paths = all_of(folder);
     let open: Vec<_> = paths.iter().map(|path| (path, mode(path))).filter(|(_, mode)| mode & 0o077 != 0).collect();
-    assert!(open.is_empty(), "others can get at {open:?}");
+    assert!(open.is_empty(), "other users can access {open:?}");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn master_data_is_private() {
 
 #[test]
 fn files_written_by_up_are_private() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut up = quipu();
     up.args(["up", "--http", "127.0.0.1:0", "--workers", "1", "--slots-per-worker", "1"]);
     up.args(["--secret-file", "state/secret", "--data-dir", "data", "--log-dir", "logs"]).current_dir(folder.path());
@@ -93,7 +93,7 @@ fn files_written_by_up_are_private() {
 
 #[test]
 fn private_key_that_others_can_read_is_refused() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let [certificate, key, _] = super::access::own_certificate(folder.path(), &["localhost"]);
     fs::set_permissions(&key, Permissions::from_mode(0o644)).expect("its owner's");
     let mut master = quipu();

@@ -12,7 +12,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn only_valid_config_changes_are_applied() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let file = folder.path().join("quipu.toml");
     let write = |text: &str| fs::write(&file, text).expect("written");
     write("[limits]\nrows_max = 1000\n");
@@ -52,7 +52,7 @@ fn only_valid_config_changes_are_applied() {
 
 #[test]
 fn new_credentials_apply_without_restart() {
-    let [folder, next] = [(), ()].map(|()| tempfile::tempdir().expect("folder"));
+    let [folder, next] = [(), ()].map(|()| tempfile::tempdir().expect("a temporary directory"));
     let [certificate, key, authority] = own_certificate(folder.path(), &["localhost"]);
     let [next_certificate, next_key, next_authority] = own_certificate(next.path(), &["localhost"]);
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
@@ -87,12 +87,12 @@ fn new_credentials_apply_without_restart() {
     fs::write(cluster.secret(), secret.stdout).expect("written");
     let second = token("second.token");
     wait_for("the new token", TIMEOUT, || (asked(&next_authority, &second) == Some(0)).then_some(()));
-    assert_eq!(asked(&next_authority, &first), Some(77), "the old one is no longer good");
+    assert_eq!(asked(&next_authority, &first), Some(77), "the old token is rejected");
 }
 
 #[test]
 fn sighup_reopens_rotated_log_file() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (file, moved) = (folder.path().join("master.log"), folder.path().join("master.log-yesterday"));
     let cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.arg("--log-file").arg(&file);

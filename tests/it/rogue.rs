@@ -142,7 +142,7 @@ async fn rogue_worker_cannot_touch_foreign_leases() {
         // Ignore errors, because the link's own send queue may be full.
         let _ = rogue.link.send(peer, WorkerEvent::ShardProgressed { lease: unknown, rows_done: 1 });
     }
-    assert_eq!(running(&mut client, job, &honest), Some((shard, attempt)), "the honest worker's attempt goes on");
+    assert_eq!(running(&mut client, job, &honest), Some((shard, attempt)), "the honest worker's attempt continues");
 
     cluster.output(&["node", "revoke", "rogue"]);
     rogue.is_put_out().await;

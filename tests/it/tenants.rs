@@ -386,5 +386,5 @@ fn namespace_limit_exempts_named_ones() {
     assert_eq!([submit(&mut third, "configured").0, submit(&mut third, "default").0], [202, 202]);
     // A namespace stops counting once its jobs have ended.
     cluster.output(&["job", "cancel", &opened[1].1.expect("a job").to_string()]);
-    wait_for("its place", TIMEOUT, || (submit(&mut first, "n-3").0 == 202).then_some(()));
+    wait_for("the namespace to be admitted", TIMEOUT, || (submit(&mut first, "n-3").0 == 202).then_some(()));
 }

@@ -29,8 +29,8 @@ fn packages(manifest: &str) -> Vec<serde_json::Value> {
 }
 
 fn rust_files(folder: &Path, found: &mut BTreeSet<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("a folder") {
-        let path = entry.expect("entry of a folder").path();
+    for entry in fs::read_dir(folder).expect("a directory") {
+        let path = entry.expect("a directory entry").path();
         let name = path.file_name().expect("a name").to_string_lossy();
         if path.is_dir() {
             if !name.starts_with('.') && !["target", "node_modules"].contains(&&*name) {
@@ -97,7 +97,7 @@ fn follow(path: &Path, is_root: bool, is_test: bool, found: &mut BTreeMap<PathBu
         return;
     }
     let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("read {}: {error}", path.display()));
-    let folder = path.parent().expect("a file is in a folder");
+    let folder = path.parent().expect("a file is in a directory");
     let stem = path.file_stem().expect("a name");
     let children = if is_root || stem == "mod" { folder.to_owned() } else { folder.join(stem) };
     let (mut for_test, mut elsewhere) = (false, None);
@@ -175,13 +175,13 @@ fn unit_tests_follow_module_layout() {
     for source in sources.values().filter(is_product).filter(|source| !source.name().starts_with("benches/")) {
         let name = source.name();
         if name.ends_with("_tests.rs") || source.text.lines().any(|line| line.starts_with("#[path")) {
-            wrong.push(format!("{name}: tests.rs or tests/mod.rs of the module's folder, and no #[path]"));
+            wrong.push(format!("{name}: tests.rs or tests/mod.rs of the module's directory, and no #[path]"));
         }
         if name.ends_with("/tests.rs") && source.path.with_extension("").exists() {
             wrong.push(format!("{name}: tests in several files begin in tests/mod.rs"));
         }
     }
-    assert_none("tests in a place of their own", &wrong);
+    assert_none("tests that do not follow the module layout", &wrong);
 }
 
 /// Names that several non-private types share, with the number of those types. The list may only shrink: an entry must
@@ -353,7 +353,7 @@ fn has_doctest(text: &str) -> bool {
 }
 
 #[test]
-fn doctests_are_told_from_diagrams() {
+fn diagrams_are_not_doctests() {
     assert!(has_doctest("/// ```\n/// run();\n/// ```"));
     assert!(has_doctest("/// Example:\n///\n///     run();"));
     assert!(!has_doctest("//! ```text\n//!\n//!     a -> b\n//! ```"));

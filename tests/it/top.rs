@@ -165,7 +165,7 @@ impl Top {
     fn ended(&mut self) -> ExitStatus {
         let status = wait_for("the end of top", TIMEOUT, || self.child.try_wait().expect("waitable"));
         // The process's last output may still be in transit.
-        wait_for("the screen to be given back", TIMEOUT, || {
+        wait_for("the screen to be restored", TIMEOUT, || {
             self.look();
             (!self.screen.alternate && self.screen.cursor_shown).then_some(())
         });
@@ -252,7 +252,7 @@ fn missing_terminal_or_cluster_is_explained() {
     assert!(told.contains("needs a terminal") && told.contains("quipu status"), "{told}");
 
     // Use an empty home, so that no other test's `quipu up` context is found.
-    let home = tempfile::tempdir().expect("folder");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let output = quipu().arg("top").env("HOME", home.path()).output().expect("runs");
     let told = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{told}");

@@ -180,11 +180,11 @@ fn unresponsive_collector_blocks_nothing() {
     });
     assert!(exporting < Duration::from_secs(15), "{exporting:?}");
     let complaints = |cluster: &Cluster| cluster.master.logged().matches("spans not exported").count();
-    wait_for("the master's word", START_TIMEOUT, || (complaints(&cluster) > 0).then_some(()));
+    wait_for("the master's log message", START_TIMEOUT, || (complaints(&cluster) > 0).then_some(()));
     let begun = Instant::now();
     cluster.master.signal(Signal::SIGTERM);
     let status = cluster.master.wait(START_TIMEOUT);
     assert!(status.success(), "{status}");
     assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
-    assert_eq!(complaints(&cluster), 1, "told once");
+    assert_eq!(complaints(&cluster), 1, "the export error is logged once");
 }

@@ -42,8 +42,8 @@ fn hmac(key: &str, text: &[u8]) -> String {
 #[test]
 fn finished_job_sends_notifications() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
-    let folder = tempfile::tempdir().expect("folder");
-    let (config, told) = (folder.path().join("quipu.toml"), folder.path().join("told"));
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let (config, told) = (folder.path().join("quipu.toml"), folder.path().join("ended"));
     fs::write(&config, "[master]\nwebhook_hosts = ['127.0.0.1']\n").expect("written");
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
         command.arg("--config").arg(&config);
@@ -59,7 +59,7 @@ fn finished_job_sends_notifications() {
     let submit = ["submit", "eval", "6 * 7", "--notify", &url, "--wait", "--on-end", &command];
     assert_eq!(cluster.output(&submit), "1\n");
     cluster.output(&["job", "wait", "1", "--on-end", &command]);
-    assert_eq!(fs::read_to_string(&told).expect("told"), "1 succeeded\n1 succeeded\n");
+    assert_eq!(fs::read_to_string(&told).expect("the command's output"), "1 succeeded\n1 succeeded\n");
 
     let (head, body) = call(&listener);
     assert_eq!(head[0], "POST /hook HTTP/1.1");

@@ -124,8 +124,8 @@ pub fn interrupt(child: &Child) {
 
 pub fn names(folder: &Path) -> Vec<String> {
     let mut names: Vec<String> = std::fs::read_dir(folder)
-        .expect("read the folder")
-        .map(|entry| entry.expect("read the folder").file_name().to_string_lossy().into_owned())
+        .expect("read the directory")
+        .map(|entry| entry.expect("read the directory").file_name().to_string_lossy().into_owned())
         .collect();
     names.sort();
     names

@@ -14,7 +14,7 @@ impl SmallDisk {
     /// Mounts a tmpfs at `disk` in `folder`. Returns `None` if this user may not mount.
     pub fn mount(folder: &Path, size: &str) -> Option<Self> {
         let path = folder.join("disk");
-        fs::create_dir(&path).expect("folder");
+        fs::create_dir(&path).expect("a directory");
         let options = format!("size={size}");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(&path).status();
         if nix::unistd::geteuid().is_root() && mounted.is_ok_and(|status| status.success()) {

@@ -100,7 +100,7 @@ impl Hosts {
 
     /// Sets a worker's veth pair `down` or `up`.
     pub fn cable(&self, worker: usize, state: &str) {
-        ip(&["-n", &self.master(), "link", "set", &format!("m{worker}"), state]).expect("the cable is there");
+        ip(&["-n", &self.master(), "link", "set", &format!("m{worker}"), state]).expect("the veth pair exists");
     }
 }
 

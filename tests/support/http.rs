@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Timeout for a connection within this machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than any test stops a master, so that its late responses are observed too.
+/// Timeout for a read. It is longer than any test stops a master, so that late responses are observed too.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
 /// Largest response body that the client accepts.
 const BODY_BYTES_MAX: u64 = 64 << 20;

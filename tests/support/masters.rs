@@ -56,7 +56,7 @@ pub fn name(master: usize) -> String {
 impl Ensemble {
     /// Prepares the secret and the ports, but starts no node.
     pub fn new(site: Site) -> Self {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let secret = folder.path().join("secret");
         fs::write(&secret, quipu().args(["secret", "new"]).output().expect("secret").stdout).expect("secret file");
         fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).expect("permissions");
@@ -105,7 +105,7 @@ impl Ensemble {
     /// Returns the directory that holds all files of a master.
     pub fn home(&self, master: usize) -> PathBuf {
         let home = self.folder.path().join(name(master));
-        fs::create_dir_all(&home).expect("folder");
+        fs::create_dir_all(&home).expect("a directory");
         home
     }
 
@@ -171,7 +171,7 @@ impl Ensemble {
     /// Replaces the directory `to` with a copy of `from`.
     pub fn copy_directory(from: &Path, to: &Path) {
         let _ = fs::remove_dir_all(to);
-        fs::create_dir_all(to.parent().expect("a parent")).expect("folder");
+        fs::create_dir_all(to.parent().expect("a parent")).expect("a directory");
         assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp runs").success());
     }
 

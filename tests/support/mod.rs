@@ -168,7 +168,7 @@ impl Cluster {
             Some(host) => free_ports::<3>().map(|port| format!("{host}:{port}")),
             None => [bind; 3].map(str::to_owned),
         };
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let secret = quipu().args(["secret", "new"]).output().expect("secret");
         assert!(secret.status.success(), "{secret:?}");
         let path = folder.path().join("secret");
@@ -323,7 +323,7 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
 /// Returns the lines of the logs in `folder` that satisfy `is_wanted`, each prefixed with its file's path.
 pub fn logged_in(folder: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).expect("the folder") {
+    for entry in fs::read_dir(folder).expect("the directory") {
         let path = entry.expect("an entry").path();
         if path.extension().is_some_and(|ending| ending == "log") {
             let log = fs::read_to_string(&path).unwrap_or_default();

@@ -70,7 +70,7 @@ pub type Reductions = Arc<[(QueryFormula, ResultEntry)]>;
 /// A list of formulas or names, such as the value of one `--by`.
 pub type Formulas = Arc<[String]>;
 
-/// Returns the error code with which a master rejects an invalid value for an option. Its name has underscores.
+/// Returns the error code with which a master rejects an invalid value for `option`, a name in snake case.
 pub fn option_code(option: &str) -> Code {
     match option {
         "over" => Code::BadAxis,
@@ -367,7 +367,7 @@ pub fn labels(pairs: &[(String, String)]) -> Result<BTreeMap<String, String>, Fa
     Ok(labels)
 }
 
-/// What `submit --limit` bounds.
+/// The value of `submit --limit`: a limit on rows or on concurrent jobs.
 #[derive(Clone, Debug)]
 pub enum SubmitLimit {
     Rows(u64),

@@ -240,7 +240,7 @@ mod tests {
         assert_eq!(ids(&["99999"], failed).await, Err(Exit::NoInput));
         let labelled = JobFilter { labels: vec![("k".into(), "v".into())], ..plain() };
         assert_eq!(ids(&["last:2"], labelled.clone()).await, Ok(vec![9]));
-        let none = JobFilter { name: Some("nobody".into()), ..labelled };
+        let none = JobFilter { name: Some("missing".into()), ..labelled };
         assert_eq!(ids(&["all"], none).await, Ok(vec![]));
     }
 

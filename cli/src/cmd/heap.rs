@@ -14,7 +14,7 @@ const CHANGE_BYTES_MIN: u64 = 256 << 10;
 const GROWTH_BYTES: u64 = 32 << 20;
 /// Interval at which a master releases freed memory even without growth, since the work that needed it may have ended.
 pub(crate) const MASTER_TRIM_PERIOD: Duration = Duration::from_secs(10);
-/// A worker's interval is longer: its next job usually needs the same buffers, and would repeat the page faults.
+/// A worker's interval for releasing memory. It is longer, because the next job usually needs the same buffers.
 pub(crate) const WORKER_TRIM_PERIOD: Duration = Duration::from_secs(60);
 /// Approximate size of the chunks that an upload or a shard's input holds in memory at once.
 const TRANSFER_BYTES: usize = 2 << 20;

@@ -15,7 +15,7 @@ use std::time::SystemTime;
 /// Name of the file in the state directory that holds the worker's key and certificate.
 const CREDENTIALS_FILE: &str = "worker.pem";
 
-/// A worker's means of obtaining its certificate.
+/// A worker's pending join, by a token or with a stored certificate.
 pub(crate) struct Joining {
     /// The file that stores the certificate.
     file: PathBuf,

@@ -53,7 +53,7 @@ fn code_of(error: &clap::Error) -> Code {
             cause.map_or(Code::BadReduction, |cause| cause.code())
         }
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => parse::option_code(first),
-        // Without `--by`, it is the option that needs groups which is wrong.
+        // If `--by` is missing, the error belongs to the option that requires it.
         ErrorKind::MissingRequiredArgument if !options.iter().any(|option| option == "by") => parse::option_code(first),
         _ => Code::BadField,
     }
@@ -66,7 +66,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn refusal_has_code_of_query() {
+    fn usage_error_has_same_code_as_query() {
         for (line, code) in [
             ("sweep x", "bad_axis"),
             ("sweep x --over x=3:1", "bad_axis"),

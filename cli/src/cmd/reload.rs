@@ -177,13 +177,13 @@ mod tests {
             system_folder: folder.join("system"),
         };
         let sources = Sources { surroundings, overrides: Overrides::new() };
-        let loaded = sources.load().expect("right");
+        let loaded = sources.load().expect("a valid configuration");
         Follower::new(Role::Master, sources, loaded)
     }
 
     #[test]
     fn watched_files_reload_on_change_or_request() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let certificate = folder.path().join("cert.pem");
         fs::write(&certificate, "one").expect("written");
         let (reads, count) = std::sync::mpsc::channel();
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn changed_config_applies_only_live_keys() {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let file = folder.path().join("quipu.toml");
         let mut follower = follower(folder.path());
         let applied = RefCell::new(Vec::new());

@@ -90,7 +90,7 @@ pub(crate) struct EditArgs {
     changes: Changes,
 }
 
-/// The changes; at least one of these.
+/// The changes to a schedule, of which at least one is required.
 #[derive(Debug, Default, Args)]
 #[group(required = true, multiple = true)]
 struct Changes {

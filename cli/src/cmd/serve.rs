@@ -31,7 +31,7 @@ pub(crate) const STDIN: &str = "-";
 /// Timeout for resolving a seed's name. After it, the node starts without that address.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The use of a node's standard input.
+/// The option that ties a node's lifetime to its standard input.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Lifeline {
     /// Drain and exit when standard input closes, so that the node does not outlive its parent process

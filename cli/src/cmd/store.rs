@@ -313,7 +313,7 @@ mod tests {
             (StoreError::Format { path: path.clone(), found: "9".into() }, Exit::Data),
             (StoreError::Truncated { path: path.clone(), found: 1, acknowledged: 2 }, Exit::Data),
             (StoreError::Backup { path: path.clone(), problem: "cut".into() }, Exit::Data),
-            (StoreError::io("read", &path, "no room"), Exit::Internal),
+            (StoreError::io("read", &path, "no space"), Exit::Internal),
         ] {
             let failure = failure(&error);
             assert_eq!(failure.exit, exit, "{error:?}");

@@ -395,7 +395,7 @@ fn secret_file(context: &Context) -> Result<PathBuf, Failure> {
         })
 }
 
-/// Counts the requests to stop.
+/// Returns a channel with the number of stop requests so far.
 fn interrupts(until_stdin_closes: bool) -> io::Result<watch::Receiver<u32>> {
     let mut requests = StopRequests::listen()?.and_hang_up()?;
     let (sender, receiver) = watch::channel(0);

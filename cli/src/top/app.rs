@@ -66,14 +66,14 @@ pub(super) enum Pane {
     Jobs,
 }
 
-/// The window over the panes.
+/// The overlay that covers the panes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Overlay {
     None,
     Help,
     /// The details of the selected node or job.
     Details,
-    /// A question before the request is sent.
+    /// A prompt to confirm the request before it is sent.
     Confirm(Request),
     Filter,
 }
@@ -85,7 +85,7 @@ pub(super) struct App {
     pub overlay: Overlay,
     pub filter: String,
     pub meter: RateMeter,
-    /// The selected node and job. They are IDs, so that the selection survives changes of the lists.
+    /// The IDs of the selected node and job, so that the selection survives changes of the lists.
     node: Option<NodeId>,
     job: Option<JobId>,
     seen: Seen,

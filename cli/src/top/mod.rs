@@ -1,7 +1,7 @@
 //! `quipu top`: a live view of the cluster in a terminal.
 //!
 //! ```text
-//!   keys, what the cluster says, the clock --> App::step (pure) --> orders: cancel, drain, explain, quit
+//!   keys, snapshots of the cluster, time ----> App::step (pure) --> requests: cancel, drain, explain, quit
 //!                                                  |
 //!                                               view::draw --> the screen
 //! ```

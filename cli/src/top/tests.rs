@@ -176,7 +176,7 @@ fn small_screen_shows_only_focused_pane() {
     let screen = user.screen();
     assert_eq!(screen, expected, "{}", screen.join("\n"));
     user.press(Key::Tab);
-    assert!(user.sees("worker-2") && !user.sees("pricing"), "the other pane takes its place");
+    assert!(user.sees("worker-2") && !user.sees("pricing"), "the other pane is shown instead");
     for (width, height) in [(1, 1), (3, 2), (20, 4), (300, 100)] {
         User::at(width, height).screen();
     }
@@ -194,7 +194,11 @@ fn selection_survives_list_changes() {
     let mut gone = seen();
     gone.jobs.retain(|job| job.id != JobId(3));
     user.later(AppInput::Seen(Box::new(gone)));
-    assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(4)), "the first one, where it has gone");
+    assert_eq!(
+        user.app.chosen_job().map(|job| job.id),
+        Some(JobId(4)),
+        "the first job is selected once the selected one is gone"
+    );
     for (key, expected) in [(Key::End, 1), (Key::Char('k'), 2), (Key::Home, 4), (Key::Up, 4), (Key::PageDown, 1)] {
         user.press(key);
         assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(expected)), "{key:?}");
@@ -216,7 +220,7 @@ fn cancel_requires_confirmation() {
     for _ in 0..6 {
         user.later(AppInput::Seen(Box::new(seen())));
     }
-    assert!(!user.sees("job 3 is being cancelled"), "a notice goes by itself");
+    assert!(!user.sees("job 3 is being cancelled"), "a notice expires");
     user.press(Key::End);
     assert_eq!(user.press(Key::Char('c')), None);
     assert!(user.sees("job 1 has ended: succeeded"), "an ended job can't be cancelled");
@@ -255,7 +259,7 @@ fn filter_requires_every_word() {
     user.press(Key::Enter);
     assert_eq!(user.app.overlay, Overlay::None);
     assert!(user.sees("jobs (1 of 4)") && user.sees("only \"FAILED risk\""));
-    assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(2)), "what is shown is chosen");
+    assert_eq!(user.app.chosen_job().map(|job| job.id), Some(JobId(2)), "the selection moves to a visible job");
     user.press(Key::Esc);
     assert!(user.sees("jobs (4)"));
 }
@@ -270,7 +274,11 @@ fn details_describe_selected_item() {
     for text in ["> job 2", "10 of 40, 1 failed", "row 9: division by zero", "row 10: 1 / 0", "it has ended: failed"] {
         assert!(user.sees(text), "{text}: {}", user.screen().join("\n"));
     }
-    assert_eq!(user.later(AppInput::Seen(Box::new(seen()))), Some(Request::Explain(JobId(2))), "while it is looked at");
+    assert_eq!(
+        user.later(AppInput::Seen(Box::new(seen()))),
+        Some(Request::Explain(JobId(2))),
+        "the explanation is refreshed while it is shown"
+    );
     assert_eq!(user.press(Key::Up), Some(Request::Explain(JobId(3))));
     assert!(user.sees("> job 3"));
     user.press(Key::Esc);
@@ -287,13 +295,13 @@ fn unreachable_master_shows_reconnecting() {
     let mut user = User::at(80, 24);
     user.later(AppInput::Trouble("connection refused".into()));
     assert!(user.sees("reconnecting to http://127.0.0.1:7402: connection refused"));
-    assert!(user.sees("pricing"), "the last picture stays");
+    assert!(user.sees("pricing"), "the last snapshot stays visible");
     user.later(AppInput::Seen(Box::new(seen())));
     assert!(!user.sees("reconnecting"));
     for _ in 0..3 {
         user.later(AppInput::Tick);
     }
-    assert!(user.sees("reconnecting"), "silence is no news");
+    assert!(user.sees("reconnecting"), "a silent master counts as unreachable");
 }
 
 #[test]

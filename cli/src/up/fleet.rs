@@ -47,7 +47,7 @@ pub(crate) enum LogTarget {
 
 pub(crate) struct FleetPlan {
     pub(crate) program: PathBuf,
-    /// Settings of all nodes.
+    /// The settings that all nodes share.
     pub(crate) common: Common,
     /// One master, or several that share a job log.
     pub(crate) masters: Vec<MasterPlan>,

@@ -1,10 +1,10 @@
 //! The hosts file of `quipu up --hosts`: one host on each line.
 //!
 //! ```text
-//! # the big ones
+//! # large machines
 //! crunch@10.0.0.11 slots=16 zone=rack-1
 //! node7.example    port=2222           # its sshd listens elsewhere
-//! gw               advertise=10.0.0.9  # a name of ~/.ssh/config: say which address others reach it at
+//! gw               advertise=10.0.0.9  # a name of ~/.ssh/config: give the address that other nodes use
 //! ```
 
 use quipu_node::config::{SLOTS_MAX, parse_ip};
@@ -197,7 +197,7 @@ mod tests {
         assert!(problem("a zone=").1.contains("letters"));
         assert!(problem("a advertise=0.0.0.0").1.contains("an IP address"));
         assert!(problem("a\n\nA").1.starts_with("A is already on line 1"));
-        assert_eq!(problem("# nobody\n\n"), (2, "the file names no host".into()));
+        assert_eq!(problem("# empty\n\n"), (2, "the file names no host".into()));
         assert_eq!(problem(""), (1, "the file names no host".into()));
     }
 

@@ -13,7 +13,7 @@ pub(crate) struct Invocation {
     pub(crate) args: Vec<OsString>,
 }
 
-/// Settings of all nodes.
+/// The settings that all nodes share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Common {
     pub(crate) cluster_id: String,

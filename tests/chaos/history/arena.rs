@@ -101,7 +101,7 @@ pub struct Arena {
 impl Arena {
     /// Starts the master and the workers. With `hosts`, each worker runs on its own host.
     pub fn start(hosts: Option<Hosts>, recorder: &Recorder) -> Self {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let secret = folder.path().join("secret");
         write_secrets(&secret, &new_secret());
         let mut token = quipu();

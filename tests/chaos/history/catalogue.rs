@@ -102,7 +102,7 @@ async fn end_of(cluster: &Cluster, spec: JobSpec) -> End {
         (Err(_), JobState::Failed) => {
             let failed = FailedRows::of(&view);
             let code = view.error.expect("a reason").code;
-            assert!(failed.count == 1 && failed.first.is_some(), "what fails here fails by its lowest row: {code}");
+            assert!(failed.count == 1 && failed.first.is_some(), "a failing job reports its lowest failed row: {code}");
             End::Failed { code: code.into(), failed: Some(failed) }
         }
         (output, state) => panic!("{state:?} with {output:?}"),

@@ -115,7 +115,7 @@ pub fn check(events: &[Event], expected: &BTreeMap<String, Expected>) -> Vec<Str
             continue;
         };
         let Some(expected) = expected.get(key) else {
-            wrong.push(format!("job {id} has the key {key}, which nobody chose"));
+            wrong.push(format!("job {id} has the key {key}, which no client submitted"));
             continue;
         };
         check_states(*id, story, expected, &kills, &mut wrong);
@@ -238,7 +238,7 @@ fn check_end(
     }
     if last.state == JobState::Cancelled {
         if !expected.may_be_cancelled {
-            wrong.push(format!("job {id} ({key}) is cancelled, and nobody asked for that"));
+            wrong.push(format!("job {id} ({key}) is cancelled, but no client asked for that"));
         }
         return;
     }

@@ -52,7 +52,7 @@ impl Operations {
         for (phase, cause) in [(JobPhase::Open, self.submit), (JobPhase::Ended, end), (JobPhase::Gone, self.forget)] {
             let latest = self.first_answered.range(phase..).map(|(_, at)| *at).min()?;
             let Some(cause) = cause else {
-                return Some(format!("{phase:?} at event {latest}, which nobody asked for"));
+                return Some(format!("{phase:?} at event {latest}, which no client asked for"));
             };
             earliest = self.last_asked.range(..phase).map(|(_, asked)| *asked).fold(earliest.max(cause), Moment::max);
             if earliest > latest {

@@ -91,7 +91,7 @@ fn on_hosts(test: &str, count: usize, rounds: u64, run: fn(&Part, Option<Hosts>)
     inside.args(["--exact", test, "--include-ignored", "--nocapture"]);
     inside.env(INSIDE, hosts.master());
     let status = hosts.on(&hosts.master(), &inside).status().expect("runs");
-    assert!(status.success(), "the run in the master's namespace says why");
+    assert!(status.success(), "the run in the master's namespace failed; see its output");
 }
 
 #[test]

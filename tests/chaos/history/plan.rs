@@ -55,11 +55,11 @@ impl Dice {
 /// How much work a job is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
-    /// Up to some milliseconds.
+    /// A job of a few milliseconds at most.
     Small,
-    /// Up to a tenth of a second, or a result of some hundred KiB.
+    /// A job of up to a tenth of a second, or with a result of a few hundred KiB.
     Medium,
-    /// About a second.
+    /// A job of about a second.
     Large,
 }
 
@@ -133,9 +133,9 @@ pub enum Action {
 /// The free space that remains on a filled disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
-    /// Enough to finish the accepted jobs.
+    /// Enough space to finish the accepted jobs.
     Little,
-    /// Not even enough for the job log.
+    /// Too little space even for the job log.
     None,
 }
 

@@ -7,7 +7,7 @@ use quipu_api::service::ScheduleView;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Ten times what a running master needs to start or skip a day's run.
+/// Timeout for a day's run: ten times what a running master needs to start or skip it.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const HOUR_S: i64 = 3_600;
 const DAY_S: i64 = 24 * HOUR_S;

@@ -89,7 +89,9 @@ pub fn run(part: &Part, hosts: Option<Hosts>) {
                 break;
             }
             clients.list();
-            wait_for("open jobs to become fewer", END_TIMEOUT, || (clients.open().len() < OPEN_MAX).then_some(()));
+            wait_for("the number of open jobs to fall", END_TIMEOUT, || {
+                (clients.open().len() < OPEN_MAX).then_some(())
+            });
             let seconds = begun.elapsed().as_secs();
             eprintln!(
                 "round {number} ended at {seconds} s: {} acknowledged, {} open",

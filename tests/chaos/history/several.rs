@@ -88,7 +88,7 @@ fn fault_of(seed: u64, round: u64) -> MasterFault {
 
 /// The nodes of a run.
 struct FaultCluster {
-    /// Declared first, so that the disks are unmounted before the ensemble removes their directory.
+    /// The masters' disks. Declared first, so that they are unmounted before the ensemble removes their directory.
     disks: Vec<SmallDisk>,
     ensemble: Ensemble,
     /// Whether two builds are running, in which case a leader may refuse the other build's workers.
@@ -279,7 +279,9 @@ impl FaultCluster {
                 let round = adapt(plan::round(part.seed, number));
                 expect(&round, &catalogue, &mut expected);
                 while_submitting(&round, clients, |_| meanwhile(&mut self, number));
-                wait_for("open jobs to become fewer", END_TIMEOUT, || (clients.open().len() < OPEN_MAX).then_some(()));
+                wait_for("the number of open jobs to fall", END_TIMEOUT, || {
+                    (clients.open().len() < OPEN_MAX).then_some(())
+                });
                 clients.list();
                 let (seconds, jobs, open) = (begun.elapsed().as_secs(), clients.ids().len(), clients.open().len());
                 eprintln!("round {number} ended at {seconds} s: {jobs} acknowledged, {open} open");

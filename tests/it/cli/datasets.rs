@@ -310,7 +310,7 @@ fn dataset_holds_only_committed_rows() {
         let left = format!("{form}/city=x/quipu-{:032}-0.{form}", 7);
         files.write(&left, "half a file");
         assert_eq!(read().ok(), "city,s\na/b,1\n");
-        assert_eq!(files.run(&format!("dataset clean {form}")).ok(), "", "it is young");
+        assert_eq!(files.run(&format!("dataset clean {form}")).ok(), "", "a recent file is kept");
         assert_eq!(files.run(&format!("dataset clean {form} --older-than 1ms")).ok().trim(), left);
         assert_eq!(read().ok(), "city,s\na/b,1\n");
     }

@@ -20,7 +20,7 @@ fn formula_commands_accept_definitions() {
 
 #[test]
 fn definitions_follow_source_precedence() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
     write(
         "quipu.toml",

@@ -42,7 +42,7 @@ fn declared_types_apply_with_or_without_job() {
 
 #[test]
 fn rejected_formula_exits_with_65() {
-    run(&["eval", "nobody + 1"]).fails(65);
+    run(&["eval", "unknown + 1"]).fails(65);
     run(&["eval", "nothing(1)"]).fails(65);
     run(&["eval", "math::sin(1.0)", "--functions", "none"]).fails(65);
     run(&["eval", "a + b", "-v", "a=1", "-v", "b=2", "--vars-only", "a"]).fails(65);

@@ -117,7 +117,7 @@ fn server_supports_editing_rules_file() {
 #[test]
 fn definitions_are_checked_together() {
     let mut editor = Editor::start();
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let module = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/modules/steps.wasm");
     fs::copy(module, folder.path().join("steps.wasm")).expect("copied");
     let uri = format!("file://{}/our%20functions.txt", folder.path().display());
@@ -138,7 +138,7 @@ fn definitions_are_checked_together() {
 
 #[test]
 fn workbook_is_checked_against_its_table() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     fs::write(folder.path().join("a.csv"), "region,price\nn,1.5\n").expect("written");
     let uri = format!("file://{}/book.toml", folder.path().display());
     let text = "input.paths = 'a.csv'\nset.a = 'prize / region.all'\ngroup.region.all = 'sum(price)'\n";

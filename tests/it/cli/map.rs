@@ -137,7 +137,7 @@ fn wrong_inputs_have_their_exit_codes() {
     run(&["map", "x +", "in.csv"]).fails(65);
     run(&["map", "x", "in.csv", "--where", "y >"]).fails(65);
     assert!(run(&["map", "x", "in.csv", "--as", "y"]).fails(2).contains("--as"));
-    run(&["map", "x", "in.csv", "-o", "no/such/folder.csv"]).fails(2);
+    run(&["map", "x", "in.csv", "-o", "no/such/directory.csv"]).fails(2);
     assert_eq!(names(folder.path()), ["d.json", "in.csv", "p.parquet"]);
 }
 
@@ -171,7 +171,7 @@ fn row_order_ignores_slot_count() {
 #[test]
 fn dialect_options_read_messy_tables() {
     use std::io::Write as _;
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
     packed.write_all("preis;anzahl;ort\n1.234,5;2;Köln\n7,25;NA;Bonn\n".as_bytes()).expect("written");
     fs::write(folder.path().join("verkauf.csv.gz"), packed.finish().expect("packed")).expect("a file");

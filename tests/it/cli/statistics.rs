@@ -127,7 +127,7 @@ fn pruned_row_groups_are_not_read() {
 fn pruning_keeps_rows_that_may_pass_or_fail() {
     let files = Files::of(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
-    files.write("told.parquet", table(EnabledStatistics::Chunk, &[]));
+    files.write("statistics.parquet", table(EnabledStatistics::Chunk, &[]));
     for options in [
         "--where 'id > 19990 || id < 3'",
         "--where '12 / (id - 5) < 100 && id > 19990' --on-error null",
@@ -136,7 +136,7 @@ fn pruning_keeps_rows_that_may_pass_or_fail() {
         "--where 'id > 19990 && q < 100' --let 'q=12 / (id - 5)' --on-error null",
     ] {
         let run = |file: &str| files.run(&format!("map id {file} {options}")).ends(0).0;
-        assert!(run("told.parquet") == run("whole.parquet"), "{options}");
+        assert!(run("statistics.parquet") == run("whole.parquet"), "{options}");
     }
 }
 
@@ -144,14 +144,14 @@ fn pruning_keeps_rows_that_may_pass_or_fail() {
 fn null_conjunct_short_circuits_filter() {
     let files = Files::of(&[]);
     files.write("whole.parquet", table(EnabledStatistics::None, &[]));
-    files.write("told.parquet", table(EnabledStatistics::Chunk, &[]));
+    files.write("statistics.parquet", table(EnabledStatistics::Chunk, &[]));
     // `x` is null where `id % 1000` is 7. Skipped rows are read as nulls, so `coalesce` makes them fail too.
     let fails_at = |id| format!("0 % (coalesce(id, 7) % 1000 - 7) + 0 % (id - {id}) == 0");
     // Three cases: the first conjunct is pushed down, it cannot be pushed down, and nothing is pushed down.
     for (first, options) in
         [("x > 4999.3", ""), ("x + (id - id) > 4999.3", ""), ("y > 4999.3", "--let 'y=x + (id - id)'")]
     {
-        for file in ["whole.parquet", "told.parquet"] {
+        for file in ["whole.parquet", "statistics.parquet"] {
             let run =
                 |id| files.run(&format!("map id {file} -O plain {options} --where '{first} && {}'", fails_at(id)));
             assert_eq!(run(5).ok(), "19998\n19999\n", "{first} in {file}");

@@ -165,7 +165,7 @@ fn locked_data_directory_is_refused() {
     }
     let second = master_on(&cluster, &data).output().expect("runs");
     refused(&second, 78, [data.to_str().expect("a path"), "in use by another master", "--data-dir"]);
-    assert_eq!(cluster.jobs().len(), 0, "the first one serves on");
+    assert_eq!(cluster.jobs().len(), 0, "the first master keeps serving");
 }
 
 #[test]
@@ -215,16 +215,16 @@ fn truncated_journal_needs_accept_loss() {
 
 #[test]
 fn missing_or_newer_store_is_refused() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     for command in [&["verify"][..], &["stats"], &["compact"], &["export", "backup.tar"]] {
         refused(&store(command, folder.path()), 66, ["there is no store in", "--data-dir", ""]);
         let without = quipu().arg("store").args(command).env("HOME", folder.path()).output().expect("runs");
         refused(&without, 2, ["no data directory is given", "QUIPU_DATA_DIR", ""]);
     }
     refused(&store(&["verify", "-O", "csv"], folder.path()), 2, ["table or json", "", ""]);
-    assert_eq!(fs::read_dir(folder.path()).expect("folder").count(), 0, "nothing is made");
+    assert_eq!(fs::read_dir(folder.path()).expect("a directory").count(), 0, "nothing is made");
     let format = folder.path().join("store").join("format");
-    fs::create_dir(folder.path().join("store")).expect("folder");
+    fs::create_dir(folder.path().join("store")).expect("a directory");
     fs::write(format, "quipu store 99\n").expect("written");
     refused(&store(&["verify"], folder.path()), 65, ["has format 99", "quipu store export", ""]);
     let cluster = Cluster::master();

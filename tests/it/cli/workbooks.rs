@@ -89,7 +89,7 @@ fn outputs_appear_together_or_not_at_all() {
 }
 
 #[test]
-fn check_gives_query_code_beside_its_own() {
+fn check_reports_query_code_too() {
     let desk = Desk::new("[reduce]\nu = 'mode(x)'\n");
     let found: Value = serde_json::from_str(&desk.run("check b.toml -O json").ends(65).0).unwrap();
     assert_eq!(found["errors"][0]["code"], "bad_reduction");

@@ -10,8 +10,9 @@ use std::process::Command;
 fn on(disk: &SmallDisk, free_min: &'static str) -> impl FnOnce(Command) -> Command + use<> {
     let there = disk.path.join("data");
     move |mut command| {
-        fs::create_dir_all(&there).expect("folder");
-        let data = command.get_args().skip_while(|argument| *argument != "--data-dir").nth(1).expect("a data folder");
+        fs::create_dir_all(&there).expect("a directory");
+        let data =
+            command.get_args().skip_while(|argument| *argument != "--data-dir").nth(1).expect("a data directory");
         // The link already exists when the master restarts.
         let _ = std::os::unix::fs::symlink(&there, data);
         command.env("QUIPU_LIMITS__DISK_FREE_MIN_BYTES", free_min);
@@ -40,7 +41,7 @@ fn submit(cluster: &Cluster) -> std::process::Output {
 
 #[test]
 fn nearly_full_disk_rejects_new_work() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(folder.path(), "400m") else { return };
     let cluster = master_on(&disk, "268435456");
     assert!(submit(&cluster).status.success());
@@ -52,7 +53,7 @@ fn nearly_full_disk_rejects_new_work() {
     assert!(text.contains("limits.disk_free_min_bytes") && text.contains("new work is rejected"), "{text}");
     let (status, answer) = readiness(&cluster);
     assert!(status == 503 && answer.contains("limits.disk_free_min_bytes"), "{answer}");
-    assert_eq!(cluster.jobs().len(), 1, "what is there can be read");
+    assert_eq!(cluster.jobs().len(), 1, "stored data stays readable");
     disk.remount("size=400m");
     assert!(submit(&cluster).status.success(), "it passes by itself");
     assert_eq!(readiness(&cluster).0, 200);
@@ -88,7 +89,7 @@ fn until_held(cluster: &Cluster, job: &str) {
 
 #[test]
 fn only_job_that_fills_disk_is_held() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(folder.path(), "120m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
     cluster.add_worker();
@@ -106,7 +107,10 @@ fn only_job_that_fills_disk_is_held() {
             let job = in_namespace(&cluster, "other", &[&["submit"], &sweep[..], &["--no-wait"]].concat());
             in_namespace(&cluster, "other", &["job", "wait", job.trim()]);
             let expected = quipu().args(sweep).output().expect("runs").stdout;
-            assert!(cluster.run(&["job", "result", job.trim()]).stdout == expected, "the bits of an empty disk");
+            assert!(
+                cluster.run(&["job", "result", job.trim()]).stdout == expected,
+                "the result equals that of a run on an empty disk"
+            );
             in_namespace(&cluster, "other", &["job", "forget", job.trim()]);
         }
         let free = nix::sys::statvfs::statvfs(&disk.path).expect("a disk");
@@ -116,7 +120,7 @@ fn only_job_that_fills_disk_is_held() {
     }
     cluster.output(&["job", "cancel", &filler]);
     wait_for("the end of the cancelled job", START_TIMEOUT, || (state(&cluster, &filler) == "cancelled").then_some(()));
-    wait_for("the room of its results", START_TIMEOUT, || {
+    wait_for("the space of the job's results to be freed", START_TIMEOUT, || {
         let free = nix::sys::statvfs::statvfs(&disk.path).expect("a disk");
         (free.blocks_available() * free.fragment_size() > 100 << 20).then_some(())
     });
@@ -124,7 +128,7 @@ fn only_job_that_fills_disk_is_held() {
 
 #[test]
 fn held_job_resumes_or_times_out() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(folder.path(), "80m") else { return };
     let mut cluster = master_on(&disk, FREE_MIN);
     cluster.add_worker();
@@ -135,7 +139,10 @@ fn held_job_resumes_or_times_out() {
     disk.remount("size=400m");
     cluster.output(&["job", "wait", job.trim()]);
     let expected = quipu().args(sweep).output().expect("runs").stdout;
-    assert!(cluster.run(&["job", "result", job.trim()]).stdout == expected, "the bits of a disk with room");
+    assert!(
+        cluster.run(&["job", "result", job.trim()]).stdout == expected,
+        "the result equals that of a run with enough disk space"
+    );
     // The next job fills the disk, which takes long on a slow machine unless little is free.
     disk.leave(80 << 20);
     cluster.restart_master_with(|command| {
@@ -146,7 +153,7 @@ fn held_job_resumes_or_times_out() {
     cluster.wait_for_workers(1);
     let endless = ["submit", "sweep", "x + 1", "--over", "x=1:1000000000:1", "--no-wait"];
     let job = cluster.output(&endless);
-    wait_for("the end of a job without room", START_TIMEOUT, || {
+    wait_for("the end of a job without disk space", START_TIMEOUT, || {
         (state(&cluster, job.trim()) == "failed").then_some(())
     });
     let explained = cluster.output(&["job", "explain", job.trim()]);
@@ -155,7 +162,7 @@ fn held_job_resumes_or_times_out() {
 
 #[test]
 fn job_log_waits_for_disk_space() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(folder.path(), "200m") else { return };
     let cluster = master_on(&disk, FREE_MIN);
     assert!(submit(&cluster).status.success());
@@ -171,13 +178,13 @@ fn job_log_waits_for_disk_space() {
     let (status, answer) = readiness(&cluster);
     assert!(status == 503 && answer.contains("limits.disk_free_min_bytes"), "{answer}");
     fs::remove_file(&foreign).expect("removed");
-    assert!(forget.wait().expect("ends").success(), "it is told when it is done");
+    assert!(forget.wait().expect("ends").success(), "the command succeeds once the job is forgotten");
     assert!(submit(&cluster).status.success());
 }
 
 #[test]
 fn result_quota_fails_only_its_own_job() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let config = folder.path().join("quipu.toml");
     fs::write(&config, "[namespaces.small]\nresult_bytes_max = 1000000\n").expect("written");
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {
@@ -198,7 +205,7 @@ fn result_quota_fails_only_its_own_job() {
 
 #[test]
 fn full_disk_loses_no_acknowledged_job() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(folder.path(), "40m") else { return };
     let mut cluster = master_on(&disk, "0");
     let formulas = folder.path().join("formulas.txt");
@@ -214,7 +221,7 @@ fn full_disk_loses_no_acknowledged_job() {
     assert!(said.contains("the store has stopped") && said.contains("free disk space"), "{said}");
     let (status, answer) = readiness(&cluster);
     assert!(status == 503 && answer.contains("free disk space"), "{answer}");
-    assert!(!cluster.jobs().is_empty(), "what is there can be read");
+    assert!(!cluster.jobs().is_empty(), "stored data stays readable");
     disk.remount("size=400m");
     cluster.restart_master_with(on(&disk, "0"));
     for job in [acknowledged.first(), acknowledged.last()].into_iter().flatten() {
@@ -225,7 +232,7 @@ fn full_disk_loses_no_acknowledged_job() {
 
 #[test]
 fn read_only_data_directory_is_refused() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = SmallDisk::mount(folder.path(), "40m") else { return };
     drop(master_on(&disk, "0"));
     disk.remount("ro");
@@ -238,7 +245,7 @@ fn read_only_data_directory_is_refused() {
     let refused = command.output().expect("runs");
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && text.contains("Read-only file system"), "{text}");
-    assert!(text.contains("disk/data"), "it names the folder: {text}");
+    assert!(text.contains("disk/data"), "the message names the directory: {text}");
 }
 
 #[test]
@@ -255,7 +262,7 @@ fn job_retries_outlast_result_write_errors() {
         serde_json::from_str(&cluster.output(&["job", "show", job, "-O", "json"])).expect("JSON")
     };
     for job in ["1", "3"] {
-        wait_for("a try that failed", START_TIMEOUT, || {
+        wait_for("a failed attempt", START_TIMEOUT, || {
             let view = show(job);
             (view["state"] == "scheduled" && view["retries"].as_u64()? >= 1).then_some(())
         });
@@ -269,5 +276,5 @@ fn job_retries_outlast_result_write_errors() {
     fs::rename(&away, &results).expect("moved back");
     cluster.output(&["job", "wait", "1"]);
     let expected = quipu().args(SWEEP).output().expect("runs").stdout;
-    assert!(cluster.run(&["job", "result", "1"]).stdout == expected, "the bits of a run without trouble");
+    assert!(cluster.run(&["job", "result", "1"]).stdout == expected, "the result equals that of a run without faults");
 }

@@ -117,7 +117,7 @@ fn synchronous_evaluation_matches_job() {
         assert_eq!(at_once, as_job, "{formula}");
     }
     let named = 5 + formulas.len();
-    assert_eq!(cluster.jobs().len(), jobs + named, "what has no name was no job");
+    assert_eq!(cluster.jobs().len(), jobs + named, "an evaluation without --name creates no job");
 }
 
 /// `quipu explain`, `/v1/check` and a job's detail describe a formula identically.

@@ -7,7 +7,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ROWS: [&str; 7] =
     ["sweep", "--over", "i=0:150000:1", "--let", "y=math::sin(float(i))", "--set", "x=1.0 + y * 1e-13"];
-/// The values are so close that their median takes four passes.
+/// Reductions over values that are close enough for their median to take four passes.
 const PASSES: [&str; 3] = ["-q", "--reduce", "median(exact),histogram(y,auto,5),sum,distinct(y),corr(x,y),top(2),last"];
 const LARGE_GROUPS: [&str; 4] = ["--reduce", "median(y,exact),geomean,slope(x,y)", "--by", "floor_div(i, 70000)"];
 const MANY_GROUPS: [&str; 4] = ["--reduce", "sum(y),first", "--by", "i * i % 100003"];
@@ -83,7 +83,10 @@ fn spilled_groups_survive_restart() {
     let expected = run(&job).ok();
     assert!(cluster.output(&["job", "result", id.trim()]) == expected);
     cluster.restart_master_with(small);
-    assert!(cluster.output(&["job", "result", id.trim()]) == expected, "from its pieces");
+    assert!(
+        cluster.output(&["job", "result", id.trim()]) == expected,
+        "the result is rebuilt from the stored partials"
+    );
     cluster.output(&["job", "verify", id.trim()]);
     cluster.master.kill();
     run(&["store", "verify", "--data-dir", &cluster.folder.path().join("data").display().to_string()]).ok();

@@ -87,7 +87,7 @@ fn follows_over_a_restart(args: &[&str]) {
     lose_master(&mut cluster, &mut command);
     cluster.restart_master();
     assert!(command.wait().success(), "{}", command.said());
-    assert_eq!(command.said().matches("is unreachable").count(), 1, "it is said once: {}", command.said());
+    assert_eq!(command.said().matches("is unreachable").count(), 1, "the message is printed once: {}", command.said());
     embedded(args, &expected);
     assert!(fs::read(&out).expect("output") == fs::read(&expected).expect("output"), "other bytes");
     assert_eq!(cluster.jobs().len(), 1, "no second job was made");
@@ -114,8 +114,10 @@ fn interrupt_ends_wait_for_master() {
     assert_eq!(command.wait().code(), Some(130), "{}", command.said());
     assert!(command.said().contains("job 1 is not cancelled and keeps running"), "{}", command.said());
     assert!(command.said().contains("quipu job cancel 1"), "{}", command.said());
-    let left: Vec<_> =
-        fs::read_dir(cluster.folder.path()).expect("folder").map(|file| file.expect("entry").file_name()).collect();
+    let left: Vec<_> = fs::read_dir(cluster.folder.path())
+        .expect("a directory")
+        .map(|file| file.expect("entry").file_name())
+        .collect();
     assert!(!left.iter().any(|name| name.to_string_lossy().contains("out")), "nothing is left half written: {left:?}");
     cluster.restart_master();
     assert!(cluster.run(&["job", "cancel", "1"]).status.success());

@@ -23,9 +23,9 @@ fn told(output: &Output, code: i32) -> String {
 
 #[test]
 fn shared_table_is_read_in_place() {
-    let files = tempfile::tempdir().expect("a folder");
+    let files = tempfile::tempdir().expect("a temporary directory");
     let [shared, config] = ["shared", "quipu.toml"].map(|name| files.path().join(name));
-    fs::create_dir(&shared).expect("a folder");
+    fs::create_dir(&shared).expect("a directory");
     fs::write(&config, format!("[cluster]\nshared_paths = [{shared:?}]\n[namespaces.b]\nshared_paths = []\n"))
         .expect("written");
     let mut cluster = Cluster::master_on("127.0.0.1:0", |mut command| {

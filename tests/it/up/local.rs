@@ -27,7 +27,7 @@ fn up_command(folder: &Path, args: &[&str]) -> Command {
 
 impl Up {
     fn start(args: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let node = Node::start(up_command(folder.path(), args), folder.path().join("up.log"));
         assert_eq!(node.address("role"), "up");
         Self { node, folder }
@@ -90,8 +90,8 @@ impl Up {
 
 #[test]
 fn local_context_exists_while_up_runs() {
-    let home = tempfile::tempdir().expect("folder");
-    let folder = tempfile::tempdir().expect("folder");
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut command = up_command(folder.path(), &["--workers", "1"]);
     command.env("XDG_CONFIG_HOME", home.path());
     let mut up = Node::start(command, folder.path().join("up.log"));
@@ -186,7 +186,7 @@ fn killed_master_restarts_on_same_address() {
     assert_eq!(gossip[0], gossip[1]);
     up.wait_for_workers(1);
     up.assert_computes();
-    assert_eq!(up.starts("worker-1").len(), 1, "the worker has lived on");
+    assert_eq!(up.starts("worker-1").len(), 1, "the worker is still running");
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn log_dir_gets_one_file_per_node() {
 fn occupied_port_fails_immediately() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("an address").to_string();
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut command = up_command(folder.path(), &["--rpc", &address, "--workers", "0"]);
     let output = command.output().expect("runs");
     let said = String::from_utf8_lossy(&output.stderr);
@@ -283,7 +283,7 @@ fn unreachable_host(folder: &Path) -> [&'static str; 10] {
 
 #[test]
 fn start_timeout_stops_cluster() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut command = up_command(folder.path(), &unreachable_host(folder.path()));
     let output = command.args(["--restarts-max", "1000", "--start-timeout", "6"]).output().expect("runs");
     let said = String::from_utf8_lossy(&output.stderr);
@@ -295,7 +295,7 @@ fn start_timeout_stops_cluster() {
 
 #[test]
 fn signal_during_start_exits_with_130() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let log = folder.path().join("up.log");
     let mut command = up_command(folder.path(), &unreachable_host(folder.path()));
     command.args(["--restarts-max", "1000", "--start-timeout", "3600"]);
@@ -308,7 +308,7 @@ fn signal_during_start_exits_with_130() {
 
 #[test]
 fn invalid_hosts_options_start_no_node() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     fs::write(folder.path().join("hosts"), "# ours\n127.0.0.1 slots=none\n").expect("hosts file");
     let run = |args: &[&str]| {
         let output = up_command(folder.path(), args).output().expect("runs");
@@ -329,7 +329,7 @@ fn invalid_hosts_options_start_no_node() {
 
 #[test]
 fn worker_range_scales_with_backlog() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut command = up_command(folder.path(), &["--workers", "0..2"]);
     command.env("QUIPU_SCALE__DOWN_AFTER_MS", "1000");
     let up = Up { node: Node::start(command, folder.path().join("up.log")), folder };

@@ -36,7 +36,7 @@ impl Sshd {
             skipped("sshd, ssh or ssh-keygen is missing");
             return None;
         };
-        let folder = tempfile::tempdir().expect("folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = |name: &str| folder.path().join(name);
         for key in ["host_key", "key"] {
             let made = Command::new("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(path(key)).status();
@@ -207,7 +207,7 @@ fn unreachable_host_is_reported_after_retry() {
         eprintln!("skipped: ssh is missing");
         return;
     }
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let [closed] = free_ports::<1>();
     fs::write(folder.path().join("hosts"), format!("127.0.0.1 port={closed}\n")).expect("hosts file");
     let mut command = quipu();

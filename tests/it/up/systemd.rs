@@ -14,7 +14,7 @@ fn systemd_accepts_service_files() {
         eprintln!("skipped: systemd-analyze can't be run here");
         return;
     }
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     for name in ["quipu-master.service", "quipu-worker@.service"] {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/systemd").join(name);
         let text = fs::read_to_string(source).expect("service file");
@@ -32,7 +32,7 @@ fn systemd_accepts_service_files() {
 
 #[test]
 fn master_notifies_service_manager() {
-    let folder = tempfile::tempdir().expect("folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("socket");
     socket.set_read_timeout(Some(START_TIMEOUT)).expect("timeout");

@@ -37,9 +37,9 @@ pub enum FsError {
 /// When changes of directories become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Only with a sync of the directory itself, which is all that POSIX promises.
+    /// Changes become durable only with a sync of the directory itself, which is all that POSIX promises.
     Strict,
-    /// In order, with the next sync of any file or directory, as in ext4's journal.
+    /// Changes become durable in order, with the next sync of any file or directory, as in ext4's journal.
     Journal,
 }
 

@@ -182,7 +182,7 @@ impl JobArgs {
     }
 }
 
-/// Options that `map`, `sweep` and `sample` take beside where their rows come from.
+/// The options that `map`, `sweep` and `sample` share, which are all but the source of their rows.
 #[derive(Debug, Args)]
 pub struct RowJobArgs {
     #[command(flatten)]
@@ -258,7 +258,7 @@ pub(crate) trait QueryArgs {
     }
 }
 
-/// Several formulas in one pass.
+/// Options that compute, select and rename columns.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Columns")]
 pub(crate) struct ColumnArgs {

@@ -49,7 +49,7 @@ pub struct EvalArgs {
     output: OutputArgs,
 }
 
-/// What is evaluated.
+/// The formulas of `eval`, and the options of their job.
 #[derive(Debug, Args)]
 pub(crate) struct EvalJob {
     /// Formulas to evaluate

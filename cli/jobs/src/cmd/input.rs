@@ -8,7 +8,7 @@ use quipu_spec::job::{DateOrder, TableFormat};
 use quipu_spec::query::{AsciiChar, CsvQuote, TableSource};
 use std::path::PathBuf;
 
-/// Which table, and how to read it.
+/// The input table, and the options for reading it.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Input")]
 pub(crate) struct InputArgs {

@@ -47,7 +47,7 @@ pub struct MapArgs {
     dataset: DatasetArgs,
 }
 
-/// What is mapped.
+/// The formula and the table of `map`, and the options of their job.
 #[derive(Debug, Args)]
 pub struct MapJob {
     /// The formula for each row; omit it with --set or --reduce, or to filter or convert the table

@@ -123,7 +123,7 @@ struct RejectFlags {
 
 options_from_flags!(RejectArgs(RejectOptions) from RejectFlags { rejects, strict_exit });
 
-/// How many rows are written.
+/// The limit on the number of rows that are written.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct LimitArgs {
     /// Write only the first N rows or groups

@@ -34,7 +34,7 @@ pub struct SampleArgs {
     dataset: DatasetArgs,
 }
 
-/// What is drawn.
+/// The formula and the random variables of `sample`, and the options of their job.
 #[derive(Debug, Args)]
 pub struct SampleJob {
     /// The formula for each draw
@@ -88,7 +88,7 @@ pub struct SampleJob {
     pub(crate) common: RowJobArgs,
 }
 
-/// How draws are spread.
+/// The sampling methods.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Method {
     /// Independent draws

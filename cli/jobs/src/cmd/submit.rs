@@ -113,7 +113,7 @@ impl From<RowsForm> for RowFormat {
     }
 }
 
-/// The form of the answer to a submission.
+/// Options for what `submit` prints, and for waiting on the job.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Submission")]
 pub(crate) struct AnswerArgs {

@@ -34,7 +34,7 @@ pub struct SweepArgs {
     dataset: DatasetArgs,
 }
 
-/// What is swept.
+/// The formula and the grid of `sweep`, and the options of their job.
 #[derive(Debug, Args)]
 pub struct SweepJob {
     /// The formula for each point

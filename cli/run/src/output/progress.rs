@@ -39,7 +39,7 @@ fn reported(job: &JobView) -> ReportedProgress {
 
 pub enum ProgressDisplay {
     Bar {
-        /// Drawn from the first update after [`QUIET`].
+        /// The bar, which stays hidden until the first update after [`QUIET`].
         bar: ProgressBar,
         started: Instant,
     },
@@ -119,7 +119,7 @@ fn style(total_known: bool, has_stages: bool) -> ProgressStyle {
     } else {
         "{spinner} {rows} rows  {rate} rows/s  {elapsed}"
     };
-    // Only a typo in the template can fail, and then the default bar will do.
+    // Parsing fails only on a typo in the template, in which case the default bar is used.
     ProgressStyle::with_template(template)
         .unwrap_or_else(|_| ProgressStyle::default_bar())
         .with_key("rows", |state: &ProgressState, w: &mut dyn std::fmt::Write| {

@@ -90,7 +90,7 @@ fn restarted_master_keeps_its_ports() {
     let mut plan = master();
     plan.pin(&ready());
     let ports = [plan.http.port(), plan.rpc.port(), plan.gossip.port()];
-    assert_eq!(ports, [41, 42, 7400], "a port that was asked for stays");
+    assert_eq!(ports, [41, 42, 7400], "a configured port is kept");
     let later = Ready::parse(
         br#"{"event":"ready","node_id":"master","http":"http://127.0.0.1:51","rpc":"127.0.0.1:52","gossip":"127.0.0.1:53","pid":1}"#,
     );

@@ -168,7 +168,7 @@ fn mismatched_keys_are_caught() {
     let shared = and(good(), &[submitted("b"), acknowledged("b", 1)]);
     assert!(wrong(&shared).iter().any(|what| what.contains("job 1 has the key b, and had a")));
     let stranger = and(good(), &[seen(2, "x", Succeeded)]);
-    assert!(wrong(&stranger).iter().any(|what| what.contains("nobody chose")));
+    assert!(wrong(&stranger).iter().any(|what| what.contains("no client submitted")));
     let early = [seen(1, "a", Queued)];
     assert_caught(&and(early.to_vec(), &good()), "before that was submitted");
 }
@@ -201,7 +201,7 @@ fn wrong_outcomes_are_caught() {
     let ends = |key: &str, sight: JobObservation| {
         vec![submitted(key), acknowledged(key, 1), seen_since(Moment::MAX, 1, sight)]
     };
-    assert_caught(&ends("a", sight("a", Cancelled)), "nobody asked");
+    assert_caught(&ends("a", sight("a", Cancelled)), "no client asked");
     assert_caught(&ends("a", sight("a", Failed)), "should have succeeded");
     assert_caught(&ends("a", sight("a", Succeeded)), "never read");
     let skipped = JobObservation { failed: seventh(), ..sight("a", Succeeded) };

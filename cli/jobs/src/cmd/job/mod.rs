@@ -118,7 +118,7 @@ pub struct ShowArgs {
     format: Format,
 }
 
-/// Some jobs.
+/// A selection of jobs.
 #[derive(Debug, Args)]
 pub struct SelectArgs {
     /// Jobs: 17, 3-9, last, last:5, all, a name, or lists of these
