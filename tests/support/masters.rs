@@ -151,10 +151,12 @@ impl Ensemble {
     /// Starts a master, unless it is running.
     pub fn start(&mut self, master: usize) {
         if !self.masters.contains_key(&master) {
-            let more: &[&str] = match (self.expects, master) {
-                (true, _) => &["--expect", "3"],
-                (false, 0) => &[],
-                (false, _) => &["--join"],
+            let more: &[&str] = if self.expects {
+                &["--expect", "3"]
+            } else if master == 0 {
+                &[]
+            } else {
+                &["--join"]
             };
             self.start_with(master, more);
         }
