@@ -2,16 +2,17 @@
 //! it retries broken connections, and these tests must observe every attempt.
 
 use super::{START_TIMEOUT, wait_for};
+use parking_lot::Mutex;
 use quipu_net::trust::identity::http_client_config;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for a connection within this machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than any test stops a master, so that its late responses are observed too.
+/// Timeout for a read. It is longer than any test stops a master, so that late responses are observed too.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
 /// Largest response body that the client accepts.
 const BODY_BYTES_MAX: u64 = 64 << 20;
@@ -48,11 +49,11 @@ impl Token {
     }
 
     pub fn text(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     pub fn renew(&self, text: &str) {
-        text.clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        text.clone_into(&mut self.0.lock());
     }
 }
 
