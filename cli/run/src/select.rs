@@ -46,7 +46,7 @@ pub fn selectors(text: &str) -> Result<Selectors, String> {
             Err(_) if part.starts_with(char::is_alphabetic) && !part.starts_with("last:") => {
                 choices.push(JobChoice::Named(part.to_owned()));
             }
-            Err(problem) => return Err(problem),
+            Err(problem) => return Err(problem.to_string()),
         }
     }
     Ok(choices.into())

@@ -30,11 +30,16 @@ pub enum JobSelector {
     All,
 }
 
+/// An entry of a list is not a [`JobSelector`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a job; {FORM}")]
+pub struct JobSelectorError(String);
+
 impl JobSelector {
     /// Parses a list such as `17,3-9,last:5`.
-    pub fn list(text: &str) -> Result<Vec<Self>, String> {
+    pub fn list(text: &str) -> Result<Vec<Self>, JobSelectorError> {
         let parts = text.split(',').map(str::trim);
-        parts.map(|part| Self::read(part).ok_or_else(|| format!("{part:?} is not a job; {FORM}"))).collect()
+        parts.map(|part| Self::read(part).ok_or_else(|| JobSelectorError(part.to_owned()))).collect()
     }
 
     /// Returns the job's id if the selector is a single number.
@@ -217,7 +222,7 @@ mod tests {
             "1.5",
             "18446744073709551616",
         ] {
-            assert!(JobSelector::list(text).unwrap_err().contains("3-9"), "{text}");
+            assert!(JobSelector::list(text).unwrap_err().to_string().contains("3-9"), "{text}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::eval::Variables;
 use crate::job::JobView;
-use quipu_calc::table::{InferOptions, apply_types, delimiter_of, infer_bytes};
+use quipu_calc::table::{InferOptions, TableError, apply_types, delimiter_of, infer_bytes};
 use quipu_calc::workbook::{BookPlan, BookSchemas, BookTable, Workbook};
 use quipu_spec::access::Namespace;
 use quipu_spec::error::{Code, ServiceError};
@@ -11,6 +11,7 @@ use quipu_spec::job::{RowFormat, TableFormat, TableInput, TableSchema};
 use quipu_spec::lookup::LookupTable;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::io;
 use utoipa::ToSchema;
 
 /// A workbook with what it reads. A master opens only the absolute paths of its tables, within the shared directories.
@@ -82,16 +83,16 @@ pub struct WorkbookTables {
 
 impl WorkbookTables {
     /// Adds the inline text of a lookup, or of the input. Applies the types that `table` declares for its columns.
-    pub fn add_text(&mut self, lookup: Option<&str>, table: &BookTable, text: String) -> Result<(), String> {
+    pub fn add_text(&mut self, lookup: Option<&str>, table: &BookTable, text: String) -> Result<(), TableError> {
         let format = if text.trim_start().starts_with('{') { TableFormat::Ndjson } else { TableFormat::Csv };
         let options = InferOptions { format, delimiter: delimiter_of(text.as_bytes(), true, None) };
-        let mut schema = infer_bytes(text.as_bytes(), true, options).map_err(|error| error.to_string())?.schema;
+        let mut schema = infer_bytes(text.as_bytes(), true, options)?.schema;
         let mut table = table.clone();
         table
             .options
             .types
             .retain(|(name, _)| schema.columns.iter().any(|own| own.name == *name || own.variable == *name));
-        apply_types(&mut schema, &table.types_text()).map_err(|error| error.to_string())?;
+        apply_types(&mut schema, &table.types_text())?;
         self.schemas.insert(lookup, schema.clone());
         self.texts.push((lookup.map(str::to_owned), schema, text));
         Ok(())
@@ -99,7 +100,7 @@ impl WorkbookTables {
 }
 
 /// Returns the text of an included file by its path, or why it cannot be read.
-pub type ReadIncluded<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+pub type ReadIncluded<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 
 impl WorkbookRequest {
     /// Reads and plans the workbook; `complete` gives it the functions of its namespace.
@@ -119,7 +120,7 @@ impl WorkbookRequest {
         let read = |path: &str| match (self.files.get(path), include) {
             (Some(text), _) => Ok(text.clone()),
             (None, Some(include)) => include(path),
-            (None, None) => Err("it is not among the files".to_owned()),
+            (None, None) => Err(io::Error::other("it is not among the files")),
         };
         let mut book = match include {
             Some(_) => Workbook::read("workbook", &self.workbook, limits, &read),
@@ -127,8 +128,8 @@ impl WorkbookRequest {
         };
         complete(&mut book);
         for (name, value) in self.variables.0 {
-            if let Err(message) = book.set_variable(&name, value) {
-                book.refuse(&Default::default(), Code::BadWorkbook, message);
+            if let Err(error) = book.set_variable(&name, value) {
+                book.refuse(&Default::default(), Code::BadWorkbook, error.to_string());
             }
         }
         let (schema, input) = self.input.map(|given| (given.schema, given.input)).unzip();
@@ -151,7 +152,7 @@ impl WorkbookRequest {
             } else if room == 0 {
                 Err("too many lookups name the same text; upload it".into())
             } else {
-                tables.add_text(name.as_deref(), &table, text.clone())
+                tables.add_text(name.as_deref(), &table, text.clone()).map_err(|error| error.to_string())
             };
             if let Err(message) = added {
                 book.refuse(&table.at, Code::UnreadableTable, message);

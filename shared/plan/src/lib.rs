@@ -43,4 +43,4 @@ pub use shared::{TableAccess, check_sources, resolve_shared};
 pub use upload::UploadEnd;
 pub use warnings::{checkable_jobs, formula_warnings, job_warnings, stored_warnings};
 pub use workbook::{open_shared_tables, workbook_table_use};
-pub use workbook_dir::{WorkbookDir, read_workbook_text};
+pub use workbook_dir::{WorkbookDir, WorkbookPathError, read_workbook_text};

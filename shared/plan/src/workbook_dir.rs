@@ -14,23 +14,34 @@ use std::path::{Path, PathBuf};
 #[derive(Clone)]
 pub struct WorkbookDir(pub PathBuf);
 
+/// Why a path of a workbook has no location.
+#[derive(Debug, thiserror::Error)]
+pub enum WorkbookPathError {
+    /// The workbook's directory is missing or unreadable.
+    #[error(transparent)]
+    Dir(#[from] io::Error),
+    /// The path leaves the workbook's directory.
+    #[error("{0} follows a symbolic link that leads out of the workbook's directory")]
+    Escapes(String),
+}
+
 impl WorkbookDir {
     /// Returns the location of a path of the workbook, whose text was checked when the workbook was read.
     ///
     /// # Errors
     /// The directory is missing, or a symbolic link leads out of it.
-    pub fn resolve(&self, path: &str) -> Result<PathBuf, String> {
+    pub fn resolve(&self, path: &str) -> Result<PathBuf, WorkbookPathError> {
         if path.contains("://") {
             return Ok(path.into());
         }
-        let folder = Path::new(".").join(&self.0).canonicalize().map_err(|error| error.to_string())?;
+        let folder = Path::new(".").join(&self.0).canonicalize()?;
         let whole = folder.join(path);
         // An output need not exist yet.
         let there = whole.ancestors().find(|part| part.symlink_metadata().is_ok()).unwrap_or(&whole);
         match there.canonicalize() {
             // A file of this name is not standard input.
             Ok(real) if real.starts_with(&folder) => Ok(if path == "-" { whole } else { self.0.join(path) }),
-            _ => Err(format!("{path} follows a symbolic link that leads out of the workbook's directory")),
+            _ => Err(WorkbookPathError::Escapes(path.to_owned())),
         }
     }
 
@@ -43,8 +54,8 @@ impl WorkbookDir {
     ///
     /// # Errors
     /// [`Self::resolve`] or [`read_workbook_text`] fails.
-    pub fn read_included(&self, path: &str, limits: &FormulaLimits) -> Result<String, String> {
-        read_workbook_text(&self.resolve(path)?, limits).map_err(|error| error.to_string())
+    pub fn read_included(&self, path: &str, limits: &FormulaLimits) -> io::Result<String> {
+        read_workbook_text(&self.resolve(path).map_err(io::Error::other)?, limits)
     }
 
     /// Opens a table of a workbook, and reports its warnings.
@@ -52,7 +63,8 @@ impl WorkbookDir {
     /// # Errors
     /// [`TableOpener::open`] fails, or one of the table's files is outside the directory.
     pub fn open_table(&self, opener: &TableOpener, table: &BookTable, usage: TableUse) -> Result<OpenTable, PlanError> {
-        let resolve = |path: &str| self.resolve(path).map_err(|message| PlanError::new(Code::BadField, message));
+        let resolve =
+            |path: &str| self.resolve(path).map_err(|error| PlanError::new(Code::BadField, error.to_string()));
         let paths = table.paths.iter().map(|path| resolve(path)).collect::<Result<_, _>>()?;
         let opened = opener.open_and_warn(&TableSource { paths, ..table.options.clone() }, usage)?;
         // A directory or a pattern may have links among its files.

@@ -75,7 +75,8 @@ impl WorkbookCommand {
             files.insert(self.show.clone().unwrap_or_else(|| open.book.results().remove(0)), output.clone());
         } else {
             for (result, file) in &open.book.outputs {
-                let path = open.folder.resolve(&file.text).map_err(|error| Failure::new(Exit::Data, error))?;
+                let path =
+                    open.folder.resolve(&file.text).map_err(|error| Failure::new(Exit::Data, error.to_string()))?;
                 files.insert(result.clone(), Some(path));
             }
         }

@@ -1,6 +1,6 @@
 //! Converts the JSON values of a request to the types that the request declares.
 
-use super::{EvalRequest, EvalSubject, Variables};
+use super::{EvalRequest, EvalRequestError, EvalSubject, Variables};
 use quipu_calc::formula;
 use quipu_spec::job::{ColumnType, Scalar};
 use serde::{Deserialize, Serialize};
@@ -47,7 +47,7 @@ impl EvalRequest {
     }
 
     /// Converts values according to the request's `numbers` and `types` members. Fails if a value cannot have its type.
-    pub fn convert(&mut self, numbers: Numbers, types: &BTreeMap<String, ColumnType>) -> Result<(), String> {
+    pub fn convert(&mut self, numbers: Numbers, types: &BTreeMap<String, ColumnType>) -> Result<(), EvalRequestError> {
         if numbers == Numbers::Written && types.is_empty() {
             return Ok(());
         }
@@ -67,11 +67,9 @@ impl EvalRequest {
                     } else {
                         String::new()
                     };
-                    Err(format!("the variable {name:?} must be {}, but is {}{text}", wanted.name(), given.name()))
+                    Err(wrong_type(name, wanted, format!("{}{text}", given.name())))
                 }
-                (Some(wanted), None) if *value != Scalar::Empty => {
-                    Err(format!("the variable {name:?} must be {}, but is a tuple", wanted.name()))
-                }
+                (Some(wanted), None) if *value != Scalar::Empty => Err(wrong_type(name, wanted, "a tuple".to_owned())),
                 _ => Ok(()),
             }
         };
@@ -81,11 +79,17 @@ impl EvalRequest {
             EvalSubject::One(_) => Ok(()),
             EvalSubject::Many(evaluations) => evaluations.iter_mut().try_for_each(|own| all(&mut own.variables)),
             EvalSubject::Rows(_, columns) => columns.iter_mut().try_for_each(|(name, values)| {
-                let in_row = |(value, row)| one(name, value).map_err(|problem| format!("row {row}: {problem}"));
+                let in_row = |(value, row)| {
+                    one(name, value).map_err(|error| EvalRequestError::InRow { row, error: Box::new(error) })
+                };
                 values.iter_mut().zip(1_usize..).try_for_each(in_row)
             }),
         }
     }
+}
+
+fn wrong_type(name: &str, wanted: ColumnType, given: String) -> EvalRequestError {
+    EvalRequestError::WrongType { name: name.to_owned(), wanted: wanted.name(), given }
 }
 
 fn as_float(value: &mut Scalar) {

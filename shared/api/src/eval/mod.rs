@@ -49,6 +49,23 @@ pub struct EvalRequest {
     pub namespace: Namespace,
 }
 
+/// Why the members of a request do not make an [`EvalRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EvalRequestError {
+    #[error("give `formula`, or `formula` and `columns`, or `evaluations`")]
+    Subject,
+    #[error("`columns` names no column")]
+    NoColumns,
+    #[error("`columns` are not all of one length")]
+    UnequalColumns,
+    /// A value does not have its declared type. `given` describes the value.
+    #[error("the variable {name:?} must be {wanted}, but is {given}")]
+    WrongType { name: String, wanted: &'static str, given: String },
+    /// An error in one row of the columns, counted from 1.
+    #[error("row {row}: {error}")]
+    InRow { row: usize, error: Box<EvalRequestError> },
+}
+
 /// The formulas of a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EvalSubject {
@@ -68,11 +85,11 @@ impl EvalSubject {
     }
 
     /// Creates [`Self::Rows`]. Fails if there is no column, or if the columns differ in length.
-    pub fn rows(formula: String, columns: Vec<(String, Vec<Scalar>)>) -> Result<Self, &'static str> {
+    pub fn rows(formula: String, columns: Vec<(String, Vec<Scalar>)>) -> Result<Self, EvalRequestError> {
         let rows = columns.first().map(|(_, values)| values.len());
-        let Some(rows) = rows else { return Err("`columns` names no column") };
+        let Some(rows) = rows else { return Err(EvalRequestError::NoColumns) };
         if columns.iter().any(|(_, values)| values.len() != rows) {
-            return Err("`columns` are not all of one length");
+            return Err(EvalRequestError::UnequalColumns);
         }
         Ok(Self::Rows(formula, columns))
     }
@@ -147,14 +164,14 @@ struct EvalBody {
 }
 
 impl TryFrom<EvalBody> for EvalRequest {
-    type Error = String;
+    type Error = EvalRequestError;
 
     fn try_from(body: EvalBody) -> Result<Self, Self::Error> {
         let subject = match (body.formula, body.columns, body.evaluations) {
             (Some(formula), None, None) => EvalSubject::One(formula),
             (Some(formula), Some(value::Columns(columns)), None) => EvalSubject::rows(formula, columns)?,
             (None, None, Some(evaluations)) => EvalSubject::Many(evaluations),
-            _ => return Err("give `formula`, or `formula` and `columns`, or `evaluations`".into()),
+            _ => return Err(EvalRequestError::Subject),
         };
         let EvalBody { variables, types, numbers, symbols, cache, strict, namespace, .. } = body;
         let mut request = Self { subject, variables, symbols, cache, strict, namespace };

@@ -205,7 +205,7 @@ fn strings_convert_to_declared_dates() {
     assert_eq!(request.variables.0[0].1, Scalar::Date(19_782));
     assert_eq!(request.variables.0[1].1, Scalar::Timestamp(0));
     let mut request = read(r#"{"formula":"d","variables":{"d":"29.2.2024"}}"#).unwrap();
-    assert!(request.convert(Numbers::Written, &types).unwrap_err().contains("must be date"));
+    assert!(request.convert(Numbers::Written, &types).unwrap_err().to_string().contains("must be date"));
     let symbols = r#"{"vars_only":[["d","date"]]}"#;
     let mut request =
         read(&format!(r#"{{"formula":"d","columns":{{"d":["1970-01-02",null]}},"symbols":{symbols}}}"#)).unwrap();

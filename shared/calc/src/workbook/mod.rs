@@ -187,6 +187,22 @@ pub struct BookError {
     pub bytes: Range<usize>,
 }
 
+/// Why a variable of a workbook cannot be overridden.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BookVariableError {
+    /// The workbook has no variable of this name.
+    #[error("the workbook has no variable {0:.80} under [vars]")]
+    Unknown(String),
+    /// The value does not convert to the type of the default.
+    #[error("the variable {name} must be {wanted}, as its default is")]
+    WrongType {
+        /// The variable.
+        name: String,
+        /// The name of the default's type.
+        wanted: &'static str,
+    },
+}
+
 impl BookSchemas {
     /// Adds the schema of a lookup, or that of the input.
     pub fn insert(&mut self, lookup: Option<&str>, schema: TableSchema) {
@@ -220,14 +236,14 @@ impl Workbook {
     ///
     /// # Errors
     /// There is no such variable, or the value has another type.
-    pub fn set_variable(&mut self, name: &str, mut value: Scalar) -> Result<(), String> {
+    pub fn set_variable(&mut self, name: &str, mut value: Scalar) -> Result<(), BookVariableError> {
         let Some((_, own)) = self.variables.get_mut(name) else {
-            return Err(format!("the workbook has no variable {name:.80} under [vars]"));
+            return Err(BookVariableError::Unknown(name.to_owned()));
         };
         if let Some(ty) = own.column_type() {
             become_type(&mut value, ty);
             if value.column_type() != Some(ty) {
-                return Err(format!("the variable {name} must be {}, as its default is", ty.name()));
+                return Err(BookVariableError::WrongType { name: name.to_owned(), wanted: ty.name() });
             }
         }
         *own = value;

@@ -14,6 +14,7 @@ use quipu_spec::lookup::{LookupKey, OnMissing};
 use quipu_table::is_identifier;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
+use std::io;
 use std::str::FromStr;
 use toml_edit::{Array, ImDocument, Item, TableLike, Value};
 
@@ -34,7 +35,7 @@ const FILES_MAX: usize = 64;
 const SORT_KEYS_MAX: usize = 100;
 
 /// Returns the text of a file, given its path relative to the workbook's directory.
-type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 
 impl Workbook {
     /// Parses the workbook `name` from `text`. `read` loads the files that it includes. Errors are reported by

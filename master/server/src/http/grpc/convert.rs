@@ -156,7 +156,7 @@ pub(super) fn evaluation(request: EvaluateRequest) -> Result<EvalRequest, Refusa
 fn typed(mut request: EvalRequest, types: BTreeMap<String, i32>) -> Result<EvalRequest, Refusal> {
     request
         .convert(Numbers::Written, &column_types(types))
-        .map_err(|message| Refusal::new(quipu_api::service::Code::BadField, message))?;
+        .map_err(|error| Refusal::new(quipu_api::service::Code::BadField, error.to_string()))?;
     Ok(request)
 }
 
@@ -180,7 +180,7 @@ pub(super) fn eval_request(request: proto::EvalRequest) -> Result<EvalRequest, R
         Some(eval_request::Subject::Rows(proto::Rows { formula, columns })) => {
             let columns = columns.into_iter().map(|(name, column)| Ok((name, scalars(column.values)?)));
             EvalSubject::rows(formula, columns.collect::<Result<_, Refusal>>()?)
-                .map_err(|message| Refusal::new(quipu_api::service::Code::BadField, message))?
+                .map_err(|error| Refusal::new(quipu_api::service::Code::BadField, error.to_string()))?
         }
         Some(eval_request::Subject::Evaluations(proto::Evaluations { evaluations })) => {
             let evaluations = evaluations.into_iter().map(|proto::Evaluation { formula, variables: own }| {
