@@ -1,7 +1,7 @@
 //! How the planner reports warnings and progress.
 
+use parking_lot::Mutex;
 use quipu_dataset::OpenDataset;
-use std::sync::{Mutex, PoisonError};
 
 /// Receives the planner's warnings and progress. It may be called from any thread.
 pub trait PlanObserver: Send + Sync {
@@ -22,12 +22,12 @@ pub struct CollectedWarnings(Mutex<Vec<String>>);
 impl CollectedWarnings {
     /// Returns the warnings so far, in order.
     pub fn texts(&self) -> Vec<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Adds a warning, and returns whether it is new.
     pub fn insert(&self, text: &str) -> bool {
-        let mut texts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut texts = self.0.lock();
         let is_new = texts.iter().all(|earlier| earlier != text);
         texts.extend(is_new.then(|| text.to_owned()));
         is_new

@@ -4,13 +4,14 @@ use super::{DEADLINE, Lose, TOKEN, lossy_proxy, start, stub, submit_request, tim
 use crate::client::{ClientConfig, ClientTimeouts, HttpClient};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ErrorKind, JobState, ServiceError};
 use quipu_master_server::http::HttpConfig;
 use quipu_spec::ids::JobId;
 use quipu_test_master::eval_spec_with_rows;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -21,7 +22,7 @@ fn patient(address: SocketAddr, restart_patience: Duration) -> (HttpClient, Arc<
     let listener = told.clone();
     let config = ClientConfig {
         timeouts: ClientTimeouts { restart_patience, ..timeouts() },
-        on_away: Some(Arc::new(move |job_goes_on| listener.lock().unwrap().push(job_goes_on))),
+        on_away: Some(Arc::new(move |job_goes_on| listener.lock().push(job_goes_on))),
         ..config
     };
     (HttpClient::new(config).unwrap(), told)
@@ -67,7 +68,7 @@ async fn failed_job_ends_results_immediately() {
     assert_eq!(results.next().await.unwrap().unwrap(), "1\n");
     server.master.fail(job, Code::IntOverflow).await;
     let ended = timeout(DEADLINE, results.next()).await.unwrap().unwrap().unwrap_err();
-    assert_eq!((ended.code.as_str(), told.lock().unwrap().len()), ("int_overflow", 0));
+    assert_eq!((ended.code.as_str(), told.lock().len()), ("int_overflow", 0));
     assert!(results.next().await.is_none());
 }
 
@@ -96,7 +97,7 @@ async fn reached_master_is_awaited() {
         client.reached.store(true, Ordering::Relaxed);
         assert_eq!(timeout(DEADLINE, client.submit(submit_request())).await.unwrap().unwrap().id, JobId(1));
         assert_eq!(connections.load(Ordering::Relaxed), 8, "more than tries_max");
-        assert_eq!(*told.lock().unwrap(), [false], "no job goes on yet");
+        assert_eq!(*told.lock(), [false], "no job goes on yet");
         assert_eq!(server.master.jobs().await.len(), 1, "its key makes it one job");
     }
 }
@@ -108,7 +109,7 @@ async fn unreachable_master_is_not_awaited() {
     let (client, told) = patient(proxy, DEADLINE);
     assert_eq!(client.nodes().await.unwrap_err().kind, ErrorKind::Unreachable);
     assert_eq!(connections.load(Ordering::Relaxed), timeouts().tries_max as usize);
-    assert_eq!(told.lock().unwrap().len(), 0);
+    assert_eq!(told.lock().len(), 0);
     // A server that is not a Quipu master is not awaited either.
     let other = stub("HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n").await;
     let (client, _) = patient(other, DEADLINE);
@@ -125,7 +126,7 @@ async fn stopped_master_is_awaited_until_timeout() {
     client.reached.store(true, Ordering::Relaxed);
     let given_up = timeout(DEADLINE, client.job(JobId(1))).await.unwrap().unwrap_err();
     assert_eq!(given_up.code, "master_stopped");
-    assert_eq!(*told.lock().unwrap(), [false]);
+    assert_eq!(*told.lock(), [false]);
 }
 
 #[tokio::test]
@@ -155,7 +156,7 @@ async fn on_away_reports_that_job_continues() {
     let (client, told) = patient(proxy, DEADLINE);
     client.reached.store(true, Ordering::Relaxed);
     drop(timeout(DEADLINE, client.results(job)).await.unwrap().unwrap());
-    assert_eq!(*told.lock().unwrap(), [true]);
+    assert_eq!(*told.lock(), [true]);
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ pub(crate) use keys::{LookupKeyType, converted_keys, has_aliases};
 use crate::error::{CompileError, RunError, StepError};
 use crate::names::add_columns;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_formula::NameTable;
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::control::RunControl;
@@ -26,7 +27,7 @@ use quipu_table::{arrow_schema, check_formula_inputs, check_schema, column_of};
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The maximum number of lookups per job, and of keys per lookup.
 pub const LOOKUPS_MAX: usize = 64;
@@ -55,15 +56,9 @@ pub struct LoadedLookup {
 #[derive(Debug, Default)]
 struct KeptIndex(Mutex<Option<Arc<LookupIndex>>>);
 
-impl KeptIndex {
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<LookupIndex>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl KeptMemory for KeptIndex {
     fn release(&self) {
-        self.lock().take_if(|index| Arc::strong_count(index) == 1);
+        self.0.lock().take_if(|index| Arc::strong_count(index) == 1);
     }
 }
 
@@ -152,13 +147,13 @@ impl LoadedLookup {
         memory: &Arc<RunMemory>,
         control: &RunControl,
     ) -> Result<Arc<LookupIndex>, StepError> {
-        let _building = self.building.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = self.index.lock().take();
+        let _building = self.building.lock();
+        let kept = self.index.0.lock().take();
         if let Some(index) = kept {
             // Another job may have read other columns of the same table.
             needs.values.extend(index.values());
             if index.values().count() == needs.values.len() && index.fits_keys(&needs) {
-                return Ok(Arc::clone(self.index.lock().insert(index)));
+                return Ok(Arc::clone(self.index.0.lock().insert(index)));
             }
         }
         let built = match self.bytes {
@@ -169,7 +164,7 @@ impl LoadedLookup {
             StepError::Run(RunError::Lookup(error)) => RunError::Lookup(of_lookup(name, &error)).into(),
             error => error,
         })?);
-        *self.index.lock() = Some(Arc::clone(&index));
+        *self.index.0.lock() = Some(Arc::clone(&index));
         memory.keep(&self.index);
         Ok(index)
     }

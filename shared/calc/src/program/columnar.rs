@@ -7,6 +7,7 @@ use super::run::Rows;
 use super::{JobProgram, ProgramInput};
 use crate::error::{RunError, StepError};
 use arrow_array::{Array, RecordBatch};
+use parking_lot::Mutex;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, Values};
@@ -18,7 +19,7 @@ use quipu_table::dataset::OpenParts;
 use quipu_table::render::{ColumnarWriter, ColumnsRenderer};
 use quipu_table::{TableError, TableFile};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The name of an uploaded table in error messages.
 const UPLOADED: &str = "the uploaded table";
@@ -35,7 +36,7 @@ pub(crate) struct OpenFile {
 
 impl OpenFile {
     fn get(&self, schema: &TableSchema, table: &Arc<TableFile>) -> Result<Arc<ColumnarFile>, StepError> {
-        let mut open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.file.lock();
         if let Some((_, file)) = &*open {
             return Ok(Arc::clone(file));
         }
@@ -88,7 +89,7 @@ impl OpenFile {
 
     /// Fails if the file has changed since it was opened.
     pub(super) fn check(&self) -> Result<(), RunError> {
-        let open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = self.file.lock();
         let Some((table, _)) = &*open else { return Ok(()) };
         table.check().map_err(|error| RunError::of_file(table.path(), error))
     }

@@ -5,13 +5,14 @@
 
 use super::{JobProgram, ProgramInput, RunControl};
 use blake3::{Hash, Hasher};
+use parking_lot::Mutex;
 use quipu_spec::job::{JobKind, JobSpec, TableInput};
 use quipu_table::TableError;
 use quipu_table::dataset::PartBytes;
 use serde::Serialize;
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 /// The chunk size in bytes for hashing a file.
 const READ_BYTES: u64 = 256 * 1024;
@@ -53,7 +54,7 @@ impl Fingerprints {
     }
 
     fn of_whole_file(&self, place: usize, file: &PartBytes, control: &RunControl) -> Option<Hash> {
-        let known = Arc::clone(self.files.lock().unwrap_or_else(PoisonError::into_inner).entry(place).or_default());
+        let known = Arc::clone(self.files.lock().entry(place).or_default());
         *known.get_or_init(|| of_bytes(file, 0..file.source().ok()?.len(), control))
     }
 }
