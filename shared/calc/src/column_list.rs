@@ -49,10 +49,10 @@ pub fn parse_names(text: &str) -> Vec<String> {
 pub fn parse_renames(text: &str) -> Result<Vec<(String, String)>, RenameSyntaxError> {
     let rename = |part: &str| {
         let part = part.trim();
-        let (old, new) = match (leading_quoted(part), part.ends_with('`')) {
-            (Some((_, length)), _) => (&part[..length], part[length..].trim_start().strip_prefix('=')?),
-            (None, true) => part.split_once('=')?,
-            (None, false) => part.rsplit_once('=')?,
+        let (old, new) = match leading_quoted(part) {
+            Some((_, length)) => (&part[..length], part[length..].trim_start().strip_prefix('=')?),
+            None if part.ends_with('`') => part.split_once('=')?,
+            None => part.rsplit_once('=')?,
         };
         Some((bare(old), bare(new)))
     };

@@ -168,7 +168,10 @@ impl LookupIndex {
 
     /// Sets the rows for which [`Self::find`] had several matches to null, and returns them.
     pub(crate) fn take_ambiguous(&self, found: &mut Values) -> Vec<usize> {
-        let (true, Column::Int(rows)) = (self.has_ambiguous, &found.column) else { return Vec::new() };
+        if !self.has_ambiguous {
+            return Vec::new();
+        }
+        let Column::Int(rows) = &found.column else { return Vec::new() };
         let ambiguous: Vec<usize> = (0..rows.len()).filter(|row| rows[*row] as usize == AMBIGUOUS).collect();
         ambiguous.iter().for_each(|row| found.states[*row] = RowState::Null);
         ambiguous

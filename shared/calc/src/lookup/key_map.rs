@@ -116,7 +116,9 @@ impl DenseKeys {
         let mut map = Self::spanning((low, *keys.last()?), keys.len())?;
         let (mut previous, mut word, mut bits) = (low, 0, 1);
         for &key in later {
-            (previous < key).then_some(())?;
+            if key <= previous {
+                return None;
+            }
             let offset = key.wrapping_sub(low).cast_unsigned();
             if offset as usize / 64 != word {
                 map.words.get_mut(word)?.0 = bits;
@@ -134,7 +136,9 @@ impl DenseKeys {
         for offset in keys.iter().map(|key| key.abs_diff(map.low)) {
             map.words[offset as usize / 64].0 |= 1 << (offset % 64);
         }
-        (map.count_ranks() == keys.len()).then_some(())?;
+        if map.count_ranks() != keys.len() {
+            return None;
+        }
         let mut rows = vec![0; keys.len()];
         for (row, key) in keys.iter().enumerate() {
             rows[map.get(*key)?] = row as u32;

@@ -92,7 +92,9 @@ pub(crate) fn converted_keys(block: &Block, compared: &[usize], wanted: &[Lookup
         let given = (block.len > 0).then(|| block.columns[*column].get(0).column_type()).flatten();
         wanted.is_float32 || given.is_some_and(|given| is_converted(given, wanted.ty, false))
     };
-    compared.iter().zip(wanted).any(needs_conversion).then_some(())?;
+    if !compared.iter().zip(wanted).any(needs_conversion) {
+        return None;
+    }
     let convert_column = |(column, wanted): (&usize, &LookupKeyType)| {
         if !needs_conversion((column, wanted)) {
             return (block.columns[*column].clone(), block.nulls.get(*column).cloned().flatten());

@@ -64,7 +64,9 @@ impl FilterParts<'_> {
     /// Plans one step. Returns `None` if `formula` reads another formula.
     fn step(&self, formula: &Formula) -> Option<FilterStep> {
         let mentions = |name: &String| formula.variables().contains(name) || formula.assigned().contains(name);
-        (!self.computed.iter().any(|name| mentions(name))).then_some(())?;
+        if self.computed.iter().any(|name| mentions(name)) {
+            return None;
+        }
         let columns: Vec<usize> = (0..self.columns.len()).filter(|column| mentions(&self.columns[*column].0)).collect();
         let plan = (self.plan)(formula);
         Some(FilterStep { cost_ns: plan.cost_ns() + COLUMN_NS * columns.len() as f64, plan: Arc::new(plan), columns })
@@ -79,9 +81,10 @@ impl Filter {
             let typed = step.plan.typed();
             typed.is_ok_and(|typed| typed.result_type() == RegisterType::Boolean && !typed.can_fail_with_short_texts())
         };
-        let leading = conjuncts.iter().map_while(|conjunct| parts.step(conjunct).filter(cannot_fail));
+        let splittable = if text_bytes_max.is_some() { conjuncts } else { &[] };
+        let leading = splittable.iter().map_while(|conjunct| parts.step(conjunct).filter(cannot_fail));
         let (mut steps, mut count) = (Vec::<FilterStep>::new(), 0);
-        for step in leading.take_while(|_| text_bytes_max.is_some()) {
+        for step in leading {
             count += 1;
             // Conjuncts of the same columns, such as the two ends of a range, are cheaper as one.
             let merged =

@@ -237,8 +237,10 @@ impl FormulaSet {
             formula.plan.vectorised().is_some_and(is_plain)
                 && !formula.supplied.as_deref().is_some_and(|supplied| supplied.can_fail(&formula.variables))
         };
-        let before = self.stages[..condition.stage].iter().flat_map(|stage| &self.formulas[stage.formulas.clone()]);
-        before.into_iter().all(cannot_fail).then_some(())?;
+        let mut before = self.stages[..condition.stage].iter().flat_map(|stage| &self.formulas[stage.formulas.clone()]);
+        if !before.all(cannot_fail) {
+            return None;
+        }
         let (mut columns, mut computed) = (job.columns.clone(), Vec::new());
         if let Reads::Chosen(reads) = &condition.reads {
             columns.iter_mut().for_each(|(name, _)| name.clear());

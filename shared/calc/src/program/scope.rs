@@ -68,7 +68,7 @@ impl JobProgram {
         let is_defined = |name: &str| self.definitions.names().any(|own| own == name);
         let mut sites = call_sites(text, &self.limits).into_iter();
         sites.find_map(|site| {
-            COMBINING.contains(&site.name.as_str()).then_some(())?;
+            if !COMBINING.contains(&site.name.as_str()) { return None; }
             let call = &text[site.range];
             let arguments = split_list(call.split_once('(')?.1.strip_suffix(')')?).ok()?;
             let (value, keys) =

@@ -187,11 +187,8 @@ fn condition_of(spec: &JobSpec) -> Option<&str> {
 
 /// Returns the keys of lookups whose calls are totals and window functions.
 fn lookup_keys(spec: &JobSpec) -> impl Iterator<Item = &str> {
-    spec.lookups
-        .values()
-        .filter(|_| spec.totals_in_lookup_keys)
-        .flat_map(|lookup| lookup.join.compared())
-        .map(|key| key.on.as_str())
+    let lookups = if spec.totals_in_lookup_keys { Some(spec.lookups.values()) } else { None };
+    lookups.into_iter().flatten().flat_map(|lookup| lookup.join.compared()).map(|key| key.on.as_str())
 }
 
 /// Returns the aggregate for a call of `name` in a row formula, judging only by its text.
@@ -612,8 +609,10 @@ impl<'a> Finder<'a> {
         {
             formula.clear();
         }
-        if let JobKind::Map { condition, .. } = &mut kind {
-            condition.take_if(|_| filters == AppliedFilters::None);
+        if let JobKind::Map { condition, .. } = &mut kind
+            && filters == AppliedFilters::None
+        {
+            *condition = None;
         }
         let kept = self.named.iter().filter(|(name, _)| needed.contains(*name));
         JobSpec {

@@ -70,7 +70,9 @@ impl CellGraph<'_> {
                 self.refuse(&BookSpan::default(), Code::BadWorkbook, message);
                 return None;
             }
-            self.fits(size, &BookSpan::default()).then_some(())?;
+            if !self.fits(size, &BookSpan::default()) {
+                return None;
+            }
         }
         Some(done)
     }
@@ -116,10 +118,13 @@ impl CellGraph<'_> {
     pub(super) fn reachable_from(&self, mut open: Vec<usize>) -> BTreeSet<usize> {
         let mut needs = BTreeSet::new();
         while let Some(place) = open.pop() {
-            match (needs.insert(place), self.is_reduced(place)) {
-                (true, true) => open.extend(self.by_name.get(&keys_name(self.nodes[place].owner))),
-                (true, false) => open.extend(&self.nodes[place].reads),
-                (false, _) => {}
+            if !needs.insert(place) {
+                continue;
+            }
+            if self.is_reduced(place) {
+                open.extend(self.by_name.get(&keys_name(self.nodes[place].owner)));
+            } else {
+                open.extend(&self.nodes[place].reads);
             }
         }
         needs
