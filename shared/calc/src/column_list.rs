@@ -10,7 +10,7 @@ pub struct RenameSyntaxError;
 
 /// Splits a group key `NAME=FORMULA` into its parts, which keep their blanks. A comparison has no name, and neither has a
 /// chain of assignments, or a formula with an `=` in a comment.
-pub fn parse_key(text: &str) -> (Option<String>, String) {
+pub(crate) fn parse_key(text: &str) -> (Option<String>, String) {
     let split = match leading_quoted(text) {
         Some((name, length)) => {
             let rest = text[length..].trim_start().strip_prefix('=').filter(|rest| !rest.starts_with('='));

@@ -23,7 +23,7 @@ pub(crate) fn as_computed(spec: &JobSpec, reduction: &Reduction) -> Reduction {
 }
 
 /// Whether [`JobSpec::exact_quantiles`] would change how a job is computed.
-pub fn has_default_quantiles(spec: &JobSpec) -> bool {
+pub(crate) fn has_default_quantiles(spec: &JobSpec) -> bool {
     let spec = with_complete_groups(spec);
     let mut reductions = spec.reductions.iter().chain(spec.aggregates.iter().map(|aggregate| &aggregate.reduction));
     !spec.exact && reductions.any(|reduction| exact_form(reduction).is_some())

@@ -574,11 +574,6 @@ impl JobProgram {
         self.columns.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// For a table, returns the variable index of each of [`Self::columns`].
-    pub fn wanted(&self) -> &[usize] {
-        &self.wanted
-    }
-
     /// For a table, returns the schema index of the column that each of [`Self::columns`] is read from.
     pub fn source_columns(&self) -> &[usize] {
         &self.wanted_columns

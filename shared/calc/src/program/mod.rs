@@ -30,8 +30,6 @@ mod window_call;
 pub mod windows;
 
 pub use crate::error::{CompileError, RunError};
-#[doc(hidden)]
-pub use compile::FormulaContext as FormulaSurroundings;
 pub(crate) use compile::result_column;
 pub use compile::{FormulaContext, FormulaProgram, JobProgram, RefusedFormula, is_stringified, stringified_note};
 pub use fingerprint::Fingerprints;

@@ -79,7 +79,7 @@ fn depth_at(calls: &[(Range<usize>, Depth)], offset: usize) -> Depth {
 ///
 /// # Errors
 /// The nesting exceeds a limit.
-pub fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
+pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     let (mut formulas, mut count) = (Vec::from_iter(named_formulas(spec)), 0);
     let indexes: HashMap<&str, usize> = formulas.iter().map(|(name, _)| *name).zip(0..).collect();
     // A name in the formula of a group is a key or a result, and its outermost aggregates are not totals.

@@ -6,7 +6,7 @@
 //! [Window functions](crate::windows) are found and ordered in the same way, but are stages of their job. A formula that reads
 //! a lookup also reads its keys, which may have either if [`JobSpec::totals_in_lookup_keys`] is set.
 
-pub use super::nesting::check_nesting;
+pub(crate) use super::nesting::check_nesting;
 use super::nesting::windows_too_deep;
 use super::windows::{WindowCall, WindowFunction, WindowPass, has_window_call};
 use super::{JobProgram, scalar_of_json};

@@ -53,7 +53,7 @@ impl WindowFunction {
     }
 
     /// Returns whether the function is `rank` or `dense_rank`.
-    pub fn is_rank(self) -> bool {
+    pub(super) fn is_rank(self) -> bool {
         matches!(self, Self::Rank | Self::DenseRank)
     }
 }

@@ -8,7 +8,6 @@ use quipu_spec::job::{Scalar, named_float};
 use quipu_table::render::{Cell, end_csv_line, write_csv_text, write_json, write_json_text, write_plain};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::fmt::Write as _;
 
 /// Why a formula has no value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -257,46 +256,9 @@ pub fn csv_of(outcome: &EvalOutcome) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// Returns the outcomes as a terminal table with a heading. Control characters are escaped.
-pub fn table_of(outcomes: &[EvalOutcome]) -> String {
-    let heading = "index";
-    let digits = outcomes.iter().map(|outcome| outcome.index.to_string().len()).max().unwrap_or(0).max(heading.len());
-    let mut out = format!("{heading:>digits$}  {:<7}  value\n", "type");
-    for outcome in outcomes {
-        let (ty, text) = match &outcome.result {
-            EvalResult::Value { ty, .. } => (ty.name(), plain_of(outcome)),
-            EvalResult::Failed { error } => ("error", failure_text(error)),
-        };
-        let line = format!("{:>digits$}  {ty:<7}  {}", outcome.index, escape_controls(&text));
-        out.push_str(line.trim_end());
-        out.push('\n');
-    }
-    out
-}
-
-fn failure_text(error: &EvalFailure) -> String {
-    match (error.line, error.column) {
-        (Some(line), Some(column)) => format!("{} (line {line}, column {column})", error.message),
-        (Some(line), None) => format!("{} (line {line})", error.message),
-        _ => error.message.clone(),
-    }
-}
-
-fn escape_controls(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() {
-            let _ = write!(out, "{}", c.escape_default());
-        } else {
-            out.push(c);
-        }
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{EvalFailure, EvalOutcome, EvalResult, ValueType, csv_of, plain_of, table_of, write_eval_line};
+    use super::{EvalFailure, EvalOutcome, EvalResult, ValueType, csv_of, plain_of, write_eval_line};
     use proptest::prelude::{any, prop_assert_eq, proptest};
     use quipu_spec::error::CodeText;
     use quipu_spec::job::Scalar;
@@ -412,19 +374,6 @@ mod tests {
         let outcome: EvalOutcome = serde_json::from_str(r#"{"index":0,"type":"int","value":"x"}"#).unwrap();
         assert_eq!(plain_of(&outcome), "\"x\"");
         assert_eq!(csv_of(&outcome), "0,int,\"\"\"x\"\"\",,\n");
-    }
-
-    #[test]
-    fn table_escapes_control_characters() {
-        let outcomes = [
-            outcome(Ok(Scalar::String("a\x1b[1m\nb".into()))),
-            outcome(Err(failure(Some(1), Some(3)))),
-            outcome(Ok(Scalar::Empty)),
-        ];
-        assert_eq!(
-            table_of(&outcomes),
-            "index  type     value\n    7  string   a\\u{1b}[1m\\nb\n    7  error    1/0, \"really\" (line 1, column 3)\n    7  empty\n"
-        );
     }
 
     proptest! {

@@ -6,7 +6,7 @@
 mod eval;
 
 pub use eval::{
-    EVAL_CSV_HEADER, EvalFailure, EvalOutcome, EvalResult, ValueType, csv_of, plain_of, table_of, write_eval_line,
+    EVAL_CSV_HEADER, EvalFailure, EvalOutcome, EvalResult, ValueType, csv_of, plain_of, write_eval_line,
     write_eval_object, write_typed_value,
 };
 pub use quipu_table::render::*;
