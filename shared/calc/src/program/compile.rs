@@ -4,37 +4,32 @@ use super::columnar::OpenFile;
 use super::draws::{DrawStep, latin_warning};
 use super::filter::Filter;
 use super::formulas::{FormulaSet, Reduced};
-use super::metadata::fit_metadata_to_rows;
 use super::results::ResultShape;
 use super::sort_keys::HiddenKey;
 use super::totals::bind_windows;
 use super::windows::{WindowPass, has_window_call};
+use super::worker_spec::{lean, without_typed_nulls};
 use crate::error::CompileError;
 use crate::estimates::as_computed;
-use crate::names::{self, name_table, text_views};
+use crate::names::{name_table, text_views};
 use crate::result_list::with_complete_groups;
 use crate::row_number::reads_row_number;
 use quipu_engine::source::{RowSource, SampleSource, SweepSource, SweptSample};
 use quipu_engine::{FormulaFacts, Plan};
 use quipu_formula::FormulaType;
-use quipu_formula::{
-    Definitions, ERRORS_EACH_MAX, Formula, FormulaError, FormulaLimits, Symbols, become_type, constant, declare,
-};
+use quipu_formula::{Definitions, Formula, FormulaLimits, Symbols};
 use quipu_reduce::{ColumnReducers, JobReducers, NamedResult, ReduceError, ReducerSet, reduction_name};
 use quipu_spec::error::Code;
 use quipu_spec::evaluation::TierChoice;
-use quipu_spec::job::{
-    ColumnType, JobKind, JobSpec, QueueOptions, Reduction, RowFormat, SampleMethod, Scalar, SymbolPolicy, TableInput,
-};
-use quipu_table::columnar::{ColumnBound, Decode, RowsRequest, ShardColumns, default_type, nested_variables};
+use quipu_spec::job::{ColumnType, JobKind, JobSpec, Reduction, RowFormat, SampleMethod};
+use quipu_table::columnar::{ColumnBound, nested_variables};
 use quipu_table::render::{
     KeyedWriter, MapRenderer, OutputCell, OutputColumns, OutputLayout, RESULT_BYTES_GUESS, ResultColumn, RowRenderer,
     columnar_header, keyed_schema, unit_rows as unit_rows_of,
 };
-use quipu_table::{arrow_schema, check_formula_inputs, check_output_name, check_schema, check_text_output, column_of};
+use quipu_table::{check_formula_inputs, check_output_name, check_schema, check_text_output};
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::ops::Range;
 use std::sync::Arc;
 
 /// The cost in nanoseconds of generating and reducing one value.
@@ -43,8 +38,6 @@ const SOURCE_NS: f64 = 1.0;
 const RECORD_BYTES_GUESS: u64 = 128;
 /// The assumed size in bytes of a cell of a columnar table.
 const CELL_BYTES_GUESS: u64 = 16;
-/// The maximum number of warnings per job. A longer list would not be read.
-const NOTES_MAX: usize = 10;
 /// The number of formulas of an `eval` that [`JobProgram::notes`] examines.
 const FORMULAS_NOTED_MAX: usize = 1_000;
 
@@ -102,7 +95,7 @@ pub struct JobProgram {
     given: Arc<JobSpec>,
     /// `given`, plus the lookups of its window functions.
     pub(super) spec: Arc<JobSpec>,
-    windows: Vec<WindowPass>,
+    pub(super) windows: Vec<WindowPass>,
     pub(super) limits: FormulaLimits,
     /// The functions that formulas may call.
     pub(super) definitions: Arc<Definitions>,
@@ -135,7 +128,7 @@ pub struct JobProgram {
     /// The columns of a block that only the output has, and no formula reads.
     pub(super) copied: Vec<usize>,
     /// Bounds that a row of a columnar table must satisfy to pass the condition.
-    bounds: Vec<ColumnBound>,
+    pub(super) bounds: Vec<ColumnBound>,
     /// The columns of a columnar output.
     pub(super) output: Option<OutputColumns>,
     /// The full schema of keyed text rows. `output` then holds only their keys.
@@ -148,7 +141,7 @@ pub struct JobProgram {
     pub(super) reducers: Option<JobReducers>,
     pub(super) shape: Arc<ResultShape>,
     /// The number of formulas of an `eval`, and the first `FORMULAS_NOTED_MAX` of them.
-    batch: (u64, Vec<String>),
+    pub(super) batch: (u64, Vec<String>),
 }
 
 impl std::fmt::Debug for JobProgram {
@@ -459,62 +452,6 @@ impl JobProgram {
         Ok(())
     }
 
-    /// Returns the request for reading `rows` of a columnar table.
-    pub(super) fn rows_request(&self, rows: Range<u64>) -> RowsRequest<'_> {
-        let decode = match self.spec.format {
-            _ if self.spec.reduces() => Decode::Wanted,
-            RowFormat::Plain if self.layout.keeps_inputs() => Decode::Wanted,
-            RowFormat::Plain | RowFormat::Csv | RowFormat::Ndjson | RowFormat::Parquet => Decode::All,
-            RowFormat::Arrow => Decode::AllTyped,
-        };
-        let kept = (!self.layout.keeps_inputs()).then(|| self.layout.inputs().collect());
-        RowsRequest {
-            wanted: &self.wanted_columns,
-            decode,
-            kept,
-            whole_blocks: self.needs_whole_blocks(),
-            rows,
-            bounds: &self.bounds,
-        }
-    }
-
-    /// Returns the columns that a shard reads from a Parquet or Arrow file.
-    pub fn read_columns(&self) -> ShardColumns {
-        match &self.spec.kind {
-            JobKind::Map { schema, .. } if schema.format.is_columnar() => ShardColumns {
-                all: self.rows_request(0..0).columns(schema),
-                wanted: self.wanted_columns.to_vec(),
-                copy_to: self.copy_target(),
-            },
-            _ => ShardColumns::default(),
-        }
-    }
-
-    /// Returns the leading comparisons of a columnar table's condition, for predicate pushdown. Stops at the first one
-    /// that can fail or that is not null where its column is.
-    fn column_bounds(&self) -> Option<Vec<ColumnBound>> {
-        let JobKind::Map { schema, .. } = &self.spec.kind else { return None };
-        let (condition, types) = (self.formulas.as_ref()?.first_condition()?, arrow_schema(schema).ok()??);
-        // A binding with the name of a column replaces that column's nulls.
-        let (for_nulls, values): (Vec<_>, Vec<_>) =
-            self.spec.bindings.iter().cloned().partition(|(name, _)| self.variables.iter().any(|(own, _)| own == name));
-        let bound = |(name, comparison, mut value): (&str, _, Scalar)| {
-            let column = column_of(schema, name)?;
-            if for_nulls.iter().any(|(bound, _)| bound == name) {
-                return None;
-            }
-            let ty = Some(schema.columns[column].ty)
-                .filter(|ty| default_type(types.field(column).data_type()) == Some(*ty))?;
-            if matches!(ty, ColumnType::Date | ColumnType::Timestamp) {
-                become_type(&mut value, ty);
-            }
-            let is_number = |ty| matches!(ty, ColumnType::Int | ColumnType::Float);
-            let given = value.column_type()?;
-            (given == ty || (is_number(given) && is_number(ty))).then_some(ColumnBound { column, comparison, value })
-        };
-        Some(condition.leading_comparisons(&values).into_iter().map_while(bound).collect())
-    }
-
     /// Rejects bindings that conflict with an input.
     fn check_bindings(&self) -> Result<(), CompileError> {
         for (name, value) in &self.spec.bindings {
@@ -693,274 +630,11 @@ impl JobProgram {
         let plan = Plan::new(&formula, &columns, &self.spec.bindings, &self.limits, TierChoice::Auto);
         Some((plan.form(), columns))
     }
-
-    /// Returns warnings about behaviour that may be unintended. Only the first 1,000 formulas of an `eval` are
-    /// examined.
-    pub fn notes(&self) -> Vec<String> {
-        let mut notes = self.formula_notes();
-        if self.formulas.is_some() {
-            notes.extend(self.scope_notes());
-            notes.extend(self.stringified_notes());
-        }
-        notes
-    }
-
-    /// Returns warnings about independent formulas, such as those of an `eval`. Warnings that differ only in a number,
-    /// such as a position, are reported once.
-    pub fn notes_of_batch(&self, formulas: &[String]) -> Vec<String> {
-        let (symbols, mut seen) = (self.symbols(), BTreeSet::new());
-        let parse = |text: &String| Formula::parse_with(text, &self.limits, &self.definitions).ok();
-        let notes = formulas.iter().filter_map(parse).flat_map(|formula| formula.notes(&symbols));
-        notes.filter(|note| seen.insert(note.replace(char::is_numeric, ""))).take(NOTES_MAX).collect()
-    }
-
-    /// Returns warnings about the columns that a typed output writes as text.
-    fn stringified_notes(&self) -> Vec<String> {
-        if !self.spec.cell_format().is_columnar() {
-            return Vec::new();
-        }
-        let note = |name: String| match self.definitions.name_table().column_named(&name) {
-            Some(column) if column.ty == ColumnType::Decimal(None) && !self.spec.set.contains_key(&column.variable) => {
-                format!(
-                    "{name:.80} is output as text, because its decimal places may vary; declare them, as in --types '{name:.80}=decimal(2)'"
-                )
-            }
-            _ => stringified_note(&name),
-        };
-        let is_written = |name: &String| self.hidden_keys.iter().all(|key| key.name != *name);
-        let mut names = self.stringified_columns();
-        names.retain(is_written);
-        if !self.spec.by.is_empty() {
-            names.extend(self.shape.stringified_columns().map(String::from));
-        }
-        names.into_iter().take(NOTES_MAX).map(note).collect()
-    }
-
-    /// Returns warnings about the job's formulas.
-    fn formula_notes(&self) -> Vec<String> {
-        let Some(formulas) = &self.formulas else { return self.notes_of_batch(&self.batch.1) };
-        let unused = self.unused.iter().map(|name| format!("no formula reads {name}, so it is not computed"));
-        let is_hidden = |name: &&String| {
-            let is_column = self.variables.iter().any(|(variable, _)| variable == *name);
-            is_column && !self.spec.formulas().any(|text| text.contains(&format!("{name}.")))
-        };
-        let hidden = self.spec.lookups.keys().filter(is_hidden).map(|name| {
-            format!("{name} is a column of the table and hides the lookup; write {name}.COLUMN, or rename the lookup")
-        });
-        let own = formulas.notes(self);
-        let arguments = self.windows.iter().flat_map(|pass| pass.arguments.formula_notes());
-        hidden
-            .chain(self.draw_notes.iter().cloned())
-            .chain(own)
-            .chain(arguments)
-            .chain(self.shape.warnings.iter().cloned())
-            .chain(unused)
-            .take(NOTES_MAX)
-            .collect()
-    }
-}
-
-/// The context for compiling a formula outside a job.
-#[derive(Clone, Copy, Debug)]
-pub struct FormulaContext<'a> {
-    /// The declared column types. Any other column that the formula reads is a float.
-    pub types: &'a [(String, ColumnType)],
-    /// Whether all columns in `types` are inputs, or only those that the formula reads.
-    pub keeps_unread: bool,
-    /// Variables with one value for all rows.
-    pub bindings: &'a [(String, Scalar)],
-    /// The names that the formula may use.
-    pub symbols: &'a SymbolPolicy,
-    /// The required result type, or `None` to allow any.
-    pub must_be: Option<ColumnType>,
-}
-
-impl FormulaContext<'_> {
-    /// Returns the formula's input columns: the declared ones if `keeps_unread` is set, then the rest in order of first
-    /// use.
-    fn columns(&self, formula: &Formula) -> Vec<(String, ColumnType)> {
-        let mut columns = if self.keeps_unread { self.types.to_vec() } else { Vec::new() };
-        for name in formula.variables() {
-            let is_known =
-                columns.iter().any(|(known, _)| known == name) || self.bindings.iter().any(|(known, _)| known == name);
-            let given = self.types.iter().find(|(known, _)| known == name);
-            if !is_known && (given.is_some() || constant(name).is_none()) {
-                let declared = self.symbols.vars_only.iter().flatten().find(|(known, _)| known == name);
-                let ty = given.map(|(_, ty)| *ty).or_else(|| declared?.1);
-                columns.push((name.clone(), ty.unwrap_or(ColumnType::Float)));
-            }
-        }
-        columns
-    }
-}
-
-/// The errors of a formula that was compiled outside a job.
-#[derive(Clone, Debug)]
-pub struct RefusedFormula {
-    /// The errors in source order. Never empty.
-    pub errors: Vec<FormulaError>,
-    /// The columns that the formula reads, if it could be parsed.
-    pub columns: Vec<(String, ColumnType)>,
-}
-
-/// A single formula, compiled as in a job, for inspection before any job exists.
-#[derive(Debug)]
-pub struct FormulaProgram {
-    plan: Plan,
-    columns: Vec<(String, ColumnType)>,
-    notes: Vec<String>,
-}
-
-impl FormulaProgram {
-    /// Compiles a formula. `tier` selects how it is evaluated.
-    ///
-    /// # Errors
-    /// The formula does not parse, or uses a name that is not allowed.
-    pub fn compile(
-        text: &str,
-        surroundings: FormulaContext<'_>,
-        limits: &FormulaLimits,
-        tier: TierChoice,
-    ) -> Result<Self, RefusedFormula> {
-        let mut bindings = surroundings.bindings.to_vec();
-        declare(&mut bindings, surroundings.symbols);
-        let formula = Definitions::of_policy(surroundings.symbols, limits, &[])
-            .and_then(|definitions| Formula::parse_with(text, limits, &definitions))
-            .map_err(|error| RefusedFormula { errors: vec![error], columns: Vec::new() })?;
-        let columns = surroundings.columns(&formula);
-        let mut symbols = Symbols::new(&columns, &bindings, surroundings.symbols);
-        let mut errors = formula.errors(&symbols, ERRORS_EACH_MAX);
-        if errors.is_empty() {
-            errors.extend(surroundings.must_be.and_then(|wanted| formula.check_result(&symbols, wanted).err()));
-        }
-        if !errors.is_empty() {
-            return Err(RefusedFormula { errors, columns });
-        }
-        let plan = Plan::new(&formula, &columns, &bindings, limits, tier);
-        symbols.variables.extend(surroundings.types.iter().map(|(name, ty)| (name.clone(), Some(*ty))));
-        let notes = match surroundings.symbols.vars_only {
-            Some(_) => formula.notes(&symbols),
-            None => formula.notes_with_unknown_variables(&symbols),
-        };
-        Ok(Self { plan, columns, notes })
-    }
-
-    /// Returns the evaluation plan.
-    pub fn plan(&self) -> &Plan {
-        &self.plan
-    }
-
-    /// Returns the input columns, in the order in which the intermediate representation numbers them.
-    pub fn columns(&self) -> &[(String, ColumnType)] {
-        &self.columns
-    }
-
-    /// Returns warnings about surprising parts of the formula.
-    pub fn notes(&self) -> &[String] {
-        &self.notes
-    }
-}
-
-/// A null constant has no type, so formulas read one that needs a type as a [supplied](super::supplied) column.
-fn without_typed_nulls(spec: &Arc<JobSpec>) -> Arc<JobSpec> {
-    let mut spec = Arc::clone(spec);
-    if !spec.null_types.is_empty() {
-        let JobSpec { bindings, null_types, .. } = Arc::make_mut(&mut spec);
-        bindings.retain(|(name, value)| *value != Scalar::Empty || !null_types.contains_key(name));
-    }
-    spec
-}
-
-/// Returns a copy of `spec` without the formulas of an `eval` and without queue options other than the namespace and
-/// the cache. Bindings are converted to their declared types.
-fn lean(spec: &JobSpec) -> JobSpec {
-    let mut kind = match &spec.kind {
-        JobKind::Eval { .. } => JobKind::Eval { formulas: Vec::new() },
-        kind => kind.clone(),
-    };
-    if let JobKind::Map { input: TableInput::Dataset(dataset), .. } = &mut kind {
-        // Each shard carries its own parts.
-        dataset.parts = Vec::new();
-    }
-    if let JobKind::Map { schema, .. } = &mut kind {
-        fit_metadata_to_rows(schema, spec);
-    }
-    let mut bindings = spec.bindings.clone();
-    declare(&mut bindings, &spec.symbols);
-    if let JobKind::Map { schema, .. } = &spec.kind {
-        for (name, value) in &mut bindings {
-            if let Some(column) = schema.columns.iter().find(|column| column.variable == *name) {
-                become_type(value, column.ty);
-                if let Scalar::Float(float) = value
-                    && names::is_float32(schema, &column.variable)
-                {
-                    // The value replaces a cell, so it must be rounded like one to equal the literal that it prints as.
-                    *float = f64::from(*float as f32);
-                }
-            }
-        }
-    }
-    JobSpec {
-        kind,
-        bindings,
-        symbols: spec.symbols.clone(),
-        on_error: spec.on_error,
-        reductions: spec.reductions.clone(),
-        exact: spec.exact,
-        exact_quantiles: spec.exact_quantiles,
-        format: spec.format,
-        deadline_ms: spec.deadline_ms,
-        name: spec.name.clone(),
-        // Workers share their executors by namespace.
-        queue: QueueOptions {
-            namespace: spec.queue.namespace.clone(),
-            cache: spec.queue.cache && spec.queue.verify_permille == 0,
-            ..QueueOptions::default()
-        },
-        set: spec.set.clone(),
-        lets: spec.lets.clone(),
-        lookups: spec.lookups.clone(),
-        totals_in_lookup_keys: spec.totals_in_lookup_keys,
-        over: spec.over.clone(),
-        draws: spec.draws.clone(),
-        select: spec.select.clone(),
-        aggregates: spec.aggregates.clone(),
-        by: spec.by.clone(),
-        by_names: spec.by_names.clone(),
-        having: spec.having.clone(),
-        order_by: spec.order_by.clone(),
-        unique: spec.unique.clone(),
-        drop: spec.drop.clone(),
-        rename: spec.rename.clone(),
-        sources: None,
-        sink: None,
-        commit: spec.commit,
-        output_read: spec.overwritten_read(),
-        results: spec.results.clone(),
-        sort: spec.sort.clone(),
-        limit: spec.limit,
-        end_row: spec.end_row,
-        copy_chunks: spec.copy_chunks,
-        copied_group_rows: None,
-        keyed_text: spec.keyed_text.clone(),
-        sort_columns: spec.sort_columns.clone(),
-        client_limit: None,
-        null_types: spec.null_types.clone(),
-        warnings: Vec::new(),
-    }
 }
 
 /// Whether no Arrow type holds all values of this type, so that they are written as text.
 pub fn is_stringified(ty: FormulaType) -> bool {
     result_column(ty) == ResultColumn::Text && ty != FormulaType::One(ColumnType::String)
-}
-
-/// Returns the warning for a computed column that a typed output has as text.
-pub fn stringified_note(name: &str) -> String {
-    format!(
-        "{name:.80} is output as text, because its type or decimal places depend on the row; write round(dec(..), 2), \
-         float(..) or str(..) around it"
-    )
 }
 
 /// Returns the type of the output column that holds a formula's values.

@@ -1,6 +1,7 @@
 //! Compiled programs: [`JobProgram`] is a job that is compiled once and run shard by shard, and [`FormulaProgram`] is a
 //! formula outside a job.
 
+mod call_finder;
 mod columnar;
 mod compile;
 mod copying;
@@ -8,15 +9,20 @@ mod draws;
 mod edits;
 mod filter;
 mod fingerprint;
+mod formula_program;
+mod formula_run;
 mod formulas;
 mod guard;
 mod key_encoding;
 mod keyed;
 mod metadata;
 mod nesting;
+mod notes;
 mod nulls;
 pub(crate) mod order_checks;
 mod output;
+mod pushdown;
+mod reductions;
 mod results;
 mod run;
 mod scope;
@@ -28,13 +34,16 @@ mod supplied;
 pub mod totals;
 mod window_call;
 pub mod windows;
+mod worker_spec;
 
 pub use crate::error::{CompileError, RunError};
 pub(crate) use compile::result_column;
-pub use compile::{FormulaContext, FormulaProgram, JobProgram, RefusedFormula, is_stringified, stringified_note};
+pub use compile::{JobProgram, is_stringified};
 pub use fingerprint::Fingerprints;
+pub use formula_program::{FormulaContext, FormulaProgram, RefusedFormula};
 pub use key_encoding::{KeyEncoder, canonical_floats, numeric_keys};
 pub use metadata::lost_metadata;
+pub use notes::stringified_note;
 pub use quipu_kernel::control::RunControl;
 pub(crate) use results::scalar_of_json;
 pub use results::{GroupBlockSink, ResultShape};

@@ -1,0 +1,107 @@
+//! Compiles a single formula outside a job, for `explain` and `/v1/check`.
+
+use quipu_engine::Plan;
+use quipu_formula::{Definitions, ERRORS_EACH_MAX, Formula, FormulaError, FormulaLimits, Symbols, constant, declare};
+use quipu_spec::evaluation::TierChoice;
+use quipu_spec::job::{ColumnType, Scalar, SymbolPolicy};
+
+/// The context for compiling a formula outside a job.
+#[derive(Clone, Copy, Debug)]
+pub struct FormulaContext<'a> {
+    /// The declared column types. Any other column that the formula reads is a float.
+    pub types: &'a [(String, ColumnType)],
+    /// Whether all columns in `types` are inputs, or only those that the formula reads.
+    pub keeps_unread: bool,
+    /// Variables with one value for all rows.
+    pub bindings: &'a [(String, Scalar)],
+    /// The names that the formula may use.
+    pub symbols: &'a SymbolPolicy,
+    /// The required result type, or `None` to allow any.
+    pub must_be: Option<ColumnType>,
+}
+
+impl FormulaContext<'_> {
+    /// Returns the formula's input columns: the declared ones if `keeps_unread` is set, then the rest in order of first
+    /// use.
+    fn columns(&self, formula: &Formula) -> Vec<(String, ColumnType)> {
+        let mut columns = if self.keeps_unread { self.types.to_vec() } else { Vec::new() };
+        for name in formula.variables() {
+            let is_known =
+                columns.iter().any(|(known, _)| known == name) || self.bindings.iter().any(|(known, _)| known == name);
+            let given = self.types.iter().find(|(known, _)| known == name);
+            if !is_known && (given.is_some() || constant(name).is_none()) {
+                let declared = self.symbols.vars_only.iter().flatten().find(|(known, _)| known == name);
+                let ty = given.map(|(_, ty)| *ty).or_else(|| declared?.1);
+                columns.push((name.clone(), ty.unwrap_or(ColumnType::Float)));
+            }
+        }
+        columns
+    }
+}
+
+/// The errors of a formula that was compiled outside a job.
+#[derive(Clone, Debug)]
+pub struct RefusedFormula {
+    /// The errors in source order. Never empty.
+    pub errors: Vec<FormulaError>,
+    /// The columns that the formula reads, if it could be parsed.
+    pub columns: Vec<(String, ColumnType)>,
+}
+
+/// A single formula, compiled as in a job, for inspection before any job exists.
+#[derive(Debug)]
+pub struct FormulaProgram {
+    plan: Plan,
+    columns: Vec<(String, ColumnType)>,
+    notes: Vec<String>,
+}
+
+impl FormulaProgram {
+    /// Compiles a formula. `tier` selects how it is evaluated.
+    ///
+    /// # Errors
+    /// The formula does not parse, or uses a name that is not allowed.
+    pub fn compile(
+        text: &str,
+        surroundings: FormulaContext<'_>,
+        limits: &FormulaLimits,
+        tier: TierChoice,
+    ) -> Result<Self, RefusedFormula> {
+        let mut bindings = surroundings.bindings.to_vec();
+        declare(&mut bindings, surroundings.symbols);
+        let formula = Definitions::of_policy(surroundings.symbols, limits, &[])
+            .and_then(|definitions| Formula::parse_with(text, limits, &definitions))
+            .map_err(|error| RefusedFormula { errors: vec![error], columns: Vec::new() })?;
+        let columns = surroundings.columns(&formula);
+        let mut symbols = Symbols::new(&columns, &bindings, surroundings.symbols);
+        let mut errors = formula.errors(&symbols, ERRORS_EACH_MAX);
+        if errors.is_empty() {
+            errors.extend(surroundings.must_be.and_then(|wanted| formula.check_result(&symbols, wanted).err()));
+        }
+        if !errors.is_empty() {
+            return Err(RefusedFormula { errors, columns });
+        }
+        let plan = Plan::new(&formula, &columns, &bindings, limits, tier);
+        symbols.variables.extend(surroundings.types.iter().map(|(name, ty)| (name.clone(), Some(*ty))));
+        let notes = match surroundings.symbols.vars_only {
+            Some(_) => formula.notes(&symbols),
+            None => formula.notes_with_unknown_variables(&symbols),
+        };
+        Ok(Self { plan, columns, notes })
+    }
+
+    /// Returns the evaluation plan.
+    pub fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
+    /// Returns the input columns, in the order in which the intermediate representation numbers them.
+    pub fn columns(&self) -> &[(String, ColumnType)] {
+        &self.columns
+    }
+
+    /// Returns warnings about surprising parts of the formula.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
+    }
+}

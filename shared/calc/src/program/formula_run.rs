@@ -1,0 +1,373 @@
+//! Evaluates a [`FormulaSet`] over the blocks of a shard.
+//!
+//! A joined program cannot report a failing row, so a block that has one is evaluated again formula by formula, with the
+//! errors that evalexpr gives. Both paths give bit-identical results.
+
+use super::formulas::{FormulaSet, FormulaStage, PlanReads};
+use super::sheet::ValueSource;
+use super::supplied::{Supplied, SupplyRun};
+use super::{RunControl, guard};
+use crate::error::StepError;
+use quipu_engine::{Engine, no_column};
+use quipu_kernel::budget::Charge;
+use quipu_kernel::memory::RunMemory;
+use quipu_spec::BLOCK_ROWS;
+use quipu_spec::block::{Block, Column, RowError, RowState, Values};
+use quipu_spec::error::Code;
+use quipu_spec::evaluation::EvalTier;
+use quipu_spec::job::{OnError, Scalar};
+use std::sync::Arc;
+
+/// The number of blocks with a failing row after which a shard stops using the joined program.
+const MISSES_MAX: u32 = 8;
+/// The size in bytes of a value and its state.
+const VALUE_BYTES: u64 = 9;
+/// The number of formulas whose values are not charged, since they are small next to the fixed memory of a run.
+const FORMULAS_FREE: usize = 64;
+
+/// Describes which rows a block holds, and which of them to evaluate.
+#[derive(Clone, Copy)]
+pub(super) struct BlockRows<'a> {
+    /// The positions of the rows in the source block, if a filter has removed others.
+    pub(super) offsets: Option<&'a [u32]>,
+    /// Whether the condition is known to hold for all rows of the block.
+    pub(super) is_tested: bool,
+    /// Rows from this one on are left out. No filter may have run on a block that has such rows.
+    pub(super) end_row: Option<u64>,
+}
+
+/// The formulas of a job while a shard is run.
+pub(super) struct FormulaRun<'a> {
+    set: &'a FormulaSet,
+    supplies: SupplyRun,
+    memory: &'a Arc<RunMemory>,
+    control: &'a Arc<RunControl>,
+    /// One lazily created engine per formula. `joined` has one per stage, and `condition` one for the condition.
+    engines: Vec<Option<Engine>>,
+    joined: Vec<Option<Engine>>,
+    condition: Option<Engine>,
+    /// For each stage, the number of blocks in which a row failed.
+    misses: Vec<u32>,
+    /// The columns that a plan reads, while it is evaluated.
+    view: Block,
+    /// Values of the condition.
+    tested: Values,
+    /// Which rows are still selected. `None` if all are.
+    selected: Option<Vec<bool>>,
+    /// Rows of the last block that failed, in row order.
+    pub(super) errors: Vec<RowError>,
+    /// The charge of the formulas' values.
+    _charge: Charge,
+}
+
+impl<'a> FormulaRun<'a> {
+    pub(super) fn new(
+        set: &'a FormulaSet,
+        supplies: SupplyRun,
+        memory: &'a Arc<RunMemory>,
+        control: &'a Arc<RunControl>,
+    ) -> Result<Self, StepError> {
+        let counted = set.formulas.len().saturating_sub(FORMULAS_FREE) as u64;
+        Ok(Self {
+            set,
+            supplies,
+            memory,
+            control,
+            engines: set.formulas.iter().map(|_| None).collect(),
+            joined: set.stages.iter().map(|_| None).collect(),
+            condition: None,
+            misses: vec![0; set.stages.len()],
+            view: Block::default(),
+            tested: Values::default(),
+            selected: None,
+            errors: Vec::new(),
+            _charge: memory.charge(counted * BLOCK_ROWS * VALUE_BYTES)?,
+        })
+    }
+
+    /// The tier that has evaluated most rows.
+    pub(super) fn main_tier(&self) -> EvalTier {
+        Engine::main_tier_of(self.engines.iter().chain(&self.joined).flatten())
+    }
+
+    /// Evaluates a block into one set of values per formula. Values that are read only within their stage may be
+    /// missing. The block is unchanged afterwards.
+    pub(super) fn evaluate(
+        &mut self,
+        block: &mut Block,
+        BlockRows { offsets, is_tested, end_row }: BlockRows<'_>,
+        on_error: OnError,
+        values: &mut Vec<Values>,
+    ) -> Result<(), StepError> {
+        let set = self.set;
+        values.resize_with(set.formulas.len(), Values::default);
+        self.errors.clear();
+        let rows = block.first_row..block.first_row + block.len as u64;
+        self.selected = end_row.filter(|end| *end < rows.end).map(|end| rows.map(|row| row < end).collect());
+        let tested_at = if is_tested { None } else { set.condition.as_ref().map(|condition| condition.stage) };
+        let mut failed_in_condition = Vec::new();
+        for stage in 0..=set.stages.len() {
+            if tested_at == Some(stage) {
+                failed_in_condition = self.select(block, on_error, values)?;
+            }
+            if let Some((place, _)) = set.unique.filter(|(_, own)| *own == stage) {
+                self.remove_duplicates(&values[place]);
+            }
+            let Some(formulas) = set.stages.get(stage) else { break };
+            if !self.evaluate_joined(stage, formulas, block, values)? {
+                for place in formulas.formulas.clone() {
+                    self.evaluate_one(place, block, offsets, on_error, values)?;
+                }
+            }
+        }
+        // Formulas that ran before a row was deselected still have a value for it.
+        if let Some(selected) = self.selected.as_ref()
+            && (set.formulas.len() > 1 || tested_at > Some(0))
+        {
+            for states in values.iter_mut().map(|values| &mut values.states) {
+                let left_out = states.iter_mut().zip(selected).filter(|(_, selected)| !**selected);
+                left_out.for_each(|(state, _)| *state = RowState::Hole);
+            }
+        }
+        if on_error == OnError::Null {
+            for row in failed_in_condition {
+                for values in values.iter_mut() {
+                    if let Some(state) = values.states.get_mut(row) {
+                        *state = RowState::Null;
+                    }
+                }
+            }
+        }
+        if let Some(offsets) = offsets {
+            for error in &mut self.errors {
+                error.row = block.first_row + u64::from(offsets[(error.row - block.first_row) as usize]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Deselects the rows for which `is_first` is false. It is null only for rows that have failed.
+    fn remove_duplicates(&mut self, is_first: &Values) {
+        let selected = self.selected.get_or_insert_with(|| vec![true; is_first.states.len()]);
+        for (row, (selected, state)) in selected.iter_mut().zip(&is_first.states).enumerate() {
+            *selected &= *state != RowState::Valid || is_first.column.get(row) != Scalar::Boolean(false);
+        }
+    }
+
+    /// Evaluates the formulas of a stage together. Returns false if they have to be evaluated one by one.
+    fn evaluate_joined(
+        &mut self,
+        stage: usize,
+        formulas: &FormulaStage,
+        block: &mut Block,
+        values: &mut [Values],
+    ) -> Result<bool, StepError> {
+        let Some(joined) = &formulas.joined else { return Ok(false) };
+        if !block.bad_rows.is_empty() || self.misses[stage] >= MISSES_MAX {
+            return Ok(false);
+        }
+        if self.joined[stage].is_none() {
+            self.joined[stage] = Some(Engine::new(&joined.plan).of_run(self.memory, self.control)?);
+        }
+        lend(&joined.reads, block, values, &mut self.view);
+        let has_nulls = self.view.nulls.iter().any(Option::is_some);
+        // In the order of the program's results, which is that of the formulas.
+        let range = formulas.formulas.clone();
+        let mut wanted = joined.values.iter().map(|(place, _)| *place).peekable();
+        let kept = range.clone().zip(&mut values[range]).filter(|(place, _)| wanted.next_if_eq(place).is_some());
+        let mut outs: Vec<&mut Values> = kept.map(|(_, values)| values).collect();
+        let is_done = (joined.takes_nulls || !has_nulls)
+            && self.joined[stage].as_mut().is_some_and(|engine| engine.evaluate_joined(&self.view, &mut outs));
+        if is_done {
+            for (values, (_, nulls)) in outs.into_iter().zip(&joined.values) {
+                values.first_row = block.first_row;
+                values.errors.clear();
+                values.states.clear();
+                values.states.resize(block.len, RowState::Valid);
+                for nulls in nulls.iter().filter_map(|column| self.view.nulls[*column].as_ref()) {
+                    let null = values.states.iter_mut().zip(nulls).filter(|(_, null)| **null);
+                    null.for_each(|(state, _)| *state = RowState::Null);
+                }
+                if let Some(selected) = &self.selected {
+                    let left_out = values.states.iter_mut().zip(selected).filter(|(_, selected)| !**selected);
+                    left_out.for_each(|(state, _)| *state = RowState::Hole);
+                }
+            }
+        } else if joined.takes_nulls || !has_nulls {
+            self.misses[stage] += 1;
+        }
+        give_back(&joined.reads, block, values, &mut self.view);
+        Ok(is_done)
+    }
+
+    fn evaluate_one(
+        &mut self,
+        place: usize,
+        block: &mut Block,
+        offsets: Option<&[u32]>,
+        on_error: OnError,
+        values: &mut [Values],
+    ) -> Result<(), StepError> {
+        let formula = &self.set.formulas[place];
+        let engine = match &mut self.engines[place] {
+            Some(engine) => engine,
+            none => none.insert(Engine::new(&formula.plan).of_run(self.memory, self.control)?),
+        };
+        let mut own = std::mem::take(&mut values[place]);
+        let selected = self.selected.as_deref();
+        match &formula.reads {
+            PlanReads::Block => engine.evaluate(block, selected, on_error, &mut own),
+            reads => {
+                lend(reads, block, values, &mut self.view);
+                engine.evaluate(&self.view, selected, on_error, &mut own);
+                if let Some(supplied) = &formula.supplied {
+                    self.supplies.fill(supplied, &self.view, offsets, on_error, &mut own)?;
+                }
+                give_back(reads, block, values, &mut self.view);
+            }
+        }
+        engine.check_memory()?;
+        let mut errors = std::mem::take(&mut own.errors);
+        values[place] = own;
+        if errors.is_empty() {
+            return Ok(());
+        }
+        if let Some(name) = &formula.name {
+            let is_named = formula.supplied.as_deref().is_some_and(Supplied::names_errors);
+            // A row that could not be read is no fault of the formula.
+            for error in errors.iter_mut().filter(|error| !is_named && !error.message.is_empty()) {
+                if block.bad_rows.binary_search_by_key(&error.row, |bad| bad.row).is_err() {
+                    error.message = format!("{name}: {}", error.message);
+                }
+            }
+            if on_error != OnError::Null {
+                let selected = self.selected.get_or_insert_with(|| vec![true; block.len]);
+                for error in &errors {
+                    if let Some(selected) = selected.get_mut((error.row - block.first_row) as usize) {
+                        *selected = false;
+                    }
+                }
+            }
+        }
+        self.add_errors(errors);
+        Ok(())
+    }
+
+    /// Adds rows that had failed before the formulas were evaluated.
+    pub(super) fn add_earlier_errors(&mut self, errors: Vec<RowError>) {
+        if !errors.is_empty() {
+            let later = std::mem::replace(&mut self.errors, errors);
+            self.add_errors(later);
+        }
+    }
+
+    /// Adds failed rows. Each row keeps its first error.
+    fn add_errors(&mut self, mut errors: Vec<RowError>) {
+        if self.errors.is_empty() {
+            self.errors = errors;
+            return;
+        }
+        self.errors.append(&mut errors);
+        self.errors.sort_by_key(|error| error.row);
+        self.errors.dedup_by_key(|error| error.row);
+    }
+
+    /// Selects the rows for which the condition holds. Returns the block offsets of the rows in which it fails.
+    fn select(&mut self, block: &mut Block, on_error: OnError, values: &mut [Values]) -> Result<Vec<usize>, StepError> {
+        let Some(condition) = &self.set.condition else { return Ok(Vec::new()) };
+        let engine = match &mut self.condition {
+            Some(engine) => engine,
+            none => none.insert(Engine::new(&condition.plan).of_run(self.memory, self.control)?),
+        };
+        let before = self.selected.take();
+        let tested = &mut self.tested;
+        lend(&condition.reads, block, values, &mut self.view);
+        let read = if matches!(condition.reads, PlanReads::Block) { &*block } else { &self.view };
+        engine.evaluate(read, before.as_deref(), on_error, tested);
+        if let Some(plan) = self.set.guard.as_ref()
+            && !tested.errors.is_empty()
+        {
+            let mut guard = Engine::new(plan).of_run(self.memory, self.control)?;
+            let remaining = guard::remaining_rows(&mut guard, read, before.as_deref());
+            guard.check_memory()?;
+            if tested.errors.iter().any(|error| !remaining[(error.row - read.first_row) as usize]) {
+                // An engine explains only its first errors, and may have spent them on rows that are dropped.
+                *engine = Engine::new(&condition.plan).of_run(self.memory, self.control)?;
+                engine.evaluate(read, Some(&remaining), on_error, tested);
+            }
+        }
+        give_back(&condition.reads, block, values, &mut self.view);
+        engine.check_memory()?;
+        let mut selected = Vec::with_capacity(block.len);
+        match &tested.column {
+            Column::Boolean(holds) => {
+                let rows = tested.states.iter().zip(holds);
+                selected.extend(rows.map(|(state, holds)| *state == RowState::Valid && *holds));
+            }
+            column => {
+                selected.resize(block.len, false);
+                for (row, selected) in selected.iter_mut().enumerate() {
+                    if tested.states[row] != RowState::Valid {
+                        continue;
+                    }
+                    match column.get(row) {
+                        Scalar::Boolean(holds) => *selected = holds,
+                        _ => tested.errors.push(RowError::new(
+                            block.first_row + row as u64,
+                            Code::ConditionNotBoolean,
+                            "the condition (--where) is neither true nor false; compare something, with == and not =",
+                        )),
+                    }
+                }
+            }
+        }
+        self.selected = Some(selected);
+        let errors = std::mem::take(&mut tested.errors);
+        let failed = errors.iter().map(|error| (error.row - block.first_row) as usize).collect();
+        self.add_errors(errors);
+        Ok(failed)
+    }
+}
+
+/// Moves the columns that a plan reads into a block of their own.
+fn lend(reads: &PlanReads, block: &mut Block, values: &mut [Values], view: &mut Block) {
+    let PlanReads::Chosen(reads) = reads else { return };
+    view.first_row = block.first_row;
+    view.len = block.len;
+    view.columns.clear();
+    view.nulls.clear();
+    std::mem::swap(&mut view.bad_rows, &mut block.bad_rows);
+    for source in reads {
+        let (column, nulls) = match *source {
+            ValueSource::Input(column) => {
+                let nulls = block.nulls.get_mut(column).and_then(Option::take);
+                (std::mem::replace(&mut block.columns[column], no_column()), nulls)
+            }
+            ValueSource::Formula(formula) => {
+                let values = &mut values[formula];
+                let is_null = |state: &RowState| *state == RowState::Null;
+                let nulls = values.states.iter().any(is_null).then(|| values.states.iter().map(is_null).collect());
+                (std::mem::replace(&mut values.column, no_column()), nulls)
+            }
+        };
+        view.columns.push(column);
+        view.nulls.push(nulls);
+    }
+}
+
+/// Moves back the columns that `lend` took.
+fn give_back(reads: &PlanReads, block: &mut Block, values: &mut [Values], view: &mut Block) {
+    let PlanReads::Chosen(reads) = reads else { return };
+    std::mem::swap(&mut view.bad_rows, &mut block.bad_rows);
+    for (source, (column, nulls)) in reads.iter().zip(view.columns.drain(..).zip(view.nulls.drain(..))) {
+        match *source {
+            ValueSource::Input(place) => {
+                block.columns[place] = column;
+                if let Some(own) = block.nulls.get_mut(place) {
+                    *own = nulls;
+                }
+            }
+            ValueSource::Formula(formula) => values[formula].column = column,
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Derives the spec that a program keeps, and that workers receive, from the submitted one.
+
+use super::metadata::fit_metadata_to_rows;
+use crate::names;
+use quipu_formula::{become_type, declare};
+use quipu_spec::job::{JobKind, JobSpec, QueueOptions, Scalar, TableInput};
+use std::sync::Arc;
+
+/// A null constant has no type, so formulas read one that needs a type as a [supplied](super::supplied) column.
+pub(super) fn without_typed_nulls(spec: &Arc<JobSpec>) -> Arc<JobSpec> {
+    let mut spec = Arc::clone(spec);
+    if !spec.null_types.is_empty() {
+        let JobSpec { bindings, null_types, .. } = Arc::make_mut(&mut spec);
+        bindings.retain(|(name, value)| *value != Scalar::Empty || !null_types.contains_key(name));
+    }
+    spec
+}
+
+/// Returns a copy of `spec` without the formulas of an `eval` and without queue options other than the namespace and
+/// the cache. Bindings are converted to their declared types.
+pub(super) fn lean(spec: &JobSpec) -> JobSpec {
+    let mut kind = match &spec.kind {
+        JobKind::Eval { .. } => JobKind::Eval { formulas: Vec::new() },
+        kind => kind.clone(),
+    };
+    if let JobKind::Map { input: TableInput::Dataset(dataset), .. } = &mut kind {
+        // Each shard carries its own parts.
+        dataset.parts = Vec::new();
+    }
+    if let JobKind::Map { schema, .. } = &mut kind {
+        fit_metadata_to_rows(schema, spec);
+    }
+    let mut bindings = spec.bindings.clone();
+    declare(&mut bindings, &spec.symbols);
+    if let JobKind::Map { schema, .. } = &spec.kind {
+        for (name, value) in &mut bindings {
+            if let Some(column) = schema.columns.iter().find(|column| column.variable == *name) {
+                become_type(value, column.ty);
+                if let Scalar::Float(float) = value
+                    && names::is_float32(schema, &column.variable)
+                {
+                    // The value replaces a cell, so it must be rounded like one to equal the literal that it prints as.
+                    *float = f64::from(*float as f32);
+                }
+            }
+        }
+    }
+    JobSpec {
+        kind,
+        bindings,
+        symbols: spec.symbols.clone(),
+        on_error: spec.on_error,
+        reductions: spec.reductions.clone(),
+        exact: spec.exact,
+        exact_quantiles: spec.exact_quantiles,
+        format: spec.format,
+        deadline_ms: spec.deadline_ms,
+        name: spec.name.clone(),
+        // Workers share their executors by namespace.
+        queue: QueueOptions {
+            namespace: spec.queue.namespace.clone(),
+            cache: spec.queue.cache && spec.queue.verify_permille == 0,
+            ..QueueOptions::default()
+        },
+        set: spec.set.clone(),
+        lets: spec.lets.clone(),
+        lookups: spec.lookups.clone(),
+        totals_in_lookup_keys: spec.totals_in_lookup_keys,
+        over: spec.over.clone(),
+        draws: spec.draws.clone(),
+        select: spec.select.clone(),
+        aggregates: spec.aggregates.clone(),
+        by: spec.by.clone(),
+        by_names: spec.by_names.clone(),
+        having: spec.having.clone(),
+        order_by: spec.order_by.clone(),
+        unique: spec.unique.clone(),
+        drop: spec.drop.clone(),
+        rename: spec.rename.clone(),
+        sources: None,
+        sink: None,
+        commit: spec.commit,
+        output_read: spec.overwritten_read(),
+        results: spec.results.clone(),
+        sort: spec.sort.clone(),
+        limit: spec.limit,
+        end_row: spec.end_row,
+        copy_chunks: spec.copy_chunks,
+        copied_group_rows: None,
+        keyed_text: spec.keyed_text.clone(),
+        sort_columns: spec.sort_columns.clone(),
+        client_limit: None,
+        null_types: spec.null_types.clone(),
+        warnings: Vec::new(),
+    }
+}
