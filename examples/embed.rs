@@ -2,7 +2,7 @@
 //!
 //! Run it with `cargo run --example embed`. Its output is in `examples/embed.expected`.
 
-#![allow(clippy::print_stdout)] // An example prints.
+#![allow(clippy::print_stdout)] // The example prints its results.
 
 use quipu::{Cluster, Error, EvalResult, Sample, Sweep};
 

@@ -308,7 +308,7 @@ mod tests {
         }
     }
 
-    /// Checks that `crash` fails a job that is served, one that is scheduled, and one that is submitted afterwards.
+    /// Checks that `crash` fails a job that is running, one that is scheduled, and one that is submitted afterwards.
     async fn assert_crash_fails_jobs(cluster: &Embedded, node: &str, crash: impl Future<Output = ()>) {
         let service = cluster.service();
         let served = service.submit(sweep(1 << 48)).await.expect("accepted").id;

@@ -72,10 +72,10 @@ impl Masters {
         }
     }
 
-    /// Lets a test decide which master is asked first.
+    /// Skips the readiness probes, so that a test's masters are tried in the given order.
     #[cfg(test)]
     pub(super) fn keep_order(&self) {
-        self.is_probed.set(()).expect("nothing was asked yet");
+        self.is_probed.set(()).expect("no request was sent yet");
     }
 
     pub(super) fn count(&self) -> u32 {

@@ -67,7 +67,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// It may be called many times.
 pub type OnAway = Arc<dyn Fn(bool) + Send + Sync>;
 
-/// How to reach a cluster.
+/// The configuration of an [`HttpClient`].
 pub struct ClientConfig {
     /// `https://host:port`, or `http://` to loopback; a path before `/v1` may follow. Several masters of one cluster are
     /// separated by commas.
@@ -314,7 +314,7 @@ impl HttpClient {
         }
     }
 
-    /// Waits at most the request timeout for the head of an answer.
+    /// Sends a request once, and waits at most the request timeout for the response headers.
     async fn send_once(&self, request: RequestBuilder) -> Result<Response, RequestFailure> {
         match tokio::time::timeout(self.timeouts.request, traced::send(request, self.trace)).await {
             Ok(Ok(response)) => Ok(response),
@@ -359,7 +359,7 @@ impl HttpClient {
         })
     }
 
-    /// Like [`Self::ask`], but returns the answer's bytes.
+    /// Like [`Self::ask`], but returns the raw response body.
     async fn ask_bytes(&self, make: impl Fn() -> RequestBuilder, busy: Busy) -> Result<Bytes, ServiceError> {
         let response = self.send(make, busy).await?;
         let read = read_answer(self.base(), response);

@@ -16,7 +16,7 @@ const REASON_TRIES: u32 = 3;
 
 type Pieces = BoxStream<'static, reqwest::Result<Bytes>>;
 
-/// A position in a job's results. They are the same bytes at each request, so reading continues here after a lost
+/// A position in a job's results. Every request returns identical bytes, so the stream resumes here after a lost
 /// connection.
 struct Results {
     client: HttpClient,

@@ -14,8 +14,8 @@ use reqwest::header::ACCEPT;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// A connection that lasted this long worked, even if the job made no progress: its loss does not count as a failed
-/// try.
+/// The lifetime after which a connection counts as healthy, even if the job made no progress. Losing such a connection
+/// resets the count of failed tries.
 const GOOD_CONNECTION: Duration = Duration::from_secs(30);
 
 type Pieces = BoxStream<'static, reqwest::Result<Bytes>>;

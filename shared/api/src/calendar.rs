@@ -13,7 +13,7 @@ use jiff::{Timestamp, ToSpan, Zoned};
 const TEXT_BYTES_MAX: usize = 256;
 /// The search horizon in years. A pattern with no match within it has no next occurrence.
 const YEARS_MAX: i16 = 5;
-/// Within this many years every combination of leap year and day of the week occurs.
+/// The number of years within which every combination of leap year and weekday occurs.
 const CYCLE_YEARS: i16 = 40;
 /// The year from which a pattern's first occurrence is searched; any year would do.
 const CYCLE_START_YEAR: i16 = 2000;
@@ -45,7 +45,7 @@ pub enum CalendarError {
     Range { text: String },
 }
 
-/// When a recurring job is due.
+/// A cron pattern, which determines when a recurring job is due.
 ///
 /// Five fields (minute, hour, day of the month, month, day of the week), or six with seconds first; or `@hourly`,
 /// `@daily`, `@weekly`, `@monthly`, `@yearly`, `@annually`. Names of months and days, lists, ranges and steps are
@@ -56,7 +56,7 @@ pub enum CalendarError {
 /// at the end of the gap, and one that they repeat runs the first time only. Other patterns follow elapsed time.
 #[derive(Clone, Debug)]
 pub struct CronPattern {
-    /// Six fields, seconds first.
+    /// The pattern's six fields, seconds first.
     fields: String,
     zone: TimeZone,
 }
@@ -112,7 +112,7 @@ impl CronPattern {
     }
 }
 
-/// Returns the first moment at which the clocks of a zone show this time or a later one.
+/// Returns the first instant at which the local time in `zone` is `local` or later.
 fn first_moment_from(local: DateTime, zone: &TimeZone) -> Option<Timestamp> {
     let candidates = zone.to_ambiguous_timestamp(local);
     let is_skipped = matches!(candidates.offset(), AmbiguousOffset::Gap { .. });

@@ -53,7 +53,7 @@ pub struct FormulaForm {
 pub struct ShardMap {
     /// The total number of rows, or the number known so far.
     pub rows: u64,
-    /// Rows of every cell but the last.
+    /// The number of rows in every cell but the last.
     pub rows_per_cell: u64,
     /// The parts in row order; empty if it is no longer known which rows were done.
     pub cells: Vec<ShardCell>,
@@ -209,7 +209,7 @@ pub struct ClusterView {
     pub jobs_running: u64,
     /// Unfinished jobs, including running ones.
     pub jobs_pending: u64,
-    /// What is paused.
+    /// The paused queue, namespaces and jobs.
     #[serde(default)]
     pub paused: PausedView,
     /// Bytes that the master stores; absent for a token that is scoped to a namespace.
@@ -250,7 +250,7 @@ pub struct JobTally {
     pub total: StateCounts,
     /// The counts by namespace, for at most [`NAMESPACES_REPORTED_MAX`] namespaces with the most unfinished jobs.
     pub namespaces: BTreeMap<Namespace, StateCounts>,
-    /// What is paused.
+    /// The paused queue, namespaces and jobs.
     #[serde(default)]
     pub paused: PausedView,
 }
@@ -347,7 +347,7 @@ impl ShardMap {
     pub fn new(rows: u64, granule: u64) -> Self {
         let granule = granule.max(1);
         let rows_per_cell = rows.div_ceil(CELLS_MAX).div_ceil(granule).max(1).saturating_mul(granule);
-        // At most CELLS_MAX.
+        // The cast is safe: there are at most `CELLS_MAX` cells.
         let cells = vec![ShardCell::default(); rows.div_ceil(rows_per_cell) as usize];
         Self { rows, rows_per_cell, cells }
     }
@@ -384,7 +384,7 @@ mod tests {
         let tally = JobTally::new((0..=NAMESPACES_REPORTED_MAX as u64).map(counts).collect());
         assert_eq!((tally.total.queued, tally.total.failed), (5_050, 101));
         assert_eq!(tally.namespaces.len(), NAMESPACES_REPORTED_MAX);
-        assert!(!tally.namespaces.contains_key(&"ns-0".parse().unwrap()), "it has the fewest");
+        assert!(!tally.namespaces.contains_key(&"ns-0".parse().unwrap()), "ns-0 has the fewest unfinished jobs");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 /// Selects and orders jobs. The default is all of them, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobQuery {
-    /// Only jobs that come after this one in the order of the answer.
+    /// The pagination cursor: only jobs that follow this one in the listing order.
     pub after: Option<JobId>,
     /// The maximum number of jobs to return.
     pub limit: usize,
@@ -246,7 +246,7 @@ mod tests {
         for state in JobState::ALL {
             let next: Vec<JobState> = JobState::ALL.into_iter().filter(|next| state.may_become(*next)).collect();
             assert_eq!(next.is_empty(), state.is_final(), "{state:?} may become {next:?}");
-            assert!(!state.may_become(state), "{state:?} to itself is no arrow");
+            assert!(!state.may_become(state), "{state:?} has a transition to itself");
             assert!(state.is_final() || [JobState::Failed, JobState::Cancelled].iter().all(|end| next.contains(end)));
             assert_eq!(serde_json::to_string(&state).expect("JSON"), format!("{:?}", state.name()));
         }

@@ -13,7 +13,7 @@ pub struct ScaleBounds {
     pub max: Option<u32>,
 }
 
-/// What decides the number of workers.
+/// The factor that determines the number of workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ScaleReason {

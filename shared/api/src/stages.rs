@@ -96,13 +96,13 @@ impl StageView {
 /// Execution times of shards, without their time in a queue. Beyond 255 shards, the quantiles come from a sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ShardTimes {
-    /// The shortest.
+    /// The shortest execution time.
     pub min_ms: u64,
-    /// The median.
+    /// The median execution time.
     pub median_ms: u64,
     /// The 90th percentile.
     pub p90_ms: u64,
-    /// The longest.
+    /// The longest execution time.
     pub max_ms: u64,
 }
 

@@ -10,7 +10,7 @@ const SIGNED_PREFIX: &[u8] = b"quipu statement 1\n";
 /// Maximum number of differing row ranges that a statement lists. It counts all of them.
 pub const DIFFERING_REPORTED_MAX: usize = 100;
 
-/// What was computed, what came out, and how much of it was verified. Digests are BLAKE3, in hexadecimal digits.
+/// A job's program, inputs and result, and the extent of its verification. Digests are BLAKE3, in hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Statement {
@@ -30,7 +30,7 @@ pub struct Statement {
     pub result_bytes: u64,
     /// The numerics version: with the same version, the same program gives bit-identical results.
     pub numerics: u32,
-    /// What was verified, and when.
+    /// The verified shards, and the time of the verification.
     pub verified: VerifiedShards,
 }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Where the jobs of a namespace may read and write without the client.
+/// The directories and URLs that the jobs of a namespace may read and write directly.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NamespaceStorage {
     /// Directories whose files nodes read in place.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io;
 use utoipa::ToSchema;
 
-/// A workbook with what it reads. A master opens only the absolute paths of its tables, within the shared directories.
+/// A workbook with its included files and tables. A master opens only the absolute paths of its tables, within the shared directories.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WorkbookRequest {
@@ -103,7 +103,7 @@ impl WorkbookTables {
 pub type ReadIncluded<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 
 impl WorkbookRequest {
-    /// Reads and plans the workbook; `complete` gives it the functions of its namespace.
+    /// Reads and plans the workbook; `complete` adds the functions of its namespace.
     pub fn plan(self, limits: &FormulaLimits, complete: impl FnOnce(&mut Workbook)) -> (BookPlan, WorkbookTables) {
         self.plan_with(limits, None, complete, |_, _| {})
     }

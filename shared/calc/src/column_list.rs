@@ -3,7 +3,7 @@
 use quipu_kernel::syntax::{leading_quoted, split_with_blanks, unquoted};
 use quipu_reduce::split_name;
 
-/// A list of renames is not of the form `OLD=NEW,..`.
+/// A list of renames does not have the syntax `OLD=NEW,..`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write it as OLD=NEW, such as qty=quantity")]
 pub struct RenameSyntaxError;
@@ -37,12 +37,12 @@ fn bare(name: &str) -> String {
     unquoted(name.trim()).unwrap_or_else(|| name.trim().to_owned())
 }
 
-/// Reads `NAME,..`.
+/// Parses a list `NAME,..`.
 pub fn parse_names(text: &str) -> Vec<String> {
     parts(text).into_iter().map(bare).collect()
 }
 
-/// Reads `OLD=NEW,..`. A text with a single `=` is one rename, whatever commas it has.
+/// Parses a list `OLD=NEW,..`. A text with a single `=` is one rename, whatever commas it has.
 ///
 /// # Errors
 /// An entry has no `=`.

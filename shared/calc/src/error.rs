@@ -1,4 +1,4 @@
-//! Why a job does not compile, and why a shard has no output.
+//! The errors of compiling a job and of running a shard.
 
 use quipu_formula::FormulaError;
 use quipu_kernel::budget::OverBudget;
@@ -66,7 +66,7 @@ pub enum RunError {
     Memory {
         /// First row of the shard, from 1.
         first: u64,
-        /// The charge that did not fit.
+        /// The allocation that exceeded the budget.
         over: OverBudget,
     },
     /// The table is damaged. Every worker that reads it would fail.
@@ -119,7 +119,7 @@ impl RunError {
     }
 }
 
-/// Why a step of a run failed, before the run adds its rows to the message.
+/// The error of one step of a shard. The caller adds the shard's row range to a memory error.
 pub(crate) enum StepError {
     Memory(OverBudget),
     Run(RunError),

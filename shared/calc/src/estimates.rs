@@ -1,4 +1,4 @@
-//! Which quantiles are exact, and the warnings about results that are estimates.
+//! Decides which quantiles are exact, and builds the warnings about results that are estimates.
 
 use crate::result_list::with_complete_groups;
 use quipu_engine::source::{RowSource, SweepSource};
@@ -16,7 +16,7 @@ fn exact_form(reduction: &Reduction) -> Option<Reduction> {
     reduction.as_quantile().map(|(p, method)| Reduction::QuantileBy { p, method, exact: true })
 }
 
-/// Returns a reduction as the job computes it.
+/// Returns the reduction that the job computes for `reduction`: its exact variant if the job has exact quantiles.
 pub(crate) fn as_computed(spec: &JobSpec, reduction: &Reduction) -> Reduction {
     let exact = if spec.exact_quantiles { exact_form(reduction) } else { None };
     exact.unwrap_or_else(|| reduction.clone())

@@ -1,4 +1,4 @@
-//! The keys of `--sort` and `--order-by`: which column or formula each stands for.
+//! Resolves the keys of `--sort` and `--order-by` to columns or formulas.
 
 use crate::names::named_formulas;
 use quipu_kernel::syntax::{is_identifier, quoted, unquoted};
@@ -28,7 +28,7 @@ pub fn is_computation(key: &str) -> bool {
     unquoted(key).is_none() && key.contains(|c| "(+-*/%^<>=!&|".contains(c))
 }
 
-/// Returns the variable of the input column or named formula that a key of rows names, by its old or its new name.
+/// Returns the variable of the input column or named formula that a sort key refers to, before or after `rename`.
 pub(crate) fn row_variable<'a>(spec: &'a JobSpec, key: &str) -> Option<&'a str> {
     variable_named(spec, spec.old_name(&bare_key(key.trim())))
 }

@@ -19,7 +19,7 @@ pub struct ResultEntry {
     pub aggregates: Vec<Aggregate>,
 }
 
-/// Reads a comma-separated list, such as `count,total=sum(price),round(mean(price), 2)`.
+/// Parses a comma-separated list, such as `count,total=sum(price),round(mean(price), 2)`.
 ///
 /// # Errors
 /// An entry is neither an aggregate nor a formula over aggregates and earlier entries.
@@ -29,7 +29,7 @@ pub fn parse_results(text: &str) -> Result<Vec<ResultEntry>, ReduceError> {
     Ok(entries)
 }
 
-/// Reads the results of a query.
+/// Parses the results of a query.
 ///
 /// # Errors
 /// As [`parse_results`].
@@ -114,7 +114,7 @@ pub fn set_results(spec: &mut JobSpec, entries: &[ResultEntry]) {
     }
 }
 
-/// Adds those of the `hidden` aggregates of a job that `aggregates` lacks.
+/// Appends each `hidden` aggregate that `aggregates` lacks.
 fn add_hidden(aggregates: &mut Vec<Aggregate>, mut hidden: Vec<Aggregate>, spec: &JobSpec) {
     // In a group, an estimate of distinct values is capped only by a count that is computed beside it.
     let distinct =

@@ -4,7 +4,7 @@ use crate::{OpenTable, Planner};
 use quipu_spec::dataset::PartPlace;
 use std::path::Path;
 
-/// An upload of this size takes a second or more.
+/// The smallest table for which `--shared` is suggested. Uploading it takes a second or more.
 const ADVISED_BYTES_MIN: u64 = 50_000_000;
 
 impl Planner {

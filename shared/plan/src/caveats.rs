@@ -10,7 +10,7 @@ use quipu_spec::evaluation::{FormulaLimits, TierChoice};
 use quipu_spec::job::{JobKind, JobSpec, RowFormat};
 use std::collections::BTreeSet;
 
-/// What to report if a job computes with a column, or groups, joins or sorts by it.
+/// A warning or error that applies if a job computes with a column, or groups, joins or sorts by it.
 #[derive(Clone, Debug)]
 pub struct ColumnCaveat {
     /// The lookup that has the column, or `None` for the job's own table.
@@ -75,7 +75,7 @@ fn of_schemas(spec: &JobSpec) -> Vec<ColumnCaveat> {
     caveats
 }
 
-/// The headers of the columns that a job uses of its own table.
+/// The headers of the input columns that a job reads or copies.
 #[derive(Default)]
 struct UsedColumns {
     read: BTreeSet<String>,

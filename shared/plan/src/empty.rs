@@ -19,9 +19,10 @@ const TYPES: [ColumnType; 6] = [
     ColumnType::Int,
     ColumnType::Boolean,
 ];
-/// The most combinations of types that are compiled. It bounds the time that a job takes to be refused if no types fit.
+/// The maximum number of type combinations to compile. It bounds the time that a job takes to be refused if no types fit.
 const ATTEMPTS_MAX: usize = 2_500;
-/// How often an error recurs before columns that it does not name are changed: once for each pair of types.
+/// The number of repeats of an error after which the search also changes columns that the error does not name. It equals
+/// the number of type pairs.
 const REPEATS_BEFORE_OTHERS: usize = TYPES.len().pow(2);
 
 /// A column's lookup (`None` for the job's own table), and its index in the schema.

@@ -15,9 +15,9 @@ pub enum PlanError {
     /// The query or one of its tables is invalid.
     #[error("{error}")]
     Input {
-        /// What is wrong.
+        /// The underlying error.
         error: ServiceError,
-        /// What to do about it.
+        /// A suggested fix.
         hint: Option<&'static str>,
     },
     /// The cluster or the job compiler rejected the query.

@@ -12,7 +12,7 @@ use quipu_spec::job::{JobKind, JobSpec, OnError, QueueOptions, Reduction, TableI
 use std::fs::File;
 use std::path::Path;
 
-/// A smaller table is uploaded in less time than the probe takes.
+/// The smallest table that is probed. Uploading a smaller one is faster than the probe.
 const PROBED_BYTES_MIN: u64 = 1 << 20;
 /// How long the probe may wait for a worker.
 const PROBE_DEADLINE_MS: u64 = 3_000;
@@ -48,7 +48,7 @@ impl Planner {
         is_proved
     }
 
-    /// Runs the probe, and returns it as the master has stored it.
+    /// Runs the probe job, and returns its [`JobKind`] as the master has stored it, with file versions.
     async fn probe(&self, table: &OpenTable, owner: &JobSpec) -> Result<JobKind, ServiceError> {
         let (schema, input) = (table.schema.clone(), table.input());
         let QueueOptions { namespace, priority, .. } = owner.queue.clone();

@@ -17,7 +17,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Larger lookups are not tried on the first rows, because that indexes them a second time.
+/// The maximum total size of lookups that are tested against the table's first rows. The test builds each index again.
 const PROBED_BYTES_MAX: u64 = 4 << 20;
 /// The number of bytes that are sampled to detect whether a lookup is UTF-8.
 const SAMPLED_BYTES_MAX: u64 = 1 << 20;
@@ -71,7 +71,7 @@ impl TableOpener {
         if has_number_format(own) || !has_number_format(&source) {
             return Ok(table);
         }
-        // Tables of rates often come from another source than the job's own.
+        // Also try the default number format: a lookup's table often comes from another source than the job's.
         let plain = self.open(&TableSource { decimal: None, thousands: None, ..source }, usage);
         let fit = |table: &OpenTable| {
             let columns = &table.schema.columns;
@@ -152,7 +152,7 @@ impl TableOpener {
         Ok(())
     }
 
-    /// Opens the file of a lookup, unless it is too large for one.
+    /// Opens the file of a lookup. Fails if it exceeds `lookup_bytes_max`.
     pub(crate) fn lookup_file<'t>(&self, table: &'t OpenTable) -> Result<LookupBytes<'t>, PlanError> {
         let not_one = || PlanError::new(Code::BadLookup, "a lookup table must be a single local file");
         let path = table.local_file().ok_or_else(not_one)?;

@@ -17,7 +17,7 @@ pub fn lower(query: &Query) -> Result<JobSpec, ServiceError> {
     Ok(spec)
 }
 
-/// Lets the cluster apply a limit to a job that has its order and its sink.
+/// Sets the row limit that the cluster applies. The job's sort order and sink must already be set.
 pub fn limit_rows(spec: &mut JobSpec, limit: Option<u64>) {
     let is_prefix = !spec.reduces() && spec.keeps_all_rows() && spec.sort.is_empty();
     spec.end_row = if is_prefix { limit } else { None };

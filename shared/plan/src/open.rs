@@ -8,14 +8,14 @@ use quipu_spec::query::{AsciiChar, TableSource};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-/// Opens tables within some storage. Its methods block.
+/// Opens tables within the storage that it may read. Its methods block.
 #[derive(Clone)]
 pub struct TableOpener {
     /// The storage that may be read.
     pub storage: SharedStorage,
     /// Limits on files, copies and formulas.
     pub limits: Arc<LimitsConfig>,
-    /// Ends the work, and removes temporary copies.
+    /// Cancels the opening of tables, and removes temporary copies.
     pub cancel: Cancel,
     /// Receives the warnings.
     pub observer: Arc<dyn PlanObserver>,
@@ -26,7 +26,7 @@ pub struct OpenTable {
     dataset: OpenDataset,
     /// Whether the nodes open the table's files by path, so that nothing is uploaded.
     pub(crate) shared: bool,
-    /// Whether it was named by a directory or a pattern, which may have more files later.
+    /// Whether the table was named by a directory or a pattern, which may have more files later.
     pub(crate) is_listed: bool,
 }
 
@@ -45,7 +45,7 @@ impl DerefMut for OpenTable {
 }
 
 impl TableOpener {
-    /// Returns an opener with the rights of this process's user.
+    /// Returns an opener with the permissions of this process's user.
     pub fn for_user(limits: &LimitsConfig, cancel: Cancel, observer: Arc<dyn PlanObserver>) -> Self {
         Self { storage: SharedStorage::of_user(limits), limits: Arc::new(limits.clone()), cancel, observer }
     }

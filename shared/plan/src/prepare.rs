@@ -42,30 +42,30 @@ pub struct Planner {
 /// When a job may start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum JobStart {
-    /// After its whole input is ready.
+    /// The job starts after its whole input is ready.
     #[default]
     AfterInput,
-    /// After the columns that it reads are uploaded. The spec may then not fit the local table.
+    /// The job starts after the columns that it reads are uploaded. The spec may then not fit the local table.
     AfterColumns,
-    /// While its table is being uploaded.
+    /// The job may start while its table is being uploaded.
     DuringUpload,
-    /// While its table is being unpacked or converted.
+    /// The job may start while its table is being unpacked or converted.
     DuringCopy,
 }
 
 /// When the shared tables of a job are resolved. Uploads are always snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Resolution {
-    /// Now, for a client that follows the job. That client binds its totals, and sorts and limits its rows.
+    /// Resolved now, for a client that follows the job. That client binds its totals, and sorts and limits its rows.
     #[default]
     Foreground,
-    /// Now, for all runs.
+    /// Resolved once, now, for all runs.
     Frozen,
-    /// Now for the first run, and again for each retry.
+    /// Resolved now for the first run, and again for each retry.
     FirstRun,
-    /// When the job starts, because the jobs that it waits for may write the tables.
+    /// Resolved when the job starts, because the jobs that it waits for may write the tables.
     AfterDependencies,
-    /// At the start of each run of a schedule. If the tables exist now, the job is checked against them.
+    /// Resolved at the start of each run of a schedule. If the tables exist now, the job is checked against them.
     EachRun,
 }
 
@@ -239,7 +239,7 @@ impl Planner {
                     .err()
                     .is_none_or(|error| error.kind() == ErrorKind::NotFound))
             };
-            // The first run opens the table in any case, and finds out then.
+            // `FirstRun` skips the trial, because it opens the table anyway and then sees whether a copy is needed.
             table.shared = resolution == Resolution::FirstRun || self.blocking(needs_no_copy).await?;
         }
         Ok(marked)

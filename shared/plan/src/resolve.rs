@@ -28,7 +28,7 @@ impl JobTables {
     }
 }
 
-/// What a spec does not say about the use of its table.
+/// Facts about the use of a table that the spec does not record.
 #[derive(Default)]
 pub(crate) struct ResolveHints {
     /// The columns by which a client partitions the output.

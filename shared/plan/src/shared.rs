@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The memory budget in bytes for probing a job's lookups against the first block of its table on a master.
 const PROBE_BYTES_MAX: u64 = 128 << 20;
 
-/// What the jobs of a namespace may read in place.
+/// The directories and URLs that the jobs of a namespace may read in place.
 #[derive(Clone)]
 pub struct TableAccess {
     /// The namespace's directories.
@@ -131,7 +131,7 @@ pub fn resolve_shared(spec: &mut JobSpec, access: &TableAccess) -> Result<Vec<St
     Ok(stored_warnings(&warnings.texts()))
 }
 
-/// Removes from a job what was derived from the files of `sources`.
+/// Resets the schemas, locations and null values that a job derived from the files of `sources`.
 fn forget_resolution(spec: &mut JobSpec, sources: &JobSources) {
     if let (JobKind::Map { schema, input, .. }, Some(_)) = (&mut spec.kind, &sources.table) {
         spec.bindings.retain(|(name, _)| schema.columns.iter().all(|column| column.variable != *name));

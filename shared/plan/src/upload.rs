@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 /// Bytes per chunk of an upload.
 const UPLOAD_BYTES: u64 = 256 * 1024;
-/// A smaller file is uploaded whole.
+/// The smallest file of which only the needed columns are uploaded.
 const PROJECTED_BYTES_MIN: u64 = 4 << 20;
 /// The maximum number of attempts at an upload whose master becomes unreachable or loses its leadership.
 const UPLOAD_TRIES_MAX: u32 = 5;
@@ -33,10 +33,10 @@ const UPLOAD_TRIES_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(100);
 /// The longest plausible election. An attempt that finds no leader for longer is not retried.
 const ELECTION_MAX: Duration = Duration::from_secs(20);
-/// More bytes than sockets buffer: once they are sent, the master has begun to receive the upload.
+/// The number of sent bytes after which the master must have begun to receive an upload. It exceeds the socket buffers.
 const UPLOAD_BEGUN_BYTES: usize = 16 << 20;
 
-/// The end of an upload that continues while its job runs.
+/// A future for the completion of an upload that continues while its job runs.
 pub type UploadEnd = Shared<BoxFuture<'static, Result<Upload, ServiceError>>>;
 
 type Chunks = BoxStream<'static, io::Result<Bytes>>;
@@ -157,7 +157,7 @@ impl Planner {
         Ok(Some(upload.digest))
     }
 
-    /// Uploads what `open` reads, and starts again after a change of leader. Uploading the same bytes twice yields one
+    /// Uploads the stream that `open` returns, and restarts after a leader change. Uploading the same bytes twice yields one
     /// upload.
     async fn upload(&self, open: &(dyn Fn() -> Chunks + Sync)) -> Result<Upload, ServiceError> {
         // The default namespace stands for the client's own namespace, if it has one.

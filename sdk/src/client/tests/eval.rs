@@ -69,14 +69,14 @@ async fn costly_evaluation_falls_back_to_job() {
     let bindings = [("x".to_owned(), Scalar::Int(2))];
     let server = start(|_| {}).await;
     let outcomes = evaluate_synchronously(&client(server.address), &formulas, &bindings, &symbols).await.unwrap();
-    let outcomes = outcomes.expect("at once");
+    let outcomes = outcomes.expect("evaluated synchronously");
     assert_eq!(outcomes[0], Ok(Scalar::Int(3)));
     assert_eq!(outcomes[1].as_ref().unwrap_err().code, "division_by_zero");
     let many = vec!["1".to_owned(); 1_001];
     assert_eq!(
         evaluate_synchronously(&client(server.address), &many, &[], &symbols).await,
         Ok(None),
-        "too many of them"
+        "too many formulas"
     );
     // A deadline of zero leaves no time to evaluate synchronously.
     let config = EvalConfig {
@@ -99,7 +99,7 @@ async fn evaluation_uses_client_namespace() {
     let config = ClientConfig { timeouts: timeouts(), namespace: Some(namespace.clone()), ..config };
     let client = HttpClient::new(config).unwrap();
     let outcomes = evaluate_synchronously(&client, &["1 + 1".to_owned()], &[], &SymbolPolicy::default()).await.unwrap();
-    assert_eq!(outcomes, Some(vec![Ok(Scalar::Int(2))]), "and need no job");
+    assert_eq!(outcomes, Some(vec![Ok(Scalar::Int(2))]), "evaluated without a job");
     let formula = CheckRequest { formula: "a +".into(), ..CheckRequest::default() };
     assert!(!client.check(&Caller::cluster(), formula).await.unwrap().valid);
     let asked: Vec<Namespace> = server.master.spy.calls().evaluations.iter().map(|(_, of)| of.clone()).collect();

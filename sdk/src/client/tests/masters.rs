@@ -32,7 +32,7 @@ async fn requests_fail_over_to_next_master() {
     let client = || client([closed_port(), server.address], timeouts());
     let asked = client();
     assert_eq!(asked.submit(submit_request()).await.unwrap().id, JobId(1));
-    assert!(asked.url().contains(&server.address.to_string()), "it stays with the one that answers");
+    assert!(asked.url().contains(&server.address.to_string()), "the client keeps the master that responded");
     let rows = stream::iter([Ok(Bytes::from_static(b"a\n1\n"))]).boxed();
     assert_eq!(client().upload(&Namespace::default(), rows).await.unwrap().bytes, 4);
 }

@@ -334,7 +334,7 @@ async fn watch_survives_lost_connections() {
     assert_eq!(views.next().await.unwrap().state, JobState::Running);
     timeout(DEADLINE, async {
         while connections.load(Ordering::Relaxed) < 3 {
-            views.next().await.expect("the watch goes on");
+            views.next().await.expect("the watch continues");
         }
     })
     .await
@@ -495,7 +495,7 @@ async fn tls_failures_suggest_fix() {
 #[tokio::test]
 async fn node_id_round_trips_in_path() {
     let server = start(|_| {}).await;
-    let nobody = NodeId::try_from("nobody".to_owned()).unwrap();
+    let nobody = NodeId::try_from("unknown".to_owned()).unwrap();
     assert_eq!(client(server.address).drain(nobody).await.unwrap_err().code, "unknown_node");
 }
 

@@ -97,8 +97,8 @@ async fn reached_master_is_awaited() {
         client.reached.store(true, Ordering::Relaxed);
         assert_eq!(timeout(DEADLINE, client.submit(submit_request())).await.unwrap().unwrap().id, JobId(1));
         assert_eq!(connections.load(Ordering::Relaxed), 8, "more than tries_max");
-        assert_eq!(*told.lock(), [false], "no job goes on yet");
-        assert_eq!(server.master.jobs().await.len(), 1, "its key makes it one job");
+        assert_eq!(*told.lock(), [false], "no job is running yet");
+        assert_eq!(server.master.jobs().await.len(), 1, "the idempotency key prevents a duplicate");
     }
 }
 
@@ -138,7 +138,7 @@ async fn watch_outlasts_retry_limit() {
     let mut views = client.watch(job).await.unwrap();
     timeout(DEADLINE, async {
         while connections.load(Ordering::Relaxed) < 10 {
-            views.next().await.expect("the watch goes on");
+            views.next().await.expect("the watch continues");
         }
     })
     .await

@@ -13,7 +13,7 @@ pub const SYNCHRONOUS_FORMULAS_MAX: usize = 1_000;
 /// once.
 #[allow(async_fn_in_trait, reason = "only some runners are `Send`, and each caller names its own")]
 pub trait EvalRunner {
-    /// What [`evaluate`] returns.
+    /// The result type of [`evaluate`].
     type Output;
     /// The caller's error type.
     type Error: From<ServiceError>;

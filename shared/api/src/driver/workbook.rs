@@ -23,9 +23,9 @@ use tempfile::NamedTempFile;
 /// [`Self::totals`].
 #[allow(async_fn_in_trait, reason = "only some runners are `Send`, and each caller names its own")]
 pub trait PassRunner {
-    /// A requested result in the caller's form, such as its bytes, a file or the id of its job.
+    /// A requested result in the caller's representation, such as its bytes, a file or the id of its job.
     type Output;
-    /// What the runner keeps of an intermediate pass while the driver stores its table.
+    /// The runner's state for an intermediate pass while the driver stores its table.
     type Collected;
     /// The caller's error type.
     type Error: From<ServiceError>;

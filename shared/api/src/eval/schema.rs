@@ -71,7 +71,7 @@ impl ToSchema for Variables {
 /// One formula. The response is its value, or a problem.
 #[derive(ToSchema)]
 #[serde(deny_unknown_fields)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 struct EvalOne {
     /// The formula.
     #[schema(example = "price * qty * (1.0 - discount)")]
@@ -102,7 +102,7 @@ struct EvalOne {
 /// One formula, evaluated for each row of `columns`. The response is a list.
 #[derive(ToSchema)]
 #[serde(deny_unknown_fields)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 struct EvalRows {
     /// The formula.
     formula: String,
@@ -134,7 +134,7 @@ struct EvalRows {
 /// Independent formulas. The response is a list.
 #[derive(ToSchema)]
 #[serde(deny_unknown_fields)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 struct EvalMany {
     /// The formulas with their variables.
     evaluations: Vec<Evaluation>,
@@ -164,7 +164,7 @@ struct EvalMany {
 /// Formulas to evaluate synchronously.
 #[derive(ToSchema)]
 #[serde(untagged)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 enum EvalForms {
     One(EvalOne),
     Rows(EvalRows),
@@ -189,7 +189,7 @@ impl ToSchema for EvalRequest {
 
 /// The value of one formula.
 #[derive(ToSchema)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 pub struct EvalValue {
     /// The value's type.
     #[serde(rename = "type")]
@@ -203,7 +203,7 @@ pub struct EvalValue {
 
 /// A formula or row that has a value.
 #[derive(ToSchema)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 struct EvalOutcomeValue {
     /// The index of the formula or row, from 0.
     index: u64,
@@ -219,7 +219,7 @@ struct EvalOutcomeValue {
 
 /// A formula or row that has no value.
 #[derive(ToSchema)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 struct EvalOutcomeError {
     /// The index of the formula or row, from 0.
     index: u64,
@@ -233,7 +233,7 @@ struct EvalOutcomeError {
 /// Outcome of one formula or row.
 #[derive(ToSchema)]
 #[serde(untagged)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 enum EvalOutcome {
     Value(EvalOutcomeValue),
     Error(EvalOutcomeError),
@@ -241,7 +241,7 @@ enum EvalOutcome {
 
 /// Outcomes of the formulas or rows, in the order of the request.
 #[derive(ToSchema)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 pub struct EvalResults {
     /// The outcomes.
     results: Vec<EvalOutcome>,
@@ -253,7 +253,7 @@ pub struct EvalResults {
 /// The response of `/v1/eval`: a value if the request has one formula and no columns, and a list otherwise.
 #[derive(ToSchema)]
 #[serde(untagged)]
-#[allow(dead_code, reason = "its schema alone is of use")]
+#[allow(dead_code, reason = "only its schema is used")]
 pub enum EvalAnswer {
     /// The value of one formula.
     One(EvalValue),

@@ -96,7 +96,7 @@ fn variable_count_is_bounded() {
 fn scalars() -> impl Strategy<Value = Scalar> {
     let flat = prop_oneof![
         any::<i64>().prop_map(Scalar::Int),
-        any::<f64>().prop_filter("NaN is no equal", |x| !x.is_nan()).prop_map(Scalar::Float),
+        any::<f64>().prop_filter("NaN does not equal itself", |x| !x.is_nan()).prop_map(Scalar::Float),
         any::<bool>().prop_map(Scalar::Boolean),
         any::<String>().prop_map(Scalar::String),
         Just(Scalar::Empty),

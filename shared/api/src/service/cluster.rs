@@ -1,4 +1,4 @@
-//! The part of the service for the health, nodes and masters of a cluster.
+//! The service trait for the health, nodes and masters of a cluster.
 
 use crate::detail::{ClusterView, NodeAttempt};
 use crate::node::{MasterChange, MasterView, NodeView};

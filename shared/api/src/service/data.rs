@@ -1,4 +1,4 @@
-//! The part of the service for the tables that jobs read, and their results.
+//! The service trait for input tables and job results.
 
 use crate::storage::{NamespaceStorage, Upload};
 use async_trait::async_trait;

@@ -1,4 +1,4 @@
-//! The part of the service for formulas and workbooks, without a job.
+//! The service trait for synchronous evaluation of formulas and workbooks.
 
 use crate::eval::{CheckAnswer, CheckRequest, EvalRequest, Evaluated, Outcome};
 use crate::workbook::{WorkbookRequest, WorkbookTables};

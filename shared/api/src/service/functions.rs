@@ -1,4 +1,4 @@
-//! The part of the service for the functions that formulas may call.
+//! The service trait for the functions that formulas may call.
 
 use crate::library::{FunctionView, NewFunctions};
 use async_trait::async_trait;

@@ -1,4 +1,4 @@
-//! The part of the service for submissions of jobs, and changes to them.
+//! The service trait for submitting and changing jobs.
 
 use crate::job::{JobView, SubmitRequest};
 use crate::selection::{ChangedJobs, JobChange, JobSelection};

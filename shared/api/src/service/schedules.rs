@@ -1,4 +1,4 @@
-//! The part of the service for recurring jobs.
+//! The service trait for recurring jobs.
 
 use crate::job::JobView;
 use crate::schedule::{ScheduleChange, ScheduleView};

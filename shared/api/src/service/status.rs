@@ -1,4 +1,4 @@
-//! The part of the service for the state and progress of jobs.
+//! The service trait for the state and progress of jobs.
 
 use crate::detail::{AttemptList, JobDetail, JobTally, ShardMap};
 use crate::job::{JobQuery, JobView};

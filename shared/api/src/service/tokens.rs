@@ -1,4 +1,4 @@
-//! The part of the service for the tokens of clients and of joining workers.
+//! The service trait for the tokens of clients and of joining workers.
 
 use async_trait::async_trait;
 use quipu_spec::access::{IssuedJoinToken, IssuedToken, JoinTokenView, NewJoinToken, NewToken, TokenView};

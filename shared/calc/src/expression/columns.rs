@@ -76,7 +76,7 @@ impl<'a> ColumnRef<'a> {
         }
     }
 
-    /// Copies some rows into a column of a block.
+    /// Copies `rows` of this column into a block's `values` and `nulls`.
     fn fill(&self, rows: std::ops::Range<usize>, values: &mut Column, nulls: &mut Option<Vec<bool>>) {
         values.reset(self.column_type());
         match (self.values, values) {
@@ -147,7 +147,7 @@ pub enum ColumnError {
         name: String,
         /// The declared type.
         wanted: &'static str,
-        /// The type of its values.
+        /// The type of the given values.
         given: String,
     },
     /// The columns or their null flags differ in length.

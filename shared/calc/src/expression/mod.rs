@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// The maximum number of user-defined functions per compiler.
 const FUNCTIONS_MAX: usize = 256;
 
-/// Compiles formulas, with the columns that they may name and the limits of their work. Cheap to clone.
+/// Compiles formulas, given the columns that they may read and their resource limits. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Compiler {
     columns: Vec<(String, ColumnType)>,
@@ -153,7 +153,7 @@ impl Compiler {
     }
 }
 
-/// A compiled formula. Cheap to clone, and shared by threads: each makes its own evaluators.
+/// A compiled formula. Cheap to clone, and shareable: each thread creates its own evaluators.
 #[derive(Clone)]
 pub struct Expression {
     inner: Arc<CompiledExpression>,

@@ -45,7 +45,7 @@ impl Reducer {
     /// Adds rows from slices of equal length, one per column in declaration order.
     ///
     /// # Errors
-    /// The slices are not those that the formula was compiled for. Then none of their rows counts.
+    /// The slices are not those that the formula was compiled for. No row is added in that case.
     pub fn push(&mut self, columns: &[ColumnRef<'_>]) -> Result<(), ColumnError> {
         self.push_rows(|inner| LentRows::of_slices(inner, columns, true))
     }
@@ -53,7 +53,7 @@ impl Reducer {
     /// Adds the rows of a batch, whose columns are matched by name.
     ///
     /// # Errors
-    /// The batch is not one that the formula was compiled for. Then none of its rows counts.
+    /// The batch is not one that the formula was compiled for. No row is added in that case.
     pub fn push_batch(&mut self, batch: &RecordBatch) -> Result<(), ColumnError> {
         self.push_rows(|inner| LentRows::of_batch(inner, batch, true))
     }
@@ -107,7 +107,7 @@ impl Reducer {
     /// failed rows.
     ///
     /// # Errors
-    /// A sum of ints is outside 64 bits.
+    /// A sum of ints overflows 64 bits.
     pub fn finish(mut self) -> Result<(serde_json::Value, Vec<RowError>), ReduceError> {
         if self.pending.len > 0 {
             self.reduce();

@@ -195,7 +195,7 @@ fn empty_like(column: &ResultValues) -> ResultValues {
     }
 }
 
-/// Adds rows that have no value.
+/// Appends placeholder values for `rows` invalid rows.
 fn extend_arbitrary(column: &mut ResultValues, rows: usize) {
     let len = column.len() + rows;
     match column {

@@ -66,7 +66,7 @@ impl RowEvaluator {
         }
     }
 
-    /// Evaluates on evalexpr.
+    /// Evaluates the row on evalexpr, for a formula without an intermediate representation.
     fn evaluate_untyped<'v>(
         &mut self,
         mut fetch: impl FnMut(usize, &str) -> Result<ValueRef<'v>, String>,
@@ -120,7 +120,7 @@ impl RowEvaluator {
     }
 }
 
-/// Fills the variable of a column that the formula only assigns, because a variable keeps its type.
+/// Returns a dummy value for a column that the formula only assigns. The value fixes the variable's type.
 fn placeholder(ty: ColumnType) -> ValueRef<'static> {
     match ty {
         ColumnType::Int => ValueRef::Int(0),

@@ -29,7 +29,7 @@ const LIST_BYTES: u64 = 128;
 /// The map value of an alias that matches several keys of the table. No row has this number.
 const AMBIGUOUS: usize = u32::MAX as usize;
 
-/// What a job needs of an index.
+/// The columns and key aliases that a job needs in a lookup's index.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IndexNeeds {
     /// The value columns, as indexes into the join's value columns.
@@ -53,7 +53,7 @@ pub(crate) struct LookupIndex {
     sorted: Option<Vec<Vec<(Scalar, usize)>>>,
     /// Whether null matches like any other key. True only for the groups of a workbook.
     has_null_keys: bool,
-    /// The [`IndexNeeds::aliased`] that `by_key` has aliases for.
+    /// The key types for which `by_key` has aliases; see [`IndexNeeds::aliased`].
     aliased: Vec<Option<ColumnType>>,
     /// Whether an alias is [`AMBIGUOUS`].
     has_ambiguous: bool,

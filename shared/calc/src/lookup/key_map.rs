@@ -22,7 +22,7 @@ pub(super) struct HashedKeys {
     /// Randomly seeded, so that a crafted table cannot cause collisions.
     hasher: RandomState,
     entries: HashTable<Entry>,
-    /// The keys, one after the other.
+    /// The concatenated bytes of all keys.
     bytes: Vec<u8>,
 }
 
@@ -146,7 +146,7 @@ impl DenseKeys {
         Some(Self { rows, ..map })
     }
 
-    /// Gives each word the number of set bits before it. Returns the total.
+    /// Stores with each word the number of set bits in earlier words. Returns the total.
     fn count_ranks(&mut self) -> usize {
         let mut count = 0;
         for (bits, before) in &mut self.words {

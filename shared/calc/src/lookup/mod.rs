@@ -109,7 +109,7 @@ impl LoadedLookup {
         bytes_max: u64,
         control: &RunControl,
     ) -> Result<LookupIndex, RunError> {
-        // Allow as much again for the data that is being decoded.
+        // Double the budget, to cover the data that is being decoded.
         let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
         self.build(needs, bytes_max, &memory, control).map_err(|error| match error {
             StepError::Run(error) => error,
@@ -170,7 +170,7 @@ impl LoadedLookup {
     }
 }
 
-/// Describes the bytes of a table by their digest.
+/// Hashes the bytes of a table, and returns its description with their digest and size.
 ///
 /// # Errors
 /// Reading `bytes` fails.
@@ -193,7 +193,7 @@ fn identity(file: &Metadata) -> String {
     format!("{IN_PLACE}{}-{}-{}-{}.{}", file.dev(), file.ino(), file.len(), file.mtime(), file.mtime_nsec())
 }
 
-/// Refuses lookups of more bytes than a job may have.
+/// Checks the total size of a job's lookups against `bytes_max`.
 ///
 /// # Errors
 /// [`Code::LookupTooLarge`].
@@ -231,7 +231,7 @@ pub fn with_lookup_options(name: &str, message: &str) -> String {
 /// The columns that a join names, as indexes into the table.
 #[derive(Clone, Debug)]
 pub(crate) struct JoinColumns {
-    /// In the order of [`LookupJoin::compared`].
+    /// The key columns, in the order of [`LookupJoin::compared`].
     pub(crate) compared: Vec<usize>,
     to: Option<usize>,
     /// The columns that formulas may read.
@@ -295,7 +295,7 @@ impl JoinColumns {
     }
 }
 
-/// Refuses keys that could find no row: `columns` are the types in the table, `given` those of the formulas.
+/// Rejects keys whose types can never match: `columns` are the types in the table, `given` those of the formulas.
 pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
     for (place, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
         let by_order = place == join.keys.len();

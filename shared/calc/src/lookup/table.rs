@@ -23,7 +23,7 @@ const PART_ROWS_MIN: u64 = 16 * BLOCK_ROWS;
 /// The maximum number of rows per part. A part is in memory twice while it is appended.
 const PART_ROWS_MAX: u64 = 256 * BLOCK_ROWS;
 const THREADS_MAX: u64 = 8;
-/// The most address space that is reserved for rows before they are read.
+/// The maximum capacity in bytes that is reserved for rows before they are read.
 const RESERVED_BYTES_MAX: u64 = 256 << 20;
 
 pub(super) fn unreadable(error: impl ToString) -> CompileError {
@@ -61,7 +61,7 @@ struct Reading<'a> {
     bytes_max: u64,
     memory: &'a Arc<RunMemory>,
     control: &'a RunControl,
-    /// The bytes of the rows of all threads.
+    /// The total size of the rows that all threads have read.
     bytes: AtomicU64,
 }
 

@@ -26,13 +26,13 @@ fn unused_index_is_evicted_for_another() {
     let (first, second) = (lookup(), lookup());
     let index =
         |lookup: &LoadedLookup| lookup.index("l", Default::default(), BYTES_MAX, &memory, &RunControl::default());
-    let Ok(used) = index(&first) else { panic!("no room for one") };
+    let Ok(used) = index(&first) else { panic!("one index exceeds the budget") };
     assert_eq!(memory.budget().used(), used.memory_bytes());
     assert!(matches!(index(&second), Err(StepError::Memory(_))));
     drop(used);
-    assert!(memory.budget().used() > 0, "it is kept for the next shard");
+    assert!(memory.budget().used() > 0, "the index is cached for the next shard");
     assert!(index(&second).is_ok());
-    assert!(index(&first).is_ok(), "it is built again");
+    assert!(index(&first).is_ok(), "the evicted index is rebuilt");
     drop((first, second));
     assert_eq!(memory.budget().used(), 0);
 }

@@ -16,7 +16,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What must be computed before the formulas of a job.
+/// A pass that must run before the formulas of a job.
 pub(super) enum EarlierPass {
     Totals(TotalsPass),
     /// Window calls, with a job that has the named formulas that they read.
@@ -119,11 +119,11 @@ pub(super) struct Finder<'a> {
     limits: &'a FormulaLimits,
     definitions: Arc<Definitions>,
     named: BTreeMap<&'a str, &'a str>,
-    /// Nodes that may still be parsed. Nested calls are parsed once per level, which a hostile job could exploit.
+    /// The remaining parse budget, in nodes. Nested calls are parsed once per level, which a hostile job could exploit.
     nodes_left: Cell<usize>,
 }
 
-/// What a set of formulas reads, directly or through others.
+/// The named formulas and calls that a set of formulas reads, directly or transitively.
 #[derive(Default)]
 struct Reach<'a> {
     named: BTreeSet<&'a str>,
@@ -202,7 +202,7 @@ impl<'a> Finder<'a> {
 
     /// Returns the unbound totals and windows in a formula, each before those in its argument.
     fn totals_in(&self, text: &str) -> Vec<PassCall> {
-        // The tables that Quipu writes have headers such as `sum(qty)`.
+        // Check for a header first: tables that Quipu writes have headers such as `sum(qty)`.
         let is_header = |text: &str| self.definitions.name_table().column_named(text).is_some();
         let Some(formula) = self.parse(text) else { return Vec::new() };
         if is_header(text) {
@@ -332,7 +332,7 @@ impl<'a> Finder<'a> {
         let (filters, mut wanted) = self.wanted_calls(&mut needed);
         let order = window_order(self.spec);
         let of_order = self.reach(order.iter().map(|key| ("", key.column.clone())));
-        // A call that the order itself reads takes the rows in input order.
+        // A call that `order_by` itself reads sees the rows in input order.
         let is_ordered =
             |call: &PassCall| call.needs_order() && of_order.totals.iter().all(|(_, own)| own.text != call.text);
         if wanted.iter().any(|(_, call)| is_ordered(call)) {
@@ -372,7 +372,7 @@ impl<'a> Finder<'a> {
         let mut lookups = self.spec.lookups.clone();
         let mut of_keys = self.reach_of_keys(lookups.values());
         if !of_keys.totals.is_empty() {
-            // This pass reads no lookup whose key still waits for a call, and could not compute that key.
+            // Drop the lookups whose keys have an unbound call. This pass neither reads them nor could compute the keys.
             lookups.retain(|_, lookup| self.reach_of_keys([&*lookup]).totals.is_empty());
             of_keys = self.reach_of_keys(lookups.values());
         }
@@ -406,7 +406,8 @@ impl<'a> Finder<'a> {
         (AppliedFilters::ConditionAndUnique, calls.collect())
     }
 
-    /// A call is bound by its text, so it must not read a replaced column both in that column's formula and elsewhere.
+    /// Rejects a call that reads a replaced column both in that column's formula and elsewhere. Calls are bound by their
+    /// text, so the two would get the same value.
     fn check_unambiguous(&self, calls: &[(&str, PassCall)]) -> Result<(), CompileError> {
         let mut owners: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (owner, call) in calls {

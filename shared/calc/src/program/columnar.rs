@@ -98,7 +98,7 @@ impl OpenFile {
 pub(super) fn at(path: &str, error: TableError) -> StepError {
     match error {
         TableError::Memory(_) | TableError::InPart { .. } => error.into(),
-        // Another worker would get the same bytes.
+        // Do not retry: another worker would read the same uploaded bytes.
         error if path == UPLOADED => RunError::Table(format!("{path}: {error}")).into(),
         // A damaged file fails on every worker too, but an I/O error may be local. Decoders report I/O errors only as
         // text.
@@ -114,14 +114,14 @@ pub(super) struct ColumnarRows {
     path: String,
     reader: ColumnarReader,
     renderer: ColumnsRenderer,
-    /// Set if the output is columnar too.
+    /// The writer of columnar output; `None` for text output.
     writer: Option<ChargedWriter>,
     keyed: Option<KeyedRows>,
     null_values: Vec<NullValue>,
     /// The indexes in the table of a batch's columns.
     decoded: Vec<usize>,
     batch: Option<RecordBatch>,
-    /// The rows that a filter has left, in parts, if `batch` lacks columns.
+    /// The rows that passed the filter, in several batches. Set only if `batch` lacks some output columns.
     selected: Option<Vec<RecordBatch>>,
 }
 

@@ -166,7 +166,7 @@ impl JobProgram {
         let mut given = lean(spec);
         let mut bound = given.clone();
         let (windows, _) = bind_windows(&mut bound, limits, tier)?;
-        // The cache identifies a shard by its own rows, but a window also reads other rows.
+        // Disable the cache: it identifies a shard by the shard's own rows, but a window function also reads others.
         given.queue.cache &= windows.is_empty();
         Ok(Self { given: Arc::new(given), windows, ..Self::compile_bound(&bound, limits, tier)? })
     }
@@ -307,7 +307,7 @@ impl JobProgram {
         tier: TierChoice,
     ) -> Result<(), CompileError> {
         self.take_own_formulas(text, name, condition, tier)?;
-        // Only the layout tells which keys need formulas.
+        // The output layout determines which sort keys need hidden formulas.
         self.hidden_keys = self.find_hidden_keys()?;
         if self.hidden_keys.is_empty() { Ok(()) } else { self.take_sheet((name, text), condition, tier) }
     }
@@ -403,7 +403,7 @@ impl JobProgram {
         Ok(())
     }
 
-    /// Computes the header of results that are rows.
+    /// Computes the header and the column types of a job that outputs rows.
     fn take_output(&mut self) -> Result<(), CompileError> {
         let spec = Arc::clone(&self.spec);
         if spec.reduces() {
@@ -583,7 +583,7 @@ impl JobProgram {
         Ok(self)
     }
 
-    /// Whether rows are computed in whole blocks only: reductions and record batches are made of them.
+    /// Whether rows must be computed in whole blocks, as reductions and Arrow record batches require.
     pub(super) fn needs_whole_blocks(&self) -> bool {
         self.reducers.is_some() || self.spec.format == RowFormat::Arrow
     }

@@ -41,7 +41,7 @@ impl JobProgram {
     }
 }
 
-/// The rows of a shard, and those after it up to the end of its last row group.
+/// A row source over a shard's range, extended to the end of its last row group.
 pub(super) struct CopyingRows {
     path: String,
     reader: ColumnarReader,

@@ -42,7 +42,7 @@ pub(super) struct ParsedDraw {
     /// The draw as the user wrote it.
     label: String,
     dependent: DependentDistribution,
-    /// In the order of [`DependentDistribution::formulas`].
+    /// The parameters, in the order of [`DependentDistribution::formulas`].
     parameters: Vec<Parameter>,
     /// The variables that the parameters read, deduplicated.
     pub(super) reads: Vec<String>,
@@ -54,7 +54,7 @@ enum Parameter {
     Formula(Formula),
 }
 
-/// What the parameters of a draw may read.
+/// The variables and limits with which the parameters of a draw are compiled.
 pub(super) struct ParameterScope<'a> {
     /// The columns of the blocks that the parameters are evaluated on.
     pub(super) columns: &'a [(String, ColumnType)],
@@ -215,7 +215,7 @@ impl DependentDraw {
     }
 }
 
-/// A [`DependentDraw`] while a shard runs.
+/// The per-shard state of a [`DependentDraw`].
 pub(super) struct DrawRun {
     draw: Arc<DependentDraw>,
     engines: Vec<Engine>,
@@ -298,7 +298,7 @@ impl DrawStep {
     }
 }
 
-/// A [`DrawStep`] while a shard runs.
+/// The per-shard state of a [`DrawStep`].
 pub(super) enum StepRun {
     Dependent(DrawRun),
     Transform(Box<Engine>),

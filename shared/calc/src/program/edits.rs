@@ -26,7 +26,7 @@ pub(super) fn check_column_name(name: &str) -> Result<(), CompileError> {
 }
 
 impl JobProgram {
-    /// Resolves `drop` and `rename` against an output with these columns.
+    /// Resolves `drop` and `rename` against the output columns in `names`.
     pub(super) fn column_edits(&self, names: &[&str]) -> Result<ColumnEdits, CompileError> {
         let bad_name = refuse(Code::BadName);
         let find = |name: &str, verb: &str| {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// The cost in nanoseconds per row of each column that a step reads.
 const COLUMN_NS: f64 = 1.0;
-/// A condition with more conjuncts is evaluated as a whole.
+/// The maximum number of conjuncts that run separately. A longer condition is evaluated as a whole.
 const CONJUNCTS_MAX: usize = 32;
 
 /// The steps of a condition.
@@ -32,7 +32,7 @@ pub(super) struct Filter {
     text_bytes_max: usize,
 }
 
-/// What is left of a condition after the conjuncts that cannot fail.
+/// The part of a condition that follows its leading infallible conjuncts.
 #[derive(Debug)]
 enum Rest {
     Nothing,
@@ -107,10 +107,10 @@ impl Filter {
     }
 }
 
-/// A filter while a shard is run.
+/// The per-shard state of a [`Filter`].
 pub(super) struct FilterRun<'a> {
     filter: &'a Filter,
-    /// In the order in which they run.
+    /// The steps, in execution order.
     steps: Vec<StepRun<'a>>,
     whole: Option<StepRun<'a>>,
     selection: Selection,
@@ -131,14 +131,14 @@ impl StepRun<'_> {
     }
 }
 
-/// The rows that remain of a block.
+/// The rows of a block that have passed the filter so far.
 #[derive(Default)]
 struct Selection {
     /// Whether rows have been removed.
     is_partial: bool,
     /// The positions of the remaining rows in the source's block.
     offsets: Vec<u32>,
-    /// Buffers of a step.
+    /// Scratch buffers, reused by every step.
     tested: Values,
     flags: Vec<bool>,
     kept: Vec<u32>,

@@ -69,7 +69,7 @@ fn of_program(program: &JobProgram) -> Option<Hash> {
         *input = TableInput::Uploaded { digest: String::new() };
     }
     spec.lookups.values_mut().for_each(|lookup| lookup.table.path = None);
-    // In a further pass, shards begin with what the earlier ones have found.
+    // In a further pass, shards start from the reducer state of the earlier passes.
     let start = program.reducers.as_ref().map(|reducers| reducers.to_bytes());
     let spec = serde_json::to_string(&spec).ok()?;
     digest(&(env!("CARGO_PKG_VERSION"), crate::NUMERICS_VERSION, spec, &program.limits, start))

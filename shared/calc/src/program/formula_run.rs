@@ -32,11 +32,11 @@ pub(super) struct BlockRows<'a> {
     pub(super) offsets: Option<&'a [u32]>,
     /// Whether the condition is known to hold for all rows of the block.
     pub(super) is_tested: bool,
-    /// Rows from this one on are left out. No filter may have run on a block that has such rows.
+    /// The first row to exclude, with all later ones. A block that has such rows must be unfiltered.
     pub(super) end_row: Option<u64>,
 }
 
-/// The formulas of a job while a shard is run.
+/// The per-shard state of a [`FormulaSet`].
 pub(super) struct FormulaRun<'a> {
     set: &'a FormulaSet,
     supplies: SupplyRun,
@@ -56,7 +56,7 @@ pub(super) struct FormulaRun<'a> {
     selected: Option<Vec<bool>>,
     /// Rows of the last block that failed, in row order.
     pub(super) errors: Vec<RowError>,
-    /// The charge of the formulas' values.
+    /// The memory charge for the formulas' values.
     _charge: Charge,
 }
 
@@ -85,7 +85,7 @@ impl<'a> FormulaRun<'a> {
         })
     }
 
-    /// The tier that has evaluated most rows.
+    /// Returns the tier that has evaluated most rows.
     pub(super) fn main_tier(&self) -> EvalTier {
         Engine::main_tier_of(self.engines.iter().chain(&self.joined).flatten())
     }
@@ -171,7 +171,7 @@ impl<'a> FormulaRun<'a> {
         }
         lend(&joined.reads, block, values, &mut self.view);
         let has_nulls = self.view.nulls.iter().any(Option::is_some);
-        // In the order of the program's results, which is that of the formulas.
+        // Collect the output buffers in formula order, which is also the order of the program's results.
         let range = formulas.formulas.clone();
         let mut wanted = joined.values.iter().map(|(place, _)| *place).peekable();
         let kept = range.clone().zip(&mut values[range]).filter(|(place, _)| wanted.next_if_eq(place).is_some());
@@ -234,7 +234,7 @@ impl<'a> FormulaRun<'a> {
         }
         if let Some(name) = &formula.name {
             let is_named = formula.supplied.as_deref().is_some_and(Supplied::names_errors);
-            // A row that could not be read is no fault of the formula.
+            // Prefix errors with the formula's name, except for rows that could not be read.
             for error in errors.iter_mut().filter(|error| !is_named && !error.message.is_empty()) {
                 if block.bad_rows.binary_search_by_key(&error.row, |bad| bad.row).is_err() {
                     error.message = format!("{name}: {}", error.message);
@@ -291,7 +291,7 @@ impl<'a> FormulaRun<'a> {
             let remaining = guard::remaining_rows(&mut guard, read, before.as_deref());
             guard.check_memory()?;
             if tested.errors.iter().any(|error| !remaining[(error.row - read.first_row) as usize]) {
-                // An engine explains only its first errors, and may have spent them on rows that are dropped.
+                // Use a fresh engine: only its first errors get messages, and dropped rows may have used those up.
                 *engine = Engine::new(&condition.plan).of_run(self.memory, self.control)?;
                 engine.evaluate(read, Some(&remaining), on_error, tested);
             }

@@ -41,14 +41,14 @@ pub(super) struct Reduced {
     pub(super) columns: Vec<usize>,
     /// The sources of the group keys. Inputs are identified by their index in a block.
     pub(super) keys: Vec<ValueSource>,
-    /// A formula whose holes are the rows that are left out.
+    /// The formula whose row states mark the excluded rows, as [`RowState::Hole`](quipu_spec::block::RowState::Hole).
     pub(super) witness: usize,
 }
 
 /// One formula of a set.
 #[derive(Debug)]
 pub(super) struct SetFormula {
-    /// `None` for the only formula of a job.
+    /// The formula's name; `None` for the only formula of a job.
     pub(super) name: Option<String>,
     pub(super) plan: Arc<Plan>,
     pub(super) variables: Vec<(String, ColumnType)>,
@@ -357,7 +357,7 @@ impl PlanReads {
 fn group(sheet: &Sheet, members: &[bool]) -> Vec<Vec<usize>> {
     let joinable = |place: usize| {
         let formula = &sheet.formulas[place];
-        // Alone, a constant boolean fills one byte a row; in a joined program it takes eight.
+        // Do not join a constant boolean: it takes one byte per row alone, but eight in a joined program.
         let typed = formula.plan.joinable().filter(|typed| typed.constant_boolean().is_none());
         if formula.supplied.is_some() { None } else { typed.map(|typed| typed.instructions().len()) }
     };

@@ -24,7 +24,7 @@ pub(super) fn compile(
     Some(Plan::new(&guard.ok()?, variables, &job.spec.bindings, &job.limits, tier))
 }
 
-/// Returns which of the `selected` rows the guard leaves. A row in which it fails remains.
+/// Returns which of the `selected` rows pass the guard. A row in which the guard fails also passes.
 pub(super) fn remaining_rows(guard: &mut Engine, block: &Block, selected: Option<&[bool]>) -> Vec<bool> {
     let mut values = Values::default();
     guard.evaluate(block, selected, OnError::Null, &mut values);

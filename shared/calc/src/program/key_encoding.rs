@@ -91,7 +91,7 @@ pub(super) fn key_arrays(column: &Column, nulls: Option<&[bool]>) -> Vec<ArrayRe
             let array = |part: Vec<i128>| -> ArrayRef { Arc::new(Decimal128Array::new(part.into(), valid.clone())) };
             vec![array(wholes), array(fractions)]
         }
-        // Columns of results have one type.
+        // Result columns are never mixed.
         Column::Mixed(_) => Vec::new(),
     }
 }

@@ -1,4 +1,4 @@
-//! What the output of a job keeps of the logical types and the schema metadata of a Parquet or Arrow table.
+//! Decides which logical types and schema metadata of a Parquet or Arrow table a job's output keeps.
 
 use super::JobProgram;
 use quipu_spec::evaluation::{FormulaLimits, TierChoice};
@@ -20,7 +20,7 @@ pub fn lost_metadata(spec: &JobSpec, format: RowFormat, limits: &FormulaLimits) 
     }
     let mut schema = schema.clone();
     fit_metadata_to_rows(&mut schema, spec);
-    // Most tables have nothing to lose, and need not be compiled.
+    // Most tables have no such metadata, so skip compiling the job.
     if output_losses(&schema, &Vec::from_iter(0..schema.columns.len()), true, format).is_empty() {
         return Vec::new();
     }

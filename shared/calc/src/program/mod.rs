@@ -73,7 +73,7 @@ pub enum ProgramInput {
         /// The length in bytes.
         len: u64,
     },
-    /// Whole records.
+    /// The bytes of whole records.
     Records(Bytes),
     /// Rows of the parts of a dataset.
     Pieces(Arc<Pieces>),
@@ -82,7 +82,7 @@ pub enum ProgramInput {
 /// The output of a shard.
 #[derive(Debug)]
 pub struct ProgramOutput {
-    /// The tier that evaluated most of its rows.
+    /// The tier that evaluated most of the shard's rows.
     pub tier: EvalTier,
     /// The number of evaluated rows.
     pub rows: u64,

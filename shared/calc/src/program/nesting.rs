@@ -12,7 +12,7 @@ use quipu_spec::stage::WINDOW_LEVELS_MAX;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-/// The maximum combined nesting depth of totals and window functions, which equals the most that a job may have. Each
+/// The maximum combined nesting depth of totals and window functions, which equals their maximum number per job. Each
 /// level reads the whole input.
 const LEVELS_MAX: usize = quipu_reduce::REDUCTIONS_MAX;
 

@@ -1,4 +1,4 @@
-//! The output of a shard while it is written. Its memory is charged before it is allocated.
+//! The output buffer of a shard. Memory is charged before it is allocated.
 
 use quipu_kernel::budget::{Charge, OverBudget};
 use quipu_kernel::memory::RunMemory;
@@ -11,7 +11,7 @@ const ROOM_STEP_BYTES: u64 = 1024 * 1024;
 const APPEND_STEP_BYTES: u64 = 64 * 1024;
 /// The maximum capacity that is allocated up front for the expected size of an output.
 const ROOM_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// A shard whose output is longer ends after the current block, and its other rows go to a new shard. Shards are cut for
+/// A shard whose output is longer ends after the current block, and its other rows go to a new shard. Shards are sized for
 /// much less output, so this happens only if rows are much longer than expected.
 const SHARD_BYTES_MAX: usize = 32 * 1024 * 1024;
 

@@ -149,7 +149,7 @@ impl JobProgram {
         }
     }
 
-    /// Compiles a formula over the columns so far. Returns it with the type that it has without groups.
+    /// Compiles a formula over the columns so far. Returns its plan, and its type in an ungrouped job.
     fn plan_over(
         &self,
         shape: &mut ResultShape,

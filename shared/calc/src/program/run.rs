@@ -147,7 +147,7 @@ fn run_shard(task: &ShardRun<'_>, prepared: &JobProgram) -> Result<ProgramOutput
             // If columns are selected, only those are written, so other input keys cannot clash with computed names.
             let names = if prepared.layout.keeps_inputs() { prepared.layout.names() } else { &[] };
             let reader = if !spec.reduces() { reader.for_output(spec.cell_format(), names) } else { reader };
-            // These options mean all other columns, so a key that the schema lacks must not vanish unnoticed.
+            // `drop`, `rename` and `unique` imply all input columns, so reject JSON keys that the schema lacks.
             let is_edited = !(prepared.layout.keeps_inputs() || (spec.drop.is_empty() && spec.rename.is_empty()));
             let means_all = spec.select.is_empty() && (is_edited || spec.unique.as_ref().is_some_and(Vec::is_empty));
             let reader = if means_all { reader.refusing_new_keys() } else { reader };
@@ -280,7 +280,7 @@ pub(super) trait Rows {
     }
     /// Renders the rows of the block that was filled last.
     fn render(&mut self, block: &Block, values: &[Values], out: &mut ShardText) -> Result<(), StepError>;
-    /// Renders what is still to be written after the last block.
+    /// Flushes buffered output after the last block.
     fn finish(&mut self, _out: &mut ShardText) -> Result<(), StepError> {
         Ok(())
     }
@@ -347,7 +347,7 @@ struct TableRows<'a> {
     null_values: Vec<NullValue>,
     /// The variables that a block has.
     wanted: &'a [usize],
-    /// The cells of the last block that are not written as they are.
+    /// The cells of the last block that the output replaces.
     replaced: Vec<ReplacedCells>,
 }
 
@@ -375,7 +375,7 @@ struct Shard<'a> {
     formulas: FormulaRun<'a>,
     /// The inputs of the reductions.
     reduced: &'a Reduced,
-    /// The charge of the reducers.
+    /// The memory charge for the reducers.
     charge: Charge,
     reducers: Option<JobReducers>,
     out: ShardText,
@@ -418,7 +418,8 @@ impl<'a> Shard<'a> {
             self.filter.map(|filter| FilterRun::new(filter, self.task.memory, self.task.control)).transpose()?;
         let is_grouped = self.reducers.as_mut().is_some_and(|reducers| reducers.groups().is_some());
         let wants_inputs = self.reducers.as_ref().is_none_or(JobReducers::wants_inputs);
-        // A shard that runs again with fewer rows keeps its text. Only a row group is completed beyond the range.
+        // A shortened shard still has its whole input text, so stop at its end row. Only Parquet reads on, to
+        // complete a row group.
         let end = if self.spec.format == RowFormat::Parquet { u64::MAX } else { self.task.range.end };
         while rows.next(&mut block)? && block.first_row < end {
             let len = block.len as u64;
@@ -478,7 +479,7 @@ impl<'a> Shard<'a> {
             }
             if self.reducers.is_none() {
                 rows.render(&block, &values, &mut self.out)?;
-                // A row group can't be cut.
+                // A Parquet shard never ends early, because a row group can't be split.
                 if self.out.is_long() && self.spec.format != RowFormat::Parquet {
                     rows_left = self.task.range.end - (block.first_row + len);
                     break;
@@ -514,7 +515,7 @@ impl<'a> Shard<'a> {
         }
         if let JobReducers::Groups(groups) = reducers {
             if !self.formulas.errors.is_empty() {
-                // A row that has failed as a whole is in no group, so its keys must not make one.
+                // A failed row belongs to no group, so its keys must not create one.
                 let failed = values[reduced.witness].states.iter_mut().filter(|state| **state == RowState::Null);
                 failed.for_each(|state| *state = RowState::Hole);
             }
@@ -559,7 +560,7 @@ impl<'a> Shard<'a> {
         if let JobReducers::Several(columns) = reducers
             && self.spec.on_error == OnError::Skip
         {
-            // A row that one aggregate refuses is skipped by all.
+            // If one aggregate rejects a row, all aggregates skip it.
             for (column, formula) in reduced.columns.iter().enumerate() {
                 while columns
                     .check(column, &values[*formula])

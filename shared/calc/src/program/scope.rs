@@ -23,7 +23,7 @@ const COMBINING: [&str; 5] = ["sum", "mean", "median", "min", "max"];
 const KEY_WORDS: &str = "account batch branch category class cluster code cohort customer day department dept group grp \
                          id key month product quarter region segment shop site store team type user week year zip zone";
 
-/// What formulas read, directly or through named formulas.
+/// The inputs, totals and windows that some formulas read, directly or through named formulas.
 #[derive(Default)]
 struct Reads<'a> {
     /// The variables that have a value in each row of the input.
@@ -162,7 +162,7 @@ impl<'a> Scopes<'a> {
             }
             let input = viewed_column(&name).unwrap_or(&name);
             let is_input = self.job.variables.iter().any(|(own, _)| own == input);
-            // Unlike the field, `spec()` binds totals that are null, as all are before they have been computed.
+            // Use `spec()`: the field `spec` lacks the bindings of null totals, which include all placeholders.
             let is_bound = self.job.spec().bindings.iter().any(|(own, _)| *own == name);
             if let Some((text, variables)) = self.named.get(name.as_str()) {
                 if enters(text) {
@@ -236,7 +236,7 @@ impl<'a> Scopes<'a> {
     fn call_within_aggregate(&self) -> Option<String> {
         let spec = &*self.job.spec;
         let keys = Some(spec.by.join(",")).filter(|keys| !keys.is_empty())?;
-        // A formula that is only a call names that value on purpose.
+        // A named formula that is just one call is deliberate, and needs no warning.
         let is_call = |text: &str| {
             let text = text.trim();
             self.job.spec().bindings.iter().any(|(name, _)| name == text)

@@ -22,12 +22,12 @@ const NAMES_SHOWN_MAX: usize = 10;
 /// A formula that is evaluated when only inputs are selected. Its row states determine the rows of the output.
 pub(super) const WITNESS: (&str, &str) = ("", "true");
 
-/// Where a formula finds a variable.
+/// The source of a variable that a formula reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum ValueSource {
-    /// In a column of the job's source.
+    /// A column of the job's input.
     Input(usize),
-    /// In the value of another formula.
+    /// The value of another formula.
     Formula(usize),
 }
 
@@ -87,7 +87,7 @@ pub(super) struct Sheet {
 struct Parsed<'a> {
     name: &'a str,
     formula: Formula,
-    /// The formulas that it reads.
+    /// The indexes of the formulas that this one reads.
     needs: Vec<usize>,
 }
 

@@ -24,7 +24,7 @@ pub(super) struct SortColumn {
 /// Accepts blocks of any size and writes whole blocks, so that the output does not depend on how the input was chunked.
 pub(super) struct SortedRows<'a> {
     sort: &'a [SortColumn],
-    /// Rows that may still be written.
+    /// The number of rows that the limit still allows.
     rows_left: usize,
     bytes_max: u64,
     pending: Block,

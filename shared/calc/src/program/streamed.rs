@@ -114,7 +114,7 @@ impl Rows for StreamedRows<'_> {
             };
             if rows as u64 != BLOCK_ROWS || !has_line_end {
                 if bytes.len() < self.bytes_left() {
-                    // The buffer ends within the block, which is parsed again.
+                    // The buffer ends within the block: read more, and parse the block again.
                     self.block_bytes = bytes.len() + bytes.len() / 2;
                     continue;
                 }

@@ -64,7 +64,7 @@ enum Supplier {
     Null,
 }
 
-/// What lookups and draws add to a sheet.
+/// The formulas and supplied values that lookups and draws add to a sheet.
 #[derive(Debug, Default)]
 pub(super) struct Supplies {
     /// The formula text, by name, of each supplied value and of each formula that one needs.
@@ -228,7 +228,7 @@ impl Supplied {
         if let Supplier::Cell { lookup, column } = self.source { Some((lookup, column)) } else { None }
     }
 
-    /// Refuses keys that could find no row, and compiles the parameters of a draw. The columns of `scope` are those of
+    /// Checks the types of lookup keys, and compiles the parameters of a draw. The columns of `scope` are those of
     /// [`Self::reads`].
     pub(super) fn check(&self, name: &str, scope: &ParameterScope<'_>) -> Result<(), CompileError> {
         if let Supplier::Dependent { parsed, compiled, .. } = &self.source {
@@ -242,7 +242,7 @@ impl Supplied {
     }
 }
 
-/// The lookups and draws of a job while a shard is run.
+/// The per-shard state of a job's lookups and draws.
 pub(super) struct SupplyRun {
     indexes: Vec<Arc<LookupIndex>>,
     failures: Vec<Arc<[RowError]>>,
@@ -312,7 +312,7 @@ impl SupplyRun {
                 (out.column, _) = column_of_values(supplied.ty, &mut std::iter::repeat_n(Scalar::Empty, read.len));
             }
             Supplier::RowNumber => {
-                // A row that cannot be read has a number too.
+                // Unreadable rows also get a row number.
                 out.states
                     .iter_mut()
                     .filter(|state| **state == RowState::Null)

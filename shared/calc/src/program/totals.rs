@@ -75,7 +75,7 @@ impl TotalsPass {
             return Ok(None);
         }
         let (_, pass) = bind_windows(&mut complete.into_owned(), limits, TierChoice::Auto)?;
-        // The job of the pass computes the windows that it reads.
+        // Drop the lookups of window values: the pass's job computes its own.
         Ok(pass.map(|mut pass| {
             pass.job.lookups.retain(|name, _| spec.lookups.contains_key(name));
             pass
@@ -162,7 +162,7 @@ pub(super) fn candidate(name: &str, call: &str) -> Option<Aggregate> {
     if arguments.len() == 1 || function_named(name).is_err() { exact_aggregate(call) } else { None }
 }
 
-/// Returns the aggregate that `call` is, if it names what it reduces and gives one value.
+/// Parses `call` as an aggregate that has an explicit argument and a scalar result.
 pub(super) fn exact_aggregate(call: &str) -> Option<Aggregate> {
     let is_one_value = |reduction: &Reduction| result_type(reduction, ColumnType::Int) != ColumnType::String;
     let mut aggregate = aggregate_of(call).filter(|own| own.of.is_some() && is_one_value(&own.reduction))?;

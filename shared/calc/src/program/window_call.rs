@@ -84,9 +84,9 @@ pub struct WindowCall {
     pub reduction: Option<Reduction>,
     /// The formulas whose values the call combines: none if it counts rows, and two for some aggregates.
     pub values: Vec<String>,
-    /// The formulas of its group keys.
+    /// The formulas of the call's group keys.
     pub keys: Vec<String>,
-    /// The formulas that order its rows; empty for the order of the input.
+    /// The formulas that order the call's rows; empty for input order.
     pub order: Vec<SortKey>,
 }
 

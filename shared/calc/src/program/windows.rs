@@ -52,7 +52,7 @@ pub struct WindowScan {
     pub values: Vec<Range<usize>>,
     /// The indexes of the group keys in `columns`.
     pub keys: Range<usize>,
-    /// The indexes in `columns` of the keys that order its rows, and whether each descends. Empty for the input order.
+    /// The indexes in `columns` of the keys that order the scan's rows, and whether each descends. Empty for the input order.
     pub order: Vec<(usize, bool)>,
     /// The indexes in `columns` of decimals that are stored as text, because their places depend on the row.
     pub decimal_texts: Vec<usize>,
@@ -66,7 +66,7 @@ pub struct WindowScan {
     pub partitions: Range<u64>,
 }
 
-/// What the calls of a scan have in common. The numbers are columns of the arguments.
+/// The keys and order that all calls of a scan share, as column indexes in the arguments' output.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ScanShape {
     keys: Vec<usize>,
@@ -218,7 +218,7 @@ fn name_call<'a>(message: &mut String, job: &JobSpec, mut calls: impl Iterator<I
 fn lookup_of(types: &Schema, on_error: OnError) -> Result<JobLookup, CompileError> {
     let schema = infer_types(TableFormat::Arrow, types, 0).map_err(|error| refuse(Code::BadReduction)(&error))?.schema;
     let keys = vec![LookupKey { column: ROW_COLUMN.into(), on: ROW_NUMBER.into() }];
-    // The join fails the rows whose arguments have failed, unless the first of them has ended the job.
+    // The join fails each row whose arguments failed. With `OnError::Fail`, such a row has already failed the job.
     let missing = if on_error == OnError::Fail { OnMissing::Null } else { OnMissing::Error };
     let table = LookupTable { schema, digest: String::new(), bytes: 0, path: None };
     Ok(JobLookup { table, join: LookupJoin { keys, missing, ..LookupJoin::default() } })

@@ -6,7 +6,8 @@ use quipu_formula::{become_type, declare};
 use quipu_spec::job::{JobKind, JobSpec, QueueOptions, Scalar, TableInput};
 use std::sync::Arc;
 
-/// A null constant has no type, so formulas read one that needs a type as a [supplied](super::supplied) column.
+/// Removes the bindings of typed nulls. A null constant has no type, so formulas read these as
+/// [supplied](super::supplied) columns instead.
 pub(super) fn without_typed_nulls(spec: &Arc<JobSpec>) -> Arc<JobSpec> {
     let mut spec = Arc::clone(spec);
     if !spec.null_types.is_empty() {

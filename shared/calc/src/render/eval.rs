@@ -39,7 +39,7 @@ impl EvalFailure {
     }
 }
 
-/// A type as results name it.
+/// The type of a value in the results of `eval`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
@@ -87,7 +87,7 @@ impl ValueType {
     }
 }
 
-/// A line of `eval`'s results, read back.
+/// A parsed line of `eval`'s results.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EvalOutcome {
     /// The index of the formula, from 0.
@@ -332,7 +332,7 @@ mod tests {
             if let Some(Ok(Scalar::Float(read))) = outcome(Ok(Scalar::Float(float))).into_result() {
                 prop_assert_eq!(read.to_bits(), if float.is_nan() { f64::NAN.to_bits() } else { bits });
             } else {
-                panic!("{float} is no float any more");
+                panic!("{float} was not read back as a float");
             }
         }
     }

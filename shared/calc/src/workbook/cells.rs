@@ -22,28 +22,28 @@ const CANDIDATES_MAX: usize = 1_000;
 const CIRCLE_SHOWN_MAX: usize = 10;
 /// The name of the condition's cell, which no formula can write.
 pub(super) const WHERE: &str = "(where)";
-/// The cells that have the keys of `unique` and of `order_by`.
+/// The names of the cells that hold the keys of `unique` and of `order_by`.
 pub(super) const UNIQUE: &str = "(unique)";
 pub(super) const ORDER: &str = "(order_by)";
 
-/// Something in a workbook that has a value or that finds one.
+/// A node of a workbook's dependency graph, such as a column, variable, formula, lookup or aggregate.
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BookCell {
-    /// As formulas read it; in parentheses for what they can't.
+    /// The name by which formulas read the cell; in parentheses if they cannot read it.
     pub name: String,
-    /// Where it comes from.
+    /// The section that defines the cell.
     pub kind: BookCellKind,
-    /// The type of its value, where it has one and that is known.
+    /// The type of the cell's value, if it has a value of a known type.
     #[serde(rename = "type")]
     pub ty: Option<ColumnType>,
-    /// Its formula, reduction or keys.
+    /// The cell's formula, reduction or keys.
     pub formula: String,
-    /// Names of the cells that it reads.
+    /// The names of the cells that this cell reads.
     pub reads: Vec<String>,
-    /// Estimated nanoseconds per row of its formulas, each counted separately.
+    /// Estimated nanoseconds per row of the cell's formulas, each counted separately.
     pub cost_ns: f64,
-    /// The passes that compute or read it, from 1.
+    /// The passes that compute or read the cell, numbered from 1.
     pub passes: Vec<usize>,
 }
 
@@ -81,7 +81,7 @@ quipu_spec::named!(BookCellKind {
     Reduce = "reduce",
 });
 
-/// A cell while the workbook is planned.
+/// A cell with the state that planning needs.
 pub(super) struct CellNode<'b> {
     pub(super) cell: BookCell,
     pub(super) at: BookSpan,

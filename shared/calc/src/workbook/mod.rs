@@ -92,7 +92,7 @@ pub struct BookText {
 pub struct BookTable {
     /// The paths of the table's files.
     pub paths: Vec<String>,
-    /// The column types and the dialect. Its own paths are unused.
+    /// The column types and the dialect. The field `options.paths` is unused.
     pub options: TableSource,
     /// The span of the table's definition.
     pub at: BookSpan,
@@ -128,7 +128,7 @@ impl BookSortKey {
     }
 }
 
-/// What is done to a result before it is written. Formulas read the values of a group without these changes.
+/// The filter, order, limit and column changes of a result's output. Formulas read the values of a group without these changes.
 #[derive(Clone, Debug, Default)]
 struct BookEdits {
     having: Option<BookText>,
@@ -170,9 +170,9 @@ pub struct BookSchemas {
 pub struct BookError {
     /// The workbook, or a file that it includes.
     pub file: String,
-    /// From 1.
+    /// The line, from 1.
     pub line: usize,
-    /// In characters, from 1.
+    /// The column in characters, from 1.
     pub column: usize,
     /// Stable error code.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
@@ -182,7 +182,7 @@ pub struct BookError {
     pub query_code: CodeText,
     /// Human-readable message.
     pub message: String,
-    /// The bytes of the file that it is about.
+    /// The byte range of the error in the file.
     #[serde(skip)]
     pub bytes: Range<usize>,
 }

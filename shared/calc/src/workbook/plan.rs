@@ -22,11 +22,11 @@ const JOBS_FACTOR: usize = 32;
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BookPlan {
-    /// Its errors, in source order; at most 100.
+    /// The workbook's errors, in source order; at most 100.
     pub errors: Vec<BookError>,
-    /// Its cells, each after those that it reads.
+    /// The workbook's cells, in dependency order.
     pub cells: Vec<BookCell>,
-    /// Its passes over the table, in order; none where it has errors or a table is not known.
+    /// The passes over the table, in order; empty if the workbook has errors or a table is unknown.
     pub passes: Vec<BookPass>,
 }
 
@@ -34,19 +34,19 @@ pub struct BookPlan {
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BookPass {
-    /// From 1.
+    /// The pass's number, from 1.
     pub number: usize,
-    /// What it makes: `rows`, or values of `reduce` or of a group.
+    /// The result that the pass computes: `rows`, `reduce`, or the name of a group.
     pub result: String,
-    /// Whether its output is that whole result, and was asked for.
+    /// Whether the pass's output is a complete, requested result.
     pub is_wanted: bool,
-    /// Whether later passes look values up in its output.
+    /// Whether later passes look up values in this pass's output.
     pub is_read: bool,
-    /// Names of the cells that it makes.
+    /// The names of the cells that the pass computes.
     pub makes: Vec<String>,
-    /// The passes whose values it reads.
+    /// The earlier passes whose values this pass reads.
     pub after: Vec<usize>,
-    /// Estimated nanoseconds per row of its formulas, with shared subexpressions counted once.
+    /// Estimated nanoseconds per row of the pass's formulas, with shared subexpressions counted once.
     pub cost_ns: f64,
     /// The schema of the pass's output as a table, if the pass reduces.
     #[serde(skip)]
@@ -114,7 +114,7 @@ impl BookPass {
 }
 
 impl Workbook {
-    /// Checks all of the workbook, and plans the passes that make the `wanted` results.
+    /// Checks the whole workbook, and plans the passes that compute the `wanted` results.
     pub fn plan(&self, schemas: &BookSchemas, wanted: &[String], limits: &FormulaLimits) -> BookPlan {
         let book = self.with_selected_variables(schemas);
         let mut graph = CellGraph::new(&book, schemas, limits);

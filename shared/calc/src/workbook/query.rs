@@ -75,7 +75,7 @@ impl CellGraph<'_> {
             schema.clone_from(input);
         }
         check_first_and_last(&spec, &sort_keys(&book.order_by))?;
-        // In a query, `order_by` may sort the groups instead. Here it must mean the same in every pass.
+        // In a query, `order_by` may sort the groups instead. In a workbook it orders the rows of every pass.
         if draft.result != ROWS && self.by_name.get(ORDER).is_some_and(|order| draft.needs.contains(order)) {
             spec.order_by = sort_keys(&book.order_by);
         }

@@ -351,7 +351,7 @@ impl<'a> BookReader<'a> {
         } else if entry.key != "having" && is_edit(entry) {
             self.edit(ROWS, entry);
         } else if let Some(text) = self.text(entry).and_then(|file| self.path(&file)) {
-            // Hidden files are the settings of other programs.
+            // Refuse hidden files, which often hold the settings of other programs.
             if text.split('/').any(|part| part.starts_with('.')) {
                 return self.refuse(&entry.at, format!("{text} is hidden, and a workbook writes no hidden files"));
             }

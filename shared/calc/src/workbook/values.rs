@@ -74,7 +74,7 @@ fn reduced_type(aggregate: &Aggregate, of: Option<ColumnType>) -> Option<ColumnT
 }
 
 impl<'b> CellGraph<'b> {
-    /// Adds the values of a group, each of which `reads` these cells.
+    /// Adds a node for each value of a group. Every value depends on the cells in `reads`.
     pub(super) fn add_values(&mut self, owner: &'b str, group: &'b BookGroup, reads: &[usize]) {
         let (first, names) = (self.nodes.len(), Vec::from_iter(group.values.keys()));
         for (name, text) in &group.values {
@@ -93,13 +93,13 @@ impl<'b> CellGraph<'b> {
         }
     }
 
-    /// Returns the cells of those `names` that are under `[vars]`.
+    /// Returns the cells of the `[vars]` variables among `names`.
     fn variable_cells(&self, names: &[String]) -> Vec<usize> {
         let variables = names.iter().filter(|name| self.book.variables.contains_key(*name));
         variables.filter_map(|name| self.by_name.get(name).copied()).collect()
     }
 
-    /// Adds a cell for what `having` and `sort` of each group read. The formulas themselves are checked with their pass.
+    /// Adds a cell for the dependencies of each group's `having` and `sort`. The formulas themselves are checked with their pass.
     pub(super) fn add_edits_of_groups(&mut self) {
         let book = self.book;
         for (result, edits) in book.edits.iter().filter(|(result, _)| book.groups.contains_key(*result)) {

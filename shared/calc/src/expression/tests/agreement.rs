@@ -145,7 +145,7 @@ proptest! {
         let pattern = ["F", "I", "B", "i = I; x = F; if(B, x + F, F * i)"][ty];
         let text = Writer(choices.iter()).write(pattern, 4);
         let expression = compiler().compile(&text).unwrap();
-        prop_assert!(expression.inner.row.is_some(), "{text} has a typed form");
+        prop_assert!(expression.inner.row.is_some(), "{text} has no intermediate representation");
         let x: Vec<f64> = edges.iter().map(|edge| FLOATS[edge.0]).collect();
         let y: Vec<f64> = edges.iter().map(|edge| FLOATS[edge.1]).collect();
         let i: Vec<i64> = edges.iter().map(|edge| INTS[edge.2]).collect();

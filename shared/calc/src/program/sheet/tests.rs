@@ -1,4 +1,4 @@
-//! Tests that a job with several formulas gives the same bytes on every tier and with any sharding.
+//! Tests that a job with several formulas gives identical output on every tier and with any sharding.
 
 use super::super::{CompileError, JobProgram, ProgramInput, RunControl};
 use quipu_kernel::budget::ByteBudget;
@@ -64,7 +64,7 @@ const FORMULAS: [(&str, &str); 9] = [
 #[test]
 fn output_is_independent_of_tier_or_sharding() {
     for on_error in [OnError::Null, OnError::Skip] {
-        // The share has rows that divide by 0.
+        // The formula `share` divides by 0 in some rows.
         let spec = JobSpec { on_error, ..sweep(&FORMULAS, "") };
         let expected = run(&compile(&spec, TierChoice::Evalexpr).unwrap(), &ProgramInput::Generated, 13_000, 4);
         assert_eq!((expected.1, expected.2[0].row), (20 * 130, 0));

@@ -63,7 +63,7 @@ fn long_output_splits_its_shard() {
         next = rows - output.rows_left;
         shards += 1;
     }
-    assert_eq!((lines, shards), (rows, 4), "150 MB in parts of some 40 MB");
+    assert_eq!((lines, shards), (rows, 4), "150 MB in shards of about 40 MB");
     assert_eq!(memory.budget().used(), 0);
 }
 

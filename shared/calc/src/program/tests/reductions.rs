@@ -137,7 +137,7 @@ fn top_breaks_ties_by_lowest_row() {
 
 #[test]
 fn split_shards_merge_groups_in_key_order() {
-    // In one shard these would take more than the memory that `run` gives.
+    // In a single shard, these groups would exceed the memory budget of `run`.
     let found = text(&job(130_000, "i", "sum,c=cov(x,x)", &["60000 - i % 120000"]));
     let row = |i| match i {
         ..10_000 => format!("{},{},7200000000.0", 60_000 - i, 2 * i + 120_000),
