@@ -101,7 +101,7 @@ fn formula_entry(part: &str, earlier: &[ResultEntry]) -> Option<ResultEntry> {
 }
 
 /// Sets the results of a job. Its group keys must already be set.
-pub fn set_results(spec: &mut JobSpec, entries: &[ResultEntry]) {
+pub(crate) fn set_results(spec: &mut JobSpec, entries: &[ResultEntry]) {
     let (shown, formulas): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.result.formula.is_none());
     let mut aggregates: Vec<Aggregate> = shown.iter().flat_map(|entry| entry.aggregates.clone()).collect();
     let shown_count = aggregates.len();

@@ -1,5 +1,6 @@
 //! Tests of shards with unexpectedly long rows under a small memory budget.
 
+mod digests;
 #[cfg(feature = "wasm")]
 mod modules;
 mod plans;

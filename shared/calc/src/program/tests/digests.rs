@@ -2,14 +2,14 @@
 //!
 //! `QUIPU_WRITE_DOCS=1` records the digests. A digest may change only together with `NUMERICS_VERSION`.
 
-use quipu_calc::budget::ByteBudget;
-use quipu_calc::formula::FUNCTIONS;
-use quipu_calc::memory::RunMemory;
-use quipu_calc::program::{JobProgram, ProgramInput};
-use quipu_calc::reduce::JobReducers;
-use quipu_calc::result_list::{parse_results, set_results};
-use quipu_calc::source::parse_draw;
-use quipu_calc::{FormulaLimits, Scalar, TierChoice};
+use crate::program::{JobProgram, ProgramInput};
+use crate::result_list::{parse_results, set_results};
+use crate::{FormulaLimits, Scalar, TierChoice};
+use quipu_engine::source::parse_draw;
+use quipu_formula::FUNCTIONS;
+use quipu_kernel::budget::ByteBudget;
+use quipu_kernel::memory::RunMemory;
+use quipu_reduce::JobReducers;
 use quipu_spec::evaluation::EvalTier;
 use quipu_spec::job::{Axis, AxisValues, JobKind, JobSpec, OnError, RowFormat};
 use std::sync::Arc;
@@ -80,7 +80,7 @@ fn check(choice: TierChoice, tier: EvalTier) {
         }
         lines.extend((hasher.count() > 0).then(|| format!("{:.16} {name}", hasher.finalize().to_hex().as_str())));
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/digests.txt");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/program/tests/digests.txt");
     if std::env::var_os("QUIPU_WRITE_DOCS").is_some() {
         std::fs::write(path, lines.join("\n") + "\n").unwrap();
     }
