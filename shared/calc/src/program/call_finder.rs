@@ -12,9 +12,12 @@ use quipu_reduce::{REDUCTIONS_MAX, result_type};
 use quipu_spec::error::Code;
 use quipu_spec::job::{Aggregate, ColumnType, JobKind, JobSpec, QueueOptions, Reduction, RowFormat, SortKey};
 use quipu_spec::lookup::JobLookup;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// The maximum number of parsed formulas that a [`Finder`] caches. It bounds the memory of a hostile job.
+const CACHED_FORMULAS_MAX: usize = 128;
 
 /// A pass that must run before the formulas of a job.
 pub(super) enum EarlierPass {
@@ -121,6 +124,8 @@ pub(super) struct Finder<'a> {
     named: BTreeMap<&'a str, &'a str>,
     /// The remaining parse budget, in nodes. Nested calls are parsed once per level, which a hostile job could exploit.
     nodes_left: Cell<usize>,
+    /// The formulas that are already parsed, by their text; `None` for a text that does not parse.
+    parsed: RefCell<BTreeMap<String, Option<Formula>>>,
 }
 
 /// The named formulas and calls that a set of formulas reads, directly or transitively.
@@ -156,7 +161,15 @@ impl<'a> Finder<'a> {
         }
         let definitions = Definitions::of_policy(&spec.symbols, limits, &[]).ok()?.with_names(table);
         let nodes_left = Cell::new(8 * limits.effective().job_nodes_max);
-        Some(Self { lacks_schema: false, spec, limits, definitions, named: named_formulas(spec).collect(), nodes_left })
+        Some(Self {
+            lacks_schema: false,
+            spec,
+            limits,
+            definitions,
+            named: named_formulas(spec).collect(),
+            nodes_left,
+            parsed: RefCell::default(),
+        })
     }
 
     /// Returns the row formulas, each with its name if it has one.
@@ -193,9 +206,18 @@ impl<'a> Finder<'a> {
         Some(keys.into_iter().map(formula).collect())
     }
 
+    /// Parses a formula, or returns it from the cache. Both count against `nodes_left`, which also bounds the work that
+    /// callers do on the result.
     fn parse(&self, text: &str) -> Option<Formula> {
         let nodes_left = self.nodes_left.get().checked_sub(1)?;
-        let formula = Formula::parse_with(text, self.limits, &self.definitions).ok();
+        let mut parsed = self.parsed.borrow_mut();
+        let formula = parsed.get(text).cloned().unwrap_or_else(|| {
+            let formula = Formula::parse_with(text, self.limits, &self.definitions).ok();
+            if parsed.len() < CACHED_FORMULAS_MAX {
+                parsed.insert(text.to_owned(), formula.clone());
+            }
+            formula
+        });
         self.nodes_left.set(nodes_left.saturating_sub(formula.as_ref().map_or(text.len(), Formula::nodes)));
         formula
     }
@@ -205,7 +227,7 @@ impl<'a> Finder<'a> {
         // Check for a header first: tables that Quipu writes have headers such as `sum(qty)`.
         let is_header = |text: &str| self.definitions.name_table().column_named(text).is_some();
         let Some(formula) = self.parse(text) else { return Vec::new() };
-        if is_header(text) {
+        if !text.contains('(') || is_header(text) {
             return Vec::new();
         }
         let is_bound = |name: &str| self.spec.bindings.iter().any(|(bound, _)| bound == name);
