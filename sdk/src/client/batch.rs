@@ -13,13 +13,17 @@ use reqwest::header::CONTENT_TYPE;
 /// Maximum number of jobs per request: half of the master's default limit.
 const REQUEST_JOBS_MAX: usize = 5_000;
 /// Maximum size of a request: half of the master's default limit. A single job may exceed it.
-const REQUEST_BYTES_MAX: usize = 8 << 20;
+pub(super) const REQUEST_BYTES_MAX: usize = 8 << 20;
 
 type Answers = Vec<Result<JobId, ServiceError>>;
 
 /// Submits requests one after the other, so that jobs are numbered in the given order. If a request fails as a whole,
 /// so do all its jobs and all later ones; jobs that were accepted before are still reported.
-pub(super) async fn submit(client: &HttpClient, mut requests: Vec<SubmitRequest>) -> Result<Answers, ServiceError> {
+pub(super) async fn submit(
+    client: &HttpClient,
+    mut requests: Vec<SubmitRequest>,
+    request_bytes_max: usize,
+) -> Result<Answers, ServiceError> {
     let mut answers = Vec::with_capacity(requests.len());
     let (mut left, mut body, mut jobs) = (requests.len(), Vec::new(), 0);
     // Choose the idempotency keys before the first try, so that a repeated request creates no duplicate jobs.
@@ -30,7 +34,7 @@ pub(super) async fn submit(client: &HttpClient, mut requests: Vec<SubmitRequest>
     for request in requests {
         let before = body.len();
         write(&mut body, &request)?;
-        if jobs > 0 && (jobs == REQUEST_JOBS_MAX || body.len() > REQUEST_BYTES_MAX) {
+        if jobs > 0 && (jobs == REQUEST_JOBS_MAX || body.len() > request_bytes_max) {
             let next = body.split_off(before);
             if let Err(error) = send(client, std::mem::replace(&mut body, next), jobs, &mut answers).await {
                 return told(answers, left, error);

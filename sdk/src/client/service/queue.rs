@@ -34,7 +34,7 @@ impl QueueService for HttpClient {
         &self,
         requests: Vec<SubmitRequest>,
     ) -> Result<Vec<Result<JobId, ServiceError>>, ServiceError> {
-        batch::submit(self, requests).await
+        batch::submit(self, requests, batch::REQUEST_BYTES_MAX).await
     }
 
     async fn retry(&self, job: JobId, idempotency_key: Option<String>) -> Result<JobView, ServiceError> {

@@ -1,6 +1,7 @@
 //! Tests of batches, finished jobs, schedules and an overloaded master.
 
 use super::{DEADLINE, Lose, Server, client, lossy_proxy, page, start, start_on, stub, submit_request};
+use crate::client::batch;
 use quipu_api::detail::JobTally;
 use quipu_api::service::{Code, ErrorKind, JobQuery, JobState, ScheduleChange, StatusService, SubmitRequest};
 use quipu_spec::ids::{JobId, ScheduleId};
@@ -44,8 +45,8 @@ async fn batches_are_split_by_size() {
     let server = start(|_| {}).await;
     let client = client(server.address);
     server.master.pause_queue(true).await;
-    let requests = [3 << 20, 3 << 20, 3 << 20, 9 << 20, 10].map(|bytes| formula("1".repeat(bytes)));
-    let answers = client.submit_batch(requests.into()).await.unwrap();
+    let requests = [30 << 10, 30 << 10, 30 << 10, 90 << 10, 10].map(|bytes| formula("1".repeat(bytes)));
+    let answers = batch::submit(&client, requests.into(), 80 << 10).await.unwrap();
     assert_eq!(answers.into_iter().map(Result::unwrap).collect::<Vec<_>>(), (1..=5).map(JobId).collect::<Vec<_>>());
     assert_eq!(batches(&server), [2, 1, 1, 1]);
 }

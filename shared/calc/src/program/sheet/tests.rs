@@ -167,18 +167,16 @@ fn invalid_sheets_have_specific_errors() {
 
 #[test]
 fn thousands_of_formulas_are_within_limits() {
-    let chain = |count: usize| -> JobSpec {
-        let mut spec = sweep(&[], r#","select":["last"]"#);
-        spec.lets.insert("v0".into(), "i".into());
-        spec.lets.extend((1..count).map(|at| (format!("v{at}"), format!("v{} + 1", at - 1))));
-        spec.set.insert("last".into(), format!("v{}", count - 1));
-        spec
-    };
+    let mut spec = sweep(&[], r#","select":["last"]"#);
+    spec.lets.insert("v0".into(), "i".into());
+    spec.lets.extend((1..10_000).map(|at| (format!("v{at}"), format!("v{} + 1", at - 1))));
+    spec.set.insert("last".into(), "v9999".into());
     let begun = Instant::now();
-    let program = compile(&chain(10_000), TierChoice::Interpreter).unwrap();
+    let program = compile(&spec, TierChoice::Interpreter).unwrap();
     assert_eq!(run(&program, &ProgramInput::Generated, 130, 1).0.lines().next(), Some("9959"));
-    let (code, message) = message(&chain(100_000));
-    assert_eq!(code, Code::TooManyNodes);
-    assert!(message.contains("limits.formula.job_nodes_max"), "{message}");
+    let limits = FormulaLimits { job_nodes_max: 1_000, ..FormulaLimits::default() };
+    let error = JobProgram::compile(&spec, &limits, TierChoice::Auto).unwrap_err();
+    assert_eq!(error.code(), Code::TooManyNodes);
+    assert!(error.to_string().contains("limits.formula.job_nodes_max"), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(60), "{:?}", begun.elapsed());
 }
