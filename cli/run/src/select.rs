@@ -47,7 +47,7 @@ pub fn selectors(text: &str) -> Result<Selectors, ValueError> {
             Err(_) if part.starts_with(char::is_alphabetic) && !part.starts_with("last:") => {
                 choices.push(JobChoice::Named(part.to_owned()));
             }
-            Err(problem) => return Err(ValueError::refused(problem)),
+            Err(problem) => return Err(ValueError::refused(problem.to_string())),
         }
     }
     Ok(choices.into())

@@ -96,7 +96,7 @@ fn variable_count_is_bounded() {
 fn scalars() -> impl Strategy<Value = Scalar> {
     let flat = prop_oneof![
         any::<i64>().prop_map(Scalar::Int),
-        any::<f64>().prop_filter("NaN is no equal", |x| !x.is_nan()).prop_map(Scalar::Float),
+        any::<f64>().prop_filter("NaN does not equal itself", |x| !x.is_nan()).prop_map(Scalar::Float),
         any::<bool>().prop_map(Scalar::Boolean),
         any::<String>().prop_map(Scalar::String),
         Just(Scalar::Empty),
@@ -205,7 +205,7 @@ fn strings_convert_to_declared_dates() {
     assert_eq!(request.variables.0[0].1, Scalar::Date(19_782));
     assert_eq!(request.variables.0[1].1, Scalar::Timestamp(0));
     let mut request = read(r#"{"formula":"d","variables":{"d":"29.2.2024"}}"#).unwrap();
-    assert!(request.convert(Numbers::Written, &types).unwrap_err().contains("must be date"));
+    assert!(request.convert(Numbers::Written, &types).unwrap_err().to_string().contains("must be date"));
     let symbols = r#"{"vars_only":[["d","date"]]}"#;
     let mut request =
         read(&format!(r#"{{"formula":"d","columns":{{"d":["1970-01-02",null]}},"symbols":{symbols}}}"#)).unwrap();

@@ -13,6 +13,7 @@ pub(crate) use keys::{LookupKeyType, converted_keys, has_aliases};
 use crate::error::{CompileError, RunError, StepError};
 use crate::names::add_columns;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_formula::NameTable;
 use quipu_kernel::budget::ByteBudget;
 use quipu_kernel::control::RunControl;
@@ -26,7 +27,7 @@ use quipu_table::{arrow_schema, check_formula_inputs, check_schema, column_of};
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The maximum number of lookups per job, and of keys per lookup.
 pub const LOOKUPS_MAX: usize = 64;
@@ -55,15 +56,9 @@ pub struct LoadedLookup {
 #[derive(Debug, Default)]
 struct KeptIndex(Mutex<Option<Arc<LookupIndex>>>);
 
-impl KeptIndex {
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<LookupIndex>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl KeptMemory for KeptIndex {
     fn release(&self) {
-        self.lock().take_if(|index| Arc::strong_count(index) == 1);
+        self.0.lock().take_if(|index| Arc::strong_count(index) == 1);
     }
 }
 
@@ -114,7 +109,7 @@ impl LoadedLookup {
         bytes_max: u64,
         control: &RunControl,
     ) -> Result<LookupIndex, RunError> {
-        // Allow as much again for the data that is being decoded.
+        // Double the budget, to cover the data that is being decoded.
         let memory = RunMemory::new(ByteBudget::new(LIMIT, bytes_max.saturating_mul(2)));
         self.build(needs, bytes_max, &memory, control).map_err(|error| match error {
             StepError::Run(error) => error,
@@ -152,13 +147,13 @@ impl LoadedLookup {
         memory: &Arc<RunMemory>,
         control: &RunControl,
     ) -> Result<Arc<LookupIndex>, StepError> {
-        let _building = self.building.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = self.index.lock().take();
+        let _building = self.building.lock();
+        let kept = self.index.0.lock().take();
         if let Some(index) = kept {
             // Another job may have read other columns of the same table.
             needs.values.extend(index.values());
             if index.values().count() == needs.values.len() && index.fits_keys(&needs) {
-                return Ok(Arc::clone(self.index.lock().insert(index)));
+                return Ok(Arc::clone(self.index.0.lock().insert(index)));
             }
         }
         let built = match self.bytes {
@@ -169,13 +164,13 @@ impl LoadedLookup {
             StepError::Run(RunError::Lookup(error)) => RunError::Lookup(of_lookup(name, &error)).into(),
             error => error,
         })?);
-        *self.index.lock() = Some(Arc::clone(&index));
+        *self.index.0.lock() = Some(Arc::clone(&index));
         memory.keep(&self.index);
         Ok(index)
     }
 }
 
-/// Describes the bytes of a table by their digest.
+/// Hashes the bytes of a table, and returns its description with their digest and size.
 ///
 /// # Errors
 /// Reading `bytes` fails.
@@ -198,7 +193,7 @@ fn identity(file: &Metadata) -> String {
     format!("{IN_PLACE}{}-{}-{}-{}.{}", file.dev(), file.ino(), file.len(), file.mtime(), file.mtime_nsec())
 }
 
-/// Refuses lookups of more bytes than a job may have.
+/// Checks the total size of a job's lookups against `bytes_max`.
 ///
 /// # Errors
 /// [`Code::LookupTooLarge`].
@@ -236,7 +231,7 @@ pub fn with_lookup_options(name: &str, message: &str) -> String {
 /// The columns that a join names, as indexes into the table.
 #[derive(Clone, Debug)]
 pub(crate) struct JoinColumns {
-    /// In the order of [`LookupJoin::compared`].
+    /// The key columns, in the order of [`LookupJoin::compared`].
     pub(crate) compared: Vec<usize>,
     to: Option<usize>,
     /// The columns that formulas may read.
@@ -300,7 +295,7 @@ impl JoinColumns {
     }
 }
 
-/// Refuses keys that could find no row: `columns` are the types in the table, `given` those of the formulas.
+/// Rejects keys whose types can never match: `columns` are the types in the table, `given` those of the formulas.
 pub(crate) fn check_keys(join: &LookupJoin, columns: &[ColumnType], given: &[ColumnType]) -> Result<(), CompileError> {
     for (place, (key, (column, given))) in join.compared().zip(columns.iter().zip(given)).enumerate() {
         let by_order = place == join.keys.len();

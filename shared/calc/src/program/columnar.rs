@@ -7,6 +7,7 @@ use super::run::Rows;
 use super::{JobProgram, ProgramInput};
 use crate::error::{RunError, StepError};
 use arrow_array::{Array, RecordBatch};
+use parking_lot::Mutex;
 use quipu_kernel::budget::Charge;
 use quipu_kernel::memory::RunMemory;
 use quipu_spec::block::{Block, Column, Values};
@@ -18,7 +19,7 @@ use quipu_table::dataset::OpenParts;
 use quipu_table::render::{ColumnarWriteError, ColumnarWriter, ColumnsRenderer};
 use quipu_table::{TableError, TableFile};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The name of an uploaded table in error messages.
 const UPLOADED: &str = "the uploaded table";
@@ -35,7 +36,7 @@ pub(crate) struct OpenFile {
 
 impl OpenFile {
     fn get(&self, schema: &TableSchema, table: &Arc<TableFile>) -> Result<Arc<ColumnarFile>, StepError> {
-        let mut open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.file.lock();
         if let Some((_, file)) = &*open {
             return Ok(Arc::clone(file));
         }
@@ -88,7 +89,7 @@ impl OpenFile {
 
     /// Fails if the file has changed since it was opened.
     pub(super) fn check(&self) -> Result<(), RunError> {
-        let open = self.file.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = self.file.lock();
         let Some((table, _)) = &*open else { return Ok(()) };
         table.check().map_err(|error| RunError::of_file(table.path(), error))
     }
@@ -97,7 +98,7 @@ impl OpenFile {
 pub(super) fn at(path: &str, error: TableError) -> StepError {
     match error {
         TableError::Memory(_) | TableError::InPart { .. } => error.into(),
-        // Another worker would get the same bytes.
+        // Do not retry: another worker would read the same uploaded bytes.
         error if path == UPLOADED => RunError::Table(format!("{path}: {error}")).into(),
         // A damaged file fails on every worker too, but an I/O error may be local. Decoders report I/O errors only as
         // text.
@@ -113,14 +114,14 @@ pub(super) struct ColumnarRows {
     path: String,
     reader: ColumnarReader,
     renderer: ColumnsRenderer,
-    /// Set if the output is columnar too.
+    /// The writer of columnar output; `None` for text output.
     writer: Option<ChargedWriter>,
     keyed: Option<KeyedRows>,
     null_values: Vec<NullValue>,
     /// The indexes in the table of a batch's columns.
     decoded: Vec<usize>,
     batch: Option<RecordBatch>,
-    /// The rows that a filter has left, in parts, if `batch` lacks columns.
+    /// The rows that passed the filter, in several batches. Set only if `batch` lacks some output columns.
     selected: Option<Vec<RecordBatch>>,
 }
 

@@ -12,7 +12,7 @@ use quipu_spec::stage::WINDOW_LEVELS_MAX;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
-/// The maximum combined nesting depth of totals and window functions, which equals the most that a job may have. Each
+/// The maximum combined nesting depth of totals and window functions, which equals their maximum number per job. Each
 /// level reads the whole input.
 const LEVELS_MAX: usize = quipu_reduce::REDUCTIONS_MAX;
 
@@ -79,7 +79,7 @@ fn depth_at(calls: &[(Range<usize>, Depth)], offset: usize) -> Depth {
 ///
 /// # Errors
 /// The nesting exceeds a limit.
-pub fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
+pub(crate) fn check_nesting(spec: &JobSpec, limits: &FormulaLimits) -> Result<(), CompileError> {
     let (mut formulas, mut count) = (Vec::from_iter(named_formulas(spec)), 0);
     let indexes: HashMap<&str, usize> = formulas.iter().map(|(name, _)| *name).zip(0..).collect();
     // A name in the formula of a group is a key or a result, and its outermost aggregates are not totals.

@@ -14,6 +14,7 @@ use quipu_spec::lookup::{LookupKey, OnMissing};
 use quipu_table::is_identifier;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
+use std::io;
 use std::str::FromStr;
 use toml_edit::{Array, ImDocument, Item, TableLike, Value};
 
@@ -34,7 +35,7 @@ const FILES_MAX: usize = 64;
 const SORT_KEYS_MAX: usize = 100;
 
 /// Returns the text of a file, given its path relative to the workbook's directory.
-type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 
 impl Workbook {
     /// Parses the workbook `name` from `text`. `read` loads the files that it includes. Errors are reported by
@@ -350,7 +351,7 @@ impl<'a> BookReader<'a> {
         } else if entry.key != "having" && is_edit(entry) {
             self.edit(ROWS, entry);
         } else if let Some(text) = self.text(entry).and_then(|file| self.path(&file)) {
-            // Hidden files are the settings of other programs.
+            // Refuse hidden files, which often hold the settings of other programs.
             if text.split('/').any(|part| part.starts_with('.')) {
                 return self.refuse(&entry.at, format!("{text} is hidden, and a workbook writes no hidden files"));
             }
