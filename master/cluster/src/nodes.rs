@@ -5,6 +5,7 @@
 
 use crate::leadership::{Lead, Leadership};
 use crate::rivals::Rival;
+use parking_lot::Mutex;
 use quipu_api::detail::{NODES_REPORTED_MAX, StorageFaultView};
 use quipu_api::service::{BreakerState, Code, NodeState, NodeView, ServiceError};
 use quipu_master_store::sequencer::unix_ms;
@@ -13,8 +14,8 @@ use quipu_net::wire::Hello;
 use quipu_node::config::LimitsConfig;
 use quipu_spec::ids::{NodeId, Role};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// Weight of the newest shard in a worker's measured rate.
 const RATE_WEIGHT: f64 = 0.2;
@@ -88,17 +89,13 @@ impl NodeTable {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeView>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn all(&self) -> Vec<NodeView> {
         self.all_at(unix_ms())
     }
 
     /// Returns the nodes at `now_ms`, after forgetting those that departed more than `gone_ms` ago.
     fn all_at(&self, now_ms: u64) -> Vec<NodeView> {
-        let (leader, mut nodes) = (self.leader(), self.lock());
+        let (leader, mut nodes) = (self.leader(), self.nodes.lock());
         nodes.retain(|_, node| !node.state.is_gone() || now_ms.saturating_sub(node.since_ms) < self.gone_ms);
         let faults = self.storage_faults();
         let shown = |node: &NodeView| {
@@ -114,7 +111,7 @@ impl NodeTable {
 
     /// Removes a departed node.
     pub fn forget(&self, id: &NodeId) -> Result<(), ServiceError> {
-        let mut nodes = self.lock();
+        let mut nodes = self.nodes.lock();
         match nodes.get(id).map(|node| node.state) {
             Some(state) if state.is_gone() => {
                 nodes.remove(id);
@@ -133,20 +130,20 @@ impl NodeTable {
 
     /// Returns the masters of this cluster that lead another store.
     pub fn rivals(&self) -> Vec<Rival> {
-        self.rivals.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.rivals.lock().clone()
     }
 
     pub fn set_rivals(&self, rivals: Vec<Rival>) {
-        *self.rivals.lock().unwrap_or_else(PoisonError::into_inner) = rivals;
+        *self.rivals.lock() = rivals;
     }
 
     pub fn storage_faults(&self) -> Vec<StorageFaultView> {
-        self.storage_faults.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.storage_faults.lock().clone()
     }
 
     pub fn set_storage_faults(&self, mut faults: Vec<StorageFaultView>) {
         faults.truncate(NODES_REPORTED_MAX);
-        let mut shown = self.storage_faults.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.storage_faults.lock();
         for StorageFaultView { node_id, path, problem } in faults.iter().filter(|fault| !shown.contains(fault)) {
             tracing::warn!(%node_id, path, problem, "worker cannot use shared storage, and gets no shards that need it");
         }
@@ -154,7 +151,7 @@ impl NodeTable {
     }
 
     pub fn is_connected(&self, id: &NodeId) -> bool {
-        self.lock().get(id).is_some_and(|node| matches!(node.state, NodeState::Up | NodeState::Draining))
+        self.nodes.lock().get(id).is_some_and(|node| matches!(node.state, NodeState::Up | NodeState::Draining))
     }
 
     /// Returns the term in which this master leads, if it does.
@@ -169,11 +166,11 @@ impl NodeTable {
 
     /// Returns whether any worker is connected and not draining.
     pub fn has_worker(&self) -> bool {
-        self.lock().values().any(|node| node.role == Role::Worker && node.state == NodeState::Up)
+        self.nodes.lock().values().any(|node| node.role == Role::Worker && node.state == NodeState::Up)
     }
 
     fn change(&self, id: &NodeId, change: impl FnOnce(&mut NodeView)) {
-        let mut nodes = self.lock();
+        let mut nodes = self.nodes.lock();
         if !nodes.contains_key(id) && nodes.len() >= NODES_MAX {
             let gone = nodes.values().filter(|node| node.state.is_gone()).min_by_key(|node| node.since_ms);
             match gone.map(|node| node.id.clone()) {
@@ -223,7 +220,7 @@ impl NodeTable {
     /// stays up.
     pub fn gossiped_down(&self, id: &NodeId, has_left: bool) {
         let gone = if has_left { NodeState::Left } else { NodeState::Lost };
-        let mut nodes = self.lock();
+        let mut nodes = self.nodes.lock();
         if let Some(node) = nodes.get_mut(id)
             && (node.role == Role::Master || node.state == NodeState::Known)
         {
@@ -305,7 +302,7 @@ impl NodeTable {
         self.set_storage_faults(Vec::new());
         let is_linked =
             |node: &&NodeView| node.role == Role::Worker && matches!(node.state, NodeState::Up | NodeState::Draining);
-        let linked: Vec<NodeId> = self.lock().values().filter(is_linked).map(|node| node.id.clone()).collect();
+        let linked: Vec<NodeId> = self.nodes.lock().values().filter(is_linked).map(|node| node.id.clone()).collect();
         for id in linked {
             self.unlinked(&id, NodeState::Known);
         }

@@ -1,6 +1,7 @@
 //! Tells autoscalers how many workers to run. [`ScalePolicy`] decides; this module gives it the leader's measurements.
 
 use crate::jobs::entry::{JobEntry, JobTable};
+use parking_lot::Mutex;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use quipu_api::scale::{ScaleBounds, ScaleView};
@@ -12,8 +13,8 @@ use quipu_master_store::collect::gauge;
 use quipu_node::config::ScaleConfig;
 use quipu_spec::ids::Role;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 /// Steps the scaling policy on each request.
@@ -35,7 +36,7 @@ impl Autoscaler {
     /// Steps the policy and returns its answer, or `None` unless this master leads.
     pub fn view(&self, bounds: ScaleBounds) -> Option<ScaleView> {
         let (term, load) = (self.nodes.term()?, self.load());
-        let mut policy = self.policy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut policy = self.policy.lock();
         let now_ms = self.started.elapsed().as_millis() as u64;
         policy.take_if(|(own, _)| *own != term);
         let (_, policy) = policy.get_or_insert_with(|| (term, ScalePolicy::new(now_ms, load.workers)));

@@ -4,6 +4,7 @@
 use super::assembly::IndexAssembly;
 use super::index_cache::file_identity;
 use super::uploads::ArrivingTable;
+use parking_lot::RwLock;
 use quipu_api::service::{Code, ServiceError};
 use quipu_calc::table::columnar::{ColumnarFile, Packing, ShardColumns, Source};
 use quipu_calc::table::dataset::range_index::BlockStart;
@@ -18,7 +19,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const READ_BYTES: usize = 1024 * 1024;
@@ -160,7 +161,7 @@ impl TableIndex {
 
     /// Returns the approximate memory use of the index.
     pub fn memory_bytes(&self) -> u64 {
-        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        let blocks = self.blocks.read();
         size_of_val(&*blocks.starts) as u64 + self.footer_bytes.load(Ordering::Relaxed)
     }
 
@@ -169,7 +170,7 @@ impl TableIndex {
         if let Some(file) = self.file.get() {
             return file.rows();
         }
-        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        let blocks = self.blocks.read();
         match blocks.end {
             Some(_) => blocks.rows,
             None => (blocks.starts.len() as u64).saturating_sub(1) * BLOCK_ROWS,
@@ -199,7 +200,7 @@ impl TableIndex {
 
     /// Whether all rows of a text file are known.
     pub(crate) fn is_built(&self) -> bool {
-        self.blocks.read().unwrap_or_else(PoisonError::into_inner).end.is_some()
+        self.blocks.read().end.is_some()
     }
 
     /// Returns the length of the file, if it is a shared text file.
@@ -215,7 +216,7 @@ impl TableIndex {
     }
 
     pub(crate) fn adopt(&self, assembly: &IndexAssembly) {
-        let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.blocks.write();
         let known = blocks.starts.len();
         blocks.starts.extend_from_slice(assembly.blocks().get(known..).unwrap_or_default());
         if let Some(rows) = assembly.rows() {
@@ -263,7 +264,7 @@ impl TableIndex {
         mut report: impl FnMut(IndexProgress),
     ) -> Result<(), TableError> {
         let known = {
-            let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+            let blocks = self.blocks.read();
             blocks.end.map(|_| blocks.rows)
         };
         if let Some(rows) = known {
@@ -277,7 +278,7 @@ impl TableIndex {
             let Some(len) = read(&mut buffer)? else { continue };
             if len == 0 {
                 let RecordIndex { blocks, records, bytes } = indexer.finish()?;
-                *self.blocks.write().unwrap_or_else(PoisonError::into_inner) =
+                *self.blocks.write() =
                     Blocks { starts: blocks.iter().map(exactly_at).collect(), end: Some(bytes), rows: records };
                 report(IndexProgress { rows: records, last: true });
                 return Ok(());
@@ -287,7 +288,7 @@ impl TableIndex {
             // The bytes of a block are known when the next one begins.
             let whole = (found.len() as u64).saturating_sub(1) * BLOCK_ROWS;
             if whole > known {
-                let mut blocks = self.blocks.write().unwrap_or_else(PoisonError::into_inner);
+                let mut blocks = self.blocks.write();
                 // Another pass may be further ahead: a new one starts after a hold, and with each new dispatcher.
                 if let Some(new) = found.get(blocks.starts.len()..) {
                     blocks.starts.extend(new.iter().map(exactly_at));
@@ -343,7 +344,7 @@ impl TableIndex {
             // The worker finds the rows in the file.
             return self.file.get().map(|file| [exactly_at(&0), exactly_at(&file.bytes())]);
         }
-        let blocks = self.blocks.read().unwrap_or_else(PoisonError::into_inner);
+        let blocks = self.blocks.read();
         let start = *blocks.starts.get(usize::try_from(first_row / BLOCK_ROWS).ok()?)?;
         let next_block = usize::try_from((first_row + rows).div_ceil(BLOCK_ROWS)).ok()?;
         let end = match blocks.starts.get(next_block) {

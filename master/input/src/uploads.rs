@@ -10,6 +10,7 @@
 use crate::batches::UploadBatch;
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError, Upload};
 use quipu_calc::budget::Charge;
 use quipu_master_store::files;
@@ -21,7 +22,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tempfile::NamedTempFile;
 
@@ -94,7 +95,7 @@ impl Drop for Announcement<'_> {
         self.upload
             .end
             .get_or_init(|| Err(ServiceError::new(Code::UploadBroken, "the upload of the table was interrupted")));
-        self.uploads.arriving().remove(&self.key);
+        self.uploads.arriving.lock().remove(&self.key);
     }
 }
 
@@ -115,17 +116,9 @@ impl Uploads {
         Ok(Self { folder, bytes_max, ledger, owned: Mutex::new(owned), arriving: Mutex::default() })
     }
 
-    fn owned(&self) -> MutexGuard<'_, BTreeMap<(String, Namespace), Option<Charge>>> {
-        self.owned.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn arriving(&self) -> MutexGuard<'_, ArrivingUploads> {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether the namespace is sending this upload, and no job has taken it yet.
     pub fn is_arriving(&self, digest: &str, namespace: &Namespace) -> bool {
-        self.arriving().get(&(digest.to_owned(), namespace.clone())).is_some_and(Option::is_some)
+        self.arriving.lock().get(&(digest.to_owned(), namespace.clone())).is_some_and(Option::is_some)
     }
 
     /// Takes an arriving upload for the one job that may read it. Blocks. Fails if the job was interrupted while
@@ -146,7 +139,7 @@ impl Uploads {
             return Ok(None);
         }
         let key = (digest.to_owned(), namespace.clone());
-        let upload = self.arriving().get_mut(&key).and_then(Option::take);
+        let upload = self.arriving.lock().get_mut(&key).and_then(Option::take);
         let Some(upload) = upload else { return Ok(None) };
         let marked = File::create(&mark).and_then(|_| files::sync_folder(&self.folder));
         marked
@@ -156,7 +149,7 @@ impl Uploads {
 
     /// Lets a job read this file while it is written, unless too many uploads are already arriving.
     fn announce(&self, digest: &str, namespace: &Namespace, file: File) -> Option<Announcement<'_>> {
-        let (key, mut arriving) = ((digest.to_owned(), namespace.clone()), self.arriving());
+        let (key, mut arriving) = ((digest.to_owned(), namespace.clone()), self.arriving.lock());
         let own = arriving.keys().filter(|(_, sender)| sender == namespace).count();
         let has_room = arriving.len() < ARRIVING_MAX && own < NAMESPACE_ARRIVING_MAX;
         if !has_room || arriving.contains_key(&key) || !matches!(parse_name(digest), Some((_, None))) {
@@ -177,7 +170,7 @@ impl Uploads {
     /// on the disk.
     pub fn list(&self, namespace: Option<&Namespace>, max: usize) -> Vec<(u64, Namespace, Upload)> {
         let is_asked = |(_, owner): &&(String, Namespace)| namespace.is_none_or(|namespace| namespace == owner);
-        let owned: Vec<_> = self.owned().keys().filter(is_asked).take(max).cloned().collect();
+        let owned: Vec<_> = self.owned.lock().keys().filter(is_asked).take(max).cloned().collect();
         let described = |(digest, owner): (String, Namespace)| {
             let bytes = std::fs::metadata(self.folder.join(&digest)).ok()?.len();
             // Use the owner marker's time: the data file's would reveal when another namespace sent the same bytes.
@@ -195,7 +188,7 @@ impl Uploads {
 
     /// Whether a namespace has sent these bytes.
     pub fn is_owned(&self, digest: &str, namespace: &Namespace) -> bool {
-        self.owned().contains_key(&(digest.to_owned(), namespace.clone()))
+        self.owned.lock().contains_key(&(digest.to_owned(), namespace.clone()))
     }
 
     /// Removes unused uploads older than `kept_min`, and the remains of interrupted ones. `is_used` returns whether
@@ -208,7 +201,7 @@ impl Uploads {
         for name in names {
             let path = self.folder.join(&name);
             let age = std::fs::metadata(&path).and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
-            let mut owned = self.owned();
+            let mut owned = self.owned.lock();
             let is_kept = parse_name(&name).is_some_and(|(digest, owner)| {
                 // The owners of a digest are adjacent in the map, so one of them, if any, is next to this key.
                 let at = (digest.to_owned(), Namespace::default());
@@ -314,7 +307,7 @@ impl Uploads {
         let mark = self.folder.join(owner_name(&digest, namespace));
         {
             // The lock keeps a sweep from running between storing the data file and its owner marker.
-            let mut owned = self.owned();
+            let mut owned = self.owned.lock();
             part.persist(&target).map_err(|error| disk("name the upload", &target, &error.error))?;
             File::create(&mark).map_err(|error| disk("mark the upload's owner", &mark, &error))?;
             owned.insert((digest.clone(), namespace.clone()), charge);

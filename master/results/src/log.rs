@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use parking_lot::Mutex;
 use quipu_api::service::{Code, ServiceError};
 use quipu_master_store::apply::UNMERGED_BYTES_MAX;
 use quipu_master_store::blobs;
@@ -26,7 +27,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
 /// Larger outputs go into the results' file. Smaller ones go into the store with their shard's record, because a file
@@ -157,7 +158,7 @@ impl ResultLog {
             segments.insert(first_row, (shard.rows, stored));
             true
         })?;
-        self.lock().segments.extend(segments);
+        self.inner.lock().segments.extend(segments);
         self.changed.send_replace(());
         Ok(())
     }
@@ -183,7 +184,7 @@ impl ResultLog {
 
     /// Hides the outputs of shards from readers.
     pub fn with_hidden_outputs(mut self) -> Self {
-        self.lock().is_hidden = true;
+        self.inner.lock().is_hidden = true;
         self.hides_outputs = true;
         self
     }
@@ -194,13 +195,13 @@ impl ResultLog {
 
     /// Notes that the recorded shard ending at `end_row` has `rows` rows in its hidden output.
     pub fn count_rows(&self, end_row: u64, rows: u64) {
-        let (all, end) = &mut self.lock().counted;
+        let (all, end) = &mut self.inner.lock().counted;
         (*all, *end) = (all.saturating_add(rows), end_row.max(*end));
     }
 
     /// Returns whether the shards before `row` are known to have at least `rows` rows in their hidden outputs.
     pub fn has_rows_before(&self, row: u64, rows: u64) -> bool {
-        let (all, end) = self.lock().counted;
+        let (all, end) = self.inner.lock().counted;
         all >= rows && end <= row
     }
 
@@ -208,7 +209,7 @@ impl ResultLog {
     /// Blocks. An error of the log has a [`ServiceError`] as its cause.
     pub fn read_output(&self, first_row: u64, take: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<u64> {
         let unreadable = |what| io::Error::other(self.unreadable(first_row, what));
-        let segment = self.lock().segments.get(&first_row).cloned();
+        let segment = self.inner.lock().segments.get(&first_row).cloned();
         let (rows, stored) = segment.ok_or_else(|| unreadable("they are missing".to_owned()))?;
         let (first, mut rest) = self.read_or_fetch(first_row, &stored).map_err(io::Error::other)?;
         take(&first)?;
@@ -221,17 +222,13 @@ impl ResultLog {
     /// Removes the file of hidden outputs, once the result that replaces them is recorded. Blocks.
     pub fn remove_hidden_outputs(&self) {
         let Storage::Disk(place) = &self.storage else { return };
-        self.lock().file = None;
+        self.inner.lock().file = None;
         // With a replicated log there is no such file, and each master removes the blobs that no record names.
         match std::fs::remove_file(&place.path) {
             Ok(()) => place.ledger.results_cut(place.job, blobs::stored_bytes(place.folder(), place.job)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => tracing::warn!(job_id = %place.job, %error, "remove unsorted rows"),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ResultParts> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the first bytes of the results, before any row.
@@ -264,7 +261,9 @@ impl ResultLog {
     fn room_beyond(&self, len: u64, record_bytes: usize) -> Result<StorageReservation, ServiceError> {
         match &self.storage {
             Storage::Memory(_) => Ok(StorageReservation::default()),
-            Storage::Disk(place) if len <= record_bytes as u64 && self.lock().recorded_bytes <= RECORDED_BYTES_MAX => {
+            Storage::Disk(place)
+                if len <= record_bytes as u64 && self.inner.lock().recorded_bytes <= RECORDED_BYTES_MAX =>
+            {
                 place.ledger.disk().check().map(|()| StorageReservation::default())
             }
             Storage::Disk(place) => place.ledger.room(&place.namespace, StoredKind::Results, len),
@@ -295,7 +294,7 @@ impl ResultLog {
     /// Moves the write position back to the end of the recorded outputs, since later bytes belong to no shard. Returns
     /// false while an output is being written.
     pub fn rewind(&self) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.writing > 0 {
             return false;
         }
@@ -337,14 +336,14 @@ impl ResultLog {
         let place = match &self.storage {
             Storage::Memory(_) => return Ok((StoredRows::Memory(bytes), OutputRecord::None)),
             Storage::Disk(_) if !room.is_charged() => {
-                self.lock().recorded_bytes += len;
+                self.inner.lock().recorded_bytes += len;
                 return Ok((StoredRows::Record, OutputRecord::Inline(bytes)));
             }
             Storage::Disk(place) => place,
         };
         let blob = OutputBlob { job: place.job, first_row: None, len, digest: *blake3::hash(&bytes).as_bytes() };
         let spool = {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             if let Some(ResultsEnd::Error(error)) = &inner.end {
                 return Err(error.clone());
             }
@@ -383,7 +382,7 @@ impl ResultLog {
                 .map(|()| StoredRows::Blob(blob))
                 .map_err(|error| place.trouble(&format!("write {len} bytes of results"), &error)),
         };
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.writing -= 1;
         let stored = written?;
         // Once an error is noted here, the job's file and its charge are removed, so no new charge may be added.
@@ -405,13 +404,13 @@ impl ResultLog {
 
     /// Drops the chunks of an unfinished document, and returns their size in bytes.
     pub fn drop_pieces(&self) -> u64 {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let (bytes, file) = (inner.spooled_bytes + inner.blob_bytes, inner.file.clone());
         drop(inner);
         let is_rewound = self.rewind();
         if self.hides_outputs {
             // The hidden outputs stay, so the file must not be truncated.
-            let inner = self.lock();
+            let inner = self.inner.lock();
             return bytes.saturating_sub(inner.spooled_bytes + inner.blob_bytes);
         }
         if is_rewound && let Some(Err(error)) = file.map(|file| file.set_len(0)) {
@@ -422,12 +421,12 @@ impl ResultLog {
 
     /// Notes a row that fails the job. Call it before the row's shard is committed or found.
     pub fn end_before(&self, row: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.failed_row = Some(inner.failed_row.map_or(row, |earlier| earlier.min(row)));
     }
 
     pub fn commit(&self, first_row: u64, rows: u64, stored: StoredRows) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let StoredRows::Memory(bytes) = &stored {
             inner.measured.0 += rows;
             inner.measured.1 += bytes.len() as u64;
@@ -439,27 +438,27 @@ impl ResultLog {
 
     /// Returns the average size in bytes of the rows that were kept in memory.
     pub fn row_bytes(&self) -> u64 {
-        let (rows, bytes) = self.lock().measured;
+        let (rows, bytes) = self.inner.lock().measured;
         bytes / rows.max(1)
     }
 
     /// Returns the row at which the window of in-memory results starts. The window follows the reader. Without a reader
     /// it follows the job, because a caller may wait for the job's end before it reads.
     pub fn window_start(&self) -> u64 {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         if inner.is_being_read && !self.hides_outputs { inner.rows_taken } else { inner.measured.0 }
     }
 
     /// Sets the callback for when the reader has moved [`Self::window_start`].
     pub fn on_window_moved(&self, callback: impl Fn() + Send + 'static) {
         if let Storage::Memory(slot) = &self.storage {
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Box::new(callback);
+            *slot.lock() = Box::new(callback);
         }
     }
 
     fn notify_window_moved(&self) {
         if let Storage::Memory(callback) = &self.storage {
-            callback.lock().unwrap_or_else(PoisonError::into_inner)();
+            callback.lock()();
         }
     }
 
@@ -490,13 +489,13 @@ impl ResultLog {
     pub fn finish_error(&self, error: ServiceError) {
         self.finish(ResultsEnd::Error(error));
         if self.hides_outputs {
-            self.lock().segments.clear();
+            self.inner.lock().segments.clear();
         }
     }
 
     /// Forgets the hidden outputs, so that the segments can be those of a result.
     fn drop_hidden(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if std::mem::take(&mut inner.is_hidden) {
             inner.segments.clear();
             inner.failed_row = None;
@@ -504,7 +503,7 @@ impl ResultLog {
     }
 
     fn finish(&self, end: ResultsEnd) {
-        self.lock().end.get_or_insert(end);
+        self.inner.lock().end.get_or_insert(end);
         self.changed.send_replace(());
     }
 
@@ -519,7 +518,7 @@ impl ResultLog {
         self: &Arc<Self>,
         offset: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ServiceError>>, ServiceError> {
-        if !self.is_on_disk() && std::mem::replace(&mut self.lock().taken, true) {
+        if !self.is_on_disk() && std::mem::replace(&mut self.inner.lock().taken, true) {
             let message = "the results of an embedded job can be read once";
             return Err(ServiceError::new(Code::ResultsTaken, message));
         }
@@ -544,7 +543,7 @@ impl ResultLog {
     /// Reads all results of an ended job, and returns their digest and length. Blocks.
     pub fn digest(&self) -> Result<(blake3::Hash, u64), ServiceError> {
         let (segments, end) = {
-            let inner = self.lock();
+            let inner = self.inner.lock();
             (inner.segments.clone(), inner.end.clone())
         };
         let (mut hasher, mut len) = (blake3::Hasher::new(), 0);
@@ -763,14 +762,14 @@ enum Next {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.log.lock().is_being_read = false;
+        self.log.inner.lock().is_being_read = false;
         self.log.notify_window_moved();
     }
 }
 
 impl Reader {
     async fn next(&mut self) -> Option<Result<Bytes, ServiceError>> {
-        self.log.lock().is_being_read = true;
+        self.log.inner.lock().is_being_read = true;
         loop {
             if self.done {
                 return None;
@@ -792,7 +791,7 @@ impl Reader {
                 Next::Segment(rows, stored) => {
                     let first_row = self.row;
                     (self.first_row, self.row) = (first_row, first_row + rows);
-                    self.log.lock().rows_taken = self.row;
+                    self.log.inner.lock().rows_taken = self.row;
                     self.log.notify_window_moved();
                     if let Some(len) = stored.file_bytes()
                         && self.begun
@@ -843,7 +842,7 @@ impl Reader {
     async fn reason_of(&mut self, error: ServiceError) -> ServiceError {
         while error.known_code() == Some(Code::UnknownJob) {
             self.changed.borrow_and_update();
-            let end = self.log.lock().end.clone();
+            let end = self.log.inner.lock().end.clone();
             match end {
                 Some(ResultsEnd::Error(reason)) => return reason,
                 Some(_) => break,
@@ -874,7 +873,7 @@ impl Reader {
     }
 
     fn look(&self) -> Next {
-        let mut inner = self.log.lock();
+        let mut inner = self.log.inner.lock();
         let segment = if inner.is_hidden {
             None
         } else if self.log.is_on_disk() {

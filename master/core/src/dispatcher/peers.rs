@@ -122,7 +122,7 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     #[derive(Default)]
     struct Sent(Mutex<Vec<JobId>>);
@@ -130,7 +130,7 @@ mod tests {
     impl WorkerConnection for Sent {
         fn send(&self, command: WorkerCommand) {
             match command {
-                WorkerCommand::CloseJob { job } => self.0.lock().expect("no panic").push(job),
+                WorkerCommand::CloseJob { job } => self.0.lock().push(job),
                 other => panic!("{other:?}"),
             }
         }
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(peers.close_job(JobId(7)), 0);
         for (worker, link) in links.iter().enumerate() {
             let expected = if worker == 7 || worker == 8 { vec![JobId(7)] } else { Vec::new() };
-            assert_eq!(*link.0.lock().expect("no panic"), expected, "worker {worker}");
+            assert_eq!(*link.0.lock(), expected, "worker {worker}");
         }
         assert!(peers.disconnect(WorkerId(9)).is_some());
         assert_eq!(peers.close_job(JobId(9)), 0, "its only worker is gone");

@@ -6,6 +6,7 @@
 //! dropped.
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use quipu_api::service::ServiceError;
 use quipu_dataset::encode::count_arrow_rows;
 use quipu_master_results::log::{ResultLog, StoredRows};
@@ -20,8 +21,8 @@ use quipu_spec::ids::{AttemptId, Epoch, JobId, ShardId, WorkerId};
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -173,24 +174,20 @@ pub struct Transfers {
 }
 
 impl Transfers {
-    fn lock(&self) -> MutexGuard<'_, OpenTransfers> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Lets a worker pull the input of an attempt. Call it before the lease is sent.
     pub(super) fn offer_input(&self, to: TransferPeer, read: ReadInput) {
-        self.lock().inputs.insert(to.lease, Input { to, read, reading: Arc::default() });
+        self.inner.lock().inputs.insert(to.lease, Input { to, read, reading: Arc::default() });
     }
 
     /// Lets a worker pull the lookup tables of an attempt's job.
     pub(super) fn offer_lookups(&self, to: TransferPeer, read: ReadInput) {
-        self.lock().lookups.insert(to.lease, Input { to, read, reading: Arc::default() });
+        self.inner.lock().lookups.insert(to.lease, Input { to, read, reading: Arc::default() });
     }
 
     /// Withdraws the input of an attempt that has ended. A pull of its output continues, because the output may still
     /// count.
     pub(super) fn end_input(&self, lease: &Lease) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.inputs.remove(lease);
         inner.lookups.remove(lease);
     }
@@ -198,7 +195,7 @@ impl Transfers {
     pub(super) fn end_job(&self, epoch: Epoch, job: JobId) {
         let lease = |shard, attempt| Lease { epoch, job, shard: ShardId(shard), attempt: AttemptId(attempt) };
         let (first, last) = (lease(0, 0), lease(u64::MAX, u64::MAX));
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let inputs: Vec<Lease> = inner.inputs.range(first..=last).map(|(lease, _)| *lease).collect();
         let pulls: Vec<Lease> = inner.pulls.range(first..=last).map(|(lease, _)| *lease).collect();
         inner.lookups.retain(|lease, _| !(first..=last).contains(lease));
@@ -207,7 +204,7 @@ impl Transfers {
     }
 
     pub(super) fn end_worker(&self, worker: WorkerId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.inputs.retain(|_, input| input.to.worker != worker);
         inner.lookups.retain(|_, input| input.to.worker != worker);
         inner.pulls.retain(|_, pull| pull.worker != worker);
@@ -217,13 +214,13 @@ impl Transfers {
     /// no input.
     pub(super) fn input_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
         let deliver = move |bytes| WorkerCommand::DeliverInput { lease, offset, bytes };
-        Self::send_chunk(self.lock().inputs.get(&lease), worker, offset, deliver)
+        Self::send_chunk(self.inner.lock().inputs.get(&lease), worker, offset, deliver)
     }
 
     /// Like [`Self::input_wanted`], for a chunk of a lookup table.
     pub(super) fn lookup_wanted(&self, worker: WorkerId, lease: Lease, offset: u64) -> bool {
         let deliver = move |bytes| WorkerCommand::DeliverLookup { lease, offset, bytes };
-        Self::send_chunk(self.lock().lookups.get(&lease), worker, offset, deliver)
+        Self::send_chunk(self.inner.lock().lookups.get(&lease), worker, offset, deliver)
     }
 
     fn send_chunk(
@@ -258,7 +255,7 @@ impl Transfers {
 
     /// Passes a chunk of output to its pull, or drops it if no pull waits for it.
     pub(super) fn output_delivered(&self, worker: WorkerId, lease: Lease, offset: u64, bytes: Bytes) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(pull) = inner.pulls.get_mut(&lease)
             && pull.worker == worker
             && let Some(chunks) = &pull.chunks
@@ -288,7 +285,7 @@ impl Transfers {
         let (sender, chunks) = mpsc::channel(CHUNKS_IN_FLIGHT);
         let PullRequest { from, namespace, len, digest, destination, renew_every, memory } = request;
         let number = {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             if inner.pulls.get(&from.lease).is_some_and(|pull| pull.worker == from.worker) {
                 return;
             }
@@ -308,7 +305,7 @@ impl Transfers {
                 match timeout(renew_every.max(RENEWAL_PERIOD_MIN), &mut room).await {
                     Ok(room) => break room,
                     Err(_) => match transfers.upgrade() {
-                        Some(transfers) if is_wanted(&transfers.lock()) => renew(),
+                        Some(transfers) if is_wanted(&transfers.inner.lock()) => renew(),
                         _ => return,
                     },
                 }
@@ -316,7 +313,7 @@ impl Transfers {
             let received = receive(&from, len, chunks, renew_every, renew).await;
             let Some(transfers) = transfers.upgrade() else { return };
             {
-                let mut inner = transfers.lock();
+                let mut inner = transfers.inner.lock();
                 if !is_wanted(&inner) {
                     return;
                 }
@@ -375,7 +372,7 @@ async fn receive(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Condvar;
+    use parking_lot::Condvar;
     use tokio::sync::oneshot;
 
     const CHUNK: u64 = CHUNK_BYTES as u64;
@@ -458,7 +455,7 @@ mod tests {
         let stored = done.await.expect("an end").expect("whole");
         assert_eq!(stored.record, OutputRecord::Partial(bytes.into()));
         assert_eq!(renewed.load(Ordering::Relaxed), 4, "each chunk renews the lease");
-        assert!(transfers.lock().pulls.is_empty());
+        assert!(transfers.inner.lock().pulls.is_empty());
     }
 
     #[tokio::test]
@@ -535,8 +532,7 @@ mod tests {
         let theirs = Arc::clone(&gate);
         let read: ReadInput = Arc::new(move |offset, _| {
             let (open, changed) = &*theirs;
-            let closed = open.lock().expect("no panic");
-            let _open = changed.wait_while(closed, |open| !*open).expect("no panic");
+            changed.wait_while(&mut open.lock(), |open| !*open);
             Ok(vec![offset as u8])
         });
         transfers.offer_input(slow.clone(), read);
@@ -548,7 +544,7 @@ mod tests {
             other => panic!("{other:?}"),
         }
         assert!(to_slow.try_recv().is_err(), "its gate is shut");
-        *gate.0.lock().expect("no panic") = true;
+        *gate.0.lock() = true;
         gate.1.notify_all();
         assert!(matches!(to_slow.recv().await, Some(WorkerCommand::DeliverInput { offset: 1, .. })));
         transfers.end_input(&quick.lease);

@@ -4,6 +4,7 @@
 //! restarted master grants new leases. The figures of a job's stages are kept with its attempts, for the same time.
 
 use super::history::History;
+use parking_lot::Mutex;
 use quipu_api::detail::{AttemptList, AttemptOutcome, AttemptView, NodeAttempt, ShardMap};
 use quipu_master_stages::figures::{JobFigures, StageKey};
 use quipu_net::wire::Lease;
@@ -13,7 +14,6 @@ use quipu_spec::ids::{AttemptId, JobId, NodeId, WorkerId};
 use quipu_spec::stage::Stage;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The maximum number of ended jobs whose attempts are kept.
@@ -261,17 +261,13 @@ pub struct AttemptTable {
 }
 
 impl AttemptTable {
-    fn lock(&self) -> MutexGuard<'_, AttemptsByJob> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn change<T>(&self, lease: &Lease, change: impl FnOnce(&mut Attempt) -> T) -> Option<T> {
-        self.lock().jobs.get_mut(&lease.job)?.live.get_mut(lease).map(change)
+        self.inner.lock().jobs.get_mut(&lease.job)?.live.get_mut(lease).map(change)
     }
 
     pub fn begin(&self, new: NewAttempt) {
         let NewAttempt { lease, worker, node, first_row, rows, speculative, now_ms, phase, span } = new;
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let job = inner.jobs.entry(lease.job).or_default();
         job.total += 1;
         let again =
@@ -308,7 +304,7 @@ impl AttemptTable {
 
     /// Notes the progress of an attempt. Returns false if the attempt is not live.
     pub fn progressed(&self, lease: &Lease, rows_done: u64) -> bool {
-        self.lock().jobs.get_mut(&lease.job).is_some_and(|job| job.progressed(lease, rows_done))
+        self.inner.lock().jobs.get_mut(&lease.job).is_some_and(|job| job.progressed(lease, rows_done))
     }
 
     /// Returns the row count of an attempt's shard, or 0 if the attempt has ended.
@@ -337,7 +333,7 @@ impl AttemptTable {
 
     /// Notes that an attempt's output is accepted and its record is proposed. Returns the span of its lease.
     pub fn recording(&self, lease: &Lease, now_ms: u64) -> Option<TraceSpan> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.recording += 1;
         let job = inner.jobs.entry(lease.job).or_default();
         job.recording += 1;
@@ -356,7 +352,7 @@ impl AttemptTable {
 
     /// Notes the store's decision on a proposed record. `outcome` is [`AttemptOutcome::Completed`] if it is durable.
     pub fn recorded(&self, lease: &Lease, outcome: AttemptOutcome) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let Some(job) = inner.jobs.get_mut(&lease.job).filter(|job| job.recording > 0) else { return };
         job.recording -= 1;
         if let Some(attempt) = job.live.get(lease)
@@ -372,7 +368,7 @@ impl AttemptTable {
 
     /// Returns whether records are being written for `job`, or for any job if it is `None`.
     pub fn is_recording(&self, job: Option<JobId>) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         match job {
             Some(job) => inner.jobs.get(&job).is_some_and(|job| job.recording > 0),
             None => inner.recording > 0,
@@ -382,7 +378,7 @@ impl AttemptTable {
     /// Ends an attempt that has no accepted result. Does nothing if the attempt has already ended, or its output is
     /// already accepted.
     pub fn ended(&self, lease: &Lease, outcome: AttemptOutcome, now_ms: u64, note: Option<&str>) {
-        if let Some(job) = self.lock().jobs.get_mut(&lease.job)
+        if let Some(job) = self.inner.lock().jobs.get_mut(&lease.job)
             && job.live.get(lease).is_some_and(|attempt| !attempt.is_recording())
         {
             job.end(lease, outcome, now_ms, note);
@@ -390,7 +386,7 @@ impl AttemptTable {
     }
 
     pub fn held_by(&self, worker: WorkerId) -> Vec<Lease> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let live = inner.jobs.values().flat_map(|job| job.live.iter());
         live.filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording())
             .map(|(lease, _)| *lease)
@@ -399,7 +395,7 @@ impl AttemptTable {
 
     /// Returns whether a worker has accepted a lease whose result the master does not have yet.
     pub fn is_busy(&self, worker: WorkerId) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let mut live = inner.jobs.values().flat_map(|job| job.live.values());
         live.any(|attempt| {
             attempt.worker == worker && matches!(attempt.phase, AttemptPhase::Running | AttemptPhase::Delivering)
@@ -408,7 +404,7 @@ impl AttemptTable {
 
     /// Ends the attempts of a lost connection.
     pub fn lost(&self, worker: WorkerId, now_ms: u64) {
-        for job in self.lock().jobs.values_mut() {
+        for job in self.inner.lock().jobs.values_mut() {
             let of_worker = job.live.iter().filter(|(_, attempt)| attempt.worker == worker && !attempt.is_recording());
             let leases: Vec<Lease> = of_worker.map(|(lease, _)| *lease).collect();
             for lease in &leases {
@@ -419,7 +415,7 @@ impl AttemptTable {
 
     /// Ends all attempts, after the dispatcher that granted them has stopped.
     pub fn lost_all(&self, now_ms: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.recording = 0;
         for job in inner.jobs.values_mut() {
             job.end_all(AttemptOutcome::Lost, now_ms);
@@ -430,18 +426,18 @@ impl AttemptTable {
     /// Ends the attempts of an ended job, except those whose result is being recorded, and returns their number. The
     /// cost does not depend on other jobs.
     pub fn stop_job(&self, job: JobId, now_ms: u64) -> usize {
-        self.lock().jobs.get_mut(&job).map_or(0, |job| job.end_all(AttemptOutcome::Stopped, now_ms))
+        self.inner.lock().jobs.get_mut(&job).map_or(0, |job| job.end_all(AttemptOutcome::Stopped, now_ms))
     }
 
     /// Returns the rows done so far by a job's attempts that are not recorded yet.
     pub fn rows_running(&self, job: JobId) -> u64 {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.jobs.get(&job).map_or(0, |job| job.rows_running)
     }
 
     /// Closes the attempts of a job that is no longer served. `done` has its completed row ranges.
     pub fn close(&self, job: JobId, done: Vec<(u64, u64)>, now_ms: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let attempts = inner.jobs.entry(job).or_default();
         attempts.end_all(AttemptOutcome::Stopped, now_ms);
         let given_up = attempts.end_recordings();
@@ -454,7 +450,7 @@ impl AttemptTable {
 
     /// Closes a job that has ended without being served. It has figures only if it has waited for its totals.
     pub fn close_unserved(&self, job: JobId, now_ms: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(attempts) = inner.jobs.get_mut(&job) {
             attempts.figures.stop(now_ms);
             inner.retire(job);
@@ -463,7 +459,7 @@ impl AttemptTable {
 
     /// Ends the attempts of the stage with this id, and moves them to its job.
     pub fn close_stage(&self, id: JobId, now_ms: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let Some(mut stage) = inner.jobs.remove(&id) else { return };
         stage.end_all(AttemptOutcome::Stopped, now_ms);
         if let Some(job) = inner.jobs.get_mut(&id.owner()) {
@@ -473,7 +469,7 @@ impl AttemptTable {
 
     /// Copies the attempts of a job that has computed totals to its owner, because the job is about to be forgotten.
     pub fn close_totals(&self, job: JobId, owner: JobId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let (total, views) = inner.of_totals(job);
         if let Some(owner) = inner.jobs.get_mut(&owner).filter(|owner| owner.totals_job == Some(job)) {
             owner.totals_job = None;
@@ -483,7 +479,7 @@ impl AttemptTable {
 
     /// Begins the figures of a job that is scheduled, and those of the job whose totals it computes.
     pub fn plan_stages(&self, job: JobId, totals_for: Option<JobId>, plan: impl FnOnce(&mut JobFigures)) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         plan(&mut inner.jobs.entry(job).or_default().figures);
         if let Some(owner) = totals_for {
             let owner = inner.jobs.entry(owner).or_default();
@@ -494,15 +490,15 @@ impl AttemptTable {
 
     /// Reads or changes the figures of a job, if they are kept.
     pub fn figures<T>(&self, job: JobId, access: impl FnOnce(&mut JobFigures) -> T) -> Option<T> {
-        self.lock().jobs.get_mut(&job).map(|job| access(&mut job.figures))
+        self.inner.lock().jobs.get_mut(&job).map(|job| access(&mut job.figures))
     }
 
     pub fn reopen(&self, job: JobId) {
-        self.lock().ended.retain(|ended| *ended != job);
+        self.inner.lock().ended.retain(|ended| *ended != job);
     }
 
     pub fn forget(&self, job: JobId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(attempts) = inner.jobs.remove(&job) {
             inner.recording -= attempts.recording;
             inner.ended.retain(|ended| *ended != job);
@@ -510,7 +506,7 @@ impl AttemptTable {
     }
 
     pub fn of_job(&self, job: JobId, now_ms: u64) -> AttemptList {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let (stage_total, mut stage_attempts) = inner.of_stages(job);
         let Some(job) = inner.jobs.get(&job) else { return AttemptList::default() };
         let mut attempts: Vec<AttemptView> = job.views().cloned().collect();
@@ -523,7 +519,7 @@ impl AttemptTable {
     /// Returns at most `max` recent attempts on a node, latest start first.
     pub fn on_node(&self, node: &NodeId, max: usize) -> Vec<NodeAttempt> {
         let mut found: Vec<NodeAttempt> = Vec::new();
-        for (job, attempts) in &self.lock().jobs {
+        for (job, attempts) in &self.inner.lock().jobs {
             let on_node = attempts.views().chain(&attempts.stage_history).filter(|view| view.node == *node);
             found.extend(on_node.map(|view| NodeAttempt { job: job.owner(), attempt: view.clone() }));
         }
@@ -535,7 +531,7 @@ impl AttemptTable {
     /// Counts a job's shards in the cells of `map`. `done` is given for a served job, and taken from the history for an
     /// ended one. Returns false if neither is available.
     pub fn fill(&self, job: JobId, map: &mut ShardMap, done: Option<&[(u64, u64)]>) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let job = inner.jobs.get(&job);
         let Some(done) = done.or_else(|| job.map(|job| job.history.done.as_slice())) else { return false };
         for &(first, end) in done {
@@ -665,7 +661,7 @@ mod tests {
             }
         }
         assert_eq!(attempts.stop_job(JOB, 9), 4);
-        assert_eq!(attempts.lock().jobs.values().map(|job| job.live.len()).sum::<usize>(), 999 * 4);
+        assert_eq!(attempts.inner.lock().jobs.values().map(|job| job.live.len()).sum::<usize>(), 999 * 4);
         assert_eq!(outcomes(&attempts), [AttemptOutcome::Stopped; 4]);
     }
 
@@ -783,13 +779,13 @@ mod tests {
         for job in 0..JOBS_KEPT_MAX as u64 * 2 {
             attempts.close(JobId(100 + job), Vec::new(), 1);
         }
-        assert_eq!(attempts.lock().ended.len(), JOBS_KEPT_MAX);
+        assert_eq!(attempts.inner.lock().ended.len(), JOBS_KEPT_MAX);
         attempts.close(JOB, vec![(0, 10)], 1);
         let mut ended = ShardMap::new(30, 10);
         assert!(attempts.fill(JOB, &mut ended, None));
         assert_eq!(ended.cells[0].done, 10);
         attempts.forget(JOB);
         assert!(!attempts.fill(JOB, &mut ended, None));
-        assert_eq!(attempts.lock().jobs.len(), JOBS_KEPT_MAX - 1);
+        assert_eq!(attempts.inner.lock().jobs.len(), JOBS_KEPT_MAX - 1);
     }
 }

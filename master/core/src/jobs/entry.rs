@@ -8,6 +8,7 @@ use crate::jobs::lookups::LookupFiles;
 use crate::jobs::recheck::Recheck;
 use crate::jobs::view::view_with_progress;
 use crate::schedules::ScheduleFigures;
+use parking_lot::{Mutex, MutexGuard};
 use quipu_api::service::{Code, JobState, JobView, ServiceError, ShardCounts};
 use quipu_calc::budget::Charge;
 use quipu_calc::reduce::JobReducers;
@@ -24,8 +25,8 @@ use quipu_spec::access::Namespace;
 use quipu_spec::block::RowError;
 use quipu_spec::ids::JobId;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
@@ -215,7 +216,7 @@ impl JobEntry {
         let can_spill =
             self.results.is_on_disk() && self.recorded().groups().is_some_and(|all| all.unspilled_bytes() > 0);
         let budget = ledger.budget(HeldKind::Jobs, Some(&self.admitted.spec.queue.namespace));
-        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut memory = self.memory.lock();
         let grows = bytes > memory.as_ref().map_or(0, Charge::bytes);
         let spared = (can_spill && grows).then(|| budget.charge(budget.max() / SPARED_PART)).transpose();
         let charged = spared.and_then(|_spared| match &mut *memory {
@@ -233,7 +234,7 @@ impl JobEntry {
 
     /// Locks and returns the job's recorded progress.
     pub fn recorded(&self) -> MutexGuard<'_, Recorded> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recorded.lock()
     }
 }
 
@@ -301,16 +302,12 @@ impl JobTable {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, JobMaps> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Applies changes that have become durable.
     pub fn apply(&self, changes: &Changes) {
         if changes.schedules {
             self.schedules_changed.store(true, Ordering::Release);
         }
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for (job, record) in &changes.jobs {
             inner.index.apply(*job, record.as_ref());
             if record.is_none() {
@@ -328,16 +325,16 @@ impl JobTable {
 
     /// Returns the figures of the schedules as the dispatcher last read them, ordered by id.
     pub fn schedule_figures(&self) -> Arc<[ScheduleFigures]> {
-        Arc::clone(&self.schedule_figures.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.schedule_figures.lock())
     }
 
     pub fn set_schedule_figures(&self, figures: Arc<[ScheduleFigures]>) {
-        *self.schedule_figures.lock().unwrap_or_else(PoisonError::into_inner) = figures;
+        *self.schedule_figures.lock() = figures;
     }
 
     /// Reads the index of all jobs.
     pub fn index<T>(&self, look: impl FnOnce(&mut Index) -> T) -> T {
-        look(&mut self.lock().index)
+        look(&mut self.inner.lock().index)
     }
 
     /// Reserves capacity for the jobs about to be submitted, which `jobs` counts per namespace. Fails if that exceeds a
@@ -353,24 +350,24 @@ impl JobTable {
     }
 
     pub fn keep_admitted(&self, job: JobId, admitted: Box<AdmittedJob>) {
-        self.lock().admitted.insert(job, admitted);
+        self.inner.lock().admitted.insert(job, admitted);
     }
 
     pub fn take_admitted(&self, job: JobId) -> Option<Box<AdmittedJob>> {
-        self.lock().admitted.remove(&job)
+        self.inner.lock().admitted.remove(&job)
     }
 
     /// Drops the admitted specs of the jobs that are still queued, if the store has them.
     pub fn drop_admitted(&self) {
         if !self.keeps_entries {
-            self.lock().admitted.clear();
+            self.inner.lock().admitted.clear();
         }
     }
 
     /// Activates and returns the next job to serve. An in-memory store shows a job before its spec is kept here, so
     /// such a job stays queued until its submission is reported.
     pub fn activate_next(&self, active_max: usize) -> Option<JobId> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let job = inner.index.activate_next(active_max)?;
         if self.keeps_entries && !inner.admitted.contains_key(&job) {
             inner.index.deactivate(job);
@@ -380,19 +377,19 @@ impl JobTable {
     }
 
     pub fn get(&self, id: JobId) -> Option<Arc<JobEntry>> {
-        self.lock().entries.get(&id).cloned()
+        self.inner.lock().entries.get(&id).cloned()
     }
 
     /// Returns whether a job was forgotten, or has ended and its end is published.
     pub fn is_over(&self, job: JobId) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.index.state(job).is_none_or(JobState::is_final)
             && inner.entries.get(&job).is_none_or(|entry| entry.view.borrow().state.is_final())
     }
 
     pub fn insert(&self, entry: Arc<JobEntry>) {
         self.attempts.reopen(entry.id);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let job = entry.id;
         inner.entries.insert(job, entry);
         inner.notify(job);
@@ -407,7 +404,7 @@ impl JobTable {
                 self.attempts.close_totals(job, owner);
             }
         }
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if !(ended && self.keeps_entries) {
             inner.entries.remove(&job);
         }
@@ -417,12 +414,12 @@ impl JobTable {
 
     /// Returns the served jobs that have not ended.
     pub fn active(&self) -> Vec<Arc<JobEntry>> {
-        self.lock().entries.values().filter(|entry| !entry.view.borrow().state.is_final()).cloned().collect()
+        self.inner.lock().entries.values().filter(|entry| !entry.view.borrow().state.is_final()).cloned().collect()
     }
 
     /// Counts jobs by namespace and state. Running is not a durable state, so the index has such jobs as queued.
     pub fn counts(&self) -> Vec<(Namespace, JobCounts)> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let mut running: BTreeMap<Namespace, u64> = BTreeMap::new();
         for (job, entry) in &inner.entries {
             let view = entry.view.borrow();
@@ -443,7 +440,7 @@ impl JobTable {
     /// Counts the shards and holds of served jobs. Concurrent attempts of a shard count once.
     pub fn running(&self) -> RunningCounts {
         let mut running = RunningCounts::default();
-        for entry in self.lock().entries.values() {
+        for entry in self.inner.lock().entries.values() {
             let view = entry.view.borrow();
             if view.state.is_final() {
                 continue;
@@ -456,7 +453,7 @@ impl JobTable {
     }
 
     pub fn notifier(&self, job: JobId) -> Arc<Notify> {
-        Arc::clone(self.lock().notifiers.entry(job).or_default())
+        Arc::clone(self.inner.lock().notifiers.entry(job).or_default())
     }
 }
 

@@ -7,6 +7,7 @@
 use crate::errors::{store_error, unknown_job};
 use crate::jobs::opening::JobOpener;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_api::service::{Code, JobState, ServiceError};
 use quipu_api::statement::{DIFFERING_REPORTED_MAX, DifferingRows, SignedStatement, Statement, VerifiedShards};
 use quipu_master_results::log::ResultLog;
@@ -19,7 +20,7 @@ use quipu_scheduler::{CutShard, Done, JobPlan, RowRange, Verification};
 use quipu_spec::ids::NodeId;
 use quipu_spec::job::{JobSpec, QueueOptions};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The default number of shards to verify: all of a job with at most this many, and about this many of a larger one.
 const SMALL_JOB_SHARDS: u64 = 1_000;
@@ -72,7 +73,7 @@ impl Recheck {
         // Serialise the reads of large documents: each is read whole, and many verifications may be opened at once.
         static READING: Mutex<()> = Mutex::new(());
         let is_long = opener.ledger.document_bytes(job) > 0;
-        let _alone = is_long.then(|| READING.lock().unwrap_or_else(PoisonError::into_inner));
+        let _alone = is_long.then(|| READING.lock());
         let head = opener.store.result(job).map_err(store_error)?.ok_or_else(|| unknown_job(job))?;
         let place = opener.disk_results(job, &record.fixed.namespace).ok_or_else(|| unknown_job(job))?;
         let spec = opener.spec(job)?;
@@ -114,10 +115,6 @@ impl Recheck {
         Ok(Self { statement, rows_total, made, document, found, sign: opener.sign.clone() })
     }
 
-    fn found(&self) -> MutexGuard<'_, VerifiedShards> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether the recheck compares the digests of shards, rather than a result document.
     pub fn compares_shards(&self) -> bool {
         self.document.is_none()
@@ -153,7 +150,7 @@ impl Recheck {
     }
 
     fn count(&self, (first_row, rows): (u64, u64), is_same: bool, made_by: Option<&NodeId>, again_by: Option<&NodeId>) {
-        let mut found = self.found();
+        let mut found = self.found.lock();
         found.shards += 1;
         found.rows += rows;
         found.alone += u64::from(made_by.is_some() && made_by == again_by);
@@ -171,7 +168,7 @@ impl Recheck {
         if let (Some(before), Some(document)) = (&self.document, document) {
             self.count((0, self.rows_total), document.as_bytes() == before, None, None);
         }
-        let mut verified = self.found().clone();
+        let mut verified = self.found.lock().clone();
         verified.at_ms = unix_ms();
         verified.differing.sort_by_key(|rows| rows.first_row);
         let statement = Statement { verified, ..self.statement.clone() };
@@ -185,7 +182,7 @@ impl Recheck {
 
     /// Returns the counts of the verified job's shards whose results matched.
     pub fn verified(&self) -> VerifiedCounts {
-        let found = self.found();
+        let found = self.found.lock();
         let shards = found.shards - found.differ;
         VerifiedCounts { job: self.statement.job, shards, alone: found.alone.min(shards) }
     }

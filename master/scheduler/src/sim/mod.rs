@@ -17,10 +17,10 @@ mod world;
 
 use chance::{Counted, Counts};
 use measures::Measures;
+use parking_lot::Mutex;
 use quipu_spec::scheduling::PlacementPolicy;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use world::World;
 
 /// Default number of seeds: enough for every kind of fault to occur many times, and few enough for each build.
@@ -81,22 +81,22 @@ fn run_seeds(seeds: u64, run: impl Fn(u64) -> (Counts, Measures) + Sync) -> (Cou
                         }
                         Err(_) => {
                             stop.store(true, Ordering::Relaxed);
-                            failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(seed);
+                            failure.lock().get_or_insert(seed);
                         }
                     }
                 }
-                let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut total = total.lock();
                 total.0.add(&counts);
                 total.1.add(&measures);
             });
         }
     });
-    if let Some(seed) = failure.into_inner().unwrap_or_else(PoisonError::into_inner) {
+    if let Some(seed) = failure.into_inner() {
         panic!(
             "seed {seed} failed (see above); replay it: QUIPU_SIM_SEED={seed} cargo nextest run -p quipu-scheduler sim_"
         );
     }
-    let (total, measures) = total.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let (total, measures) = total.into_inner();
     eprintln!("{seeds} seeds from {first} on\n{total}\n{measures}");
     (total, measures)
 }

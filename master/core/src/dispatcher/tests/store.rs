@@ -3,6 +3,7 @@
 use super::{Bench, sweep};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use quipu_api::service::{DataService, JobState, QueueService, StatusService};
 use quipu_master_store::StoreError;
 use quipu_master_store::command::Command;
@@ -11,8 +12,8 @@ use quipu_master_store::record::Table;
 use quipu_master_store::sequencer::{Decided, Sequencer};
 use quipu_net::wire::Payload;
 use quipu_spec::ids::JobId;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::ThreadId;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ struct Watched {
 impl Watched {
     fn read(&self, table: Table) {
         if std::thread::current().id() == self.reads.runtime {
-            self.reads.blocking.lock().expect("no panic").push(table);
+            self.reads.blocking.lock().push(table);
         } else {
             self.reads.elsewhere.fetch_add(1, Ordering::Relaxed);
         }
@@ -106,7 +107,7 @@ async fn store_is_read_on_blocking_threads() {
     worker.complete(lease, rows, Vec::new(), Payload::Inline(Bytes::from_static(b"1\n")));
     bench.until(served, |state| state == JobState::Succeeded).await;
     assert!(reads.elsewhere.load(Ordering::Relaxed) > 0);
-    let blocking = || reads.blocking.lock().expect("no panic").clone();
+    let blocking = || reads.blocking.lock().clone();
     assert!(blocking().is_empty(), "{:?}", blocking());
 
     // Client requests read at most a job's record on the runtime's thread.
