@@ -70,11 +70,14 @@ impl ScalePolicy {
 
         let max = bounds.max.unwrap_or(config.workers_max.max(bounds.min.unwrap_or(0)));
         let min = bounds.min.unwrap_or(config.workers_min).min(max);
-        let reason = match held {
-            _ if needed > max => ScaleReason::Maximum,
-            held if held < min => ScaleReason::Minimum,
-            held if held.min(max) > needed => ScaleReason::Cooldown,
-            _ => reason,
+        let reason = if needed > max {
+            ScaleReason::Maximum
+        } else if held < min {
+            ScaleReason::Minimum
+        } else if held.min(max) > needed {
+            ScaleReason::Cooldown
+        } else {
+            reason
         };
         ScaleView {
             wanted: held.clamp(min, max),

@@ -86,9 +86,13 @@ impl IndexAssembly {
 
     fn join(&mut self, RangeIndex { bytes, records, lines, steps, .. }: &RangeIndex, asked_end: u64) -> Option<()> {
         let (part, (mut offset, mut line)) = (self.parts.last_mut()?, self.end);
-        (bytes.start == offset && (asked_end..=part.bytes).contains(&bytes.end)).then_some(())?;
+        if bytes.start != offset || !(asked_end..=part.bytes).contains(&bytes.end) {
+            return None;
+        }
         let len = bytes.end.checked_sub(bytes.start)?;
-        (*records.max(lines) <= len && steps.len() as u64 == records.div_ceil(STRIDE)).then_some(())?;
+        if *records.max(lines) > len || steps.len() as u64 != records.div_ceil(STRIDE) {
+            return None;
+        }
         let (first_block, end_row) = (part.rows.start.div_ceil(BLOCK_ROWS) as usize, part.rows.end + records);
         // The exact size of a block is not known here, so the limit is applied with a margin.
         let fits = |blocks: &[BlockStart], end: u64| {

@@ -24,7 +24,9 @@ const AGE_MIN: Duration = Duration::from_secs(2);
 pub(crate) fn file_identity(file: &TableFile, schema: &TableSchema) -> Option<blake3::Hash> {
     let facts = file.file().metadata().ok()?;
     let changed = Duration::new(facts.ctime().try_into().ok()?, facts.ctime_nsec().try_into().ok()?);
-    ((SystemTime::UNIX_EPOCH + changed).elapsed().ok()? >= AGE_MIN).then_some(())?;
+    if (SystemTime::UNIX_EPOCH + changed).elapsed().ok()? < AGE_MIN {
+        return None;
+    }
     let identity = ("file", file.path(), facts.ino(), facts.len(), changed, schema.format, schema.delimiter);
     Some(blake3::hash(&postcard::to_stdvec(&identity).ok()?))
 }

@@ -228,14 +228,18 @@ impl TableIndex {
         if self.place.version.is_some() {
             table.check_columns(&self.schema)?;
         }
-        let read = |buffer: &mut [u8]| match (table.is_complete()?, table.file().read(buffer)) {
-            (true, Ok(0)) => table.check().map(|()| Some(0)),
-            (false, Ok(0)) => {
-                std::thread::sleep(ARRIVAL_PAUSE);
-                Ok(None)
+        let read = |buffer: &mut [u8]| {
+            // Check before reading, because the file may grow and become complete after an empty read.
+            let is_complete = table.is_complete()?;
+            match table.file().read(buffer) {
+                Ok(0) if is_complete => table.check().map(|()| Some(0)),
+                Ok(0) => {
+                    std::thread::sleep(ARRIVAL_PAUSE);
+                    Ok(None)
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
+                read => Ok(Some(read?)),
             }
-            (_, Err(error)) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
-            (_, read) => Ok(Some(read?)),
         };
         self.read_rows(read, report)
     }

@@ -237,10 +237,10 @@ impl Scheduler {
         let (shard, id) = (attempt.lease.shard, attempt.lease.attempt);
         let worker =
             self.workers.get(attempt.worker).map_or("a disconnected worker", |worker| worker.facts.node.as_str());
-        let progress = match (attempt.progress, attempt.accepted) {
-            (Some(rows), _) => format!("{rows} rows done"),
-            (None, true) => "accepted".to_owned(),
-            (None, false) => "not accepted yet".to_owned(),
+        let progress = match attempt.progress {
+            Some(rows) => format!("{rows} rows done"),
+            None if attempt.accepted => "accepted".to_owned(),
+            None => "not accepted yet".to_owned(),
         };
         format!("shard {shard} has been on {worker} for {age_ms} ms ({kind} {id}, {progress})")
     }

@@ -64,12 +64,15 @@ impl Scheduler {
                 self.await_result(lease.job, first_row, result);
             }
             [first, second, ..] => {
-                let wrong = match (is_same(&first), is_same(&second)) {
+                let wrong = if [first.node, second.node].contains(&node) {
                     // A node does not settle its own dispute.
-                    _ if [first.node, second.node].contains(&node) => None,
-                    (true, _) => Some(second.worker),
-                    (_, true) => Some(first.worker),
-                    _ => None,
+                    None
+                } else if is_same(&first) {
+                    Some(second.worker)
+                } else if is_same(&second) {
+                    Some(first.worker)
+                } else {
+                    None
                 };
                 let workers = (first.worker, second.worker);
                 self.end_job(lease.job, JobOutcome::Disputed { first_row, rows, workers, wrong });

@@ -250,7 +250,9 @@ impl StageGraph {
             _ => return false,
         };
         self.errors.remove(&stage);
-        self.index.take_if(|_| stage == Stage::Index);
+        if stage == Stage::Index {
+            self.index = None;
+        }
         true
     }
 

@@ -274,7 +274,9 @@ impl SimCluster {
                 self.output_state = state;
             }
             SimRecord::End(end) => {
-                self.output_state.take_if(|_| end.is_ok());
+                if end.is_ok() {
+                    self.output_state = None;
+                }
                 assert_eq!(self.end.replace(end), None, "a job ends once");
             }
         }

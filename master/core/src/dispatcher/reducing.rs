@@ -87,12 +87,14 @@ pub(super) fn end_pass(ctx: &Context, entry: &Arc<JobEntry>, permits: &Arc<Names
 pub(super) fn prepare_stage(ctx: &Context, entry: &JobEntry) {
     let (job, store, dispatcher) = (entry.id, Arc::clone(ctx.store()), ctx.myself.clone());
     let spec = &entry.admitted.spec;
-    let range_groups = match (spec.merges_serially(), spec.reduces()) {
-        (false, _) => spec.sink.as_ref().and_then(|sink| sink.file_rows),
+    let range_groups = if !spec.merges_serially() {
+        spec.sink.as_ref().and_then(|sink| sink.file_rows)
+    } else if spec.reduces() {
         // Ranges only bound the groups that are in memory at once.
-        (true, true) => None,
+        None
+    } else {
         // The first rows of each run are folded into the rows kept so far, so one range suffices.
-        (true, false) => Some(u64::MAX),
+        Some(u64::MAX)
     };
     let groups_max = if spec.reduces() { ctx.args.formula_limits.groups_max as u64 } else { u64::MAX };
     let prefers_few_files = spec.reduces() && spec.sink.as_ref().is_some_and(|sink| is_url(&sink.folder));

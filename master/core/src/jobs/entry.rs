@@ -182,7 +182,9 @@ impl JobEntry {
             if legal {
                 view.state = next;
                 view.error = error;
-                view.progress.take_if(|_| next == JobState::Succeeded);
+                if next == JobState::Succeeded {
+                    view.progress = None;
+                }
                 view.elapsed_ms = elapsed_ms;
                 if next.is_final() {
                     view.ended_at_ms = Some(view.submitted_at_ms + elapsed_ms);

@@ -121,12 +121,15 @@ impl QueueService for MasterService {
 /// Returns a warning if a retry of `job`, which was submitted as `spec`, does not see new files or changed lookups.
 fn snapshot_warning(job: JobId, spec: &JobSpec) -> Option<String> {
     let has_file_list = matches!(spec.kind, JobKind::Map { input: TableInput::Dataset(_), .. });
-    let kept = match (has_file_list, spec.lookups.is_empty()) {
-        _ if spec.sources.is_some() => return None,
-        (false, true) => return None,
-        (false, false) => "lookups",
-        (true, true) => "list of files",
-        (true, false) => "list of files and the lookups",
+    if spec.sources.is_some() || (!has_file_list && spec.lookups.is_empty()) {
+        return None;
+    }
+    let kept = if !has_file_list {
+        "lookups"
+    } else if spec.lookups.is_empty() {
+        "list of files"
+    } else {
+        "list of files and the lookups"
     };
     Some(format!(
         "job {job} is a snapshot, so its retry keeps the {kept} of the first run; for current data, repeat the command, or \

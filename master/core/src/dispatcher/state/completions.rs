@@ -89,11 +89,14 @@ impl DispatcherState {
             Ok(room) => room,
             Err(error) => return self.hold_or_fail(lease.job, wanted, error),
         };
-        let destination = match (&entry.admitted.reducers, output.errors.is_empty()) {
-            _ if is_stage || entry.admitted.ends_with_stage() => OutputDestination::Record,
-            (None, _) => OutputDestination::Rows(Arc::clone(&entry.results), room),
-            (Some(_), false) if entry.admitted.plan.fail_fast => OutputDestination::Nowhere,
-            (Some(_), _) => OutputDestination::Partial,
+        let destination = if is_stage || entry.admitted.ends_with_stage() {
+            OutputDestination::Record
+        } else if entry.admitted.reducers.is_none() {
+            OutputDestination::Rows(Arc::clone(&entry.results), room)
+        } else if entry.admitted.plan.fail_fast && !output.errors.is_empty() {
+            OutputDestination::Nowhere
+        } else {
+            OutputDestination::Partial
         };
         self.fetch(completed, destination, &entry.admitted.spec.queue.namespace);
     }

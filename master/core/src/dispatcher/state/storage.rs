@@ -49,7 +49,9 @@ impl DispatcherState {
         // An embedded worker runs in this process, so it always shares the storage.
         if !self.ctx.args.shared_files {
             let mut needs = StorageNeeds::from_spec(spec);
-            needs.output.take_if(|_| !writes);
+            if !writes {
+                needs.output = None;
+            }
             self.step_storage(StorageEvent::JobStarted { job: id, needs });
         }
     }
